@@ -1,6 +1,6 @@
-//! The CRC of RDB: CRC-64 by Jones, reflected, without inversion (Redis's `crc64.c`).
+//! The checksum of RDB payloads: CRC-64/Jones, reflected, without inversion (Redis's `crc64.c`).
 
-/// The polynomial 0xad93d23594c935a9, its bits reversed.
+/// The CRC polynomial 0xad93d23594c935a9 with its bits reversed.
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
 
 static TABLE: [u64; 256] = table();

@@ -1,17 +1,18 @@
-//! Hashes.
+//! Encodes and decodes hashes in the RDB format.
 //!
 //! ```text
 //! 04  count:length  (field:string value:string)*      Redis's hash table
-//! 09  zipmap:string                                   fields and values by turns, before Redis 2.6
-//! 0D  ziplist:string                                  likewise, before Redis 7.0
-//! 10  listpack:string                                 a listpack of fields and values by turns
+//! 09  zipmap:string                                   fields and values alternating, before Redis 2.6
+//! 0D  ziplist:string                                  fields and values alternating, before Redis 7.0
+//! 10  listpack:string                                 a listpack of fields and values alternating
 //! 18  first:u64le  count:length  (ttl:length field:string value:string)*
-//! 19  first:u64le  listpack:string                    fields, values and expiries (0: none) by turns
+//! 19  first:u64le  listpack:string                    fields, values and expiries (0: none) alternating
 //! 16, 17                                              as 18, 19 but without `first`; ttl is the expiry
 //! ```
 //!
-//! `first` is the first expiry in milliseconds, and ttl 1 more than what a field's is behind it, or 0: none.
-//! Where fields may expire, the payload is of Redis 7.4, and a listpack is in the order of expiries.
+//! `first` is the earliest expiry time of any field, in Unix milliseconds. `ttl` is the field's expiry time
+//! minus `first`, plus 1; 0 means no expiry. A hash with field expiry uses the format of Redis 7.4, and its
+//! listpack is sorted by expiry time.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -32,10 +33,10 @@ pub(super) const EXPIRING_LISTPACK_PRE_GA: u8 = 23;
 pub(super) const EXPIRING: u8 = 24;
 pub(super) const EXPIRING_LISTPACK: u8 = 25;
 
-/// Latest moment that Redis can keep for a field.
+/// The latest expiry time that Redis can store for a hash field, in Unix milliseconds.
 const EXPIRY_MS_MAX: u64 = (1 << 48) - 2;
 
-/// The payload of a hash, given its fields in their order.
+/// Encodes a hash as a DUMP payload. `fields` must be in their stored order.
 pub fn dump_hash(record: &Record, fields: &[Field]) -> Bytes {
     let mut out = BytesMut::new();
     let first_ms = fields.iter().filter_map(|field| field.expiry_ms).min();
@@ -116,7 +117,7 @@ pub(super) fn read_zipmap(input: &mut Input<'_>) -> Result<Vec<Element>, RdbErro
     paired(zipmap::read(input)?)
 }
 
-/// Fields and values by turns.
+/// Converts a list of alternating field names and values into the elements of a hash.
 fn paired(items: Vec<Bytes>) -> Result<Vec<Element>, RdbError> {
     let mut items = items.into_iter();
     let mut fields = Vec::new();
@@ -126,7 +127,7 @@ fn paired(items: Vec<Bytes>) -> Result<Vec<Element>, RdbError> {
     filled(fields)
 }
 
-/// Fields in the form called `kind`.
+/// Decodes a hash with field expiry in the hash table encoding. `kind` is the RDB type byte.
 pub(super) fn read_expiring(input: &mut Input<'_>, kind: u8) -> Result<Vec<Field>, RdbError> {
     let first_ms = match kind {
         EXPIRING => Some(u64::from_le_bytes(input.array()?)),
@@ -146,10 +147,10 @@ pub(super) fn read_expiring(input: &mut Input<'_>, kind: u8) -> Result<Vec<Field
     filled(fields)
 }
 
-/// Fields in the form of a listpack called `kind`.
+/// Decodes a hash with field expiry in the listpack encoding. `kind` is the RDB type byte.
 pub(super) fn read_expiring_listpack(input: &mut Input<'_>, kind: u8) -> Result<Vec<Field>, RdbError> {
     if kind == EXPIRING_LISTPACK {
-        // The first expiry: the listpack has it too.
+        // Skip the earliest expiry time: the listpack contains every expiry time anyway.
         input.take(8)?;
     }
     let items = listpack::read(input)?;
@@ -162,7 +163,7 @@ pub(super) fn read_expiring_listpack(input: &mut Input<'_>, kind: u8) -> Result<
     filled(fields)
 }
 
-/// 0: none.
+/// Validates the stored expiry time of a hash field. 0 means that the field does not expire.
 fn moment(when_ms: u64) -> Result<Option<u64>, RdbError> {
     match when_ms {
         0 => Ok(None),
@@ -171,7 +172,7 @@ fn moment(when_ms: u64) -> Result<Option<u64>, RdbError> {
     }
 }
 
-/// A hash without fields is none.
+/// Rejects a decoded hash that has no fields.
 fn filled<T>(fields: Vec<T>) -> Result<Vec<T>, RdbError> {
     if fields.is_empty() { Err(RdbError::Format) } else { Ok(fields) }
 }

@@ -1,4 +1,4 @@
-//! JSON documents: values of Redis's module ReJSON.
+//! Encodes and decodes JSON documents in the RDB format of the Redis module ReJSON.
 //!
 //! ```text
 //! 07  id:length  05  text:string  00                       encoding 3 of the module
@@ -17,7 +17,7 @@ use crate::record::Type;
 pub(super) const MODULE: u8 = 7;
 
 const ENCODING: u64 = 3;
-/// With a word about an index that is not needed.
+/// An older ReJSON encoding, in which the document is followed by search index data that the decoder skips.
 const ENCODING_INDEXED: u64 = 2;
 const ENCODING_BITS: u32 = 10;
 
@@ -62,7 +62,7 @@ fn expect(input: &mut Input<'_>, opcode: u64) -> Result<(), RdbError> {
     if input.length()? == opcode { Ok(()) } else { Err(RdbError::Format) }
 }
 
-/// The name of the module's type in the letters that Redis has for them.
+/// Packs the ReJSON type name into a module type id, 6 bits for each letter of Redis's alphabet.
 fn type_id() -> u64 {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let number = |letter: u8| LETTERS.iter().position(|&known| known == letter).unwrap_or_default() as u64;
@@ -76,7 +76,7 @@ mod tests {
     use super::super::{VERSION, Value, restore, seal};
     use super::*;
 
-    /// Of a real module: the id of `ReJSON-RL` in encoding 3.
+    /// The module type id that the real ReJSON module writes: `ReJSON-RL` with encoding 3.
     const ID: u64 = 0x45e2_5238_df91_2c03;
 
     fn sealed(body: &[u8]) -> BytesMut {

@@ -1,4 +1,4 @@
-//! Libraries of functions, as FUNCTION DUMP answers and FUNCTION RESTORE takes them.
+//! Encodes and decodes function libraries in the payload format of FUNCTION DUMP and FUNCTION RESTORE.
 //!
 //! ```text
 //! payload := ( F5 code:string )*  footer
@@ -11,25 +11,25 @@ use super::payload::{seal, unseal};
 use super::read::Input;
 use super::write::put_string;
 
-/// What stands before a library.
+/// The RDB opcode that precedes the source code of a library.
 const LIBRARY: u8 = 245;
-/// Likewise, in release candidates of Redis 7.
+/// The opcode that release candidates of Redis 7 wrote before a library.
 const LIBRARY_PRE_GA: u8 = 246;
-/// What Redis 7.0 writes: every server that has functions reads it.
+/// The RDB version of Redis 7.0, which every server that supports functions can read.
 const VERSION: u16 = 10;
 
-/// Why a payload is not taken for libraries.
+/// The reason why a payload could not be decoded as function libraries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotLibrary {
     #[error(transparent)]
     Rdb(#[from] RdbError),
-    #[error("the payload is of a release candidate")]
+    #[error("the payload was written by a release candidate of Redis 7")]
     PreGa,
-    #[error("the payload holds something else")]
+    #[error("the payload contains data other than function libraries")]
     Other,
 }
 
-/// The payload of libraries with these codes.
+/// Encodes the source code of function libraries as a FUNCTION DUMP payload.
 pub fn dump_libraries<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
     let mut payload = BytesMut::new();
     for code in codes {
@@ -40,7 +40,7 @@ pub fn dump_libraries<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
     payload.freeze()
 }
 
-/// The codes in a payload.
+/// Decodes a FUNCTION DUMP payload and returns the source code of each library.
 pub fn restore_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, NotLibrary> {
     read(Input::new(unseal(payload)?))
 }

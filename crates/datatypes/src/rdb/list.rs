@@ -1,11 +1,11 @@
-//! Lists.
+//! Encodes and decodes lists in the RDB format.
 //!
 //! ```text
 //! 01  count:length  element:string*
 //! 0A  ziplist:string                                  before Redis 3.2
 //! 0E  count:length  ziplist:string*                   before Redis 7.0
 //! 12  count:length  node*                             Redis's quicklist
-//!     node := 01 element:string | 02 listpack:string  an element by itself, or several
+//!     node := 01 element:string | 02 listpack:string  one element, or several
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -23,7 +23,7 @@ pub(super) const QUICKLIST: u8 = 18;
 const NODE_PLAIN: u64 = 1;
 const NODE_PACKED: u64 = 2;
 
-/// The payload of a list whose elements are in `listpacks`, none of them empty.
+/// Encodes a list as a DUMP payload. `listpacks` contain the elements; none of the listpacks may be empty.
 pub fn dump_list(listpacks: &[Bytes]) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(QUICKLIST);
@@ -68,7 +68,7 @@ pub(super) fn read_quicklist(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbErr
     filled(elements)
 }
 
-/// A list without elements is none.
+/// Rejects a decoded list that has no elements.
 fn filled(elements: Vec<Bytes>) -> Result<Vec<Bytes>, RdbError> {
     if elements.is_empty() { Err(RdbError::Format) } else { Ok(elements) }
 }

@@ -1,4 +1,4 @@
-//! Listpacks, in which Redis holds and dumps small collections (Redis's `listpack.c`).
+//! Encodes and decodes listpacks, Redis's compact encoding of small collections (Redis's `listpack.c`).
 //!
 //! ```text
 //! listpack := bytes:u32le  count:u16le (FFFF: unknown)  entry*  FF
@@ -19,11 +19,11 @@ pub(crate) const HEADER_BYTES: usize = 6;
 pub(crate) const END: u8 = 0xFF;
 const BACKLEN_BYTES_MAX: usize = 5;
 
-/// An item as it is held.
+/// One listpack item in its stored form: a byte string or an integer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Item<'a> {
     Text(&'a [u8]),
-    /// Stands for its text.
+    /// An integer that represents its own decimal string.
     Number(i64),
 }
 
@@ -36,7 +36,7 @@ impl Item<'_> {
     }
 }
 
-/// The items of a string that is a listpack, numbers as their texts.
+/// Reads an RDB string that contains a listpack, and returns its items, with integers as decimal strings.
 pub(super) fn read(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     let listpack = input.string()?;
     let (header, rest) = listpack.split_first_chunk::<HEADER_BYTES>().ok_or(RdbError::Format)?;
@@ -60,7 +60,7 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     Ok(items)
 }
 
-/// The first entry: its item, and how many bytes it takes.
+/// Decodes the first listpack entry in `entries`. Returns its item and the size of the entry in bytes.
 pub(crate) fn entry(entries: &[u8]) -> Result<(Item<'_>, usize), RdbError> {
     let mut input = Input::new(entries);
     let item = item(&mut input)?;
@@ -72,7 +72,7 @@ pub(crate) fn entry(entries: &[u8]) -> Result<(Item<'_>, usize), RdbError> {
     Ok((item, entries.len() - input.len()))
 }
 
-/// How many bytes the last entry takes, by what stands behind its item.
+/// Returns the size in bytes of the last listpack entry in `entries`, read from its trailing length field.
 pub(crate) fn last_entry_bytes(entries: &[u8]) -> Result<usize, RdbError> {
     let mut item_bytes = 0;
     for (at, &byte) in entries.iter().rev().take(BACKLEN_BYTES_MAX).enumerate() {
@@ -92,7 +92,7 @@ fn item<'a>(input: &mut Input<'a>) -> Result<Item<'a>, RdbError> {
         0x80..=0xBF => return text(input, u64::from(first & 0x3F)),
         0xC0..=0xDF => {
             let bits = u16::from(first & 0x1F) << 8 | u16::from(input.byte()?);
-            // Of 13 bits, the highest is the sign.
+            // Sign-extend the 13-bit integer.
             i64::from((bits << 3).cast_signed() >> 3)
         }
         0xE0..=0xEF => {
@@ -119,7 +119,7 @@ fn text<'a>(input: &mut Input<'a>, len: u64) -> Result<Item<'a>, RdbError> {
     Ok(Item::Text(input.take(len)?))
 }
 
-/// The listpack of some items, each in its shortest form as Redis writes it.
+/// Encodes `items` as a listpack, each item in its shortest form, as Redis does.
 pub(crate) fn write<'a>(items: impl Iterator<Item = &'a [u8]>) -> BytesMut {
     let mut out = BytesMut::zeroed(HEADER_BYTES);
     let mut count = 0u64;
@@ -131,7 +131,7 @@ pub(crate) fn write<'a>(items: impl Iterator<Item = &'a [u8]>) -> BytesMut {
     out
 }
 
-/// Appends an item in its shortest form.
+/// Appends one listpack entry, with the item in its shortest form.
 pub(crate) fn put_entry(out: &mut BytesMut, item: &[u8]) {
     let start = out.len();
     match parse_i64(item) {
@@ -142,10 +142,10 @@ pub(crate) fn put_entry(out: &mut BytesMut, item: &[u8]) {
     out.put_slice(backlen(len, &mut [0; BACKLEN_BYTES_MAX]));
 }
 
-/// Ends a listpack of `count` entries and fills in its header.
+/// Appends the end marker to a listpack of `count` entries and fills in its header.
 pub(crate) fn finish(out: &mut BytesMut, count: u64) {
     out.put_u8(END);
-    // A collection with a listpack of 4 GiB would not be small.
+    // The size fits in 32 bits: a collection of 4 GiB is never stored as a listpack.
     let bytes = (out.len() as u32).to_le_bytes();
     out[..4].copy_from_slice(&bytes);
     let count = u16::try_from(count).unwrap_or(u16::MAX);
@@ -187,7 +187,8 @@ fn put_text(out: &mut BytesMut, text: &[u8]) {
     out.put_slice(text);
 }
 
-/// The size of an item as it stands behind it, highest bits first; all bytes but the first are marked.
+/// Encodes the trailing length field of a listpack entry: 7 bits in each byte, most significant first. Every
+/// byte except the first has its top bit set.
 fn backlen(len: usize, out: &mut [u8; BACKLEN_BYTES_MAX]) -> &[u8] {
     let bytes = match len {
         0..=127 => 1,

@@ -1,13 +1,13 @@
-//! Decompression of LZF (Marc Lehmann's LibLZF).
+//! Decompresses LZF data (Marc Lehmann's LibLZF).
 //!
 //! ```text
-//! 000nnnnn  n+1 bytes              as they are
+//! 000nnnnn  n+1 bytes              literal bytes
 //! nnnooooo  [more:u8]  low:u8      n+2 bytes (n = 7: n+more+2) from o·256+low+1 bytes back
 //! ```
 
 use super::RdbError;
 
-/// The text behind `input`, which must have exactly `len` bytes.
+/// Decompresses `input`. Fails unless the result has exactly `len` bytes.
 pub(super) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, RdbError> {
     let mut out = Vec::new();
     let mut rest = input;
@@ -44,7 +44,8 @@ fn take(rest: &mut &[u8]) -> Result<u8, RdbError> {
     Ok(byte)
 }
 
-/// Appends `count` bytes from `distance` back; what is appended may be among them.
+/// Appends `count` bytes copied from `distance` bytes before the end of `out`. The source range may overlap
+/// the appended bytes.
 fn repeat(out: &mut Vec<u8>, distance: usize, count: usize) -> Result<(), RdbError> {
     let start = out.len().checked_sub(distance).ok_or(RdbError::Format)?;
     let end = start + count;
@@ -72,10 +73,10 @@ mod tests {
     #[test]
     fn what_does_not_fit_is_refused() {
         for (input, len) in [
-            (&b"\x02ab"[..], 3), // literal cut off
-            (b"\x02abc", 2),     // longer than declared
-            (b"\x02abc", 4),     // shorter
-            (b"\x20\x00", 3),    // nothing to repeat
+            (&b"\x02ab"[..], 3), // the literal is truncated
+            (b"\x02abc", 2),     // the output is longer than declared
+            (b"\x02abc", 4),     // the output is shorter than declared
+            (b"\x20\x00", 3),    // the back reference points before the start
             (b"\x00a\x20\x01", 4),
             (b"\x00a\x20", 4),
             (b"\x00a\xE0\x05", 15),

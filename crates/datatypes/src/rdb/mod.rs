@@ -1,23 +1,23 @@
-//! Values in the form of Redis's RDB files, as DUMP answers and RESTORE takes them.
+//! Encodes and decodes values in Redis's RDB format: the payloads that DUMP returns and RESTORE accepts.
 //!
 //! ```text
 //! payload := type:u8  value  footer
-//! footer  := version:u16le  crc:u64le          the CRC covers all before itself
+//! footer  := version:u16le  crc:u64le          the CRC covers all preceding bytes
 //! length  := 00nnnnnn | 01nnnnnn n:u8 | 80 n:u32be | 81 n:u64be
 //! string  := length bytes | C0 i8 | C1 i16le | C2 i32le | C3 length(compressed) length bytes
 //! ```
 //!
-//! [`payload`] is the frame, [`value`] maps between values and records, with a module for each type of
-//! collection; [`read`], [`write`], [`listpack`], [`ziplist`], [`zipmap`], [`lzf`] and [`crc64`] are the building blocks, the same
-//! for every type of value.
+//! [`payload`] handles the footer. [`value`] dispatches on the type of the value, with one module for each
+//! collection type. [`read`], [`write`], [`listpack`], [`ziplist`], [`zipmap`], [`lzf`] and [`crc64`] are
+//! building blocks that all types share.
 //!
-//! Bounds: nothing is allocated from a declared length; what is read is in the payload, and what
-//! LZF makes of it ends at the declared length, [`read::STRING_BYTES_MAX`] at most. A few megabytes may stand for
-//! hundreds of millions of elements: what they take in memory is counted, and ends at [`read::VALUE_BYTES_MAX`].
-//! Any bytes can be read without a panic.
+//! Memory is bounded: the decoder never allocates from a length that the payload merely declares, and LZF
+//! output stops at the declared length, at most [`read::STRING_BYTES_MAX`]. A few compressed megabytes can
+//! expand to hundreds of millions of elements, so their memory is counted and limited to
+//! [`read::VALUE_BYTES_MAX`]. No input makes the decoder panic.
 //!
-//! Stricter than Redis: a value ends where the footer begins. Deliberately absent: compression of
-//! what is written (every reader takes strings as they are).
+//! The decoder is stricter than Redis: it rejects bytes between the value and the footer. The encoder
+//! deliberately never compresses, because every reader accepts uncompressed strings.
 
 mod crc64;
 mod hash;
@@ -47,7 +47,7 @@ pub use sorted::dump_sorted_set;
 pub use stream::dump_stream;
 pub use value::{Value, dump, restore};
 
-/// Why a payload is not taken, or a value not written.
+/// An error from decoding an RDB payload or from encoding a value as one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
     #[error("the version is newer than {VERSION_MAX}, or the checksum is wrong")]
@@ -56,7 +56,7 @@ pub enum RdbError {
     Format,
     #[error("the value takes too much memory")]
     TooLarge,
-    /// A value of Redis that is not understood here: what it is called.
+    /// The value has a Redis type that is not supported. Contains the name of the type.
     #[error("values of type {0} are not supported yet")]
     Unsupported(&'static str),
 }

@@ -1,4 +1,4 @@
-//! Reading: lengths and strings.
+//! Decodes the primitives of the RDB format: lengths and strings.
 
 use std::borrow::Cow;
 
@@ -6,21 +6,22 @@ use bytes::Bytes;
 
 use super::{RdbError, lzf};
 
-/// Longest string; Redis's limit for values.
+/// The maximum length of a decompressed string, which is Redis's size limit for values.
 pub(super) const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// Memory that a value may take while it is restored: what a command may write at once.
+/// The maximum memory that a value may use while RESTORE decodes it. Equal to the most that one command may
+/// write.
 pub(super) const VALUE_BYTES_MAX: usize = 1 << 30;
 
-/// What is left of a payload.
+/// A cursor over the unread bytes of a payload, with a memory budget for the decoded value.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Input<'a> {
     rest: &'a [u8],
-    /// Memory that is left for what is read.
+    /// The remaining memory budget for the decoded value, in bytes.
     room: usize,
 }
 
-/// What stands before a string: how long it is, or how it is encoded.
+/// The prefix of an RDB string: either its length, or the number of a special encoding.
 enum Length {
     Plain(u64),
     Encoded(u8),
@@ -43,20 +44,21 @@ impl<'a> Input<'a> {
         self.rest.is_empty()
     }
 
-    /// So many bytes of what was read are kept as a text of their own.
+    /// Charges one decoded string of `bytes` bytes to the memory budget. Fails if the budget is exhausted.
     pub fn hold(&mut self, bytes: usize) -> Result<(), RdbError> {
         self.room = self.room.checked_sub(size_of::<Bytes>() + bytes).ok_or(RdbError::TooLarge)?;
         Ok(())
     }
 
-    /// A string that is kept.
+    /// Reads a string into an owned buffer and charges the buffer to the memory budget.
     pub fn text(&mut self) -> Result<Bytes, RdbError> {
         let text = self.string()?;
         self.hold(text.len())?;
         Ok(Bytes::from(text.into_owned()))
     }
 
-    /// A string in any encoding; borrowed if it is there as it is.
+    /// Reads a string in any RDB encoding. Borrows from the payload unless the string is compressed or
+    /// encoded as an integer.
     pub fn string(&mut self) -> Result<Cow<'a, [u8]>, RdbError> {
         let decimal = |number: i32| Ok(Cow::Owned(number.to_string().into_bytes()));
         match self.any_length()? {
@@ -69,7 +71,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// A number that counts something.
+    /// Reads a length-encoded unsigned integer. Fails on the prefix of a specially encoded string.
     pub fn length(&mut self) -> Result<u64, RdbError> {
         match self.any_length()? {
             Length::Plain(len) => Ok(len),
@@ -77,7 +79,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Everything must have been read.
+    /// Returns an error if any bytes are left unread.
     pub fn end(self) -> Result<(), RdbError> {
         if self.is_empty() { Ok(()) } else { Err(RdbError::Format) }
     }
@@ -121,7 +123,7 @@ mod tests {
     use super::super::{NotLibrary, library, set};
     use super::*;
 
-    /// A listpack of 133 times the number 1, compressed.
+    /// An LZF-compressed listpack that contains the number 1, repeated 133 times.
     const MANY: &[u8] = b"\xC3\x0E\x41\x11\x07\x11\x01\0\0\x85\0\x01\x01\xE0\xFF\x01\0\xFF";
 
     #[test]

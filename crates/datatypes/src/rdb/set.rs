@@ -1,4 +1,4 @@
-//! Sets.
+//! Encodes and decodes sets in the RDB format.
 //!
 //! ```text
 //! 02  count:length  (member:string)*      Redis's hash table
@@ -20,16 +20,17 @@ pub(super) const SET: u8 = 2;
 pub(super) const SET_INTSET: u8 = 11;
 pub(super) const SET_LISTPACK: u8 = 20;
 
-/// Members out of a payload, and how Redis held them.
+/// The members of a set decoded from a payload, and the encoding that Redis used for the set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
-    /// At least one, in their order; they may repeat.
+    /// The members in payload order. There is at least one, and they may repeat.
     pub members: Vec<Bytes>,
-    /// They stay a listpack, even if all are integers.
+    /// True if the set was a listpack. The restored set then stays a listpack even if all members are
+    /// integers.
     pub listpack: bool,
 }
 
-/// The payload of a set, given its members in their order.
+/// Encodes a set as a DUMP payload. `members` must be in their stored order.
 pub fn dump_set(record: &Record, members: &[Element]) -> Bytes {
     let mut out = BytesMut::new();
     let names = members.iter().map(|member| &member.name[..]);
@@ -49,7 +50,7 @@ pub fn dump_set(record: &Record, members: &[Element]) -> Bytes {
     out.freeze()
 }
 
-/// All numbers in the width of the widest.
+/// Encodes numbers as a Redis intset, all with the width that the largest magnitude needs.
 fn intset(numbers: &[i64]) -> Vec<u8> {
     let fits = |bits: u32| {
         let limit = 1i64 << (bits - 1);
@@ -105,7 +106,7 @@ pub(super) fn read_intset(whole: &mut Input<'_>) -> Result<Members, RdbError> {
     filled(members, false)
 }
 
-/// A set without members is none.
+/// Rejects a decoded set that has no members.
 fn filled(members: Vec<Bytes>, listpack: bool) -> Result<Members, RdbError> {
     if members.is_empty() { Err(RdbError::Format) } else { Ok(Members { members, listpack }) }
 }

@@ -1,10 +1,10 @@
-//! Sorted sets.
+//! Encodes and decodes sorted sets in the RDB format.
 //!
 //! ```text
 //! 03  count:length  (member:string  score)*       score := length:u8 text | FD (NaN) | FE (inf) | FF (-inf)
 //! 05  count:length  (member:string  score:f64le)* Redis's skip list, greatest first
-//! 0C  ziplist:string                              members and scores by turns, in order, before Redis 7.0
-//! 11  listpack:string                             a listpack of members and scores by turns, in order
+//! 0C  ziplist:string                              members and scores alternating, in order, before Redis 7.0
+//! 11  listpack:string                             a listpack of members and scores alternating, in order
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -21,7 +21,7 @@ pub(super) const DOUBLES: u8 = 5;
 pub(super) const ZIPLIST: u8 = 12;
 pub(super) const LISTPACK: u8 = 17;
 
-/// The payload of a sorted set, its elements in order; `text` prints a score.
+/// Encodes a sorted set as a DUMP payload. `elements` must be in ascending order; `text` formats a score.
 pub fn dump_sorted_set(elements: &[Scored], large: bool, text: impl Fn(f64) -> Vec<u8>) -> Bytes {
     let mut out = BytesMut::new();
     if large {
@@ -74,7 +74,7 @@ pub(super) fn read_ziplist(input: &mut Input<'_>) -> Result<Vec<Scored>, RdbErro
     paired(ziplist::read(input)?)
 }
 
-/// Members and scores by turns.
+/// Converts a list of alternating members and scores into the elements of a sorted set.
 fn paired(items: Vec<Bytes>) -> Result<Vec<Scored>, RdbError> {
     let mut items = items.into_iter();
     let mut elements = Vec::new();
@@ -89,7 +89,7 @@ fn number(score: f64) -> Result<f64, RdbError> {
     if score.is_nan() { Err(RdbError::Format) } else { Ok(score) }
 }
 
-/// A sorted set without members is none.
+/// Rejects a decoded sorted set that has no members.
 fn filled(elements: Vec<Scored>) -> Result<Vec<Scored>, RdbError> {
     if elements.is_empty() { Err(RdbError::Format) } else { Ok(elements) }
 }

@@ -1,12 +1,12 @@
-//! Streams.
+//! Encodes and decodes streams in the RDB format.
 //!
 //! ```text
 //! 0F | 13 | 15  count:length  leaf*  len:length  last:id  [first:id  max-deleted:id  added:length]
-//!               count:length  group*                           what is in [ ] not in 0F
+//!               count:length  group*                           0F lacks the parts in [ ]
 //! leaf      := first:string (16 bytes)  listpack:string
 //! listpack  := live  deleted  n  name*n  0  entry*             all items
-//! entry     := flags  ms  seq  (value*n | m  (name value)*m)  items      ms and seq since the first id
-//! flags     := 1 deleted, 2 the leaf's names
+//! entry     := flags  ms  seq  (value*n | m  (name value)*m)  items      ms and seq relative to the first id
+//! flags     := 1: deleted, 2: has the field names of the leaf
 //! group     := name:string  last:id  [read:length]  count:length  (id16  ms:i64le  times:length)*
 //!              count:length  consumer*
 //! consumer  := name:string  seen:i64le  [active:i64le, in 15]  count:length  id16*
@@ -24,22 +24,22 @@ use super::{RdbError, listpack};
 use crate::number::parse_i64;
 use crate::stream::{ConsumerValue, GroupValue, LeafValue, State, StreamEntry, StreamId, StreamValue};
 
-/// Before Redis 7.0.
+/// The RDB type byte of a stream written before Redis 7.0.
 const FIRST: u8 = 15;
-/// Of Redis 7.0.
+/// The RDB type byte of a stream written by Redis 7.0.
 const SECOND: u8 = 19;
-/// Of Redis 7.2.
+/// The RDB type byte of a stream written by Redis 7.2.
 const THIRD: u8 = 21;
 pub(super) const STREAMS: [u8; 3] = [FIRST, SECOND, THIRD];
 
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
-/// What an unknown number of entries read looks like.
+/// The stored value of a consumer group's entries-read counter when the count is unknown.
 const UNKNOWN: u64 = u64::MAX;
-/// What "never" looks like.
+/// The stored active time of a consumer that has never been active.
 const NEVER: i64 = -1;
 
-/// The payload of a stream, for readers that know RDB `version`.
+/// Encodes a stream as a DUMP payload of the given RDB `version`.
 pub fn dump_stream(stream: &StreamValue, version: u16) -> Bytes {
     let mut out = BytesMut::new();
     let form = if version < VERSION { SECOND } else { THIRD };
@@ -123,7 +123,7 @@ fn put_consumer(out: &mut BytesMut, consumer: &ConsumerValue, form: u8) {
     consumer.pending.iter().for_each(|(id, ..)| out.put_slice(&id.to_bytes()));
 }
 
-/// The stream in form `form`. Ids that are not in order are refused, and counts that do not agree.
+/// Decodes a stream whose RDB type byte is `form`. Rejects ids that are out of order and inconsistent counts.
 pub(super) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbError> {
     let mut leaves = Vec::new();
     for _ in 0..input.length()? {
@@ -131,7 +131,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbEr
         let first = StreamId::from_bytes(name[..].try_into().map_err(|_| RdbError::Format)?);
         leaves.push(read_leaf(first, input)?);
     }
-    // Redis keeps a leaf of which everything was trimmed.
+    // Drop leaves without live entries; Redis keeps a leaf even if all its entries were trimmed.
     leaves.retain(|leaf| !leaf.entries.is_empty());
     let len = input.length()?;
     let mut stream = StreamValue { leaves, last: read_id(input)?, added: len, ..Default::default() };
@@ -170,7 +170,7 @@ fn read_raw_id(input: &mut Input<'_>) -> Result<StreamId, RdbError> {
     input.array().map(StreamId::from_bytes)
 }
 
-/// Items of a listpack, one after the other.
+/// A cursor that reads the items of a decoded listpack in order.
 struct Items(std::vec::IntoIter<Bytes>);
 
 impl Items {
@@ -202,7 +202,7 @@ fn read_leaf(first: StreamId, input: &mut Input<'_>) -> Result<LeafValue, RdbErr
     for _ in 0..added {
         let flags = items.number()?;
         let entry = read_entry(first, flags, &shared, &mut items)?;
-        // Names are stored with each entry, though they are here once.
+        // Charge the field names for every entry: the payload shares them, but we store them with each entry.
         entry.fields.iter().step_by(2).try_for_each(|name| input.hold(name.len()))?;
         leaf.last = leaf.last.max(entry.id);
         if flags & DELETED == 0 {
@@ -231,7 +231,7 @@ fn read_entry(
             fields.extend([items.text()?, items.text()?]);
         }
     }
-    // How many items these were, for those who read backwards.
+    // Skip the entry's item count, which only serves backward iteration.
     items.number()?;
     Ok(StreamEntry { id: StreamId { ms, seq }, fields })
 }
@@ -259,7 +259,7 @@ fn read_group(input: &mut Input<'_>, form: u8, stream: &State) -> Result<GroupVa
         }
     }
     let consumers = consumers.into_values().collect();
-    // What is pending is so for somebody.
+    // Every pending entry of the group must have been claimed by one of its consumers.
     if pending.is_empty() {
         Ok(GroupValue { name, last, entries_read, consumers })
     } else {
@@ -267,7 +267,7 @@ fn read_group(input: &mut Input<'_>, form: u8, stream: &State) -> Result<GroupVa
     }
 }
 
-/// Takes what is pending for the consumer out of what is for the group.
+/// Decodes a consumer, and moves its pending entries out of `of_group`, the pending entries of its group.
 fn read_consumer(
     input: &mut Input<'_>,
     form: u8,
@@ -280,7 +280,7 @@ fn read_consumer(
     for _ in 0..input.length()? {
         let id = read_raw_id(input)?;
         let (ms, times) = of_group.remove(&id).ok_or(RdbError::Format)?;
-        // It is stored with each of them.
+        // Charge the consumer's name again, because it is stored with each pending entry.
         input.hold(name.len())?;
         pending.push((id, ms, times));
     }

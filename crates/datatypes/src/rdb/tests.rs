@@ -1,4 +1,4 @@
-//! Payloads that Redis wrote, round trips, and bytes that nobody wrote.
+//! Tests of the RDB codec: payloads written by Redis, round trips, and random or corrupt input.
 
 use std::borrow::Cow;
 
@@ -90,7 +90,7 @@ fn other_types_are_named() {
 fn forms_of_old_versions_are_read() {
     let ziplist = |kind: u8| {
         let mut body = vec![kind, 20];
-        // The texts "a" and "b", each with a number behind it.
+        // A ziplist of the strings "a" and "b", each followed by a number.
         body.extend(b"\x14\0\0\0\x0d\0\0\0\x04\0\0\x01a\x03\xf2\x02\x01b\x03\xf3\xff");
         body[1] = body.len() as u8 - 2;
         body[2] = body[1];
@@ -195,7 +195,7 @@ fn hashes_with_fields_that_expire_survive_the_round_trip() {
         let payload = dump_hash(&hash_record(2, large), &hash);
         assert_eq!(payload[0], kind);
         assert_eq!(restore(&payload), Ok(Value::ExpiringHash(hash.clone())));
-        // Release candidates had no first expiry.
+        // Release candidates of Redis 7.4 did not write the earliest expiry time before the listpack.
         if !large {
             let body = [&[23], &unseal(&payload).unwrap()[9..]].concat();
             assert_eq!(restore(&sealed(&body, VERSION_MAX)), Ok(Value::ExpiringHash(hash.clone())));
@@ -217,14 +217,14 @@ fn what_is_no_hash_is_refused() {
         b"\x04\x01\x01a\x01b\x00",
         b"\x04\x81\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\x01a\x01b",
         b"\x10\x07\x07\0\0\0\0\0\xFF",                   // no fields
-        b"\x10\x09\x09\0\0\0\x01\0\x01\x01\xFF",         // no value
-        b"\x10\x0B\x0B\0\0\0\x03\0\x01\x01\x02\x01\xFF", // not as many as it tells
-        b"\x10\x0B\x0C\0\0\0\x02\0\x01\x01\x02\x01\xFF", // not as long
-        b"\x10\x0B\x0B\0\0\0\x02\0\x01\x01\x02\x02\xFF", // a wrong size behind an item
+        b"\x10\x09\x09\0\0\0\x01\0\x01\x01\xFF",         // the field lacks its value
+        b"\x10\x0B\x0B\0\0\0\x03\0\x01\x01\x02\x01\xFF", // the count in the header is wrong
+        b"\x10\x0B\x0C\0\0\0\x02\0\x01\x01\x02\x01\xFF", // the size in the header is wrong
+        b"\x10\x0B\x0B\0\0\0\x02\0\x01\x01\x02\x02\xFF", // an entry has a wrong trailing length
         b"\x10\x0B\x0B\0\0\0\x02\0\x01\x01\x02\x01\xFE",
         b"\x18\0\0\0\0\0\0\0\0\x00",
-        b"\x18\x02\0\0\0\0\0\0\x01\x01\x81\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\x01f\x01v", // beyond all time
-        b"\x19\0\0\0\0\0\0\0\0\x0B\x0B\0\0\0\x02\0\x01\x01\x02\x01\xFF",               // no expiry
+        b"\x18\x02\0\0\0\0\0\0\x01\x01\x81\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\x01f\x01v", // the expiry time overflows
+        b"\x19\0\0\0\0\0\0\0\0\x0B\x0B\0\0\0\x02\0\x01\x01\x02\x01\xFF", // the field lacks its expiry item
         b"\x19\x0B\x0B\0",
     ] {
         assert_eq!(restore(&sealed(body, VERSION)), Err(RdbError::Format), "{body:?}");
@@ -263,9 +263,9 @@ fn what_is_no_set_is_refused() {
         b"\x02\x00",
         b"\x02\x02\x01a",
         b"\x0B\x08\x02\0\0\0\0\0\0\0",               // no members
-        b"\x0B\x0A\x03\0\0\0\x01\0\0\0\x01\x01",     // no such width
-        b"\x0B\x0A\x02\0\0\0\x02\0\0\0\x01\x01",     // not as many as it tells
-        b"\x0B\x0C\x02\0\0\0\x02\0\0\0\x02\0\x01\0", // not in order
+        b"\x0B\x0A\x03\0\0\0\x01\0\0\0\x01\x01",     // invalid integer width
+        b"\x0B\x0A\x02\0\0\0\x02\0\0\0\x01\x01",     // the count in the header is wrong
+        b"\x0B\x0C\x02\0\0\0\x02\0\0\0\x02\0\x01\0", // members are not sorted
         b"\x14\x07\x07\0\0\0\0\0\xFF",
     ] {
         assert_eq!(restore(&sealed(body, VERSION)), Err(RdbError::Format), "{body:?}");

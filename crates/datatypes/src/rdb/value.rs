@@ -1,7 +1,7 @@
-//! Values: which types there are, and how records become payloads and payloads values.
+//! Encodes string and JSON records as DUMP payloads, and decodes payloads of every type.
 //!
-//! A further type of value is a further variant of [`Value`], an arm in [`parse`] and, of a collection, a
-//! module that reads and writes it.
+//! To support another type, add a variant to [`Value`], an arm to [`parse`] and, for a collection, a module
+//! that reads and writes the type.
 
 use std::borrow::Cow;
 
@@ -19,29 +19,30 @@ use crate::json::Json;
 use crate::record::{Record, Type};
 use crate::stream::StreamValue;
 
-/// The byte before a value.
+/// The RDB type byte of a string value.
 const STRING: u8 = 0;
-/// Longest length before a string.
+/// The maximum size, in bytes, of the length prefix of an RDB string.
 const LENGTH_BYTES_MAX: usize = 9;
 
-/// A value out of a payload.
+/// A value decoded from a DUMP payload.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value<'a> {
     String(Cow<'a, [u8]>),
-    /// At least one field, in their order; fields may repeat.
+    /// A hash with at least one field, in payload order. Field names may repeat.
     Hash(Vec<Element>),
     Json(Json),
-    /// Likewise; they may expire.
+    /// A hash whose fields may have expiry times: at least one field, in payload order. Names may repeat.
     ExpiringHash(Vec<Field>),
     Set(Members),
-    /// At least one element.
+    /// A list with at least one element.
     List(Vec<Bytes>),
-    /// At least one member; members may repeat.
+    /// A sorted set with at least one member. Members may repeat.
     SortedSet(Vec<Scored>),
     Stream(StreamValue),
 }
 
-/// The payload of a record. (That of a collection needs its elements: [`super::dump_hash`] and its kin.)
+/// Encodes a string or JSON record as a DUMP payload. Collections need their elements too, and are encoded by
+/// [`super::dump_hash`] and the other `dump_*` functions.
 pub fn dump(record: &Record) -> Result<Bytes, RdbError> {
     let mut out = BytesMut::with_capacity(1 + LENGTH_BYTES_MAX + record.payload.len() + FOOTER_BYTES);
     body(record, &mut out)?;
@@ -64,7 +65,7 @@ fn body(record: &Record, out: &mut BytesMut) -> Result<(), RdbError> {
     }
 }
 
-/// The value of a payload.
+/// Verifies the footer of a DUMP payload and decodes the value in the payload.
 pub fn restore(payload: &[u8]) -> Result<Value<'_>, RdbError> {
     let mut input = Input::new(unseal(payload)?);
     let value = parse(&mut input)?;

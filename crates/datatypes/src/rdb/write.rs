@@ -1,10 +1,10 @@
-//! Writing: lengths and strings, in the shortest form but never compressed.
+//! Encodes RDB lengths and strings in their shortest form, without compression.
 
 use bytes::{BufMut, BytesMut};
 
 use crate::number::parse_i64;
 
-/// Longest text that may be a number of 32 bits.
+/// The maximum length of the decimal string of a 32-bit integer.
 const NUMBER_BYTES_MAX: usize = 11;
 
 pub(super) fn put_string(out: &mut BytesMut, text: &[u8]) {
@@ -15,7 +15,7 @@ pub(super) fn put_string(out: &mut BytesMut, text: &[u8]) {
     out.put_slice(text);
 }
 
-/// The number that `text` is the one way to write of.
+/// Returns the 32-bit integer whose canonical decimal string is `text`, if there is one.
 fn small_number(text: &[u8]) -> Option<i32> {
     if text.len() > NUMBER_BYTES_MAX {
         return None;

@@ -1,4 +1,4 @@
-//! Ziplists, in which Redis before 7.0 held and dumped small collections. Only read.
+//! Decodes ziplists, the encoding of small collections before Redis 7.0. Ziplists are never written.
 //!
 //! ```text
 //! ziplist := bytes:u32le  tail:u32le  count:u16le (FFFF: unknown)  entry*  FF
@@ -15,10 +15,10 @@ use super::read::Input;
 
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xFF;
-/// Before the size of a long entry.
+/// The marker byte which says that the size of the previous entry follows in four bytes.
 const LONG: u8 = 0xFE;
 
-/// The items of a string that is a ziplist, numbers as their texts.
+/// Reads an RDB string that contains a ziplist, and returns its items, with integers as decimal strings.
 pub(super) fn read(whole: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     let ziplist = whole.string()?;
     let (header, rest) = ziplist.split_first_chunk::<HEADER_BYTES>().ok_or(RdbError::Format)?;

@@ -1,4 +1,4 @@
-//! Zipmaps, in which Redis before 2.6 held small hashes. Only read.
+//! Decodes zipmaps, the encoding of small hashes before Redis 2.6. Zipmaps are never written.
 //!
 //! ```text
 //! zipmap := count:u8 (FE: unknown)  (size field  size free:u8 value unused{free})*  FF
@@ -11,10 +11,10 @@ use super::RdbError;
 use super::read::Input;
 
 const END: u8 = 0xFF;
-/// Before a size of four bytes; as a count, that there are more.
+/// The marker byte before a four-byte size. In the count position, the byte means that the count is unknown.
 const LONG: u8 = 0xFE;
 
-/// Fields and values by turns, of a string that is a zipmap.
+/// Reads an RDB string that contains a zipmap, and returns its fields and values alternately.
 pub(super) fn read(whole: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     let zipmap = whole.string()?;
     let (count, rest) = zipmap.split_first().ok_or(RdbError::Format)?;
