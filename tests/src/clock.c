@@ -1,4 +1,4 @@
-/* Wall clocks that are wrong, in a library that is loaded before the C library: see clock.rs. */
+/* A preloaded library that shifts the wall clock of a process: see clock.rs. */
 
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -11,7 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* Seconds by which the clock is ahead: the content of the file that WRONG_CLOCK names. */
+/* The offset of the clock in seconds, mapped from the file that WRONG_CLOCK names. */
 static const volatile int64_t *ahead_s;
 
 __attribute__((constructor)) static void begin(void) {
@@ -43,7 +43,7 @@ int gettimeofday(struct timeval *restrict now, void *restrict zone) {
     return 0;
 }
 
-/* Whoever waits until a time has calculated it from the clock above. */
+/* Callers compute absolute deadlines from the shifted clock, so the offset is subtracted again. */
 int pthread_cond_timedwait(pthread_cond_t *restrict condition, pthread_mutex_t *restrict mutex,
                            const struct timespec *restrict until) {
     struct timespec right = {until->tv_sec - ahead(CLOCK_REALTIME), until->tv_nsec};

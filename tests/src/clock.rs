@@ -1,28 +1,28 @@
-//! Wall clocks that can be set wrong while a process runs.
+//! Shifts the wall clock of running child processes.
 //!
-//! A small library (`clock.c`) is loaded into the process before the C library, and adds what a file says to the time.
-//! libfaketime does not work here: it allocates memory when it is first asked for the time, and the allocator of the
-//! servers asks for the time when memory is first allocated.
+//! A small preloaded library (`clock.c`) adds an offset, which it reads from a file, to the time. libfaketime
+//! does not work here: it allocates memory on the first request for the time, and the servers' allocator
+//! requests the time on the first allocation.
 
 use std::{
     path::{Path, PathBuf},
     process::Command,
 };
 
-/// The wall clock of some processes, right until it is set.
+/// An adjustable wall clock for child processes. It shows the correct time until an offset is set.
 #[derive(Debug, Clone)]
 pub struct Clock {
     library: PathBuf,
-    /// Seconds by which it is ahead.
+    /// The file that contains the clock's offset in seconds.
     file: PathBuf,
 }
 
 impl Clock {
-    /// A clock with its files in `dir`, under a name of its own.
+    /// Creates a clock whose library and offset file are stored in `dir` under the unique `name`.
     pub fn new(dir: &Path, name: &str) -> Self {
         let clock = Self { library: dir.join(format!("{name}.so")), file: dir.join(name) };
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/clock.c");
-        // What links Rust's programs is there.
+        // `cc` is always installed, because rustc needs it to link.
         let mut compiler = Command::new("cc");
         compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&clock.library).arg(source);
         assert!(compiler.status().unwrap().success(), "clock.c does not compile");
@@ -30,15 +30,15 @@ impl Clock {
         clock
     }
 
-    /// Environment variables of a process that goes by this clock.
+    /// Returns the environment variables that make a process use this clock.
     pub fn variables(&self) -> [(String, String); 2] {
         let text = |path: &Path| path.display().to_string();
         [("LD_PRELOAD".to_owned(), text(&self.library)), ("WRONG_CLOCK".to_owned(), text(&self.file))]
     }
 
-    /// Sets it so many seconds ahead of the right time; a negative number puts it behind.
+    /// Sets the clock `seconds` ahead of the correct time, or behind it if the number is negative.
     pub fn set_ahead(&self, seconds: i64) {
-        // In place: processes have the file in their memory.
+        // Overwrite the file in place, because running processes have it memory-mapped.
         let mut options = std::fs::File::options();
         let file = options.create(true).truncate(false).write(true).open(&self.file).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, &seconds.to_ne_bytes(), 0).unwrap();

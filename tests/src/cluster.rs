@@ -1,6 +1,7 @@
-//! A cluster in a temporary directory, each member a child process.
+//! Runs a test cluster in a temporary directory, with each server as a child process.
 //!
-//! One at a time in a test binary, or two small ones: the machine is small, and faults need quiet around them.
+//! A test binary runs one full-size cluster or two small ones at a time: test machines are small, and other
+//! load would disturb the timing of fault tests.
 
 pub mod metrics;
 
@@ -21,12 +22,12 @@ use topology::{GroupId, StoreId};
 
 use crate::{resp::Connection, wait};
 
-/// Small clusters that may run at a time.
+/// The number of small clusters that may run concurrently.
 const ROOM: u32 = 2;
 static FREE: Semaphore = Semaphore::const_new(ROOM as usize);
 
-/// Dropping it kills every member and deletes the data, but for a test that failed: then the
-/// directory stays, for its logs.
+/// A running test cluster. Dropping it kills every server and deletes the data directory, unless the test
+/// failed: then the directory is kept for its logs.
 pub struct TestCluster {
     cluster: LocalCluster,
     dir: Option<TempDir>,
@@ -34,23 +35,25 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// Three of each, ready.
+    /// Starts three meta nodes, three storage nodes and three proxies, and waits until they are ready.
     pub async fn start() -> Self {
         Self::start_with(|config| config).await
     }
 
-    /// As [`TestCluster::start`], with changes.
+    /// Starts a cluster with the default configuration modified by `change`, and waits until it is ready.
     pub async fn start_with(change: impl FnOnce(Config) -> Config) -> Self {
         Self::start_prepared(change, |_| ()).await
     }
 
-    /// One meta node, three storage nodes and a proxy, with changes. Another such cluster may run beside it.
+    /// Starts one meta node, three storage nodes and one proxy, configured by `change`. Two such clusters may
+    /// run concurrently.
     pub async fn start_small(change: impl FnOnce(Config) -> Config) -> Self {
         let room = FREE.acquire().await.expect("nobody closes it");
         Self::start_in(room, |config| change(Config { meta: 1, proxies: 1, ..config }), |_| ()).await
     }
 
-    /// As [`TestCluster::start_with`]; `prepare` is called between launching and waiting.
+    /// Starts a cluster configured by `change`, and calls `prepare` after launching it but before waiting for
+    /// it to be ready.
     pub async fn start_prepared(
         change: impl FnOnce(Config) -> Config,
         prepare: impl FnOnce(&LocalCluster),
@@ -84,27 +87,27 @@ impl TestCluster {
         }
     }
 
-    /// Where the first proxy serves plain clients.
+    /// Returns the address of the first proxy's plain listener.
     pub fn plain(&self) -> String {
         self.plain_addresses().swap_remove(0)
     }
 
-    /// Listeners of one proxy.
+    /// Returns the address of the given listener of proxy `number` (counted from 1).
     pub fn proxy_address(&self, number: u32, listener: Listener) -> String {
         self.addresses(Role::Proxy, listener).swap_remove(number as usize - 1)
     }
 
-    /// A connection to the first proxy's plain listener.
+    /// Opens a connection to the first proxy's plain listener.
     pub async fn connect(&self) -> Connection {
         Connection::open(&self.plain()).await.expect("the proxy accepts connections")
     }
 
-    /// Who leads each group, as meta knows it.
+    /// Returns the leader of each group, according to meta.
     pub async fn leaders(&self) -> anyhow::Result<Vec<(GroupId, MemberId)>> {
         self.state_and_leaders().await.map(|(_, leaders)| leaders)
     }
 
-    /// The storage node that leads the group of `key`.
+    /// Returns the storage node that leads the group of `key`.
     pub async fn leader_of(&self, key: &str) -> MemberId {
         let slot = topology::slot_of(key.as_bytes());
         let ask = || async {
@@ -133,7 +136,7 @@ impl TestCluster {
         Ok((state, leaders))
     }
 
-    /// A storage node that leads a group.
+    /// Returns any storage node that leads a group.
     pub async fn a_leader(&self) -> MemberId {
         let ask = || async {
             let leaders = self.leaders().await?;
@@ -142,7 +145,7 @@ impl TestCluster {
         wait::until("a leader of a group", Duration::from_secs(10), ask).await
     }
 
-    /// The meta node that leads.
+    /// Returns the meta node that is the Raft leader.
     pub async fn meta_leader(&self) -> MemberId {
         let ask = || async {
             let client = self.meta_client();
@@ -153,8 +156,8 @@ impl TestCluster {
         wait::until("a meta leader", Duration::from_secs(10), ask).await
     }
 
-    /// Waits until each group has all the replicas that it is to have, with a vote and on storage nodes that run, and
-    /// they have applied the same. Nothing may be written meanwhile.
+    /// Waits until every group has its full number of voting replicas on running storage nodes, all at the
+    /// same applied index. Nothing may be written during the wait.
     pub async fn wait_replicated(&self, patience: Duration) {
         wait::until("all replicas are level", patience, || async {
             let mut seen = BTreeMap::<u64, Vec<metrics::Replica>>::new();
@@ -180,7 +183,8 @@ impl TestCluster {
         .await;
     }
 
-    /// Runs `miraft` with these words and the addresses of the meta nodes, as a person does.
+    /// Runs the `miraft` command line with the space-separated arguments `words` against this cluster's meta
+    /// nodes.
     pub fn miraft(&self, words: &str) -> Result<String, String> {
         let meta = self.meta_addresses().join(",");
         crate::miraft(words.split(' ').chain(["--meta", &meta]))
@@ -211,17 +215,18 @@ impl Drop for TestCluster {
     }
 }
 
-/// A cluster whose keys are spread over three groups, for tests of what that means to clients.
+/// Configures a cluster to spread its keys over three groups instead of one.
 pub fn three_groups(config: Config) -> Config {
     config.option(Role::Meta, "groups", 3)
 }
 
-/// One cluster for all tests of a binary that do it no harm. It lives while any of them runs.
+/// Returns the cluster shared by all non-destructive tests of a test binary. The cluster stops when the last
+/// of them ends.
 pub async fn shared() -> Arc<TestCluster> {
     shared_with(|config| config).await
 }
 
-/// As [`shared`], with changes, which are the same in all tests of the binary.
+/// Returns the shared cluster, configured by `change`. All tests of the binary must pass the same `change`.
 pub async fn shared_with(change: fn(Config) -> Config) -> Arc<TestCluster> {
     static SHARED: Mutex<Weak<TestCluster>> = Mutex::const_new(Weak::new());
     let mut shared = SHARED.lock().await;
@@ -233,7 +238,7 @@ pub async fn shared_with(change: fn(Config) -> Config) -> Arc<TestCluster> {
     started
 }
 
-/// A field of `INFO` or `CLUSTER INFO`.
+/// Runs `INFO` or `CLUSTER INFO` and returns the value of the field `name`.
 pub async fn info_field(connection: &mut Connection, command: &str, name: &str) -> io::Result<String> {
     let text = connection.run(command).await?.text();
     let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));

@@ -1,16 +1,16 @@
-//! Data directories that earlier builds left, kept in `tests/formats`.
+//! Unpacks the data directories written by earlier builds, which are archived in `tests/formats`.
 
 use std::{
     path::{Path, PathBuf},
     process::Command,
 };
 
-/// A file or directory below `tests/formats`.
+/// Returns the path of a file or directory in `tests/formats`.
 pub fn stored(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("formats").join(name)
 }
 
-/// Unpacks the directory of a `miraft dev` into `dir`. `archive` is its name, as in `0c22d61/three`.
+/// Unpacks an archived `miraft dev` data directory into `dir`. `archive` is a name such as `0c22d61/three`.
 pub fn unpack(archive: &str, dir: &Path) {
     std::fs::create_dir_all(dir).unwrap();
     let mut tar = Command::new("tar");

@@ -1,12 +1,12 @@
-//! What clients asked and were told, and whether one copy of the data could have answered so.
+//! Records the clients' operations with their outcomes, and checks that the history is linearizable.
 //!
-//! Every key is an integer that is set, read and incremented. What is set is unique over the
-//! history, so a read tells which write it saw.
+//! Every key holds an integer that clients set, read and increment. Each SET writes a value that is unique in
+//! the history, so a read shows which write it saw.
 //!
-//! The outcome of an operation is one of three, and confusing them hides bugs:
+//! An operation has one of three outcomes, and confusing them hides bugs:
 //! - *done*: the reply arrived;
-//! - *refused*: the server said that nothing was or will be done;
-//! - *unknown*: neither. It may take effect at any later time, or never.
+//! - *refused*: the server replied with an error that guarantees that the operation has no effect;
+//! - *unknown*: neither. The operation may take effect at any later time, or never.
 
 mod check;
 mod model;
@@ -18,10 +18,10 @@ use tokio::time::Instant;
 use crate::resp::Value;
 pub use check::{Summary, Violation};
 
-/// First words of errors that promise that nothing was or will be done.
+/// The error codes that guarantee that a command was not executed and never will be.
 const REFUSALS: [&str; 4] = ["CLUSTERDOWN", "OVERLOADED", "MISCONF", "OOM"];
 
-/// What a client asks of a key.
+/// A client's operation on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
     Set(i64),
@@ -29,23 +29,23 @@ pub enum Operation {
     Incr,
 }
 
-/// What a client knows afterwards.
+/// The result of an operation, as far as the client knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// With the value: what was read, or the sum; nothing for a set.
+    /// The operation succeeded. Contains the value that GET or INCR returned, and `None` for SET.
     Done(Option<i64>),
     Refused,
     Unknown,
 }
 
 impl Outcome {
-    /// What a reply proves.
+    /// Classifies the reply to `operation` as done, refused or unknown.
     pub fn of(operation: Operation, reply: &Value) -> Self {
         match (operation, reply) {
             (Operation::Set(_), Value::Status(ok)) if ok == "OK" => Self::Done(None),
             (Operation::Incr, Value::Int(sum)) => Self::Done(Some(*sum)),
             (Operation::Get, Value::Nil) => Self::Done(None),
-            // Everything stored is a number. Anything else counts as one that nobody wrote.
+            // Clients only store numbers, so treat any other value as a number that was never written.
             (Operation::Get, Value::Bulk(_)) => Self::Done(Some(reply.text().parse().unwrap_or(i64::MIN))),
             (_, Value::Error(text)) if REFUSALS.iter().any(|word| text.starts_with(word)) => Self::Refused,
             _ => Self::Unknown,
@@ -63,23 +63,23 @@ struct Entry {
     returned: Instant,
 }
 
-/// A history, in any order.
+/// The recorded operations of all clients, in no particular order.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     entries: Vec<Entry>,
 }
 
-/// What must be true of a counter that was only incremented.
+/// The counts of increments that bound the final value of a counter key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Increments that were acknowledged.
+    /// The number of increments that were acknowledged.
     pub done: i64,
-    /// Increments that may have been executed.
+    /// The number of increments whose outcome is unknown.
     pub unknown: i64,
 }
 
 impl History {
-    /// Adds an operation that was called at `called` and whose outcome is known now.
+    /// Records an operation that started at `called` and has just ended.
     pub fn record(
         &mut self,
         client: u32,
@@ -91,7 +91,7 @@ impl History {
         self.record_at(client, key, operation, outcome, called..Instant::now());
     }
 
-    /// As [`History::record`], where the caller keeps the time.
+    /// Records an operation with start and end times supplied by the caller.
     pub fn record_at(
         &mut self,
         client: u32,
@@ -103,7 +103,7 @@ impl History {
         self.entries.push(Entry { client, key: key.to_owned(), operation, outcome, called, returned });
     }
 
-    /// Adds all of `other`.
+    /// Adds all operations of `other` to this history.
     pub fn merge(&mut self, mut other: History) {
         self.entries.append(&mut other.entries);
     }
@@ -116,12 +116,12 @@ impl History {
         self.entries.is_empty()
     }
 
-    /// Operations whose outcome nobody knows.
+    /// Returns the number of operations whose outcome is unknown.
     pub fn unknown(&self) -> usize {
         self.entries.iter().filter(|entry| entry.outcome == Outcome::Unknown).count()
     }
 
-    /// All keys, each once.
+    /// Returns the distinct keys of the history, sorted.
     pub fn keys(&self) -> Vec<String> {
         let mut keys: Vec<String> = self.entries.iter().map(|entry| entry.key.clone()).collect();
         keys.sort_unstable();
@@ -129,7 +129,7 @@ impl History {
         keys
     }
 
-    /// The increments of each key that was incremented.
+    /// Returns the counts of acknowledged and unknown increments for each incremented key.
     pub fn tallies(&self) -> BTreeMap<String, Tally> {
         let mut tallies = BTreeMap::<String, Tally>::new();
         for entry in self.entries.iter().filter(|entry| entry.operation == Operation::Incr) {
@@ -143,7 +143,7 @@ impl History {
         tallies
     }
 
-    /// Whether each key behaved as one copy would.
+    /// Checks that the history of every key is linearizable.
     pub fn check(&self) -> Result<Summary, Violation> {
         check::check(&self.entries)
     }

@@ -1,4 +1,5 @@
-//! Hosts that each run `miraft server`, with the default ports. Every host is a loopback address of its own.
+//! Simulates several hosts that each run `miraft server` on the default ports, by giving each its own
+//! loopback address.
 
 use std::{
     fs::File,
@@ -14,18 +15,18 @@ use crate::{binary, resp::Connection, wait};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The hosts of one test, by numbers from 1. Dropping it kills what runs.
+/// The hosts of one test, numbered from 1. Dropping this value kills all their processes.
 pub struct Hosts {
-    /// `127.a.b.`, for this test alone.
+    /// The address prefix `127.a.b.`, chosen at random for this test.
     network: String,
-    /// The first hosts, which are in `join` on all of them.
+    /// The number of founding hosts, whose addresses every host gets in its `join` option.
     first: u8,
     dir: TempDir,
     running: Vec<(u8, Child)>,
 }
 
 impl Hosts {
-    /// The cluster begins with so many hosts.
+    /// Prepares a cluster with `first` founding hosts, without starting them.
     pub fn new(first: u8) -> Self {
         Self { network: network(), first, dir: tempfile::tempdir().unwrap(), running: Vec::new() }
     }
@@ -46,17 +47,17 @@ impl Hosts {
         self.dir().join(format!("{host}.log"))
     }
 
-    /// What `join` says.
+    /// Returns the value of the `join` option: the addresses of the founding hosts.
     pub fn join(&self) -> String {
         (1..=self.first).map(|host| self.address(host)).collect::<Vec<_>>().join(",")
     }
 
-    /// All hosts get other addresses. None may run.
+    /// Gives all hosts new addresses. All hosts must be stopped.
     pub fn move_elsewhere(&mut self) {
         self.network = network();
     }
 
-    /// Starts the first hosts, and waits until the meta node of each has a vote.
+    /// Starts the founding hosts and waits until the meta node of each is a voter.
     pub async fn form(&mut self) {
         (1..=self.first).for_each(|host| self.start(host));
         for host in 1..=self.first {
@@ -64,7 +65,8 @@ impl Hosts {
         }
     }
 
-    /// `miraft server`, as on the first hosts. On one machine each must keep to its own address.
+    /// Starts `miraft server` on `host`. The listeners bind to the host's own address, because all hosts
+    /// share one machine.
     pub fn start(&mut self, host: u8) {
         let own = self.address(host);
         let mut command = Command::new(binary("miraft"));
@@ -77,14 +79,14 @@ impl Hosts {
         self.spawn(host, command);
     }
 
-    /// Runs another program on the host.
+    /// Starts `command` as a process of `host`, with its output appended to the host's log.
     pub fn spawn(&mut self, host: u8, mut command: Command) {
         let log = File::options().create(true).append(true).open(self.log(host)).unwrap();
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.running.push((host, command.spawn().unwrap()));
     }
 
-    /// SIGKILL to everything on the host.
+    /// Kills all processes of the host with SIGKILL.
     pub fn kill(&mut self, host: u8) {
         for (_, mut child) in self.running.extract_if(.., |(of, _)| *of == host) {
             child.kill().unwrap();
@@ -92,7 +94,7 @@ impl Hosts {
         }
     }
 
-    /// SIGTERM to everything on the host, and waits until it has ended well.
+    /// Sends SIGTERM to all processes of the host and waits until they exit successfully.
     pub async fn stop(&mut self, host: u8) {
         let of_host: Vec<_> = self.running.extract_if(.., |(of, _)| *of == host).collect();
         for (_, mut child) in of_host {
@@ -103,7 +105,8 @@ impl Hosts {
         }
     }
 
-    /// A client of the host's cluster listener, once it has every key.
+    /// Returns a connection to the host's cluster listener, once CLUSTER INFO reports `cluster_state:ok`
+    /// there.
     pub async fn client(&self, host: u8) -> Connection {
         let address = format!("{}:6379", self.address(host));
         wait::until("the cluster is whole", PATIENCE, async || {
@@ -118,7 +121,7 @@ impl Hosts {
         .await
     }
 
-    /// Waits until the meta node of the host has a vote. Answers how many members its group has.
+    /// Waits until the host's meta node is a voter. Returns the number of members of the meta group.
     pub async fn wait_for_vote(&self, host: u8) -> usize {
         let meta = self.meta(host);
         wait::until("its meta node has a vote", PATIENCE, async || {
@@ -131,17 +134,17 @@ impl Hosts {
         .await
     }
 
-    /// Where the host serves plain clients.
+    /// Returns the address of the host's plain listener.
     pub fn plain(&self, host: u8) -> String {
         format!("{}:6380", self.address(host))
     }
 
-    /// The meta node of the host.
+    /// Returns the address of the host's meta node.
     pub fn meta(&self, host: u8) -> String {
         format!("{}:7300", self.address(host))
     }
 
-    /// All logs, one after the other.
+    /// Returns the logs of all hosts, concatenated.
     pub fn logs(&self) -> String {
         (1..=self.first + 1).map(|host| text(&self.log(host))).collect()
     }
@@ -161,7 +164,7 @@ fn network() -> String {
     format!("127.{}.{}.", 1 + random % 250, random / 250 % 250)
 }
 
-/// The file, or nothing where there is none.
+/// Returns the content of a file, or an empty string if it cannot be read.
 pub fn text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }

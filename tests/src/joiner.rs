@@ -1,4 +1,4 @@
-//! A meta node beside the cluster that waits to be added to its meta group.
+//! Starts an extra meta node that waits to be added to a test cluster's meta group.
 
 use std::{
     net::TcpListener,
@@ -9,10 +9,10 @@ use tempfile::TempDir;
 
 use crate::binary;
 
-/// Dropping it kills it.
+/// A meta node process that waits to be added to the meta group. Dropping this value kills the process.
 pub struct Joiner {
     child: Child,
-    /// host:port of its gRPC listener.
+    /// The host:port of the meta node's gRPC listener.
     pub address: String,
     _dir: TempDir,
 }

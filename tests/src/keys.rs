@@ -1,4 +1,4 @@
-//! Keys that are written in batches, and are to be there whatever happens in between.
+//! Writes keys in batches and later verifies that they survived the faults of a test.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(60);
 const KEYS_IN_BATCH: usize = 40;
 
-/// What was written, and is expected to be there.
+/// The batches of keys that were written and must still exist.
 #[derive(Debug, Default)]
 pub struct Keys {
-    /// Batches so far, each under a number of its own.
+    /// The number of batches written so far, which is also the number of the next batch.
     written: usize,
     expected: Vec<usize>,
 }
 
-/// Batches up to some moment.
+/// A point in time, expressed as the number of batches written until then.
 #[derive(Debug, Clone, Copy)]
 pub struct Moment(usize);
 
@@ -27,12 +27,12 @@ impl Keys {
         Moment(self.written)
     }
 
-    /// What was written since is not expected any more: no directory has it.
+    /// Stops expecting the batches written since `moment`, because the test has destroyed every copy of them.
     pub fn forget_since(&mut self, Moment(moment): Moment) {
         self.expected.retain(|batch| *batch < moment);
     }
 
-    /// Writes a batch through the plain listener at `proxy`, as soon as it takes writes.
+    /// Writes a batch of keys through the plain listener at `proxy`, retrying until all writes succeed.
     pub async fn write(&mut self, proxy: &str) {
         let batch = self.written;
         let sets: Vec<_> =
@@ -42,7 +42,7 @@ impl Keys {
         self.expected.push(batch);
     }
 
-    /// Panics if a key is not there once `proxy` answers for all of them.
+    /// Reads all expected keys through `proxy`, retrying on errors, and panics if a key is missing or wrong.
     pub async fn assert_there(&self, proxy: &str) {
         let expected = self.expected.iter().flat_map(|batch| keys_of(*batch).map(move |key| (key, batch)));
         let expected: Vec<(String, String)> = expected.map(|(key, batch)| (key, batch.to_string())).collect();
@@ -58,7 +58,7 @@ fn keys_of(batch: usize) -> impl Iterator<Item = String> {
     (0..KEYS_IN_BATCH).map(move |number| format!("batch:{batch}:{number}"))
 }
 
-/// The replies to all commands, once none of them is an error.
+/// Sends the commands as a pipeline, retrying until no reply is an error, and returns the replies.
 async fn answers(proxy: &str, commands: &[Vec<u8>]) -> Vec<Value> {
     wait::until("all keys are served", PATIENCE, async || {
         let mut connection = Connection::open(proxy).await.map_err(|error| error.to_string())?;

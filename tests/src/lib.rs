@@ -1,19 +1,19 @@
-//! What the tests of a whole cluster share.
+//! Shared helpers for the tests that run a complete cluster.
 //!
-//! - [`clock`]: wall clocks that are wrong.
-//! - [`formats`]: directories that earlier builds left.
-//! - [`history`]: what clients asked and were told, and whether it is linearizable.
-//! - [`hosts`]: hosts that each run `miraft server`.
+//! - [`clock`]: shifted wall clocks for child processes.
+//! - [`formats`]: data directories written by earlier builds.
+//! - [`history`]: recorded client operations and the linearizability check.
+//! - [`hosts`]: simulated hosts that each run `miraft server`.
 //! - [`joiner`]: a meta node that waits to be added.
-//! - [`keys`]: keys that are to be found again.
-//! - [`load`]: clients that ask, through every fault.
-//! - [`resp`]: a Redis client that shows each byte; it shares no code with the product.
-//! - [`real_redis`]: a real redis-server beside the cluster.
-//! - [`relay`]: a slow network between two processes.
-//! - [`sim`]: the whole cluster in one deterministic process.
+//! - [`keys`]: keys that must survive faults.
+//! - [`load`]: clients that keep sending commands during faults.
+//! - [`resp`]: a minimal Redis client that shares no code with the product.
+//! - [`real_redis`]: a real redis-server for comparisons.
+//! - [`relay`]: a slow network link between two processes.
+//! - [`sim`]: the complete cluster in one deterministic process.
 //! - [`cluster`]: a cluster in a temporary directory.
-//! - [`python`]: the Python that the tests use.
-//! - [`wait`]: waiting on a condition, with a deadline.
+//! - [`python`]: the Python interpreter that the tests use.
+//! - [`wait`]: waiting for a condition, with a timeout.
 
 pub mod clock;
 pub mod cluster;
@@ -36,7 +36,8 @@ use std::{
     process::Command,
 };
 
-/// A binary of this repository, where the build leaves it: above the tests. Panics if it is not there.
+/// Returns the path of one of this repository's binaries in the target directory. Panics if it has not been
+/// built.
 pub fn binary(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let binary = test.parent().and_then(Path::parent).unwrap().join(name);
@@ -44,7 +45,8 @@ pub fn binary(name: &str) -> PathBuf {
     binary
 }
 
-/// Runs `miraft` with these arguments, as a person does. Answers what it prints, or what it complains of.
+/// Runs `miraft` with these arguments. Returns its standard output on success, and its exit status and all
+/// output on failure.
 pub fn miraft<A: AsRef<OsStr>>(arguments: impl IntoIterator<Item = A>) -> Result<String, String> {
     let output = Command::new(binary("miraft")).args(arguments).output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -54,7 +56,7 @@ pub fn miraft<A: AsRef<OsStr>>(arguments: impl IntoIterator<Item = A>) -> Result
     }
 }
 
-/// Copies a directory as it is.
+/// Copies a directory recursively, preserving file attributes.
 pub fn copy_directory(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status().unwrap();
     assert!(copied.success(), "{} cannot be copied", from.display());

@@ -1,8 +1,8 @@
-//! Clients under load, through every fault, each recording what it was told.
+//! Generates load during faults, with clients that record every operation and its outcome.
 //!
-//! A client sends one command at a time. It stays with its proxy until the connection is lost, then
-//! goes to the next one, as a client behind a list of addresses does. Keys change as the load goes
-//! on, so that no key's history grows beyond what the checker takes lightly.
+//! A client sends one command at a time. It uses one proxy until the connection is lost and then tries the
+//! next, like a real client with a list of addresses. The set of keys rotates over time, so that each key's
+//! history stays short enough to check quickly.
 
 mod client;
 
@@ -23,28 +23,28 @@ use crate::{
 };
 use client::Client;
 
-/// What load to make.
+/// The parameters of a generated load.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Proxies, host:port; client `i` starts at `proxies[i % n]`.
+    /// The host:port of each proxy. Client `i` starts with `proxies[i % n]`.
     pub proxies: Vec<String>,
     pub clients: u32,
-    /// Between two operations of one client.
+    /// The interval between two operations of one client.
     pub pace: Duration,
-    /// Keys in use at a time; half of them are counters.
+    /// The number of keys in use at a time. Half of them are counters.
     pub keys: u64,
-    /// Operations on each key, about.
+    /// The approximate number of operations on a key before the load rotates to new keys.
     pub operations_per_key: u64,
-    /// Ends by itself after so many operations of all clients.
+    /// The total number of operations after which the load stops by itself.
     pub operations_max: u64,
-    /// A command without a reply for so long is given up: its outcome is unknown.
+    /// The timeout of a command. A command that times out has an unknown outcome.
     pub patience: Duration,
-    /// Distinguishes the keys of several loads on one cluster.
+    /// The key prefix, which separates several loads on one cluster.
     pub prefix: &'static str,
 }
 
 impl Plan {
-    /// Twelve clients that together send some 2,000 operations per second.
+    /// Returns the default plan: twelve clients that together send about 2,000 operations per second.
     pub fn new(proxies: Vec<String>) -> Self {
         Self {
             proxies,
@@ -59,7 +59,7 @@ impl Plan {
     }
 }
 
-/// Shared by the clients of a load.
+/// The state shared by all clients of a load.
 struct Shared {
     plan: Plan,
     started: AtomicU64,
@@ -67,27 +67,27 @@ struct Shared {
     stop: AtomicBool,
 }
 
-/// A load that runs.
+/// A handle to the running clients of a load.
 pub struct Load {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<ClientReport>>,
 }
 
-/// What one client went through.
+/// The operations, errors and pauses that one client observed.
 #[derive(Debug)]
 pub struct ClientReport {
     pub history: History,
-    /// Proxies it used, in order.
+    /// The proxies that the client connected to, in order.
     pub proxies: Vec<String>,
-    /// Error replies, and what they answered to.
+    /// The error replies that the client received, each with its command.
     pub errors: Vec<String>,
-    /// Longest time from one successful write (or the start) to the next.
+    /// The longest time from one successful write (or the start) to the next.
     pub write_gap: Duration,
-    /// Operations that ended without a reply.
+    /// The number of operations that got no reply.
     pub lost_replies: u64,
 }
 
-/// What all clients went through.
+/// The merged history and the reports of all clients of a load.
 #[derive(Debug, Default)]
 pub struct Report {
     pub history: History,
@@ -107,19 +107,19 @@ impl Load {
         Self { clients: (1..=clients).map(spawn).collect(), shared }
     }
 
-    /// Successful writes so far.
+    /// Returns the number of successful writes so far.
     pub fn written(&self) -> u64 {
         self.shared.written.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more writes succeeded.
+    /// Waits until `count` more writes have succeeded.
     pub async fn more_writes(&self, count: u64) {
         let goal = self.written() + count;
         let what = format!("{count} more writes");
         wait::until_true(&what, Duration::from_secs(40), || async { self.written() >= goal }).await;
     }
 
-    /// Ends the load; each client finishes its operation first.
+    /// Stops the load and returns its report. Each client finishes its current operation first.
     pub async fn stop(self) -> Report {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut report = Report::default();
@@ -133,30 +133,30 @@ impl Load {
 }
 
 impl Report {
-    /// Error replies of all clients.
+    /// Returns the error replies of all clients.
     pub fn errors(&self) -> Vec<&str> {
         self.clients.iter().flat_map(|client| &client.errors).map(String::as_str).collect()
     }
 
-    /// Operations without a reply, of all clients.
+    /// Returns the total number of operations that got no reply.
     pub fn lost_replies(&self) -> u64 {
         self.clients.iter().map(|client| client.lost_replies).sum()
     }
 
-    /// Longest pause of the writes of any client that never used one of `lost`.
+    /// Returns the longest pause between writes among the clients that never used a proxy in `lost`.
     pub fn write_gap_away_from(&self, lost: &[String]) -> Duration {
         let stayed =
             self.clients.iter().filter(|client| !client.proxies.iter().any(|proxy| lost.contains(proxy)));
         stayed.map(|client| client.write_gap).max().unwrap_or_default()
     }
 
-    /// Longest pause of the writes of any client.
+    /// Returns the longest pause between the writes of any client.
     pub fn write_gap(&self) -> Duration {
         self.write_gap_away_from(&[])
     }
 
-    /// Reads every key that was used and adds the answers to the history: what was acknowledged and
-    /// is gone then has no place in it.
+    /// Reads every key of the history and records the reads, so that a lost acknowledged write fails the
+    /// linearizability check.
     pub async fn read_back(&mut self, proxy: &str) -> std::io::Result<()> {
         let mut connection = Connection::open(proxy).await?;
         for key in self.history.keys() {
@@ -171,8 +171,8 @@ impl Report {
         Ok(())
     }
 
-    /// Panics unless the history is linearizable and the counters hold what was acknowledged.
-    /// Call [`Report::read_back`] first.
+    /// Panics unless the history is linearizable and each counter includes every acknowledged increment. Call
+    /// [`Report::read_back`] first.
     pub async fn assert_consistent(&self, proxy: &str) {
         let summary = self.history.check().unwrap_or_else(|violation| panic!("{violation}"));
         eprintln!(

@@ -1,11 +1,12 @@
-//! The Python that `./run test` prepares, with the client libraries of `python/requirements.txt`.
+//! Locates the Python environment that `./run test` prepares with the client libraries of
+//! `python/requirements.txt`.
 
 use std::path::PathBuf;
 
-/// Its executable.
+/// Returns the path of the Python executable.
 ///
 /// # Panics
-/// If there is none.
+/// Panics if the environment has not been prepared.
 pub fn python() -> PathBuf {
     if let Some(python) = std::env::var_os("MIRAFT_PYTHON") {
         return python.into();
@@ -17,10 +18,11 @@ pub fn python() -> PathBuf {
     python
 }
 
-/// The Python beside it, for packages that want redis-py 5 (`python/requirements-redis5.txt`).
+/// Returns the Python executable of the second environment, for packages that need redis-py 5
+/// (`python/requirements-redis5.txt`).
 ///
 /// # Panics
-/// If there is none.
+/// Panics if the environment has not been prepared.
 pub fn python_with_redis5() -> PathBuf {
     let python = python().with_file_name("../redis5/bin/python");
     assert!(python.exists(), "no Python with redis-py 5: `./run test` prepares one");

@@ -1,4 +1,4 @@
-//! A real redis-server beside the cluster.
+//! Runs a real redis-server for tests that compare with Redis or exchange data with it.
 
 use std::{
     net::TcpListener,
@@ -10,16 +10,17 @@ use tempfile::TempDir;
 
 use crate::{resp::Connection, wait};
 
-/// Without persistence. Dropping it ends it.
+/// A redis-server process without persistence. Dropping this value kills the process.
 pub struct RealRedis {
     child: Child,
-    /// host:port
+    /// The host:port on which the redis-server listens.
     pub address: String,
     _dir: TempDir,
 }
 
 impl RealRedis {
-    /// On a free port, with further options.
+    /// Starts a redis-server on a free port with the extra command-line `options`, and waits until it
+    /// replies.
     pub async fn start(options: &[&str]) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
         let dir = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! A TCP relay that holds what it passes on back for a random while, in both directions: a slow
-//! network between two processes of a test.
+//! A TCP relay that delays data by a random time in both directions, to simulate a slow network between two
+//! processes.
 
 use std::{
     net::SocketAddr,
@@ -21,10 +21,10 @@ use tokio::{
 
 use crate::sim::rng::Rng;
 
-/// Chunks on their way through one direction of a connection.
+/// The maximum number of chunks queued in one direction of a connection.
 const CHUNKS_QUEUED: usize = 1024;
 
-/// Lives as long as the runtime it was started on.
+/// A running TCP relay. It stops with the tokio runtime that started it.
 pub struct Relay {
     address: SocketAddr,
     target: Arc<OnceLock<String>>,
@@ -32,7 +32,8 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Listens on a free port. Each chunk is held back for a random time in `delay_ms`; the order stays.
+    /// Starts a relay on a free port. Each chunk is delayed by a random time in `delay_ms`, and the order is
+    /// preserved.
     pub async fn start(delay_ms: RangeInclusive<u64>) -> std::io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let relay =
@@ -45,12 +46,13 @@ impl Relay {
         self.address.to_string()
     }
 
-    /// How many connections were passed on.
+    /// Returns the number of connections that were forwarded.
     pub fn accepted(&self) -> u64 {
         self.accepted.load(Ordering::Relaxed)
     }
 
-    /// Where connections lead; until this is set they are closed.
+    /// Sets the address to which connections are forwarded. Until then, the relay closes incoming
+    /// connections.
     pub fn lead_to(&self, target: String) {
         let _only_the_first_counts = self.target.set(target);
     }

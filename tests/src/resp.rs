@@ -1,5 +1,5 @@
-//! A Redis client that shows each byte. It parses replies by itself, so that a mistake in the
-//! product's own codec cannot hide.
+//! A minimal Redis client that exposes the exact RESP type of each reply. It has its own parser, so that it
+//! does not share a bug with the product's codec.
 
 use std::{fmt, io, time::Duration};
 
@@ -10,11 +10,11 @@ use tokio::{
     time::timeout,
 };
 
-/// No reply takes longer, not even one that waits for a failover.
+/// The timeout for a reply, long enough to cover a failover.
 const PATIENCE: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 64 << 10;
 
-/// A reply, as it was on the wire.
+/// A reply, with the RESP type that it had on the wire.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     Nil,
@@ -39,7 +39,7 @@ impl Value {
         }
     }
 
-    /// The content of a string of any kind.
+    /// Returns the bytes of a bulk, verbatim or simple string, or of a double.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
             Value::Bulk(bytes) | Value::Verbatim(bytes) => Some(bytes),
@@ -67,7 +67,7 @@ impl Value {
     }
 }
 
-/// Short: `OK`, `3`, `nil`, `[a b]`, `-ERR …`.
+/// Formats a reply compactly: `OK`, `3`, `nil`, `[a b]`, `-ERR …`.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -89,12 +89,13 @@ fn list<'a>(f: &mut fmt::Formatter<'_>, items: impl Iterator<Item = &'a Value>) 
     write!(f, "[{}]", items.join(" "))
 }
 
-/// The reply to a command of words separated by blanks, as text; panics if there is none.
+/// Sends a command given as space-separated words and returns the reply as text. Panics if no reply arrives.
 pub async fn run(client: &mut Connection, command: &str) -> String {
     client.run(command).await.unwrap().to_string()
 }
 
-/// `script` holds lines of `command => reply`; panics at the first other reply.
+/// Runs a script of `command => reply` lines, and panics at the first reply that differs from the expected
+/// one.
 pub async fn play(client: &mut Connection, script: &str) {
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (command, expected) = line.split_once(" => ").unwrap();
@@ -102,7 +103,7 @@ pub async fn play(client: &mut Connection, script: &str) {
     }
 }
 
-/// One connection.
+/// A client connection to a RESP server.
 pub struct Connection {
     stream: TcpStream,
     buffer: BytesMut,
@@ -121,7 +122,7 @@ impl Connection {
         self.read().await
     }
 
-    /// As [`Connection::call`], of words separated by blanks.
+    /// Sends a command given as space-separated words and waits for its reply.
     pub async fn run(&mut self, command: &str) -> io::Result<Value> {
         self.call(command.split_whitespace()).await
     }
@@ -143,7 +144,7 @@ impl Connection {
         replies
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes without encoding them.
     pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         timeout(PATIENCE, self.stream.write_all(bytes)).await?
     }
@@ -153,7 +154,7 @@ impl Connection {
         next(&mut self.stream.split().0, &mut self.buffer).await
     }
 
-    /// Waits until the other side closes; fails when more bytes come first.
+    /// Waits until the server closes the connection. Fails if more bytes arrive first.
     pub async fn closed(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             return Err(io::Error::other("unread bytes"));
@@ -167,7 +168,7 @@ impl Connection {
     }
 }
 
-/// Reads one reply; `buffer` keeps what came behind it.
+/// Reads one reply from `stream`, and leaves any bytes that follow it in `buffer`.
 pub(crate) async fn next(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<Value> {
     loop {
         let mut cursor = Cursor { bytes: buffer, at: 0 };
@@ -183,7 +184,7 @@ pub(crate) async fn next(stream: &mut (impl AsyncRead + Unpin), buffer: &mut Byt
     }
 }
 
-/// A command as an array of bulk strings.
+/// Encodes a command as a RESP array of bulk strings.
 pub fn encode<A: AsRef<[u8]>>(command: impl IntoIterator<Item = A>) -> Vec<u8> {
     let (mut out, mut count) = (Vec::new(), 0);
     for argument in command {
@@ -203,7 +204,7 @@ struct Cursor<'a> {
     at: usize,
 }
 
-/// Each returns `None` while bytes are missing.
+/// Parsing methods. Each returns `None` if the input is incomplete.
 impl Cursor<'_> {
     fn value(&mut self) -> io::Result<Option<Value>> {
         let Some((kind, line)) = self.line()? else { return Ok(None) };

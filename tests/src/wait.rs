@@ -1,4 +1,4 @@
-//! Waiting on a condition. Nothing in the tests sleeps in the hope that something is done by then.
+//! Polls a condition until it holds or a timeout expires. Tests use this instead of fixed sleeps.
 
 use std::{fmt::Display, time::Duration};
 
@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Asks until the answer is `Ok`; panics with the last complaint at the deadline.
+/// Calls `ask` repeatedly until it returns `Ok`. Panics with the last error once `patience` has elapsed.
 pub async fn until<T, E: Display>(
     what: &str,
     patience: Duration,
@@ -24,7 +24,7 @@ pub async fn until<T, E: Display>(
     }
 }
 
-/// Waits until `holds` says true; panics at the deadline.
+/// Waits until `holds` returns true. Panics once `patience` has elapsed.
 pub async fn until_true(what: &str, patience: Duration, mut holds: impl AsyncFnMut() -> bool) {
     until(what, patience, async || if holds().await { Ok(()) } else { Err("it does not hold") }).await;
 }

@@ -1,4 +1,4 @@
-//! What storage nodes report about their replicas, from their Prometheus listeners.
+//! Reads the state of replicas from the Prometheus metrics of storage nodes.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -11,16 +11,16 @@ use tokio::{
 const PATIENCE: Duration = Duration::from_secs(3);
 const LEADER: &str = "miraft_storage_group_leader";
 
-/// A replica as its node reports it.
+/// The metrics that a storage node reports for one replica.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Replica {
     pub applied_index: u64,
     pub keys: u64,
-    /// It votes, in a membership that is not changing.
+    /// True if the replica is a voter and its group's membership is not changing.
     pub votes: bool,
 }
 
-/// Text of `GET path`.
+/// Sends an HTTP GET request for `path` and returns the body of the response.
 pub async fn http_get(address: &str, path: &str) -> io::Result<String> {
     timeout(PATIENCE, async {
         let mut stream = TcpStream::connect(address).await?;
@@ -37,12 +37,12 @@ pub async fn http_get(address: &str, path: &str) -> io::Result<String> {
     .await?
 }
 
-/// The replicas of a storage node by group.
+/// Returns the metrics of each replica on a storage node, keyed by group id.
 pub async fn replicas(address: &str) -> io::Result<BTreeMap<u64, Replica>> {
     Ok(parse(&http_get(address, "/metrics").await?))
 }
 
-/// The groups that a storage node leads.
+/// Returns the ids of the groups that a storage node leads.
 pub async fn led_groups(address: &str) -> io::Result<Vec<u64>> {
     let text = http_get(address, "/metrics").await?;
     let led = text.lines().filter_map(reading);

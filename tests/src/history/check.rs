@@ -1,4 +1,4 @@
-//! Linearizability, key by key: a history is linearizable if and only if each of its keys is.
+//! Checks linearizability key by key: a history is linearizable if and only if the history of each key is.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -11,14 +11,14 @@ use tokio::time::Instant;
 
 use super::{Entry, Operation, Outcome, model};
 
-/// Per key. A key of a thousand operations takes milliseconds.
+/// The timeout for checking one key. A key with a thousand operations takes milliseconds.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Lines of a violation that are shown.
+/// The maximum number of operations printed for a violation.
 const SHOWN_MAX: usize = 60;
 
 type Checked = porcupine_rs::Operation<model::Key>;
 
-/// What was found in order.
+/// The counts of keys and operations in a history that passed the check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Summary {
     pub keys: usize,
@@ -26,13 +26,13 @@ pub struct Summary {
     pub unknown: usize,
 }
 
-/// A key that no single copy could have answered for.
+/// A key whose history is not linearizable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     pub key: String,
-    /// The part of its history around the operation that has no place.
+    /// An excerpt of the key's history around the operation that could not be linearized.
     pub history: String,
-    /// The checker gave up instead of proving it.
+    /// True if the checker timed out instead of proving a violation.
     pub gave_up: bool,
 }
 
@@ -70,9 +70,9 @@ fn check_key(key: &str, entries: &[&Entry], start: Instant) -> Result<(), Violat
     Err(Violation { key: key.to_owned(), history: explain(&operations), gave_up })
 }
 
-/// Leaves out what constrains nothing: refused operations, reads without an answer, and sets of
-/// unknown outcome whose value nobody saw (they may have come last, or never). An increment of
-/// unknown outcome stays, and so do all sets of a key that was incremented as well: the sum shows
+/// Filters out the operations that cannot affect the check: refused operations, reads without a reply, and
+/// SETs of unknown outcome whose value no client saw (they may have run last, or never). Increments of
+/// unknown outcome are kept, and so are all SETs of a key that was also incremented, because the sum reveals
 /// them.
 fn that_count<'a>(entries: &'a [&'a Entry]) -> impl Iterator<Item = &'a Entry> {
     let seen: HashSet<i64> = entries
@@ -106,7 +106,7 @@ fn checked(entry: &Entry, start: Instant) -> Checked {
     }
 }
 
-/// The operations around the first one that the longest consistent prefix leaves out.
+/// Formats the operations around the first one that is missing from the longest linearizable prefix.
 fn explain(operations: &[Checked]) -> String {
     let (_, info) = check_operations_info_timeout(operations, PATIENCE);
     let longest = info.partial_linearizations.iter().flatten().max_by_key(|order| order.len());
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
     use crate::resp::Value;
 
-    /// (client, operation, outcome, called ms, returned ms)
+    /// One operation of a test history: (client, operation, outcome, start in ms, end in ms).
     type Row = (u32, Operation, Outcome, u64, u64);
 
     fn verdict(rows: &[Row]) -> Result<Summary, Violation> {

@@ -1,10 +1,10 @@
-//! One key: an integer, or nothing.
+//! The sequential model for the linearizability checker: one key that holds an integer or is absent.
 
 use porcupine_rs::Model;
 
 use super::{Operation, Outcome};
 
-/// What was asked, and the answer where there is one.
+/// An operation on the key together with its outcome.
 #[derive(Debug, Clone)]
 pub struct Step {
     pub operation: Operation,

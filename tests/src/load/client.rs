@@ -1,4 +1,4 @@
-//! One client of a load.
+//! One load-generating client, which sends random SET, GET and INCR commands and records their outcomes.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ use crate::{
     sim::rng::Rng,
 };
 
-/// Between attempts to connect to the next proxy.
+/// The pause after a failed connection attempt, before trying the next proxy.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -24,7 +24,7 @@ pub(super) struct Client {
     shared: Arc<Shared>,
     random: Rng,
     connection: Option<Connection>,
-    /// Of the proxy in use, into `plan.proxies`.
+    /// The index of the current proxy in `plan.proxies`.
     at: usize,
     writes: i64,
     last_write: Instant,
@@ -69,7 +69,8 @@ impl Client {
         self.report
     }
 
-    /// Connects if need be, to the next proxy after a failure.
+    /// Connects unless already connected, and returns true on success. After a failure the next attempt uses
+    /// the next proxy.
     async fn connected(&mut self) -> bool {
         if self.connection.is_some() {
             return true;
@@ -113,7 +114,8 @@ impl Client {
         }
     }
 
-    /// Even keys are registers, odd ones counters; two writes to a read.
+    /// Picks a random key and operation: two writes for each read. Even keys are written with SET, odd keys
+    /// with INCR.
     fn choose(&mut self, number: u64) -> (String, Operation) {
         let plan = &self.shared.plan;
         let generation = number / (plan.keys * plan.operations_per_key);

@@ -1,4 +1,4 @@
-//! Clients: what they ask, what they are told.
+//! The simulated clients, which send commands and record their outcomes.
 
 use std::{
     cell::{Cell, RefCell},
@@ -22,53 +22,53 @@ use crate::{
     resp::Value,
 };
 
-/// Longer than a proxy tries.
+/// The client's timeout for a command. It exceeds the time for which a proxy retries.
 const PATIENCE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(300);
-/// A key is used for so long and then left, so that its history stays short.
+/// The time after which clients rotate to new keys, so that each key's history stays short.
 const EPOCH_MS: u64 = 4_000;
-/// Clients from this number on only read: they would notice a leader that is none any more, where
-/// one that writes gets stuck with it.
+/// The id of the first read-only client. Read-only clients can detect stale reads from a deposed leader, on
+/// which a writing client would just block.
 const FIRST_READER: u32 = 5;
 const REGISTERS: usize = 3;
 const COUNTERS: usize = 3;
-/// Time to live of registers, seconds: longer than a run, and shorter than a clock may be wrong by. One that expires
-/// early reads as if nothing had been written.
+/// The TTL of the keys written with SET, in seconds: longer than a run, but shorter than the largest clock
+/// error. A key that expires early thus shows up as a lost write.
 const LIFE_S: &str = "3600";
-/// Keys written before the storm, enough to reach every group.
+/// The number of keys written before the faults begin, enough to reach every group.
 const PROBES: usize = 16;
 
-/// Where the run is; each phase begins when the driver says so.
+/// The phase of a simulation run. The driver decides when each phase begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// The cluster comes up.
+    /// The cluster is starting.
     Forming,
-    /// Clients ask, faults strike.
+    /// Clients send commands while faults are injected.
     Storm,
-    /// Clients finish, the cluster recovers.
+    /// The faults have ended: clients finish and the cluster recovers.
     Healed,
 }
 
-/// What clients and driver share: all on one thread.
+/// The state shared by the clients and the driver, which all run on one thread.
 pub struct Shared {
     seed: u64,
     metas: usize,
     pub trace: Trace,
     pub phase: Cell<Phase>,
-    /// The warden reached every group through every proxy.
+    /// True once the supervising client has reached every group through every proxy.
     pub formed: Cell<bool>,
     pub history: RefCell<History>,
-    /// The final value of each key, as the warden read it.
+    /// The final value of each key, as read by the supervising client.
     pub finals: RefCell<Vec<(String, Option<i64>)>>,
-    /// Calls and returns in the order in which they happened. Hosts' clocks cannot be compared, but
-    /// there is one thread, so this is the real-time order.
+    /// A logical clock that orders all calls and returns. The hosts' clocks are not comparable, but
+    /// everything runs on one thread, so this counter gives the real-time order.
     sequence: Cell<u64>,
     origin: Instant,
 }
 
 impl Shared {
-    /// `metas`: how many meta nodes there are.
+    /// Creates the shared state for a cluster with `metas` meta nodes.
     pub fn new(seed: u64, metas: usize, trace: Trace) -> Rc<Self> {
         Rc::new(Self {
             seed,
@@ -83,7 +83,7 @@ impl Shared {
         })
     }
 
-    /// Later than every moment before.
+    /// Returns a logical timestamp that is later than all earlier ones.
     fn moment(&self) -> Instant {
         self.sequence.set(self.sequence.get() + 1);
         self.origin + Duration::from_micros(self.sequence.get())
@@ -97,7 +97,7 @@ impl Shared {
     }
 }
 
-/// A client's way to the cluster: one connection, to another proxy after each trouble.
+/// A simulated client with one connection. It switches to the next proxy after each connection error.
 struct Client {
     id: u32,
     name: String,
@@ -119,7 +119,7 @@ impl Client {
         }
     }
 
-    /// One command; whatever goes wrong ends the connection.
+    /// Sends one command and returns its reply. An I/O error or a timeout closes the connection.
     async fn call(&mut self, command: &[&str]) -> io::Result<Value> {
         let asked = timeout(PATIENCE, async {
             let mut connection = match self.connection.take() {
@@ -144,7 +144,7 @@ impl Client {
         }
     }
 
-    /// Asks, and records what came of it. False if there was trouble.
+    /// Runs one operation and records its outcome. Returns true if the operation succeeded.
     async fn ask(&mut self, key: &str, operation: Operation) -> bool {
         let called = self.shared.moment();
         let reply = match operation {
@@ -158,7 +158,7 @@ impl Client {
     }
 }
 
-/// Unknown where there is no reply.
+/// Classifies the result of a call. A call without a reply has an unknown outcome.
 fn outcome_of(operation: Operation, reply: io::Result<Value>) -> Outcome {
     let outcome = reply.as_ref().map_or(Outcome::Unknown, |reply| Outcome::of(operation, reply));
     if outcome == Outcome::Unknown {
@@ -167,7 +167,7 @@ fn outcome_of(operation: Operation, reply: io::Result<Value>) -> Outcome {
     outcome
 }
 
-/// A client of the storm.
+/// Runs a client that sends random operations while faults are injected.
 pub async fn storm(id: u32, shared: Rc<Shared>) -> turmoil::Result {
     let mut rng = Rng::new(shared.seed, &format!("client-{id}"));
     let mut client = Client::new(id, shared.clone());
@@ -198,7 +198,8 @@ fn choose(id: u32, rng: &mut Rng, written: &mut i64) -> (String, Operation) {
     (key, if is_counter { Operation::Incr } else { Operation::Set(i64::from(id) * 1_000_000 + *written) })
 }
 
-/// Finds out when the cluster serves, and reads every key when the storm is over.
+/// Runs the supervising client, which detects when the cluster is ready and reads every key after the faults
+/// have ended.
 pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
     let mut client = Client::new(0, shared.clone());
     for proxy in 0..PROXIES {
@@ -216,7 +217,7 @@ pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
     while shared.phase.get() < Phase::Healed {
         sleep(POLL).await;
     }
-    // By then every client has its last answer, or has given up.
+    // After this pause every client has received its last reply or has timed out.
     sleep(PATIENCE).await;
     let env = env::env(shared.seed, "operator", 1, env::Skew::default(), shared.trace.clone());
     operator::make_whole(env, meta_addrs(shared.metas)).await;
@@ -232,7 +233,7 @@ pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
     Ok(())
 }
 
-/// Waits until the proxy says that the cluster is well.
+/// Waits until the proxy reports `cluster_state:ok`.
 async fn is_ok(client: &mut Client) {
     let proxy = client.proxy;
     loop {

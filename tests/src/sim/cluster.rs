@@ -1,4 +1,4 @@
-//! The processes of the simulated cluster.
+//! Starts the meta nodes, storage nodes and proxies of the simulated cluster, and manages their disks.
 
 use std::{
     cell::{Cell, RefCell},
@@ -21,22 +21,24 @@ use super::{
 
 const META_PORT: u16 = 7300;
 pub const STORE_PORT: u16 = 7400;
-/// The listener that answers CLUSTER commands.
+/// The port of a proxy's cluster listener, which answers CLUSTER commands.
 pub const CLUSTER_PORT: u16 = 6379;
-/// Where the clients connect.
+/// The port of a proxy's plain listener, which the simulated clients use.
 pub const PLAIN_PORT: u16 = 6380;
 
 pub const STORES: usize = 3;
 pub const PROXIES: usize = 2;
 const GROUPS: u32 = 2;
 
-/// Small, so that a short run sees checkpoints, purged logs and snapshots.
+/// The amount of log between checkpoints, kept small so that a short run exercises checkpoints, log purging
+/// and snapshots.
 const CHECKPOINT_LOG_BYTES: u64 = 64 << 10;
 const LOG_SEGMENT_BYTES: u64 = 64 << 10;
 const LOG_KEEP_ENTRIES: u64 = 50;
-/// A proxy gives up on a command before its client does.
+/// The proxy's deadline for a command, which is shorter than the client's timeout.
 const PROXY_DEADLINE_MS: u64 = 3_000;
-/// Longer than any fault keeps a storage node away.
+/// The delay before meta rebuilds the replicas of a silent storage node. No fault keeps a node down that
+/// long.
 const REBUILD_AFTER_S: u64 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,16 +48,16 @@ pub enum Role {
     Proxy,
 }
 
-/// One process, and what of its machine outlives it.
+/// A simulated server, with the machine state (disk and clock offset) that survives its restarts.
 pub struct Process {
     pub name: String,
     pub role: Role,
     pub skew: Skew,
     number: usize,
     dir: PathBuf,
-    /// Holds the log; everything else is in `dir`.
+    /// The simulated disk that holds the Raft log. All other files are in `dir`.
     disk: RefCell<SimDisk>,
-    /// What the disk of the log held when `dir` was copied last.
+    /// The copy of the log disk that was taken together with the last copy of `dir`.
     older: RefCell<Option<SimDisk>>,
     starts: Cell<u64>,
     stop: RefCell<CancellationToken>,
@@ -85,18 +87,19 @@ impl Process {
         &self.dir
     }
 
-    /// What the log did not sync is gone, but for the first `kept_bytes` of each file.
+    /// Simulates a power loss: discards unsynced log data, except for the first `kept_bytes` of it in each
+    /// file.
     pub fn lose_power(&self, kept_bytes: usize) {
         self.disk.borrow().power_loss_keeping(kept_bytes);
     }
 
-    /// An empty disk is in the place of that of a stopped process.
+    /// Replaces the disk of a stopped process with an empty one.
     pub fn lose_disk(&self) -> io::Result<()> {
         self.disk.take();
         remove(&self.dir)
     }
 
-    /// Copies what a stopped process has, if it has anything. An older copy makes way.
+    /// Takes a backup of the disk of a stopped process, if it has any data. Replaces the previous backup.
     pub fn copy_disk(&self) -> io::Result<()> {
         remove(&self.copy())?;
         let has_one = self.dir.exists();
@@ -111,7 +114,7 @@ impl Process {
         self.older.borrow().is_some()
     }
 
-    /// Puts the copy, if there is one, into the place of the disk of a stopped process.
+    /// Restores the disk of a stopped process from its backup, if there is one.
     pub fn roll_back(&self) -> io::Result<()> {
         let Some(disk) = self.older.take() else { return Ok(()) };
         self.disk.replace(disk);
@@ -119,7 +122,7 @@ impl Process {
         fs::rename(self.copy(), &self.dir)
     }
 
-    /// Two stopped processes get each other's disks, and the copies of them.
+    /// Swaps the disks of two stopped processes, including their backups.
     pub fn swap_disks(&self, other: &Self) -> io::Result<()> {
         self.disk.swap(&other.disk);
         self.older.swap(&other.older);
@@ -139,7 +142,7 @@ impl Process {
         self.dir.with_extension("older")
     }
 
-    /// Asks the process to end.
+    /// Requests a graceful shutdown of the process.
     pub fn stop(&self) {
         self.stop.borrow().cancel();
     }
@@ -165,7 +168,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What all processes share.
+/// The settings shared by all simulated processes.
 struct Common {
     seed: u64,
     trace: Trace,
@@ -179,7 +182,7 @@ impl Common {
     }
 }
 
-/// host:port of each of so many meta nodes.
+/// Returns the host:port of each of `count` meta nodes.
 pub fn meta_addrs(count: usize) -> Vec<String> {
     (1..=count).map(|number| format!("meta-{number}:{META_PORT}")).collect()
 }
@@ -189,7 +192,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Adds the processes to `sim` as hosts that run from its first step on.
+    /// Adds the cluster's processes to `sim` as hosts, which start in its first step.
     pub fn start(
         sim: &mut Sim<'_>,
         seed: u64,
@@ -221,7 +224,7 @@ impl Cluster {
     }
 }
 
-/// One life of a process.
+/// Runs a process from one start until it stops or crashes.
 async fn live(process: Rc<Process>, common: Rc<Common>) -> turmoil::Result {
     let start = process.starts.get() + 1;
     process.starts.set(start);
@@ -252,7 +255,7 @@ async fn live(process: Rc<Process>, common: Rc<Common>) -> turmoil::Result {
     }
 }
 
-/// Mostly quick; now and then the disk is busy with something else.
+/// Draws random latencies for a disk operation: usually a few milliseconds, occasionally much more.
 fn disk_delays(rng: &mut Rng) -> (Duration, Duration) {
     let busy = if rng.one_in(200) { 60 } else { 3 };
     (Duration::from_millis(rng.range(0, busy)), Duration::from_millis(rng.range(0, 2)))

@@ -1,4 +1,4 @@
-//! The seams of a server, answered by the simulation.
+//! Implements a server's clock, randomness and network (`daemon::env::Env`) for the simulation.
 
 use std::{
     io,
@@ -18,12 +18,12 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use super::{determinism::EPOCH_MS, rng::Rng, trace::Trace};
 
-/// Simulated milliseconds since the beginning, as the current host knows them.
+/// Returns the simulated milliseconds since the start of the run, as seen by the current host.
 pub fn elapsed_ms() -> u64 {
     turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
-/// How far a host's wall clock is off, ms; the nemesis turns it.
+/// The offset of a host's wall clock in ms, which the fault injector changes.
 #[derive(Clone, Default)]
 pub struct Skew(Arc<AtomicI64>);
 
@@ -33,7 +33,7 @@ impl Skew {
     }
 }
 
-/// The environment of one run of the process on host `name`.
+/// Creates the simulated environment for start number `start` of the process on host `name`.
 pub fn env(seed: u64, name: &str, start: u64, skew: Skew, trace: Trace) -> Env {
     Env {
         clock: Arc::new(SimClock { skew, last: AtomicU64::new(0) }),
@@ -45,7 +45,8 @@ pub fn env(seed: u64, name: &str, start: u64, skew: Skew, trace: Trace) -> Env {
 
 struct SimClock {
     skew: Skew,
-    /// Answered while a host is being torn down and its time is not known any more.
+    /// The last time returned. It is returned again during the teardown of a host, when simulated time is
+    /// unavailable.
     last: AtomicU64,
 }
 
@@ -110,7 +111,7 @@ impl Listener for SimListener {
     }
 }
 
-/// A connection whose written bytes go into the trace.
+/// A simulated connection that adds all bytes written to the trace.
 pub struct Traced {
     pub io: TcpStream,
     pub host: Arc<str>,

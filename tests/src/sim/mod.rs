@@ -1,5 +1,5 @@
-//! The deterministic simulation: the real meta, storage-node and proxy code, and clients, in one
-//! process and on one thread, over a simulated network, clock and disk. One seed, one history.
+//! The deterministic simulation. It runs the real meta, storage-node and proxy code together with clients on
+//! one thread, over a simulated network, clock and disk. The same seed always gives the same history.
 //!
 //! ```text
 //!  client-1 … client-n          nemesis: crashes, lost disks, partitions, delays, wrong clocks
@@ -10,17 +10,17 @@
 //!      └─ env: clock, randomness, network                           └─ SimDisk under each log
 //! ```
 //!
-//! A run ends with three verdicts: every key's history is linearizable; the replicas of each group
-//! hold the same after the faults stopped; no process ended by itself. And two runs of a seed agree
-//! on the [`trace`], or the simulation itself is broken.
+//! A run ends with three checks: every key's history is linearizable, the replicas of each group contain the
+//! same data after the faults have ended, and no process exited unexpectedly. Two runs of a seed must also
+//! produce the same [`trace`]; otherwise the simulation itself is broken.
 //!
-//! What is *not* simulated: data races (one thread), RocksDB's files (they survive a power loss as
-//! they are: only memtables are lost), the loss of a packet inside a connection that lives on
-//! (turmoil never retransmits: such a connection stalls until its keep-alive ends it).
+//! Three things are *not* simulated: data races (there is one thread), damage to RocksDB's files (a power
+//! loss only loses memtables), and retransmission of a lost packet (in turmoil such a connection stalls until
+//! its keep-alive closes it).
 //!
-//! Only the `sim` binary may call [`run`]: it replaces the C library's randomness and clocks, see
-//! [`determinism`], and starts itself anew without address randomisation and environment. Tests and
-//! people go through [`suite`], which gives each run a process of its own.
+//! Only the `sim` binary may call [`run`], because it replaces the C library's randomness and clocks (see
+//! [`determinism`]) and re-executes itself without address randomisation and environment. Tests and
+//! developers use [`suite`], which starts a process for each run.
 
 mod client;
 mod cluster;

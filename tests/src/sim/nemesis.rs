@@ -1,10 +1,11 @@
-//! Faults, chosen by the seed: what happens to whom, when, and for how long.
+//! The fault injector. The seed decides which fault hits which process, when and for how long.
 //!
-//! At most one network fault is in force at a time (turmoil's holds and one-way cuts do not mix);
-//! crashes and clock jumps come on top of it.
+//! At most one network fault is active at a time, because turmoil cannot combine held links with one-way
+//! partitions. Crashes and clock jumps can happen in addition.
 //!
-//! One disk only is ever lost or rolled back: a majority always has what was acknowledged. Likewise one clock at a time is
-//! wrong by hours, of a process that has heard from the others and goes on: a majority knows the time.
+//! Only one disk per run is ever lost or rolled back, so a majority always has every acknowledged write. Only
+//! one clock at a time is wrong by hours, and only in a process that has heard from its peers and keeps
+//! running, so a majority always knows the time.
 
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
@@ -16,22 +17,22 @@ use super::{
     trace::Trace,
 };
 
-/// Which faults are drawn.
+/// The set of faults from which a run draws.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Menu {
-    /// Everything.
+    /// All kinds of faults.
     Mixed,
-    /// A store cut off from its peers, but not from every proxy: what a stale read takes.
+    /// Partitions a storage node from its peers but not from every proxy, which provokes stale reads.
     Partitions,
-    /// All machines lose power: what a log that was not synced takes.
+    /// Cuts the power of all machines, which exposes a log that was not synced.
     PowerLoss,
-    /// Connections between proxies and stores break in one direction: what a repeated batch takes.
+    /// Breaks connections between proxies and storage nodes in one direction, which provokes resent batches.
     BrokenStreams,
-    /// A store hears nothing while another is elected, and then old answers: what it takes for these to
-    /// renew a lease.
+    /// Isolates a storage node while another is elected and then delivers old replies to it, which must not
+    /// renew its lease.
     Stalls,
-    /// A store comes back with an older copy of its disk when it is needed for a majority: what the vote of such a copy
-    /// takes.
+    /// Restarts a storage node from an older copy of its disk while a majority needs it, which tests that
+    /// such a copy does not vote.
     OldDisks,
 }
 
@@ -72,46 +73,49 @@ impl Menu {
 const CALM_MS: (u64, u64) = (200, 1_500);
 const NETWORK_FAULT_MS: (u64, u64) = (300, 5_000);
 const CRASH_MS: (u64, u64) = (50, 3_000);
-/// Longer than an election takes, and shorter than a store waits for an answer.
+/// The range of a stall's duration: longer than an election, and shorter than a storage node's timeout for a
+/// reply.
 const STALL_MS: (u64, u64) = (1_300, 1_700);
-/// Between one link of a stalled store and the next.
+/// The range of the delay between changes to two links of a stalled storage node.
 const NEXT_LINK_MS: (u64, u64) = (10, 50);
 const JUMP_MS: i64 = 20_000;
-/// By how much a clock is wrong that is set to another hour.
+/// The range of the offset of a badly wrong clock, in hours.
 const WRONG_HOURS: (u64, u64) = (2, 12);
 const HOUR_MS: i64 = 3_600_000;
-/// After a restart, by when a leader is chosen and has heard from all others.
+/// The time after a restart within which a leader is elected and has heard from all its peers.
 const ACQUAINTED_MS: u64 = 3_000;
-/// How long a store is away that is to lack what the others acknowledge.
+/// The range of the downtime of a storage node that is meant to miss acknowledged writes.
 const BEHIND_MS: (u64, u64) = (1_500, 3_000);
-/// Longer than an election takes, after a restart.
+/// The range of the downtime of the up-to-date storage node during a rollback: longer than a restart plus an
+/// election.
 const MAJORITY_AWAY_MS: (u64, u64) = (4_000, 7_000);
-/// Latency of a message without a fault.
+/// The maximum latency of a message when no fault is active.
 pub const LATENCY_MAX: Duration = Duration::from_millis(5);
 
 const FILES: &str = "files of the simulation can be changed";
 
 type Pair = (String, String);
 
-/// How a network fault ends.
+/// The active network fault, with the data needed to repair it.
 enum Network {
     Cut(Vec<Pair>),
     CutOneWay(Pair),
     Held(Pair),
     Slow,
-    /// What is still to happen, and when.
+    /// A stall, with the remaining link changes and their times.
     Stalled(Vec<(u64, Change, Pair)>),
-    /// The network is well, and the clock of a process wrong by hours.
+    /// A process's clock is wrong by hours, while the network is healthy.
     WrongTime(Rc<Process>),
 }
 
-/// What happens to a link.
+/// A change to the link between two hosts during a stall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
     Hold,
-    /// What the first has asked of the second, a store, arrives. What is sent later waits.
+    /// Delivers the held requests from the first host to the second, a storage node. Later messages stay
+    /// held.
     Ask,
-    /// Likewise what the second has answered.
+    /// Delivers the held replies from the second host to the first. Later messages stay held.
     Answer,
     Release,
 }
@@ -123,11 +127,11 @@ pub struct Nemesis {
     next_ms: u64,
     network: Option<(u64, Network)>,
     down: Vec<(u64, Rc<Process>)>,
-    /// When one of them came back last.
+    /// The time of the most recent restart of a crashed process.
     restarted_ms: u64,
-    /// The store with the disk that may be lost or rolled back.
+    /// The one storage node whose disk may be lost or rolled back in this run.
     fragile: Option<Rc<Process>>,
-    /// When it is rolled back, and another store goes away with it.
+    /// The time of the pending disk rollback, and the other storage node that is stopped at that time.
     rollback: Option<(u64, Rc<Process>)>,
     faults: u64,
 }
@@ -139,12 +143,13 @@ impl Nemesis {
         Self { menu, rng, trace, next_ms: 0, network, down, restarted_ms: 0, fragile, rollback, faults: 0 }
     }
 
-    /// Faults so far.
+    /// Returns the number of faults injected so far.
     pub fn faults(&self) -> u64 {
         self.faults
     }
 
-    /// To be called between two steps of the simulation.
+    /// Ends the faults that have run their time and injects the next one if it is due. Call it between two
+    /// simulation steps.
     pub fn step(&mut self, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) {
         self.end_due(now_ms, sim);
         if self.rollback.as_ref().is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
@@ -158,7 +163,7 @@ impl Nemesis {
         self.strike(fault, now_ms, sim, cluster);
     }
 
-    /// Ends every fault.
+    /// Ends all active faults.
     pub fn heal(&mut self, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) {
         self.rollback = None;
         self.end_due(u64::MAX, sim);
@@ -231,7 +236,7 @@ impl Nemesis {
         if self.is_down(&victim) || would_forget_the_time {
             return None;
         }
-        // A process that is killed says goodbye on its connections; a machine that dies does not.
+        // A killed process closes its connections, whereas a dead machine leaves them hanging.
         let silently = self.rng.one_in(2);
         let others: Vec<&str> = cluster.names().into_iter().filter(|name| *name != victim.name).collect();
         if silently && self.network.is_none() {
@@ -253,7 +258,7 @@ impl Nemesis {
         }
         for process in &cluster.processes {
             sim.crash(process.name.as_str());
-            // A torn write now and then.
+            // Half of the time, keep part of the unsynced data to simulate a torn write.
             let kept = if self.rng.one_in(2) { 0 } else { self.rng.below(2_000) };
             process.lose_power(kept);
             self.down.push((now_ms + self.rng.range(50, 500), process.clone()));
@@ -261,8 +266,8 @@ impl Nemesis {
         Some("power loss".to_owned())
     }
 
-    /// The stores: first the one with the fragile disk, then the others in any order. None unless all run, and their
-    /// clocks are about right.
+    /// Returns the storage nodes, starting with the one whose disk may be lost. Returns `None` if a process
+    /// is down, a clock is wrong by hours or a rollback is pending.
     fn stores(&mut self, cluster: &Cluster) -> Option<[Rc<Process>; 3]> {
         if !self.down.is_empty() || self.has_wrong_time() || self.rollback.is_some() {
             return None;
@@ -287,7 +292,7 @@ impl Nemesis {
         Some(format!("{} loses its disk, until {until}", fragile.name))
     }
 
-    /// Two stores get each other's disks.
+    /// Swaps the disks of two storage nodes.
     fn swap_disks(&mut self, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) -> Option<String> {
         let [fragile, other, _] = self.stores(cluster)?;
         for store in [&fragile, &other] {
@@ -300,8 +305,9 @@ impl Nemesis {
         Some(what)
     }
 
-    /// An older copy of the fragile disk is to take its place. The first time it is only made. From then on another
-    /// store goes away for a while, so that what is acknowledged meanwhile is on the fragile disk and on one more.
+    /// Prepares the rollback of a storage node to an older copy of its disk. The first call only takes the
+    /// copy. Later calls stop a second storage node for a while, so that new writes reach only the disk to be
+    /// rolled back and the third node.
     fn old_disk(&mut self, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) -> Option<String> {
         let [fragile, behind, third] = self.stores(cluster)?;
         if !fragile.has_copy() {
@@ -316,8 +322,9 @@ impl Nemesis {
         Some(format!("{} falls behind until {until}", behind.name))
     }
 
-    /// The copy is there, and so is the store that lacks what it lacks. The third is away for longer than it takes them
-    /// to choose a leader.
+    /// Restarts a storage node from the older copy of its disk, which forms a majority with the node that
+    /// missed the same writes. The only up-to-date node is stopped for longer than the other two need for an
+    /// election.
     fn roll_back(&mut self, now_ms: u64, sim: &mut Sim<'_>) {
         let (Some((_, third)), Some(fragile)) = (self.rollback.take(), self.fragile.clone()) else { return };
         if self.is_down(&third) || self.is_down(&fragile) {
@@ -364,7 +371,7 @@ impl Nemesis {
         what
     }
 
-    /// One store and some of the proxies on one side, everything else on the other.
+    /// Partitions one storage node, with some of the proxies and meta nodes, from all other processes.
     fn split(&mut self, now_ms: u64, sim: &mut Sim<'_>, cluster: &Cluster) -> String {
         let stores: Vec<&Rc<Process>> = cluster.of(Role::Store).collect();
         let alone = self.rng.pick(&stores).name.clone();
@@ -399,9 +406,9 @@ impl Nemesis {
         format!("messages take up to {latency_ms} ms until {until}")
     }
 
-    /// The links of a store are held for longer than an election takes, and then released one after the
-    /// other. First comes what its peers had answered while it led. One proxy goes on asking it, for meta
-    /// cannot tell that proxy who leads now; others reach everybody all the time, and write there.
+    /// Holds a storage node's links for longer than an election takes, then releases them one by one,
+    /// starting with the replies that its peers sent while it was leader. One proxy is cut off from meta and
+    /// keeps sending to the old leader, while the other proxies write to the new one.
     fn stall(&mut self, now_ms: u64, cluster: &Cluster) -> String {
         use Change::*;
         let names = |role| cluster.of(role).map(|process| process.name.clone()).collect::<Vec<_>>();
@@ -438,7 +445,8 @@ impl Nemesis {
         format!("{store} stalled until {at_ms}, {proxy} not told who leads")
     }
 
-    /// Only where all processes have run for a while, so that they have heard each other's time.
+    /// Sets one process's clock wrong by hours, provided that all processes have run long enough to learn
+    /// each other's time.
     fn wrong_time(&mut self, now_ms: u64, cluster: &Cluster) -> Option<String> {
         if !self.down.is_empty() || self.rollback.is_some() || now_ms < self.restarted_ms + ACQUAINTED_MS {
             return None;
@@ -467,7 +475,7 @@ fn repair(network: Network, sim: &mut Sim<'_>) {
         Network::CutOneWay((from, to)) => sim.repair_oneway(from.as_str(), to.as_str()),
         Network::Held((a, b)) => sim.release(a.as_str(), b.as_str()),
         Network::Slow => sim.set_max_message_latency(LATENCY_MAX),
-        // Its last change was the end of it.
+        // The last scheduled link change has already ended the stall.
         Network::Stalled(_) => {}
         Network::WrongTime(process) => process.skew.set(0),
     }
@@ -477,7 +485,7 @@ fn links(one: &str, others: &[String]) -> Vec<Pair> {
     others.iter().map(|other| (one.to_owned(), other.clone())).collect()
 }
 
-/// Makes the changes whose time has come.
+/// Applies the scheduled link changes that are due.
 fn change_due(changes: &mut Vec<(u64, Change, Pair)>, now_ms: u64, sim: &Sim<'_>) {
     let due = changes.partition_point(|(at_ms, ..)| *at_ms <= now_ms);
     for (_, change, (a, b)) in changes.drain(..due) {
@@ -491,7 +499,7 @@ fn change_due(changes: &mut Vec<(u64, Change, Pair)>, now_ms: u64, sim: &Sim<'_>
     }
 }
 
-/// Messages that wait between these ends arrive; those that follow wait.
+/// Delivers the held messages whose source and destination match `is_meant`. Later messages stay held.
 fn deliver(sim: &Sim<'_>, is_meant: impl Fn(SocketAddr, SocketAddr) -> bool) {
     sim.links(|links| {
         for sent in links.flatten() {

@@ -1,5 +1,5 @@
-//! The operator of the simulated cluster, once all faults are over: sees to it that every group has all its replicas
-//! again.
+//! The simulated operator, who restores every group to its full number of replicas after the faults have
+//! ended.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use tokio::time::{Instant, sleep};
 use topology::{ClusterState, Command, Group, GroupId, StoreId};
 
 const POLL: Duration = Duration::from_millis(200);
-/// By then every storage node that still exists has been heard.
+/// The time within which every storage node that still exists has reconnected to meta.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Returns once no group lacks anything. A storage node whose directory is nobody's any more is given up.
+/// Waits until every group has all its replicas, and gives up the stores whose data directory no longer
+/// exists.
 pub async fn make_whole(env: Env, metas: Vec<String>) {
     let (client, begun) = (MetaClient::new(env, metas), Instant::now());
     loop {
@@ -37,7 +38,8 @@ async fn look(client: &MetaClient) -> Option<(ClusterState, GetHealthResponse)> 
     Some((serde_json::from_slice(&state.state).ok()?, health))
 }
 
-/// All replicas have a vote and the same entries, and nothing is left of others.
+/// Returns true if all replicas of the group are voters at the same applied index and no removed replica
+/// remains.
 fn is_settled(id: u64, group: &Group, health: &GetHealthResponse) -> bool {
     let reports = health.stores.iter().filter(|store| store.connected).flat_map(|store| &store.replicas);
     let reports: Vec<&ReplicaReport> = reports.filter(|report| report.group == id).collect();
@@ -60,7 +62,7 @@ async fn give_up_lost(client: &MetaClient, state: &ClusterState, health: &GetHea
         let command = serde_json::to_vec(&Command::GiveUpStore { store }).expect("commands are JSON");
         let request =
             ApplyRequest { operation_id: format!("lost-{store}"), command: command.into(), timeout_ms: 0 };
-        // If it fails, the store is still there at the next look.
+        // Ignore a failure: the next poll finds the store again and retries.
         let _ = client.admin(async |mut admin| admin.apply(request.clone()).await).await;
     }
 }

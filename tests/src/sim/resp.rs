@@ -1,4 +1,4 @@
-//! A client's connection in the simulated network.
+//! A RESP client connection over the simulated network.
 
 use std::io;
 

@@ -1,15 +1,16 @@
-//! SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014): small,
-//! and its streams for different seeds are independent enough for choosing faults.
+//! The SplitMix64 random number generator (Steele, Lea, Flood: "Fast splittable pseudorandom number
+//! generators", 2014). It is small, and its streams for different seeds are independent enough for choosing
+//! faults.
 
 const GAMMA: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// Advances `state` and returns the next number.
+/// Advances the generator's `state` and returns the next random number.
 pub fn next(state: &mut u64) -> u64 {
     *state = state.wrapping_add(GAMMA);
     mix(*state)
 }
 
-/// A bijection that spreads neighbouring numbers over the whole range.
+/// Hashes a number with a bijection that spreads neighbouring inputs over the full range.
 pub fn mix(number: u64) -> u64 {
     let mut z = number;
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -17,12 +18,12 @@ pub fn mix(number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A stream of random choices.
+/// A seeded random number generator.
 #[derive(Debug, Clone)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// Streams of the same seed with different names are independent.
+    /// Creates a generator. The same seed with different names gives independent streams.
     pub fn new(seed: u64, name: &str) -> Self {
         let name = name
             .bytes()
@@ -34,7 +35,7 @@ impl Rng {
         next(&mut self.0)
     }
 
-    /// Uniform in `from..to`.
+    /// Returns a uniformly random number in `from..to`.
     pub fn range(&mut self, from: u64, to: u64) -> u64 {
         from + self.u64() % (to - from)
     }
@@ -43,7 +44,7 @@ impl Rng {
         self.range(0, end as u64) as usize
     }
 
-    /// True once in `n`.
+    /// Returns true with probability 1/`n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.u64().is_multiple_of(n)
     }

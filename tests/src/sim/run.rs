@@ -1,4 +1,4 @@
-//! One run: the cluster forms, clients ask while faults strike, everything heals, and the verdict.
+//! Runs one simulation: forms the cluster, runs clients under faults, ends the faults and checks the result.
 
 use std::{
     path::{Path, PathBuf},
@@ -22,41 +22,41 @@ use super::{
 const CLIENTS: u32 = 6;
 const FORMING_MS: u64 = 30_000;
 const HEALING_MS: u64 = 60_000;
-/// After the last command: followers learn what is committed with the next heartbeats.
+/// The idle time after the last command, in which heartbeats bring the commit index to the followers.
 const QUIET_MS: u64 = 3_000;
 const STOPPING_MS: u64 = 10_000;
-/// Segments and SYNs that a simulated socket holds.
+/// The number of TCP segments and SYNs that a simulated socket can queue.
 const SOCKET_CAPACITY: usize = 16_384;
 
-/// What to simulate.
+/// The parameters of one simulation run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub seed: u64,
-    /// Simulated time under faults, ms.
+    /// The simulated duration of the fault phase, in ms.
     pub storm_ms: u64,
     pub menu: Menu,
-    /// Planted bugs.
+    /// The bugs deliberately switched on in the storage nodes, to prove that the simulation finds them.
     pub faults: Faults,
-    /// A line per event, to compare two runs that diverged.
+    /// An optional file that gets one line per event, for comparing two runs that diverged.
     pub trace_file: Option<PathBuf>,
 }
 
-/// What a run found.
+/// The result of one simulation run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
-    /// Hash over everything that was written to the network, and what the clients saw of it.
+    /// The hash of all network traffic and all outcomes that clients saw.
     pub trace: u64,
     pub events: u64,
     pub operations: usize,
     pub unknown: usize,
     pub faults: u64,
     pub simulated_ms: u64,
-    /// What no correct cluster does.
+    /// A description of the correctness violation, if the run found one.
     pub violation: Option<String>,
 }
 
-/// Why a run ended early: a verdict as well.
+/// The reason why a simulation run failed.
 #[derive(Debug, thiserror::Error)]
 enum Wrong {
     #[error("at {at_ms} ms: {error}")]
@@ -75,8 +75,8 @@ enum Wrong {
     Unreadable { store: String, error: anyhow::Error },
 }
 
-/// Runs `plan` with all data below `root`. The calling thread is the simulation's own, and entered
-/// [`determinism`] before it did anything else.
+/// Runs the simulation `plan` with all data under `root`. The calling thread must have called
+/// [`determinism::enter`] before anything else.
 pub fn run(plan: &Plan, root: &Path) -> std::io::Result<Report> {
     let trace = match &plan.trace_file {
         Some(path) => Trace::logged(path)?,
@@ -134,7 +134,7 @@ impl World<'_> {
         self.sim.elapsed().as_millis() as u64
     }
 
-    /// One millisecond. True when all clients are done.
+    /// Advances the simulation by one millisecond. Returns true when all clients have finished.
     fn step(&mut self) -> Result<bool, Wrong> {
         let at_ms = self.now_ms();
         determinism::advance(at_ms);
@@ -180,13 +180,13 @@ impl World<'_> {
         })
     }
 
-    /// Every process gone, its files closed.
+    /// Drops all simulated processes, which closes their files, and returns the state to be checked.
     fn end(self) -> Remains {
         Remains { cluster: self.cluster, shared: self.shared, faults: self.nemesis.faults() }
     }
 }
 
-/// What is left to look at when nothing runs any more.
+/// The state that is checked after all simulated processes have stopped.
 struct Remains {
     cluster: Cluster,
     shared: Rc<Shared>,
@@ -201,7 +201,7 @@ impl Remains {
         self.compare()
     }
 
-    /// Every counter shows each acknowledged increment once.
+    /// Checks that every counter includes each acknowledged increment exactly once.
     fn count(&self) -> Result<(), Wrong> {
         let tallies = self.shared.history.borrow().tallies();
         for (key, value) in self.shared.finals.borrow().iter() {
@@ -214,7 +214,7 @@ impl Remains {
         Ok(())
     }
 
-    /// The replicas of each group hold the same.
+    /// Checks that all replicas of each group contain the same data.
     fn compare(&self) -> Result<(), Wrong> {
         let mut first = None;
         for store in self.cluster.of(Role::Store) {

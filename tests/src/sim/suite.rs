@@ -1,4 +1,4 @@
-//! Many seeds, each in a process of its own, each twice.
+//! Runs the simulation for many seeds, each in its own process, and repeats each run to check determinism.
 
 use std::{
     io,
@@ -13,29 +13,29 @@ use std::{
 
 use super::Report;
 
-/// What is run.
+/// The parameters for running the simulation over many seeds.
 #[derive(Debug, Clone)]
 pub struct Suite {
-    /// The `sim` binary.
+    /// The path of the `sim` binary.
     pub binary: PathBuf,
     pub seeds: Vec<u64>,
-    /// Arguments of each run beside the seed.
+    /// The command-line arguments passed to each run in addition to the seed.
     pub arguments: Vec<String>,
-    /// Runs of each seed; all must agree.
+    /// The number of runs per seed. All of them must produce the same report.
     pub repeats: usize,
     pub jobs: usize,
-    /// Begin no further seed after such a verdict.
+    /// A predicate that stops the suite: no more seeds are started once it returns true for a verdict.
     pub enough: fn(&Verdict) -> bool,
 }
 
-/// What became of a seed.
+/// The result of simulating one seed.
 #[derive(Debug, Clone)]
 pub enum Verdict {
     Fine(Report),
     Violation(Report),
-    /// Two runs differ: the simulation itself is broken.
+    /// Two runs of the seed differ, which means that the simulation is not deterministic.
     Diverged(Report, Report),
-    /// The process ended without a report, with this on its standard error.
+    /// The simulation process exited without a report. `error` contains its standard error.
     Died {
         seed: u64,
         error: String,
@@ -49,7 +49,7 @@ impl Verdict {
 }
 
 impl Suite {
-    /// Runs all seeds; `done` sees each verdict as it comes.
+    /// Runs all seeds, and calls `done` with each verdict as soon as it is known.
     pub fn run(&self, done: impl Fn(&Verdict) + Sync) -> io::Result<Vec<Verdict>> {
         let next = AtomicUsize::new(0);
         let verdicts = Mutex::new(Vec::new());

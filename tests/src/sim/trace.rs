@@ -1,6 +1,6 @@
-//! What happened, as one number: two runs of a seed must agree on it. Every byte that any process
-//! or client writes to the network goes in, with the time and the writer, and every fault and every
-//! outcome a client sees: a divergence anywhere reaches the wire soon.
+//! Hashes all events of a simulation run, so that two runs of a seed can be compared. The hash covers every
+//! byte written to the network (with its time and writer), every fault and every client outcome. A divergence
+//! anywhere soon changes the network traffic.
 
 use std::{
     fmt::Write as _,
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::rng;
 
-/// Cheap to clone; clones share the trace.
+/// A handle to the running hash of a simulation's events. Clones share the same trace.
 #[derive(Clone, Default)]
 pub struct Trace(Arc<Mutex<State>>);
 
@@ -22,7 +22,7 @@ pub struct Trace(Arc<Mutex<State>>);
 struct State {
     hash: u64,
     events: u64,
-    /// Lines for a human who looks for the first difference between two runs.
+    /// An optional text log of the events, for finding the first difference between two runs.
     log: Option<BufWriter<File>>,
 }
 
@@ -60,7 +60,7 @@ impl State {
 }
 
 impl Trace {
-    /// A trace that also writes a line per event to `path`.
+    /// Creates a trace that also writes one line per event to `path`.
     pub fn logged(path: &Path) -> io::Result<Self> {
         let log = Some(BufWriter::new(File::create(path)?));
         Ok(Self(Arc::new(Mutex::new(State { log, ..State::default() }))))
@@ -70,7 +70,7 @@ impl Trace {
         self.0.lock().note(at_ms, who, what);
     }
 
-    /// The hash over everything so far, and how much it was.
+    /// Returns the hash and the number of the events so far.
     pub fn summary(&self) -> (u64, u64) {
         let state = self.0.lock();
         (state.hash, state.events)

@@ -1,14 +1,14 @@
-//! The simulation, by hand and as child of the tests.
+//! The command line of the simulation. Developers run it directly, and tests run it as a child process.
 //!
 //! ```text
 //! sim run --seed N [--fault F] [--menu M] [--seconds S] [--trace FILE]
 //! sim suite [--seeds N] [--from N] [--jobs N] [--once] [the arguments of run]
 //! ```
 //!
-//! F is a planted bug: `stale-read`, `fsync-lie`, `lost-session`, `old-leases` or `older-copy`. With it comes the menu
-//! that provokes it.
+//! F is a planted bug: `stale-read`, `fsync-lie`, `lost-session`, `old-leases` or `older-copy`. Each selects
+//! the menu of faults that provokes it.
 //!
-//! `run` prints a report as JSON. `RUST_LOG` shows what the processes log, on standard error.
+//! `run` prints a report as JSON. Set `RUST_LOG` to see the logs of the simulated servers on standard error.
 
 #![allow(unsafe_code)]
 
@@ -29,10 +29,10 @@ use miraft_tests::sim::{
 };
 use storage_node::Faults;
 
-/// Set in the process that simulates.
+/// The environment variable that marks the re-executed process, which runs the simulation.
 const PREPARED: &str = "MIRAFT_SIM_PREPARED";
 const STORM_MS: u64 = 25_000;
-/// Real time that a run may take.
+/// The timeout of one simulation run, in real time.
 const PATIENCE: Duration = Duration::from_secs(300);
 const HANGS: i32 = 3;
 
@@ -46,10 +46,10 @@ fn main() -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Replaces this process by itself at fixed addresses and with next to no environment: some hash
-/// seeds come from addresses, and the stack begins below the environment.
+/// Re-executes this process without address randomisation and with an almost empty environment. Both affect
+/// determinism: some hash seeds derive from addresses, and the size of the environment shifts the stack.
 fn prepare() -> anyhow::Result<ExitCode> {
-    // SAFETY: changes a flag of this process that the next exec looks at.
+    // SAFETY: only sets a process flag, which takes effect at the next exec.
     unsafe { libc::personality(libc::ADDR_NO_RANDOMIZE as libc::c_ulong) };
     let mut command = Command::new(std::env::current_exe()?);
     command.args(std::env::args_os().skip(1)).env_clear().env(PREPARED, "1");
@@ -61,7 +61,7 @@ fn prepare() -> anyhow::Result<ExitCode> {
 
 fn simulate(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     let plan = plan(&mut Arguments(arguments))?;
-    // Before anything else: the thread's hash keys are drawn once, when first needed.
+    // This must come first: a thread draws its random hash keys only once, on first use.
     determinism::enter(plan.seed);
     if let Ok(filter) = std::env::var("RUST_LOG") {
         let filter = tracing_subscriber::EnvFilter::new(filter);
@@ -78,14 +78,14 @@ fn simulate(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     Ok(if report.violation.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Ends the process if the simulation hangs: a task that never rests stops simulated time. Until
-/// the sender is dropped.
+/// Starts a watchdog thread that exits the process if the simulation hangs, as it does when a task never
+/// yields and so stops simulated time. Dropping the returned sender cancels the watchdog.
 fn watch(root: PathBuf) -> mpsc::Sender<()> {
     let (done, finished) = mpsc::channel();
     std::thread::spawn(move || {
         if finished.recv_timeout(PATIENCE) == Err(mpsc::RecvTimeoutError::Timeout) {
             eprintln!("the simulation hangs");
-            // Best effort: the process ends, whatever stays behind.
+            // Cleaning up is best effort: the process exits even if files remain.
             let _ = std::fs::remove_dir_all(root);
             std::process::exit(HANGS);
         }
@@ -169,7 +169,7 @@ fn show(verdict: &Verdict) {
     }
 }
 
-/// What is left of the command line.
+/// The command-line arguments that have not been parsed yet.
 struct Arguments(Vec<String>);
 
 impl Arguments {
