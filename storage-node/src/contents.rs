@@ -1,4 +1,4 @@
-//! What a stopped node holds, so that tests can compare the replicas of a group.
+//! Summarizes the data of a stopped storage node, so that tests can compare the replicas of a group.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -13,27 +13,28 @@ use crate::{
     node::GROUPS,
 };
 
-/// One group's replica. Replicas that applied the same entries are equal.
+/// A summary of the data of one replica. Replicas that applied the same log entries have equal summaries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupContents {
     pub group: u64,
     pub applied_index: u64,
-    /// Key-value pairs, sessions included.
+    /// The number of stored key-value pairs, including session records.
     pub pairs: u64,
-    /// Over all of them in order, and what else was applied: not over the position in the log.
+    /// A hash of all pairs in key order and of the other applied state. The position in the log is not
+    /// included.
     pub digest: u64,
 }
 
 impl GroupContents {
-    /// Whether both replicas hold the same. One may have applied an entry without effects more: a leader
-    /// that stops hands over, and the next one begins with such an entry.
+    /// Returns true if both replicas hold the same data. Their applied indexes may differ: a leader that
+    /// stops transfers leadership, and the next leader appends an entry without effects.
     pub fn holds_what(&self, other: &Self) -> bool {
         (self.group, self.pairs, self.digest) == (other.group, other.pairs, other.digest)
     }
 }
 
-/// The groups below `data_dir`, of which no node is running, by group. Reads only what the node
-/// made durable when it stopped.
+/// Returns a summary of each group in the data directory of a stopped node, ordered by group id. Reads only
+/// the data that the node flushed when it stopped.
 pub fn contents(data_dir: &Path) -> anyhow::Result<Vec<GroupContents>> {
     const CACHE_BYTES: usize = 1 << 20;
     const MEMTABLE_BYTES: usize = 1 << 20;

@@ -1,5 +1,5 @@
-//! What proxies talk to: batches in, replies out, one stream per proxy worker. Those of other processes come over
-//! gRPC, those of the same process through memory.
+//! The data service: receives batches of commands from proxies and sends back the replies, on one stream per
+//! proxy worker. Proxies in other processes use gRPC; proxies in this process use an in-memory stream.
 
 use std::{
     pin::Pin,
@@ -21,7 +21,7 @@ use crate::{
     node::Replicas,
 };
 
-/// See the module's description.
+/// The gRPC service that passes batches of commands from proxies to the replicas of this node.
 pub struct DataService {
     replicas: Replicas,
     cluster: OwnCluster,
@@ -46,7 +46,7 @@ impl Data for DataService {
     }
 }
 
-/// The same service for proxies of this process.
+/// The data service for proxies that run in the same process as this node, without gRPC.
 pub struct LocalService {
     pub replicas: Replicas,
     pub cluster: OwnCluster,
@@ -80,7 +80,7 @@ impl DataStream for LocalStream {
     }
 }
 
-/// What one worker of a proxy asked, and the replies that wait for it.
+/// The state of one proxy worker's stream: routes its batches to replicas and queues the replies for it.
 struct Call {
     caller: Caller,
     replicas: Replicas,
@@ -109,8 +109,8 @@ impl Drop for Call {
     }
 }
 
-/// The response stream. Being polled, it also takes in what the proxy sent: one task serves both
-/// directions, and all that gathered between two polls leaves in one message.
+/// The gRPC response stream to a proxy worker. Polling it also reads the proxy's requests, so one task serves
+/// both directions, and all replies queued between two polls are sent in one message.
 pub struct Replies {
     call: Call,
     requests: Streaming<DataRequest>,
@@ -130,7 +130,7 @@ impl Stream for Replies {
         }
         match self.call.queue.poll_message(cx) {
             Poll::Ready(message) => Poll::Ready(Some(Ok(message))),
-            // The proxy is gone, and so is whoever waits for what is still in flight.
+            // The proxy has disconnected, so no client waits for the replies that are still in flight.
             Poll::Pending if self.ended => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
         }

@@ -1,19 +1,19 @@
-//! Planted bugs, to prove that the simulation would catch real ones. Nothing in a configuration can
-//! switch them on; only a test that starts a node by hand can.
+//! Deliberate bugs that prove that the simulation would catch real ones. No configuration can enable them;
+//! only a test that starts a node through the library can.
 
-/// Each field breaks one promise.
+/// The switches for deliberate bugs. Each one breaks one guarantee of the storage node.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Faults {
-    /// Reads are answered without proof of leadership.
+    /// Answers reads without checking that the replica still leads.
     pub stale_read: bool,
-    /// A repeated batch is executed again.
+    /// Executes a resent batch a second time.
     pub lost_session: bool,
-    /// Replies leave before their entry is committed.
+    /// Sends replies before their log entry is committed.
     pub early_reply: bool,
-    /// The log claims to be durable without syncing.
+    /// Reports log writes as durable without syncing them.
     pub fsync_lie: bool,
-    /// An old acknowledgement renews a lease: it counts for what was asked long after it.
+    /// Lets an old acknowledgement renew the leader's lease, as if it answered a much later request.
     pub old_leases: bool,
-    /// A data directory that meta calls an older copy takes part as if it were the newest.
+    /// Lets a node use a data directory that meta has rejected as an older copy.
     pub older_copy: bool,
 }

@@ -1,8 +1,9 @@
-//! The storage node: many Raft groups on one log and RocksDB, one evaluator per led group.
+//! The storage node: hosts many Raft groups on one shared log, with one RocksDB database per group.
 //!
-//! A group is a small single-threaded Redis whose effects go through Raft (`group`); `engine` is
-//! RocksDB; `node` hosts what meta placed here; `data_service` is the door for proxies, `events` where
-//! their publishers and subscribers meet.
+//! - `group` is one replica: a small single-threaded Redis whose effects are replicated by Raft.
+//! - `node` starts the process and runs the replicas that meta placed here.
+//! - `engine` wraps RocksDB.
+//! - `data_service` receives commands from proxies; `events` handles their pub/sub.
 
 mod contents;
 mod data_service;

@@ -1,4 +1,4 @@
-//! `miraft-storage`: see the library.
+//! The `miraft-storage` binary, which runs the storage node of this crate's library.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Prometheus metrics of a storage node, read from the replicas when they are asked for.
+//! Prometheus metrics of a storage node, read from the replicas at each scrape.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! Settings of a storage node.
+//! The configuration options of a storage node.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -7,69 +7,74 @@ pub use raft_rocks::Durability;
 use raft_rocks::RaftTimings;
 use serde::{Deserialize, Serialize};
 
-/// How a leader proves that it still leads before it answers a read.
+/// The way in which a leader checks that it still leads before it answers a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reads {
-    /// A lease that followers grant with every acknowledgement; assumes that clocks run at the same
-    /// rate within a third.
+    /// Relies on a lease that followers renew with every acknowledgement. Assumes that clock rates differ by
+    /// less than a third.
     Lease,
-    /// A round of heartbeats per read batch; assumes nothing about clocks.
+    /// Sends a round of heartbeats for each batch of reads. Assumes nothing about clocks.
     Quorum,
 }
 
 daemon::options! {
     /// Configuration of `miraft-storage`.
     pub struct Options("miraft-storage", "storage", check = check) {
-        /// Directory for the log and the state of all groups. If it is missing, it is created when the node joins.
+        /// Directory for the Raft log and the data of all groups. A missing directory is created when the
+        /// node joins.
         pub data_dir: PathBuf = PathBuf::from("miraft-storage"),
         /// host:port of the gRPC listener; port 0 picks a free one.
         pub listen: String = "127.0.0.1:7400".to_owned(),
-        /// host:port that other processes dial; empty: the bound address.
+        /// host:port that other processes connect to; empty means the bound address.
         pub advertise: String = String::new(),
-        /// Stable name of the node; empty: the advertised address. Where a node of that name had data, another data
-        /// directory is used only once the cluster can do without it.
+        /// Stable name of the node; empty means the advertised address. If a node of this name had data, a
+        /// different data directory is accepted only once the cluster no longer needs the old one.
         pub name: String = String::new(),
-        /// Meta nodes, host:port each.
+        /// Addresses of the meta nodes, each as host:port.
         pub meta: Vec<String> = vec!["127.0.0.1:7300".to_owned()],
-        /// host:port for health and metrics; off when absent.
+        /// host:port of the HTTP listener for health checks and metrics; disabled if not set.
         pub http_listen: Option<String> = None,
-        /// `fsync`: a write is answered when it is on the disks of a majority; `os`: when a majority has
-        /// handed it to its operating system.
+        /// Durability of acknowledged writes. `fsync`: a majority has synced the write to disk; `os`: a
+        /// majority has passed it to the operating system.
         pub durability: Durability = Durability::Fsync,
-        /// `lease`: a leader reads while it is sure to lead; `quorum`: it asks its followers for each round
-        /// of reads.
+        /// Leadership check before reads. `lease`: the leader reads while it holds a lease; `quorum`: it asks
+        /// its followers before each round of reads.
         pub reads: Reads = Reads::Lease,
         /// Raft heartbeat interval, ms.
         pub heartbeat_ms: u64 = 200,
         /// Shortest election timeout, ms.
         pub election_min_ms: u64 = 400,
-        /// Longest election timeout, ms; also how long a restarted replica refuses to vote. Leases depend on
-        /// it, so all storage nodes have the same: change it in steps of at most a quarter, node by node.
+        /// Longest election timeout, ms; also the time for which a restarted replica refuses to vote. Leases
+        /// depend on it, so use the same value on all storage nodes, and change it node by node in steps of
+        /// at most a quarter.
         pub election_max_ms: u64 = 700,
-        /// RocksDB block cache shared by all groups, bytes.
+        /// Size of the RocksDB block cache that all groups share, bytes.
         pub block_cache_bytes: usize = 256 << 20,
-        /// Changes that all groups together keep in memory before they hand them to RocksDB, bytes; those
-        /// handed over last stay there to be read.
+        /// Memory in which all groups together buffer changes before writing them to RocksDB, bytes. The most
+        /// recently written changes stay there as a read cache.
         pub delta_bytes: usize = 128 << 20,
         /// RocksDB memtable size per group, bytes.
         pub memtable_bytes: usize = 32 << 20,
-        /// Log bytes of one group after which its state is flushed, so that the log can be purged. The log of
-        /// all groups together is kept up to eight times that.
+        /// Amount of log that one group writes before its state is flushed so that its log can be purged,
+        /// bytes. The log of all groups together may grow to eight times this size.
         pub checkpoint_log_bytes: u64 = 256 << 20,
         /// Size of a preallocated log segment, bytes.
         pub log_segment_bytes: u64 = 64 << 20,
-        /// Entries of one group kept in the log behind a checkpoint, as far as that limit allows, so that a
-        /// follower that was away shortly needs no snapshot.
+        /// Number of entries that a group keeps in the log before its last checkpoint, within the log's size
+        /// limit, so that a follower needs no snapshot after a short absence.
         pub log_keep_entries: u64 = 20_000,
-        /// How long a session is silent before it is dropped, seconds; who begins to lead counts anew.
+        /// Idle time after which a proxy's session is dropped, seconds. The count restarts when the leader
+        /// changes.
         pub session_idle_s: u64 = 3600,
-        /// How long a script or function may run, ms; past that it is stopped and leaves nothing.
+        /// Longest time that a script or function may run, ms. After that it is aborted and its writes are
+        /// discarded.
         pub script_limit_ms: u64 = 60_000,
-        /// Memory that a command may take, bytes; one that would take more is refused. 0: a quarter of the node's.
+        /// Most memory that one command may use, bytes; a command that needs more is refused. 0 means a
+        /// quarter of the node's memory.
         pub command_memory_bytes: usize = 0,
-        /// Free disk space below which writes are refused, bytes; beside what is in memory and has to go
-        /// to disk.
+        /// Free disk space below which writes are refused, bytes. Data that is not flushed yet counts as used
+        /// space.
         pub disk_reserve_bytes: u64 = 256 << 20,
         /// Compression of values on disk: `none`, `lz4` or `zstd`.
         pub compression: String = "lz4".to_owned(),
@@ -77,13 +82,15 @@ daemon::options! {
 }
 
 impl Options {
-    /// How long a leader reads after it sent what a quorum has acknowledged. Followers elect nobody else for
-    /// `election_max_ms`; the rest is for clocks that run apart, and for [`Self::slack`].
+    /// Returns the length of a leader's read lease, counted from sending a request that a quorum has
+    /// acknowledged. Followers elect no other leader for `election_max_ms`; the difference covers clock drift
+    /// and [`Self::slack`].
     pub(crate) fn lease(&self) -> Duration {
         Duration::from_millis(self.election_max_ms * 2 / 3)
     }
 
-    /// See [`raft_rocks::Peers::with_slack`].
+    /// Returns the time by which a follower's acknowledgement may be dated too late; see
+    /// [`raft_rocks::Peers::with_slack`].
     pub(crate) fn slack(&self) -> Duration {
         match self.reads {
             Reads::Lease => Duration::from_millis(self.election_max_ms / 12),

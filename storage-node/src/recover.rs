@@ -1,5 +1,5 @@
-//! What the stopped storage nodes of a cluster hold, and a group that goes on from one copy because the majority of its
-//! copies is lost for good.
+//! Offline recovery: lists the replicas in the data directory of a stopped storage node, and makes one
+//! replica the only member of its group after the majority is permanently lost.
 
 mod replay;
 mod shown;
@@ -25,38 +25,38 @@ use crate::{
 use replay::Replay;
 use shown::Shown;
 
-/// A data directory.
+/// A description of the data directory of a stopped storage node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredNode {
     pub store: u64,
-    /// Empty: it has not joined one yet.
+    /// The id of the node's cluster. Empty if the node has not joined one yet.
     pub cluster_id: String,
-    /// Counts how often the node was started from it; an older copy has a lower number.
+    /// The number of starts recorded in the directory. An older copy has a lower number.
     pub start_number: u64,
-    /// In order.
+    /// The replicas in the directory, ordered by group id.
     pub groups: Vec<StoredGroup>,
 }
 
-/// A copy of a group. Of two copies, the one with the higher `term`, then the higher `last_index`, has what the other
-/// lacks.
+/// A description of one stored replica of a group. Of two replicas, the more complete one has the higher
+/// `term`, or the same term and the higher `last_index`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredGroup {
     pub group: u64,
     pub replica: u64,
-    /// Of the last entry.
+    /// The Raft term of the last log entry.
     pub term: u64,
     pub last_index: u64,
-    /// The last entry that is known to be committed.
+    /// The index of the last log entry that is known to be committed.
     pub applied_index: u64,
-    /// Group time then, ms since the epoch.
+    /// The group time at the last committed entry, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Keys then.
+    /// The number of keys at the last committed entry.
     pub keys: u64,
-    /// Replicas that vote, and the host:port of their nodes when they joined.
+    /// The ids of the voting replicas, each with the host:port that its node had when the replica joined.
     pub voters: BTreeMap<u64, String>,
 }
 
-/// Looks at a data directory of which no node is running. Changes nothing.
+/// Describes the data directory of a stopped node without changing it.
 pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredNode> {
     let stopped = Stopped::find(data_dir)?;
     let groups = apart(async || {
@@ -83,7 +83,8 @@ pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredNode> {
     })
 }
 
-/// Starts Raft on the copy, where it elects nobody: it knows best what its log means.
+/// Describes one stored replica. Starts Raft on it with elections disabled, so that openraft interprets the
+/// log.
 async fn show(engine: &Engine, log: GroupLog, group: u64, replica: u64) -> anyhow::Result<StoredGroup> {
     let state = Arc::new(Mutex::new(GroupState::open(engine.open_to_read(group)?)?));
     let config = raft_rocks::raft_config(Options::default().timings());
@@ -110,25 +111,26 @@ async fn show(engine: &Engine, log: GroupLog, group: u64, replica: u64) -> anyho
     })
 }
 
-/// Makes the copy of a group in this data directory, of which no node is running, the whole group: what only others have
-/// is lost. They are remembered, and replaced once the node is started.
+/// Makes the replica of `group` in a stopped node's data directory the only member of its group. Entries that
+/// only the other replicas have are lost. The other replicas are recorded as cut off, and replaced once the
+/// node starts.
 pub fn go_on_alone(data_dir: &Path, group: u64) -> anyhow::Result<()> {
     let _stopped = Stopped::find(data_dir)?;
     let engine = engine(data_dir)?;
     let Some(replica) = engine.replica_of(group)? else {
         bail!(
-            "there is no copy of group {group} in {}: `miraft recover` shows those that are",
+            "there is no copy of group {group} in {}: `miraft recover` lists the copies in it",
             data_dir.display()
         );
     };
     let Applied { log_id, membership, .. } = stored_applied(&engine.open(group)?)?;
-    // First, for without this the others would come back.
+    // Record the cut-off first, or the old replicas would be added to the group again.
     CutOff::load(&group_dir(data_dir, group), replica)?.begin()?;
     apart(async || {
         let log = open_log(Arc::new(RealDisk::open(&data_dir.join(LOG))?))?;
         raft_rocks::make_only_voter(log.group(group), replica, (log_id, membership)).await
     })
-    .with_context(|| format!("group {group} cannot go on from {}", data_dir.display()))?;
+    .with_context(|| format!("cannot recover group {group} from {}", data_dir.display()))?;
     Ok(())
 }
 
@@ -138,13 +140,14 @@ fn engine(data_dir: &Path) -> io::Result<Engine> {
     Engine::new(data_dir.join(GROUPS), CACHE_BYTES, MEMTABLE_BYTES, "none")
 }
 
-/// Segments are as small as may be: there may be no room for larger ones.
+/// Opens the log with small segments, because the disk may have no room for larger ones.
 fn open_log(disk: Arc<dyn Disk>) -> io::Result<LogStore> {
     let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
     LogStore::open_on(disk, options, AdaptiveExecutor)
 }
 
-/// Runs on a thread and a runtime of its own: the caller may be in another one, which must not wait for this.
+/// Runs async `work` to completion on a new thread with its own runtime, because the caller may already be
+/// inside one.
 fn apart<T: Send, E: From<io::Error> + Send, F: Future<Output = Result<T, E>>>(
     work: impl FnOnce() -> F + Send,
 ) -> Result<T, E> {

@@ -1,4 +1,4 @@
-//! Building a database generation from sorted pairs.
+//! Builds a new generation of a group's database from the sorted key-value pairs of a snapshot.
 
 use std::{
     fs, io,
@@ -11,11 +11,11 @@ use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 
 use super::{Engine, GroupDb, set_current};
 
-/// Pairs are gathered up to this size and become one SST file.
+/// The number of bytes of key-value pairs that are buffered and then written as one SST file.
 const FILE_BYTES: usize = 32 << 20;
 
-/// Takes pages of sorted pairs, writes SST files, and switches to them at once when finished.
-/// Dropped unfinished, it leaves the generation in force untouched.
+/// Writes pages of sorted key-value pairs to SST files, and switches the group to them atomically when
+/// finished. Dropping an unfinished builder leaves the current database untouched.
 pub struct DbBuilder {
     engine: Engine,
     dir: PathBuf,
@@ -37,7 +37,8 @@ impl DbBuilder {
         Ok(Self { engine, dir, generation, files: Vec::new(), gathered: Vec::new(), gathered_bytes: 0 })
     }
 
-    /// Adds one page as produced by [`Pages`](super::Pages); pages come in key order.
+    /// Adds one page of key-value pairs as produced by [`Pages`](super::Pages). Pages must be added in key
+    /// order.
     pub fn add_page(&mut self, page: Bytes) -> io::Result<()> {
         self.gathered_bytes += page.len();
         self.gathered.push(page);
@@ -50,7 +51,8 @@ impl DbBuilder {
         }
         self.gathered_bytes = 0;
         let path = staging(&self.dir, self.generation).join(format!("{:06}.sst", self.files.len()));
-        // As what the database writes itself: these files may stay as they are for long.
+        // Use the database's own options (compression, filters), because these files may not be compacted for
+        // a long time.
         let options = self.engine.options().map_err(io::Error::other)?;
         let mut writer = SstFileWriter::create(&options);
         writer.open(&path).map_err(io::Error::other)?;
@@ -67,7 +69,7 @@ impl DbBuilder {
         Ok(())
     }
 
-    /// Ingests what was added, makes it durable and puts it in force.
+    /// Ingests the added pairs into a new database generation and durably makes it the current one.
     pub fn finish(mut self) -> io::Result<GroupDb> {
         self.write_file()?;
         let db = self.engine.open_generation(&self.dir, self.generation)?;

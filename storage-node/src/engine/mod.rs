@@ -1,8 +1,8 @@
-//! RocksDB, one small database per group replica.
+//! The storage engine: one small RocksDB database per group replica.
 //!
-//! - No write-ahead log: the Raft log is the log. What was not flushed is replayed.
-//! - A replica's directory holds generations; `CURRENT` names the one in force and is replaced
-//!   atomically, so installing a snapshot is all or nothing.
+//! - RocksDB's write-ahead log is off. Changes that were not flushed are replayed from the Raft log.
+//! - A replica's directory holds numbered generations of its database. The file `CURRENT` names the current
+//!   one and is replaced atomically, so installing a snapshot is all or nothing.
 //! - All databases share one block cache.
 
 mod builder;
@@ -30,7 +30,7 @@ pub use pages::Pages;
 
 const CURRENT: &str = "CURRENT";
 const REPLICA: &str = "REPLICA";
-/// Ends the name of a directory whose group is retired.
+/// The suffix of a group's directory name once the directory is marked for deletion.
 const RETIRED: &str = ".retired";
 
 thread_local! {
@@ -40,13 +40,14 @@ thread_local! {
     };
 }
 
-/// How much that was deleted or overwritten the walks of this thread have passed, ever.
+/// Returns the total number of deleted or overwritten records that RocksDB iterators on this thread have
+/// skipped.
 pub fn passed_deletions() -> u64 {
     let passed = [PerfMetric::InternalDeleteSkippedCount, PerfMetric::InternalKeySkippedCount];
     COUNTERS.with(|counters| passed.into_iter().map(|metric| counters.metric(metric)).sum())
 }
 
-/// What all databases of a node share.
+/// The root directory, block cache and settings that all RocksDB databases of a node share.
 #[derive(Clone)]
 pub struct Engine {
     root: PathBuf,
@@ -56,7 +57,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// `root` holds one directory per group.
+    /// Creates the engine and its directory `root`, which holds one subdirectory per group.
     pub fn new(
         root: PathBuf,
         cache_bytes: usize,
@@ -73,17 +74,18 @@ impl Engine {
         Ok(Self { root, cache: Cache::new_lru_cache(cache_bytes), memtable_bytes, compression })
     }
 
-    /// Groups that have a directory here, in order.
+    /// Returns the ids of the groups that have a directory on this node, in ascending order.
     pub fn groups(&self) -> io::Result<Vec<u64>> {
         self.directories("")
     }
 
-    /// Groups that were [retired](Self::retire) and of which something is left, in order.
+    /// Returns the ids of the [retired](Self::retire) groups whose directories are not deleted yet, in
+    /// ascending order.
     pub fn retired(&self) -> io::Result<Vec<u64>> {
         self.directories(RETIRED)
     }
 
-    /// Groups with a directory whose name is their number and `suffix`.
+    /// Returns the sorted ids of the groups that have a directory named `<id><suffix>`.
     fn directories(&self, suffix: &str) -> io::Result<Vec<u64>> {
         let mut groups = Vec::new();
         for entry in fs::read_dir(&self.root)? {
@@ -95,18 +97,19 @@ impl Engine {
         Ok(groups)
     }
 
-    /// From here on the group has no directory, also after a crash: it waits under another name to be removed.
+    /// Marks a group's directory for deletion by renaming it durably. The group then counts as absent, even
+    /// after a crash.
     pub fn retire(&self, group: u64) -> io::Result<()> {
         fs::rename(self.group_dir(group), self.retired_dir(group))?;
         fs::File::open(&self.root)?.sync_all()
     }
 
-    /// Removes what is left of a group that was retired.
+    /// Deletes the renamed directory of a retired group.
     pub fn remove_retired(&self, group: u64) -> io::Result<()> {
         fs::remove_dir_all(self.retired_dir(group))
     }
 
-    /// The replica id under which a group's directory was created, if it was.
+    /// Returns the replica id recorded in a group's directory, or `None` if none is recorded.
     pub fn replica_of(&self, group: u64) -> io::Result<Option<u64>> {
         let path = self.group_dir(group).join(REPLICA);
         match fs::read_to_string(&path) {
@@ -120,14 +123,16 @@ impl Engine {
         }
     }
 
-    /// Records under which replica id the group's directory is used, before anything else of it.
+    /// Creates a group's directory and records the replica id in it. Call this before storing anything else
+    /// of the group.
     pub fn set_replica(&self, group: u64, replica: u64) -> io::Result<()> {
         let dir = self.group_dir(group);
         fs::create_dir_all(&dir)?;
         replace_number(&dir.join(REPLICA), replica)
     }
 
-    /// Opens the current generation of a group, an empty one when there is none.
+    /// Opens the current generation of a group's database, or creates an empty one. Deletes all other
+    /// generations.
     pub fn open(&self, group: u64) -> io::Result<GroupDb> {
         let dir = self.group_dir(group);
         fs::create_dir_all(&dir)?;
@@ -145,7 +150,7 @@ impl Engine {
         self.open_generation(&dir, generation)
     }
 
-    /// Opens the current generation of a group to be read only: the disk may be read-only, too.
+    /// Opens the current generation of a group's database read-only. Works on a read-only file system, too.
     pub fn open_to_read(&self, group: u64) -> io::Result<GroupDb> {
         let dir = self.group_dir(group);
         let current = fs::read_to_string(dir.join(CURRENT))?;
@@ -179,17 +184,18 @@ impl Engine {
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
         table.set_format_version(5);
-        // What is to be durable is flushed by us; a database that is merely dropped keeps nothing more
-        // than after a crash.
+        // The node flushes explicitly when it needs durability. Dropping a database keeps no more data than a
+        // crash would.
         let mut options =
             rocksdb::Options::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
         options.create_if_missing(true);
         options.set_block_based_table_factory(&table);
         options.set_write_buffer_size(self.memtable_bytes);
         options.set_max_write_buffer_number(3);
-        // One writer, sorted batches: each insert starts where the last one ended.
+        // There is one writer and its batches are sorted, so each memtable insert can start where the last
+        // one ended.
         options.set_allow_concurrent_memtable_write(false);
-        // A filter spares lookups the search of memtables that do not have the key.
+        // A Bloom filter lets lookups skip memtables that do not contain the key.
         options.set_memtable_whole_key_filtering(true);
         options.set_memtable_prefix_bloom_ratio(0.02);
         options.set_compression_type(self.compression);
@@ -204,20 +210,23 @@ impl Engine {
     }
 }
 
-/// Flushes and compactions at a time. The databases of a process share the threads for them, whose number is the largest
-/// that one of them asks for. Each takes one for compactions, and more only when it falls behind: so the groups compact
-/// side by side where there are cores for that.
+/// Returns the number of flushes and compactions that RocksDB may run at once: one per core, and at least
+/// two.
+///
+/// All databases of a process share one thread pool, sized by the largest request. Each database uses one
+/// thread for compactions, and more only when it falls behind, so groups compact in parallel if there are
+/// enough cores.
 fn background_jobs() -> i32 {
     const JOBS_MIN: i32 = 2;
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get());
     i32::try_from(cores).unwrap_or(i32::MAX).max(JOBS_MIN)
 }
 
-/// One group's database.
+/// The RocksDB database of one group.
 #[derive(Clone)]
 pub struct GroupDb {
     db: Arc<DB>,
-    /// Those of all lookups: making new ones takes an allocation.
+    /// The read options shared by all lookups, because creating new ones allocates.
     read_options: Arc<ReadOptions>,
     dir: PathBuf,
     generation: u64,
@@ -228,31 +237,31 @@ impl GroupDb {
         Ok(self.db.get_pinned_opt(key, &self.read_options)?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// Applies a batch to the memtable; durable after the next [`flush`](Self::flush).
+    /// Writes a batch to the memtable. The batch is durable after the next [`flush`](Self::flush).
     pub fn write(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.db.write_opt(batch, &options)
     }
 
-    /// What is written and not on disk, about.
+    /// Returns the approximate number of bytes in memtables, which are not on disk yet.
     pub fn memtable_bytes(&self) -> u64 {
         self.db.property_int_value("rocksdb.cur-size-all-mem-tables").ok().flatten().unwrap_or(0)
     }
 
-    /// Makes everything written so far durable. Blocks.
+    /// Flushes the memtables to disk and blocks until all earlier writes are durable.
     pub fn flush(&self) -> Result<(), rocksdb::Error> {
         self.db.flush()
     }
 
-    /// An iterator over `from <= key < to`, at the first of them.
+    /// Returns an iterator over the keys in `from <= key < to`, positioned at the first key.
     pub fn range(&self, from: &[u8], to: &[u8]) -> StoredPairs<'_> {
         let mut iterator = self.iterator(from, to);
         iterator.seek(from);
         iterator
     }
 
-    /// Likewise, at the last of them.
+    /// Returns an iterator over the keys in `from <= key < to`, positioned at the last key.
     pub fn range_back(&self, from: &[u8], to: &[u8]) -> StoredPairs<'_> {
         let mut iterator = self.iterator(from, to);
         iterator.seek_to_last();
@@ -266,26 +275,27 @@ impl GroupDb {
         self.db.raw_iterator_opt(options)
     }
 
-    /// A frozen copy (hard links) of what was written so far, to be streamed page by page.
+    /// Creates a RocksDB checkpoint (hard links) of the data written so far, to be read page by page for a
+    /// snapshot.
     pub fn pages(&self, name: &str) -> io::Result<Pages> {
         Pages::of_checkpoint(&self.db, self.dir.join(format!("snapshot-{name}")))
     }
 
-    /// Closes and removes this generation, once another one is in force. Other handles to it must
-    /// be gone.
+    /// Closes and deletes this database generation after a newer one has become current. All other handles to
+    /// this generation must have been dropped.
     pub fn discard(self) -> io::Result<()> {
         let path = self.dir.join(self.generation.to_string());
         drop(self);
         fs::remove_dir_all(path)
     }
 
-    /// Starts the next generation, to be filled with sorted pairs.
+    /// Returns a builder for the next generation of this database, to be filled with sorted key-value pairs.
     pub fn next_generation(&self, engine: &Engine) -> io::Result<DbBuilder> {
         DbBuilder::new(engine.clone(), self.dir.clone(), self.generation + 1)
     }
 }
 
-/// Atomically and durably makes `generation` the one in force.
+/// Atomically and durably makes `generation` the current database generation of the group directory `dir`.
 fn set_current(dir: &Path, generation: u64) -> io::Result<()> {
     replace_number(&dir.join(CURRENT), generation)
 }

@@ -1,4 +1,4 @@
-//! Reading a frozen database page by page, for snapshots.
+//! Reads a RocksDB checkpoint page by page, to send it as a Raft snapshot.
 
 use std::{fs, io, ops::Bound, path::PathBuf};
 
@@ -6,10 +6,12 @@ use bytes::Bytes;
 use commands::wire::put_bytes;
 use rocksdb::{DB, checkpoint::Checkpoint};
 
-/// A page ends at the first pair that reaches this size.
+/// The target size of a snapshot page in bytes. A page ends with the first key-value pair that reaches this
+/// size.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// A read-only database of hard links; removed when dropped.
+/// A reader over a RocksDB checkpoint that returns its key-value pairs in pages. Dropping it deletes the
+/// checkpoint.
 pub struct Pages {
     db: Option<DB>,
     path: PathBuf,
@@ -29,7 +31,8 @@ impl Pages {
         Ok(Self { db: Some(frozen), path, next: Bound::Included(Vec::new()), done: false })
     }
 
-    /// The next pairs in key order (length-prefixed key, length-prefixed value, …); None at the end.
+    /// Returns the next page of pairs in key order (length-prefixed key, length-prefixed value, …), or `None`
+    /// at the end.
     pub fn next_page(&mut self) -> io::Result<Option<Bytes>> {
         let Some(db) = self.db.as_ref().filter(|_| !self.done) else { return Ok(None) };
         let mut iterator = db.raw_iterator();
@@ -63,7 +66,7 @@ impl Drop for Pages {
     fn drop(&mut self) {
         self.db = None;
         if let Err(error) = fs::remove_dir_all(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "could not remove a snapshot");
+            tracing::warn!(path = %self.path.display(), %error, "cannot delete a snapshot directory");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a snapshot brings is stored like all else.
+//! Tests that data installed from a snapshot is stored with the same compression and filters as other data.
 
 use commands::wire::put_bytes;
 

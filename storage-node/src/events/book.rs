@@ -1,4 +1,5 @@
-//! Who subscribes to what: per group, topics and the streams behind which clients subscribe to them.
+//! The table of subscriptions: for each group, the topics (channels, patterns, key prefixes) and the proxy
+//! streams whose clients subscribe to them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,22 +9,25 @@ use std::{
 use bytes::Bytes;
 use proto::v1::TopicKind;
 
-/// Topics of one group; more are refused.
+/// The maximum number of subscribed topics in one group. Subscriptions to further topics are refused.
 const TOPICS_MAX: usize = 1 << 20;
-/// Likewise, bytes of their names. The next leader has room for whatever the last one had.
+/// The maximum total size of one group's topic names, in bytes. The limit is per group, so a new leader has
+/// room for all topics that the previous leader had.
 const NAMES_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
 
-/// Names that are compared with a pattern for one answer, in bytes. Comparing may take long, and everybody waits.
+/// The maximum number of bytes of topic names that one request matches against a pattern. Matching may be
+/// slow and blocks all other subscribers and publishers.
 const COMPARED_BYTES_MAX: usize = if cfg!(test) { 64 } else { 64 << 10 };
 
-/// What a subscription is to.
+/// The kind of topic that a client subscribes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Channel,
     Pattern,
-    /// A channel of sharded pub/sub; patterns do not match it.
+    /// A channel of sharded pub/sub. Patterns do not match it.
     Shard,
-    /// Keys that begin so: who changes them is told.
+    /// A key prefix of broadcast client tracking: subscribers are notified when a key with this prefix
+    /// changes.
     Prefix,
 }
 
@@ -47,22 +51,23 @@ impl Kind {
     }
 }
 
-/// The group has as many topics as it may have.
+/// The error for a subscription to a new topic when the group has reached its limit of topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many topics")]
 pub struct Full;
 
-/// Clients by stream.
+/// The number of subscribed clients on each proxy stream, by stream id.
 type Streams = BTreeMap<u64, u64>;
 
-/// The topics of one group. Names are copied: a slice of a message would keep all of it.
+/// The subscribed topics of one group. Names are copied, because a slice would keep the entire request in
+/// memory.
 #[derive(Debug, Default)]
 struct Group {
     channels: BTreeMap<Bytes, Streams>,
     patterns: BTreeMap<Bytes, Streams>,
     shards: BTreeMap<Bytes, Streams>,
     prefixes: BTreeMap<Bytes, Streams>,
-    /// Of all names.
+    /// The total size of all topic names, in bytes.
     names_bytes: usize,
 }
 
@@ -98,11 +103,11 @@ impl Group {
     }
 }
 
-/// Whom a message goes to.
+/// The recipients of a published message: the proxy streams to send it to, and the number of clients.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Audience {
     pub streams: BTreeSet<u64>,
-    /// Clients, counted once for each subscription.
+    /// The number of receiving clients. A client counts once for each of its matching subscriptions.
     pub receivers: u64,
 }
 
@@ -113,7 +118,7 @@ impl Audience {
     }
 }
 
-/// See the module's documentation.
+/// The subscriptions of all groups that this node leads.
 #[derive(Debug, Default)]
 pub struct Book {
     groups: BTreeMap<u64, Group>,
@@ -124,17 +129,18 @@ impl Book {
         self.groups.is_empty()
     }
 
-    /// Whether anybody subscribes to anything in the group.
+    /// Returns true if the group has at least one subscription.
     pub fn has_group(&self, group: u64) -> bool {
         self.groups.contains_key(&group)
     }
 
-    /// Groups with a topic.
+    /// Returns the ids of the groups that have at least one subscription.
     pub fn groups(&self) -> impl Iterator<Item = u64> {
         self.groups.keys().copied()
     }
 
-    /// So many clients behind `stream` subscribe to the topic from here on.
+    /// Sets the number of clients on the proxy stream `stream` that subscribe to a topic. Zero unsubscribes
+    /// the stream.
     pub fn subscribe(
         &mut self,
         stream: u64,
@@ -195,18 +201,19 @@ impl Book {
         audience
     }
 
-    /// Whether anybody asked for keys by their beginnings.
+    /// Returns true if any group has a subscription to a key prefix (broadcast client tracking).
     pub fn has_prefixes(&self) -> bool {
         self.groups.values().any(|group| !group.prefixes.is_empty())
     }
 
-    /// The beginnings of keys of one group that somebody asked for, with the streams that did.
+    /// Returns each subscribed key prefix of a group, with the ids of the streams that subscribe to it.
     pub fn prefixes(&self, group: u64) -> impl Iterator<Item = (&Bytes, impl Iterator<Item = u64>)> {
         let prefixes = self.groups.get(&group).into_iter().flat_map(|group| &group.prefixes);
         prefixes.map(|(prefix, streams)| (prefix, streams.keys().copied()))
     }
 
-    /// How many a channel has in any group, and those whose patterns match it in `group`.
+    /// Counts the clients that subscribe to `channel` by name in any group, plus those whose patterns in
+    /// `group` match it.
     pub fn receivers(&self, group: u64, kind: Kind, channel: &[u8]) -> u64 {
         let is_shard = kind == Kind::Shard;
         let named = self.groups.values().filter_map(|group| match is_shard {
@@ -219,18 +226,19 @@ impl Book {
         named.chain(matching.map(|(_, streams)| streams)).flat_map(Streams::values).sum()
     }
 
-    /// Clients that subscribe to a topic by its name.
+    /// Returns the number of clients that subscribe to exactly this topic name in a group.
     pub fn subscribers(&self, group: u64, kind: Kind, name: &[u8]) -> u64 {
         let streams = self.groups.get(&group).and_then(|group| group.of_kind(kind).get(name));
         streams.into_iter().flat_map(Streams::values).sum()
     }
 
-    /// Topics of a kind.
+    /// Returns the number of subscribed topics of one kind in a group.
     pub fn count(&self, group: u64, kind: Kind) -> usize {
         self.groups.get(&group).map_or(0, |group| group.of_kind(kind).len())
     }
 
-    /// Names of topics that match a pattern, from `from` on, and where to go on; `None`: these were the last.
+    /// Returns one page of the topic names that match `pattern`, starting at the name `from`, and the name at
+    /// which the next page starts (`None` after the last page).
     pub fn names(&self, group: u64, kind: Kind, pattern: &[u8], from: &[u8]) -> (Vec<Bytes>, Option<Bytes>) {
         let (mut names, mut compared) = (Vec::new(), 0);
         let Some(group) = self.groups.get(&group) else { return (names, None) };
@@ -261,7 +269,7 @@ impl Book {
         });
     }
 
-    /// Forgets a group; answers the streams that subscribed there.
+    /// Removes all subscriptions of a group and returns the ids of the streams that had any.
     pub fn drop_group(&mut self, group: u64) -> BTreeSet<u64> {
         let mut group = self.groups.remove(&group).unwrap_or_default();
         let streams = group.all().into_iter().flat_map(|topics| topics.values()).flat_map(|s| s.keys());

@@ -1,4 +1,5 @@
-//! Keys that changed, for those who are told of all keys that begin in a certain way.
+//! Collects changed keys for broadcast client tracking, where clients are notified of all keys with a given
+//! prefix.
 
 use std::{
     collections::BTreeMap,
@@ -8,12 +9,13 @@ use std::{
 use bytes::Bytes;
 use proto::v1::EventChanged;
 
-/// What one entry changed.
+/// The keys that one log entry changed.
 #[derive(Debug, Default)]
 pub struct ChangedKeys {
-    /// By key, who changed it and is not to be told; 0: all are.
+    /// Maps each changed key to the id of the client that changed it and is not to be notified (`NOLOOP`).
+    /// The id 0 means that all clients are notified.
     keys: BTreeMap<Bytes, u64>,
-    /// And everything else.
+    /// True if the entry flushed a database, which invalidates all keys.
     pub flushed: bool,
 }
 
@@ -25,12 +27,13 @@ impl ChangedKeys {
     pub fn add(&mut self, key: Bytes, writer: u64) {
         let known = self.keys.entry(key).or_insert(writer);
         if *known != writer {
-            // Each of them is to be told of the other.
+            // Two different clients changed the key, and each must be notified of the other's change.
             *known = 0;
         }
     }
 
-    /// What is told of keys with a prefix; `None`: nothing.
+    /// Builds the invalidation event for the changed keys that start with `prefix`. Returns `None` if there
+    /// are none.
     pub fn event(&self, group: u64, prefix: &Bytes) -> Option<EventChanged> {
         let from_there = self.keys.range::<[u8], _>((Included(&prefix[..]), Unbounded));
         let (keys, writers): (Vec<Bytes>, Vec<u64>) = from_there
@@ -42,7 +45,7 @@ impl ChangedKeys {
     }
 }
 
-/// Bytes that an event occupies while it waits, about.
+/// Returns the approximate memory size of a queued invalidation event, in bytes.
 pub fn weight(changed: &EventChanged) -> usize {
     changed.keys.iter().map(|key| key.len() + size_of::<Bytes>() + size_of::<u64>()).sum()
 }

@@ -1,10 +1,11 @@
-//! Keyspace events: what is published when something happened to a key.
+//! Keyspace notifications: the pub/sub messages that report an event on a key.
 
 use bytes::Bytes;
 use datatypes::{Event, kv::SHARDS};
 use topology::{Classes, notifications};
 
-/// What happened to a key, and on which channels it is told.
+/// One keyspace notification: the key, the event, and the kinds of channel (keyspace, keyevent) to publish it
+/// on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Announced {
     db: u8,
@@ -14,15 +15,15 @@ pub struct Announced {
 }
 
 impl Announced {
-    /// `None` if `wanted` says that nobody wants to know, and for shards of namespaces: what happens to
-    /// one of them does not happen to the whole.
+    /// Creates a notification. Returns `None` if the event's class is not enabled in `wanted`, or if the key
+    /// is a shard of a namespace, because an event on one shard is not an event on the namespace.
     pub fn new(wanted: Classes, db: u8, key: &[u8], event: Event) -> Option<Self> {
         let is_wanted = wanted.contains(event.class) && db & SHARDS == 0;
         let announced = || Self { db, key: Bytes::copy_from_slice(key), event: event.name, channels: wanted };
         is_wanted.then(announced)
     }
 
-    /// Channels and payloads, in Redis's order.
+    /// Returns the channel and payload of each message to publish, in the order that Redis uses.
     pub fn messages(&self) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
         let by_key = self.channels.contains(Classes::KEYSPACE).then(|| {
             let channel = notifications::keyspace_channel(self.db, &self.key);

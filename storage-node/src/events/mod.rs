@@ -1,13 +1,13 @@
-//! The meeting point of publishers and subscribers: the leader of a channel's group. Proxies subscribe
-//! for their clients, and publish; a message goes to every stream that subscribes to its channel or to
-//! a pattern that matches it.
+//! Pub/sub on a storage node. Publishers and subscribers meet at the leader of the channel's group: proxies
+//! subscribe and publish there for their clients. A message is sent to every proxy stream that subscribes to
+//! its channel or to a matching pattern.
 //!
 //! Nothing here is durable or replicated. Invariants:
 //!
-//! - A group's subscriptions exist only while its replica here leads: when it does no more, they are
-//!   dropped and their streams are told, so that proxies subscribe at the next leader.
+//! - A group's subscriptions exist only while the local replica leads. When it stops leading they are dropped
+//!   and their streams are notified, so that proxies subscribe at the next leader.
 //! - Events reach a stream in the order in which they took effect.
-//! - A stream that does not take its events is ended; it never holds up another one.
+//! - A stream whose proxy does not read its events is closed; it never delays another stream.
 
 mod book;
 mod changed;
@@ -35,7 +35,7 @@ pub use keyspace::Announced;
 use outbox::Outbox;
 pub use service::{EventsService, watch_leadership};
 
-/// Who published a message, and the id it was published under.
+/// The id of the proxy that published a message, and the id that this proxy gave the message.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Origin {
     pub publisher: u64,
@@ -49,19 +49,20 @@ struct State {
     last_stream: u64,
 }
 
-/// The meeting point of one storage node, for all groups it leads.
+/// The pub/sub broker of a storage node: holds the subscriptions of all groups that the node leads, and
+/// delivers messages.
 #[derive(Default)]
 pub struct Hub {
-    /// Held for moments, never across an await.
+    /// The subscriptions and streams. The lock is held briefly and never across an await.
     state: Mutex<State>,
-    /// Signalled at the first subscription.
+    /// Wakes the task that watches leadership when the first subscription is added.
     in_use: Notify,
-    /// Somebody wants to be told of keys by their beginnings.
+    /// True while any stream subscribes to a key prefix (broadcast client tracking).
     broadcasts: AtomicBool,
 }
 
 impl Hub {
-    /// A new stream: its number, and where its events wait to be sent.
+    /// Registers a new proxy stream. Returns its id and the queue of events to send on it.
     fn join(&self) -> (u64, Arc<Outbox>) {
         let mut state = self.state.lock();
         state.last_stream += 1;
@@ -77,7 +78,8 @@ impl Hub {
         self.broadcasts.store(state.book.has_prefixes(), Relaxed);
     }
 
-    /// So many clients behind `stream` subscribe to the topic from here on.
+    /// Sets the number of clients on the proxy stream `stream` that subscribe to a topic. Zero unsubscribes
+    /// the stream.
     fn subscribe(
         &self,
         stream: u64,
@@ -98,7 +100,7 @@ impl Hub {
         Ok(())
     }
 
-    /// Sends a message to whoever subscribes; answers to how many clients.
+    /// Sends a message to all subscribers of its channel and returns the number of receiving clients.
     pub fn publish(&self, group: u64, kind: Kind, channel: Bytes, payload: Bytes, origin: Origin) -> u64 {
         let state = self.state.lock();
         let audience = state.book.audience(group, kind, &channel);
@@ -116,13 +118,15 @@ impl Hub {
         audience.receivers
     }
 
-    /// Clients that a message would be sent to, as far as is known here: patterns are known to the leader of
-    /// every group, a channel to that of its slot.
+    /// Counts the clients that would receive a message on `channel`, from this node's subscriptions only. The
+    /// leader of every group knows all patterns, but only the leader of a channel's slot knows that channel's
+    /// subscribers.
     pub fn receivers(&self, group: u64, kind: Kind, channel: &[u8]) -> u64 {
         self.state.lock().book.receivers(group, kind, channel)
     }
 
-    /// Answers who subscribes to what in `group`. `None`: the question is one of a newer build.
+    /// Answers a `PUBSUB` query about the subscriptions of `group`. Returns `None` for an unknown query from
+    /// a newer proxy.
     fn told(&self, group: u64, kind: Kind, name: &[u8], question: &EventQuestion) -> Option<EventTold> {
         let about = About::try_from(question.about).ok()?;
         let book = &self.state.lock().book;
@@ -137,7 +141,7 @@ impl Hub {
         })
     }
 
-    /// Tells who subscribes what happened to keys of `group`.
+    /// Publishes keyspace notifications for keys of `group` to their subscribers.
     pub fn announce(&self, group: u64, events: &[Announced]) {
         if !self.state.lock().book.has_group(group) {
             return;
@@ -147,12 +151,13 @@ impl Hub {
         }
     }
 
-    /// Whether anybody is to be told of keys by their beginnings.
+    /// Returns true if any stream subscribes to a key prefix (broadcast client tracking).
     pub fn broadcasts(&self) -> bool {
         self.broadcasts.load(Relaxed)
     }
 
-    /// Tells what one entry changed: one event for each beginning of keys that is asked for.
+    /// Sends invalidations for the keys that one log entry changed: one event for each subscribed key prefix
+    /// that matches.
     pub fn announce_changes(&self, group: u64, changed: &ChangedKeys) {
         let state = self.state.lock();
         let mut flushed = BTreeSet::new();
@@ -171,7 +176,7 @@ impl Hub {
         }
     }
 
-    /// The replica here leads `group` no more.
+    /// Drops all subscriptions of a group that this node no longer leads, and notifies their streams.
     pub fn close(&self, group: u64) {
         let mut state = self.state.lock();
         let streams = state.book.drop_group(group);
@@ -183,13 +188,13 @@ impl Hub {
         }
     }
 
-    /// Groups that somebody subscribes in.
+    /// Returns the ids of the groups that have at least one subscription.
     fn groups(&self) -> Vec<u64> {
         self.state.lock().book.groups().collect()
     }
 }
 
-/// Bytes that an event occupies while it waits, about.
+/// Returns the approximate memory size of a queued event, in bytes.
 fn weight(event: &event::Event) -> usize {
     let content = match event {
         event::Event::Message(message) => message.channel.len() + message.payload.len(),

@@ -1,4 +1,4 @@
-//! Events of one stream that wait to be sent.
+//! The queue of pub/sub events that wait to be sent on one proxy stream.
 
 use std::{
     collections::VecDeque,
@@ -11,24 +11,25 @@ use proto::v1::{Event, EventReply, event};
 
 use super::weight;
 
-/// Events that wait, beside the longest of them, beyond which the stream is ended: its proxy takes nothing.
+/// The maximum number of queued bytes, not counting the largest event. Above it the proxy is assumed not to
+/// read, and its stream is closed.
 const OUTBOX_BYTES_MAX: usize = 64 << 20;
-/// About what one message of the stream holds.
+/// The approximate size of one gRPC message on the event stream, in bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 struct Queue {
     events: VecDeque<Event>,
     bytes: usize,
-    /// Of the longest one since none waited.
+    /// The size in bytes of the largest event since the queue was last empty.
     longest: usize,
     overrun: bool,
 }
 
-/// See the module's documentation.
+/// A bounded queue of pub/sub events for one proxy stream.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// Held for a push or a take.
+    /// The queued events. The lock is held only to push or pop.
     queue: Mutex<Queue>,
     waker: AtomicWaker,
 }
@@ -56,7 +57,8 @@ impl Outbox {
         self.queue.lock().overrun
     }
 
-    /// The next message of the stream; `None`: the stream is to end.
+    /// Polls for the next message of queued events. Returns `None` if the queue overflowed and the stream
+    /// must be closed.
     pub fn poll_message(&self, cx: &mut Context<'_>) -> Poll<Option<EventReply>> {
         self.waker.register(cx.waker());
         let mut queue = self.queue.lock();

@@ -1,4 +1,4 @@
-//! The gRPC service that proxies publish and subscribe through, one stream per proxy.
+//! The gRPC service through which proxies publish and subscribe, with one stream per proxy.
 
 use std::{
     collections::BTreeMap,
@@ -22,10 +22,10 @@ use topology::notifications;
 use super::{Hub, Kind, Origin, outbox::Outbox};
 use crate::node::Replicas;
 
-/// How often leaders that hold subscriptions are asked whether they still lead.
+/// The interval between checks that this node still leads the groups that have subscriptions here.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// See the module's description.
+/// The gRPC service that passes the subscriptions and messages of proxies to the node's [`Hub`].
 pub struct EventsService {
     replicas: Replicas,
     hub: Arc<Hub>,
@@ -61,7 +61,7 @@ impl Events for EventsService {
     }
 }
 
-/// The response stream. Being polled, it also takes in what the proxy sent.
+/// The gRPC response stream of events to one proxy. Polling it also reads and handles the proxy's requests.
 pub struct Conversation {
     caller: Caller,
     requests: Streaming<EventRequest>,
@@ -69,21 +69,22 @@ pub struct Conversation {
     hub: Arc<Hub>,
     number: u64,
     outbox: Arc<Outbox>,
-    /// The last attempt refused, by group.
+    /// The number of the proxy's last refused attempt, by group. Further items of that attempt are refused
+    /// too, which keeps items in order.
     refused: BTreeMap<u64, u64>,
     ended: bool,
 }
 
-/// What is answered to an item that is taken.
+/// The result of an accepted request item (subscribe, publish or query).
 #[derive(Default)]
 struct Taken {
-    /// Of a message.
+    /// The number of clients that received the message, if the item was a publish.
     receivers: u64,
-    /// To a question.
+    /// The answer, if the item was a `PUBSUB` query.
     told: Option<EventTold>,
 }
 
-/// Why an item is not taken.
+/// The reason for refusing a request item, and a hint at the group's leader.
 struct Refused {
     reason: Refusal,
     leader_hint: u64,
@@ -136,7 +137,7 @@ impl Conversation {
                 let told = self.hub.told(group, kind, &item.name, &question);
                 Ok(Taken { receivers: 0, told })
             }
-            // Of a newer proxy.
+            // An unknown action from a newer proxy is acknowledged and ignored.
             None => Ok(Taken::default()),
         }
     }
@@ -153,13 +154,13 @@ impl Conversation {
     }
 }
 
-/// Whether this concerns only the group that serves the topic's slot.
+/// Returns true if only the group that owns the slot of the topic's name may accept this item.
 fn meets_at_its_slot(item: &EventItem) -> bool {
     match (item.kind(), &item.action) {
         (_, Some(Action::Question(question))) => question.about() == About::Subscribers,
         (TopicKind::Pattern | TopicKind::Prefix, _) => false,
         (TopicKind::Channel, Some(Action::Subscribers(_))) => !notifications::announces_events(&item.name),
-        // Who gave a slot away may also drop what was subscribed there.
+        // Unsubscribing is allowed even after the group has given the slot away.
         (TopicKind::Channel | TopicKind::Shard, _) => item.action != Some(Action::Subscribers(0)),
     }
 }
@@ -178,7 +179,10 @@ impl Stream for Conversation {
         match self.outbox.poll_message(cx) {
             Poll::Ready(Some(reply)) => Poll::Ready(Some(Ok(reply))),
             Poll::Ready(None) => {
-                tracing::warn!(stream = self.number, "a proxy does not take its events: its stream is ended");
+                tracing::warn!(
+                    stream = self.number,
+                    "closing the stream of a proxy that does not read its events"
+                );
                 self.ended = true;
                 Poll::Ready(Some(Err(Status::resource_exhausted("events are not taken"))))
             }
@@ -194,8 +198,8 @@ impl Drop for Conversation {
     }
 }
 
-/// Closes groups whose leader here cannot tell any more that it leads: cut off, it would go on holding
-/// subscribers whose messages are published elsewhere.
+/// Drops the subscriptions of groups whose local leader has lost its lease. Runs forever. Without this, a
+/// partitioned leader would keep subscribers whose messages are published at the new leader.
 pub async fn watch_leadership(hub: Arc<Hub>, replicas: Replicas) {
     loop {
         hub.in_use.notified().await;
@@ -208,7 +212,8 @@ pub async fn watch_leadership(hub: Arc<Hub>, replicas: Replicas) {
             }
             let leads = |group: &u64| replicas.get(*group).is_some_and(|replica| replica.leads_alone());
             let in_doubt: Vec<u64> = groups.into_iter().filter(|group| !leads(group)).collect();
-            // A lease may lapse for a moment on a busy machine.
+            // Close a group only after two failed checks in a row, because a lease may lapse briefly on a
+            // busy machine.
             in_doubt.iter().filter(|group| doubtful.contains(group)).for_each(|&group| hub.close(group));
             doubtful = in_doubt;
         }

@@ -1,9 +1,10 @@
-//! What meta makes of the data directory of a storage node, which is asked before anything there is opened.
+//! Admission of a storage node: asks meta whether the data directory may be used, before anything in it is
+//! opened.
 //!
-//! A directory that meta accepts is used as it is. If it is missing, an older copy, or one whose data was given up, the
-//! node joins as a new one that has nothing yet. Where the cluster may need what the directory should have, meta lets
-//! the new node wait; then the log says what was found and what a person can do. Until that is decided nothing is
-//! written, and the directory is looked at again and again: its disk may be mounted meanwhile.
+//! A directory that meta accepts is used as it is. If the directory is missing, is an older copy, or its data
+//! was given up, the node joins as a new, empty node. If the cluster may still need the missing data, meta
+//! makes the new node wait, and the log says what was found and what the operator can do. While waiting, the
+//! node writes nothing and checks the directory repeatedly, because its disk may be mounted later.
 
 #[cfg(test)]
 mod tests;
@@ -31,14 +32,15 @@ use super::{
 };
 use crate::{faults::Faults, options::Options};
 
-/// A node whose directory is there starts without meta's word after so long.
+/// The time after which a node with an existing data directory starts without meta's approval.
 const META_PATIENCE: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_millis(1_500);
 const REMIND_EVERY: Duration = Duration::from_secs(10);
-/// A copy of a running node's disk is known for one once the node has told meta another start.
+/// The interval at which a running node registers a new start with meta. Copies of its disk from before that
+/// start are then recognized as older copies.
 const RENEW_EVERY: Duration = Duration::from_secs(600);
 
-/// Asks meta for one storage node.
+/// Registers one storage node and its data directory with meta.
 pub struct Admission {
     pub meta: MetaClient,
     faults: Faults,
@@ -49,23 +51,23 @@ pub struct Admission {
     advertise: String,
 }
 
-/// A data directory that may be opened.
+/// A data directory that the node may open.
 pub struct Admitted {
     pub home: Home,
-    /// Meta has accepted it. Else it may be an older copy.
+    /// True if meta has accepted the directory. If false, the directory may be an older copy.
     pub is_confirmed: bool,
-    /// It has been begun a moment ago.
+    /// True if the directory has just been initialized for a new node.
     pub is_new: bool,
 }
 
-/// Why the node cannot go on as it was.
+/// The reason why a node cannot continue with the data directory that it found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lack {
     Missing,
     Empty,
     Outdated,
     Replaced,
-    /// The directory is there, and meta does not know it.
+    /// The directory exists, but meta does not know its store id.
     Unknown,
 }
 
@@ -89,11 +91,11 @@ impl Admission {
         })
     }
 
-    /// Returns once the node has a directory that it may open.
+    /// Waits until the node has a data directory that it may open, and returns that directory.
     pub async fn admit(&self) -> anyhow::Result<Admitted> {
         let (mut newcomer, mut reminder) = (Identity::new(&*self.entropy), Reminder::default());
         let mut patience = META_PATIENCE;
-        // What has been given up never comes back, so there is no need to ask for it again.
+        // A store that was given up is never accepted again, so meta is not asked about it twice.
         let mut given_up = None;
         loop {
             let (found, lack) = match home::look(&self.dir)? {
@@ -106,8 +108,8 @@ impl Admission {
                     self.cluster.learn(&home.identity().cluster_id);
                     let Ok(standing) = timeout(patience, self.go_on(&mut home)).await else {
                         tracing::warn!(
-                            "meta has not accepted this node yet: it starts all the same, and neither votes nor leads \
-                             before that"
+                            "meta has not accepted this node yet: starting anyway, but it will not vote or lead \
+                             until it is accepted"
                         );
                         return Ok(Admitted { home, is_confirmed: false, is_new: false });
                     };
@@ -126,13 +128,14 @@ impl Admission {
                 }
             };
             if matches!(found, Found::Home(_)) {
-                // What meta has said against the directory holds though it falls silent.
+                // Meta has rejected this directory, so the node must not start with it even if meta stops
+                // answering.
                 patience = Duration::MAX;
             }
             let standing = if lack == Lack::Unknown {
                 StoreStanding::StoreWaits
             } else {
-                // While meta is silent, the directory may appear.
+                // Time out and check the directory again: its disk may be mounted while meta is unreachable.
                 let Ok(answer) = timeout(REMIND_EVERY, self.register(&newcomer)).await else { continue };
                 let answer = answer?;
                 newcomer = newcomer.accepted(&answer.cluster_id)?;
@@ -144,7 +147,7 @@ impl Admission {
                     return Ok(Admitted { home, is_confirmed: true, is_new: true });
                 }
                 StoreStanding::StoreWaits => reminder.say(lack.explained(&self.dir, &self.name)),
-                // It was given up before it had anything.
+                // Meta gave up the new store before it held any data, so try again with another identity.
                 StoreStanding::StoreReplaced | StoreStanding::StoreOutdated => {
                     newcomer = Identity::new(&*self.entropy);
                 }
@@ -153,7 +156,7 @@ impl Admission {
         }
     }
 
-    /// Begins the directory of a new node.
+    /// Initializes the data directory for a new node, moving any old data aside.
     fn begin(&self, found: Found, identity: Identity) -> anyhow::Result<Home> {
         let (store, dir) = (identity.store_id, self.dir.display());
         match found {
@@ -173,8 +176,9 @@ impl Admission {
         }
     }
 
-    /// Tells meta that the node goes on with its directory. The last start comes first if meta has not accepted it, as
-    /// far as is known here: a new one is begun behind it only.
+    /// Registers a new start of an existing data directory with meta and returns meta's verdict. If the
+    /// previous start is not known to be accepted, that start is registered first, and a new one is recorded
+    /// only if meta accepts it.
     async fn go_on(&self, home: &mut Home) -> anyhow::Result<StoreStanding> {
         let identity = home.identity();
         if identity.start.is_some() && !identity.start_accepted {
@@ -213,20 +217,22 @@ impl Admission {
         self.meta.register_storage(request).await
     }
 
-    /// Asks for a node that runs already. Answers whether the directory is still its own.
+    /// Registers a new start for a node that is already running. Returns true if meta still accepts its data
+    /// directory.
     pub async fn confirm(&self, home: &mut Home) -> anyhow::Result<bool> {
         let standing = self.go_on(home).await?;
         if standing != StoreStanding::StoreAccepted {
             tracing::warn!(
                 ?standing,
-                "meta refuses the data in {}: this node lets go of it",
+                "meta rejected the data in {}: stopping all replicas",
                 self.dir.display()
             );
         }
         Ok(standing == StoreStanding::StoreAccepted)
     }
 
-    /// Begins a new start from time to time while the node runs. Returns when the directory is not its own any more.
+    /// Registers a new start with meta periodically while the node runs. Returns when meta rejects the data
+    /// directory.
     pub async fn renew(&self, home: &mut Home) -> anyhow::Result<()> {
         loop {
             sleep(RENEW_EVERY).await;
@@ -234,15 +240,15 @@ impl Admission {
                 Ok(true) => {}
                 Ok(false) => return Ok(()),
                 Err(error) if error.is::<Refused>() => return Err(error),
-                // The disk may be full. It is tried again, and until then nothing was told.
-                Err(error) => tracing::warn!("the start of this node is not renewed: {error:#}"),
+                // The disk may be full. Meta has not heard of the new start, so it is safe to retry later.
+                Err(error) => tracing::warn!("cannot register a new start with meta, will retry: {error:#}"),
             }
         }
     }
 }
 
 impl Lack {
-    /// What was found, and what a person can do.
+    /// Returns the log message that explains why the node waits and what the operator can do.
     fn explained(self, dir: &Path, name: &str) -> String {
         let dir = dir.display();
         let replace = format!("`miraft cluster storage replace {name}`");
@@ -267,7 +273,7 @@ impl Lack {
     }
 }
 
-/// Says at once why the node waits, and again from time to time.
+/// Logs why the node waits: at once when the reason changes, and then periodically.
 #[derive(Default)]
 struct Reminder(Option<(String, Instant)>);
 

@@ -1,14 +1,17 @@
-//! Which groups a node lets others lead, so that a node that is new or back gets its share.
+//! Leader balancing: picks the groups whose leadership a node transfers, so that a new or restarted node gets
+//! its share.
 //!
-//! Only where that gains anything: processes of one host have the same CPUs and disk, and one of them may as well lead
-//! everything.
+//! Leadership is only balanced between hosts. Processes on one host share its CPUs and disk, so one of them
+//! may as well lead everything.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use topology::{ClusterState, Group, GroupId, StoreId};
 
-/// The group that `own` hands over now, and to whom. The node with the most acts, one group at a time, until no other
-/// host has a node with two fewer. Nothing happens while a group has no leader or changes its members.
+/// Returns the group whose leadership the store `own` should transfer now, and the target store.
+///
+/// Only the store that leads the most groups transfers, one group at a time, until no store on another host
+/// leads two fewer. Returns `None` while any group has no leader or is changing its members.
 pub fn surplus(
     state: &ClusterState,
     leaders: &BTreeMap<GroupId, StoreId>,
@@ -48,7 +51,8 @@ mod tests {
 
     use super::*;
 
-    /// Groups that all of these stores hold, by the hosts of the stores.
+    /// Builds a cluster state with one store per entry of `hosts`, and `groups` groups that have a replica on
+    /// every store.
     fn state(hosts: &[&str], groups: u32) -> ClusterState {
         let mut state = ClusterState::default();
         let replication = hosts.len() as u32;
@@ -69,7 +73,8 @@ mod tests {
         state.groups.keys().copied().zip(stores.iter().map(|&store| StoreId(store))).collect()
     }
 
-    /// How many groups each store leads once nobody hands anything over any more.
+    /// Applies leadership transfers until none is left, and returns the number of groups that each store
+    /// leads.
     fn settled(state: &ClusterState, stores: &[u64], may_lead: impl Fn(StoreId) -> bool) -> Vec<usize> {
         let mut leaders = led_by(state, stores);
         let next = |leaders: &BTreeMap<GroupId, StoreId>| {

@@ -1,5 +1,5 @@
-//! How much room the data directory's file system has, and no writes when there is too little. And no leaders where the
-//! disk is full, does not keep up or cannot be read, or where the clock is wrong, as long as another node can lead.
+//! Monitors the node's disk and clock. Refuses writes when free disk space is low, and transfers leadership
+//! to other nodes when the disk is full, too slow or unreadable, or when the clock is wrong.
 
 use std::{ffi::CString, io, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time::Duration};
 
@@ -10,31 +10,34 @@ use super::Replicas;
 use crate::group::{Replica, ReplicaConfig};
 
 const WATCH: Duration = Duration::from_millis(100);
-/// The same while there is so little room that it could be written meanwhile.
+/// The interval between checks of free space while so little is left that it could fill up within the normal
+/// interval.
 const WATCH_CLOSELY: Duration = Duration::from_millis(5);
 const LITTLE_ROOM_BYTES: u64 = 512 << 20;
 
-/// A disk that was full has room again once there is so much: others do not hand over to it for a moment only.
+/// The free bytes that a full disk needs before it stops counting as full. The margin keeps leadership from
+/// moving back and forth.
 const ROOM_AGAIN_BYTES: u64 = 64 << 20;
-/// A node that should not lead lets others lead after so long, by when all have heard of each other's disks. Then again
-/// and again, as long as it leads anything.
+/// The time that a node with a full disk or wrong clock waits before each attempt to transfer leadership. By
+/// then all nodes know each other's disk state.
 const HAND_OVER_AFTER: Duration = Duration::from_secs(2);
 
-/// Entries of a leader are committed without its own log, which may be so far behind, in bytes,
+/// The number of unsynced log bytes above which the disk counts as lagging. A leader's log can lag because
+/// its followers commit entries without it.
 const BEHIND_MAX: u64 = 64 << 20;
-/// for so long.
+/// The time that the disk may lag before the node transfers leadership of all its groups.
 const BEHIND_FOR: Duration = Duration::from_secs(10);
 
-/// In bytes.
+/// The free and total space of a file system, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Space {
-    /// What the process may still write.
+    /// The number of bytes that this process may still write.
     pub free: u64,
     pub total: u64,
 }
 
-/// For ever: whatever else the node does, with meta or without, and often enough that the reserve is not written
-/// between two looks.
+/// Checks free space, log lag, disk errors and the clock in an endless loop, and reacts to them. Runs
+/// independently of meta, and often enough that the disk reserve cannot be used up between two checks.
 pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
     let (mut kept_up_at, mut fit_at, mut is_full) = (Instant::now(), Instant::now(), false);
     loop {
@@ -53,7 +56,7 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
             kept_up_at = Instant::now();
         } else if kept_up_at.elapsed() >= BEHIND_FOR {
             kept_up_at = Instant::now();
-            tracing::warn!("the disk does not keep up: others are to lead");
+            tracing::warn!("the disk does not keep up with the log: transferring leadership");
             replicas.all().into_iter().for_each(hand_over);
         }
         hand_over_unreadable(&replicas);
@@ -61,12 +64,13 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
     }
 }
 
-/// Others have what this disk cannot read.
+/// Transfers leadership of each group that had a disk error on this node, because other replicas can still
+/// read the data.
 fn hand_over_unreadable(replicas: &Replicas) {
     for replica in replicas.all() {
         let shared = replica.shared();
         if shared.state.lock().take_disk_failure() {
-            tracing::error!(group = shared.group, "the disk does not read or write: another node is to lead");
+            tracing::error!(group = shared.group, "disk read or write failed: transferring leadership");
             hand_over(replica);
         }
     }
@@ -76,7 +80,7 @@ fn is_still_full(was_full: bool, room: u64) -> bool {
     room == 0 || was_full && room < ROOM_AGAIN_BYTES
 }
 
-/// Why another node should lead.
+/// The reason why this node should transfer leadership to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unfit {
     Full,
@@ -88,7 +92,8 @@ fn unfit(is_full: bool, vitals: &Vitals) -> Option<Unfit> {
     if is_full { Some(Unfit::Full) } else { has_wrong_time().then_some(Unfit::WrongTime) }
 }
 
-/// Whoever takes over has nothing of the same kind against it, so it does not hand back.
+/// Transfers leadership of all groups to nodes that do not have the same problem, so that they do not
+/// transfer it back.
 fn hand_over_to_fitter(replicas: &Replicas, reason: Unfit, vitals: &Vitals) {
     for replica in replicas.all().into_iter().filter(|replica| replica.is_serving()) {
         let vitals = vitals.clone();
@@ -108,9 +113,11 @@ fn hand_over(replica: Arc<Replica>) {
     }
 }
 
-/// Refuses writes before the disk is full: a log that cannot be written ends all replicas. What was accepted
-/// and is in memory still has to go there. Half of the reserve is for what other leaders still send. Answers how
-/// much more there is room for.
+/// Updates the number of bytes that leaders and followers on this node may still write, and returns the
+/// leaders' limit.
+///
+/// Writes are refused before the disk is full, because a failed log write stops all replicas. Data in memory
+/// that is not flushed yet counts as used. Half of the reserve is left for entries from other leaders.
 fn watch(config: &ReplicaConfig, replicas: &Replicas) -> u64 {
     let Ok(space) = space(&config.options.data_dir) else { return u64::MAX };
     let taken: u64 =
@@ -124,13 +131,14 @@ fn watch(config: &ReplicaConfig, replicas: &Replicas) -> u64 {
             free_bytes = space.free,
             to_flush_bytes = taken,
             "{}",
-            if room == 0 { "disk nearly full: writes are refused" } else { "disk has room again" }
+            if room == 0 { "disk nearly full: writes are refused" } else { "disk has free space again" }
         );
     }
     room
 }
 
-/// By way of the C library: the simulation puts a function of its own there.
+/// Returns the free and total space of the file system at `path`. Calls libc's `statvfs`, which the
+/// simulation replaces.
 #[allow(unsafe_code)]
 pub fn space(path: &Path) -> io::Result<Space> {
     let path = CString::new(path.as_os_str().as_bytes())?;

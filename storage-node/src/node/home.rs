@@ -1,14 +1,14 @@
-//! The data directory of a storage node: what is in it, and how one is begun.
+//! The data directory of a storage node: its layout, locking and initialization.
 //!
-//! | in it | |
+//! | entry | content |
 //! |---|---|
-//! | `identity.json` | who it is ([`Identity`]); written first, and without it nothing else is used |
-//! | `log`, `groups` | the log of all groups, and the state of each |
-//! | `replaced` | what was here before the node began anew; nobody needs it |
+//! | `identity.json` | the [`Identity`]; written first, and required before anything else is used |
+//! | `log`, `groups` | the Raft log of all groups, and the database of each group |
+//! | `replaced` | the old content, after the node rejoined as a new one; safe to delete |
 //! | `LOCK` | locked by the process that uses the directory |
 //!
-//! Nothing is created before meta has accepted the node: a directory that is missing or empty may be one whose disk is
-//! not mounted.
+//! Nothing is created before meta has accepted the node, because a missing or empty directory may belong to a
+//! disk that is not mounted yet.
 
 use std::{
     fs,
@@ -31,18 +31,18 @@ pub const GROUPS: &str = "groups";
 const REPLACED: &str = "replaced";
 const LOCK: &str = "LOCK";
 
-/// The directory of a group below a data directory.
+/// Returns the path of a group's directory inside a data directory.
 pub fn group_dir(data_dir: &Path, group: u64) -> PathBuf {
     data_dir.join(GROUPS).join(group.to_string())
 }
 
-/// What is found at the path of a data directory.
+/// The result of inspecting the path of a data directory: an initialized directory, or none.
 pub enum Found {
     Home(Home),
     Vacant(Vacant),
 }
 
-/// Looks, and keeps other processes away from what it answers.
+/// Inspects the path of a data directory, and locks the directory against other processes if it exists.
 pub fn look(dir: &Path) -> anyhow::Result<Found> {
     let Some(lock) = lock_directory(dir)? else {
         check_writable(dir)?;
@@ -56,14 +56,14 @@ pub fn look(dir: &Path) -> anyhow::Result<Found> {
     Ok(Found::Vacant(Vacant { dir: dir.to_owned(), lock: Some(lock) }))
 }
 
-/// A path without the directory of a storage node: there is nothing, or nothing of one.
+/// A path that is not a data directory yet: the directory is missing or has no identity file.
 pub struct Vacant {
     dir: PathBuf,
     lock: Option<fs::File>,
 }
 
 impl Vacant {
-    /// There is no directory at all.
+    /// Returns true if the directory does not exist at all.
     pub fn is_missing(&self) -> bool {
         self.lock.is_none()
     }
@@ -79,13 +79,13 @@ impl Vacant {
         };
         let file = lock_file(&dir)?;
         let is_vacant = Identity::load(&dir)?.is_none();
-        ensure!(is_vacant, "data_dir {} has the data of a node now: start this one again", dir.display());
+        ensure!(is_vacant, "data_dir {} now contains the data of a node: restart this node", dir.display());
         identity.save(&dir)?;
         Ok(Home { dir, identity, _locks: [lock, file] })
     }
 }
 
-/// The directory of a storage node, locked as long as this exists.
+/// The initialized data directory of a storage node. The directory stays locked until this value is dropped.
 pub struct Home {
     dir: PathBuf,
     identity: Identity,
@@ -97,33 +97,38 @@ impl Home {
         &self.identity
     }
 
-    /// Remembers a new start, which meta may then be told.
+    /// Records a new start in the identity file. This must happen before the start is registered with meta.
     pub fn start_again(&mut self, entropy: &dyn Entropy) -> anyhow::Result<()> {
         self.change(self.identity.started_again(entropy))
     }
 
-    /// Meta of this cluster has accepted the last start.
+    /// Records in the identity file that meta of the cluster `cluster_id` has accepted the last start.
     pub fn accepted(&mut self, cluster_id: &str) -> anyhow::Result<()> {
         self.change(self.identity.accepted(cluster_id)?)
     }
 
-    /// Where the disk was taken away, another directory may be seen at the path: that is not given this identity.
+    /// Replaces the identity file. Fails if the file is not the expected one: after the disk was unmounted,
+    /// another directory may be visible at the same path.
     fn change(&mut self, identity: Identity) -> anyhow::Result<()> {
         let is_here = Identity::load(&self.dir)?.as_ref() == Some(&self.identity);
-        ensure!(is_here, "data_dir {} is another directory now: mount its disk again", self.dir.display());
+        ensure!(
+            is_here,
+            "data_dir {} was replaced by another directory: mount its disk again",
+            self.dir.display()
+        );
         identity.save(&self.dir)?;
         self.identity = identity;
         Ok(())
     }
 
-    /// Whether this process still has the log open.
+    /// Returns true if this process still has the Raft log in this directory open.
     pub fn has_open_log(&self) -> bool {
         let log = self.dir.join(LOG);
         log.exists() && RealDisk::open(&log).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
     }
 
-    /// Begins anew in the same place, as a node that has nothing yet. What was here is moved aside; what was moved
-    /// aside before is deleted. Answers where the old content is, too.
+    /// Reinitializes the directory for a new, empty node. Moves the current content into `replaced`, deleting
+    /// any content that was moved there earlier. Returns the new directory and the path of the old content.
     pub fn begin_anew(self, identity: Identity) -> anyhow::Result<(Home, PathBuf)> {
         let Self { dir, _locks: [lock, file], .. } = self;
         let aside = dir.join(REPLACED);
@@ -131,14 +136,15 @@ impl Home {
         cleared.and_then(|()| fs::create_dir(&aside)).map_err(|error| {
             anyhow!("cannot clear {} ({error}): delete it, and start the node again", aside.display())
         })?;
-        // From here on the directory is nobody's.
+        // The identity file moves first, so after a crash the directory belongs to no store.
         move_aside(&dir, &[identity::FILE, LOG, GROUPS])?;
         drop(file);
         Ok((Vacant { dir, lock: Some(lock) }.settle(identity)?, aside))
     }
 }
 
-/// The data directory of a node that does not run, and does not start as long as this exists. Nothing is written.
+/// The locked data directory of a stopped node. No node can start on it while this value exists. Nothing is
+/// written.
 pub struct Stopped {
     pub identity: Identity,
     _locks: Vec<fs::File>,
@@ -147,7 +153,8 @@ pub struct Stopped {
 impl Stopped {
     pub fn find(dir: &Path) -> anyhow::Result<Self> {
         let directory = lock_directory(dir)?;
-        // Of an earlier build that runs here, or of a directory that was copied without it.
+        // Lock the `LOCK` file too: an earlier build that runs here locks only that file. A copied directory
+        // may lack it.
         let file = fs::File::open(dir.join(LOCK)).ok();
         let is_free = |file: &fs::File| !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
         ensure!(file.as_ref().is_none_or(is_free), in_use(dir));
@@ -163,7 +170,8 @@ impl Stopped {
     }
 }
 
-/// The process may have ended after it had moved the identity aside, and before it had moved the rest.
+/// Finishes moving old data into `replaced` if the process died after moving only the identity file. Fails if
+/// the directory has data but no identity for any other reason.
 fn finish_moving(dir: &Path) -> anyhow::Result<()> {
     let left: Vec<&str> = [LOG, GROUPS].into_iter().filter(|name| dir.join(name).exists()).collect();
     let Some(first) = left.first() else { return Ok(()) };
@@ -179,7 +187,7 @@ fn finish_moving(dir: &Path) -> anyhow::Result<()> {
     move_aside(dir, &left)
 }
 
-/// In this order, and for good.
+/// Moves the named entries of `dir` into `replaced`, in the given order, and makes each move durable.
 fn move_aside(dir: &Path, names: &[&str]) -> anyhow::Result<()> {
     let aside = dir.join(REPLACED);
     for name in names.iter().filter(|name| dir.join(name).exists()) {
@@ -192,21 +200,21 @@ fn move_aside(dir: &Path, names: &[&str]) -> anyhow::Result<()> {
     Ok(fs::File::open(&aside)?.sync_all()?)
 }
 
-/// Fails if nothing may be created at this path, before a node joins that could not keep its data. Leaves nothing there:
-/// a file without a name is gone when it is closed.
+/// Fails if the process may not create files at this path, so that a node that cannot store data does not
+/// join. The check uses an unnamed temporary file and leaves nothing behind.
 fn check_writable(dir: &Path) -> anyhow::Result<()> {
     let parent = dir.ancestors().find(|parent| parent.is_dir()).unwrap_or(dir);
     match fs::File::options().write(true).custom_flags(libc::O_TMPFILE).open(parent) {
         Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem) => {
             Err(unusable(dir, &error))
         }
-        // Not every file system has such files.
+        // Other errors are ignored, because not every file system supports `O_TMPFILE`.
         _ => Ok(()),
     }
 }
 
-/// One process per data directory. Nothing is written for it, so an empty one is left as it is. `None`: there is no
-/// directory.
+/// Locks the directory itself against other processes, without writing to it. Returns `None` if it does not
+/// exist.
 fn lock_directory(dir: &Path) -> anyhow::Result<Option<fs::File>> {
     let handle = match fs::File::open(dir) {
         Ok(handle) => handle,
@@ -216,12 +224,12 @@ fn lock_directory(dir: &Path) -> anyhow::Result<Option<fs::File>> {
     ensure!(handle.metadata()?.is_dir(), "data_dir {} is a file: name a directory", dir.display());
     match handle.try_lock() {
         Err(fs::TryLockError::WouldBlock) => anyhow::bail!(in_use(dir)),
-        // Not every file system can do that; the file decides.
+        // Not every file system can lock a directory; the `LOCK` file then provides the exclusion.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(Some(handle)),
     }
 }
 
-/// The same by a file, which earlier builds lock, too.
+/// Creates and locks the `LOCK` file of a data directory. Earlier builds lock only this file.
 fn lock_file(dir: &Path) -> anyhow::Result<fs::File> {
     let file = fs::File::options().create(true).truncate(false).write(true).open(dir.join(LOCK));
     let file = file.map_err(|error| unusable(dir, &error))?;
@@ -278,7 +286,7 @@ mod tests {
         names
     }
 
-    /// What a node makes there.
+    /// Creates the subdirectories that a running node would create in `dir`.
     fn live_in(dir: &Path) {
         fs::create_dir_all(dir.join(LOG)).expect("created");
         fs::create_dir_all(group_dir(dir, 1)).expect("created");
@@ -305,7 +313,7 @@ mod tests {
         let first = first.settle(identity()).expect("settled");
         assert!(complaint(dir.path()).contains("in use by another process"));
         drop(first);
-        // An earlier build locks only the file.
+        // An earlier build locks only the `LOCK` file, not the directory.
         let earlier = lock_file(dir.path()).expect("locked");
         assert!(complaint(dir.path()).contains("in use by another process"));
         drop(earlier);

@@ -1,8 +1,9 @@
-//! Who a data directory is, and how often a node was started from it.
+//! The identity file of a data directory: its store id, its cluster, and a count of the node's starts.
 //!
-//! Meta refuses a start that does not go on from the last one, by which it knows an older copy of the directory. So a
-//! start is written here before meta hears of it, and a new one is begun only when meta has accepted the last: however
-//! often an older copy is tried, it never comes to a number that its successor has not told yet.
+//! Meta recognizes an older copy of a directory by a start that does not follow the last registered one. A
+//! start is therefore written here before it is sent to meta, and a new start is recorded only after meta has
+//! accepted the last. However often an older copy is tried, it never reaches a start number that the newer
+//! directory has not registered yet.
 
 use std::{fs, io, path::Path};
 
@@ -13,28 +14,29 @@ use topology::Start;
 
 pub const FILE: &str = "identity.json";
 
-/// Created with the data directory. Only the cluster, which it joins once, and the starts change.
+/// The content of a data directory's identity file. The store id never changes, and the cluster id is set
+/// once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub store_id: u64,
-    /// Empty in a directory of an earlier build that meta has not accepted yet.
+    /// The id of the cluster that the node has joined. Empty until meta has accepted the node.
     pub cluster_id: String,
-    /// The last start; earlier builds count none.
+    /// The node's most recent start. `None` in directories written by earlier builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<Start>,
-    /// Meta has accepted that start.
+    /// True if meta has accepted the most recent start.
     #[serde(default)]
     pub start_accepted: bool,
 }
 
 impl Identity {
-    /// Of a new directory, with its first start.
+    /// Creates the identity of a new data directory, with a random store id and its first start.
     pub fn new(entropy: &dyn Entropy) -> Self {
         let start = Some(Start { number: 1, id: random_id(entropy), previous: 0 });
         Self { store_id: random_id(entropy), cluster_id: String::new(), start, start_accepted: false }
     }
 
-    /// The identity of the directory, if it has one.
+    /// Reads the identity file in `dir`. Returns `None` if there is no such file.
     pub fn load(dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = dir.join(FILE);
         match fs::read(&path) {
@@ -50,18 +52,19 @@ impl Identity {
         let (path, json) = (dir.join(FILE), serde_json::to_vec_pretty(self)?);
         files::replace(&path, files::DEFAULT_MODE, &json).map_err(|error| {
             let path = path.display();
-            anyhow!("cannot write {path} ({error}): see that the disk has room and that this process may write there")
+            anyhow!("cannot write {path} ({error}): check that the disk has free space and that this process may write there")
         })
     }
 
-    /// The same directory, started once more.
+    /// Returns this identity with the next start, which meta has not accepted yet.
     pub fn started_again(&self, entropy: &dyn Entropy) -> Self {
         let last = self.start.unwrap_or_default();
         let start = Some(Start { number: last.number + 1, id: random_id(entropy), previous: last.id });
         Self { start, start_accepted: false, ..self.clone() }
     }
 
-    /// Meta of the cluster `cluster_id` has accepted the last start.
+    /// Returns this identity marked as accepted by meta of the cluster `cluster_id`. Fails if it belongs to
+    /// another cluster.
     pub fn accepted(&self, cluster_id: &str) -> anyhow::Result<Self> {
         anyhow::ensure!(
             self.cluster_id.is_empty() || self.cluster_id == cluster_id,
@@ -73,7 +76,7 @@ impl Identity {
     }
 }
 
-/// Not 0, and of 53 bits: exact in JSON readers that know only doubles.
+/// Returns a random non-zero id of 53 bits, which JSON readers that use doubles represent exactly.
 fn random_id(entropy: &dyn Entropy) -> u64 {
     (entropy.next_u64() >> 11).max(1)
 }

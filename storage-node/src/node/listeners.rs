@@ -1,5 +1,5 @@
-//! Where a storage node is reached: by peers and proxies over gRPC, by proxies of its own process through memory, and by
-//! operators over HTTP.
+//! The listeners of a storage node: gRPC for peers and proxies, an in-memory endpoint for proxies in the same
+//! process, and HTTP for operators.
 
 use std::{io, sync::Arc};
 
@@ -25,14 +25,15 @@ use crate::{
 /// The listeners of a running node.
 pub struct Listeners {
     pub addresses: Addresses,
-    /// host:port that other processes dial.
+    /// The host:port that other processes connect to.
     pub advertise: String,
     server: JoinHandle<()>,
     _local: LocalNode,
 }
 
 impl Listeners {
-    /// Serves what is in `served`, now or later, until `end`.
+    /// Binds the listeners and serves requests until `end` is cancelled. Replicas may be added to `served`
+    /// later.
     pub async fn start(
         options: &Options,
         env: &Env,
@@ -59,7 +60,7 @@ impl Listeners {
         Ok(Self { addresses: Addresses { rpc, http }, advertise, server, _local: local })
     }
 
-    /// Returns when the calls that were under way at the end are over.
+    /// Waits until the gRPC server has shut down and its pending calls have finished.
     pub async fn ended(self) {
         let _ = self.server.await;
     }
@@ -85,7 +86,7 @@ async fn serve(listener: Box<dyn Listener>, served: Served, end: CancellationTok
     }
 }
 
-/// What to do where an address cannot be bound.
+/// Turns a failure to bind an address into an error that names the option to change.
 fn refused(option: &str, addr: &str, error: &io::Error) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::AddrInUse => anyhow!(

@@ -1,4 +1,5 @@
-//! A storage node at work: it runs the replicas that it finds and those that meta places here, until it stops.
+//! The main loop of an admitted storage node: runs the replicas found on disk and those that meta places
+//! here.
 
 use std::{
     pin::pin,
@@ -25,11 +26,12 @@ use super::{
 use crate::group::{Replica, ReplicaConfig, Shared};
 
 const HOUSEKEEPING: Duration = Duration::from_millis(500);
-/// What still runs when a node lets go of its directory ends within moments.
+/// The maximum time to wait for the log and the databases to close after meta has rejected the data
+/// directory.
 const CLOSING_MAX: Duration = Duration::from_secs(30);
 const CLOSING_LOOK: Duration = Duration::from_millis(20);
 
-/// See the module's description.
+/// A running storage node, from its admission until it stops or meta rejects its data directory.
 pub struct Node {
     reporter: Reporter,
     readiness: Readiness,
@@ -40,8 +42,8 @@ impl Node {
         Self { reporter: Reporter { config, replicas, store }, readiness }
     }
 
-    /// Returns after `stop`, or when the directory is not this node's any more. Others lead by then, and everything is on
-    /// the disk.
+    /// Runs the node until `stop` is cancelled or meta rejects the data directory, and returns the directory
+    /// in the second case. Transfers leadership and flushes all replicas before returning.
     pub async fn live(
         self,
         admission: &Admission,
@@ -77,15 +79,15 @@ impl Node {
         let stopped = running.iter().map(|replica| Arc::downgrade(replica.shared())).collect();
         for replica in running {
             if let Err(error) = replica.stop(true).await {
-                tracing::error!(%error, "state not flushed; the log has it");
+                tracing::error!(%error, "cannot flush the state: it will be replayed from the log");
             }
             replicas.remove(replica.shared().group);
         }
         Ok((!is_own).then_some(Lost { home, replicas: stopped }))
     }
 
-    /// Returns when meta forgot this node, or at `stop`. Answers whether the directory is still its own, as far as is
-    /// known.
+    /// Applies meta's updates and sends heartbeats until `stop` is cancelled or meta no longer knows this
+    /// node. Returns false if meta has rejected the data directory.
     async fn follow_meta(
         &self,
         admission: &Admission,
@@ -107,7 +109,8 @@ impl Node {
                     heard = Instant::now();
                     reconciler.take_update(&update).await;
                     if !update.state.is_empty() {
-                        // What is said of the replicas is no older than the version that is acknowledged.
+                        // Refresh the replica reports first, so that they are at least as new as the
+                        // acknowledged version.
                         self.reporter.update(&heartbeat);
                     }
                     heartbeat.update(|h| h.acked_version = reconciler.version());
@@ -121,7 +124,8 @@ impl Node {
         }
     }
 
-    /// What is to be done from time to time. `heard`: when meta was heard last.
+    /// Runs the periodic work: checks the log, reconciles replicas, and updates the heartbeat and readiness.
+    /// `heard` is the time of the last update from meta.
     async fn keep_house(
         &self,
         reconciler: &mut Reconciler,
@@ -135,29 +139,29 @@ impl Node {
         Ok(())
     }
 
-    /// After a failure nothing here can be written any more before the log is opened again.
+    /// Returns an error if the Raft log has failed. The node cannot write again until the log is reopened.
     fn check_log(&self) -> anyhow::Result<()> {
         let is_failed = self.reporter.config.log.is_failed();
-        anyhow::ensure!(!is_failed, "the log failed: see to the disk, and start this node again");
+        anyhow::ensure!(!is_failed, "the log failed: check the disk and restart this node");
         Ok(())
     }
 }
 
-/// A directory that is not the node's own any more, and what may still use it.
+/// A data directory that meta has rejected, and the stopped replicas that may still have files open in it.
 pub struct Lost {
     home: Home,
     replicas: Vec<Weak<Shared>>,
 }
 
 impl Lost {
-    /// Returns once nothing there is open.
+    /// Waits until the log and all databases in the rejected directory are closed.
     pub async fn closed(self) -> anyhow::Result<()> {
         let begun = Instant::now();
         while self.home.has_open_log() || self.replicas.iter().any(|replica| replica.strong_count() > 0) {
             let is_patient = begun.elapsed() < CLOSING_MAX;
             anyhow::ensure!(
                 is_patient,
-                "the data that meta refused is still in use here: start this node again"
+                "the data directory that meta rejected is still open: restart this node"
             );
             sleep(CLOSING_LOOK).await;
         }
@@ -165,24 +169,25 @@ impl Lost {
     }
 }
 
-/// Replicas found on disk run before, and without, meta. One that cannot is that group's affair.
+/// Starts the replicas found on disk, without waiting for meta. A replica that fails to start is logged and
+/// skipped.
 pub(super) async fn start_known_replicas(config: &ReplicaConfig, replicas: &Replicas) -> anyhow::Result<()> {
     if let Err(error) = remove_retired(config).await {
-        tracing::warn!(%error, "something is left of groups that are not here any more");
+        tracing::warn!(%error, "cannot delete the files of removed groups");
     }
     for group in config.engine.groups()? {
         let Some(replica) = config.engine.replica_of(group)? else { continue };
         match Replica::start(config, group, replica).await {
             Ok(started) => replicas.insert(group, Arc::new(started)),
             Err(error) => {
-                tracing::error!(group, error = format!("{error:#}"), "replica not started");
+                tracing::error!(group, error = format!("{error:#}"), "cannot start the replica");
             }
         }
     }
     Ok(())
 }
 
-/// Returns when the log has failed.
+/// Waits until the Raft log has failed.
 async fn failure_of(log: &LogStore) {
     while !log.is_failed() {
         sleep(HOUSEKEEPING).await;

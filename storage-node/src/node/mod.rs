@@ -1,8 +1,12 @@
-//! The storage node: its data directory, its listeners, and the replicas that meta placed here.
+//! The storage node process: its data directory, its listeners, and the replicas that meta placed here.
 //!
-//! A start has this order. The listeners are bound ([`listeners`]); what the data directory holds is looked at
-//! ([`home`]), and meta says what it makes of that ([`admission`]); only then are the log and RocksDB opened ([`setup`])
-//! and replicas started ([`member`]). A node whose directory is refused while it runs goes back to the second step.
+//! A node starts in this order:
+//!
+//! - bind the listeners ([`listeners`]);
+//! - inspect the data directory ([`home`]) and ask meta whether it may be used ([`admission`]);
+//! - open the log and RocksDB ([`setup`]) and start the replicas ([`member`]).
+//!
+//! If meta rejects the directory while the node runs, the node returns to the second step.
 
 mod admission;
 mod balance;
@@ -39,18 +43,18 @@ pub use replicas::Replicas;
 pub(crate) use setup::replica_config;
 use setup::{Served, open_log};
 
-/// Where a started node listens.
+/// The addresses on which a started node listens.
 #[derive(Debug, Clone)]
 pub struct Addresses {
     pub rpc: SocketAddr,
     pub http: Option<SocketAddr>,
 }
 
-/// What only tests set.
+/// Settings that only tests and the simulation change.
 pub struct TestSwitches {
     pub faults: Faults,
     pub blocking: Blocking,
-    /// A simulated disk for the log, written on the caller's runtime; None: the real one.
+    /// A simulated disk for the log, written on the caller's runtime. `None` selects the real disk.
     pub log_disk: Option<(raft_rocks::SimDisk, raft_rocks::InlineExecutor)>,
 }
 
@@ -60,10 +64,10 @@ impl Default for TestSwitches {
     }
 }
 
-/// Is called once the node listens.
+/// A callback that receives the node's addresses once it listens.
 pub type Started = Box<dyn FnOnce(Addresses)>;
 
-/// [`run`], and the log says where.
+/// Runs a storage node like [`run`], and logs the addresses on which it listens.
 pub fn serve(
     options: Options,
     env: Env,
@@ -73,7 +77,7 @@ pub fn serve(
     run(options, env, Box::new(started), stop)
 }
 
-/// Runs a storage node until `stop`.
+/// Runs a storage node until `stop` is cancelled.
 pub fn run(
     options: Options,
     env: Env,
@@ -83,8 +87,8 @@ pub fn run(
     run_with(options, env, TestSwitches::default(), started, stop)
 }
 
-/// [`run`], with the switches of the simulation. Boxed, so that it is compiled here, and not again in whatever
-/// starts one.
+/// Runs a storage node like [`run`], with test settings. The future is boxed so that it is compiled once in
+/// this crate and not again in each caller.
 pub fn run_with(
     options: Options,
     env: Env,
@@ -103,7 +107,8 @@ async fn live(
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let (served, readiness) = (Served::new(&options, &env), Readiness::default());
-    // Proxies and peers are served until the leaders have handed over.
+    // The listeners have their own token: proxies and peers must be served until leadership has been
+    // transferred.
     let serving = CancellationToken::new();
     let _end = serving.clone().drop_guard();
     let listeners = Listeners::start(&options, &env, &served, &readiness, &serving).await?;
@@ -121,13 +126,14 @@ async fn live(
         let log = simulated_log.map_or_else(|| open_log(&options, &mut switches), Ok)?;
         simulated_log = is_simulated.then(|| log.clone());
         if admitted.is_new {
-            // A simulated disk is not in the data directory, and has what the last node left.
+            // A simulated disk lies outside the data directory, so the previous node's log must be cleared
+            // explicitly.
             for group in log.recovered_groups() {
                 log.remove_group(group).await?;
             }
         }
         let config = served.open(options.clone(), &env, log, &switches)?;
-        // What goes on beside the node ends with it.
+        // This token stops the background tasks when the node's main loop returns.
         let living = serving.child_token();
         let stand_in = keep_alive(&config, &served.replicas, &living)?;
         let store = admitted.home.identity().store_id;
@@ -144,7 +150,8 @@ async fn live(
     Ok(())
 }
 
-/// Starts what goes on beside everything else, until `end`.
+/// Starts the node's background tasks (Raft heartbeats, pub/sub leadership check, disk monitor), which run
+/// until `end` is cancelled.
 fn keep_alive(
     config: &ReplicaConfig,
     replicas: &Replicas,
@@ -160,7 +167,8 @@ fn keep_alive(
     stand_in(config, heartbeat)
 }
 
-/// Not where everything is one thread: a simulation.
+/// Starts the thread that sends heartbeats while the main thread is busy. Returns `None` in the
+/// single-threaded simulation.
 fn stand_in(config: &ReplicaConfig, heartbeat: Duration) -> anyhow::Result<Option<StandIn>> {
     if config.blocking == Blocking::Inline {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! From what meta desires to what runs here. Each step is idempotent; the next tick repeats what
-//! failed.
+//! Makes the replicas on this node match the cluster state from meta. Each step is idempotent, and the next
+//! tick retries the steps that failed.
 
 #[cfg(test)]
 mod tests;
@@ -19,12 +19,12 @@ use topology::{ClusterState, Group, GroupId, ReplicaId, StoreId};
 use super::{Replicas, balance::surplus, home::group_dir};
 use crate::group::{Assigned, CutOff, Desired, Replica, ReplicaConfig};
 
-/// A group is formed by its first replica; so long after each of them the next one does it, for the first
-/// may be gone.
+/// The delay between the attempts of a new group's replicas to initialize it. The first replica tries at
+/// once, and each further one this much later, in case the earlier ones are down.
 const FORM_AFTER: Duration = Duration::from_secs(2);
-/// Replicas that could not be started or deleted are tried again.
+/// The delay before retrying replicas that could not be started or deleted.
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// How often a node looks whether others should lead some of its groups.
+/// The interval at which a node checks whether it should transfer leadership of a group to balance the load.
 const BALANCE_EVERY: Duration = Duration::from_secs(30);
 
 pub struct Reconciler {
@@ -32,17 +32,17 @@ pub struct Reconciler {
     replicas: Replicas,
     store: StoreId,
     state: ClusterState,
-    /// The libraries of functions.
+    /// The libraries of Redis functions that meta last sent.
     libraries: Arc<Assigned>,
-    /// Groups that have not formed, and since when that is known here.
+    /// The groups that are not initialized yet, each with the time at which this node first saw it.
     unformed: BTreeMap<GroupId, Instant>,
-    /// Groups that meta does not know and that may hold data: each is named once.
+    /// The groups that may hold data here but that meta does not know. Each is logged only once.
     unknown: BTreeSet<GroupId>,
-    /// When missing replicas were started last.
+    /// The time of the last attempt to start missing replicas.
     tried: Instant,
-    /// As meta knows them.
+    /// The store that leads each group, as last reported by meta.
     leaders: BTreeMap<GroupId, StoreId>,
-    /// When this node looked last whether others should lead some of its groups.
+    /// The time of the last check of the leader balance.
     balanced: Instant,
 }
 
@@ -62,12 +62,13 @@ impl Reconciler {
         }
     }
 
-    /// The version of the cluster state that this node goes by.
+    /// Returns the version of the cluster state that this node has applied.
     pub fn version(&self) -> u64 {
         self.state.version.0
     }
 
-    /// Takes in what is new and acts on it.
+    /// Applies an update from meta: stores the new leaders, libraries and cluster state, and starts or
+    /// removes replicas.
     pub async fn take_update(&mut self, update: &Update) {
         if !update.leaders.is_empty() {
             let leaders = update.leaders.iter().map(|hint| (GroupId(hint.group), StoreId(hint.store_id)));
@@ -80,7 +81,7 @@ impl Reconciler {
         if !update.state.is_empty() {
             match serde_json::from_slice(&update.state) {
                 Ok(state) => self.take_state(state),
-                Err(error) => return tracing::error!(%error, "meta sent a state that does not parse"),
+                Err(error) => return tracing::error!(%error, "cannot parse the cluster state from meta"),
             }
             self.remove_renewed().await;
             self.remove_left().await;
@@ -101,8 +102,8 @@ impl Reconciler {
         self.state = state;
     }
 
-    /// Whether it is for this node to form a group. Its first members are the same for whoever does it, so
-    /// several may.
+    /// Returns true if it is this node's turn to initialize a new Raft group. All nodes use the same initial
+    /// members, so it is safe if several do so.
     fn may_form(&self, id: GroupId, founders: &BTreeMap<NodeId, Member>) -> bool {
         let place = founders.values().position(|founder| founder.store == self.store.0);
         let (Some(place), Some(since)) = (place, self.unformed.get(&id)) else { return false };
@@ -112,9 +113,10 @@ impl Reconciler {
     fn assign(&self) {
         for (id, group) in &self.state.groups {
             let Some(replica) = self.replicas.get(id.0) else { continue };
-            // Else it may take members for its own that are not.
+            // Skip the group if this fails: a recovered replica could otherwise mistake cut-off replicas for
+            // members.
             if let Err(error) = replica.cut_off().learn(self.state.next_id) {
-                tracing::error!(group = id.0, %error, "the group is left as it is: see to the disk");
+                tracing::error!(group = id.0, %error, "cannot record the group's cut-off replicas: check the disk");
                 continue;
             }
             let cut_off = group.replicas.iter().map(|r| r.id.0).filter(|id| replica.cut_off().contains(*id));
@@ -135,7 +137,8 @@ impl Reconciler {
         }
     }
 
-    /// What is to be done from time to time: replicas that could not be started or deleted are tried again.
+    /// Runs the periodic work: retries replicas that could not be started or deleted, drives membership,
+    /// balances leaders.
     pub async fn tick(&mut self) {
         if self.tried.elapsed() >= TRY_AGAIN_AFTER {
             self.remove_left().await;
@@ -149,18 +152,19 @@ impl Reconciler {
         }
     }
 
-    /// Lets another node lead one of the groups that this one leads, if that one leads too few.
+    /// Transfers leadership of one group to another node if that node leads too few groups.
     fn balance(&self) {
         let vitals = self.config.registry.vitals();
         let may_lead = |store: StoreId| vitals.has_room(store.0) && vitals.has_right_time(store.0);
         let Some((group, store)) = surplus(&self.state, &self.leaders, self.store, may_lead) else { return };
         if let Some(replica) = self.replicas.get(group.0) {
-            tracing::info!(group = group.0, store = store.0, "leads fewer groups: it is to lead this one");
+            tracing::info!(group = group.0, store = store.0, "transferring leadership to a less loaded node");
             tokio::spawn(async move { replica.hand_over_if(|member| member.store == store.0).await });
         }
     }
 
-    /// Whether this node has what it should have: each of its replicas runs, and lacks next to nothing.
+    /// Returns true if every replica that meta placed on this node is running and has nearly caught up with
+    /// its leader.
     pub async fn is_up_to_date(&self) -> bool {
         if self.version() == 0 {
             return false;
@@ -176,7 +180,8 @@ impl Reconciler {
         true
     }
 
-    /// Forms new groups; as leader, moves the membership towards what is desired.
+    /// Initializes new groups, and moves the membership of each group that this node leads towards the
+    /// desired one.
     async fn drive(&self) {
         for (id, group) in &self.state.groups {
             let Some(replica) = self.replicas.get(id.0) else { continue };
@@ -190,13 +195,13 @@ impl Reconciler {
             if self.may_form(*id, &founders)
                 && let Err(error) = replica.initialize(founders).await
             {
-                tracing::warn!(group = id.0, %error, "group not formed yet");
+                tracing::warn!(group = id.0, %error, "cannot initialize the group yet, will retry");
             }
         }
     }
 
-    /// Removes the replicas of groups that could never form, in whose place meta has made others. Ids are never
-    /// used again: a group that an older state does not know yet is not below its `next_id`.
+    /// Removes the replicas of groups that never formed and that meta has replaced. Ids are never reused, so
+    /// a group whose id is at least the state's `next_id` is only newer than that state, and is kept.
     async fn remove_renewed(&mut self) {
         for replica in self.replicas.all() {
             let id = GroupId(replica.shared().group);
@@ -204,23 +209,25 @@ impl Reconciler {
                 continue;
             }
             if self.has_formed(&replica) {
-                // Perhaps this is all that is left of it: meta may have been restored from an older copy.
+                // Keep the data, which may be the group's last copy: meta may have been restored from an
+                // older backup.
                 if self.unknown.insert(id) {
                     tracing::warn!(group = id.0, "meta does not know this group: it is kept, with its data");
                 }
             } else if let Err(error) = self.remove(&replica).await {
-                tracing::warn!(group = id.0, error = format!("{error:#}"), "replica not removed");
+                tracing::warn!(group = id.0, error = format!("{error:#}"), "cannot remove the replica");
             }
         }
     }
 
-    /// Whether anything of the group may have been committed, as far as is known here.
+    /// Returns true if this replica's log or state shows that the group may have committed an entry.
     fn has_formed(&self, replica: &Replica) -> bool {
         let shared = replica.shared();
         self.config.log.has_formed(shared.group) || shared.state.lock().applied.log_id.is_some()
     }
 
-    /// Peers that still know the replica are told that it is not here.
+    /// Stops and deletes the replica of a group that never formed. Peers that still call it are told that it
+    /// is absent.
     async fn remove(&self, replica: &Replica) -> anyhow::Result<()> {
         let group = replica.shared().group;
         tracing::info!(group, "the group never formed and was replaced: its replica is removed");
@@ -230,14 +237,14 @@ impl Reconciler {
         self.delete(group).await
     }
 
-    /// Should the node end meanwhile, the replica must not begin anew under its id, without the votes that it gave: its
-    /// directory goes before its log does.
+    /// Deletes a group's directory and then its log. In the other order, a crash in between would restart the
+    /// replica under its old id without the votes that it has cast.
     async fn delete(&self, group: u64) -> anyhow::Result<()> {
         self.config.engine.retire(group)?;
         Ok(remove_retired(&self.config).await?)
     }
 
-    /// Deletes the replicas that have left their groups.
+    /// Deletes the local replicas that have been removed from their groups.
     async fn remove_left(&self) {
         for (id, group) in &self.state.groups {
             let left = group.left.iter().find(|replica| replica.store == self.store);
@@ -245,7 +252,11 @@ impl Reconciler {
                 && let Err(error) = self.delete_left(id.0, left.id.0).await
             {
                 let error = format!("{error:#}");
-                tracing::warn!(group = id.0, error, "a replica that has left its group is not deleted yet");
+                tracing::warn!(
+                    group = id.0,
+                    error,
+                    "cannot delete a replica that left its group, will retry"
+                );
             }
         }
     }
@@ -254,14 +265,15 @@ impl Reconciler {
         if self.config.engine.replica_of(group)? != Some(replica) {
             return Ok(());
         }
-        // It may be all that is left of the group: meta did not know that when it let the replica go.
+        // Keep a replica that was recovered as the group's only copy: meta did not know of that when it
+        // removed the replica.
         let is_needed =
             CutOff::load(&group_dir(&self.config.options.data_dir, group), replica)?.is_remembered();
         let running = self.replicas.get(group);
         if is_needed || running.as_ref().is_some_and(|running| running.is_serving()) {
             return Ok(());
         }
-        tracing::info!(group, replica, "has left its group, and is deleted");
+        tracing::info!(group, replica, "deleting a replica that left its group");
         if let Some(running) = running {
             self.replicas.remove(group);
             running.stop(false).await?;
@@ -284,19 +296,24 @@ impl Reconciler {
                         group = id.0,
                         running = running.id(),
                         desired = mine.id.0,
-                        "another replica of the group runs here"
+                        "cannot start the replica: another replica of its group runs on this node"
                     );
                 }
                 None => {
                     if let Err(error) = self.start(*id, mine.id.0).await {
-                        tracing::error!(group = id.0, error = format!("{error:#}"), "replica not started");
+                        tracing::error!(
+                            group = id.0,
+                            error = format!("{error:#}"),
+                            "cannot start the replica"
+                        );
                     }
                 }
             }
         }
     }
 
-    /// The replica of the group that is to run here. One that is to leave goes on until it has left, if it has anything.
+    /// Returns the group's replica that should run on this node. A replica that is being removed keeps
+    /// running until it has left the group, if its data is here.
     fn own_replica<'a>(&self, id: GroupId, group: &'a Group) -> Option<&'a topology::Replica> {
         let is_own = |replica: &&topology::Replica| replica.store == self.store;
         let is_here = |replica: &&topology::Replica| {
@@ -306,12 +323,13 @@ impl Reconciler {
         group.replicas.iter().find(is_own).or_else(leaving)
     }
 
-    /// What was wrong may have passed: next time the replica is missing, and started from what is on disk.
+    /// Stops a failed replica. The next reconciliation restarts it from disk, since the cause may have been
+    /// temporary.
     async fn give_up(&self, group: GroupId, failed: &Replica) {
-        tracing::error!(group = group.0, "replica failed: it will be started again");
+        tracing::error!(group = group.0, "replica failed: it will be restarted");
         self.replicas.remove(group.0);
         if let Err(error) = failed.stop(false).await {
-            tracing::warn!(group = group.0, %error, "failed replica not stopped");
+            tracing::warn!(group = group.0, %error, "cannot stop the failed replica");
         }
     }
 
@@ -322,7 +340,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// The replicas of a group; nobody if the node of one of them is not known.
+    /// Returns the Raft id and address of each replica of a group, or an empty list if the node of any
+    /// replica is unknown.
     fn members(&self, group: &Group) -> Vec<(NodeId, Member)> {
         let member = |r: &topology::Replica| {
             let node = self.state.stores.get(&r.store)?;
@@ -331,7 +350,8 @@ impl Reconciler {
         group.replicas.iter().map(member).collect::<Option<_>>().unwrap_or_default()
     }
 
-    /// The first members of a group: those that are to vote. The others are added by its leader.
+    /// Returns the initial members of a new group, which are its voters. The leader adds the other replicas
+    /// later.
     fn founders(&self, group: &Group) -> BTreeMap<NodeId, Member> {
         let replicas: Vec<ReplicaId> = group.replicas.iter().map(|replica| replica.id).collect();
         let voters = Group::voters(&replicas, self.state.replication as usize, &BTreeSet::new());
@@ -339,8 +359,8 @@ impl Reconciler {
     }
 }
 
-/// Frees the log of groups that were retired, and removes what is left of them; also when that was interrupted.
-/// If there is a group of the same number again, because meta was restored from an older copy, the log is its own.
+/// Deletes the logs and directories of retired groups, also after an interrupted deletion. The log is kept if
+/// a live group has the same id, which can happen after meta was restored from an older backup.
 pub async fn remove_retired(config: &ReplicaConfig) -> io::Result<()> {
     let present = config.engine.groups()?;
     for group in config.engine.retired()? {
@@ -355,7 +375,11 @@ pub async fn remove_retired(config: &ReplicaConfig) -> io::Result<()> {
 fn spawn_membership(replica: Arc<Replica>, group: GroupId) {
     tokio::spawn(async move {
         if let Err(error) = replica.drive_membership().await {
-            tracing::warn!(group = group.0, error = format!("{error:#}"), "membership not changed");
+            tracing::warn!(
+                group = group.0,
+                error = format!("{error:#}"),
+                "cannot change the group's membership"
+            );
         }
     });
 }

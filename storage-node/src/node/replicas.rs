@@ -1,4 +1,4 @@
-//! The replicas that run on a storage node.
+//! The map of the replicas that run on a storage node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 
 use crate::group::Replica;
 
-/// The replicas that run here, by group. Reading costs no lock.
+/// The replicas that run on this node, by group id. Reads take no lock.
 #[derive(Clone, Default)]
 pub struct Replicas(Arc<ArcSwap<BTreeMap<u64, Arc<Replica>>>>);
 

@@ -1,4 +1,4 @@
-//! What a storage node tells meta of itself with its heartbeats.
+//! Builds the heartbeats in which a storage node reports its replicas and disk space to meta.
 
 use daemon::meta_client::HeartbeatSender;
 use proto::v1::{Heartbeat, ReplicaReport, heartbeat};
@@ -7,7 +7,7 @@ use raft_rocks::LogStore;
 use super::{Replicas, disk};
 use crate::group::{self, Replica, ReplicaConfig};
 
-/// Writes the reports of one node.
+/// Builds the heartbeats that one storage node sends to meta.
 pub struct Reporter {
     pub config: ReplicaConfig,
     pub replicas: Replicas,
@@ -15,7 +15,7 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// How everything is now.
+    /// Returns a heartbeat with the current state of all replicas and of the disk.
     pub fn heartbeat(&self) -> Heartbeat {
         let space = disk::space(&self.config.options.data_dir).unwrap_or_default();
         let log = &self.config.log;
@@ -29,7 +29,7 @@ impl Reporter {
         }
     }
 
-    /// The next heartbeats say how everything is now.
+    /// Stores the current state of the replicas and the disk in `sender`, for its next heartbeats to meta.
     pub fn update(&self, sender: &HeartbeatSender) {
         let now = self.heartbeat();
         sender.update(|h| {
@@ -43,7 +43,7 @@ impl Reporter {
 fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let metrics = raft_rocks::metrics(replica.raft());
     let shared = replica.shared();
-    // The metrics of a replica that has just been started do not tell.
+    // Ask the log, because the Raft metrics of a replica that has just started are still empty.
     let has_formed = log.has_formed(shared.group);
     let state = shared.state.lock();
     let membership = metrics.membership_config.membership();
@@ -85,7 +85,7 @@ mod tests {
 
     const WAIT: Duration = Duration::from_secs(30);
 
-    /// What is said of a replica whose group is on so many nodes. The others are away.
+    /// Returns the report of one replica in a group of `stores` nodes, of which only this one runs.
     async fn reported(stores: u64) -> ReplicaReport {
         let dir = tempfile::tempdir().expect("temporary directory");
         let options =

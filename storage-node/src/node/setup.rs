@@ -1,4 +1,5 @@
-//! What all replicas of a node share. Some of it is there before the data directory is open.
+//! Creates the resources that all replicas of a node share: the log, RocksDB, peer connections and the
+//! pub/sub hub.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +19,7 @@ use crate::{
     options::{Durability, Options},
 };
 
-/// What a node serves from. Nothing is there before the data directory is open.
+/// The shared state that the listeners serve from. It is created empty, before the data directory is opened.
 #[derive(Clone)]
 pub struct Served {
     pub replicas: Replicas,
@@ -34,7 +35,7 @@ impl Served {
         Self { replicas: Replicas::default(), registry, events: Arc::default() }
     }
 
-    /// Opens RocksDB, for the groups that have this log.
+    /// Opens the storage engine and returns the configuration that all replicas on `log` share.
     pub fn open(
         &self,
         options: Options,
@@ -69,7 +70,7 @@ impl Served {
     }
 }
 
-/// Opens the log of a node; a simulated one once only.
+/// Opens the node's Raft log. A simulated disk is taken out of `switches`, so it can be opened only once.
 pub fn open_log(options: &Options, switches: &mut TestSwitches) -> anyhow::Result<LogStore> {
     let log_options = LogOptions {
         durability: if switches.faults.fsync_lie { Durability::Os } else { options.durability },
@@ -83,7 +84,7 @@ pub fn open_log(options: &Options, switches: &mut TestSwitches) -> anyhow::Resul
     log.context("cannot open the log")
 }
 
-/// Everything at once.
+/// Opens the log and the storage engine, and returns the replica configuration for a test.
 #[cfg(test)]
 pub(crate) fn replica_config(
     options: Options,

@@ -1,4 +1,4 @@
-//! The state of a group's copy with what its log knows to be committed, in memory only.
+//! Replays the committed log entries of a stored replica in memory, without writing to disk.
 
 use std::{io, sync::Arc};
 
@@ -11,7 +11,8 @@ use raft_rocks::{
 
 use crate::group::GroupState;
 
-/// A state machine that only goes on from its log. Clones are the same.
+/// A Raft state machine that applies entries in memory and supports no snapshots. Clones share the same
+/// state.
 #[derive(Clone)]
 pub struct Replay(pub Arc<Mutex<GroupState>>);
 

@@ -1,10 +1,11 @@
-//! A log that is only looked at: it opens as for a node that starts, and nothing that is written comes to the disk.
+//! A read-only disk for inspecting a Raft log: the log recovers as at a normal start, but all writes are
+//! discarded.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _, path::PathBuf, sync::Arc};
 
 use raft_rocks::log::{Disk, DiskFile};
 
-/// The directory of a log.
+/// A log directory that is read from the file system and ignores all writes.
 pub struct Shown(PathBuf);
 
 impl Shown {
@@ -44,7 +45,8 @@ impl Disk for Shown {
     }
 }
 
-/// A file as it was found, or one that is not there at all.
+/// A log file that ignores writes: either an existing file, or a placeholder for one that the log wanted to
+/// create.
 struct Unwritten {
     file: Option<File>,
     bytes: u64,

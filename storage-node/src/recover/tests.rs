@@ -1,4 +1,4 @@
-//! Copies of groups are shown as they are, and one goes on alone.
+//! Tests inspecting the replicas of a stopped node and making one of them the only member of its group.
 
 use std::{fs, time::Duration};
 
@@ -39,7 +39,7 @@ async fn until_leading(replica: &Replica) {
     tokio::time::timeout(PATIENCE, leading).await.expect("it leads");
 }
 
-/// A copy of a group whose other two members are lost.
+/// Creates a stopped replica of a three-member group whose other two members are lost.
 fn left_alone(dir: &TempDir) {
     let identity = r#"{"store_id": 3, "cluster_id": "c", "start": {"number": 2, "id": 9}}"#;
     fs::write(dir.path().join("identity.json"), identity).expect("written");
@@ -63,7 +63,8 @@ fn left_alone(dir: &TempDir) {
     });
 }
 
-/// What is still open when a runtime ends is closed with it.
+/// Runs `life` on its own runtime, so that all files it opened are closed when it returns, as if a process
+/// had exited.
 fn in_a_process_of_its_own<F: Future<Output = ()>>(life: impl FnOnce() -> F + Send) {
     apart(async || {
         life().await;

@@ -1,4 +1,4 @@
-//! Directories that nodes find at their start, and a meta node that decides as the real one does.
+//! Tests the admission of missing, outdated and replaced data directories against a fake meta node.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -18,12 +18,12 @@ use super::*;
 const PATIENCE: Duration = Duration::from_secs(30);
 const NAME: &str = "node";
 
-/// A meta node that places groups on the first store, and has nobody else.
+/// A fake meta node with a real cluster state. It places all groups on the first store that registers.
 #[derive(Clone, Default)]
 struct OneMeta(Arc<Mutex<ClusterState>>);
 
 impl OneMeta {
-    /// Answers the address.
+    /// Starts the fake meta node's gRPC server and returns its address.
     async fn start(&self, env: &Env) -> String {
         let init = Command::Init { cluster_id: "c".to_owned(), replication: 1, format: topology::FORMAT };
         self.apply(&init);
@@ -38,7 +38,7 @@ impl OneMeta {
         self.0.lock().apply(command).is_ok()
     }
 
-    /// The store that has the name of the node.
+    /// Returns the id of the store that is currently registered under the test node's name.
     fn store(&self) -> StoreId {
         let state = self.0.lock();
         let named = state.stores.iter().find(|(_, node)| !node.gone && node.name == NAME);
@@ -90,7 +90,7 @@ impl Meta for OneMeta {
     }
 }
 
-/// A node that is started, again and again.
+/// A storage node that a test can start repeatedly on the same directory.
 struct Node {
     meta: OneMeta,
     admission: Arc<Admission>,
@@ -98,7 +98,7 @@ struct Node {
 }
 
 impl Node {
-    /// It has data: meta counts on its directory.
+    /// Creates a node that holds a replica, so that meta depends on its data directory.
     async fn with_data() -> Self {
         let (meta, env) = (OneMeta::default(), Env::real());
         let place = tempfile::tempdir().expect("temporary directory");
@@ -124,18 +124,18 @@ impl Node {
         self.place.path().join("aside")
     }
 
-    /// Starts it, and waits until it may open its directory.
+    /// Starts the node and waits until it may open its data directory.
     async fn admitted(&self) -> Admitted {
         until_admitted(self.starting()).await
     }
 
-    /// Starts it.
+    /// Starts the node's admission in a background task.
     fn starting(&self) -> JoinHandle<anyhow::Result<Admitted>> {
         let admission = self.admission.clone();
         tokio::spawn(async move { admission.admit().await })
     }
 
-    /// Returns when another store has registered, which waits.
+    /// Waits until a second store has registered and meta has made it wait.
     async fn until_waiting(&self) {
         let waits = || self.meta.0.lock().stores.values().any(|node| node.waits_for.is_some());
         let waiting = async {

@@ -1,4 +1,4 @@
-//! Replicas that come, fail and go with what meta says.
+//! Tests that replicas are started, restarted and deleted as the cluster state changes.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ fn apply(state: &mut ClusterState, commands: impl IntoIterator<Item = Command>) 
     }
 }
 
-/// Stores that hold one group together. Only the first of them runs.
+/// Builds a cluster state in which these stores hold one group. Tests run only the first store.
 fn state(stores: &[u64]) -> ClusterState {
     let mut state = ClusterState::default();
     let replication = stores.len() as u32;
@@ -83,7 +83,7 @@ async fn a_replica_that_failed_is_started_again() {
     let failed = Arc::downgrade(&replica);
     drop(replica);
     let restarted = async {
-        // Until the last task of the failed one is gone, its database is in use.
+        // The restart fails until the last task of the failed replica has released its database.
         while failed.strong_count() > 0 || replicas.all().is_empty() {
             reconciler.start_missing().await;
             tokio::task::yield_now().await;
@@ -121,7 +121,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
         let term = raft_rocks::metrics(replica.raft()).current_term;
         replica.raft().client_write(Payload(effects.finish(term, 0))).await.expect("written");
     }
-    // A disk that is nearly full needs all of it.
+    // A nearly full disk makes the replica purge as much of its log as it can.
     config.room.set(0);
     let freed = async {
         while config.log.usage().segments > 1 {
@@ -134,7 +134,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
     drop((replica, replicas, reconciler, config));
     let (config, replicas) = (configured(dir.path(), &disk), Replicas::default());
     let restarted = async {
-        // Until the last task of the stopped one is gone, its database is in use.
+        // The restart fails until the last task of the stopped replica has released its database.
         while replicas.all().is_empty() {
             start_known_replicas(&config, &replicas).await.expect("started");
             tokio::task::yield_now().await;
@@ -185,14 +185,15 @@ async fn a_group_with_data_stays_though_meta_does_not_know_it() {
     reconciler.take_update(&update(&state)).await;
     let replica = replicas.all().pop().expect("it runs");
     until_applied(&replica).await;
-    // Meta was restored from a copy without the group, and has made others since.
+    // Simulate a meta that was restored from a backup without this group and has allocated higher ids since.
     state.groups.clear();
     reconciler.take_update(&update(&state)).await;
     assert_eq!(groups(&replicas), [replica.shared().group]);
     assert!(!replica.has_failed());
 }
 
-/// One of three, which has no leader: so nobody needs it.
+/// Starts one of three replicas of a leaderless group, and then marks that replica for removal in the cluster
+/// state.
 async fn replaced(
     config: &ReplicaConfig,
     replicas: &Replicas,
