@@ -1,4 +1,4 @@
-//! What one connection may do.
+//! The authentication state and ACL permissions of one client connection.
 //!
 //! Invariant: `is_restricted` is false only for a user who may do everything, so that a command of such a
 //! user costs one branch.
@@ -12,33 +12,34 @@ use resp::Reply;
 
 use super::{Account, Accounts};
 
-/// The client's user was deleted.
+/// Error: the ACL user that the client is logged in as was deleted.
 #[derive(Debug)]
 pub struct Gone;
 
-/// See the module's documentation.
+/// The ACL user of one connection, and whether the client has authenticated.
 pub struct Access {
     account: Arc<Account>,
-    /// It has said who it is, or came when nobody needed to.
+    /// True if the client has authenticated, or connected while the default user needed no password.
     authenticated: bool,
-    /// It has to say who it is first.
+    /// True while the client must authenticate before it may run other commands.
     needs_login: bool,
-    /// Commands have to be looked at.
+    /// True if the client's commands need an ACL check.
     pub is_restricted: bool,
-    /// Of the table that `account` comes from.
+    /// The generation of the user table that `account` was taken from.
     generation: u64,
 }
 
-/// Why a command is not executed.
+/// The reason why the ACL check refuses a command.
 pub enum Refusal {
     NoAuth,
     Denied(Denial),
 }
 
 impl Access {
-    /// That of a client that connects.
+    /// Returns the access of a newly connected client, which starts as the default user.
     pub fn new(accounts: &Accounts) -> Self {
-        // The generation first: a newer table only means to look again.
+        // Read the generation before the table: if the table is replaced in between, that only causes one
+        // more refresh.
         let generation = accounts.generation();
         let account = accounts.table().default().clone();
         let authenticated = account.user.is_open();
@@ -54,7 +55,8 @@ impl Access {
         self.generation
     }
 
-    /// Follows the users in force; the account as it was before if it is not the same.
+    /// Switches to the current user table. Returns the client's previous account if the account has changed,
+    /// and `Gone` if the user was deleted.
     pub fn refresh(&mut self, accounts: &Accounts) -> Result<Option<Arc<Account>>, Gone> {
         let generation = accounts.generation();
         if generation == self.generation {
@@ -63,14 +65,15 @@ impl Access {
         let table = accounts.table();
         let now = table.of_account(&self.account).ok_or(Gone)?.clone();
         let before = std::mem::replace(&mut self.account, now);
-        // As in Redis: who has logged in stays so, also as a user who may not any more.
+        // As in Redis, an authenticated client stays authenticated even if its user is disabled later.
         self.needs_login = !self.authenticated && !table.default().user.is_open();
         self.is_restricted = self.needs_login || !self.account.is_unrestricted;
         self.generation = generation;
         Ok((!Arc::ptr_eq(&before, &self.account)).then_some(before))
     }
 
-    /// Becomes a user, if the password is right.
+    /// Authenticates the client as user `name`. Returns false if the user is unknown or disabled, or the
+    /// password is wrong.
     pub fn log_in(&mut self, accounts: &Accounts, name: &[u8], password: &[u8]) -> bool {
         let generation = accounts.generation();
         let table = accounts.table();
@@ -88,7 +91,7 @@ impl Access {
         self.needs_login
     }
 
-    /// Whether the command may be executed; `args` exclude its name.
+    /// Checks that the client may run the command; `args` exclude the command's name.
     pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Refusal> {
         if self.needs_login && !spec.flags.has(flag::NO_AUTH) {
             return Err(Refusal::NoAuth);
@@ -97,8 +100,8 @@ impl Access {
     }
 }
 
-/// The error reply for what is denied.
+/// Returns the error reply for a command that the user's ACL rules deny.
 pub fn denial_reply(account: &Account, denial: Denial, spec: &Spec) -> Reply {
-    // A user's name has no line ends.
+    // User names contain no line breaks, so the text is a valid RESP error.
     Reply::Error(Bytes::from(denial.text(&account.name, spec)))
 }

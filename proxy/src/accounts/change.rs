@@ -1,5 +1,5 @@
-//! Changing users, for the whole cluster: made from the users as they are, refused by meta if someone else
-//! was faster, and then made again.
+//! Changes ACL users for the whole cluster by compare-and-set: a change is computed from the current users,
+//! meta refuses it if another change came first, and it is then computed again.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,21 +13,22 @@ use topology::UsersChange;
 use super::Table;
 use crate::{clients::ClientInfo, cluster::Cluster, rights, shared::Shared};
 
-/// Others may be faster so many times.
+/// The maximum number of attempts of one change of users that keeps losing to concurrent changes.
 const ATTEMPTS: usize = 20;
-/// How long a change may take in all.
+/// The timeout of one change of users, over all its attempts.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A change of users.
+/// A set of ACL users to create, replace or delete in one step.
 #[derive(Debug, Default)]
 pub struct Edit {
-    /// `None`: the user goes.
+    /// The new definition of each affected user, by name; `None` deletes the user.
     pub users: BTreeMap<Bytes, Option<User>>,
-    /// There are no others from here on, and all but the default user are others than before.
+    /// True if the listed users replace all existing ones (ACL LOAD). All but the default user then count as
+    /// newly created.
     pub anew: bool,
 }
 
-/// Changes users for a client, or for the proxy itself.
+/// Changes ACL users through meta, on behalf of a client or of the proxy itself.
 #[derive(Clone)]
 pub struct Editor {
     shared: Arc<Shared>,
@@ -35,7 +36,7 @@ pub struct Editor {
     author: Option<Author>,
 }
 
-/// A client, and the command by which it changes users.
+/// The client that changes users, and the command that it sent to do so.
 type Author = (Arc<ClientInfo>, &'static Spec);
 
 impl Editor {
@@ -43,8 +44,9 @@ impl Editor {
         Self { shared, cluster, author }
     }
 
-    /// Makes the change that `edit` makes of the users as they are, and answers what it answers, once every
-    /// proxy acts by it. Without a change, once it is sure that there is none to make.
+    /// Applies the change that `edit` computes from the current users, and returns `edit`'s result once every
+    /// proxy enforces the change. If `edit` changes nothing, returns as soon as the users it saw are known to
+    /// be current.
     pub async fn change<T>(
         &self,
         edit: impl Fn(&Table) -> Result<(Option<Edit>, T), Reply>,
@@ -69,7 +71,7 @@ impl Editor {
         Err(Reply::error("ERR The users are changed by others all the time, try again"))
     }
 
-    /// Waits until there are newer users than those of `revision`.
+    /// Waits until this proxy has a user table newer than `revision`, or until `deadline`.
     async fn await_news(&self, revision: u64, deadline: Instant) {
         let mut news = self.shared.accounts.news();
         while self.shared.accounts.table().revision <= revision {
@@ -82,7 +84,7 @@ impl Editor {
 
 fn change_of(table: &Table, edit: Edit) -> UsersChange {
     let mut rules = BTreeMap::new();
-    // The first change makes the users of the configuration those of the cluster.
+    // The first change also copies the users of this proxy's configuration into the cluster state.
     if table.revision == 0 && !edit.anew {
         for account in table.accounts() {
             rules.insert(acl::latin1(&account.name), Some(acl::latin1(&account.user.stored())));

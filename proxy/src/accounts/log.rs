@@ -1,4 +1,4 @@
-//! ACL LOG: what was refused lately, and how often.
+//! The ACL LOG: recent denied commands and failed logins, each with a count.
 
 use std::{
     collections::VecDeque,
@@ -9,19 +9,19 @@ use acl::Denial;
 use bytes::Bytes;
 use resp::Reply;
 
-/// The newest entries are looked through for one that is like a new one.
+/// The number of newest log entries that are searched for one to merge a new denial into.
 const ALIKE_AMONG: usize = 10;
-/// Those farther apart are not taken as one.
+/// Equal denials share one log entry only if they are at most this many milliseconds apart.
 const ALIKE_WITHIN_MS: u64 = 60_000;
-/// A name is cut off there, and so is the line of a client, which has its names.
+/// Names and the client's CLIENT LIST line are truncated to this many bytes in the ACL log.
 const NAME_BYTES_MAX: usize = 4096;
 
-/// What is kept of a name; the memory of the rest is not.
+/// Returns a truncated copy of a name, so that the log does not keep the original buffer alive.
 fn clipped(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)])
 }
 
-/// What was refused.
+/// The kind of thing that an ACL check denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
     Command,
@@ -40,7 +40,7 @@ impl Reason {
         }
     }
 
-    /// `None`: Redis keeps no account of it.
+    /// Returns the ACL LOG reason for a denial, or `None` for a denial that Redis does not log.
     pub fn of(denial: Denial) -> Option<Self> {
         match denial {
             Denial::Command => Some(Self::Command),
@@ -51,7 +51,7 @@ impl Reason {
     }
 }
 
-/// Where.
+/// The context in which a denied command was called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Context {
     Toplevel,
@@ -69,7 +69,7 @@ impl Context {
     }
 }
 
-/// How often something was refused, by reason; since the start.
+/// Counters of ACL denials since the process started, one for each reason.
 #[derive(Debug, Default)]
 pub struct Denied([AtomicU64; 4]);
 
@@ -83,15 +83,15 @@ impl Denied {
     }
 }
 
-/// One or several refusals that are alike.
+/// The details of one ACL denial. Equal denials share one entry of the log.
 #[derive(Debug)]
 pub struct Entry {
     pub reason: Reason,
     pub context: Context,
-    /// Of a command, key or channel.
+    /// The name of the command, key or channel that was denied.
     pub object: Bytes,
     pub username: Bytes,
-    /// The line of CLIENT LIST.
+    /// The denied client's line as CLIENT LIST shows it.
     pub client: String,
 }
 
@@ -104,16 +104,17 @@ struct Kept {
     entry: Entry,
 }
 
-/// See the module's documentation.
+/// The bounded list of recent denials that ACL LOG shows.
 #[derive(Debug, Default)]
 pub struct AclLog {
     next_id: u64,
-    /// The newest first.
+    /// The log entries, newest first.
     kept: VecDeque<Kept>,
 }
 
 impl AclLog {
-    /// Keeps at most `max` entries.
+    /// Records a denial, merging it into a recent equal entry if there is one, and trims the log to `max`
+    /// entries.
     pub fn push(&mut self, mut entry: Entry, now_ms: u64, max: usize) {
         (entry.object, entry.username) = (clipped(&entry.object), clipped(&entry.username));
         entry.client.truncate(entry.client.floor_char_boundary(NAME_BYTES_MAX));
@@ -141,7 +142,7 @@ impl AclLog {
         self.kept.clear();
     }
 
-    /// The newest `count` entries.
+    /// Returns the reply of ACL LOG with the newest `count` entries.
     pub fn show(&self, count: usize, now_ms: u64) -> Reply {
         Reply::Array(self.kept.iter().take(count).map(|kept| kept.show(now_ms)).collect())
     }
@@ -199,7 +200,7 @@ mod tests {
         let object = Bytes::from(vec![b'k'; 2 * NAME_BYTES_MAX]);
         log.push(Entry { client, object, ..entry("") }, 0, 5);
         let Entry { client, object, .. } = &log.kept[0].entry;
-        // The line at the end of a character.
+        // The client's line is truncated at a character boundary, hence one byte shorter.
         assert_eq!((object.len(), client.len()), (NAME_BYTES_MAX, NAME_BYTES_MAX - 1));
     }
 }

@@ -1,19 +1,20 @@
-//! Who may use this proxy, and do what there: the users of the cluster, as the process knows them.
+//! ACL users: this proxy's copy of the cluster's users, and the checks of what clients may do.
 //!
 //! ```text
 //! meta's state ─► update ─► Table (swapped whole) ─► Access (of each connection) ─► execute
 //! ACL SETUSER … ─► change ─► meta
 //! ```
 //!
-//! Users are one value for the whole cluster ([`topology::Users`]). The link to meta puts each new one in
-//! force here before it acknowledges it; so when a change is confirmed to anyone, every proxy that meta
-//! can reach acts by it. A proxy that is cut off from meta goes on with the users that it knows.
+//! All users are one value in the cluster state ([`topology::Users`]). The link to meta installs each new
+//! value here before it acknowledges it. So when a change is confirmed to a client, every proxy that meta can
+//! reach enforces it. A proxy that is cut off from meta keeps using the users that it last received.
 //!
-//! Until somebody changes users, those of this proxy's configuration are in force, and are proposed to
-//! meta as the first ones. Whether somebody has, meta knows: nobody logs in before it was heard.
+//! Until users are changed for the first time, the users of this proxy's configuration apply, and are
+//! proposed to meta as the initial ones. Only meta knows whether users were ever changed, so no client can
+//! log in before the first state has arrived from meta.
 //!
-//! Whoever connects or logs in while newer users may be in force elsewhere is let in by those known here. If a
-//! way to become its user turns out to be gone, it is closed.
+//! While the users may be out of date, clients are still authenticated against them, and are marked as
+//! doubtful. If newer users then remove a way to log in as that user, the connection is closed.
 
 mod access;
 mod change;
@@ -46,14 +47,14 @@ pub use self::{
 };
 use crate::{clients::ClientInfo, pubsub::Kind, shared::Shared};
 
-/// See the module's documentation.
+/// The current ACL users, the ACL log and the denial counters, shared by all workers.
 pub struct Accounts {
     table: ArcSwap<Table>,
-    /// Adds one with each table.
+    /// A counter that is incremented each time the user table is replaced.
     generation: AtomicU64,
-    /// The same, for those who wait.
+    /// Publishes the generation to tasks that wait for a new user table.
     news: watch::Sender<u64>,
-    /// See [`Self::are_known`].
+    /// True once the first users from meta are installed (see [`Self::are_known`]).
     is_known: AtomicBool,
     pub log: Mutex<AclLog>,
     pub denied: Denied,
@@ -73,7 +74,7 @@ impl Default for Accounts {
 }
 
 impl Accounts {
-    /// Puts the users of the configuration in force.
+    /// Installs the users of the proxy's configuration as the initial user table.
     pub fn begin_with(&self, users: BTreeMap<Bytes, User>) {
         self.put(Table::initial(users));
     }
@@ -86,17 +87,18 @@ impl Accounts {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Changes with each new table.
+    /// Returns a receiver that is notified each time the user table is replaced.
     pub fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
 
-    /// Whoever connects may do what the default user may, without a password.
+    /// Returns true if the default user needs no password.
     pub fn are_open(&self) -> bool {
         self.table.load().default().user.nopass
     }
 
-    /// Meta was heard, and whoever had to be closed for that is.
+    /// Returns true once the first users from meta are installed and the connections that they exclude are
+    /// closed.
     pub fn are_known(&self) -> bool {
         self.is_known.load(Ordering::Acquire)
     }
@@ -108,24 +110,24 @@ impl Accounts {
     }
 }
 
-/// Puts users that came from meta in force, and closes the connections of those who are gone or may no
-/// longer hear what they subscribe to.
+/// Installs users received from meta. Closes the connections of deleted users, and of subscribers that have
+/// lost the permission for one of their channels.
 pub fn update(shared: &Shared, users: &topology::Users) {
     if users.revision > shared.accounts.table().revision {
         replace(shared, users);
     }
-    // Last: who sees it finds those closed that have to be.
+    // Set last, so that a reader that sees the flag also finds the excluded connections closed.
     shared.accounts.is_known.store(true, Ordering::Release);
 }
 
 fn replace(shared: &Shared, users: &topology::Users) {
     let accounts = &shared.accounts;
     let new = accounts.table().next(users);
-    tracing::info!(revision = new.revision, users = new.len(), "users in force");
+    tracing::info!(revision = new.revision, users = new.len(), "installed new ACL users");
     accounts.put(new);
     let new = accounts.table();
     for client in shared.clients.all() {
-        // Whoever logs in behind this is in doubt again, and finds out by itself.
+        // A client that logs in after this line is marked as doubtful again, and checks the new users itself.
         let (before, is_doubtful) = client.take_doubt();
         let now = new.of_account(&before);
         let is_locked_out = is_doubtful && now.is_some_and(|now| has_lost_entrance(&before, now));
@@ -141,19 +143,19 @@ fn replace(shared: &Shared, users: &topology::Users) {
     }
 }
 
-/// Whoever changes users is told the outcome first.
+/// Disconnects a client. A client that is itself changing users receives its reply first.
 fn remove(client: &ClientInfo) {
     if client.edits_users() { client.dismiss() } else { client.kill() }
 }
 
-/// Whether something that let one in as the user does so no more.
+/// Returns true if a way to log in as the user was removed: a password, `nopass`, or the user was disabled.
 pub fn has_lost_entrance(before: &Account, now: &Account) -> bool {
     let (before, now) = (&before.user, &now.user);
     let loses_password = || before.passwords().any(|old| !now.passwords().any(|new| new == old));
     before.enabled && !now.enabled || !now.nopass && (before.nopass || loses_password())
 }
 
-/// Whether the client subscribes to something that it may no longer hear.
+/// Returns true if the client subscribes to a channel or pattern that its user's new rules forbid.
 pub fn is_overheard(shared: &Shared, client: &ClientInfo, before: &Account, now: &Account) -> bool {
     if !client.is_subscribed() || !now.user.hears_less_than(&before.user) {
         return false;

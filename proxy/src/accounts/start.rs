@@ -1,5 +1,5 @@
-//! The users of the configuration: in force until somebody changes users, and proposed to meta as the
-//! first ones if there is anything to them.
+//! Reads ACL users from the proxy's configuration and proposes them to meta as the cluster's initial users.
+//! They apply until users are changed for the first time.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,10 +11,11 @@ use tokio::time::sleep;
 use super::{Edit, Editor};
 use crate::{cluster::Cluster, shared::Shared};
 
-/// After meta could not be asked.
+/// The delay before the initial users are proposed to meta again after a failure.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What `aclfile` and `requirepass` say; empty: nothing. Where both name a default user, the file does.
+/// Returns the users defined by `aclfile` and `requirepass` (an empty password is ignored). If both define
+/// the default user, the file wins.
 pub fn initial_users(file: Option<&str>, password: &[u8]) -> anyhow::Result<BTreeMap<Bytes, User>> {
     let mut users = BTreeMap::new();
     if !password.is_empty() {
@@ -31,15 +32,16 @@ pub fn initial_users(file: Option<&str>, password: &[u8]) -> anyhow::Result<BTre
     Ok(users)
 }
 
-/// Makes the users of the configuration those of the cluster, unless it has some.
+/// Stores the configured users in the cluster state unless that already has users. Retries until meta
+/// replies.
 pub async fn begin(shared: Arc<Shared>, cluster: Cluster) {
     let editor = Editor::new(shared, cluster, None);
     loop {
         let begun = editor.change(|table| Ok(((table.revision == 0).then(Edit::default), ()))).await;
         match begun {
             Ok(()) => return,
-            // Until there is a cluster, and meta answers.
-            Err(reply) => tracing::debug!(?reply, "the first users are not set yet"),
+            // Expected until the cluster is set up and meta is reachable.
+            Err(reply) => tracing::debug!(?reply, "cannot store the initial ACL users in meta yet; retrying"),
         }
         sleep(PAUSE).await;
     }

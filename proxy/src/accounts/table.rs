@@ -1,4 +1,4 @@
-//! The users of one revision.
+//! An immutable table of all ACL users at one revision.
 
 use std::{
     collections::BTreeMap,
@@ -8,15 +8,16 @@ use std::{
 use acl::{Channels, DEFAULT, User};
 use bytes::Bytes;
 
-/// A user by name.
+/// An ACL user together with its name and id.
 pub struct Account {
     pub name: Bytes,
-    /// As [`topology::User::id`]; 0: known from this proxy's configuration only.
+    /// The user's id in the cluster state ([`topology::User::id`]), or 0 for a user that only this proxy's
+    /// configuration defines.
     pub id: u64,
     pub user: User,
-    /// As stored by meta.
+    /// The user's ACL rules as the text that meta stores.
     rules: String,
-    /// It may do everything.
+    /// True if the user may run every command on every key and channel.
     pub is_unrestricted: bool,
     for_scripts: OnceLock<Bytes>,
 }
@@ -27,39 +28,41 @@ impl Account {
         Arc::new(Self { name, id, user, rules, is_unrestricted, for_scripts: OnceLock::new() })
     }
 
-    /// As whoever runs scripts for it is told.
+    /// Returns the user's name and rules in the encoding that is sent to a storage node with a script.
     pub fn for_scripts(&self) -> Bytes {
         self.for_scripts.get_or_init(|| self.user.named(&self.name).into()).clone()
     }
 
-    /// A default user who may do everything.
+    /// Returns a default user that has all permissions and needs no password.
     pub fn anyone() -> Arc<Self> {
         static ANYONE: LazyLock<Arc<Account>> =
             LazyLock::new(|| Account::new(Bytes::from_static(DEFAULT), 0, User::anyone(), String::new()));
         ANYONE.clone()
     }
 
-    /// One whose rules cannot be read may do nothing.
+    /// Builds an account from the rules that meta stores. If the rules cannot be parsed, the user gets no
+    /// permissions.
     fn stored(name: Bytes, id: u64, rules: &str) -> Arc<Self> {
         let user = acl::unlatin1(rules).and_then(|text| User::from_stored(&text).ok());
         let user = user.unwrap_or_else(|| {
-            tracing::error!(user = %String::from_utf8_lossy(&name), "its rules cannot be read here: refused");
+            tracing::error!(user = %String::from_utf8_lossy(&name), "cannot parse the ACL rules of this user; it gets no permissions on this proxy");
             User::new(Channels::None)
         });
         Self::new(name, id, user, rules.to_owned())
     }
 }
 
-/// See the module's documentation.
+/// All ACL users at one revision, by name.
 pub struct Table {
-    /// As [`topology::Users::revision`].
+    /// The revision of the users in the cluster state ([`topology::Users::revision`]).
     pub revision: u64,
     by_name: BTreeMap<Bytes, Arc<Account>>,
     default: Arc<Account>,
 }
 
 impl Table {
-    /// Users of the configuration. Without a default user there is one who may do everything.
+    /// Builds a table from the configured users. Adds a default user with all permissions if none is
+    /// configured.
     pub fn initial(users: BTreeMap<Bytes, User>) -> Self {
         let by_name = users.into_iter().map(|(name, user)| {
             let account = Account::new(name.clone(), 0, user, String::new());
@@ -68,7 +71,7 @@ impl Table {
         Self::of(0, by_name.collect(), User::anyone)
     }
 
-    /// Users of the cluster.
+    /// Builds a table from the users of the cluster state, reusing the accounts that have not changed.
     pub fn next(&self, users: &topology::Users) -> Self {
         let account = |(name, user): (&String, &topology::User)| {
             let name = Bytes::from(acl::unlatin1(name)?);
@@ -79,7 +82,8 @@ impl Table {
             Some((name, account))
         };
         let by_name = users.by_name.iter().filter_map(account).collect();
-        // Meta has had one since the first change.
+        // The cluster state has a default user after the first change; should it be missing, it gets no
+        // permissions.
         Self::of(users.revision, by_name, || User::new(Channels::None))
     }
 
@@ -94,8 +98,8 @@ impl Table {
         self.by_name.get(name)
     }
 
-    /// What became of a user that was known before; `None`: it is gone, even if there is another of its
-    /// name.
+    /// Returns the current version of an account from an older table, or `None` if that user was deleted,
+    /// even if a new user has the same name.
     pub fn of_account(&self, before: &Account) -> Option<&Arc<Account>> {
         let is_same = |now: &&Arc<Account>| now.id == before.id || before.id == 0 || before.name == DEFAULT;
         self.get(&before.name).filter(is_same)
@@ -109,7 +113,7 @@ impl Table {
         self.by_name.len()
     }
 
-    /// By name.
+    /// Returns all accounts, sorted by name.
     pub fn accounts(&self) -> impl Iterator<Item = &Arc<Account>> {
         self.by_name.values()
     }

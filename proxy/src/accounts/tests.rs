@@ -1,4 +1,4 @@
-//! Users in force, and what that means for connections.
+//! Tests of how changes of ACL users affect client connections.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ fn rules(words: &str) -> String {
     acl::latin1(&user.stored())
 }
 
-/// Users of a revision: name, id, rules.
+/// Builds the users of one revision from (name, id, rules) triples.
 pub fn users(revision: u64, list: &[(&str, u64, &str)]) -> topology::Users {
     let user = |&(name, id, words): &(&str, u64, &str)| {
         (name.to_owned(), topology::User { id, rules: rules(words) })
@@ -108,7 +108,7 @@ fn rules_that_cannot_be_read_allow_nothing() {
     assert_eq!(gone.default().user, User::new(Channels::None), "no default user is none");
 }
 
-/// A client that is some user.
+/// Registers a client that is logged in as `account`.
 fn connected(shared: &Shared, id: u64, account: Arc<Account>) -> Arc<ClientInfo> {
     let address = "127.0.0.1:5000".parse().unwrap();
     let client = Arc::new(ClientInfo::new(id, address, address, Side::Plain, 0));
@@ -138,7 +138,8 @@ fn a_login_by_outdated_users_ends_with_its_password() {
     assert_eq!(killed(), [true, false, false], "it had come by the right one");
 }
 
-/// What a client is told that changes users, when it has become known that these are its user's rules.
+/// Returns the reply that a client gets to ACL SETUSER when its own user's rules have just been changed to
+/// `rules`.
 async fn told_to_an_editor(rules: &str) -> Result<(), Reply> {
     let shared = Arc::new(Shared::new(&Options::default(), Env::real()));
     let client = connected(&shared, 1, Account::anyone());

@@ -1,26 +1,25 @@
-//! CLUSTER commands that change the topology: what they ask for, in Redis's words where it makes no
-//! sense.
+//! Parses the CLUSTER subcommands that change the topology. Invalid arguments get Redis's error texts.
 
 use commands::{CommandError, Id};
 use resp::{Reply, number::parse_i64};
 use topology::{Change, Slot, SlotMark, SlotSet};
 
-/// What a command asks for.
+/// A parsed CLUSTER subcommand that changes the topology.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wish {
     Change(Change),
-    /// Only while the node holds no keys; else this error.
+    /// A change that is allowed only while this node has no keys, and the error text to reply otherwise.
     IfEmpty(Change, &'static str),
-    /// The change needs the node's id.
+    /// CLUSTER MEET: the address must be resolved to a node id before meta is asked.
     Meet {
         host: String,
         port: u16,
     },
-    /// Every topology that is under a lease is durable: there is nothing to change.
+    /// CLUSTER SAVECONFIG: needs no change, because meta has already persisted the topology.
     Nothing,
 }
 
-/// `args` begin with the name of the subcommand `id`.
+/// Parses the CLUSTER subcommand `id`; `args` begin with the subcommand's name.
 pub fn parse(id: Id, args: &[&[u8]]) -> Result<Wish, Reply> {
     let change = match (id, &args[1..]) {
         (Id::ClusterAddslots, slots) => Change::AddSlots { slots: each(slots)? },
@@ -88,7 +87,7 @@ fn ranges(bounds: &[&[u8]], name: &str) -> Result<SlotSet, Reply> {
         }
         named.extend((first..=last).filter_map(Slot::new));
         if named.len() > usize::from(topology::SLOT_COUNT) {
-            break; // Some slot is named twice.
+            break; // More slots than exist: `once_each` reports the duplicate.
         }
     }
     once_each(named)
@@ -142,7 +141,8 @@ fn reset(hard: bool) -> Wish {
     Wish::IfEmpty(Change::Reset { hard }, text)
 }
 
-/// As shown in an error or compared with ids, which are plain ASCII.
+/// Converts an argument to a one-line string of at most 128 bytes, to quote in an error or compare with a
+/// node id.
 pub(super) fn text(arg: &[u8]) -> String {
     String::from_utf8_lossy(&arg[..arg.len().min(128)]).replace(['\r', '\n'], " ")
 }
@@ -155,7 +155,7 @@ pub(super) fn error(text: String) -> Reply {
     Reply::error(format!("ERR {text}"))
 }
 
-/// A subcommand with more arguments than it takes.
+/// Returns the error reply for a CLUSTER subcommand with too many arguments.
 pub fn surplus(name: &[u8]) -> Reply {
     CommandError::Subcommand { container: "cluster", name: name.to_vec() }.into()
 }

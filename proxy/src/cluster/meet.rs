@@ -1,5 +1,5 @@
-//! CLUSTER MEET names an address; the topology knows ids. An address that no proxy announces is asked
-//! who it is, as any client could, so that every way to reach a proxy will do.
+//! Resolves the address given to CLUSTER MEET to a proxy id. If no proxy announces that address, the address
+//! is sent CLUSTER MYID, so that any address that reaches a proxy works.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use topology::{ClusterState, ProxyId};
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 1024;
 
-/// The proxy that is announced at `host:port`.
+/// Returns the id of the live proxy that announces `host:port`.
 pub fn announced_at(state: &ClusterState, host: &str, port: u16) -> Option<ProxyId> {
     let is_host = |known: &str| !known.is_empty() && known.eq_ignore_ascii_case(host);
     let mut proxies = state.proxies.iter();
@@ -25,8 +25,8 @@ pub fn announced_at(state: &ClusterState, host: &str, port: u16) -> Option<Proxy
     found.map(|(id, _)| id.clone())
 }
 
-/// The proxy that answers at `host:port`, if it is one of this cluster's. It is told no password: who
-/// knows where that would go.
+/// Sends CLUSTER MYID to `host:port` and returns the id if it belongs to a proxy of this cluster. No password
+/// is sent, because the address is not trusted.
 pub async fn ask(env: &Env, state: &ClusterState, host: &str, port: u16) -> Result<ProxyId, Reply> {
     let error = |text: String| Reply::error(format!("ERR {text}"));
     let answer = timeout(ASK_TIMEOUT, my_id(env, host, port)).await;
@@ -47,15 +47,15 @@ pub async fn ask(env: &Env, state: &ClusterState, host: &str, port: u16) -> Resu
     })
 }
 
-/// What CLUSTER MYID says.
+/// The outcome of sending CLUSTER MYID to another node.
 enum MyId {
     Is(String),
-    /// Not told to strangers (a password, protected mode).
+    /// The node refused to reply, because it requires a password or is in protected mode.
     Secret,
     None,
 }
 
-/// As it is dialled.
+/// Formats host and port as an address to connect to, with brackets around an IPv6 host.
 pub fn address_of(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
@@ -79,7 +79,7 @@ async fn my_id(env: &Env, host: &str, port: u16) -> std::io::Result<MyId> {
     }
 }
 
-/// A bulk string of 40 hex digits.
+/// Extracts a node id (a bulk string of 40 hex digits) from the bytes received so far.
 fn id_in(answer: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(answer).ok()?;
     let (_, rest) = text.split_once("$40\r\n")?;

@@ -1,8 +1,8 @@
-//! Asking meta to change the topology, and waiting until it has.
+//! Sends changes of the cluster state to meta and waits until they are applied.
 //!
-//! Each request has an operation id: asked again after a lost answer, meta says what the first one
-//! did. A client that repeats a command at once whose outcome it was not told gets the same id, so a retry
-//! is not refused for what its first try did ([`super::unanswered`]).
+//! Each request has an operation id. If a request is repeated after a lost reply, meta returns the outcome of
+//! the first attempt. A client that immediately retries a command whose outcome is unknown gets the same id,
+//! so the retry is not refused because of what the first attempt did ([`super::unanswered`]).
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -19,11 +19,11 @@ use topology::{Change, Command, LibraryChange, ProxyId, UsersChange, Version};
 use super::unanswered::{Unanswered, may_be_done_twice};
 use crate::clients::CLIENT;
 
-/// Longer than meta itself waits for a change to be in force.
+/// The timeout for meta's reply. It is longer than meta's own wait for a change to reach all proxies.
 const ANSWER_WAIT: Duration = Duration::from_millis(4_700);
 const APPLY_TIMEOUT_MS: u32 = 4_000;
 
-/// Cheap to clone; belongs to one worker.
+/// One worker's handle for sending changes to meta. Cheap to clone.
 #[derive(Clone)]
 pub struct MetaAccess {
     client: MetaClient,
@@ -40,13 +40,14 @@ impl MetaAccess {
         &self.client
     }
 
-    /// Answers each change, once no proxy shows an older topology.
+    /// Applies topology changes on behalf of proxy `at`. Returns one reply for each change, once no proxy
+    /// shows an older topology.
     pub async fn change(&self, at: &ProxyId, changes: Vec<Change>) -> Result<Vec<Reply>, Reply> {
         said(self.apply(&Command::Cluster { at: at.clone(), changes }).await?)
     }
 
-    /// Answers the version with the change, once it is in force at every proxy; `None`: it was made from
-    /// users that are not the newest.
+    /// Applies a change of ACL users. Returns the cluster state version that contains it, once every proxy
+    /// enforces it, or `None` if the change was computed from outdated users.
     pub async fn change_users(&self, change: UsersChange) -> Result<Option<Version>, Reply> {
         let answer = self.apply(&Command::ChangeUsers(change)).await?;
         if answer.error == topology::Refused::UsersChanged.to_string() {
@@ -56,13 +57,12 @@ impl MetaAccess {
         said(answer).map(|_| Some(version))
     }
 
-    /// Answers once every group has the libraries in its log.
+    /// Applies a change of function libraries. Returns once every group has the new libraries in its log.
     pub async fn change_libraries(&self, libraries: LibraryChange) -> Result<(), Reply> {
         said(self.apply(&Command::Libraries { libraries }).await?).map(drop)
     }
 
-    /// Sets what is one value for the whole cluster, to which a repetition does no harm. Resolves once it
-    /// is in force.
+    /// Applies an idempotent command that sets a cluster-wide value. Returns once the value has taken effect.
     pub async fn set(&self, command: &Command) -> Result<(), Reply> {
         let request = request_of(command, |_| self.fresh_operation())?;
         said(self.ask(&request).await?).map(drop)
@@ -75,7 +75,8 @@ impl MetaAccess {
         answer
     }
 
-    /// How a command has ended.
+    /// Records a command's outcome: remembers the operation id of an unanswered command, and forgets the
+    /// client's ids after a success.
     fn note(&self, command: &Command, request: ApplyRequest, answer: &Result<ApplyResponse, Reply>) {
         let mut unanswered = self.unanswered.borrow_mut();
         match answer {
@@ -94,7 +95,8 @@ impl MetaAccess {
         .await
     }
 
-    /// The id under which the command was asked just before without an answer, or a new one.
+    /// Returns the operation id of the client's recent unanswered attempt at the same command, or else a new
+    /// id.
     fn operation(&self, command: &Bytes) -> String {
         let known = self.unanswered.borrow_mut().take(client(), command, Instant::now());
         known.unwrap_or_else(|| self.fresh_operation())
@@ -105,7 +107,7 @@ impl MetaAccess {
     }
 }
 
-/// For whom meta is asked; 0: for the proxy itself.
+/// Returns the id of the client on whose behalf the current task calls meta, or 0 for the proxy itself.
 fn client() -> u64 {
     CLIENT.try_get().unwrap_or(0)
 }
@@ -116,7 +118,8 @@ fn request_of(command: &Command, operation: impl FnOnce(&Bytes) -> String) -> Re
     Ok(ApplyRequest { operation_id: operation(&command), command, timeout_ms: APPLY_TIMEOUT_MS })
 }
 
-/// What meta answers, or an error that names what is known about the outcome.
+/// Awaits a call to meta. Turns a refusal or a timeout into an error reply that says whether the change may
+/// still take effect.
 pub async fn in_time<T>(ask: impl Future<Output = Result<T, Refused>>) -> Result<T, Reply> {
     match timeout(ANSWER_WAIT, ask).await {
         Ok(Ok(answer)) => Ok(answer),
@@ -137,7 +140,7 @@ fn said(answer: ApplyResponse) -> Result<Vec<Reply>, Reply> {
         .collect())
 }
 
-/// The reply of a change that was made.
+/// Converts the text of a successful change into a RESP status reply.
 pub fn simple(text: String) -> Reply {
     if text == "OK" { Reply::OK } else { Reply::Status(text.into()) }
 }
@@ -148,7 +151,7 @@ mod tests {
 
     use super::*;
 
-    /// Asks for a change; answers its operation id.
+    /// Simulates one request for a change and returns its operation id.
     fn ask(access: &MetaAccess, command: &Command, answered: bool) -> String {
         let request = request_of(command, |text| access.operation(text)).unwrap();
         let id = request.operation_id.clone();

@@ -1,4 +1,4 @@
-//! CLUSTER METARAFT: the members of the meta service's own Raft group.
+//! CLUSTER METARAFT: lists and changes the members of the meta service's Raft group.
 
 use proto::v1::{AddLearnerRequest, MembersRequest, MembersResponse, PromoteRequest, RemoveRequest};
 use resp::{Reply, number::parse_i64};
@@ -20,7 +20,7 @@ impl Action {
     }
 }
 
-/// `args` follow METARAFT.
+/// Parses CLUSTER METARAFT; `args` are the words after METARAFT.
 pub fn parse(args: &[&[u8]]) -> Result<Action, Reply> {
     let Some((name, rest)) = args.split_first() else { return Err(unknown(b"")) };
     Ok(match (name.to_ascii_lowercase().as_slice(), rest) {
@@ -46,7 +46,7 @@ fn numbers(args: &[&[u8]]) -> Result<Vec<u64>, Reply> {
     args.iter().map(|arg| number(arg)).collect()
 }
 
-/// Decimal, or the 40 hex digits that a node's id has elsewhere.
+/// Parses a meta node id, given in decimal or as 40 hex digits like a cluster node id.
 fn number(arg: &[u8]) -> Result<u64, Reply> {
     let text = std::str::from_utf8(arg).unwrap_or_default();
     let number = match text.len() {
@@ -107,7 +107,7 @@ pub async fn run(action: Action, meta: &MetaAccess) -> Reply {
     }
 }
 
-/// `[id, role, address, matched index]` each, by id.
+/// Returns the reply to MEMBERS: `[id, role, address, matched index]` for each meta node, sorted by id.
 fn members(answer: &MembersResponse) -> Reply {
     let mut members: Vec<_> = answer.members.iter().collect();
     members.sort_by_key(|member| member.id);

@@ -1,8 +1,8 @@
-//! Moves of many slots at once: CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS and CANCELSLOTMIGRATIONS as Valkey 9 has them,
-//! and CLUSTER MIGRATION of Redis 8.4.
+//! Commands that move many slots at once: Valkey 9's CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS and
+//! CANCELSLOTMIGRATIONS, and Redis 8.4's CLUSTER MIGRATION.
 //!
-//! No key is copied, so a move is done when it is answered, and none is ever under way. The process remembers the last
-//! ones that it was asked for: that is what tools look at to learn how theirs ended.
+//! A move only changes which proxy is announced as the slots' master and copies no key, so it is complete
+//! when the command replies. The proxy remembers its most recent moves, because tools poll for their outcome.
 
 use std::collections::VecDeque;
 
@@ -18,21 +18,21 @@ use super::{
     changes::{error, is, slot, syntax_error, text},
 };
 
-/// Moves that are remembered.
+/// The number of recent slot moves that the proxy remembers.
 const MOVES_MAX: usize = 32;
 
-/// What a client asks for.
+/// A parsed slot migration command.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// From this node, each to another one.
+    /// MIGRATESLOTS: move slots from this node to other nodes.
     Export(Vec<Export>),
-    /// To this node.
+    /// MIGRATION IMPORT: move slots to this node.
     Import(Ranges),
-    /// What is remembered, as Valkey shows it.
+    /// GETSLOTMIGRATIONS: list the recent moves in Valkey's format.
     Jobs,
-    /// The same as Redis shows it; of one with this name, if there is one.
+    /// MIGRATION STATUS: list the recent moves in Redis's format, or only the move with the given id.
     Tasks(Option<String>),
-    /// There is nothing to end.
+    /// CANCELSLOTMIGRATIONS: cancels nothing, because no move is ever in progress.
     CancelJobs,
     CancelTasks,
 }
@@ -43,7 +43,7 @@ pub struct Export {
     node: String,
 }
 
-/// Ranges as they were named, of which no two have a slot in common.
+/// Non-overlapping slot ranges, in the order in which the client gave them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ranges(Vec<(u16, u16)>);
 
@@ -57,7 +57,7 @@ impl Ranges {
     }
 }
 
-/// `args` begin with the name of the subcommand `id`.
+/// Parses the slot migration subcommand `id`; `args` begin with the subcommand's name.
 pub fn parse(id: Id, args: &[&[u8]]) -> Result<Wish, Reply> {
     match id {
         Id::ClusterMigrateslots => exports(&args[1..]),
@@ -110,7 +110,7 @@ fn ranges_of_redis(pairs: &[[&[u8]; 2]]) -> Result<Ranges, Reply> {
     Ok(Ranges(ranges))
 }
 
-/// SLOTSRANGE start end [start end …] NODE id, once or more often.
+/// Parses the arguments of MIGRATESLOTS: one or more `SLOTSRANGE start end [start end …] NODE id`.
 fn exports(mut args: &[&[u8]]) -> Result<Wish, Reply> {
     let mut exports: Vec<Export> = Vec::new();
     while let [word, rest @ ..] = args {
@@ -135,7 +135,8 @@ fn exports(mut args: &[&[u8]]) -> Result<Wish, Reply> {
     Ok(Wish::Export(exports))
 }
 
-/// Up to the first word that is no number.
+/// Parses slot ranges up to the first argument that is not a number. Returns them and the remaining
+/// arguments.
 fn ranges_of_valkey<'a, 'b>(mut args: &'b [&'a [u8]]) -> Result<(Ranges, &'b [&'a [u8]]), Reply> {
     let mut ranges: Vec<(u16, u16)> = Vec::new();
     while let [first, rest @ ..] = args
@@ -169,18 +170,18 @@ impl Wish {
     }
 }
 
-/// A move of slots from a node to another.
+/// A move of slots from one announced node to another.
 #[derive(Debug)]
 struct Move {
     ranges: Ranges,
     source: String,
     target: String,
-    /// The target was asked for it, and not the source.
+    /// True if the move was requested on the target node (an import) rather than on the source node.
     imports: bool,
 }
 
 impl Cluster {
-    /// Does what a client asks for; `made`: the moves that this process remembers.
+    /// Executes a slot migration command; `made` is this proxy's history of moves.
     pub async fn migrate(&self, wish: Wish, made: &Mutex<Moves>) -> Reply {
         let answer = match wish {
             Wish::Jobs => Ok(made.lock().jobs()),
@@ -199,7 +200,7 @@ impl Cluster {
         answer.unwrap_or_else(|refusal| refusal)
     }
 
-    /// What `plan` makes of the present topology.
+    /// Waits for a topology under a lease of meta, and calls `plan` with it and with this proxy's record.
     async fn planned<T>(&self, plan: impl FnOnce(&View<'_>, &Proxy) -> Result<T, Reply>) -> Result<T, Reply> {
         let routes = self.topologies.fresh_until(Instant::now() + LEASE_WAIT).await?;
         let state: &ClusterState = &routes.state;
@@ -207,7 +208,7 @@ impl Cluster {
         plan(&self.myself.view(state), me)
     }
 
-    /// Makes moves in one step; answers what the first one is called.
+    /// Applies slot moves as one change and records them in the history. Returns the id of the first move.
     async fn make(&self, moves: Result<Vec<Move>, Reply>, made: &Mutex<Moves>) -> Result<String, Reply> {
         let moves = moves?;
         let begun_ms = self.env.clock.now_ms();
@@ -215,7 +216,7 @@ impl Cluster {
             |moved: &Move| Change::MoveSlots { slots: moved.ranges.slots(), node: moved.target.clone() };
         let replies = self.change(moves.iter().map(change).collect()).await?;
         let (mut outcome, ended_ms) = (Ok(String::new()), self.env.clock.now_ms());
-        // The first one is shown first.
+        // Iterate in reverse, so that the first move ends up at the front of the history.
         for (moved, reply) in moves.into_iter().zip(replies).rev() {
             if let Reply::Error(_) = reply {
                 outcome = Err(reply);
@@ -234,7 +235,7 @@ fn random_id(entropy: &dyn Entropy) -> String {
     digits[..40].to_owned()
 }
 
-/// The moves that MIGRATESLOTS asks for, if this node can make them.
+/// Validates a MIGRATESLOTS request against the topology and returns the moves to make.
 fn moves_from(view: &View<'_>, me: &Proxy, exports: Vec<Export>) -> Result<Vec<Move>, Reply> {
     let myself = view.myself();
     let refuse = |text: &str| Err(error(text.to_owned()));
@@ -265,7 +266,7 @@ fn moves_from(view: &View<'_>, me: &Proxy, exports: Vec<Export>) -> Result<Vec<M
     Ok(moves)
 }
 
-/// The move that MIGRATION IMPORT asks for, if this node can make it.
+/// Validates a MIGRATION IMPORT request against the topology and returns the move to make.
 fn move_to(view: &View<'_>, me: &Proxy, ranges: Ranges) -> Result<Move, Reply> {
     let myself = view.myself();
     let refuse = |text: &str| Err(error(text.to_owned()));
@@ -284,14 +285,14 @@ fn move_to(view: &View<'_>, me: &Proxy, ranges: Ranges) -> Result<Move, Reply> {
     }
 }
 
-/// Why slots have no master in common.
+/// The reason why a set of slots has no single master.
 enum NoOwner {
-    /// This one has none.
+    /// The given slot has no master.
     Of(u16),
     Several,
 }
 
-/// The master of all slots.
+/// Returns the id of the one node that is the master of all slots in `ranges`.
 fn owner(view: &View<'_>, ranges: &Ranges) -> Result<String, NoOwner> {
     let mut owner = None;
     for slot in ranges.slots().iter() {
@@ -305,14 +306,14 @@ fn owner(view: &View<'_>, ranges: &Ranges) -> Result<String, NoOwner> {
     Ok(owner.map(ToString::to_string).unwrap_or_default())
 }
 
-/// The last moves that the process made, the newest first.
+/// The history of this proxy's most recent slot moves, newest first.
 #[derive(Debug, Default)]
 pub struct Moves(VecDeque<Made>);
 
 #[derive(Debug)]
 struct Made {
     moved: Move,
-    /// 40 hex digits.
+    /// The move's random id: 40 hex digits.
     id: String,
     begun_ms: u64,
     ended_ms: u64,
@@ -335,7 +336,7 @@ impl Moves {
 }
 
 impl Made {
-    /// As Valkey shows it, with times in seconds.
+    /// Describes the move as an item of Valkey's GETSLOTMIGRATIONS reply, with times in seconds.
     fn job(&self) -> Reply {
         let Self { moved, id, begun_ms, ended_ms } = self;
         let seconds = |ms: &u64| Reply::Int((ms / 1000).cast_signed());
@@ -355,7 +356,7 @@ impl Made {
         ])
     }
 
-    /// As Redis shows it, with times in milliseconds.
+    /// Describes the move as an item of Redis's MIGRATION STATUS reply, with times in milliseconds.
     fn task(&self) -> Reply {
         let Self { moved, id, begun_ms, ended_ms } = self;
         let time = |ms: &u64| Reply::Int(ms.cast_signed());

@@ -1,16 +1,16 @@
-//! CLUSTER: what this proxy says about the cluster it pretends to be a node of.
+//! The CLUSTER command: presents the proxies to clients as the nodes of a Redis Cluster.
 //!
-//! Invariant: whatever depends on the topology is answered from one that is under a lease of meta,
-//! so no answer is older than a change that was acknowledged to anyone. Past the lease the answer
-//! waits for a new one, up to a deadline. Then meta is not there, and the answer is what it said last:
-//! clients that begin now find the nodes all the same, which go on serving.
+//! Invariant: replies that depend on the topology use a topology under a lease of meta, so no reply is older
+//! than a change that was acknowledged to any client. If the lease has expired, the reply waits for a new one
+//! until a deadline. After that, meta is assumed to be down and the last known topology is used, so that new
+//! clients still find the nodes, which keep serving.
 //!
-//! On the cluster listener a node knows the keys of its own slots only: COUNTKEYSINSLOT and GETKEYSINSLOT of other
-//! slots answer as a Redis node that does not hold them. So they do for a slot that is migrating: its target has the
-//! same keys already, and who moves slots one by one has none to copy.
+//! On the cluster listener a node shows only the keys of its own slots: COUNTKEYSINSLOT and GETKEYSINSLOT
+//! report other slots as empty, as Redis does. A migrating slot is reported as empty too: the target already
+//! sees the same keys, so a resharding tool has nothing to copy.
 //!
-//! A change of the topology is meta's to make. Its OK is passed on only when no proxy answers from an
-//! older topology any more.
+//! Meta makes all changes of the topology. The client gets OK only when no proxy replies from an older
+//! topology any more.
 
 mod changes;
 mod meet;
@@ -53,33 +53,33 @@ use crate::{
     health::Health,
 };
 
-/// How long an answer waits for a lease.
+/// The maximum time that a CLUSTER reply waits for a new lease from meta.
 const LEASE_WAIT: Duration = Duration::from_secs(5);
-/// The same where meta has been silent for so long that it is taken for dead.
+/// The shorter wait for a lease that applies when meta has been silent for so long that it is presumed down.
 const LEASE_WAIT_IN_VAIN: Duration = Duration::from_millis(500);
-/// How long a change waits for one, before it waits for meta.
+/// The maximum time that a change waits for a lease before it is sent to meta.
 const LEASE_WAIT_OF_CHANGES: Duration = Duration::from_secs(3);
-/// A new topology has its lease by then, unless meta is gone. Short, because meta waits for this proxy no longer than
-/// until the lease of the last topology ends.
+/// The time within which a newly received topology gets its first lease, unless meta is down. It is short
+/// because meta waits for this proxy only until the lease of the previous topology ends.
 const FIRST_LEASE_WAIT: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
 
-/// How a CLUSTER command is answered.
+/// The result of a read-only CLUSTER subcommand: a reply, or the next step towards one.
 pub enum Answer {
     Ready(Reply),
-    /// The group that serves the slot answers: send it this.
+    /// The reply must be fetched from the group that stores the slot.
     Ask(Question),
-    /// Once the topology is under a lease again.
+    /// The reply must wait until the topology is under a lease again.
     Wait(Pin<Box<dyn Future<Output = Answer>>>),
 }
 
-/// What only the group that serves a slot knows.
+/// A CLUSTER subcommand about a slot's keys, which only the slot's group can answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Question {
     CountKeysInSlot { slot: Slot },
     GetKeysInSlot { slot: Slot, count: u64 },
 }
 
-/// Answers CLUSTER commands; cheap to clone.
+/// Executes CLUSTER subcommands for one worker. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
     topologies: Topologies,
@@ -90,13 +90,13 @@ pub struct Cluster {
 
 struct Myself {
     id: ProxyId,
-    /// As announced while the topology does not list this proxy yet.
+    /// This proxy's own record, used while the topology does not list the proxy yet.
     proxy: Proxy,
-    /// Which groups answer it.
+    /// Tracks which groups are reachable from this proxy.
     health: Health,
 }
 
-/// A subcommand that the topology answers.
+/// A parsed read-only CLUSTER subcommand whose reply depends on the topology.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Topic {
     Info,
@@ -111,7 +111,7 @@ enum Topic {
 }
 
 impl Cluster {
-    /// `identity`: as announced.
+    /// Creates a worker's CLUSTER handler; `identity` holds the address that this proxy announces.
     pub fn new(
         env: Env,
         topologies: Topologies,
@@ -130,12 +130,12 @@ impl Cluster {
         Self { topologies, myself, meta: MetaAccess::new(&env, meta), env }
     }
 
-    /// What the subcommand `id` is to change; `args` begin with its name.
+    /// Parses a subcommand that changes the topology; `args` begin with the subcommand's name.
     pub fn parse_change(id: Id, args: &[&[u8]]) -> Result<Wish, Reply> {
         changes::parse(id, args)
     }
 
-    /// Makes changes in the name of this proxy, all in one step, and answers each.
+    /// Applies topology changes in one step on behalf of this proxy, and returns one reply for each.
     pub async fn change(&self, changes: Vec<Change>) -> Result<Vec<Reply>, Reply> {
         match self.holds(&changes) {
             Some(replies) => Ok(replies),
@@ -143,8 +143,9 @@ impl Cluster {
         }
     }
 
-    /// What changes answer that only give slots to whom they have already, by a topology under a lease. Clients that
-    /// move a slot tell every master of a Redis Cluster so, and the first one has changed it for all.
+    /// Returns the replies without asking meta if the changes only assign slots to the nodes that already own
+    /// them in a leased topology. Resharding tools send SETSLOT NODE to every master, and the first call has
+    /// already changed the owner for all.
     fn holds(&self, changes: &[Change]) -> Option<Vec<Reply>> {
         let gives_slot = |change: &Change| matches!(change, Change::SetSlot { to: SlotMark::Owner(_), .. });
         if !changes.iter().all(gives_slot) {
@@ -156,22 +157,22 @@ impl Cluster {
         outcome.replies.into_iter().map(|said| said.ok().map(meta::simple)).collect()
     }
 
-    /// Changes the libraries of functions, everywhere.
+    /// Changes the function libraries of the whole cluster.
     pub async fn change_libraries(&self, change: LibraryChange) -> Result<(), Reply> {
         self.meta.change_libraries(change).await
     }
 
-    /// Which keyspace events are announced, by the newest topology known.
+    /// Returns the enabled classes of keyspace notifications, from the newest known cluster state.
     pub fn notifications(&self) -> Classes {
         self.topologies.newest().routes.state.notifications
     }
 
-    /// Changes which ones are, everywhere.
+    /// Sets the enabled classes of keyspace notifications for the whole cluster.
     pub async fn set_notifications(&self, classes: Classes) -> Result<(), Reply> {
         self.meta.set(&Command::SetNotifications { classes }).await
     }
 
-    /// The change that makes this proxy and the one at `host:port` know each other.
+    /// Resolves `host:port` to a proxy and returns the CLUSTER MEET change for it.
     pub async fn meeting(&self, host: &str, port: u16) -> Result<Change, Reply> {
         let routes = self.topologies.fresh_until(Instant::now() + LEASE_WAIT).await?;
         let node = match meet::announced_at(&routes.state, host, port) {
@@ -181,17 +182,17 @@ impl Cluster {
         Ok(Change::Meet { node })
     }
 
-    /// Whether the topology is under a lease of meta. Before meta was heard there is none to be sure of.
+    /// Returns true if the topology is under a lease of meta, or if no topology has been received yet.
     pub fn is_sure(&self) -> bool {
         self.topologies.fresh().is_some() || !self.topologies.newest().routes.is_known()
     }
 
-    /// Waits until the topology is under a lease again.
+    /// Waits until the topology is under a lease of meta, or fails after a timeout.
     pub async fn sure(&self) -> Result<(), Reply> {
         leased(&self.topologies).await.map(drop).map_err(Reply::from)
     }
 
-    /// Likewise, before meta is asked for a change.
+    /// Waits for a lease before a change is sent to meta. The timeout error says that nothing has changed.
     pub async fn sure_before_change(&self) -> Result<(), Reply> {
         const UNCONFIRMED: &str =
             "ERR The change is not confirmed: meta does not answer. Nothing has changed, try again";
@@ -199,22 +200,22 @@ impl Cluster {
         fresh.map(drop).map_err(|_| Reply::error(UNCONFIRMED))
     }
 
-    /// Whether meta may have told others something newer than what is known here.
+    /// Returns true if other proxies may have received a newer cluster state than this one has.
     pub fn is_cut_off(&self) -> bool {
         let newest = self.topologies.newest();
-        // A topology that has just come is the newest, and gets its lease in a moment.
+        // A topology that has just arrived is the newest one, although its first lease is still on the way.
         let has_just_come = newest.routes.is_known()
             && newest.lease_until.is_none()
             && newest.heard.elapsed() < FIRST_LEASE_WAIT;
         !newest.is_fresh() && !has_just_come
     }
 
-    /// Changes users, as [`MetaAccess::change_users`] says.
+    /// Changes ACL users through meta (see [`MetaAccess::change_users`]).
     pub async fn change_users(&self, change: UsersChange) -> Result<Option<Version>, Reply> {
         self.meta.change_users(change).await
     }
 
-    /// Waits until this proxy itself has a version in force.
+    /// Waits until this proxy has received `version` of the cluster state, or fails at `deadline`.
     pub async fn reached(&self, version: Version, deadline: Instant) -> Result<(), Reply> {
         let mut news = self.topologies.clone();
         while news.newest().routes.version < version {
@@ -225,35 +226,37 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether cluster clients find this node, or another of the cluster, at `host:port`.
+    /// Returns true if a live proxy of this cluster announces `host:port` to cluster clients.
     pub fn is_announced_at(&self, host: &str, port: u16) -> bool {
         meet::announced_at(&self.topologies.newest().routes.state, host, port).is_some()
     }
 
-    /// For who waits for a newer one.
+    /// Returns a handle for reading the topology and waiting for a newer one.
     pub fn topologies(&self) -> Topologies {
         self.topologies.clone()
     }
 
-    /// CLUSTER METARAFT.
+    /// Executes CLUSTER METARAFT.
     pub async fn meta_raft(&self, action: MetaRaftAction) -> Reply {
         metaraft::run(action, &self.meta).await
     }
 
-    /// Whether this proxy is announced as a master, by the newest topology known (fresh or not): HELLO.
+    /// Returns true if this proxy is announced as a master in the newest known topology, leased or not. HELLO
+    /// shows this.
     pub fn is_master(&self) -> bool {
         let newest = self.topologies.newest();
         self.myself.view(&newest.routes.state).myself().is_master()
     }
 
-    /// What this proxy is announced as, likewise: ROLE, INFO. Clients of the plain side know of no other nodes.
+    /// Returns this proxy's replication role for ROLE and INFO, from the newest known topology. On the plain
+    /// listener it is always a master without replicas.
     pub fn role(&self, side: Side) -> Role {
         let newest = self.topologies.newest();
         let role = Role::of(&self.myself.view(&newest.routes.state));
         if side == Side::Plain { role.alone() } else { role }
     }
 
-    /// Answers the subcommand `id`; `args` begin with its name.
+    /// Executes the read-only CLUSTER subcommand `id`; `args` begin with the subcommand's name.
     pub fn answer(&self, id: Id, args: &[&[u8]]) -> Answer {
         let topic = match parse(id, args) {
             Ok(topic) => topic,
@@ -281,7 +284,8 @@ impl Cluster {
     }
 }
 
-/// What the topology is asked, or the answer where it is not needed.
+/// Parses a read-only CLUSTER subcommand. `Err` holds the final reply: an error, or a result that needs no
+/// topology.
 fn parse(id: Id, args: &[&[u8]]) -> Result<Topic, Reply> {
     Ok(match id {
         Id::ClusterInfo => Topic::Info,
@@ -295,16 +299,17 @@ fn parse(id: Id, args: &[&[u8]]) -> Result<Topic, Reply> {
         Id::ClusterCountkeysinslot => Topic::Keys(count_keys(args[1])?),
         Id::ClusterGetkeysinslot => Topic::Keys(get_keys(args[1], args[2])?),
         Id::ClusterKeyslot => return Err(Reply::Int(i64::from(slot_of(args[1]).number()))),
-        // There is no cluster bus.
+        // CLUSTER LINKS is empty, because proxies have no cluster bus.
         Id::ClusterLinks => return Err(Reply::Array(Vec::new())),
         _ => return Err(changes::surplus(args[0])),
     })
 }
 
-/// The topology, once it is under a lease.
+/// Waits for a lease of meta and returns the leased topology.
 async fn leased(topologies: &Topologies) -> Result<Arc<Routes>, RouteError> {
     let last = topologies.newest();
-    // A proxy that has just begun may have begun with the cluster.
+    // A proxy without a topology may have started together with meta, so it waits longer before it presumes
+    // meta down.
     let silence_max = if last.routes.is_known() { SILENCE_MAX } else { LEASE_WAIT };
     let is_silent = last.heard.elapsed() > silence_max;
     let patience = if is_silent { LEASE_WAIT_IN_VAIN } else { LEASE_WAIT };
@@ -321,7 +326,8 @@ impl Myself {
         view.my_slots().contains(slot) && !state.proxies.get(&self.id).is_some_and(is_open)
     }
 
-    /// Whether enough is known of the groups.
+    /// Returns false if the subcommand is CLUSTER INFO and the first health check of the groups has not
+    /// finished.
     fn can_tell(&self, topic: &Topic) -> bool {
         *topic != Topic::Info || self.health.silent().is_some()
     }

@@ -1,14 +1,14 @@
-//! The view of the topology as replies.
+//! Renders the announced topology as the replies of CLUSTER SLOTS, SHARDS and REPLICAS.
 
 use resp::Reply;
 use topology::view::{Node, Shard, SlotRange, View};
 
-/// Text that RESP3 clients get as verbatim.
+/// Wraps text in a reply that RESP3 clients receive as a verbatim string.
 pub(super) fn text(text: String) -> Reply {
     Reply::Verbatim(*b"txt", text.into())
 }
 
-/// `[start, end, [host, port, id, {hostname}], …]` for each range.
+/// Returns the reply of CLUSTER SLOTS: `[start, end, [host, port, id, {hostname}], …]` for each slot range.
 pub(super) fn slots(view: &View<'_>) -> Reply {
     let range = |range: SlotRange<'_, '_>| {
         let bounds = [range.first, range.last].map(|n| Reply::Int(i64::from(n)));
@@ -24,7 +24,7 @@ fn endpoint(node: &Node<'_>) -> Reply {
     Reply::Array(vec![Reply::bulk(node.host), port, Reply::bulk(node.id.as_str()), Reply::Map(more)])
 }
 
-/// `{slots: [start, end, …], nodes: [{…}, …]}` for each shard.
+/// Returns the reply of CLUSTER SHARDS: `{slots: [start, end, …], nodes: [{…}, …]}` for each shard.
 pub(super) fn shards(view: &View<'_>) -> Reply {
     let offset = view.version().0 as i64;
     let shard = |shard: Shard<'_, '_>| {
@@ -39,7 +39,8 @@ pub(super) fn shards(view: &View<'_>) -> Reply {
     Reply::Array(view.shards().into_iter().map(shard).collect())
 }
 
-/// Every proxy is equally current: the offset is the same for all of a topology version.
+/// Describes one node for CLUSTER SHARDS. All nodes report the same replication offset, because no proxy lags
+/// behind another.
 fn shard_node(node: &Node<'_>, offset: i64) -> Reply {
     let mut fields = vec![
         (Reply::bulk("id"), Reply::bulk(node.id.as_str())),

@@ -1,15 +1,15 @@
-//! What ROLE and INFO say about a node: master, with its replicas, or replica of a master.
+//! The replication role that ROLE and INFO show for a proxy: a master with its replicas, or a replica.
 
 use resp::Reply;
 use topology::view::{Node, View};
 
-/// What a node is announced as.
+/// The replication role that a proxy announces to clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Role {
     place: Place,
-    /// The same on a master and its replicas, as that of what Redis replicates.
+    /// The replication id. As in Redis, a master and its replicas have the same one.
     id: String,
-    /// What stands for Redis's replication offset: replicas here are never behind.
+    /// The cluster state's version, shown as the replication offset. Announced replicas never lag.
     version: u64,
 }
 
@@ -31,12 +31,12 @@ impl Role {
         Self { place, id: view.my_shard_id(), version: view.version().0 }
     }
 
-    /// To clients that know of no other nodes.
+    /// Returns the role for the plain listener: a master without replicas.
     pub fn alone(self) -> Self {
         Self { place: Place::Master { replicas: Vec::new() }, ..self }
     }
 
-    /// A master counts what it has for replicas.
+    /// Returns the replication offset to show. As in Redis, it is 0 on a master without replicas.
     fn offset(&self) -> u64 {
         match &self.place {
             Place::Master { replicas } if replicas.is_empty() => 0,
@@ -44,7 +44,7 @@ impl Role {
         }
     }
 
-    /// ROLE.
+    /// Returns the reply of ROLE.
     pub fn reply(&self) -> Reply {
         let text = |text: &dyn ToString| Reply::bulk(text.to_string());
         let offset = Reply::Int(self.offset() as i64);
@@ -65,7 +65,7 @@ impl Role {
         }
     }
 
-    /// INFO replication.
+    /// Returns the fields of INFO's replication section.
     pub fn fields(&self) -> Vec<(String, String)> {
         let offset = &self.offset();
         let mut fields: Vec<(String, String)> = Vec::new();

@@ -1,4 +1,4 @@
-//! CLUSTER against a topology that was put in force by hand.
+//! Tests of CLUSTER subcommands against a hand-built topology.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ fn id(port: u16) -> ProxyId {
     ProxyId::of_address("127.0.0.1", port)
 }
 
-/// Ports 7000 (slots 0-8191) and 7001 (the rest); 7002 replicates 7000 and has a host name.
+/// Builds a topology with masters on ports 7000 (slots 0-8191) and 7001 (the rest), and a replica of 7000
+/// with a host name on 7002.
 fn topology(lease_until: Option<Instant>) -> Topology {
     let (version, format) = (Version(5), FORMAT);
     let mut state = ClusterState { version, format, current_epoch: 2, ..ClusterState::default() };
@@ -58,7 +59,7 @@ fn judged(topologies: Topologies, health: Health, port: u16) -> Cluster {
     Cluster::new(Env::real(), topologies, health, &identity, MetaClient::new(Env::real(), Vec::new()))
 }
 
-/// A proxy on `port` whose lease is in force.
+/// Returns the CLUSTER handler of the proxy on `port`, with a valid lease.
 fn cluster(port: u16) -> Cluster {
     let (_, receiver) = watch::channel(topology(Some(Instant::now() + HOUR)));
     shown(Topologies::new(receiver), port)
@@ -81,7 +82,7 @@ fn ask(cluster: &Cluster, command: &str) -> Reply {
     ready(answer(cluster, command))
 }
 
-/// As a RESP2 client reads it.
+/// Encodes a reply as RESP2 text.
 fn wire(reply: &Reply) -> String {
     let mut out = Vec::new();
     encode(reply, Protocol::Resp2, &mut out);

@@ -1,9 +1,9 @@
-//! Changes that meta did not answer, for a client that repeats one at once: under the same operation id,
-//! meta says what the first try did.
+//! Remembers the operation ids of changes that meta did not answer. A client that retries such a change at
+//! once gets the same id, so meta returns the outcome of the first attempt.
 //!
-//! Only then is that what the client means. After a while, once it has changed something else, or from another
-//! client, the same words ask for another change: an id that was remembered would have it answered by what was
-//! done before, and nothing would happen. What may be done twice needs no memory at all.
+//! Only an immediate retry by the same client counts. Later, after another change, or from another client,
+//! the same command is a new change: reusing the id would return the old outcome and change nothing.
+//! Idempotent commands are not remembered.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -12,14 +12,16 @@ use proto::v1::ApplyRequest;
 use tokio::time::Instant;
 use topology::{Change, Command, LibraryChange, RestorePolicy};
 
-/// How soon a repetition counts as one: longer than one more command without an answer takes.
+/// The time within which a repeated command counts as a retry. It is longer than the timeout of one more
+/// unanswered command.
 const REPEATED_WITHIN: Duration = Duration::from_secs(10);
-/// Commands without an answer that are remembered; past that all are forgotten.
+/// The maximum number of unanswered commands to remember; when it is reached, all are forgotten.
 const COMMANDS_MAX: usize = 1024;
-/// A longer one is not remembered: a library whose outcome is not known may then be told to exist.
+/// Commands longer than this many bytes are not remembered, so the retry of a large FUNCTION LOAD may fail
+/// with "already exists".
 const COMMAND_BYTES_MAX: usize = 256 << 10;
 
-/// Commands without an answer, by the client that sent them and their text.
+/// The operation ids of unanswered commands, by client id and encoded command.
 #[derive(Debug, Default)]
 pub struct Unanswered {
     operations: HashMap<(u64, Bytes), Operation>,
@@ -32,18 +34,20 @@ struct Operation {
 }
 
 impl Unanswered {
-    /// A change was made for the client: whatever it asks from here on, it asks of another state.
+    /// Forgets a client's unanswered commands after one of its changes succeeded: its later commands refer to
+    /// the new state.
     pub fn changed(&mut self, client: u64) {
         self.operations.retain(|(asker, _), _| *asker != client);
     }
 
-    /// The id under which the client sent a command just before.
+    /// Removes and returns the operation id of the client's recent unanswered attempt at `command`.
     pub fn take(&mut self, client: u64, command: &Bytes, now: Instant) -> Option<String> {
         let operation = self.operations.remove(&(client, command.clone()))?;
         operation.is_recent(now).then_some(operation.id)
     }
 
-    /// A command of the client has ended without an answer. It has no other one under way.
+    /// Records the operation id of a command that meta did not answer. The client has no other change in
+    /// progress.
     pub fn remember(&mut self, client: u64, request: ApplyRequest, now: Instant) {
         if request.command.len() > COMMAND_BYTES_MAX {
             return;
@@ -63,7 +67,7 @@ impl Operation {
     }
 }
 
-/// Whether a command that was executed already does no harm, and is not refused, when it is executed again.
+/// Returns true if the command is idempotent: executing it a second time does no harm and is not refused.
 pub fn may_be_done_twice(command: &Command) -> bool {
     match command {
         Command::Cluster { changes, .. } => changes.iter().all(topology_may_change_twice),
@@ -106,7 +110,7 @@ mod tests {
         ApplyRequest { operation_id: id.to_owned(), command, timeout_ms: 0 }
     }
 
-    /// What is known after `ADD` ended without an answer.
+    /// Returns the state after the command `ADD` went unanswered.
     fn remembered(now: Instant) -> Unanswered {
         let mut unanswered = Unanswered::default();
         unanswered.remember(CLIENT, request(ADD, "1"), now);

@@ -1,4 +1,4 @@
-//! ACL: users are told from the table in force, and changed through meta.
+//! The ACL command: reads come from this proxy's user table, and changes go through meta.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -16,7 +16,7 @@ use crate::{
     settings_file,
 };
 
-/// Entries that ACL LOG shows unless told otherwise.
+/// The number of entries that ACL LOG shows by default.
 const LOG_SHOWN: i64 = 10;
 const GENPASS_BITS: i64 = 256;
 const GENPASS_BITS_MAX: i64 = 4096;
@@ -25,7 +25,8 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
     the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in \
     order to store users in the Redis configuration.";
 
-/// Tells of users, once no newer ones can have been confirmed to anyone.
+/// Executes an ACL subcommand that reads users. Waits for a lease of meta first, so that the reply includes
+/// every confirmed change.
 pub fn tell(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Call) {
     let cluster = front.conn.worker.cluster.clone();
     if cluster.is_sure() {
@@ -48,7 +49,7 @@ fn owned(args: &[&[u8]]) -> Vec<Bytes> {
     args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()
 }
 
-/// What needs nothing from elsewhere.
+/// Executes a read-only ACL subcommand from local state, without waiting for meta.
 pub fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
     use ProxyCommand as P;
     let table = front.conn.worker.shared.accounts.table();
@@ -91,7 +92,7 @@ pub fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Ou
     }
 }
 
-/// An error that quotes what came, cut as Redis cuts it.
+/// Builds an error reply that quotes a client's argument, truncated to 128 bytes as in Redis.
 fn error(head: &[u8], quoted: &[u8], tail: &[u8]) -> Reply {
     let quoted = &quoted[..quoted.len().min(128)];
     let mut text = [b"ERR ", head, quoted, tail].concat();
@@ -113,7 +114,7 @@ fn dry_run(table: &Table, name: &[u8], argv: &[&[u8]]) -> Outcome {
     })
 }
 
-/// A password of so many bits, in hexadecimal digits.
+/// Returns the reply of ACL GENPASS: a random password of `bits` bits, in hex digits.
 fn made_up(front: &Front, bits: i64) -> Reply {
     let digits = usize::try_from(bits + 3).unwrap_or(0) / 4;
     let mut bytes = vec![0; digits.div_ceil(2)];
@@ -129,7 +130,7 @@ fn log(front: &Front, count: i64) -> Reply {
     shared.accounts.log.lock().show(count, shared.env.clock.now_ms())
 }
 
-/// What a new selector may hear, by this proxy's `acl-pubsub-default`.
+/// Returns the channel permissions that new users and selectors start with (`acl-pubsub-default`).
 fn channels(front: &Front) -> Channels {
     match front.conn.worker.shared.settings.number(Number::AclPubsubDefault) {
         0 => Channels::None,
@@ -167,7 +168,7 @@ pub fn delete_users(front: &mut Front, args: &[&[u8]], call: Call) {
     });
 }
 
-/// The users of this proxy's file become those of the cluster.
+/// Executes ACL LOAD: replaces the cluster's users with those in this proxy's ACL file.
 pub fn load(front: &mut Front, call: Call) {
     let Some(path) = front.conn.worker.shared.acl_file.clone() else {
         return front.reply(&Reply::error(NO_FILE));
@@ -203,7 +204,7 @@ fn edit_anew(users: &BTreeMap<Vec<u8>, User>) -> Edit {
     Edit { users: users.collect(), anew: true }
 }
 
-/// Writes the users of the cluster to this proxy's file. Off this thread: it waits for the disk.
+/// Executes ACL SAVE: writes the cluster's users to this proxy's ACL file, on a blocking thread.
 pub fn save(front: &mut Front, call: Call) {
     let shared = front.conn.worker.shared.clone();
     let Some(path) = shared.acl_file.clone() else {
@@ -230,7 +231,8 @@ pub fn save(front: &mut Front, call: Call) {
     });
 }
 
-/// Whoever changes users is told the outcome, even if it was the last thing that its user did.
+/// Returns an editor of users for this client, and marks the client so that it gets its reply even if the
+/// change deletes its own user.
 fn editor(front: &Front, spec: &'static Spec) -> Editor {
     front.conn.info.set_edits_users(true);
     let worker = &front.conn.worker;
@@ -244,7 +246,7 @@ fn done(outcome: Outcome) -> Rest {
     })
 }
 
-/// Changes users, through meta.
+/// Applies `edit` to the users through meta, and replies to the client when the change is done.
 fn change(
     front: &mut Front,
     call: Call,

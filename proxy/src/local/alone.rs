@@ -1,4 +1,5 @@
-//! What concerns a Redis that stands alone: saving, replicas, modules, the process.
+//! Commands that administer a standalone Redis (SAVE, REPLICAOF, MODULE, SHUTDOWN and others). Here they do
+//! nothing or are refused.
 
 use commands::{Id, Spec};
 use resp::Reply;
@@ -10,7 +11,7 @@ const SAVING: Reply = Reply::Simple("Background saving started");
 
 pub fn run(args: &[&[u8]], spec: &Spec, side: Side, now_ms: u64) -> Outcome {
     match spec.id {
-        // All that was answered is saved.
+        // Every acknowledged write is already durable, so the last save is always now.
         Id::Lastsave => Ok(Reply::Int((now_ms / 1000) as i64)),
         Id::Save => Ok(Reply::OK),
         Id::Bgsave => match args {
@@ -25,7 +26,7 @@ pub fn run(args: &[&[u8]], spec: &Spec, side: Side, now_ms: u64) -> Outcome {
             Err(fault) => Err(Reply::error(format!("TESTFAILED {fault}"))),
         },
         Id::ModuleList => Ok(Reply::Array(Vec::new())),
-        // A master it is already.
+        // REPLICAOF NO ONE succeeds, because the plain listener is always a master.
         Id::Replicaof | Id::Slaveof if side == Side::Plain && is(args[0], "NO") && is(args[1], "ONE") => {
             Ok(Reply::OK)
         }
@@ -41,7 +42,7 @@ pub fn run(args: &[&[u8]], spec: &Spec, side: Side, now_ms: u64) -> Outcome {
     }
 }
 
-/// Nothing is drawn; the numbers that versions 5 and 6 draw by are read all the same.
+/// Executes LOLWUT. It draws nothing, but validates the numeric arguments of versions 5 and 6 as Redis does.
 fn lolwut(args: &[&[u8]]) -> Outcome {
     if let [word, version, numbers @ ..] = args
         && is(word, "VERSION")

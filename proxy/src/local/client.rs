@@ -1,4 +1,4 @@
-//! CLIENT and its subcommands.
+//! The CLIENT command and its subcommands.
 
 use std::{
     sync::{
@@ -22,7 +22,7 @@ use crate::{
     pause::Paused,
 };
 
-/// How long CLIENT UNBLOCK waits for its effect.
+/// The maximum time that CLIENT UNBLOCK waits for the target client to block, and then to be unblocked.
 const UNBLOCK_PATIENCE: Duration = Duration::from_secs(1);
 
 pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
@@ -63,7 +63,7 @@ pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome 
     }
 }
 
-/// CLIENT REPLY decides itself whether it is answered.
+/// Executes CLIENT REPLY. Only the mode ON and errors get a reply.
 pub fn reply_mode(front: &mut Front, args: &[&[u8]]) {
     match args[1] {
         word if is(word, "ON") => {
@@ -84,7 +84,7 @@ fn text(lines: String) -> Reply {
     Reply::Verbatim(*b"txt", lines.into())
 }
 
-/// `what` cannot contain what would break the lines of CLIENT LIST.
+/// Checks that a name has no characters that would break a line of CLIENT LIST; `what` begins the error text.
 pub fn check_name(name: &[u8], what: &str) -> Result<(), Reply> {
     if name.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         return Ok(());
@@ -124,13 +124,13 @@ fn no_touch(front: &mut Front, word: &[u8]) -> Outcome {
     Ok(set)
 }
 
-/// Types of clients.
+/// The client type by which CLIENT LIST and CLIENT KILL filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Type {
     Normal,
-    /// Subscribes to something.
+    /// Clients with at least one subscription.
     PubSub,
-    /// Replication is not done by clients.
+    /// The types `master` and `replica`, which match no client: replication does not use client connections.
     None,
 }
 
@@ -153,13 +153,14 @@ fn parse_type(kind: &[u8]) -> Result<Type, Reply> {
     }
 }
 
-/// What the others learn when this client comes to rest.
+/// Updates this client's own entry for CLIENT LIST, which is otherwise updated only when the client goes
+/// idle.
 fn publish_myself(front: &Front, args: &[&[u8]]) {
     front.publish_last();
     front.conn.info.query_bytes.store(request_bytes(args), Relaxed);
 }
 
-/// Bytes of the request that is being executed: CLIENT with these arguments.
+/// Returns the size in bytes of the RESP request `CLIENT args…`.
 fn request_bytes(args: &[&[u8]]) -> usize {
     let line = |number: usize| number.to_string().len() + 3;
     let words = args.iter().map(|arg| arg.len()).chain(["client".len()]);
@@ -189,7 +190,7 @@ fn list(front: &Front, args: &[&[u8]]) -> Outcome {
     Ok(text(clients.iter().map(|client| client.describe(now_ms) + "\n").collect()))
 }
 
-/// Which clients CLIENT KILL means; what is not given does not matter.
+/// The filters of CLIENT KILL; a filter that is `None` matches every client.
 #[derive(Default)]
 struct Victims<'a> {
     id: Option<u64>,
@@ -197,7 +198,7 @@ struct Victims<'a> {
     laddr: Option<&'a [u8]>,
     kind: Option<Type>,
     user: Option<&'a [u8]>,
-    /// Connected for at least so long.
+    /// MAXAGE: matches clients that have been connected for at least this many milliseconds.
     age_min_ms: Option<u64>,
     spare_me: bool,
 }
@@ -228,7 +229,7 @@ fn kill(front: &mut Front, args: &[&[u8]]) -> Outcome {
         }
         killed += 1;
         match client.id == me {
-            // The reply comes first.
+            // A client that kills itself is closed only after its reply is sent.
             true => front.session.closing = true,
             false => client.kill(),
         }
@@ -289,13 +290,14 @@ fn pause(front: &Front, args: &[&[u8]]) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// CLIENT UNBLOCK answers once the client has its reply, or was served before.
+/// Executes CLIENT UNBLOCK. Replies once the blocked client has its reply, or has turned out not to be
+/// blocked.
 pub fn unblock(front: &mut Front, args: &[&[u8]], call: Call) {
     match to_unblock(front, args) {
         Ok((Some(client), reason)) => {
             let token = front.open(call);
             front.conn.run_later(token, front.session.protocol, async move {
-                // Its group may have no leader that could tell.
+                // The wait has a timeout, because the blocking command's group may have no leader.
                 let _ = timeout(UNBLOCK_PATIENCE, client.until_tried()).await;
                 let is_unblocked = client.unblock(reason);
                 if is_unblocked {
@@ -309,7 +311,7 @@ pub fn unblock(front: &mut Front, args: &[&[u8]], call: Call) {
     }
 }
 
-/// The client whose waiting is to end, if it is there, and how.
+/// Parses CLIENT UNBLOCK. Returns the target client, if it exists, and whether it gets a timeout or an error.
 fn to_unblock(front: &Front, args: &[&[u8]]) -> Result<(Option<Arc<ClientInfo>>, Unblocked), Reply> {
     let reason = match args[2..] {
         [] => Unblocked::Timeout,

@@ -1,5 +1,5 @@
-//! CLUSTER: answered by [`crate::cluster`], which may have to wait for the topology, to ask the group
-//! that serves a slot, or to ask meta for a change.
+//! Connects a client's CLUSTER commands to [`crate::cluster`]. A reply may have to wait for the topology, for
+//! the group that stores a slot, or for meta.
 
 use std::{rc::Rc, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
     worker::Worker,
 };
 
-/// Answers what changes nothing.
+/// Executes a read-only CLUSTER subcommand.
 pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
     if front.session.side == Side::Plain {
         return front.reply(&disabled());
@@ -34,7 +34,7 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
     }
 }
 
-/// Likewise, behind the other commands of a transaction.
+/// Executes a read-only CLUSTER subcommand inside a transaction, after the transaction's key commands.
 pub async fn answered(worker: &Worker, side: Side, asker: Asker, id: Id, args: &[&[u8]]) -> Reply {
     match side {
         Side::Plain => disabled(),
@@ -46,7 +46,7 @@ fn disabled() -> Reply {
     Reply::error("ERR This instance has cluster support disabled")
 }
 
-/// CLUSTER HELP: Redis looks first whether there is a cluster.
+/// Executes CLUSTER HELP. As in Redis, it fails where cluster support is disabled (the plain listener).
 pub fn help(front: &Front, spec: &Spec) -> Outcome {
     match front.session.side {
         Side::Plain => Err(disabled()),
@@ -54,7 +54,7 @@ pub fn help(front: &Front, spec: &Spec) -> Outcome {
     }
 }
 
-/// CLUSTER MEET and whatever else changes the topology.
+/// Executes a CLUSTER subcommand that changes the topology, such as MEET or ADDSLOTS.
 pub fn change(front: &mut Front, args: &[&[u8]], call: Call) {
     let wish = match front.session.side {
         Side::Cluster => Cluster::parse_change(call.spec.id, args),
@@ -75,7 +75,7 @@ pub fn change(front: &mut Front, args: &[&[u8]], call: Call) {
     }
 }
 
-/// CLUSTER MIGRATESLOTS, CLUSTER MIGRATION, and what tells of them.
+/// Executes CLUSTER MIGRATESLOTS, CLUSTER MIGRATION, and the subcommands that list or cancel migrations.
 pub fn migrate(front: &mut Front, args: &[&[u8]], call: Call) {
     let wish = match front.session.side {
         Side::Cluster => parse_migration(call.spec.id, args),
@@ -97,7 +97,7 @@ pub fn migrate(front: &mut Front, args: &[&[u8]], call: Call) {
     });
 }
 
-/// CLUSTER METARAFT: also on the plain listener, it is not about slots.
+/// Executes CLUSTER METARAFT. It works on the plain listener too, because it does not concern slots.
 pub fn meta_raft(front: &mut Front, args: &[&[u8]], call: Call) {
     let action = match parse_meta_raft(args.get(1..).unwrap_or_default()) {
         Ok(action) => action,
@@ -115,7 +115,7 @@ pub fn meta_raft(front: &mut Front, args: &[&[u8]], call: Call) {
     });
 }
 
-/// Makes changes for a client.
+/// Applies topology changes on behalf of one client.
 pub struct Changer {
     conn: Rc<Connection>,
     asker: Asker,
@@ -126,16 +126,17 @@ impl Changer {
         Self { conn: front.conn.clone(), asker: front.asker() }
     }
 
-    /// One reply for each wish, which comes with its command; all that change something do so in one step.
+    /// Applies the requested topology changes in one step and returns one reply for each. Each change comes
+    /// with its command, for the ACL check.
     pub async fn run(self, wishes: Vec<(&'static Spec, Wish)>) -> Result<Vec<Reply>, Reply> {
         let Worker { cluster, backend, .. } = &*self.conn.worker;
         for (spec, _) in &wishes {
             rights::confirm(&self.conn, spec).await?;
         }
-        // By the newest topology it is known whose keys are here.
+        // Switch to the newest topology, which decides whose keys the emptiness check counts.
         backend.catch_up();
         let mut changes = Vec::new();
-        // What is settled without meta; `None`: the reply of the next change.
+        // One item for each request: its reply if meta is not needed, or `None` for the next reply from meta.
         let mut settled = Vec::new();
         for (_, wish) in wishes {
             let change = match wish {
@@ -162,7 +163,7 @@ impl Changer {
     }
 }
 
-/// No key in any database of the slots that this proxy is the master of.
+/// Returns true if the slots announced for this proxy contain no key in any database.
 async fn is_empty(backend: &dyn Submit, asker: Asker) -> Result<bool, Reply> {
     let mut empty = Arc::default();
     loop {
@@ -179,7 +180,7 @@ async fn is_empty(backend: &dyn Submit, asker: Asker) -> Result<bool, Reply> {
             }
         }
         empty = slots;
-        // Meanwhile this proxy may have taken the place of another.
+        // Check again: this proxy may have taken over a failed proxy's slots in the meantime.
         backend.catch_up();
     }
 }
@@ -218,8 +219,8 @@ mod tests {
     use super::*;
     use crate::backend_api::{Outgoing, Sink};
 
-    /// Is announced for half of the slots, which have no keys, and perhaps for the others, which have some, when it
-    /// hears the next topology.
+    /// A fake backend that owns half of the slots, which are empty. If `inherits` is set, the next topology
+    /// also gives it the other half, which has keys.
     struct Heir {
         inherits: bool,
         slots: RefCell<Arc<SlotSet>>,

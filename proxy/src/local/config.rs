@@ -1,4 +1,4 @@
-//! CONFIG GET, SET and REWRITE.
+//! Executes CONFIG GET, CONFIG SET and CONFIG REWRITE.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::{
 
 const PASSWORD: &str = "requirepass";
 
-/// What belongs to the whole cluster, beside the default user's password.
+/// The name of the only cluster-wide parameter besides `requirepass`.
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 
 pub fn get(front: &Front, args: &[&[u8]]) -> Reply {
@@ -33,8 +33,8 @@ pub fn get(front: &Front, args: &[&[u8]]) -> Reply {
     Reply::Map(pairs.collect())
 }
 
-/// The name by which a client that asks by these patterns is told of a parameter; `None`: it is not. A word
-/// without wildcards is the name as it was typed.
+/// Returns the name under which CONFIG GET shows a parameter, or `None` if no pattern matches it. A pattern
+/// without wildcards is echoed as the client typed it.
 fn shown_name(patterns: &[&[u8]], name: &'static str) -> Option<Bytes> {
     patterns.iter().find_map(|pattern| {
         if pattern.iter().any(|byte| b"[*?".contains(byte)) {
@@ -45,7 +45,8 @@ fn shown_name(patterns: &[&[u8]], name: &'static str) -> Option<Bytes> {
     })
 }
 
-/// The value of what the settings do not know.
+/// Returns the value of a parameter that comes from the cluster state or the listener instead of the settings
+/// table.
 fn seen_by(front: &Front, name: &str) -> Option<Bytes> {
     match name {
         NOTIFICATIONS => Some(front.conn.worker.cluster.notifications().to_string().into()),
@@ -53,7 +54,7 @@ fn seen_by(front: &Front, name: &str) -> Option<Bytes> {
     }
 }
 
-/// What is fixed for the client's listener, or by the process's configuration.
+/// Returns the value of a parameter that the client's listener or the startup configuration fixes.
 fn of_listener(front: &Front, name: &str) -> Option<Bytes> {
     match name {
         "cluster-enabled" if front.session.side == Side::Cluster => Some(Bytes::from_static(b"yes")),
@@ -64,13 +65,13 @@ fn of_listener(front: &Front, name: &str) -> Option<Bytes> {
     }
 }
 
-/// What CONFIG SET has changed here, and is to change elsewhere.
+/// The effects of one CONFIG SET: local settings already changed, and cluster-wide values still to change.
 #[derive(Default)]
 struct Changed {
-    /// With what was there before.
+    /// The local settings that were changed, each with its previous value for a rollback.
     here: Vec<(String, Bytes)>,
     notifications: Option<Classes>,
-    /// Of the default user.
+    /// The new password of the default user (`requirepass`).
     password: Option<Bytes>,
 }
 
@@ -89,12 +90,12 @@ impl Changed {
         Ok(())
     }
 
-    /// Something belongs to the whole cluster.
+    /// Returns true if the CONFIG SET includes a cluster-wide parameter.
     fn is_shared(&self) -> bool {
         self.notifications.is_some() || self.password.is_some()
     }
 
-    /// Changes what belongs to the whole cluster.
+    /// Applies the cluster-wide parameters through meta.
     async fn spread(&self, conn: &Connection, spec: &'static Spec) -> Result<(), Reply> {
         let cluster = &conn.worker.cluster;
         if let Some(classes) = self.notifications {
@@ -115,13 +116,13 @@ impl Changed {
 
     fn undo(&self, settings: &Settings) {
         for (name, old) in self.here.iter().rev() {
-            // It was in force before, so it is accepted.
+            // Restoring the previous value cannot fail, because it was valid before.
             let _ = settings.set(name, old);
         }
     }
 }
 
-/// All parameters are set, or none.
+/// Executes CONFIG SET atomically: either all parameters are set, or none.
 pub fn set(front: &mut Front, args: &[&[u8]], call: Call) {
     let changed = match change(front, args) {
         Ok(changed) => changed,
@@ -143,7 +144,7 @@ pub fn set(front: &mut Front, args: &[&[u8]], call: Call) {
     });
 }
 
-/// Likewise, of what needs nobody else.
+/// Executes CONFIG SET inside a transaction, where cluster-wide parameters are refused.
 pub fn set_here(front: &Front, args: &[&[u8]]) -> Outcome {
     let changed = change(front, args)?;
     if changed.is_shared() {
@@ -174,13 +175,14 @@ fn change(front: &Front, args: &[&[u8]]) -> Result<Changed, Reply> {
         }
     }
     shared.tracking.trim(shared);
-    // A pause, a limit or a timeout may concern those who wait.
+    // Wake idle and waiting clients, because a changed limit or timeout may affect them.
     shared.wake_all();
     Ok(changed)
 }
 
-/// Before anything is set, each parameter is one that can be, and is named once. At most one belongs to the whole
-/// cluster: each of those is a change of its own, and the first could not be taken back if the second failed.
+/// Checks that each parameter exists and is named once, and that at most one is cluster-wide. Each
+/// cluster-wide parameter is a separate change in meta, and the first could not be rolled back if the second
+/// failed.
 fn check(settings: &Settings, names: &[String]) -> Result<(), Reply> {
     for (at, name) in names.iter().enumerate() {
         if name != NOTIFICATIONS && !settings.knows(name) {
@@ -215,8 +217,9 @@ pub fn rewrite(front: &mut Front, call: Call) {
     front.conn.run_later(token, front.session.protocol, rewritten(shared));
 }
 
-/// Off this thread: it waits for the disk. Without a file it is refused only if something would be lost: tools that
-/// set what means nothing here (`redis-cli --cluster set-timeout`) then rewrite the file, too.
+/// Executes CONFIG REWRITE on a blocking thread. Without a settings file it fails only if an effective
+/// setting would be lost, because tools such as `redis-cli --cluster set-timeout` set parameters that have no
+/// effect here and then rewrite.
 pub async fn rewritten(shared: Arc<Shared>) -> Reply {
     if shared.settings_file.is_none() {
         return match shared.settings.has_effective_changes() {

@@ -1,4 +1,4 @@
-//! AUTH, HELLO, PING, QUIT, RESET, SELECT, ASKING, READONLY, READWRITE.
+//! Connection commands: AUTH, HELLO, PING, QUIT, RESET, SELECT, ASKING, READONLY and READWRITE.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -21,10 +21,11 @@ use crate::{
     worker::Worker,
 };
 
-/// Version of Redis whose behaviour is followed.
+/// The Redis version that the proxy emulates and reports to clients.
 pub const REDIS_VERSION: &str = "7.2.6";
 
-/// AUTH and HELLO: decided by the users of the whole cluster, as far as meta can be asked.
+/// Executes AUTH or HELLO. Before it checks credentials, it waits for a lease of meta so that the users are
+/// up to date.
 pub fn log_in(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Call) {
     let asks = command == ProxyCommand::Auth || args.iter().any(|word| is(word, "AUTH"));
     let answer = move |front: &mut Front, args: &[&[u8]]| match command {
@@ -40,7 +41,7 @@ pub fn log_in(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Ca
     let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
     let token = front.open(call);
     front.conn.run_then(token, async move {
-        // Without meta, the users of the cluster that are known here have to do.
+        // If meta is unreachable, authenticate against the last known users.
         let _ = cluster.sure().await;
         let rest: Rest = Box::new(move |front| {
             let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
@@ -50,7 +51,7 @@ pub fn log_in(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Ca
     });
 }
 
-/// By the users as they are known here.
+/// Executes AUTH against this proxy's current user table.
 pub fn auth(front: &mut Front, args: &[&[u8]]) -> Outcome {
     let (user, password) = match *args {
         [password] => (DEFAULT, password),
@@ -68,15 +69,16 @@ pub fn auth(front: &mut Front, args: &[&[u8]]) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// `command` is how the client asked.
+/// Logs the client in as `user`; `command` (AUTH or HELLO) is recorded in the ACL log on failure.
 fn authenticate(front: &mut Front, user: &[u8], password: &[u8], command: &[u8]) -> Result<(), Reply> {
     let shared = &front.conn.worker.shared;
     if !shared.accounts.are_known() {
-        // The password in the configuration may have been changed since. Clients try again.
+        // Meta has not sent the users yet, and the configured password may be outdated. Clients retry after
+        // LOADING.
         return Err(Reply::error("LOADING Miraft is loading the dataset in memory"));
     }
     let info = &front.conn.info;
-    // Read first, as in `Worker::let_in`.
+    // Check for a stale user table before the login, in the same order as `Worker::let_in`.
     let is_doubtful = front.conn.worker.cluster.is_cut_off();
     if !front.session.access.log_in(&shared.accounts, user, password) {
         rights::note(shared, info, Reason::Auth, Context::Toplevel, command, Bytes::copy_from_slice(user));
@@ -163,7 +165,7 @@ fn greeting(front: &Front) -> Reply {
     ])
 }
 
-/// What the client is told that this proxy is.
+/// Returns the replication role that this proxy shows to the client.
 pub fn role(front: &Front) -> Role {
     front.conn.worker.cluster.role(front.session.side)
 }
@@ -180,12 +182,13 @@ pub fn quit(front: &mut Front) {
     front.refuse(&Reply::OK);
 }
 
-/// Back to how it was when the client came; only what it said about its library remains.
+/// Executes RESET: restores the state of a new connection, except for the library name and version.
 pub fn reset(front: &mut Front) -> Outcome {
     if let Some(monitor) = front.session.monitor.take() {
         front.conn.worker.shared.monitors.leave(&monitor);
     }
-    // Who is told of changes for others speaks RESP3 or subscribes: first it does neither any more.
+    // Clear RESP3 and the subscriptions first, so that the client stops being a valid REDIRECT target for
+    // invalidations.
     front.conn.info.resp3.store(false, Relaxed);
     super::leave_tracking(front);
     super::leave_pubsub(front);
@@ -204,7 +207,7 @@ pub fn reset(front: &mut Front) -> Outcome {
     Ok(Reply::Simple("RESET"))
 }
 
-/// The database that SELECT names.
+/// Parses the database number of SELECT. The cluster listener allows only database 0.
 pub fn database(side: Side, index: &[u8]) -> Result<u8, Reply> {
     if side == Side::Cluster && int32(index)? != 0 {
         return Err(CommandError::NotInCluster("select").into());
@@ -219,8 +222,8 @@ pub fn select(front: &mut Front, args: &[&[u8]]) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// Commands for cluster clients. Every proxy serves every slot from its leader, so they change
-/// nothing but what CLIENT LIST shows.
+/// Executes ASKING, READONLY or READWRITE. Every proxy serves every slot from the group's leader, so they
+/// only change the flags in CLIENT LIST.
 pub fn cluster_mode(front: &mut Front, command: ProxyCommand) -> Outcome {
     if front.session.side == Side::Plain {
         return Err(Reply::error("ERR This instance has cluster support disabled"));

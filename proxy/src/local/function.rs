@@ -1,5 +1,5 @@
-//! FUNCTION: the libraries are meta's to keep, and every group has them in its log. So any group reads them,
-//! and any group can tell what the code of a library registers, which meta has to know.
+//! The FUNCTION command. Meta stores the libraries and every group has a copy in its log. So any group can
+//! serve reads, and can load a library's code to find the function names that meta needs.
 
 use std::rc::Rc;
 
@@ -17,12 +17,12 @@ use crate::{
     rights,
 };
 
-/// What is to be done, the arguments checked.
+/// A parsed FUNCTION subcommand.
 enum Wish {
-    /// A group answers the client.
+    /// A read (LIST or DUMP) that any one group answers.
     Read(Id, Vec<Bytes>),
     Stats,
-    /// A group reads this, for meta.
+    /// FUNCTION LOAD: a group first compiles the code, then meta stores the library.
     Load {
         code: Bytes,
         replace: bool,
@@ -49,8 +49,8 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
     );
 }
 
-/// A node of the announced cluster that has met no other with slots: as far as its clients can see, it is
-/// empty.
+/// Returns true if the client uses the cluster listener of a node that knows no node with slots. To its
+/// clients, such a node looks empty.
 fn is_apart(front: &Front) -> bool {
     let mut apart = false;
     if front.session.side == Side::Cluster {
@@ -59,7 +59,7 @@ fn is_apart(front: &Front) -> bool {
     apart
 }
 
-/// What such a node has.
+/// Returns the reply of FUNCTION DUMP or LIST on a node that shows no libraries.
 fn without_libraries(id: Id) -> Option<Reply> {
     match id {
         Id::FunctionDump => Some(Reply::Bulk(functions::empty_payload())),
@@ -68,7 +68,7 @@ fn without_libraries(id: Id) -> Option<Reply> {
     }
 }
 
-/// `joins`: what is so already is no error.
+/// Parses a FUNCTION subcommand. With `joins`, a change that has already been made is not an error.
 fn wish(id: Id, args: &[&[u8]], joins: bool) -> Result<Wish, Reply> {
     let table = Args::new(args);
     let copy = |arg: &[u8]| Bytes::copy_from_slice(arg);
@@ -94,7 +94,7 @@ fn wish(id: Id, args: &[&[u8]], joins: bool) -> Result<Wish, Reply> {
             Wish::Restore { payload: copy(payload), policy }
         }
         Id::FunctionDelete => {
-            // No library has a name that is no text.
+            // A lossy conversion is harmless: library names are always valid UTF-8.
             let name = String::from_utf8_lossy(args[1]).into_owned();
             Wish::Change(LibraryChange::Delete { name, joins })
         }
@@ -106,14 +106,15 @@ fn wish(id: Id, args: &[&[u8]], joins: bool) -> Result<Wish, Reply> {
     })
 }
 
-/// Looks after the libraries for one client.
+/// Executes FUNCTION subcommands for one client.
 pub struct Librarian {
     conn: Rc<Connection>,
     backend: Rc<dyn Submit>,
     asker: Asker,
-    /// Its node shows no libraries.
+    /// True if this node knows no node with slots, and so shows no libraries.
     is_apart: bool,
-    /// Clients of the cluster's side tell every master, and each of these is the whole cluster.
+    /// True on the cluster listener, where clients repeat each change on every master although the first call
+    /// changes the whole cluster.
     joins: bool,
 }
 
@@ -124,7 +125,7 @@ impl Librarian {
         Self { conn, backend, asker: front.asker(), is_apart: is_apart(front), joins }
     }
 
-    /// Executes FUNCTION.
+    /// Parses and executes a FUNCTION subcommand.
     pub async fn execute(&self, spec: &Spec, args: &[&[u8]]) -> Reply {
         match self.wish(spec.id, args) {
             Ok(wish) => self.fulfil(spec, wish).await,
@@ -132,7 +133,7 @@ impl Librarian {
         }
     }
 
-    /// What is to be done; the reply if it is nothing.
+    /// Parses a FUNCTION subcommand. `Err` holds the final reply if nothing needs to be executed.
     fn wish(&self, id: Id, args: &[&[u8]]) -> Result<Wish, Reply> {
         match without_libraries(id).filter(|_| self.is_apart) {
             Some(reply) => Err(reply),
@@ -150,7 +151,8 @@ impl Librarian {
             Wish::Stats => self.stats().await,
             Wish::Change(change) => self.change(spec, change).await.map(|()| Reply::OK),
             Wish::Load { code, replace, joins } => {
-                // Then the group does not mind what is there: meta decides.
+                // With REPLACE the group skips its check for an existing library, which leaves that decision
+                // to meta.
                 let replaces = (replace || joins).then(|| Bytes::from_static(b"REPLACE"));
                 let args = std::iter::once(code).chain(replaces).collect();
                 let library = record(self.read(Id::ReadLibrary, args).await?)?;
@@ -174,7 +176,8 @@ impl Librarian {
         self.conn.worker.cluster.change_libraries(change).await
     }
 
-    /// All groups have the same libraries, and perhaps one a function that runs.
+    /// Executes FUNCTION STATS. All groups have the same libraries, so it prefers the reply of a group that
+    /// is running a function.
     async fn stats(&self) -> Result<Reply, Reply> {
         let protocol = self.asker.protocol;
         let answers = ask_urgently(&*self.backend, Id::LibraryStats, &[], protocol).await;
@@ -186,7 +189,7 @@ impl Librarian {
         }
     }
 
-    /// What a group has read, or why it could not.
+    /// Sends an internal command to one group and parses the reply. An error reply becomes `Err`.
     async fn read(&self, id: Id, args: Vec<Bytes>) -> Result<Reply, Reply> {
         let bytes = self.ask(id, args, Protocol::Resp2).await?;
         match resp::parse(&bytes, Protocol::Resp2) {
@@ -203,7 +206,7 @@ impl Librarian {
     }
 }
 
-/// Whether an answer of FUNCTION STATS names a function that runs.
+/// Returns true if a FUNCTION STATS reply names a running function.
 fn runs_something(answer: &Bytes, protocol: Protocol) -> bool {
     match resp::parse(answer, protocol) {
         Ok(Some((Reply::Map(fields), _))) => fields.first().is_some_and(|(_, running)| is_something(running)),
@@ -216,7 +219,8 @@ fn is_something(reply: &Reply) -> bool {
     !matches!(reply, Reply::Null | Reply::NullArray)
 }
 
-/// A library as a group describes it: name, functions, and the whole.
+/// Converts a group's description of a library (name, function names, stored form) into the record that meta
+/// keeps.
 fn record(described: Reply) -> Result<LibraryRecord, Reply> {
     let Reply::Array(fields) = described else { return Err(malformed()) };
     let Ok([Reply::Bulk(name), Reply::Array(functions), Reply::Bulk(stored)]) =
@@ -235,7 +239,7 @@ fn record(described: Reply) -> Result<LibraryRecord, Reply> {
     })
 }
 
-/// Names are letters, digits and underscores.
+/// Converts a library or function name to a string. Valid names have only letters, digits and underscores.
 fn text(name: &[u8]) -> Result<String, Reply> {
     String::from_utf8(name.to_vec()).map_err(|_| malformed())
 }

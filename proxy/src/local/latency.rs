@@ -1,4 +1,4 @@
-//! LATENCY: what was slow, and how long commands take.
+//! The LATENCY command: latency spikes, and histograms of command durations.
 
 use commands::{ProxyCommand, Spec, table};
 use resp::Reply;
@@ -46,7 +46,7 @@ fn latest(shared: &Shared) -> Reply {
     Reply::Array(latency.all().map(row).collect())
 }
 
-/// Of the named commands, or of all; those that were not executed are left out.
+/// Executes LATENCY HISTOGRAM for the named commands, or for all. Commands that never ran are left out.
 fn histogram(shared: &Shared, names: &[&[u8]]) -> Reply {
     let is_wanted = |spec: &Spec| {
         let is = |name: &&[u8], known: &str| name.eq_ignore_ascii_case(known.as_bytes());
@@ -80,7 +80,7 @@ fn graph(shared: &Shared, event: &[u8]) -> Outcome {
     Ok(Reply::Verbatim(*b"txt", drawn(event, series, now_s).into()))
 }
 
-/// One column a sample, and below it how long ago it was.
+/// Draws the ASCII chart of LATENCY GRAPH: one column for each sample, with the sample's age below it.
 fn drawn(event: &str, series: &Series, now_s: u64) -> String {
     const ROWS: u64 = 4;
     const WIDTH: usize = 80;
@@ -91,7 +91,7 @@ fn drawn(event: &str, series: &Series, now_s: u64) -> String {
     let mut text = format!("{event} - high {high} ms, low {low} ms (all time high {worst} ms)\n");
     text += &"-".repeat(WIDTH);
     text.push('\n');
-    // From 1 to the number of rows.
+    // Scales a latency to a column height between 1 and `ROWS`.
     let height = |ms: u64| 1 + (ms - low) * (ROWS - 1) / (high - low).max(1);
     let samples = &samples[samples.len().saturating_sub(WIDTH)..];
     for row in (1..=ROWS).rev() {
@@ -121,7 +121,7 @@ fn ago(seconds: u64) -> String {
     }
 }
 
-/// In Redis's manner, for those who look for its first words.
+/// Returns the report of LATENCY DOCTOR. It begins like Redis's, because tools match its first words.
 fn doctor(shared: &Shared) -> String {
     let threshold_ms = shared.settings.number(Number::LatencyThresholdMs);
     if threshold_ms == 0 {

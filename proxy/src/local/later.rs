@@ -1,5 +1,5 @@
-//! Commands that need an answer from elsewhere and are not executed by the group of their keys. Those of a
-//! transaction run one after another behind those on keys, and see what these left.
+//! Dispatches proxy commands that must wait for meta or for groups, such as INFO and PUBLISH. In a
+//! transaction they run one by one after the key commands, and see their effects.
 
 use std::rc::Rc;
 
@@ -24,7 +24,7 @@ use crate::{
     worker::Worker,
 };
 
-/// Executes one outside of a transaction.
+/// Executes an asynchronous proxy command outside a transaction.
 pub fn run(front: &mut Front, command: LaterCommand, args: &[&[u8]], call: Call) {
     use LaterCommand as L;
     match command {
@@ -40,7 +40,7 @@ pub fn run(front: &mut Front, command: LaterCommand, args: &[&[u8]], call: Call)
     }
 }
 
-/// Executes those of a transaction.
+/// The client context needed to execute a transaction's asynchronous proxy commands.
 pub struct Later {
     messages: pubsub::Client,
     inquiry: Inquiry,
@@ -66,7 +66,8 @@ impl Later {
         }
     }
 
-    /// Executes one; `db` is the database that the transaction has selected by then.
+    /// Executes one asynchronous command of a transaction; `db` is the database selected at that point of the
+    /// transaction.
     pub async fn execute(&self, spec: &Spec, command: Option<LaterCommand>, db: u8, args: &[&[u8]]) -> Reply {
         use LaterCommand as L;
         let asker = Asker { db, ..self.asker };

@@ -1,4 +1,4 @@
-//! TIME, MONITOR and SLOWLOG.
+//! Executes TIME, MONITOR and SLOWLOG.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,7 +8,7 @@ use resp::Reply;
 use super::{Outcome, integer, surplus, syntax_error};
 use crate::{execute::Front, pause::replicates, slowlog::Entry};
 
-/// Entries that SLOWLOG GET shows unless told otherwise.
+/// The number of entries that SLOWLOG GET shows by default.
 const SLOWLOG_SHOWN: usize = 10;
 
 pub fn time(front: &Front) -> Reply {
@@ -17,7 +17,7 @@ pub fn time(front: &Front) -> Reply {
     Reply::Array(vec![Reply::bulk(seconds.to_string()), Reply::bulk(micros.to_string())])
 }
 
-/// Whoever monitors already gets no reply, as in Redis.
+/// Executes MONITOR. A client that is already monitoring gets no reply, as in Redis.
 pub fn monitor(front: &mut Front) {
     if front.session.monitor.is_none() {
         let info = front.conn.info.clone();
@@ -27,8 +27,8 @@ pub fn monitor(front: &mut Front) {
     }
 }
 
-/// Whether a client that monitors may use the command: to Redis it is a replica, which has to leave keys
-/// alone.
+/// Checks that a client in MONITOR mode may run the command. Redis treats such a client as a replica, which
+/// may not access keys.
 pub fn check_mode(spec: &Spec) -> Result<(), Reply> {
     let is_about_keys = spec.flags.has(flag::READONLY | flag::WRITE) || replicates(spec, &[]);
     match is_about_keys || matches!(spec.kind, Kind::Group { .. }) {

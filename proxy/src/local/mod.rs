@@ -1,5 +1,5 @@
-//! Commands that the proxy executes itself: about the connection, the proxy, the table, the
-//! cluster as announced. One file a family.
+//! Commands that the proxy executes itself instead of forwarding them to a group, with one file for each
+//! command family.
 
 mod acl;
 mod alone;
@@ -34,7 +34,8 @@ pub use watch::Watching;
 
 use crate::{connection::Call, execute::Front};
 
-/// Executes `command`; `args` exclude the command's name (a subcommand's name is the first).
+/// Executes a proxy-local command; `args` exclude the command's name, and begin with the subcommand's name if
+/// there is one.
 pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Call) {
     use ProxyCommand as P;
     match command {
@@ -74,7 +75,7 @@ fn run_apart(front: &mut Front, command: ApartCommand, args: &[&[u8]], call: Cal
     }
 }
 
-/// Executes a command that needs nothing from elsewhere.
+/// Executes a proxy-local command that can reply at once, without waiting for meta or a group.
 fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]], spec: &Spec) -> Outcome {
     use ProxyCommand as P;
     let table = Args::new(args);
@@ -137,12 +138,12 @@ fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]], spec: &Sp
         | P::LatencyHistory
         | P::LatencyLatest
         | P::LatencyReset => latency::run(front, command, args),
-        // `run` and `Later` execute them.
+        // These commands are asynchronous; `run` and `Later` execute them.
         P::Later(_) | P::Apart(_) => Err(Reply::error("ERR the command cannot be executed here")),
     }
 }
 
-/// A reply, or an error reply.
+/// The result of a local command: a normal reply, or an error reply.
 type Outcome = Result<Reply, Reply>;
 
 fn is(text: &[u8], word: &str) -> bool {
@@ -153,7 +154,7 @@ fn syntax_error() -> Reply {
     CommandError::Syntax.into()
 }
 
-/// For a subcommand, the first of `args`, that has more arguments than it takes.
+/// Returns the error reply for a subcommand, named first in `args`, that has too many arguments.
 fn surplus(container: &'static str, args: &[&[u8]]) -> Reply {
     CommandError::Subcommand { container, name: args[0].to_vec() }.into()
 }

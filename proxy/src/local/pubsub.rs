@@ -1,7 +1,7 @@
-//! SUBSCRIBE and its kin, PUBLISH, and PUBSUB.
+//! The Pub/Sub commands: the SUBSCRIBE and UNSUBSCRIBE families, PUBLISH and PUBSUB.
 //!
-//! A client is told what it asked for when the leaders know of it ([`crate::pubsub`]); messages wait
-//! behind that confirmation.
+//! A subscription is confirmed to the client once the group leaders have registered it ([`crate::pubsub`]).
+//! Messages are held back until that confirmation is sent.
 
 use std::{rc::Rc, sync::Arc};
 
@@ -17,17 +17,17 @@ use crate::{
     pubsub::{Census, Hub, Kind, Settled, Subscriber, Topic},
 };
 
-/// What a command asks of the hub.
+/// The operation that a Pub/Sub command performs.
 #[derive(Debug, Clone, Copy)]
 enum Wish {
     Subscribe(Kind),
     Unsubscribe(Kind),
     Publish(Kind),
-    /// PUBSUB, but for HELP.
+    /// Any PUBSUB subcommand except HELP.
     Tell(Question),
 }
 
-/// What PUBSUB is asked.
+/// The information that a PUBSUB subcommand requests.
 #[derive(Debug, Clone, Copy)]
 enum Question {
     Names(Kind),
@@ -84,7 +84,8 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
     }
 }
 
-/// Shard channels have slots: a node of a cluster refuses those of several, and what others serve.
+/// Returns the redirection or CROSSSLOT error that the cluster listener gives for shard channels of another
+/// node or of several slots.
 pub fn elsewhere(front: &Front, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
     if front.session.side == Side::Plain {
         return None;
@@ -96,18 +97,18 @@ fn topics(kind: Kind, names: &[&[u8]]) -> Vec<Topic> {
     names.iter().map(|name| Topic::new(kind, name)).collect()
 }
 
-/// The words that confirm.
+/// Returns the words that confirm a subscription and an unsubscription of this kind.
 fn words(kind: Kind) -> (&'static str, &'static str) {
     match kind {
         Kind::Channel => ("subscribe", "unsubscribe"),
         Kind::Pattern => ("psubscribe", "punsubscribe"),
         Kind::Shard => ("ssubscribe", "sunsubscribe"),
-        // Clients do not subscribe to prefixes.
+        // Prefixes are used only by client tracking, which sends no such confirmations.
         Kind::Prefix => ("", ""),
     }
 }
 
-/// One confirmation for each topic, with the number of subscriptions at that point.
+/// Encodes one confirmation for each topic, with the client's subscription count after that topic.
 fn confirmations(word: &str, topics: &[Topic], counts: &[usize], protocol: Protocol) -> Bytes {
     let mut bytes = Vec::new();
     for (topic, &count) in topics.iter().zip(counts) {
@@ -117,12 +118,12 @@ fn confirmations(word: &str, topics: &[Topic], counts: &[usize], protocol: Proto
     bytes.into()
 }
 
-/// A subscription on its way: what confirms it, and when.
+/// A subscription change in progress, with the confirmation to send when it completes.
 struct Pending {
     confirmation: Bytes,
-    /// `None`: nobody must be told.
+    /// Resolves when the group leaders have registered the change; `None` if no leader needs to know.
     settled: Option<Settled>,
-    /// It counts even if nobody could be told in time.
+    /// True if the change is confirmed even when the leaders cannot be reached in time (unsubscribing).
     is_certain: bool,
 }
 
@@ -130,7 +131,7 @@ impl Pending {
     async fn resolve(self) -> Reply {
         let outcome = match self.settled {
             None => Ok(()),
-            // The hub lives as long as the process.
+            // The sender is dropped only when the process shuts down.
             Some(settled) => settled.await.unwrap_or(Ok(())),
         };
         match outcome {
@@ -140,16 +141,16 @@ impl Pending {
     }
 }
 
-/// A client as its subscriptions see it.
+/// The client context needed to execute Pub/Sub commands.
 pub struct Client {
     conn: Rc<Connection>,
-    /// `None`: it has never subscribed.
+    /// The client's message queue; `None` if the client has never subscribed.
     subscriber: Option<Arc<Subscriber>>,
     protocol: Protocol,
 }
 
 impl Client {
-    /// If it `subscribes`, messages may come to it from now on.
+    /// Captures the client's Pub/Sub context. With `subscribes`, creates its message queue if it has none.
     pub fn of(front: &mut Front, subscribes: bool) -> Self {
         if subscribes && front.session.subscriber.is_none() {
             front.session.subscriber = Some(Subscriber::new(front.conn.info.clone()));
@@ -166,10 +167,10 @@ impl Client {
         self.conn.worker.shared.now_ms()
     }
 
-    /// Executes a command of a transaction.
+    /// Executes a Pub/Sub command that was queued in a transaction.
     pub async fn execute(&self, id: Id, args: &[&[u8]]) -> Reply {
         match wish(id) {
-            // It has left what it subscribed to already.
+            // The client has disconnected and its subscriptions are already cleaned up, so add no new one.
             Some(Wish::Subscribe(_)) if self.conn.has_left() => Reply::Null,
             Some(Wish::Subscribe(kind)) => match self.begin(kind, args) {
                 Ok(pending) => pending.resolve().await,
@@ -178,7 +179,7 @@ impl Client {
             Some(Wish::Unsubscribe(kind)) => self.end(kind, args).resolve().await,
             Some(Wish::Publish(kind)) => {
                 let (topic, payload) = (Topic::new(kind, args[0]), Bytes::copy_from_slice(args[1]));
-                // The hub lives as long as the process.
+                // The sender is dropped only when the process shuts down.
                 let outcome = self.hub().publish_once(self.now_ms(), topic, payload).await.unwrap_or(Ok(0));
                 outcome.map_or_else(Reply::from, |count| Reply::Int(count as i64))
             }
@@ -187,8 +188,8 @@ impl Client {
         }
     }
 
-    /// Answers PUBSUB: clients of the cluster's side see the subscribers of this node, as in Redis, and others
-    /// those of the whole cluster.
+    /// Executes PUBSUB. The cluster listener counts only this node's subscribers, as Redis does; the plain
+    /// listener counts the whole cluster's.
     async fn tell(&self, question: Question, args: &[&[u8]]) -> Reply {
         let shared = &self.conn.worker.shared;
         let (hub, census) = (&shared.pubsub, Census(shared));
@@ -220,7 +221,7 @@ impl Client {
         told.unwrap_or_else(Reply::from)
     }
 
-    /// Begins to subscribe.
+    /// Starts subscribing to channels or patterns, and returns the pending confirmation.
     fn begin(&self, kind: Kind, names: &[&[u8]]) -> Result<Pending, Reply> {
         let Some(subscriber) = &self.subscriber else { return Err(super::syntax_error()) };
         let topics = topics(kind, names);
@@ -229,7 +230,8 @@ impl Client {
         Ok(Pending { confirmation, settled: Some(settled), is_certain: false })
     }
 
-    /// Ends subscriptions; without names, all of a kind. No message of theirs follows.
+    /// Unsubscribes from the named topics, or from all of this kind if none is named. No message for them
+    /// follows the confirmation.
     fn end(&self, kind: Kind, names: &[&[u8]]) -> Pending {
         let (client, word) = (self.conn.info.id, words(kind).1);
         let topics = match names {
@@ -248,21 +250,23 @@ impl Client {
             return settled(bytes.into());
         };
         let (counts, told) = self.hub().unsubscribe(self.now_ms(), subscriber, &topics);
-        // What came before the end goes before its confirmation.
+        // Send the messages that arrived before the unsubscription ahead of its confirmation.
         self.conn.push_messages(subscriber);
         let confirmation = confirmations(word, &topics, &counts, self.protocol);
         Pending { confirmation, settled: Some(told), is_certain: true }
     }
 }
 
-/// Confirmations are sent whatever CLIENT REPLY says, and later commands wait for them.
+/// Sends a subscription confirmation once it is ready, regardless of CLIENT REPLY. Later commands of the
+/// client wait for it.
 fn confirm_later(front: &Front, call: Call, pending: Pending) {
     let token = front.open_always(call);
     front.conn.hold_messages(token);
     front.conn.run_later(token, front.session.protocol, pending.resolve());
 }
 
-/// Nobody is told of a change before it is made: the message follows what the client sent before it.
+/// Executes PUBLISH or SPUBLISH after the client's earlier commands, so that no subscriber hears of a write
+/// before it has happened.
 fn publish(front: &Front, kind: Kind, args: &[&[u8]], call: Call) {
     let token = front.open(call);
     let Some(sink) = front.conn.sink(token) else { return };
@@ -274,14 +278,14 @@ fn publish(front: &Front, kind: Kind, args: &[&[u8]], call: Call) {
     });
 }
 
-/// The client subscribes and speaks RESP2, where nothing marks a message as such.
+/// Returns true if the client is in RESP2 subscriber mode, where messages cannot be told apart from replies.
 pub fn only_listens(front: &Front) -> bool {
     front.session.subscriber.is_some()
         && front.session.protocol == Protocol::Resp2
         && front.conn.info.is_subscribed()
 }
 
-/// Whether a client that only listens may use the command.
+/// Checks that a client in RESP2 subscriber mode may run the command.
 pub fn check_mode(spec: &Spec) -> Result<(), Reply> {
     match (spec.id, wish(spec.id)) {
         (Id::Ping | Id::Quit | Id::Reset, _) | (_, Some(Wish::Subscribe(_) | Wish::Unsubscribe(_))) => Ok(()),
@@ -293,7 +297,7 @@ pub fn check_mode(spec: &Spec) -> Result<(), Reply> {
     }
 }
 
-/// PING of a client that only listens is answered in the form of a message.
+/// Executes PING in RESP2 subscriber mode, where the reply has the form of a message.
 pub fn ping(args: &[&[u8]]) -> Outcome {
     match *args {
         [] => Ok(Reply::Array(vec![Reply::bulk("pong"), Reply::bulk("")])),
@@ -302,7 +306,7 @@ pub fn ping(args: &[&[u8]]) -> Outcome {
     }
 }
 
-/// Nothing is subscribed to any more, and no message comes behind that.
+/// Removes all subscriptions of the client. No message is delivered to it afterwards.
 pub fn leave(front: &mut Front) {
     front.session.subscriber = None;
     let (info, shared) = (&front.conn.info, &front.conn.worker.shared);

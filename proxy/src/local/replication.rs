@@ -1,9 +1,9 @@
-//! WAIT and WAITAOF. The leaders of all groups that the client wrote to are asked how many replicas
-//! have what they had when the command came, until enough have it or the time is up.
+//! WAIT and WAITAOF. The proxy polls the leader of each group that the client wrote to, until enough replicas
+//! have the client's writes or the timeout expires.
 //!
-//! First each leader answers OK, in order behind the client's writes and when all that it had
-//! evaluated is committed. Then it names the last entry it has applied, and is asked about that one,
-//! again and again; an entry that is committed keeps its place whoever leads.
+//! The first request to a leader is ordered after the client's writes, and returns once everything evaluated
+//! so far is committed. The second returns the leader's last applied index. Later requests ask how many
+//! replicas have that index, which stays valid across leader changes because the entry is committed.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -25,7 +25,8 @@ use crate::{
     execute::Front,
 };
 
-/// Between two questions: entries take about a millisecond, and a replica that is away takes long.
+/// The initial delay between two polls, about the time to replicate an entry. It doubles up to `PAUSE_MAX`,
+/// because a replica may be down for long.
 const PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -49,7 +50,7 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
     }
     let token = front.open(call);
     let conn = front.conn.clone();
-    // In order behind what the client sent before: the questions leave now.
+    // Send the first requests now, so that they are ordered directly after the client's earlier commands.
     let settled = asking.settled();
     let trying = Trying::new(&conn);
     front.conn.run_later(token, front.session.protocol, async move {
@@ -79,12 +80,12 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
     });
 }
 
-/// Whom to ask.
+/// The groups that a WAIT or WAITAOF polls, and the client context for polling them.
 pub struct Asking {
     backend: Rc<dyn Submit>,
     asker: Asker,
     groups: Vec<GroupId>,
-    /// When the client asked.
+    /// The Unix time in milliseconds at which the command was received.
     now_ms: u64,
 }
 
@@ -96,7 +97,8 @@ impl Asking {
         Self { backend, asker: Asker { protocol: Protocol::Resp2, ..front.asker() }, groups, now_ms }
     }
 
-    /// Within a transaction nothing is waited for: it is told what holds behind its writes.
+    /// Executes WAIT or WAITAOF inside a transaction: reports the current replication progress without
+    /// blocking.
     pub async fn at_once(&self, id: Id, args: &[&[u8]]) -> Reply {
         let wish = match wish(id, args, self.now_ms) {
             Ok(wish) => wish,
@@ -112,14 +114,16 @@ impl Asking {
         }
     }
 
-    /// Asks now; resolves when all that these groups had evaluated is committed.
+    /// Sends a barrier request to each group at once. The future resolves when everything that the groups had
+    /// evaluated is committed.
     fn settled(&self) -> impl Future<Output = Result<(), RouteError>> + use<> {
         let asked: Vec<_> =
             self.groups.iter().map(|&group| question(&self.backend, self.asker, group, None)).collect();
         async move { try_join_all(asked).await.map(drop) }
     }
 
-    /// Keeps what it learns in `known`, until that is enough (`None`), or never will be.
+    /// Polls the groups and stores their latest progress in `known`. Returns `None` once enough replicas have
+    /// acknowledged, or an error reply if that is impossible.
     async fn until_met(
         &self,
         wish: &Wish,
@@ -160,7 +164,7 @@ fn question(
     ask_group(&**backend, asker, group, Id::Replication, args)
 }
 
-/// An answer that cannot be read tells of no replica.
+/// Parses a leader's replication progress. A malformed reply counts as zero replicas.
 fn parsed(bytes: &Bytes) -> Progress {
     let reply = resp::parse(bytes, Protocol::Resp2).ok().flatten();
     let progress = reply.and_then(|(reply, _)| Progress::from_reply(&reply));

@@ -1,6 +1,6 @@
-//! EVALSHA, and SCRIPT LOAD, EXISTS, FLUSH. Scripts are known to groups: LOAD gives them to all, EVAL to the
-//! one that it runs in, and [`Scripts`](crate::scripts::Scripts) brings them to others when they are called
-//! there.
+//! EVALSHA and the SCRIPT command. Each group has its own script cache: SCRIPT LOAD fills all of them, EVAL
+//! only that of its group, and [`Scripts`](crate::scripts::Scripts) copies a script to another group when it
+//! is called there.
 
 use std::rc::Rc;
 
@@ -18,7 +18,7 @@ use crate::{
     worker::Worker,
 };
 
-/// EVALSHA and EVALSHA_RO.
+/// Executes EVALSHA or EVALSHA_RO, first copying the script to the keys' group if that group may lack it.
 pub fn eval_sha(front: &mut Front, args: &[&[u8]], call: Call) {
     if let Some(refusal) = front.elsewhere(args, call.spec) {
         return front.reply(&refusal);
@@ -49,11 +49,11 @@ pub fn eval_sha(front: &mut Front, args: &[&[u8]], call: Call) {
     if question.writes {
         front.session.written.note(target);
     }
-    // Later commands of the client wait meanwhile.
+    // The client's later commands wait while the script is copied and run.
     front.conn.run_later(token, front.session.protocol, async move {
         worker.scripts.bring(&*worker.backend, asker, group, vec![digest]).await;
         let args: Vec<&[u8]> = question.args.iter().map(|arg| &arg[..]).collect();
-        // Slots may have moved meanwhile.
+        // Check the keys again: slots may have moved to another group while the script was copied.
         if !are_together(&*worker.backend, &args, question.spec) {
             return Reply::from(RouteError::Scattered);
         }
@@ -62,7 +62,7 @@ pub fn eval_sha(front: &mut Front, args: &[&[u8]], call: Call) {
     });
 }
 
-/// SCRIPT LOAD, EXISTS and FLUSH.
+/// Executes SCRIPT LOAD, EXISTS or FLUSH on all groups.
 pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
     let request = match request(call.spec.id, args) {
         Ok(request) => request,
@@ -74,7 +74,7 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
     front.conn.run_later(token, front.session.protocol, fulfilled(worker.backend.clone(), asker, request));
 }
 
-/// Executes them behind the other commands of a transaction.
+/// Executes SCRIPT LOAD, EXISTS or FLUSH inside a transaction, after the transaction's key commands.
 pub async fn answered(worker: &Worker, asker: Asker, id: Id, args: &[&[u8]]) -> Reply {
     match request(id, args) {
         Ok(request) => {
@@ -85,7 +85,7 @@ pub async fn answered(worker: &Worker, asker: Asker, id: Id, args: &[&[u8]]) -> 
     }
 }
 
-/// What every group is asked.
+/// An internal command and its arguments, to be sent to every group.
 type Request = (Id, Vec<Bytes>);
 
 fn request(id: Id, args: &[&[u8]]) -> Result<Request, Reply> {
@@ -109,7 +109,7 @@ async fn fulfilled(backend: Rc<dyn Submit>, asker: Asker, (id, args): Request) -
     replies.map_or_else(Reply::from, |replies| merged(id, replies))
 }
 
-/// SCRIPT DEBUG: scripts cannot be debugged.
+/// Executes SCRIPT DEBUG. Only the mode NO is accepted, because there is no script debugger.
 pub fn debug(args: &[&[u8]]) -> Outcome {
     match args[1] {
         mode if is(mode, "NO") => Ok(Reply::OK),
@@ -120,14 +120,16 @@ pub fn debug(args: &[&[u8]]) -> Outcome {
     }
 }
 
-/// SCRIPT KILL and FUNCTION KILL, of whichever group runs one.
+/// Executes SCRIPT KILL or FUNCTION KILL by sending it to all groups, since any of them may be running the
+/// script.
 pub fn kill(front: &mut Front, kind: &'static [u8], call: Call) {
     let backend = front.conn.worker.backend.clone();
     let token = front.open(call);
     front.conn.run_later(token, front.session.protocol, async move {
         let replies = ask_urgently(&*backend, Id::StopScript, &[kind], Protocol::Resp2).await;
         let is = |wanted: &[u8]| replies.iter().flatten().find(|reply| reply.starts_with(wanted));
-        // A script that is of the other kind is told of only if nothing was stopped.
+        // Prefer OK: an error such as BUSY (a script of the other kind) is returned only if no group killed a
+        // script.
         let told = is(b"+OK").or_else(|| is(b"-BUSY")).or_else(|| is(b"-"));
         match (told, replies.iter().find_map(|reply| reply.as_ref().err())) {
             (Some(told), _) => Reply::Raw(told.clone()),
@@ -137,7 +139,8 @@ pub fn kill(front: &mut Front, kind: &'static [u8], call: Call) {
     });
 }
 
-/// A script exists where any group has it; the other answers are alike, or one is an error.
+/// Merges the groups' replies to SCRIPT. Any error wins; for EXISTS, a script exists if any group has it;
+/// other replies are all equal.
 fn merged(id: Id, replies: Vec<Reply>) -> Reply {
     if let Some(error) = replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {
         return error.clone();

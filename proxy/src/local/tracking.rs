@@ -1,4 +1,4 @@
-//! CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR: client-side caching.
+//! The commands for client-side caching: CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,8 @@ pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome 
     }
 }
 
-/// CLIENT TRACKING. With BCAST it is answered when every leader knows.
+/// Executes CLIENT TRACKING. With BCAST, the reply waits until every group leader has registered the
+/// prefixes.
 pub fn switch(front: &mut Front, args: &[&[u8]], call: Call) {
     match begin(front, args) {
         Ok(None) => front.reply(&Reply::OK),
@@ -35,7 +36,7 @@ pub fn switch(front: &mut Front, args: &[&[u8]], call: Call) {
             let token = front.open(call);
             front.conn.hold_messages(token);
             front.conn.run_then(token, async move {
-                // The hub lives as long as the process.
+                // The sender is dropped only when the process shuts down.
                 let outcome = settled.await.unwrap_or(Ok(()));
                 let rest: Rest = Box::new(move |front| match outcome {
                     Ok(()) => Reply::OK,
@@ -100,7 +101,7 @@ fn parse(front: &Front, mut args: &[&[u8]]) -> Result<(Tracks, Vec<Bytes>), Repl
     }
 }
 
-/// Whether the options go together, and with those in force.
+/// Checks that the tracking options are compatible with each other and with the client's current ones.
 fn check(wish: &Tracks, prefixes: &[Bytes], now: Option<&Tracks>) -> Result<(), Reply> {
     if !wish.broadcast && !prefixes.is_empty() {
         return Err(Reply::error("ERR PREFIX option requires BCAST mode to be enabled"));
@@ -120,7 +121,7 @@ fn check(wish: &Tracks, prefixes: &[Bytes], now: Option<&Tracks>) -> Result<(), 
     check_overlaps(prefixes, now)
 }
 
-/// A key has at most one of a client's prefixes.
+/// Checks that no two of a client's BCAST prefixes overlap, so that a key matches at most one.
 fn check_overlaps(prefixes: &[Bytes], now: Option<&Tracks>) -> Result<(), Reply> {
     let refused = |prefix: &[u8], which: &str, other: &[u8]| {
         let quote = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
@@ -149,16 +150,16 @@ fn overlap(one: &[u8], other: &[u8]) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
-/// The one of `known` that overlaps `prefix`: it stands next to it, for they do not overlap one another. Only
-/// the empty one may, which is the first: it stands for no PREFIX.
+/// Returns a prefix in `known` that overlaps `prefix`. Known prefixes do not overlap each other, so only the
+/// sorted neighbours need checking, and the first, which may be empty (BCAST without PREFIX).
 fn overlapping<'a>(known: &'a BTreeSet<Bytes>, prefix: &Bytes) -> Option<&'a Bytes> {
     let before = known.range::<Bytes, _>(..prefix).next_back();
     let behind = known.range::<Bytes, _>(prefix..).next();
     known.first().into_iter().chain(before).chain(behind).find(|other| overlap(prefix, other))
 }
 
-/// The place of the first prefix that overlaps another one. In their order, those that begin with a prefix
-/// follow it at once.
+/// Returns the index of the first prefix that overlaps another one. In sorted order, a prefix is directly
+/// followed by its extensions.
 fn first_overlapping(prefixes: &[Bytes]) -> Option<usize> {
     let mut sorted: Vec<(&Bytes, usize)> = prefixes.iter().zip(0..).collect();
     sorted.sort_unstable();
@@ -202,7 +203,7 @@ fn join(front: &mut Front, mut tracks: Tracks, mut prefixes: Vec<Bytes>) -> Resu
     Ok(shared.tracking.join(&shared, member, &prefixes))
 }
 
-/// The client tracks no more.
+/// Turns client tracking off for the client.
 pub fn leave(front: &mut Front) {
     if front.session.tracking.take().is_some() {
         front.session.writer = 0;
@@ -235,7 +236,8 @@ fn caching(front: &mut Front, word: &[u8]) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// In a transaction; `has_read`: something that does not go by it. NO is said of the next commands alone.
+/// Executes CLIENT CACHING inside a transaction. If a key command precedes it (`has_read`), CACHING NO is
+/// ignored, because the earlier reads must still be tracked.
 pub fn caching_in_transaction(front: &mut Front, word: &[u8], has_read: bool) -> Outcome {
     let reply = caching(front, word)?;
     if let Some(tracks) = &mut front.session.tracking

@@ -1,6 +1,6 @@
-//! Scripts and functions that declare no keys, on the plain listener. Behind it there seems to be one server,
-//! where such a script may touch any key. So it begins in one group, and if its first key is another's, it
-//! leaves nothing there and runs once more, in that one.
+//! Runs scripts and functions that declare no keys on the plain listener, where they may access any key as on
+//! a standalone Redis. The script starts in one group. If its first key belongs to another group, it is
+//! aborted without effects and run again there.
 
 use bytes::Bytes;
 use commands::{
@@ -20,10 +20,11 @@ use crate::{
     worker::Worker,
 };
 
-/// Executes a command that runs such a script; false: it goes the way of all others.
+/// Executes a script call that declares no keys. Returns false if the call needs no special handling and is
+/// routed normally.
 pub fn run(front: &mut Front, args: &[&[u8]], call: Call) -> bool {
     let has_keys = call.spec.key_positions(args).next().is_some();
-    // Where there is one group, there is no other to run it in, and nobody has to wait.
+    // With only one group, the script cannot start in the wrong one, so the normal pipelined path is used.
     if front.session.side == Side::Cluster || has_keys || front.conn.worker.backend.groups().len() == 1 {
         return false;
     }
@@ -32,7 +33,7 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) -> bool {
     let worker = front.conn.worker.clone();
     let token = front.open(call);
     front.hold_changes(token);
-    // Later commands of the client wait: they may be about the same keys.
+    // The client's later commands wait for the script, because they may use the same keys.
     front.conn.run_then(token, async move {
         let mut answer = ask(&worker, &question, FLAG_TRY).await;
         if let Some(slot) = answer.as_ref().ok().and_then(|reply| wire::read_elsewhere(reply)) {
@@ -50,7 +51,8 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) -> bool {
     true
 }
 
-/// Asks the group of the question's slot, which gets the script of EVALSHA first if it may not have it.
+/// Sends the script call to its slot's group. For EVALSHA, first copies the script there if the group may
+/// lack it.
 async fn ask(worker: &Worker, question: &Question, flags: u8) -> Result<Bytes, RouteError> {
     if let Some(GroupCommand::Script(ScriptCommand::EvalSha)) = question.spec.group_command()
         && let Target::Slot(slot) = question.target

@@ -1,4 +1,5 @@
-//! WATCH and UNWATCH: the group of each key gives a token, which EXEC hands back.
+//! WATCH and UNWATCH. Each watched key's group returns a token, which EXEC sends back so that the group can
+//! detect a change.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -19,17 +20,17 @@ use crate::{
     namespaces,
 };
 
-/// Keys that one client may watch.
+/// The maximum number of keys that one client may watch.
 const KEYS_MAX: usize = 100_000;
-/// Likewise, bytes of their names.
+/// The maximum total size in bytes of the key names that one client may watch.
 const KEYS_BYTES_MAX: usize = 64 << 20;
 
-/// What a client watches.
+/// The keys that a client watches, with their tokens.
 #[derive(Debug, Default)]
 pub struct Watching {
-    /// Tokens by database and key; the first one given counts.
+    /// The watch token of each (database, key). Watching a key again keeps its first token.
     keys: BTreeMap<(u8, Bytes), Bytes>,
-    /// Of the keys' names.
+    /// The total size in bytes of the watched keys' names.
     bytes: usize,
 }
 
@@ -38,7 +39,7 @@ impl Watching {
         self.keys.len()
     }
 
-    /// Whether so many more may be watched.
+    /// Returns true if `keys` can be watched without exceeding the limits.
     fn has_room(&self, keys: &[&[u8]]) -> bool {
         let bytes: usize = keys.iter().map(|key| key.len()).sum();
         self.keys.len() + keys.len() <= KEYS_MAX && self.bytes + bytes <= KEYS_BYTES_MAX
@@ -55,7 +56,7 @@ impl Watching {
         self.keys.keys().map(|(_, key)| slot_of(key))
     }
 
-    /// In the form of a transaction's first argument.
+    /// Encodes the watched keys and tokens as the first argument of the internal transaction command.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for ((db, key), token) in &self.keys {
@@ -65,7 +66,7 @@ impl Watching {
     }
 }
 
-/// Forgets what is watched.
+/// Executes UNWATCH: forgets all keys that the client watches.
 pub fn unwatch(front: &mut Front) -> Outcome {
     front.session.watching = Watching::default();
     front.conn.info.watched.store(0, Relaxed);
@@ -113,8 +114,8 @@ pub fn watch(front: &mut Front, args: &[&[u8]], call: Call) {
     });
 }
 
-/// A token for each key, by which the group knows later whether it was changed. The keys, of which there is at
-/// least one, are of one slot. The group is asked now.
+/// Requests a watch token for each key, with which the group can later detect a change. `keys` must be
+/// non-empty and in one slot. The request is sent before the future is polled.
 pub fn ask_tokens(
     backend: &dyn Submit,
     asker: Asker,
@@ -143,7 +144,7 @@ mod tests {
         let (mut watching, many) = (Watching::default(), vec![&b""[..]; KEYS_MAX]);
         assert!(watching.has_room(&many));
         let long = Bytes::from(vec![b'x'; KEYS_BYTES_MAX - 1]);
-        // It counts once.
+        // A key that is watched twice counts once towards the limit.
         for token in [b"1", b"2"] {
             watching.add((0, long.clone()), Bytes::from_static(token));
         }

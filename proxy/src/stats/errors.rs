@@ -1,21 +1,21 @@
-//! How many replies were errors, by their code: the first word of the text.
+//! Counts error replies by error code (the first word of the error text), for INFO errorstats.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// Codes that are told apart; scripts may invent any number of them.
+/// The maximum number of distinct error codes to count, because scripts can invent any number of them.
 const CODES_MAX: usize = 128;
-/// A first word that is longer is no code.
+/// The maximum length of an error code in bytes; an error with a longer first word counts as ERR.
 const CODE_BYTES_MAX: usize = 32;
-/// For texts without a code.
+/// The code under which errors without a valid code are counted.
 const UNNAMED: &str = "ERR";
 
-/// Error replies of one worker's clients.
+/// Counters of the error replies sent to one worker's clients.
 #[derive(Debug, Default)]
 pub struct Errors(Mutex<Counts>);
 
-/// Error replies, in all and by their codes.
+/// The number of error replies, in total and for each error code.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Counts {
     pub total: u64,
@@ -23,12 +23,12 @@ pub struct Counts {
 }
 
 impl Errors {
-    /// `text` is without the leading `-`.
+    /// Counts one error reply; `text` excludes the leading `-`.
     pub fn count(&self, text: &[u8]) {
         self.add(text, 1);
     }
 
-    /// So many whose texts begin like that.
+    /// Counts `number` error replies under the code with which `text` begins.
     pub fn add(&self, text: &[u8], number: u64) {
         let code = code(text);
         let mut counts = self.0.lock();
@@ -44,7 +44,7 @@ impl Errors {
         *self.0.lock() = Counts::default();
     }
 
-    /// Adds them to `sum`.
+    /// Adds this worker's error counts to `sum`.
     pub fn add_to(&self, sum: &mut Counts) {
         let counts = self.0.lock();
         sum.total += counts.total;
@@ -54,7 +54,7 @@ impl Errors {
     }
 }
 
-/// As it can stand in a line of INFO.
+/// Returns the error code of `text`, or ERR if its first word is not safe to print in a line of INFO.
 fn code(text: &[u8]) -> std::borrow::Cow<'_, str> {
     let end = text.iter().take(CODE_BYTES_MAX).position(|&byte| byte == b' ');
     let Some(end) = end.filter(|&end| end > 0) else { return UNNAMED.into() };

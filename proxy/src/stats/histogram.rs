@@ -1,15 +1,17 @@
-//! How long things took: counts by duration, a bounded relative error, one writer.
+//! A lock-free histogram of durations, with a single writer and a bounded relative error.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Each power of two is divided into so many buckets (as a power of two): 3 % of error at most.
+/// Each power of two is divided into 2^`PARTS_BITS` buckets, which limits the error to about 3 %.
 const PARTS_BITS: u32 = 5;
 const PARTS: usize = 1 << PARTS_BITS;
-/// Longer durations count as this one: 36 minutes.
+/// The longest duration that the histogram distinguishes, in microseconds (36 minutes). Longer ones are
+/// clamped.
 const USEC_MAX: u64 = (1 << 31) - 1;
 const BUCKETS: usize = bucket(USEC_MAX) + 1;
 
-/// Durations below `PARTS` µs have a bucket each; every power of two from there on has `PARTS`.
+/// Returns the bucket index of a duration. Durations below `PARTS` µs have a bucket each; each higher power
+/// of two has `PARTS` buckets.
 const fn bucket(usec: u64) -> usize {
     if usec < PARTS as u64 {
         return usec as usize;
@@ -18,7 +20,7 @@ const fn bucket(usec: u64) -> usize {
     ((shift as usize + 1) << PARTS_BITS) + (usec >> shift) as usize - PARTS
 }
 
-/// The longest duration of a bucket.
+/// Returns the longest duration, in microseconds, that falls into a bucket.
 const fn longest(bucket: usize) -> u64 {
     if bucket < PARTS {
         return bucket as u64;
@@ -27,7 +29,7 @@ const fn longest(bucket: usize) -> u64 {
     ((PARTS + bucket % PARTS + 1) as u64 * (1 << shift)) - 1
 }
 
-/// Durations of one command on one worker.
+/// A histogram of one command's durations on one worker.
 #[derive(Debug)]
 pub struct Histogram([AtomicU64; BUCKETS]);
 
@@ -38,7 +40,7 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// By the one worker that writes it.
+    /// Records a duration. Only the owning worker may call this, because the increment is not atomic.
     pub fn record(&self, usec: u64) {
         let count = &self.0[bucket(usec.min(USEC_MAX))];
         count.store(count.load(Relaxed) + 1, Relaxed);
@@ -49,7 +51,7 @@ impl Histogram {
     }
 }
 
-/// The sum of the histograms of all workers at one moment.
+/// A snapshot of one command's duration histograms, summed over all workers.
 #[derive(Debug)]
 pub struct Durations {
     counts: Vec<u64>,
@@ -57,7 +59,7 @@ pub struct Durations {
 }
 
 impl Durations {
-    /// `None`: nothing was recorded.
+    /// Sums histograms bucket by bucket. Returns `None` if they are all empty.
     pub fn sum<'a>(histograms: impl Iterator<Item = &'a Histogram>) -> Option<Self> {
         let mut counts = vec![0; BUCKETS];
         for histogram in histograms {
@@ -69,7 +71,7 @@ impl Durations {
         (total > 0).then_some(Self { counts, total })
     }
 
-    /// No more than this took `percent` of all, in µs.
+    /// Returns the duration in microseconds that `percent` percent of the samples do not exceed.
     pub fn percentile(&self, percent: f64) -> u64 {
         let wanted = ((percent / 100.0 * self.total as f64).round() as u64).clamp(1, self.total);
         let mut seen = 0;
@@ -80,13 +82,14 @@ impl Durations {
         longest(found.unwrap_or(BUCKETS - 1))
     }
 
-    /// How many took at most 1, 3, 7, 15, … µs, where that changes.
+    /// Returns cumulative sample counts for the limits 1, 3, 7, 15, … µs, leaving out limits that add no
+    /// sample.
     pub fn doubling(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
         for (bucket, &count) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
             seen += count;
-            // No bucket crosses a power of two.
+            // No bucket spans a power of two, so the whole bucket belongs to one limit.
             let most = longest(bucket).max(1).ilog2() + 1;
             let most = (1 << most) - 1;
             match steps.last_mut() {

@@ -1,11 +1,11 @@
-//! What the leaders of groups count. They never begin anew, so it is remembered what they had counted at the last
-//! CONFIG RESETSTAT.
+//! Implements CONFIG RESETSTAT for the counters of group leaders. Leaders never reset them, so the proxy
+//! remembers their values at the last reset and subtracts those.
 
 use std::{array, collections::BTreeMap};
 
 use topology::GroupId;
 
-/// Keys that had expired, lookups that found a key, and those that did not.
+/// A leader's counters of expired keys, keyspace hits and keyspace misses.
 pub type Counted = [u64; 3];
 
 #[derive(Debug, Default)]
@@ -16,8 +16,8 @@ impl AtReset {
         self.0.insert(group, counted);
     }
 
-    /// What has come to it since. Whoever has counted less of anything leads anew, and is
-    /// taken to have begun at 0.
+    /// Returns the increase of a group's counters since the last reset. If a counter has decreased, the group
+    /// has a new leader, whose counters started at 0.
     pub fn since(&mut self, group: GroupId, counted: Counted) -> Counted {
         let then = self.0.entry(group).or_default();
         if counted.iter().zip(&*then).any(|(now, then)| now < then) {

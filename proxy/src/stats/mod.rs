@@ -1,8 +1,7 @@
-//! What is known of the commands that clients sent: how many, how long they took, how many failed.
+//! Per-command statistics: calls, durations, rejections and failures.
 //!
-//! Each worker writes figures of its own, without any others looking on (relaxed loads and stores);
-//! whoever reads adds them up. A command takes from the moment it was read to the moment its reply was
-//! there, waiting inside the cluster included.
+//! Each worker writes only its own counters, with relaxed loads and stores, and readers sum them. A command's
+//! duration runs from reading it until its reply is ready, and includes waiting for storage nodes.
 
 mod errors;
 mod histogram;
@@ -25,7 +24,7 @@ pub use self::{
     percentiles::{Percentiles, shown as percent_shown},
 };
 
-/// The text of an error, if the reply is one.
+/// Returns the error text if the reply is an error.
 pub fn error_of(reply: &Reply) -> Option<&[u8]> {
     match reply {
         Reply::Error(text) => Some(text),
@@ -34,12 +33,12 @@ pub fn error_of(reply: &Reply) -> Option<&[u8]> {
     }
 }
 
-/// Likewise of a reply in RESP; it may end with a line end.
+/// Returns the error text if a RESP-encoded reply is an error. The text may end with CRLF.
 pub fn error_in(bytes: &[u8]) -> Option<&[u8]> {
     bytes.strip_prefix(b"-")
 }
 
-/// One command on one worker.
+/// The counters of one command on one worker.
 #[derive(Debug, Default)]
 struct Figure {
     calls: AtomicU64,
@@ -48,12 +47,12 @@ struct Figure {
     failed: AtomicU64,
 }
 
-/// The figures of one worker.
+/// The command statistics of one worker.
 #[derive(Debug)]
 pub struct Stats {
-    /// By id of the command.
+    /// The counters of each command, indexed by command id.
     figures: Box<[Figure]>,
-    /// Likewise, for those that were executed.
+    /// The duration histogram of each command, indexed by command id and allocated on first use.
     histograms: Box<[OnceLock<Box<Histogram>>]>,
     errors: Errors,
 }
@@ -69,7 +68,8 @@ impl Default for Stats {
 }
 
 impl Stats {
-    /// A command was executed.
+    /// Records one execution of a command. With `is_tracked`, also adds its duration to the latency
+    /// histogram.
     pub fn executed(&self, spec: &Spec, usec: u64, failed: bool, is_tracked: bool) {
         let figure = &self.figures[spec.id as usize];
         add(&figure.calls, 1);
@@ -82,12 +82,12 @@ impl Stats {
         }
     }
 
-    /// A command was refused before it was executed.
+    /// Counts a command that was refused before it was executed.
     pub fn rejected(&self, spec: &Spec) {
         add(&self.figures[spec.id as usize].rejected, 1);
     }
 
-    /// Scripts called a command.
+    /// Adds the calls, rejections and failures of a command that scripts have called.
     pub fn called(&self, spec: &Spec, calls: u64, rejected: u64, failed: u64) {
         let figure = &self.figures[spec.id as usize];
         add(&figure.calls, calls);
@@ -95,12 +95,12 @@ impl Stats {
         add(&figure.failed, failed);
     }
 
-    /// Scripts were answered so many errors of a code.
+    /// Counts `count` errors with this code that commands returned to scripts.
     pub fn script_errors(&self, code: &[u8], count: u64) {
         self.errors.add(code, count);
     }
 
-    /// A client was answered an error; its text is without the leading `-`.
+    /// Counts an error reply sent to a client; `text` excludes the leading `-`.
     pub fn error(&self, text: &[u8]) {
         self.errors.count(text);
     }
@@ -120,7 +120,7 @@ fn add(counter: &AtomicU64, count: u64) {
     counter.store(counter.load(Relaxed) + count, Relaxed);
 }
 
-/// One command on all workers.
+/// The counters of one command, summed over all workers.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Total {
     pub calls: u64,
@@ -129,7 +129,7 @@ pub struct Total {
     pub failed: u64,
 }
 
-/// The sum over `workers`.
+/// Returns a command's counters, summed over `workers`.
 pub fn total(workers: &[Stats], spec: &Spec) -> Total {
     let mut total = Total::default();
     for figure in workers.iter().map(|stats| &stats.figures[spec.id as usize]) {
@@ -141,14 +141,14 @@ pub fn total(workers: &[Stats], spec: &Spec) -> Total {
     total
 }
 
-/// Durations on all `workers`; `None`: there are none.
+/// Returns a command's duration histogram summed over `workers`, or `None` if no duration was recorded.
 pub fn durations(workers: &[Stats], spec: &Spec) -> Option<Durations> {
     let mut known = workers.iter().filter_map(|stats| stats.histograms[spec.id as usize].get()).peekable();
     known.peek()?;
     Durations::sum(known.map(|histogram| &**histogram))
 }
 
-/// Error replies of all `workers`.
+/// Returns the error reply counts, summed over `workers`.
 pub fn errors(workers: &[Stats]) -> ErrorCounts {
     let mut counts = ErrorCounts::default();
     workers.iter().for_each(|stats| stats.errors.add_to(&mut counts));

@@ -1,12 +1,12 @@
-//! Which percentiles of durations INFO shows.
+//! The setting `latency-tracking-info-percentiles`: the percentiles that INFO latencystats shows.
 
 use parking_lot::Mutex;
 
-/// See the module's documentation.
+/// The list of percentiles that INFO latencystats shows.
 #[derive(Debug)]
 pub struct Percentiles(Mutex<Vec<f64>>);
 
-/// As many as anybody may ask for.
+/// The maximum number of percentiles that can be configured.
 const PERCENTILES_MAX: usize = 64;
 
 impl Default for Percentiles {
@@ -20,12 +20,13 @@ impl Percentiles {
         self.0.lock().clone()
     }
 
-    /// As CONFIG GET shows them.
+    /// Formats the percentiles as CONFIG GET shows them, separated by spaces.
     pub fn text(&self) -> String {
         self.get().iter().map(|&percent| shown(percent)).collect::<Vec<_>>().join(" ")
     }
 
-    /// Nothing is changed unless all of it is right. Empty: none.
+    /// Replaces the percentiles with a space-separated list, which may be empty. Changes nothing if any item
+    /// is invalid.
     pub fn set(&self, text: &[u8]) -> Result<(), &'static str> {
         let invalid = "Invalid latency-tracking-info-percentiles parameters";
         let text = std::str::from_utf8(text).map_err(|_| invalid)?;
@@ -45,7 +46,7 @@ impl Percentiles {
     }
 }
 
-/// With six digits behind the point at most.
+/// Formats a percentile with at most six decimals and no trailing zeros.
 pub fn shown(percent: f64) -> String {
     let text = format!("{percent:.6}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

@@ -1,13 +1,13 @@
-//! What happens per second lately, from totals that are looked at now and then.
+//! Computes INFO's instantaneous rates per second from periodic samples of the total counters.
 
 use std::{collections::VecDeque, time::Duration};
 
-/// How often the totals are looked at.
+/// The interval between two samples of the total counters.
 pub const EVERY: Duration = Duration::from_millis(500);
-/// Looks that are remembered: two seconds.
+/// The number of samples kept, which span two seconds.
 const LOOKS: usize = 5;
 
-/// What is counted from the start, or from CONFIG RESETSTAT.
+/// Totals of commands and network bytes since the start or the last CONFIG RESETSTAT.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
     pub commands: u64,
@@ -20,7 +20,7 @@ pub struct Rates(VecDeque<(u64, Totals)>);
 
 impl Rates {
     pub fn look(&mut self, now_ms: u64, totals: Totals) {
-        // They were set to zero meanwhile.
+        // A decreased total means that CONFIG RESETSTAT ran, so the older samples are dropped.
         if self.0.back().is_some_and(|(_, last)| last.commands > totals.commands) {
             self.0.clear();
         }
@@ -30,7 +30,7 @@ impl Rates {
         self.0.push_back((now_ms, totals));
     }
 
-    /// Over the last two seconds, or since the start if that is shorter.
+    /// Returns a counter's rate per second over the last two seconds, or since the start if that is shorter.
     pub fn per_second(&self, of: impl Fn(&Totals) -> u64) -> f64 {
         let (Some((from_ms, first)), Some((to_ms, last))) = (self.0.front(), self.0.back()) else {
             return 0.0;

@@ -1,4 +1,4 @@
-//! What INFO tells about commands, their errors and how long they took.
+//! INFO's sections commandstats, errorstats and latencystats.
 
 use commands::{Spec, table};
 
@@ -34,7 +34,7 @@ pub fn errors(shared: &Shared) -> Fields {
     by_code.map(|(code, count)| (format!("errorstat_{code}"), format!("count={count}"))).collect()
 }
 
-/// Nothing unless durations are tracked.
+/// Returns the fields of INFO latencystats, or none if `latency-tracking` is off.
 pub fn latencies(shared: &Shared) -> Fields {
     if shared.settings.number(Number::LatencyTracking) == 0 {
         return Vec::new();

@@ -1,5 +1,5 @@
-//! INFO: figures of this proxy process, and how many keys there are that the client sees. Fields of Redis about what
-//! is not here are shown as by a Redis that does not use it, for tools count on them.
+//! The INFO command: statistics of this proxy, and key counts from the groups. Fields for Redis features that
+//! do not exist here get the values of a Redis that does not use them, because tools expect the fields.
 
 mod commands;
 mod persistence;
@@ -26,7 +26,7 @@ use crate::{
     worker::Worker,
 };
 
-/// In the order they are shown, and whether they are shown unless others are asked for.
+/// INFO's sections in output order, each with whether it is a default section.
 const SECTIONS: [(&str, bool); 13] = [
     ("server", true),
     ("clients", true),
@@ -43,13 +43,13 @@ const SECTIONS: [(&str, bool); 13] = [
     ("keyspace", true),
 ];
 
-/// How long the groups have for their figures; what they do not tell is not shown.
+/// The timeout for collecting statistics from the groups; after it, INFO leaves those fields out.
 const FIGURES_PATIENCE: Duration = Duration::from_secs(3);
 
 const GROUPS_NOT_RESET: &str = "ERR expired_keys, keyspace_hits and keyspace_misses are not reset, all else is: a group \
                                 does not answer, try again";
 
-/// Who asks for INFO.
+/// The client context needed to execute INFO, MEMORY STATS and CONFIG RESETSTAT.
 pub struct Inquiry {
     worker: Rc<Worker>,
     client: Arc<ClientInfo>,
@@ -67,14 +67,15 @@ impl Inquiry {
         }
     }
 
-    /// INFO with these arguments.
+    /// Executes INFO for the sections named in `args`.
     pub async fn answer(&self, args: &[&[u8]]) -> Reply {
         let wanted = wanted(args);
         let figures = self.figures(&wanted).await;
         verbatim(self.text(&wanted, &figures))
     }
 
-    /// CONFIG RESETSTAT
+    /// Executes CONFIG RESETSTAT: resets the proxy's counters and records the groups' counters as the new
+    /// baseline.
     pub async fn reset_stat(&self) -> Reply {
         let Worker { shared, backend, .. } = &*self.worker;
         shared.reset_counters();
@@ -90,7 +91,7 @@ impl Inquiry {
         Reply::OK
     }
 
-    /// MEMORY STATS
+    /// Executes MEMORY STATS.
     pub async fn memory_stats(&self) -> Reply {
         let figures = self.figures(&BTreeSet::from(["keyspace"])).await;
         let clients = self.worker.shared.clients.all();
@@ -106,7 +107,7 @@ impl Inquiry {
         sections.map(|(section, _)| self.render(section, figures)).collect::<Vec<_>>().join("\r\n")
     }
 
-    /// What the groups tell of themselves, if anybody wants to know.
+    /// Collects statistics from all groups, if one of the requested sections needs them.
     async fn figures(&self, wanted: &BTreeSet<&str>) -> Figures {
         if !asks_groups(wanted) {
             return None;
@@ -118,7 +119,8 @@ impl Inquiry {
         Some(Told { libraries, functions, ..told })
     }
 
-    /// Numbers of libraries and of their functions: every group has them all.
+    /// Returns the number of function libraries and of their functions. Any group can answer, because each
+    /// has them all.
     async fn libraries(&self) -> Option<[u64; 2]> {
         let answers = ask_urgently(&*self.worker.backend, Id::LibraryStats, &[], Protocol::Resp2).await;
         let answer = answers.into_iter().find_map(Result::ok)?;
@@ -132,7 +134,7 @@ impl Inquiry {
         timeout(FIGURES_PATIENCE, asked).await.ok()?.ok()
     }
 
-    /// Those that have keys. Clients of the cluster's side see one database.
+    /// Returns the non-empty databases with their key counts. The cluster listener shows only database 0.
     fn databases<'a>(&self, told: &'a Told) -> impl Iterator<Item = (usize, &'a Count)> {
         let shown = if self.side == Side::Cluster { 1 } else { usize::from(DATABASES) };
         told.databases.iter().take(shown).enumerate().filter(|(_, count)| count.keys > 0)
@@ -173,7 +175,7 @@ impl Inquiry {
         out
     }
 
-    /// Nothing is kept for replicas: they are never behind.
+    /// Returns the fields of INFO replication. The backlog is empty, because announced replicas never lag.
     fn replication(&self) -> Fields {
         let mut shown = self.worker.cluster.role(self.side).fields();
         shown.push(("repl_backlog_size".to_owned(), setting(&self.worker.shared, "repl-backlog-size")));
@@ -208,12 +210,12 @@ pub fn memory_stats(front: &mut Front, call: Call) {
     front.conn.run_later(token, front.session.protocol, async move { inquiry.memory_stats().await });
 }
 
-/// What groups tell of themselves.
+/// Statistics that the groups report, combined over all groups.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Told {
     scripts: u64,
     libraries: u64,
-    /// Those that libraries register.
+    /// The number of functions in all libraries.
     functions: u64,
     expired_keys: u64,
     hits: u64,
@@ -221,12 +223,12 @@ struct Told {
     databases: [Count; DATABASES as usize],
 }
 
-/// Keys of a database, and those of them that expire.
+/// The number of keys in a database, and how many of them have a TTL.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Count {
     keys: u64,
     expires: u64,
-    /// How long these have left, all together.
+    /// The sum of the remaining TTLs of all expiring keys, in milliseconds.
     ttl_ms: u128,
 }
 
@@ -236,14 +238,15 @@ impl Count {
     }
 }
 
-/// Of all groups; `None`: not every one has told.
+/// The combined statistics of all groups, or `None` if a group did not reply.
 type Figures = Option<Told>;
 
 fn asks_groups(wanted: &BTreeSet<&str>) -> bool {
     ["memory", "stats", "keyspace"].iter().any(|section| wanted.contains(section))
 }
 
-/// Groups have scripts in common, and keys of their own.
+/// Combines the groups' statistics. Key counts are summed; cached scripts are shared, so their maximum is
+/// taken.
 fn added(answers: Vec<(GroupId, Reply)>, at_reset: &mut AtReset) -> Figures {
     let mut sum = Told::default();
     for (group, answer) in answers {
@@ -257,7 +260,7 @@ fn added(answers: Vec<(GroupId, Reply)>, at_reset: &mut AtReset) -> Figures {
             let expires = number(4 + 2 * db + 1)?;
             count.keys += number(4 + 2 * db)?;
             count.expires += expires;
-            // Storage nodes of an earlier build do not tell the mean.
+            // Storage nodes of an older version do not report the mean TTL.
             let mean_ttl_ms = number(4 + 2 * usize::from(DATABASES) + db).unwrap_or(0);
             count.ttl_ms += u128::from(expires) * u128::from(mean_ttl_ms);
         }
@@ -265,7 +268,7 @@ fn added(answers: Vec<(GroupId, Reply)>, at_reset: &mut AtReset) -> Figures {
     Some(sum)
 }
 
-/// One of the numbers that a group tells.
+/// Returns the integer at index `at` of a group's array reply.
 fn number(answer: &Reply, at: usize) -> Option<u64> {
     let Reply::Array(numbers) = answer else { return None };
     match numbers.get(at) {
@@ -278,7 +281,7 @@ fn counted(answer: &Reply) -> Option<Counted> {
     Some([number(answer, 1)?, number(answer, 2)?, number(answer, 3)?])
 }
 
-/// The number behind a name, however deep in a list of names and values.
+/// Returns the integer that follows `name` in a list of names and values, searching nested lists too.
 fn named(list: &Reply, name: &str) -> Option<u64> {
     let Reply::Array(items) = list else { return None };
     let behind = items.iter().position(|item| matches!(item, Reply::Bulk(text) if text == name));
@@ -288,7 +291,7 @@ fn named(list: &Reply, name: &str) -> Option<u64> {
     }
 }
 
-/// The sections that the arguments name; unknown ones are passed over.
+/// Returns the INFO sections that the arguments select, ignoring unknown names.
 fn wanted(args: &[&[u8]]) -> BTreeSet<&'static str> {
     let all = args.iter().any(|arg| is(arg, "all") || is(arg, "everything"));
     let default = args.is_empty() || args.iter().any(|arg| is(arg, "default"));
@@ -317,7 +320,7 @@ fn zeros(names: &[&str]) -> Fields {
     names.iter().map(|&name| (name.to_owned(), "0".to_owned())).collect()
 }
 
-/// What CONFIG GET answers.
+/// Returns the value of a setting as CONFIG GET shows it.
 fn setting(shared: &Shared, name: &str) -> String {
     let found = shared.settings.get(|known| known == name).pop();
     found.map(|(_, value)| String::from_utf8_lossy(&value).into_owned()).unwrap_or_default()

@@ -1,10 +1,10 @@
-//! INFO persistence: all that was answered is saved, so nothing is ever waiting for BGSAVE, and there is no dump or
-//! append-only file of which there could be more to tell.
+//! INFO's persistence section. Every acknowledged write is durable and there is no RDB or AOF file, so most
+//! fields are constant.
 
 use super::{Fields, fields, setting, zeros};
 use crate::shared::Shared;
 
-/// About loading, dumps and child processes.
+/// INFO fields about loading, RDB dumps and child processes, which are always 0.
 const IDLE: [&str; 16] = [
     "loading",
     "async_loading",
@@ -24,11 +24,11 @@ const IDLE: [&str; 16] = [
     "module_fork_last_cow_size",
 ];
 
-/// About the append-only file.
+/// INFO fields about AOF rewrites, which are always 0.
 const IDLE_AOF: [&str; 4] =
     ["aof_rewrite_in_progress", "aof_rewrite_scheduled", "aof_rewrites", "aof_rewrites_consecutive_failures"];
 
-/// Likewise, shown when there is one.
+/// INFO fields about the AOF file, which are always 0 and shown only if `appendonly` is `yes`.
 const AOF: [&str; 6] = [
     "aof_current_size",
     "aof_base_size",
@@ -39,12 +39,12 @@ const AOF: [&str; 6] = [
 ];
 
 pub fn persistence(shared: &Shared) -> Fields {
-    // Applications that set it look for it here.
+    // Applications that set `appendonly` expect `aof_enabled` to reflect it.
     let has_aof = setting(shared, "appendonly") == "yes";
     let mut shown = zeros(&IDLE);
     shown.extend(fields([
         ("current_fork_perc", "0.00".to_owned()),
-        // As LASTSAVE.
+        // The last save is always now, as in LASTSAVE.
         ("rdb_last_save_time", (shared.env.clock.now_ms() / 1000).to_string()),
         ("rdb_last_bgsave_status", "ok".to_owned()),
         ("rdb_last_bgsave_time_sec", "-1".to_owned()),

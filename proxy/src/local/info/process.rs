@@ -1,4 +1,4 @@
-//! What INFO tells of this process: the sections server, memory and cpu.
+//! INFO's sections about the proxy process: server, memory and cpu.
 
 use std::{
     env::{
@@ -16,10 +16,10 @@ use crate::{
     shared::Shared,
 };
 
-/// Redis's clock of 24 bits by which it knows how long a key was not used.
+/// The maximum of Redis's 24-bit LRU clock, at which `lru_clock` wraps.
 const LRU_CLOCK_MAX: u64 = (1 << 24) - 1;
 
-/// Redis takes memory for these, and a proxy does not: it holds no keys and runs no scripts.
+/// INFO fields for the memory of scripts. They are always 0, because a proxy runs no scripts.
 const SCRIPTS: [&str; 4] =
     ["used_memory_lua", "used_memory_vm_eval", "used_memory_vm_functions", "used_memory_functions"];
 const BUFFERS: [&str; 4] = [
@@ -44,7 +44,7 @@ pub fn server(inquiry: &Inquiry) -> super::Fields {
     let hz = setting(shared, "hz");
     fields([
         ("redis_version", REDIS_VERSION.to_owned()),
-        // As a Redis shows them that was built from an archive, and by another compiler.
+        // The build fields have the values of a Redis that was built from a tarball, without gcc.
         ("redis_git_sha1", "00000000".to_owned()),
         ("redis_git_dirty", "0".to_owned()),
         ("redis_build_id", format!("miraft-{}", env!("CARGO_PKG_VERSION"))),
@@ -72,7 +72,7 @@ pub fn server(inquiry: &Inquiry) -> super::Fields {
     ])
 }
 
-/// Name, release and machine, as `uname -srm` tells them.
+/// Returns the operating system's name, release and architecture, like `uname -srm`.
 fn system() -> String {
     let told = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}"));
     match (told("ostype"), told("osrelease")) {
@@ -81,7 +81,8 @@ fn system() -> String {
     }
 }
 
-/// A proxy holds no keys: the memory is that of the process, and all of it is overhead.
+/// Returns the fields of INFO memory. A proxy holds no keys, so all memory of the process is reported as
+/// overhead.
 pub fn memory(shared: &Shared, figures: &Figures) -> super::Fields {
     let Some(memory) = process_memory(shared.startup_bytes) else { return Vec::new() };
     let mut shown = Vec::new();
@@ -142,7 +143,7 @@ pub fn cpu() -> super::Fields {
             ("used_cpu_user_children", shown(user_children)),
         ]));
     }
-    // The first thread has the number of the process.
+    // The main thread's id equals the process id.
     if let Some([user, system, ..]) = cpu_seconds(&format!("/proc/self/task/{}/stat", std::process::id())) {
         all.extend(fields([
             ("used_cpu_sys_main_thread", shown(system)),
@@ -152,7 +153,8 @@ pub fn cpu() -> super::Fields {
     all
 }
 
-/// User and system time, and those of children that have ended: fields 14 to 17 of such a file, in ticks of 10 ms.
+/// Reads user and system CPU seconds of a process, and of its finished children, from a `/proc` stat file
+/// (fields 14 to 17, in ticks of 10 ms).
 fn cpu_seconds(path: &str) -> Option<[f64; 4]> {
     let stat = fs::read_to_string(path).ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);

@@ -1,4 +1,4 @@
-//! What INFO tells of clients and their commands: the sections clients and stats.
+//! INFO's sections about clients and their commands: clients and stats.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
@@ -12,8 +12,8 @@ use crate::{
     stats::{self, rates::Totals},
 };
 
-/// What Redis counts and never happens here: replication by itself, eviction, forks, defragmentation, threads for
-/// input and output.
+/// INFO counters that are always 0, because they count Redis's own replication, eviction, forks,
+/// defragmentation and I/O threads.
 const IDLE: [&str; 27] = [
     "total_net_repl_input_bytes",
     "total_net_repl_output_bytes",
@@ -53,14 +53,14 @@ pub fn clients(shared: &Shared) -> Fields {
     };
     fields([
         ("connected_clients", shared.clients.len().to_string()),
-        // There is no bus.
+        // Proxies have no cluster bus.
         ("cluster_connections", "0".to_owned()),
         ("maxclients", shared.settings.number(Number::MaxClients).to_string()),
         ("client_recent_max_input_buffer", longest(|client| &client.query_bytes)),
         ("client_recent_max_output_buffer", longest(|client| &client.output_bytes)),
         ("blocked_clients", shared.clients.blocked().to_string()),
         ("tracking_clients", tracking.clients.to_string()),
-        // Redis's list of when to look at them.
+        // The proxy has no equivalent of Redis's table of blocked clients' timeouts.
         ("clients_in_timeout_table", "0".to_owned()),
         ("total_blocking_keys", awaited.keys.to_string()),
         ("total_blocking_keys_on_nokey", awaited.keys_on_nokey.to_string()),
@@ -85,7 +85,7 @@ pub fn stats(shared: &Shared, figures: &Figures) -> Fields {
         ("instantaneous_input_repl_kbps", kilobytes(0.0)),
         ("instantaneous_output_repl_kbps", kilobytes(0.0)),
         ("rejected_connections", total(|c| &c.rejected_connections)),
-        // Of the keys that expire, those that should be gone already.
+        // Redis's estimate of the share of expired keys not yet deleted; it is not measured here.
         ("expired_stale_perc", "0.00".to_owned()),
         ("pubsub_channels", shared.pubsub.topics(Kind::Channel).to_string()),
         ("pubsub_patterns", shared.pubsub.topics(Kind::Pattern).to_string()),

@@ -1,7 +1,7 @@
-//! MIGRATE: keys go to another server, and are deleted here once that one has them.
+//! The MIGRATE command: sends keys to another server, and deletes them here once that server has them.
 //!
-//! A key is deleted only as it was when it was sent: one that is changed meanwhile is sent again. Nodes of this very
-//! cluster have the same keys already, so nothing is sent to them, and nothing deleted.
+//! A key is deleted only if it is unchanged since it was sent; otherwise it is sent again. If the target is a
+//! proxy of this cluster, it already sees the same keys, so nothing is sent or deleted.
 
 mod target;
 
@@ -23,9 +23,9 @@ use crate::{
     namespaces,
 };
 
-/// Keys whose values are in memory at a time.
+/// The maximum number of keys whose values MIGRATE holds in memory at once.
 const KEYS_AT_A_TIME: usize = 16;
-/// How often keys are sent that change all the time.
+/// The maximum number of times MIGRATE sends keys that keep being modified during the transfer.
 const ATTEMPTS_MAX: usize = 16;
 const TIMEOUT_DEFAULT: Duration = Duration::from_millis(1000);
 
@@ -65,16 +65,16 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
 
 const NO_KEY: Reply = Reply::Simple("NOKEY");
 
-/// What a client asks for.
+/// The parsed arguments of MIGRATE.
 struct Wish {
     host: String,
     port: String,
     db: i64,
-    /// For each step of the conversation with the other server.
+    /// The timeout for each connect, write and read on the connection to the target server.
     timeout: Duration,
     copies: bool,
     replaces: bool,
-    /// Arguments of AUTH; none: the client is not to log in.
+    /// The arguments of AUTH on the target server; empty if no login is needed.
     login: Vec<Bytes>,
     keys: Vec<Bytes>,
 }
@@ -141,7 +141,8 @@ fn slot_of_all(keys: &[Bytes]) -> Result<Option<Slot>, CommandError> {
     if slots.all(|slot| Some(slot) == first) { Ok(first) } else { Err(CommandError::CrossSlot) }
 }
 
-/// The refusal, or what the client is told otherwise.
+/// Migrates all requested keys, a chunk at a time. Returns OK, NOKEY if none of them exists, or an error
+/// reply.
 async fn move_all(here: &Here, mut destination: Destination<'_>, wish: &Wish) -> Result<Reply, Reply> {
     let mut any = false;
     for keys in wish.keys.chunks(KEYS_AT_A_TIME) {
@@ -150,14 +151,15 @@ async fn move_all(here: &Here, mut destination: Destination<'_>, wish: &Wish) ->
     Ok(if any { Reply::OK } else { NO_KEY })
 }
 
-/// Whether there was any of the keys.
+/// Migrates one chunk of keys, sending it again if a key changes meanwhile. Returns true if any of the keys
+/// existed.
 async fn move_some(
     here: &Here,
     destination: &mut Destination<'_>,
     wish: &Wish,
     keys: &[Bytes],
 ) -> Result<bool, Reply> {
-    // By the other server, as they were then.
+    // The keys that the target server accepted in the previous attempt.
     let mut taken: Vec<Bytes> = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
         let tokens = ask_tokens(&*here.backend, here.asker, keys.to_vec()).await?;
@@ -184,7 +186,7 @@ async fn move_some(
     Err(Reply::error("IOERR keys were changed while they were sent, again and again; both servers have them"))
 }
 
-/// The group that has the keys.
+/// Access to the local group that stores the keys to migrate.
 struct Here {
     backend: Rc<dyn Submit>,
     asker: Asker,
@@ -192,7 +194,7 @@ struct Here {
 }
 
 impl Here {
-    /// What is answered for keys that need not go anywhere.
+    /// Returns the reply of a MIGRATE within this cluster: OK if any of the keys exists, else NOKEY.
     async fn has_any(&self, keys: &[Bytes]) -> Reply {
         let asker = Asker { flags: self.asker.flags | wire::FLAG_NO_TOUCH, ..self.asker };
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
@@ -205,7 +207,7 @@ impl Here {
     }
 
     async fn execute(&self, watched: Vec<u8>, commands: Vec<u8>, writes: bool) -> Result<Reply, Reply> {
-        // Each of the commands names its database.
+        // The wrapping transaction uses database 0; each command inside it carries its own database.
         let (asker, spec) = (Asker { db: 0, ..self.asker }, Id::Transaction.spec());
         let args = vec![watched.into(), commands.into()];
         let question = Question { writes, ..Question::new(asker, Target::Slot(self.slot), spec, args) };
@@ -216,7 +218,7 @@ impl Here {
         }
     }
 
-    /// What there is of the keys, at one moment.
+    /// Reads the DUMP payload and TTL of each existing key, in one transaction.
     async fn values(&self, keys: &[Bytes], replaces: impl Fn(&Bytes) -> bool) -> Result<Vec<Restore>, Reply> {
         let mut commands = Vec::new();
         for key in keys {
@@ -232,7 +234,7 @@ impl Here {
             match pair {
                 [Reply::Bulk(payload), Reply::Int(ttl_ms)] => restores.push(Restore {
                     key: key.clone(),
-                    // 0: it does not expire.
+                    // For RESTORE, a TTL of 0 means no expiry.
                     ttl_ms: if *ttl_ms < 0 { 0 } else { (*ttl_ms).max(1) },
                     payload: payload.clone(),
                     replaces: replaces(key),
@@ -244,7 +246,8 @@ impl Here {
         Ok(restores)
     }
 
-    /// False if one of the keys was changed since it was watched: then all stay.
+    /// Deletes the migrated keys. Returns false, and deletes none, if one of them changed since it was
+    /// watched.
     async fn delete(&self, watched: &[(&Bytes, &Bytes)]) -> Result<bool, Reply> {
         let (mut tokens, mut commands) = (Vec::new(), Vec::new());
         for (key, token) in watched {

@@ -1,4 +1,4 @@
-//! The server that keys are sent to.
+//! The connection to the server to which MIGRATE sends keys.
 
 use std::{io, time::Duration};
 
@@ -16,11 +16,11 @@ use tokio::{
 use super::Wish;
 use crate::cluster::address_of;
 
-/// A reply to what is sent here is a line; who answers with more is no Redis.
+/// The maximum size of a reply from the target server. Redis answers these commands with one short line.
 const REPLY_BYTES_MAX: usize = 64 << 10;
 const WRITE_BYTES_MAX: usize = 64 << 10;
 
-/// One key, as it is created there.
+/// The arguments of one RESTORE command on the target server.
 pub struct Restore {
     pub key: Bytes,
     pub ttl_ms: i64,
@@ -28,19 +28,19 @@ pub struct Restore {
     pub replaces: bool,
 }
 
-/// What became of some keys.
+/// The outcome of sending some keys to the target server.
 pub struct Moved {
-    /// Those that the server has taken.
+    /// The keys that the target server has restored.
     pub keys: Vec<Bytes>,
-    /// Why it has not taken the others.
+    /// The first error, if the target server did not restore all keys.
     pub refusal: Option<Reply>,
 }
 
-/// A server, and the connection to it once there is one.
+/// The target server of a MIGRATE, with a connection that is opened on first use.
 pub struct Destination<'a> {
     net: &'a dyn Net,
     wish: &'a Wish,
-    /// As a node of a cluster does it.
+    /// True to send RESTORE-ASKING and ASKING, as a Redis Cluster node does.
     asking: bool,
     open: Option<Conversation>,
 }
@@ -63,7 +63,7 @@ impl<'a> Destination<'a> {
             self.put(&mut out, restore);
         }
         open.send(&out).await?;
-        // Each key has its answer, also behind one that is refused.
+        // Read one reply for each key, also after a key was refused.
         let mut refused = Ok(());
         for restore in restores {
             match open.answer().await? {
@@ -75,7 +75,7 @@ impl<'a> Destination<'a> {
         refused
     }
 
-    /// Deletes keys that were taken from here.
+    /// Deletes keys on the target server that were sent there and have since been deleted here.
     pub async fn delete(&mut self, keys: &[Bytes]) -> Result<(), Reply> {
         let mut open = self.begin().await?;
         let mut out = Vec::new();
@@ -138,7 +138,7 @@ fn put<'a>(out: &mut Vec<u8>, name: &[u8], args: impl Iterator<Item = &'a [u8]> 
 struct Conversation {
     io: BoxIo,
     received: BytesMut,
-    /// Of one step.
+    /// The timeout for each single write or read.
     timeout: Duration,
 }
 
@@ -156,7 +156,8 @@ impl Conversation {
         Ok(())
     }
 
-    /// `None`: it was done; else what the client is told.
+    /// Reads the target server's next reply. Returns `None` on success, or else the error to pass on to the
+    /// client.
     async fn answer(&mut self) -> Result<Option<Reply>, Reply> {
         let Ok(Ok(reply)) = timeout(self.timeout, self.read()).await else {
             return Err(Reply::error("IOERR error or timeout reading to target instance"));

@@ -1,4 +1,4 @@
-//! EXEC: what was queued is checked once more, and where it is to run is decided.
+//! EXEC: checks the queued commands' permissions again and chooses the group that runs them.
 
 use bytes::Bytes;
 use commands::{CommandError, Kind, ProxyCommand, Spec, wire};
@@ -18,7 +18,7 @@ use crate::{
     local::{cluster::Changer, tracking, watch},
 };
 
-/// EXEC is refused: the transaction is gone.
+/// Discards the transaction because EXEC itself was refused, and replies EXECABORT with the reason.
 pub fn abort(front: &mut Front, why: &[u8]) {
     take(front);
     let _ = watch::unwatch(front);
@@ -59,7 +59,8 @@ pub fn exec(front: &mut Front, call: Call) {
     }
 }
 
-/// Users have changed since commands were queued: what is not allowed any more is answered with an error.
+/// Checks the queued commands again if ACL users have changed since MULTI. A command that is now denied gets
+/// an error reply.
 fn recheck(front: &Front, transaction: &mut Transaction) {
     if front.session.access.generation() == transaction.generation {
         return;
@@ -83,7 +84,7 @@ fn recheck(front: &Front, transaction: &mut Transaction) {
                 let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
                 front.recheck_rights(spec, &args)
             }
-            // It names no keys.
+            // A topology change has no keys, so only the subcommand is checked.
             Queued::Topology(spec, _) => front.recheck_rights(spec, &[spec.name().as_bytes()]),
             Queued::Answered(..) | Queued::Denied(_) => None,
         };
@@ -93,8 +94,8 @@ fn recheck(front: &Front, transaction: &mut Transaction) {
     }
 }
 
-/// CLIENT CACHING is about what the group of the keys reads as one, so it is executed before that. Reads before
-/// it are treated like those behind it, unless those are not to be remembered.
+/// Executes the transaction's CLIENT CACHING commands first, because the group runs all key commands with one
+/// tracking flag. CACHING YES thus also covers earlier reads; CACHING NO after a read is ignored.
 fn say_what_is_cached(front: &mut Front, transaction: &mut Transaction, exec: &'static Spec) {
     let mut has_read = false;
     for queued in &mut transaction.queued {
@@ -111,8 +112,8 @@ fn say_what_is_cached(front: &mut Front, transaction: &mut Transaction, exec: &'
     front.session.track(exec);
 }
 
-/// A command on all keys that has no other on keys beside it is executed as outside of a transaction: no
-/// group has to have them all.
+/// Lets a whole-database command, such as FLUSHDB, run as outside a transaction if it is the only key command
+/// and nothing is watched. Its keys may then span groups.
 fn set_apart(front: &mut Front, transaction: &mut Transaction) {
     if transaction.whole.is_none() {
         return;
@@ -142,7 +143,8 @@ fn set_apart(front: &mut Front, transaction: &mut Transaction) {
     transaction.whole = None;
 }
 
-/// Where the commands on keys are executed; `None`: there are none, and nothing is watched.
+/// Returns the slot or group where the transaction's key commands run, or `None` if there are none and no key
+/// is watched.
 fn plan(front: &Front, transaction: &Transaction) -> Result<Option<Target>, Reply> {
     let backend = &*front.conn.worker.backend;
     let slots = || transaction.slots.iter().copied().chain(front.session.watching.slots());
@@ -172,7 +174,7 @@ fn plan(front: &Front, transaction: &Transaction) -> Result<Option<Target>, Repl
     }
 }
 
-/// The groups whose keys commands on whole databases concern, as outside of a transaction.
+/// Returns the groups that the transaction's whole-database commands affect, chosen as outside a transaction.
 fn groups_of_whole(front: &Front, transaction: &Transaction) -> Result<Vec<GroupId>, Reply> {
     let is_flush = |queued: &Queued| match queued {
         Queued::Keyed(spec) => spec.is_write() && matches!(spec.kind, Kind::Broadcast { .. }),
@@ -190,7 +192,7 @@ fn served_by(backend: &dyn Submit, slot: Slot) -> Result<GroupId, Reply> {
     backend.group_of(slot).ok_or_else(|| RouteError::ClusterDown("Hash slot not served").into())
 }
 
-/// Shows the commands to those who monitor: the client sends EXEC once, and they run now.
+/// Sends the queued commands and EXEC to MONITOR clients, at the moment when the transaction runs.
 fn show(front: &Front, transaction: &Transaction, exec: &Spec) {
     if !front.conn.worker.shared.monitors.any() {
         return;
@@ -217,7 +219,7 @@ fn change_topology(front: &mut Front, queued: Vec<Queued>, call: Call) {
     for command in queued {
         match command {
             Queued::Topology(spec, wish) => wishes.push((spec, wish)),
-            // All of it is one change.
+            // The topology changes are applied as one, so one denied command fails them all.
             Queued::Denied(reply) => return front.reply(&reply),
             _ => {
                 return front.reply(&Reply::error(

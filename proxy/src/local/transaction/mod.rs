@@ -1,6 +1,6 @@
-//! MULTI, EXEC, DISCARD. Commands are checked and encoded when they are queued. At EXEC those on keys
-//! go to their group as one; what the proxy answers itself is put between their replies. Changes of the
-//! topology go to meta as one step and do not mix with others.
+//! Transactions: MULTI, EXEC and DISCARD. Commands are checked and encoded when they are queued. EXEC sends
+//! the key commands to their group as one unit, and merges the replies of proxy-local commands in between.
+//! Topology changes go to meta in one step, and cannot share a transaction with other commands.
 
 mod exec;
 mod queue;
@@ -23,51 +23,53 @@ pub use self::{
 use super::{Outcome, watch};
 use crate::{cluster::Wish, execute::Front};
 
-/// Commands between MULTI and EXEC.
+/// The maximum number of commands queued in one transaction.
 const QUEUED_MAX: usize = 1 << 20;
-/// Bytes of them.
+/// The maximum size in bytes of the commands queued in one transaction.
 const QUEUED_BYTES_MAX: usize = 512 << 20;
 
-/// A transaction that is being queued.
+/// The state of a client's transaction between MULTI and EXEC.
 #[derive(Debug, Default)]
 pub struct Transaction {
     queued: Vec<Queued>,
-    /// Commands that were queued, as the client is shown.
+    /// The number of queued commands, as CLIENT LIST shows it.
     count: usize,
-    /// The commands on keys, in the form of a batch.
+    /// The queued key commands, encoded as a batch for a storage node.
     commands: Vec<u8>,
-    /// Slots of their keys.
+    /// The slots of all keys in the queued commands.
     slots: BTreeSet<Slot>,
     writes: bool,
-    /// CLIENT PAUSE WRITE holds one of the commands back.
+    /// True if CLIENT PAUSE WRITE would delay one of the queued commands.
     replicates: bool,
-    /// The first command that means all keys: it can be executed only where one group has them all.
+    /// The first queued whole-database command, such as KEYS. It requires that one group stores all affected
+    /// keys.
     whole: Option<&'static Spec>,
-    /// A command concerns whole databases, or may call one that does, as far as this proxy announces their slots.
+    /// True if a queued command, or a script it runs, may act on a whole database, limited to the slots
+    /// announced for this proxy.
     announced: bool,
-    /// Bytes that are kept.
+    /// The memory in bytes that the queued commands take.
     bytes: usize,
-    /// As SELECT leaves it.
+    /// The database selected after the commands queued so far.
     db: u8,
-    /// Digests of scripts that are called.
+    /// The SHA1 digests of the scripts that queued EVALSHA commands call.
     digests: Vec<Bytes>,
-    /// A command was refused: EXEC runs nothing, and nothing is kept for it.
+    /// True once a command was refused while queueing. EXEC then aborts, so later commands are not stored.
     dirty: bool,
-    /// Of the users by whose rights commands were queued.
+    /// The generation of the user table at MULTI. If it has changed by EXEC, permissions are checked again.
     generation: u64,
 }
 
 #[derive(Debug)]
 enum Queued {
-    /// Encoded in `commands`.
+    /// A key command; its arguments are encoded in `Transaction::commands`.
     Keyed(&'static Spec),
     Local {
         spec: &'static Spec,
         command: ProxyCommand,
         args: Vec<Bytes>,
     },
-    /// Executed by [`Later`](super::later::Later), in this database; one on all keys if it is none of the
-    /// proxy's.
+    /// An asynchronous command that [`Later`](super::later::Later) executes in database `db`. `command` is
+    /// `None` for a whole-database command.
     Later {
         spec: &'static Spec,
         command: Option<LaterCommand>,
@@ -75,9 +77,10 @@ enum Queued {
         args: Vec<Bytes>,
     },
     Topology(&'static Spec, Wish),
-    /// It was answered before the others: it is about what they read, or nobody has to be asked.
+    /// A command whose reply is already known: CLIENT CACHING, or a whole-database command that affects no
+    /// group.
     Answered(&'static Spec, Reply),
-    /// The user lost the right to it before EXEC.
+    /// A command whose permission the user lost between queueing and EXEC, with its error reply.
     Denied(Reply),
 }
 
@@ -86,7 +89,7 @@ impl Transaction {
         self.replicates
     }
 
-    /// A command is refused: what was queued will not be executed.
+    /// Marks the transaction as failed after a refused command, and frees the queued commands.
     pub fn refuse(&mut self) {
         let Self { count, replicates, db, .. } = *self;
         *self = Self { count, replicates, db, dirty: true, ..Self::default() };
@@ -97,20 +100,20 @@ impl Transaction {
         self.push(copied_bytes(args), |_| Queued::Later { spec, command, db, args: copied(args) })
     }
 
-    /// There is something for [`Later`](super::later::Later).
+    /// Returns true if an asynchronous command for [`Later`](super::later::Later) is queued.
     fn has_later(&self) -> bool {
         self.queued.iter().any(|queued| matches!(queued, Queued::Later { .. }))
     }
 
-    /// Something is published or subscribed to.
+    /// Returns true if a Pub/Sub command is queued.
     fn has_messages(&self) -> bool {
         let is_message =
             |queued: &Queued| matches!(queued, Queued::Later { command: Some(LaterCommand::Message), .. });
         self.queued.iter().any(is_message)
     }
 
-    /// Queues what `keep` makes of a command that takes so many bytes, if there is room for it. Where EXEC
-    /// runs nothing, nothing is kept.
+    /// Queues the item that `keep` builds for a command of size `bytes`, unless a limit is exceeded. A failed
+    /// transaction replies QUEUED but stores nothing.
     fn push(&mut self, bytes: usize, keep: impl FnOnce(&mut Self) -> Queued) -> Outcome {
         let answer = Reply::Simple("QUEUED");
         if self.dirty {
@@ -123,7 +126,7 @@ impl Transaction {
         let queued = keep(self);
         self.queued.push(queued);
         self.count += 1;
-        // With a script goes its user.
+        // The encoded form may be larger than `bytes`, because a script is sent with its user's ACL rules.
         self.bytes += bytes.max(self.commands.len() - encoded);
         Ok(answer)
     }
@@ -152,7 +155,8 @@ fn take(front: &mut Front) -> Option<Transaction> {
     front.session.transaction.take()
 }
 
-/// The arguments as the client gave them.
+/// Returns an encoded command's arguments as the client sent them, without the appended user and the
+/// namespace's shard key.
 pub fn own_args<'a>(command: &WireCommand<'a>) -> ArgVec<'a> {
     let mut args = ArgVec::from_slice(without_user(command));
     if command.flags & wire::FLAG_SHARD != 0
@@ -163,7 +167,7 @@ pub fn own_args<'a>(command: &WireCommand<'a>) -> ArgVec<'a> {
     args
 }
 
-/// The arguments without the user for whom a script runs.
+/// Returns an encoded command's arguments without the ACL user that is appended to a script call.
 fn without_user<'a, 'b>(command: &'b WireCommand<'a>) -> &'b [&'a [u8]] {
     let with_user = usize::from(command.flags & wire::FLAG_USER != 0);
     &command.args[..command.args.len().saturating_sub(with_user)]
@@ -173,7 +177,7 @@ fn copied(args: &[&[u8]]) -> Vec<Bytes> {
     args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()
 }
 
-/// Bytes that a command takes whose arguments are copied one by one.
+/// Returns the memory in bytes that a queued command takes when each argument is copied separately.
 fn copied_bytes(args: &[&[u8]]) -> usize {
     args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>() + size_of::<Queued>()
 }
@@ -188,7 +192,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a command is answered that it is queued.
+    /// Queues a dummy command of size `bytes`, and returns true if the reply is QUEUED.
     fn queues(transaction: &mut Transaction, bytes: usize) -> bool {
         let keep = |transaction: &mut Transaction| {
             transaction.commands.push(0);

@@ -1,4 +1,4 @@
-//! A command that comes between MULTI and EXEC: checked, encoded, kept.
+//! Checks, encodes and queues the commands that a client sends between MULTI and EXEC.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -22,7 +22,8 @@ use crate::{
     scripts::digest,
 };
 
-/// Whether `spec` waits for EXEC; then it has its reply.
+/// Queues the command and replies to it if the client is in a transaction. Returns false if the command must
+/// run now instead.
 pub fn queue(front: &mut Front, spec: &'static Spec, args: &[&[u8]]) -> bool {
     if matches!(spec.id, Id::Discard | Id::Exec | Id::Multi | Id::Quit | Id::Reset | Id::Watch) {
         return false;
@@ -51,12 +52,12 @@ fn admit(front: &Front, transaction: &mut Transaction, spec: &'static Spec, args
             if let Some(refusal) = front.elsewhere(args, spec) {
                 return Err(refusal);
             }
-            // A cursor leads from group to group.
+            // SCAN runs after the key commands, because its cursor moves from group to group.
             if matches!(spec.kind, Kind::Broadcast { merge: Merge::Scan, .. }) {
                 return transaction.push_later(spec, None, args);
             }
             let shard = namespaces::in_transaction(front, args, spec)?;
-            // As outside of a transaction.
+            // The cluster listener refuses keys of several slots, as it does outside a transaction.
             if front.session.side == Side::Cluster && shard.is_none() && spec.split.is_none() {
                 spec.slot(args)?;
             }
@@ -80,7 +81,7 @@ fn admit(front: &Front, transaction: &mut Transaction, spec: &'static Spec, args
         }
         Kind::Local(command) => {
             if command == Select {
-                // One that is not there is refused when it is executed.
+                // An invalid database number is ignored here; SELECT fails when EXEC runs it.
                 transaction.db = connection::database(front.session.side, args[0]).unwrap_or(transaction.db);
             }
             transaction.push(copied_bytes(args), |_| Queued::Local { spec, command, args: copied(args) })
@@ -88,7 +89,8 @@ fn admit(front: &Front, transaction: &mut Transaction, spec: &'static Spec, args
     }
 }
 
-/// Encodes a command on keys, the one of a namespace's shard instead of its own if there is one.
+/// Encodes a key command into the transaction. If `shard` is given, that namespace shard's key replaces the
+/// command's key.
 fn keep_keyed(
     front: &Front,
     transaction: &mut Transaction,
@@ -116,7 +118,7 @@ fn keep_keyed(
     put_keyed(front, &mut transaction.commands, spec, transaction.db, flags, &args);
 }
 
-/// Encodes a command; a script goes with the user for whom it runs.
+/// Encodes a key command into `out`. A script call gets the client's ACL user as an extra argument.
 pub(super) fn put_keyed(front: &Front, out: &mut Vec<u8>, spec: &Spec, db: u8, flags: u8, args: &[&[u8]]) {
     let user = front.script_rights(spec);
     match user.as_ref().and_then(|user| with_user(spec, args, user)) {

@@ -1,4 +1,5 @@
-//! The queued commands run: first those on keys, as one, then what is asked of others, then the proxy's own.
+//! Runs a transaction: first the key commands as one unit, then the asynchronous commands, then the
+//! proxy-local ones.
 
 use bytes::Bytes;
 use commands::{CommandError, Id, wire};
@@ -16,8 +17,8 @@ use crate::{
     stats::error_of,
 };
 
-/// What the replies of the proxy's own commands in a transaction may take, about; past that they are refused. They
-/// are all there before one is written.
+/// The approximate limit in bytes on the replies of a transaction's proxy-local commands, which are all
+/// buffered. Commands beyond it get an error.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn execute(front: &mut Front, transaction: Transaction, target: Option<Target>, call: Call) {
@@ -39,7 +40,7 @@ pub(super) fn execute(front: &mut Front, transaction: Transaction, target: Optio
     let answer = target.map(|target| {
         let (writes, announced) = (transaction.writes, transaction.announced);
         let question = Question { writes, announced, ..Question::new(asker, target, spec, args) };
-        // What nothing has to be brought for goes now.
+        // If no script has to be copied to the group first, send the transaction at once.
         let flags = asker.flags & wire::FLAG_TRACKED;
         let asked = needed.is_none().then(|| ask_this(&*front.conn.worker.backend, &question, flags));
         async move {
@@ -65,7 +66,7 @@ pub(super) fn execute(front: &mut Front, transaction: Transaction, target: Optio
         };
         let replies = match bytes {
             Ok(None) => Ok(Vec::new()),
-            // Without items: a key that is watched was changed, or the whole failed.
+            // A reply that is not an array means that a watched key changed or the whole transaction failed.
             Ok(Some(bytes)) => resp::items(&bytes).ok_or(Reply::Raw(bytes)),
             Err(error) => Err(error.into()),
         };
@@ -94,7 +95,8 @@ pub(super) fn execute(front: &mut Front, transaction: Transaction, target: Optio
     });
 }
 
-/// The group that executes the transaction, and the scripts that it may not have.
+/// Returns the transaction's group and the digests of the scripts that it may lack, or `None` if it has them
+/// all.
 fn missing(front: &Front, target: Target, mut digests: Vec<Bytes>) -> Option<(GroupId, Vec<Bytes>)> {
     let worker = &front.conn.worker;
     let group = match target {
@@ -107,20 +109,20 @@ fn missing(front: &Front, target: Target, mut digests: Vec<Bytes>) -> Option<(Gr
     (!digests.is_empty()).then_some((group, digests))
 }
 
-/// What there is when a transaction was executed.
+/// A transaction whose key commands and asynchronous commands have run, with their replies.
 pub(super) struct Executed {
     pub queued: Vec<Queued>,
-    /// The commands on keys, in the form of a batch.
+    /// The transaction's key commands, encoded as a batch.
     pub commands: Bytes,
-    /// Replies to them.
+    /// The encoded replies to the key commands, in order.
     pub replies: Vec<Bytes>,
-    /// Replies to those that [`Later`] executed.
+    /// The replies to the asynchronous commands that [`Later`] executed, in order.
     pub told: Vec<Reply>,
     pub exec: Call,
 }
 
-/// Executes the proxy's own commands, and puts all replies in order. Each command took as long as the
-/// whole.
+/// Executes the transaction's proxy-local commands and merges all replies in queue order. The statistics
+/// charge each command with the duration of the whole transaction.
 pub(super) fn assemble(front: &mut Front, executed: Executed) -> Reply {
     let Executed { queued, commands, replies, told, exec } = executed;
     let (mut replies, mut told) = (replies.into_iter(), told.into_iter());
@@ -151,7 +153,7 @@ pub(super) fn assemble(front: &mut Front, executed: Executed) -> Reply {
                 )
             }
             Queued::Answered(spec, reply) => (*spec, Vec::new(), Some(reply.clone())),
-            // Executed by `change_topology`.
+            // Topology changes never get here: `change_topology` executes them.
             Queued::Topology(..) => continue,
             Queued::Denied(reply) => {
                 all.push(reply.clone());
