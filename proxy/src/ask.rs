@@ -1,4 +1,4 @@
-//! Commands that the proxy itself sends to storage nodes, awaited.
+//! Sends commands to storage nodes from async code inside the proxy and awaits their replies.
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -15,13 +15,13 @@ use crate::{
     scope::{self, Scope},
 };
 
-/// Hands one reply to whoever awaits it.
+/// A reply target that forwards a single reply into a oneshot channel.
 pub struct Once(RefCell<Option<oneshot::Sender<Result<Bytes, RouteError>>>>);
 
 impl ReplyTarget for Once {
     fn reply(&self, _token: u64, result: Result<Bytes, RouteError>) -> bool {
         if let Some(sender) = self.0.borrow_mut().take() {
-            // Nobody waits any more: the client left.
+            // Sending fails only if the receiver was dropped because the client disconnected.
             let _ = sender.send(result);
         }
         false
@@ -30,17 +30,17 @@ impl ReplyTarget for Once {
     fn flush(self: Rc<Self>) {}
 }
 
-/// For whom a question is asked.
+/// The client on whose behalf the proxy sends a command, with the session settings that go with the command.
 #[derive(Debug, Clone, Copy)]
 pub struct Asker {
     pub origin: u64,
     pub protocol: Protocol,
     pub db: u8,
-    /// Of `commands::wire`, for the client's own command.
+    /// The `commands::wire` flags of the client's current command. Internal commands are sent without them.
     pub flags: u8,
-    /// See [`Outgoing`].
+    /// The client's writer id for CLIENT TRACKING NOLOOP, or 0 if it does not use NOLOOP.
     pub writer: u64,
-    /// Whose view of the keyspace the client has.
+    /// The listener that the client connected to, which decides how much of the keyspace it sees.
     pub side: Side,
 }
 
@@ -73,27 +73,27 @@ pub async fn ask(
     received(reply).await
 }
 
-/// One command that is kept, to be sent.
+/// A command that owns its arguments, so that it can be sent later or more than once.
 pub struct Question {
     pub asker: Asker,
     pub target: Target,
     pub spec: &'static Spec,
     pub args: Vec<Bytes>,
-    /// It may write.
+    /// True if the command may write.
     pub writes: bool,
-    /// See [`Outgoing`].
+    /// True if the command is limited to the slots that this proxy announces.
     pub announced: bool,
 }
 
 impl Question {
-    /// As the command's row has it.
+    /// Creates a command whose `writes` and `announced` are derived from its row in the command table.
     pub fn new(asker: Asker, target: Target, spec: &'static Spec, args: Vec<Bytes>) -> Self {
         let announced = scope::is_of_announced(asker.side, spec);
         Self { asker, target, spec, args, writes: spec.is_write(), announced }
     }
 }
 
-/// Sends a command now, with additional `flags` of [`wire`]; its reply is awaited later.
+/// Sends a command immediately, with additional [`wire`] `flags`, and returns a future for its reply.
 pub fn ask_this(
     backend: &dyn Submit,
     question: &Question,
@@ -110,7 +110,7 @@ pub fn ask_this(
     received(reply)
 }
 
-/// Asks a group something of the proxy's own now; its reply is awaited later.
+/// Sends an internal command to one group immediately and returns a future for its reply.
 pub fn ask_group(
     backend: &dyn Submit,
     asker: Asker,
@@ -121,7 +121,7 @@ pub fn ask_group(
     ask_this(backend, &Question::new(asker, Target::Group(group), id.spec(), args), 0)
 }
 
-/// The answers of all groups.
+/// Sends an internal command to every group and returns each group's parsed reply.
 pub async fn ask_groups(
     backend: Rc<dyn Submit>,
     asker: Asker,
@@ -142,7 +142,8 @@ pub async fn ask_groups(
     Ok(replies)
 }
 
-/// The answers of all groups to what does not wait for a script to end.
+/// Sends a command to every group's leader, bypassing the queue behind a running script, and returns all
+/// replies.
 pub async fn ask_urgently(
     backend: &dyn Submit,
     id: Id,
@@ -156,7 +157,7 @@ pub async fn ask_urgently(
     futures::future::join_all(asked).await
 }
 
-/// Sends one command to all groups that have a part of `scope` and awaits the merged reply.
+/// Sends one command to every group that serves slots of `scope` and awaits the merged reply.
 pub async fn ask_all(
     backend: &dyn Submit,
     asker: Asker,
@@ -185,19 +186,19 @@ fn encoded(reply: &Reply, protocol: Protocol) -> Bytes {
     bytes.into()
 }
 
-/// What a client is told of an answer that cannot be read.
+/// Returns the error that a client gets when a storage node's reply cannot be parsed.
 pub fn malformed() -> Reply {
     Reply::error("ERR malformed answer of a storage node")
 }
 
-/// Somewhere to send a reply to, and where it comes out.
+/// Creates a reply target for one reply, and the receiver on which that reply arrives.
 pub fn once() -> (Rc<Once>, oneshot::Receiver<Result<Bytes, RouteError>>) {
     let (sender, receiver) = oneshot::channel();
     (Rc::new(Once(RefCell::new(Some(sender)))), receiver)
 }
 
-/// The reply, when it is there.
+/// Awaits the reply on a oneshot receiver; returns CLUSTERDOWN if the proxy stops first.
 pub async fn received(reply: oneshot::Receiver<Result<Bytes, RouteError>>) -> Result<Bytes, RouteError> {
-    // The sender is dropped unused only when the worker stops.
+    // The sender is dropped without a reply only when the worker stops.
     reply.await.unwrap_or(Err(RouteError::ClusterDown("The proxy is stopping")))
 }

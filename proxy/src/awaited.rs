@@ -1,4 +1,4 @@
-//! Clients that wait, and the keys that they wait for.
+//! Counts blocked clients and the keys that they block on, for INFO.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ struct Waits {
     keys: BTreeMap<(u8, Bytes), Key>,
 }
 
-/// Clients that wait for one key.
+/// The number of clients blocked on one key.
 #[derive(Debug, Default)]
 struct Key {
     clients: usize,
-    /// Of them, those that are also told when the key goes.
+    /// The number of those clients that are also unblocked when the key is deleted.
     on_nokey: usize,
 }
 
@@ -26,12 +26,12 @@ struct Key {
 pub struct Counts {
     pub clients: usize,
     pub keys: usize,
-    /// Keys whose going is told.
+    /// The number of keys whose deletion unblocks a client.
     pub keys_on_nokey: usize,
 }
 
 impl Awaited {
-    /// A client begins to wait.
+    /// Records that a client has started to block on `keys`.
     pub fn add(&self, db: u8, keys: &[Bytes], on_nokey: bool) {
         let mut waits = self.0.lock();
         waits.clients += 1;
@@ -42,7 +42,7 @@ impl Awaited {
         }
     }
 
-    /// Undoes [`Awaited::add`].
+    /// Records that a client has stopped blocking on `keys`; the arguments are those given to [`Self::add`].
     pub fn remove(&self, db: u8, keys: &[Bytes], on_nokey: bool) {
         let mut waits = self.0.lock();
         waits.clients -= 1;
@@ -58,7 +58,7 @@ impl Awaited {
         }
     }
 
-    /// All at one moment.
+    /// Returns a consistent snapshot of the numbers of blocked clients and keys.
     pub fn counts(&self) -> Counts {
         let waits = self.0.lock();
         let keys_on_nokey = waits.keys.values().filter(|key| key.on_nokey > 0).count();

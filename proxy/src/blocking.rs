@@ -1,6 +1,6 @@
-//! BLPOP and its like, from the client's side: tried once, and if nothing is there, sent again to wait
-//! until it is served, its time is up, the client leaves, or CLIENT UNBLOCK ends it. The client's later
-//! commands wait behind it.
+//! Runs blocking commands such as BLPOP. The command is first tried without blocking. If it finds no data, it
+//! is sent again to wait on the storage node until it is served, it times out, the client disconnects, or
+//! CLIENT UNBLOCK ends it. The client's later commands wait until it has finished.
 
 use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 
@@ -25,7 +25,8 @@ use crate::{
     shared::Shared,
 };
 
-/// Executes a command that may wait, if it says that it does.
+/// Starts a command as a blocking one. Returns false, and does nothing, if its arguments give no valid
+/// timeout.
 pub fn run(front: &mut Front, slot: Slot, args: &[&[u8]], call: Call) -> bool {
     let now_ms = front.conn.worker.shared.env.clock.now_ms();
     let timeout = call.spec.timeout.map(|timeout| timeout.of(&Args::new(args), now_ms));
@@ -38,7 +39,7 @@ pub fn run(front: &mut Front, slot: Slot, args: &[&[u8]], call: Call) -> bool {
     let token = front.open(call);
     let conn = front.conn.clone();
     let command = Blocking { conn: conn.clone(), slot, question, timeout_ms };
-    // Not to be ordered behind a command that is sent later: the first try goes now.
+    // Send the first attempt now, so that commands sent later cannot overtake it.
     let tried = command.try_once();
     let trying = Trying::new(&conn);
     conn.run_later(token, front.session.protocol, async move {
@@ -52,7 +53,7 @@ struct Blocking {
     conn: Rc<Connection>,
     slot: Slot,
     question: Question,
-    /// 0: for ever.
+    /// The timeout in milliseconds; 0 blocks forever.
     timeout_ms: u64,
 }
 
@@ -65,7 +66,8 @@ impl Blocking {
     async fn finish(mut self, tried: Reply) -> Reply {
         match tried {
             Reply::Raw(bytes) if bytes.is_empty() => self.wait().await,
-            // Sent again, the command means what it meant at the first try.
+            // The storage node returned rewritten arguments, so that the resent command means the same as at
+            // the first attempt.
             Reply::Raw(bytes) if bytes[0] == 0 => {
                 let mut rest = &bytes[1..];
                 self.question.args.clear();
@@ -87,7 +89,8 @@ impl Blocking {
         let backend: Rc<dyn Submit> = conn.worker.backend.clone();
         match backend.wait(slot, encoded(&question), question.writes, Box::pin(end)).await {
             Ok(Waited::Served(bytes)) => {
-                // What is served by a write is not remembered as read.
+                // The storage node does not track a read that was served by another client's write, so
+                // invalidate the client's whole cache.
                 if question.asker.flags & FLAG_TRACKED != 0 {
                     conn.worker.shared.tracking.doubt(&conn.worker.shared, conn.info.id);
                 }
@@ -103,17 +106,18 @@ impl Blocking {
     }
 }
 
-/// Why a command waits no longer that was not served.
+/// The reason why a blocked command stopped waiting without being served.
 #[derive(Debug, Default)]
 pub enum Ending {
     #[default]
     Timeout,
     Denied(Denial),
-    /// The client is told this.
+    /// The command fails with this reply.
     Refused(Reply),
 }
 
-/// Resolves when the command may not go on: its user lost the right to it, or another node has the keys.
+/// Resolves when a blocked command must be aborted: its user lost the permission, or its slot is no longer
+/// served here.
 fn until_refused(conn: Rc<Connection>, question: &Question) -> impl Future<Output = Ending> + use<> {
     let (side, spec, args) = (question.asker.side, question.spec, question.args.clone());
     async move {
@@ -129,7 +133,7 @@ async fn until_denied(conn: &Connection, spec: &Spec, args: &[&[u8]]) -> Denial 
     let mut news = conn.worker.shared.accounts.news();
     loop {
         let table = conn.worker.shared.accounts.table();
-        // One that is gone takes its clients along.
+        // If the user was deleted, its clients are closed elsewhere, so there is nothing to check here.
         let account = table.of_account(&conn.info.account()).cloned();
         if let Some(Err(denial)) = account.map(|account| account.user.check(spec, args)) {
             return denial;
@@ -140,7 +144,8 @@ async fn until_denied(conn: &Connection, spec: &Spec, args: &[&[u8]]) -> Denial 
     }
 }
 
-/// Until the time is up (0: it never is), the client left, it is refused, or CLIENT UNBLOCK ended the waiting.
+/// Resolves when a blocked command must stop waiting: on timeout (0: never), disconnect, `refused`, or CLIENT
+/// UNBLOCK. Stores the reason in `ending`.
 pub async fn until_ended(
     conn: Rc<Connection>,
     timeout_ms: u64,
@@ -175,7 +180,8 @@ fn encoded(question: &Question) -> Bytes {
     command.into()
 }
 
-/// For as long as it lives, or until the client is blocked, it is not known whether its command has to wait.
+/// A guard that marks a client as making the first attempt of a blocking command, until it is dropped or the
+/// client blocks.
 pub struct Trying(Arc<ClientInfo>);
 
 impl Trying {
@@ -191,13 +197,13 @@ impl Drop for Trying {
     }
 }
 
-/// Shows a client as blocked for as long as it lives.
+/// A guard that marks a client as blocked, for CLIENT LIST and INFO, until it is dropped.
 pub struct Shown {
     info: Arc<ClientInfo>,
     shared: Arc<Shared>,
     db: u8,
     keys: Vec<Bytes>,
-    /// It is also told when the key goes.
+    /// True if deleting a key also unblocks the client.
     on_nokey: bool,
 }
 
@@ -219,7 +225,7 @@ impl Shown {
         let shown = Self { info: conn.info.clone(), shared: conn.worker.shared.clone(), db, keys, on_nokey };
         shown.shared.clients.awaited.add(shown.db, &shown.keys, shown.on_nokey);
         shown.info.set_blocked(true);
-        // The connection's task listens from now on, to learn that the client leaves.
+        // Wake the connection's task so that it reads the socket and notices a disconnect.
         shown.info.wake();
         shown
     }

@@ -1,7 +1,7 @@
-//! Every client of the process, as the others may see it: CLIENT LIST, CLIENT KILL, INFO, limits.
+//! The registry of all clients of the process, used by CLIENT LIST, CLIENT KILL, INFO and `maxclients`.
 //!
-//! A [`ClientInfo`] is written by the connection's own task (relaxed: figures may be a moment old)
-//! and read by any worker.
+//! A [`ClientInfo`] is written by the connection's own task and read by any worker. Its atomics are relaxed,
+//! so a reader may see slightly stale values.
 
 use std::{
     collections::BTreeMap,
@@ -26,20 +26,21 @@ use crate::{
 };
 
 tokio::task_local! {
-    /// The client for whom a task works, by its id; not set in tasks of the proxy's own.
+    /// The id of the client that the current task works for; unset in the proxy's own background tasks.
     pub static CLIENT: u64;
 }
 
-/// Which of the two listeners a client came in by.
+/// The listener that a client connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// One node of a Redis Cluster: one database, this proxy's share of the keyspace.
+    /// The cluster listener: the proxy acts as a Redis Cluster node, with one database and its share of the
+    /// slots.
     Cluster,
-    /// One big Redis.
+    /// The plain listener: the proxy acts as one standalone Redis with the whole keyspace.
     Plain,
 }
 
-/// What a client says about itself.
+/// The names that a client sets with CLIENT SETNAME and CLIENT SETINFO.
 #[derive(Debug, Default, Clone)]
 pub struct Names {
     pub name: Bytes,
@@ -47,72 +48,74 @@ pub struct Names {
     pub lib_ver: Bytes,
 }
 
-/// How a client that waits is told that it need not.
+/// The way in which CLIENT UNBLOCK ends a blocked command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unblocked {
-    /// As if its time were up.
+    /// The command returns as if it had timed out.
     Timeout,
     Error,
 }
 
-/// One client.
+/// The state of one client that other connections and threads can read.
 pub struct ClientInfo {
     pub id: u64,
     pub peer: SocketAddr,
-    /// Of the connection's end here.
+    /// The proxy's own address on this connection.
     pub local: SocketAddr,
     pub side: Side,
-    /// Milliseconds since the process started.
+    /// The time of connecting, in milliseconds since the process started.
     pub created_ms: u64,
-    /// Of the last read or write of some bytes.
+    /// The time of the last socket read or write, in milliseconds since the process started.
     pub active_ms: AtomicU64,
     pub db: AtomicUsize,
     pub resp3: AtomicBool,
     pub monitor: AtomicBool,
-    /// Subscriptions to channels, patterns and shard channels.
+    /// The number of channels subscribed to; the next two fields count patterns and shard channels.
     channels: AtomicUsize,
     patterns: AtomicUsize,
     shards: AtomicUsize,
     pub no_evict: AtomicBool,
     pub no_touch: AtomicBool,
     pub readonly: AtomicBool,
-    /// Commands queued in a transaction; -1 outside of one.
+    /// The number of commands queued in the open transaction; -1 outside MULTI.
     pub queued: AtomicI64,
-    /// Keys watched.
+    /// The number of keys under WATCH.
     pub watched: AtomicUsize,
-    /// Bytes received of a request that is not complete.
+    /// The number of bytes received from the client and not yet executed.
     pub query_bytes: AtomicUsize,
-    /// Bytes of replies that the client has not read.
+    /// The number of reply bytes not yet written to the socket.
     pub output_bytes: AtomicUsize,
-    /// Bytes of messages that wait to be put among them.
+    /// The number of bytes of Pub/Sub and invalidation messages not yet moved to the output buffer.
     pub message_bytes: AtomicUsize,
-    /// Commands under way.
+    /// The number of commands in the reply queue.
     pub pending: AtomicUsize,
     pub names: Mutex<Names>,
-    /// The user that it is.
+    /// The ACL user that the client is logged in as.
     account: Mutex<Arc<Account>>,
-    /// It became that user while newer users may have been in force elsewhere.
+    /// True if the client logged in while this proxy was cut off from meta, so against possibly outdated
+    /// users.
     doubtful: AtomicBool,
-    /// It changes users, and is to be told the outcome.
+    /// True while the client runs a command that changes users; it must get the reply even if the change
+    /// disconnects it.
     edits_users: AtomicBool,
-    /// Full name of the last command.
+    /// The full name of the client's most recent command, such as `client|list`.
     pub last_command: Mutex<&'static str>,
-    /// It is not known yet whether its command has to wait.
+    /// True during the first attempt of a blocking command, before it is known whether the client will block.
     trying: AtomicBool,
-    /// It waits in a blocking command.
+    /// True while the client is blocked in a command such as BLPOP.
     blocked: AtomicBool,
-    /// CLIENT PAUSE holds its next command back.
+    /// True while CLIENT PAUSE holds the client's next command back.
     paused: AtomicBool,
     unblock: Mutex<Option<Unblocked>>,
-    /// Signalled when `unblock` is set.
+    /// Notified when CLIENT UNBLOCK sets `unblock`.
     unblocking: Notify,
-    /// Signalled when `trying` or `blocked` ends.
+    /// Notified when `trying` or `blocked` becomes false.
     released: Notify,
     killed: AtomicBool,
     dismissed: AtomicBool,
-    /// Of the connection's task.
+    /// The waker of the connection's task.
     waker: Mutex<Waker>,
-    /// Present once there was something to tell.
+    /// The queue of push messages for this client; created on first use.
     feed: OnceLock<Arc<Feed>>,
     pub tracking: Shown,
 }
@@ -160,7 +163,7 @@ impl ClientInfo {
         }
     }
 
-    /// Closes the connection, from whichever thread.
+    /// Closes the connection without waiting for pending replies. Can be called from any thread.
     pub fn kill(&self) {
         self.killed.store(true, Relaxed);
         self.wake();
@@ -186,8 +189,8 @@ impl ClientInfo {
         self.doubtful.load(Relaxed)
     }
 
-    /// The user that it is, and whether that was in doubt; from here on it is not. Both at once: whoever follows
-    /// new users looks at the doubt before it becomes another one.
+    /// Returns the client's user and whether its login was unverified, and clears that mark. Both are read
+    /// under one lock, because the connection's task checks the mark before it replaces the user.
     pub fn take_doubt(&self) -> (Arc<Account>, bool) {
         let account = self.account.lock();
         (account.clone(), self.doubtful.swap(false, Relaxed))
@@ -201,7 +204,7 @@ impl ClientInfo {
         self.edits_users.load(Relaxed)
     }
 
-    /// Closes the connection when the replies under way are written.
+    /// Closes the connection after its pending replies have been written.
     pub fn dismiss(&self) {
         self.dismissed.store(true, Relaxed);
         self.wake();
@@ -212,7 +215,7 @@ impl ClientInfo {
     }
 
     pub fn set_blocked(&self, blocked: bool) {
-        // Whoever unblocks it sees it blocked, and so means this time.
+        // Discard an earlier CLIENT UNBLOCK under the lock, so that it cannot end a later blocking command.
         let mut unblock = self.unblock.lock();
         *unblock = None;
         self.blocked.store(blocked, Relaxed);
@@ -227,7 +230,8 @@ impl ClientInfo {
         }
     }
 
-    /// Resolves when it is known whether the client is blocked.
+    /// Resolves when the first attempt of a blocking command has ended, so that it is known whether the
+    /// client is blocked.
     pub async fn until_tried(&self) {
         self.until_off(&self.trying).await;
     }
@@ -237,7 +241,7 @@ impl ClientInfo {
         self.until_off(&self.blocked).await;
     }
 
-    /// `state` is one whose end `released` signals.
+    /// Resolves when the flag `state` is false. `released` must be notified whenever that flag is cleared.
     async fn until_off(&self, state: &AtomicBool) {
         loop {
             let released = self.released.notified();
@@ -256,12 +260,12 @@ impl ClientInfo {
         self.paused.store(paused, Relaxed);
     }
 
-    /// It waits, whether for a key or for the end of a pause.
+    /// Returns true if the client is blocked in a command or held back by CLIENT PAUSE.
     fn is_waiting(&self) -> bool {
         self.is_blocked() || self.paused.load(Relaxed)
     }
 
-    /// Ends the waiting of a blocked client; whether it was one.
+    /// Unblocks the client for CLIENT UNBLOCK. Returns false if it was not blocked, or was unblocked already.
     pub fn unblock(&self, reason: Unblocked) -> bool {
         let mut unblock = self.unblock.lock();
         let is_blocked = self.is_blocked() && unblock.is_none();
@@ -272,7 +276,7 @@ impl ClientInfo {
         is_blocked
     }
 
-    /// Resolves when the client is unblocked.
+    /// Resolves when CLIENT UNBLOCK is called for this client.
     pub async fn unblocked(&self) -> Unblocked {
         loop {
             if let Some(reason) = *self.unblock.lock() {
@@ -282,7 +286,8 @@ impl ClientInfo {
         }
     }
 
-    /// How long nothing was heard of it; 0 while commands are under way or held back, or it only listens.
+    /// Returns the milliseconds since the client's last activity, for the idle timeout. Returns 0 while it
+    /// has pending commands, is blocked or paused, subscribes or monitors.
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
         let only_listens = self.monitor.load(Relaxed) || self.is_subscribed();
         if only_listens || self.is_waiting() || self.pending.load(Relaxed) > 0 {
@@ -297,12 +302,12 @@ impl ClientInfo {
         self.shards.store(counts.shards, Relaxed);
     }
 
-    /// It subscribes to something.
+    /// Returns true if the client subscribes to any channel, pattern or shard channel.
     pub fn is_subscribed(&self) -> bool {
         [&self.channels, &self.patterns, &self.shards].iter().any(|count| count.load(Relaxed) > 0)
     }
 
-    /// Makes the connection's task look around.
+    /// Wakes the connection's task, so that it re-checks its state.
     pub fn wake(&self) {
         self.waker.lock().wake_by_ref();
     }
@@ -311,28 +316,28 @@ impl ClientInfo {
         self.waker.lock().clone_from(waker);
     }
 
-    /// Where messages for it wait.
+    /// Returns the client's queue of push messages, creating it on first use.
     pub fn feed(&self) -> Arc<Feed> {
         self.feed.get_or_init(Arc::default).clone()
     }
 
-    /// There was something to tell.
+    /// Returns true if the client's queue of push messages has been created.
     pub fn has_feed(&self) -> bool {
         self.feed.get().is_some()
     }
 
-    /// Messages for it wait.
+    /// Returns true if push messages are queued for the client.
     pub fn has_messages(&self) -> bool {
         self.feed.get().is_some_and(|feed| !feed.is_empty())
     }
 
-    /// Bytes of this and of what waits in its buffers.
+    /// Returns the client's approximate memory use in bytes: this struct and the contents of its buffers.
     pub fn memory_bytes(&self) -> usize {
         let buffers = [&self.query_bytes, &self.output_bytes, &self.message_bytes];
         size_of::<Self>() + buffers.iter().map(|bytes| bytes.load(Relaxed)).sum::<usize>()
     }
 
-    /// A line of CLIENT LIST, without the line end.
+    /// Formats the client as a line of CLIENT LIST, without the newline.
     pub fn describe(&self, now_ms: u64) -> String {
         let names = self.names.lock().clone();
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -389,10 +394,11 @@ impl ClientInfo {
     }
 }
 
-/// Ids begin at a multiple of 2^32, all of them below 2^52: JavaScript counts no further than 2^53.
+/// The mask for the random first client id: a multiple of 2^32 below 2^52, so that JavaScript clients can
+/// represent every id.
 const FIRST_ID_MASK: u64 = 0xF_FFFF << 32;
 
-/// The clients that are connected.
+/// The registry of connected clients.
 pub struct Clients {
     next_id: AtomicU64,
     count: AtomicUsize,
@@ -401,8 +407,8 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Ids begin at a random place. So the id of another proxy's client, which may come here through a load
-    /// balancer, is nobody's instead of a stranger's.
+    /// Creates an empty registry whose ids start at a random offset. Thus an id from another proxy, sent here
+    /// through a load balancer, matches no client rather than the wrong one.
     pub fn new(random: u64) -> Self {
         Self {
             next_id: AtomicU64::new(random & FIRST_ID_MASK),
@@ -412,7 +418,8 @@ impl Clients {
         }
     }
 
-    /// Admits a client unless there are `max` already.
+    /// Reserves a place for a new client and returns its id, or `None` if `max` clients are connected
+    /// already.
     pub fn admit(&self, max: usize) -> Option<u64> {
         let admitted = self.count.try_update(Relaxed, Relaxed, |n| (n < max).then_some(n + 1));
         admitted.is_ok().then(|| self.next_id.fetch_add(1, Relaxed) + 1)
@@ -422,7 +429,7 @@ impl Clients {
         self.by_id.lock().insert(client.id, client);
     }
 
-    /// To be called once per admitted client.
+    /// Removes a client and frees its place. Must be called exactly once for each admitted client.
     pub fn remove(&self, id: u64) {
         self.by_id.lock().remove(&id);
         self.count.fetch_sub(1, Relaxed);
@@ -436,7 +443,7 @@ impl Clients {
         self.len() == 0
     }
 
-    /// How many wait: in a blocking command, or for the end of a pause.
+    /// Returns the number of clients that are blocked in a command or held back by CLIENT PAUSE.
     pub fn blocked(&self) -> usize {
         let paused = |client: &&Arc<ClientInfo>| client.is_waiting() && !client.is_blocked();
         self.awaited.counts().clients + self.by_id.lock().values().filter(paused).count()
@@ -446,7 +453,7 @@ impl Clients {
         self.by_id.lock().get(&id).cloned()
     }
 
-    /// All, by id, but for those that are being closed.
+    /// Returns all clients in order of id, except those that were killed.
     pub fn all(&self) -> Vec<Arc<ClientInfo>> {
         self.by_id.lock().values().filter(|client| !client.is_killed()).cloned().collect()
     }

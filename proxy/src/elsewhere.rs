@@ -1,7 +1,8 @@
-//! Why a node of the announced cluster does not serve keys, and where their client is sent instead.
+//! Decides when a client of the cluster listener gets MOVED or CLUSTERDOWN instead of a result.
 //!
-//! Every proxy can serve every slot, so that depends on what clients are told: a slot may be announced by nobody, or
-//! only by nodes that this one does not know any more, or redirections are wanted and it is announced by another.
+//! Every proxy can serve every slot, so the decision depends only on the announced topology. A slot is
+//! refused if no proxy announces it, if its master is a proxy that this one has forgotten or never met, or if
+//! another proxy is its master and the option `moved` is `always`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,7 +17,8 @@ use crate::{
     options::Moved,
 };
 
-/// What a client of the cluster listener is told instead; `None`: the command is served.
+/// Returns the redirection or error that replaces a command on the cluster listener, or `None` if the command
+/// is served here.
 pub fn refusal(conn: &Connection, side: Side, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
     if side == Side::Plain {
         return None;
@@ -31,13 +33,14 @@ pub fn refusal(conn: &Connection, side: Side, args: &[&[u8]], spec: &Spec) -> Op
     });
     let goes_elsewhere = matches!(&refusal, Some(Reply::Error(text)) if text.starts_with(b"MOVED"));
     match goes_elsewhere && spec.slot(args).is_err() {
-        // Which node to go to is not one answer.
+        // Keys in several slots have no single node to redirect to.
         true => Some(CommandError::CrossSlot.into()),
         false => refusal,
     }
 }
 
-/// Resolves when a command that waits is not served here any more.
+/// Resolves to a redirection or error once the topology changes so that a blocked command is no longer served
+/// here.
 pub async fn until_refused(conn: &Connection, side: Side, args: &[&[u8]], spec: &Spec) -> Reply {
     let mut topologies = conn.worker.cluster.topologies();
     loop {
@@ -51,7 +54,7 @@ pub async fn until_refused(conn: &Connection, side: Side, args: &[&[u8]], spec: 
     }
 }
 
-/// The same for a command that needs a slot but names no key.
+/// Returns the redirection or error for `slot`, if any, for a command that needs a slot but names no key.
 pub fn refusal_of_slot(conn: &Connection, slot: Slot, spec: &Spec) -> Option<Reply> {
     let mut refusal = None;
     conn.worker.backend.with_announced(&mut |announced| refusal = of_slot(conn, announced, slot, spec));
@@ -65,7 +68,7 @@ fn of_slot(conn: &Connection, announced: &Announced, slot: Slot, spec: &Spec) ->
     let readonly = conn.info.readonly.load(Relaxed) && !spec.flags.has(flag::WRITE);
     let is_served = match relation {
         Relation::Myself => true,
-        // Shard channels need no READONLY.
+        // A replica serves its master's shard channels even without READONLY.
         Relation::MyMaster if readonly || spec.flags.has(flag::PUBSUB) => true,
         Relation::MyMaster | Relation::Other => conn.worker.shared.moved == Moved::Never,
         Relation::Stranger => false,

@@ -1,5 +1,5 @@
-//! From a decoded request to whoever executes it: checks that every command goes through, then the
-//! group of its keys, several groups, or the proxy itself.
+//! Executes a decoded request: runs the checks that apply to every command, then sends it to the group of its
+//! keys, to several groups, or to a handler in the proxy.
 
 use std::{cell::Cell, collections::HashMap, rc::Rc};
 
@@ -29,35 +29,38 @@ use crate::{
     worker::Worker,
 };
 
-/// Arguments of a command that are named without allocating.
+/// The number of command arguments that are stored inline, without a heap allocation.
 pub const ARGS_INLINE: usize = 32;
 
-/// See [`ARGS_INLINE`].
+/// A list of borrowed command arguments that allocates only beyond [`ARGS_INLINE`] entries.
 pub type ArgVec<'a> = SmallVec<[&'a [u8]; ARGS_INLINE]>;
 
-/// What a node of the announced cluster answers to writes on all keys if it is nobody's master.
+/// The error for a write to the whole keyspace (such as FLUSHALL) on a proxy that is announced as master of
+/// no slot.
 pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
-/// What became of a request.
+/// The outcome of trying to execute one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It has its place in the queue of replies (or needs none).
+    /// The request was consumed: it has been answered, or has a place in the reply queue.
     Done,
-    /// CLIENT PAUSE holds it back: try it again then. Milliseconds since the process started.
+    /// CLIENT PAUSE holds the request back; retry it at `until_ms`, in milliseconds since the process
+    /// started.
     Paused { until_ms: u64 },
 }
 
-/// A connection as commands see it.
+/// The context that command handlers run in: one client's connection, its session and its current command.
 pub struct Front {
     pub conn: Rc<Connection>,
     pub session: Session,
-    /// The last command.
+    /// The most recent command that passed admission, for CLIENT LIST.
     last: Option<&'static Spec>,
-    /// The command that is being executed and has neither a reply nor a place in the queue of replies.
+    /// The command being executed, until it gets a reply or a place in the reply queue.
     under_way: Cell<Option<Call>>,
-    /// It has a place in the queue of replies.
+    /// The token of the place that the current command has reserved in the reply queue.
     opened: Cell<Option<u64>>,
-    /// It has its reply, and took so long that it is remembered.
+    /// The duration in microseconds of the current command, if it was answered at once and was slow enough to
+    /// be logged.
     slow_us: Cell<Option<u64>>,
 }
 
@@ -76,7 +79,7 @@ impl Front {
     pub fn execute(&mut self, argv: &[&[u8]], started_us: u64) -> Verdict {
         let promise = self.conn.take_promise();
         if is_http(argv[0]) {
-            tracing::warn!(client = %self.conn.info.peer, "an HTTP request on a RESP port: closed");
+            tracing::warn!(client = %self.conn.info.peer, "closed a client that sent HTTP to a RESP port");
             self.session.closing = true;
             return Verdict::Done;
         }
@@ -104,7 +107,7 @@ impl Front {
         Verdict::Done
     }
 
-    /// The row that executes the request, if this client may use it.
+    /// Looks the request up in the command table and checks that this client may run it now.
     fn admit(&self, argv: &[&[u8]]) -> Result<&'static Spec, Reply> {
         let spec = commands::resolve(argv)?;
         if self.session.access.is_restricted {
@@ -123,14 +126,14 @@ impl Front {
         Ok(spec)
     }
 
-    /// Why a command is refused while a script runs: on the plain listener everybody is, else those whose
-    /// keys its group has.
+    /// Returns the BUSY error if a long-running script blocks this command. On the plain listener any such
+    /// script does; on the cluster listener only one in a group that serves one of the command's keys.
     fn busy(&self, spec: &Spec, args: &[&[u8]]) -> Option<CommandError> {
         let Worker { shared, backend, .. } = &*self.conn.worker;
         if !shared.running.any() || spec.flags.has(flag::ALLOW_BUSY) {
             return None;
         }
-        // What follows a script on its own connection comes after it.
+        // A command pipelined after a script on the same connection waits for the script instead of failing.
         if self.conn.waits() {
             return None;
         }
@@ -143,7 +146,8 @@ impl Front {
         shared.running.refusal(shared.now_ms(), limit_ms, concerns)
     }
 
-    /// A command that is not executed spoils the transaction that it is part of; EXEC ends it.
+    /// Replies with an error to a command that failed admission. An open transaction is marked as failed; a
+    /// refused EXEC aborts it.
     fn refuse_command(&mut self, spec: Option<&'static Spec>, refusal: &Reply) {
         if let Some(spec) = spec {
             self.conn.worker.stats().rejected(spec);
@@ -161,7 +165,7 @@ impl Front {
 
     fn held_until(&self, spec: &Spec, args: &[&[u8]], promise: Option<bool>) -> Option<u64> {
         let shared = &self.conn.worker.shared;
-        // Whoever paused must be able to end it, and to say first who it is.
+        // A pause never holds back CLIENT UNPAUSE, nor the commands needed to log in before it.
         if spec.id == Id::ClientUnpause || spec.flags.has(flag::NO_AUTH) {
             return None;
         }
@@ -185,7 +189,7 @@ impl Front {
     }
 
     fn dispatch(&mut self, argv: &[&[u8]], call: Call) {
-        // EXEC is shown behind what it executes.
+        // MONITOR shows EXEC after the commands that it executes, so not here.
         if self.conn.worker.shared.monitors.any() && call.spec.id != Id::Exec {
             self.show_line(call.spec, self.session.db, argv);
         }
@@ -210,7 +214,7 @@ impl Front {
         self.account(None);
         if let Some(token) = self.opened.take() {
             if is_remembered {
-                // What was read goes through other hands before it is the reply.
+                // The reply may take further steps before it is complete; invalidations must not overtake it.
                 self.conn.hold_messages(token);
             }
             self.conn.note(token, args);
@@ -221,7 +225,7 @@ impl Front {
         }
     }
 
-    /// Shows a command to those who monitor, without the name that it was called by.
+    /// Publishes a command to MONITOR clients under its canonical name; `args` exclude the name.
     pub fn show(&self, spec: &Spec, db: u8, args: &[&[u8]]) {
         let name = spec.container().as_bytes();
         let argv: Vec<&[u8]> = std::iter::once(name).chain(args.iter().copied()).collect();
@@ -230,7 +234,8 @@ impl Front {
 
     fn show_line(&self, spec: &Spec, db: u8, argv: &[&[u8]]) {
         let shared = &self.conn.worker.shared;
-        // Redis passes over EVAL, and then shows it all the same, before what the script calls.
+        // EVAL has the flag SKIP_MONITOR, but Redis shows it anyway, before the commands that the script
+        // calls.
         let is_script = matches!(spec.kind, Kind::Group { command: GroupCommand::Script(_), .. });
         if !spec.flags.has(flag::SKIP_MONITOR | flag::ADMIN) || is_script {
             let time_ms = shared.env.clock.now_ms();
@@ -238,7 +243,8 @@ impl Front {
         }
     }
 
-    /// Counts the command under way, if it is not counted yet, and an error that a client is told.
+    /// Records the current command in the statistics, unless that is done already, and counts `error` if
+    /// there is one.
     fn account(&self, error: Option<&[u8]>) {
         let worker = &self.conn.worker;
         match (self.under_way.take(), error) {
@@ -252,7 +258,7 @@ impl Front {
         }
     }
 
-    /// Answers a command that cannot be executed here.
+    /// Replies with an error and counts the current command as rejected rather than executed.
     pub fn reject(&mut self, reply: &Reply) {
         if let Some(call) = self.under_way.take() {
             self.conn.worker.stats().rejected(call.spec);
@@ -260,7 +266,7 @@ impl Front {
         self.reply(reply);
     }
 
-    /// A reply that is there already.
+    /// Queues an immediate reply to the current command and records it in the statistics.
     pub fn reply(&mut self, reply: &Reply) {
         self.account(error_of(reply));
         if !self.session.is_silent() {
@@ -268,18 +274,18 @@ impl Front {
         }
     }
 
-    /// Answers and closes.
+    /// Queues a reply and closes the connection once the reply is written.
     pub fn refuse(&mut self, reply: &Reply) {
         self.reply(reply);
         self.session.closing = true;
     }
 
-    /// Takes a place in the queue for a reply to come.
+    /// Reserves a place in the reply queue for a reply that arrives later, and returns its token.
     pub fn open(&self, call: Call) -> u64 {
         self.take_place(call, self.session.is_silent())
     }
 
-    /// Likewise, for a reply that the client gets whatever CLIENT REPLY says.
+    /// Reserves a place in the reply queue for a reply that is sent even under CLIENT REPLY OFF or SKIP.
     pub fn open_always(&self, call: Call) -> u64 {
         self.take_place(call, false)
     }
@@ -288,14 +294,16 @@ impl Front {
         self.under_way.set(None);
         let token = self.conn.open(call, silent);
         self.opened.set(Some(token));
-        // Changes of prefixes come on another stream than replies.
+        // BCAST invalidations arrive on a different stream than replies, so they must be held until this
+        // reply is there.
         if self.session.tracking.as_ref().is_some_and(|tracks| tracks.broadcast) {
             self.conn.hold_messages(token);
         }
         token
     }
 
-    /// What commands on whole databases concern; those that write concern no node but their master.
+    /// Returns the slots that this client's whole-database commands cover. On the cluster listener, a write
+    /// covers only the slots whose master is this proxy.
     pub fn scope(&self, writes: bool) -> Scope {
         match self.session.side {
             Side::Cluster => Scope::of(self.conn.worker.backend.announced_here(writes)),
@@ -303,20 +311,21 @@ impl Front {
         }
     }
 
-    /// For commands of the proxy itself on behalf of this client.
+    /// Returns the caller identity for commands that the proxy sends on behalf of this client.
     pub fn asker(&self) -> Asker {
         let Session { protocol, db, wire_flags: flags, writer, side, .. } = self.session;
         Asker { origin: self.conn.info.id, protocol, db, flags, writer, side }
     }
 
-    /// Shows the last command to CLIENT LIST.
+    /// Publishes the name of the most recent command for CLIENT LIST.
     pub fn publish_last(&self) {
         if let Some(spec) = self.last {
             *self.conn.info.last_command.lock() = spec.full_name;
         }
     }
 
-    /// A script runs with the rights of the user, who goes along.
+    /// Runs a command that a group executes as a unit. For a script of a restricted user, appends the user's
+    /// ACL rules to the arguments.
     fn by_rights(&mut self, args: &[&[u8]], call: Call) {
         let flags = self.session.wire_flags;
         let user = self.script_rights(call.spec);
@@ -330,11 +339,12 @@ impl Front {
         self.session.wire_flags = flags;
     }
 
-    /// The slot whose group executes a command as a whole; `None`: it has no keys. On the cluster listener
-    /// all keys are of that slot; on the plain one it is that of the first, and one group has them all.
+    /// Returns the slot that a command is routed by, or `None` if it has no keys. On the cluster listener all
+    /// keys must be in that slot; on the plain listener it is the first key's slot, and all keys must be in
+    /// one group.
     pub fn slot(&self, args: &[&[u8]], spec: &Spec) -> Result<Option<Slot>, CommandError> {
         let slot = spec.slot(args);
-        // What can be split needs no group that has them all.
+        // A command that can be split fails here, so that the caller splits it by group.
         let takes_several = self.session.side == Side::Plain && spec.split.is_none();
         if slot.is_ok() || !takes_several || !are_together(&*self.conn.worker.backend, args, spec) {
             return slot;
@@ -342,8 +352,8 @@ impl Front {
         Ok(spec.key_positions(args).next().map(|at| slot_of(args[at])))
     }
 
-    /// A slot for a command without keys. It may run anywhere; on the cluster listener where it finds keys that
-    /// this proxy announces, if there are any, and else anywhere among the nodes that this one has met.
+    /// Picks a slot for a command without keys. On the cluster listener it prefers a slot that this proxy
+    /// announces, then one announced by any proxy that this one knows.
     pub fn any_slot(&self, spec: &Spec) -> Result<Slot, Reply> {
         let anywhere = slot_of(b"");
         if self.session.side == Side::Plain {
@@ -392,13 +402,13 @@ impl Front {
         }
     }
 
-    /// Why this node of the announced cluster does not serve the keys; `None`: it does.
+    /// Returns the redirection or error for keys that this proxy does not serve, or `None` if it serves them.
     pub fn elsewhere(&self, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
         elsewhere::refusal(&self.conn, self.session.side, args, spec)
     }
 
-    /// A client that tracks gets the reply of a command that several take part in before it is told of
-    /// the changes.
+    /// Makes invalidation messages for a tracking client wait for the reply of `token`, which is merged from
+    /// several parts.
     pub fn hold_changes(&self, token: u64) {
         if self.session.tracking.is_some() {
             self.conn.hold_messages(token);
@@ -407,7 +417,7 @@ impl Front {
 
     pub fn submit(&mut self, target: Target, args: &[&[u8]], call: Call) {
         let token = self.open(call);
-        // The batch that it travels in keeps its arguments.
+        // There is no need to copy the arguments for the slow log: the batch keeps them.
         self.opened.set(None);
         if let Some(sink) = self.conn.sink(token) {
             self.send(target, args, call.spec, sink);
@@ -418,7 +428,7 @@ impl Front {
         self.send_as(target, args, spec, 0, sink);
     }
 
-    /// Sends a command with additional `flags` of [`wire`].
+    /// Sends a command to the backend with additional [`wire`] `flags`.
     pub fn send_as(&self, target: Target, args: &[&[u8]], spec: &Spec, flags: u8, sink: Sink) {
         let Session { db, writer, side, protocol, wire_flags, .. } = self.session;
         let write = spec.is_write();
@@ -431,7 +441,7 @@ impl Front {
         self.conn.worker.backend.submit(command, sink);
     }
 
-    /// One part for each group that serves some of the keys.
+    /// Splits a multi-key command into one part per group and merges the replies.
     fn split(&mut self, args: &[&[u8]], call: Call, merge: Merge) {
         let parts = self.parts(args, call.spec);
         if let [part] = parts.as_slice() {
@@ -452,7 +462,7 @@ impl Front {
         let (step, shared) = spec.split_shape();
         let (own, shared) = args.split_at(args.len() - shared);
         let mut parts: SmallVec<[Part<'a>; 4]> = SmallVec::new();
-        // Of keys that nobody serves, only those that share a slot are known to stay together.
+        // Keys whose slot has no group get one part per slot, because their future groups are unknown.
         let mut unserved: HashMap<Slot, usize> = HashMap::new();
         for (number, at) in spec.key_positions(args).enumerate() {
             let slot = slot_of(args[at]);
@@ -481,7 +491,7 @@ impl Front {
         Gather::new(to, token, merge, self.session.protocol, parts, seed)
     }
 
-    /// Every group that has keys which the client sees.
+    /// Sends a command to every group that serves slots visible to the client, and merges the replies.
     fn broadcast(&mut self, args: &[&[u8]], call: Call, merge: Merge) {
         if let Some(refusal) = namespaces::refusal(self, args, call.spec) {
             return self.reject(&refusal);
@@ -500,7 +510,8 @@ impl Front {
         }
     }
 
-    /// There is nobody to ask: this proxy is announced without slots, or there is no topology yet.
+    /// Returns the reply to a whole-database command that has no group to go to: this proxy announces no
+    /// slots, or no topology is known yet.
     pub fn without_groups(&self, spec: &Spec, merge: Merge) -> Reply {
         match self.session.side {
             Side::Plain => RouteError::NO_CLUSTER.into(),
@@ -526,8 +537,9 @@ impl Front {
     }
 }
 
-/// The arguments of a script, and behind them the user for whom it runs. `None`: the script has one key less than
-/// it says, and the user would be taken for that. It does not run then, whoever asks for it.
+/// Returns a script's arguments with the encoded user appended. Returns `None` if the script has one key
+/// fewer than it declares, because the user would be mistaken for that key; such a script fails for every
+/// user anyway.
 pub fn with_user<'a>(spec: &Spec, args: &[&'a [u8]], user: &'a [u8]) -> Option<ArgVec<'a>> {
     let mut all = ArgVec::from_slice(args);
     all.push(user);
@@ -535,25 +547,26 @@ pub fn with_user<'a>(spec: &Spec, args: &[&'a [u8]], user: &'a [u8]) -> Option<A
     (has_keys(args) || !has_keys(&all)).then_some(all)
 }
 
-/// Whether one group has all keys of a command.
+/// Returns true if all keys of a command are in the same group.
 pub fn are_together(backend: &dyn Submit, args: &[&[u8]], spec: &Spec) -> bool {
     let mut groups = spec.key_positions(args).map(|at| backend.group_of(slot_of(args[at])));
     let first = groups.next();
     groups.all(|group| Some(group) == first)
 }
 
-/// The keys of a split command that one group serves.
+/// The part of a split command that goes to one group.
 struct Part<'a> {
-    /// `None`: nobody serves them.
+    /// The group that serves the keys; `None` if no group does.
     group: Option<GroupId>,
-    /// Of its first key.
+    /// The slot of the part's first key.
     slot: Slot,
     args: ArgVec<'a>,
-    /// Which keys of the command they are.
+    /// The indexes of this part's keys among all keys of the command.
     positions: Positions,
 }
 
-/// Redis closes connections that start like HTTP: somebody's browser is being used against us.
+/// Returns true if a command name is the start of an HTTP request. Like Redis, the proxy closes such
+/// connections to prevent cross-protocol attacks from browsers.
 fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }

@@ -1,4 +1,4 @@
-//! One reply made of several: the parts of a split command, or the answers of all groups.
+//! Merges the replies of several groups, to a split or broadcast command, into one reply.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,10 +15,10 @@ use smallvec::SmallVec;
 
 use crate::backend_api::{ReplyTarget, RouteError};
 
-/// For each part, which elements of the whole its elements are (only for `Merge::ByKeyOrder`).
+/// The indexes in the merged array at which one part's elements belong (used only by `Merge::ByKeyOrder`).
 pub type Positions = SmallVec<[u32; 12]>;
 
-/// Collects the replies of all parts, then hands the merged one to `to`.
+/// A reply target that collects the replies of all parts of a command and passes the merged reply on to `to`.
 pub struct Gather {
     to: Rc<dyn ReplyTarget>,
     token: u64,
@@ -26,7 +26,7 @@ pub struct Gather {
     protocol: Protocol,
     missing: Cell<usize>,
     parts: RefCell<Vec<Part>>,
-    /// Chooses among equals.
+    /// A random number that picks which group's key RANDOMKEY returns.
     seed: u64,
 }
 
@@ -38,7 +38,8 @@ struct Part {
 }
 
 impl Gather {
-    /// The sinks of the parts are `(gather, index)`.
+    /// Creates a collector for the given parts. Each part must reply to it with the part's index as the
+    /// token.
     pub fn new(
         to: Rc<dyn ReplyTarget>,
         token: u64,
@@ -67,7 +68,7 @@ impl Gather {
             Merge::Concat => concat(parts.iter().map(|p| &p.reply)),
             Merge::RandomKey => self.any_key(&parts),
             Merge::ByKeyOrder => by_key_order(&parts),
-            // Goes from group to group instead (`scan`).
+            // SCAN is never merged: it visits one group after another.
             Merge::Scan => malformed(),
         })
     }
@@ -100,7 +101,7 @@ impl ReplyTarget for Gather {
     }
 }
 
-/// The reply where there is nobody to ask.
+/// Returns the empty result of a merge, for a command that has no group to go to.
 pub fn of_nothing(merge: Merge, protocol: Protocol) -> Reply {
     match merge {
         Merge::Sum => Reply::Int(0),
@@ -117,7 +118,7 @@ fn null(protocol: Protocol) -> Bytes {
     out.into()
 }
 
-/// A storage node answered what its row in the table does not promise.
+/// Returns the error for a storage node's reply whose type does not match the command's merge rule.
 fn malformed() -> Bytes {
     Bytes::from_static(b"-ERR a storage node sent a malformed reply\r\n")
 }
@@ -148,7 +149,7 @@ fn concat<'a>(replies: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     out.into()
 }
 
-/// Number of elements of an array, and the elements.
+/// Splits an encoded RESP array into its element count and the bytes of its elements.
 pub fn split_array(reply: &[u8]) -> Option<(usize, &[u8])> {
     let end = reply.iter().position(|&b| b == b'\r')?;
     let count = resp::number::parse_i64(reply.strip_prefix(b"*")?.get(..end - 1)?)?;

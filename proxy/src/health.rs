@@ -1,7 +1,8 @@
-//! Which groups do not answer this process: CLUSTER INFO and `/readyz` tell what follows from it.
+//! Tracks which groups do not respond to this proxy, for CLUSTER INFO and `/readyz`.
 //!
-//! The first worker learns it from the answers to its clients, and asks the groups that had nothing to answer lately.
-//! It asks them to read. A leader does so only while a majority of its group follows it, and then it can write, too.
+//! The first worker observes the replies to its clients' commands, and probes groups that have been idle with
+//! a read. A read is enough: a leader answers it only while a majority follows it, and then it can write,
+//! too.
 
 use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
@@ -21,16 +22,16 @@ use crate::{
     clients::Side,
 };
 
-/// Between two looks, unless there is news.
+/// The time between two health checks, unless a reply or a new topology triggers one earlier.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The proxy itself asks.
+/// The caller of probes, which belong to no client.
 const ASKER: Asker =
     Asker { origin: 0, protocol: Protocol::Resp2, db: 0, flags: 0, writer: 0, side: Side::Plain };
 
-/// The groups that do not answer; `None`: not all of them have been asked yet.
+/// The set of groups that do not respond; `None` until every group has been probed once.
 type Silent = Option<Arc<BTreeSet<GroupId>>>;
 
-/// See the module's documentation. Clones are the same.
+/// A shared handle to the set of groups that do not respond. Clones refer to the same set.
 #[derive(Debug, Clone)]
 pub struct Health(watch::Sender<Silent>);
 
@@ -45,13 +46,13 @@ impl Health {
         self.0.borrow().clone()
     }
 
-    /// Resolves when all groups have been asked.
+    /// Resolves once every group has been probed.
     pub async fn known(&self) {
-        // It cannot fail: the sender is here.
+        // Waiting cannot fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// Changes with what is known.
+    /// Returns a receiver that is notified whenever the set of unresponsive groups changes.
     pub fn news(&self) -> watch::Receiver<Silent> {
         self.0.subscribe()
     }
@@ -67,7 +68,7 @@ impl Health {
     }
 }
 
-/// Keeps `health` true to what a worker experiences, as long as that one lives.
+/// Updates `health` from one worker's replies and probes, for as long as that worker runs.
 pub async fn watch(health: Health, backend: Backend, mut topologies: Topologies) {
     let answered = Rc::new(Notify::new());
     loop {

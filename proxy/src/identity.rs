@@ -1,4 +1,4 @@
-//! How this proxy is announced to cluster clients.
+//! Determines the address under which this proxy is announced to cluster clients.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,7 +9,7 @@ use crate::{
     options::Options,
 };
 
-/// What is announced. Where nothing is configured, that follows from where the proxy listens.
+/// Returns the announced address: the configured host and port, or by default those of the bound listener.
 pub fn of(options: &Options, bound: SocketAddr) -> LinkOptions {
     let host = match options.announce_host.as_str() {
         "" if bound.ip().is_unspecified() => "127.0.0.1".to_owned(),
@@ -24,8 +24,9 @@ pub fn of(options: &Options, bound: SocketAddr) -> LinkOptions {
     }
 }
 
-/// Warns once if the announced address leads clients on other machines to these themselves, and there are such
-/// machines. A loopback address that is configured is meant: ports of containers are published there.
+/// Logs one warning if the announced host is local (loopback or unspecified) although the cluster spans
+/// several machines. An explicitly configured loopback address is accepted, because containers publish their
+/// ports there.
 pub async fn check(options: Options, identity: LinkOptions, mut topologies: Topologies) {
     let LinkOptions { announce_host: host, announce_port: port, .. } = identity;
     let is_meant = !options.announce_host.is_empty() && !is_unspecified(&host);
@@ -38,12 +39,12 @@ pub async fn check(options: Options, identity: LinkOptions, mut topologies: Topo
         }
     }
     tracing::warn!(
-        "cluster clients are told to connect to {host}:{port}, which leads those on other machines to themselves: set \
+        "this proxy is announced as {host}:{port}, which cluster clients on other machines cannot reach: set \
          `announce_host` to a name or address of this machine"
     );
 }
 
-/// Whether a node of the cluster has an address that leads to another machine.
+/// Returns true if any storage node or live proxy has a non-local address.
 fn has_other_machines(state: &ClusterState) -> bool {
     let stores = state.stores.values().filter(|store| !store.gone);
     let stores = stores.filter_map(|store| Some(store.rpc_addr.rsplit_once(':')?.0));
@@ -51,7 +52,7 @@ fn has_other_machines(state: &ClusterState) -> bool {
     proxies.map(|proxy| proxy.announce_host.as_str()).chain(stores).any(|host| !is_local(host))
 }
 
-/// Whether every machine finds itself there.
+/// Returns true if `host` is `localhost`, a loopback address or the unspecified address.
 fn is_local(host: &str) -> bool {
     let is_loopback = || ip(host).is_some_and(|ip| ip.to_canonical().is_loopback());
     host.eq_ignore_ascii_case("localhost") || is_unspecified(host) || is_loopback()

@@ -1,24 +1,25 @@
-//! LATENCY: what took longer than `latency-monitor-threshold`, by kind of event, one sample a second.
+//! The data behind the LATENCY command: events slower than `latency-monitor-threshold`, at most one sample
+//! per event and second.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Samples of one event that are kept; as many as Redis keeps.
+/// The number of samples kept per event, as in Redis.
 const SAMPLES_MAX: usize = 160;
 
-/// One sample.
+/// The highest latency of an event within one second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
-    /// Seconds since the Unix epoch.
+    /// The time of the sample, in seconds since the Unix epoch.
     pub time_s: u64,
     pub latency_ms: u64,
 }
 
-/// Samples of one kind of event.
+/// The latency history of one event, such as `command`.
 #[derive(Debug, Default)]
 pub struct Series {
-    /// Oldest first.
+    /// The most recent samples, oldest first.
     samples: VecDeque<Sample>,
-    /// Of all, those that are not kept included.
+    /// The highest latency ever recorded in milliseconds, including samples that were dropped since.
     pub worst_ms: u64,
 }
 
@@ -36,7 +37,7 @@ impl Series {
         }
     }
 
-    /// Oldest first; never empty.
+    /// Returns the samples, oldest first. There is always at least one.
     pub fn samples(&self) -> impl DoubleEndedIterator<Item = Sample> + ExactSizeIterator + '_ {
         self.samples.iter().copied()
     }
@@ -46,7 +47,7 @@ impl Series {
     }
 }
 
-/// The kinds of events there were, each with its samples.
+/// The latency histories of all recorded events, by event name.
 #[derive(Debug, Default)]
 pub struct Latency(BTreeMap<&'static str, Series>);
 
@@ -55,7 +56,7 @@ impl Latency {
         self.0.entry(event).or_default().push(sample);
     }
 
-    /// Of one event, in any case.
+    /// Returns the history of one event; the name is compared case-insensitively.
     pub fn series(&self, event: &[u8]) -> Option<&Series> {
         self.0.iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(event)).map(|(_, series)| series)
     }
@@ -64,7 +65,8 @@ impl Latency {
         self.0.iter().map(|(name, series)| (*name, series))
     }
 
-    /// Forgets the named events, or all if none is named; how many there were.
+    /// Deletes the history of the named events, or of all if none is named. Returns the number of events
+    /// deleted.
     pub fn reset(&mut self, events: &[&[u8]]) -> usize {
         let before = self.0.len();
         let is_named = |name: &str| events.iter().any(|event| event.eq_ignore_ascii_case(name.as_bytes()));

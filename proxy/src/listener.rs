@@ -1,4 +1,5 @@
-//! Accepts clients for one worker: limits and protected mode come before anything is read.
+//! Accepts client connections for one worker. `maxclients` and protected mode are enforced before anything is
+//! read.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -14,7 +15,7 @@ use crate::{
 };
 
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
-/// How long a client that is turned away has to take the reason.
+/// The timeout for writing the error to a rejected client.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
@@ -24,7 +25,7 @@ const PROTECTED: &str = "-DENIED Miraft is running in protected mode because pro
     CONFIG SET from the same machine), or turn protected mode off (protected_mode = false in the configuration, \
     or CONFIG SET protected-mode no from the same machine).\r\n";
 
-/// Accepts until `stop`.
+/// Accepts clients on `listener` until `stop` is cancelled.
 pub async fn accept(
     worker: Rc<Worker>,
     mut listener: Box<dyn Listener>,
@@ -70,7 +71,7 @@ fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, side: Side
     });
 }
 
-/// Takes the client off the list, however its task ends.
+/// A guard that removes a client from the registry when its task ends, even by a panic.
 struct Leave {
     worker: Rc<Worker>,
     id: u64,
@@ -84,7 +85,7 @@ impl Drop for Leave {
 
 fn turn_away(mut io: BoxIo, text: &'static str) {
     spawn_local(async move {
-        // It may be gone already; there is nobody else to tell.
+        // Ignore a failed write: the client may have disconnected already.
         let _ = timeout(REFUSAL_TIMEOUT, io.write_all(text.as_bytes())).await;
     });
 }

@@ -1,4 +1,4 @@
-//! `miraft-proxy`: see the library.
+//! The `miraft-proxy` binary: runs the library's server with jemalloc as the allocator.
 
 use std::process::ExitCode;
 

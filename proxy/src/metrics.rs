@@ -1,4 +1,4 @@
-//! The proxy's figures for Prometheus, read when scraped.
+//! The proxy's Prometheus metrics, which are read from its counters at each scrape.
 
 use std::{
     fmt,
@@ -20,7 +20,7 @@ use crate::{
     stats::{self, Total},
 };
 
-/// See the module's documentation.
+/// The Prometheus collector that exports the proxy's counters.
 pub struct ProxyMetrics(Arc<Shared>);
 
 impl ProxyMetrics {
@@ -48,7 +48,7 @@ const COUNTERS: [Counter; 6] = [
 
 type OfCommand = (&'static str, &'static str, fn(&Total) -> f64);
 
-/// By command.
+/// The metrics that are labelled by command name.
 const OF_COMMANDS: [OfCommand; 4] = [
     ("miraft_proxy_command_calls", "Commands executed", |total| total.calls as f64),
     ("miraft_proxy_command_seconds", "Time from reading commands to their replies", |total| {

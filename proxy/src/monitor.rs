@@ -1,4 +1,4 @@
-//! MONITOR: clients that see every command, and the lines that they are shown.
+//! MONITOR: keeps the list of monitoring clients and formats the lines that they receive.
 
 use std::{
     fmt::Display,
@@ -12,17 +12,17 @@ use parking_lot::Mutex;
 
 use crate::{clients::ClientInfo, redact};
 
-/// A client that takes no lines is closed at so many bytes.
+/// The number of undelivered bytes above which a monitoring client is disconnected.
 const LINES_BYTES_MAX: usize = 64 << 20;
 
-/// Clients that see every command.
+/// The clients of this process that run MONITOR.
 #[derive(Default)]
 pub struct Monitors {
     count: AtomicU64,
     monitors: Mutex<Vec<Arc<Monitor>>>,
 }
 
-/// One of them, with the lines that its task has not taken yet.
+/// One monitoring client, with the lines that its connection task has not fetched yet.
 pub struct Monitor {
     client: Arc<ClientInfo>,
     lines: Mutex<Vec<u8>>,
@@ -66,8 +66,8 @@ impl Monitors {
     }
 }
 
-/// `+<seconds>.<micros> [<db> <caller>] "name" "argument" …`; secrets are not shown. `caller` is the address
-/// of a client, or `lua`.
+/// Formats a MONITOR line, with secrets redacted: `+<seconds>.<micros> [<db> <caller>] "name" "argument" …`.
+/// `caller` is a client's address or `lua`.
 pub fn line(time_ms: u64, db: u8, caller: &dyn Display, argv: &[&[u8]]) -> Vec<u8> {
     let seconds = time_ms / 1000;
     let micros = time_ms % 1000 * 1000;
@@ -80,7 +80,7 @@ pub fn line(time_ms: u64, db: u8, caller: &dyn Display, argv: &[&[u8]]) -> Vec<u
     out
 }
 
-/// As Redis quotes (`sdscatrepr`).
+/// Appends `text` in double quotes, escaped like Redis's `sdscatrepr`.
 fn quote(text: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
     for &byte in text {

@@ -1,4 +1,5 @@
-//! What storage nodes tell beside replies: what scripts published and called, and that one runs.
+//! Handles what storage nodes report about scripts in addition to replies: published messages, called
+//! commands, ACL denials and long run times.
 
 use std::sync::Arc;
 
@@ -16,10 +17,10 @@ use crate::{
     shared::Shared,
 };
 
-/// For one worker.
+/// Applies the script reports that arrive on one worker's backend.
 pub struct Listener {
     pub shared: Arc<Shared>,
-    /// Of the worker.
+    /// The index of the worker.
     pub number: usize,
 }
 
@@ -27,7 +28,7 @@ impl Listener {
     fn publish(&self, Publication { shard, channel, payload }: Publication) {
         let kind = if shard { Kind::Shard } else { Kind::Channel };
         let topic = Topic::new(kind, &channel);
-        // The script has been told how many it reaches.
+        // The script already has its receiver count, so the result is not needed.
         drop(self.shared.pubsub.publish_once(self.shared.now_ms(), topic, payload));
     }
 
@@ -60,7 +61,7 @@ impl Notices for Listener {
     }
 
     fn aside(&self, aside: Aside) {
-        // Whoever was refused something is told to `denied`.
+        // ACL denials are reported separately, through `denied`.
         let Aside { published, called, errors, shown, denied: _ } = aside;
         self.show(&shown);
         published.into_iter().for_each(|message| self.publish(message));

@@ -1,69 +1,73 @@
-//! Options of a proxy process.
+//! The configuration options of a proxy process.
 
 use daemon::meta_client;
 use serde::{Deserialize, Serialize};
 
-/// What cluster clients are told when they ask a proxy that is not the announced master of a slot.
+/// The policy for a cluster client that sends a command to a proxy that is not the announced master of the
+/// slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Moved {
-    /// The answer: every proxy serves every slot.
+    /// Execute the command anyway: every proxy serves every slot.
     Never,
-    /// Where to go, as Redis does, so that clients spread their load.
+    /// Reply with MOVED, as Redis does, so that clients spread their load over the proxies.
     Always,
 }
 
 daemon::options! {
     /// Configuration of `miraft-proxy`.
     pub struct Options("miraft-proxy", "proxy", check = check) {
-        /// host:port of the cluster listener (this proxy as one node of a Redis Cluster); port 0
-        /// picks a free one.
+        /// host:port of the cluster listener, on which this proxy acts as a Redis Cluster node. Port 0 picks
+        /// a free port.
         pub listen: String = "127.0.0.1:6379".to_owned(),
-        /// host:port of the plain listener (the whole keyspace as one Redis with 16 databases); off
-        /// when absent. Clients that know nothing of clusters hear all keyspace events only there.
+        /// host:port of the plain listener, on which this proxy acts as one standalone Redis with 16
+        /// databases. Off if unset. Non-cluster clients receive all keyspace events only on this listener.
         pub plain_listen: Option<String> = None,
-        /// Host that cluster clients are told to connect to; empty: the bound address.
+        /// Host announced to cluster clients. Empty: the address that `listen` is bound to.
         pub announce_host: String = String::new(),
-        /// Port that cluster clients are told to connect to; 0: the bound one.
+        /// Port announced to cluster clients. 0: the port that `listen` is bound to.
         pub announce_port: u16 = 0,
-        /// Host name announced beside the address; may be empty.
+        /// Host name announced to cluster clients in addition to the address. May be empty.
         pub announce_hostname: String = String::new(),
-        /// Redirect cluster clients to the announced master of a slot: never (every proxy serves all
-        /// slots) or always (as Redis does).
+        /// Redirection of cluster clients to the announced master of a slot: never (every proxy serves all
+        /// slots) or always (as in Redis).
         pub moved: Moved = Moved::Never,
-        /// Meta nodes, host:port each.
+        /// Addresses of the meta nodes, each as host:port.
         pub meta: Vec<String> = vec!["127.0.0.1:7300".to_owned()],
-        /// host:port for health and metrics; off when absent.
+        /// host:port of the HTTP server for health checks and metrics. Off if unset.
         pub http_listen: Option<String> = None,
-        /// Threads that serve clients.
+        /// Number of threads that serve clients.
         pub workers: usize = 1,
-        /// Password of the default user until the cluster has users of its own; empty: none is asked for.
+        /// Password of the default user, until the cluster stores its own users. Empty: no password is
+        /// required.
         pub requirepass: String = String::new(),
-        /// File with users, as Redis's ACL file: the first users of the cluster, and what ACL LOAD reads and ACL
-        /// SAVE writes. Both are refused when absent.
+        /// Path of an ACL file in Redis's format. It provides the cluster's first users; ACL LOAD reads it
+        /// and ACL SAVE writes it. If unset, both commands are refused.
         pub aclfile: Option<String> = None,
-        /// Without a password, refuse clients of other machines.
+        /// Refuse clients from other machines while the default user has no password.
         pub protected_mode: bool = true,
-        /// Clients at the same time.
+        /// Maximum number of connected clients.
         pub maxclients: u32 = 10_000,
-        /// Close a client that is idle for so many seconds; 0: never.
+        /// Close a client after this many idle seconds. 0: never.
         pub timeout_s: u32 = 0,
-        /// Longest argument of a command, bytes.
+        /// Maximum length of a command argument, in bytes.
         pub proto_max_bulk_bytes: usize = resp::request::BULK_BYTES_MAX,
-        /// Most bytes a client may have sent without completing a command.
+        /// Maximum number of bytes that a client may send without completing a command.
         pub query_buffer_bytes: usize = 1 << 30,
-        /// Most bytes of replies that wait for one client to read them; past it the client is closed.
+        /// Maximum number of unsent reply bytes per client. A client that exceeds it is closed.
         pub output_buffer_bytes: usize = 1 << 30,
-        /// Commands of one client under way at the same time; more are left unread.
+        /// Maximum number of commands in flight per client. Further commands stay unread until replies
+        /// arrive.
         pub pipeline_depth: usize = 4096,
-        /// How long a command may wait for the leader of its group, ms.
+        /// Maximum time that a command waits for the leader of its group, in milliseconds.
         pub deadline_ms: u64 = 10_000,
-        /// Commands slower than this enter the slow log, µs; negative: none.
+        /// Commands slower than this many microseconds enter the slow log. Negative: the slow log is off.
         pub slowlog_slower_us: i64 = 10_000,
-        /// Entries kept in the slow log.
+        /// Maximum number of entries in the slow log.
         pub slowlog_len: usize = 128,
-        /// File in which CONFIG REWRITE keeps what CONFIG SET changed; read at the start, over all
-        /// other configuration. When absent, CONFIG REWRITE is refused if a setting with an effect was changed.
+        /// Path of the file in which CONFIG REWRITE saves the changes made by CONFIG SET. It is read at
+        /// start-up and overrides all other configuration. If unset, CONFIG REWRITE is refused once a setting
+        /// with an effect has been changed.
         pub settings_file: Option<String> = None,
     }
 }

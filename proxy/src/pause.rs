@@ -1,27 +1,27 @@
-//! CLIENT PAUSE: until when which commands are held back.
+//! CLIENT PAUSE: stores the current pause and decides which commands it holds back.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use commands::{Id, Spec, flags::flag};
 
-/// Which commands CLIENT PAUSE holds back.
+/// The kind of commands that CLIENT PAUSE holds back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Paused {
     Writes,
     All,
 }
 
-/// CLIENT PAUSE: until when, and what.
+/// The process-wide state of CLIENT PAUSE: its end time and its mode.
 #[derive(Debug, Default)]
 pub struct Pause {
-    /// Milliseconds since the start; 0: no pause.
+    /// The end of the pause in milliseconds since the process started; 0 if there is no pause.
     until_ms: AtomicU64,
-    /// 1: everything.
+    /// 1 if the pause holds back all commands, 0 if only writes.
     all: AtomicU64,
 }
 
 impl Pause {
-    /// A pause that is on does not become shorter, nor hold back less.
+    /// Starts a pause. An active pause is never shortened, nor reduced from all commands to writes.
     pub fn begin(&self, now_ms: u64, until_ms: u64, what: Paused) {
         let before_ms = self.until_ms.load(Relaxed);
         let is_on = now_ms < before_ms;
@@ -34,7 +34,7 @@ impl Pause {
         self.until_ms.store(0, Relaxed);
     }
 
-    /// When the pause ends that holds back a command now; `None`: it may run.
+    /// Returns the end time of the pause if it holds a command back now, or `None` if the command may run.
     pub fn holds(&self, writes: impl FnOnce() -> bool, now_ms: impl FnOnce() -> u64) -> Option<u64> {
         let until_ms = self.until_ms.load(Relaxed);
         if until_ms == 0 || now_ms() >= until_ms {
@@ -43,23 +43,23 @@ impl Pause {
         (self.holds_all() || writes()).then_some(until_ms)
     }
 
-    /// The pause that is on, or was last, is not of writes alone.
+    /// Returns true if the current or most recent pause applies to all commands, not only to writes.
     pub fn holds_all(&self) -> bool {
         self.all.load(Relaxed) == 1
     }
 }
 
-/// Whether CLIENT PAUSE WRITE holds the command back: it writes, or tells others something.
+/// Returns true if CLIENT PAUSE WRITE holds the command back, because it may write or publishes a message.
 pub fn replicates(spec: &Spec, args: &[&[u8]]) -> bool {
     match spec.id {
         Id::Publish | Id::Spublish => true,
-        // For EVALSHA and FCALL see `promises`.
+        // The flags of EVALSHA and FCALL are not in the arguments; they are fetched from the storage nodes.
         Id::Eval => !args.first().is_some_and(|script| promises_no_writes(script)),
         _ => spec.is_write() || spec.flags.has(flag::WRITE),
     }
 }
 
-/// The first line of the script says so: `#!lua flags=no-writes`.
+/// Returns true if the script's first line declares it read-only: `#!lua flags=no-writes`.
 pub fn promises_no_writes(script: &[u8]) -> bool {
     let line = script.split(|&byte| byte == b'\n').next().unwrap_or_default();
     let mut words = line.split(|&byte| byte == b' ');

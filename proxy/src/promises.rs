@@ -1,5 +1,4 @@
-//! What is called by a name and not seen here: whether the script of EVALSHA or the function of FCALL
-//! promises not to write is known to the storage nodes, and CLIENT PAUSE WRITE has to ask them.
+//! Asks storage nodes whether the script behind EVALSHA or FCALL is read-only, for CLIENT PAUSE WRITE.
 
 use bytes::Bytes;
 use commands::{Id, Spec};
@@ -12,7 +11,7 @@ use crate::{
     scripts::{ask_scripts, digest},
 };
 
-/// The flag of functions that do not write.
+/// The flag that marks a function as read-only.
 const NO_WRITES: &[u8] = b"no-writes";
 
 pub enum Called {
@@ -21,7 +20,7 @@ pub enum Called {
 }
 
 impl Called {
-    /// What the command calls, if its name is all that is known here.
+    /// Returns the script digest of an EVALSHA or the function name of an FCALL; `None` for other commands.
     pub fn by(spec: &Spec, args: &[&[u8]]) -> Option<Self> {
         match (spec.id, args.first()) {
             (Id::Evalsha, Some(name)) => digest(name).map(Self::Script),
@@ -30,7 +29,8 @@ impl Called {
         }
     }
 
-    /// Whether it promises that it does not write. What nobody knows promises nothing.
+    /// Returns true if the script or function has the `no-writes` flag; false if it lacks the flag or is
+    /// unknown.
     pub async fn promises_no_writes(self, backend: &dyn Submit, asker: Asker) -> bool {
         let asker = Asker { protocol: Protocol::Resp2, db: 0, ..asker };
         match self {
@@ -52,7 +52,8 @@ async fn script_promises(backend: &dyn Submit, asker: Asker, digest: &Bytes) -> 
     false
 }
 
-/// Every group has all libraries.
+/// Returns true if the function `name` has the `no-writes` flag. Asks only one group, because every group has
+/// all libraries.
 async fn function_promises(backend: &dyn Submit, asker: Asker, name: &[u8]) -> bool {
     let Some(group) = backend.groups().first().copied() else { return false };
     let listing = vec![Bytes::from_static(b"LIST")];
@@ -63,7 +64,8 @@ async fn function_promises(backend: &dyn Submit, asker: Asker, name: &[u8]) -> b
     named.next().is_some_and(|function| field(function, b"flags").any(|flag| is_text(flag, NO_WRITES)))
 }
 
-/// A field of a map that is written as an array: what it lists, or itself.
+/// Looks `name` up in a RESP2 map (a flat array of pairs). Yields the elements of the value if it is an
+/// array, otherwise the value itself.
 fn field<'a>(map: &'a Reply, name: &'static [u8]) -> impl Iterator<Item = &'a Reply> {
     let pairs = items(map).chunks_exact(2);
     let found = pairs.filter(move |pair| is_text(&pair[0], name)).map(|pair| &pair[1]);

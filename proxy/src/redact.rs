@@ -1,18 +1,18 @@
-//! What must not be shown of a command, to whoever watches (MONITOR) or looks back (SLOWLOG).
+//! Hides passwords in commands before MONITOR or SLOWLOG shows them.
 
-/// Shown instead of a secret.
+/// The text that replaces a secret argument.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// Parameters of CONFIG SET whose values are secret.
+/// The CONFIG SET parameters whose values are secret.
 const SECRET_PARAMETERS: [&str; 3] = ["requirepass", "masterauth", "masteruser"];
 
-/// The words of a command, its name first, as they may be shown.
+/// Returns a command's words (name first) with each secret replaced by [`REDACTED`].
 pub fn shown<'a>(argv: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let is_secret = secrets(argv);
     argv.iter().enumerate().map(|(at, word)| if is_secret(at) { REDACTED } else { word }).collect()
 }
 
-/// Which words are secret.
+/// Returns a predicate that is true for the index of each secret word in `argv`.
 fn secrets<'a>(argv: &'a [&'a [u8]]) -> impl Fn(usize) -> bool + 'a {
     let is =
         move |at: usize, word: &str| argv.get(at).is_some_and(|a| a.eq_ignore_ascii_case(word.as_bytes()));
@@ -25,7 +25,7 @@ fn secrets<'a>(argv: &'a [&'a [u8]]) -> impl Fn(usize) -> bool + 'a {
     } else if is(0, "acl") && (is(1, "setuser") || is(1, "dryrun")) {
         2..end
     } else if is(0, "migrate") {
-        // Other options are single words.
+        // MIGRATE's other options take no value, so a value cannot be mistaken for one of these keywords.
         let option = (6..end).find(|&at| is(at, "auth") || is(at, "auth2") || is(at, "keys"));
         let words = |at| if is(at, "keys") { 0 } else { 1 + usize::from(is(at, "auth2")) };
         option.map_or(end..end, |at| at + 1..at + 1 + words(at))

@@ -1,5 +1,4 @@
-//! What a client's user may do, on the way of each command; and the account that is kept of what it may
-//! not.
+//! Checks each command against the ACL rules of the client's user, and records denials for ACL LOG and INFO.
 
 use std::sync::Arc;
 
@@ -19,11 +18,13 @@ use crate::{
 };
 
 impl Front {
-    /// Follows the users in force: one that is gone takes its clients along.
+    /// Applies changes of the ACL users to this client. Closes the connection if its user was deleted or its
+    /// access revoked.
     pub fn follow_users(&mut self) {
         let shared = &self.conn.worker.shared;
         let (info, access) = (&self.conn.info, &mut self.session.access);
-        // In this order: while this proxy is not cut off, the users that it knows next are the newest.
+        // Check the link before refreshing the users: if the proxy is in contact with meta now, the users
+        // read next are current.
         let ends_doubt = info.is_doubtful() && !self.conn.worker.cluster.is_cut_off();
         let before = match access.refresh(&shared.accounts) {
             Ok(None) if ends_doubt => return info.set_doubtful(false),
@@ -35,27 +36,30 @@ impl Front {
             }
         };
         let now = access.account().clone();
-        // It may have logged in or subscribed while the others were looked through.
+        // The client may have logged in or subscribed while the user update was checking all clients, so
+        // repeat those checks here.
         self.session.closing |= info.is_doubtful() && accounts::has_lost_entrance(&before, &now)
             || accounts::is_overheard(shared, info, &before, &now);
         info.set_account(now);
     }
 
-    /// Until meta is heard, nobody knows who should have given a password. Commands on keys wait until then; what
-    /// the proxy does itself is refused, where it concerns others than the client.
+    /// Refuses local admin, write and Pub/Sub commands with LOADING until meta has sent the users, because it
+    /// is unknown until then whether a password is required. Commands on keys wait for the topology instead.
     pub fn check_users_are_known(&self, spec: &Spec) -> Result<(), Reply> {
         let concerns_others = spec.flags.has(flag::ADMIN | flag::WRITE | flag::PUBSUB);
         if !concerns_others || !matches!(spec.kind, Kind::Local(_)) {
             return Ok(());
         }
-        // In this order: once users are known, those are closed who have to be.
+        // Check in this order: by the time the users are known, clients that lack a required password have
+        // been killed.
         match self.conn.worker.shared.accounts.are_known() && !self.conn.info.is_killed() {
             true => Ok(()),
             false => Err(Reply::error("LOADING Miraft has not heard from its meta service yet")),
         }
     }
 
-    /// Refuses what the client's user may not do. To be asked where access is restricted.
+    /// Returns NOAUTH or NOPERM if the client's user may not run the command. Needed only for restricted
+    /// clients.
     pub fn check_rights(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         let denial = match self.session.access.check(spec, args) {
             Ok(()) => return Ok(()),
@@ -67,7 +71,8 @@ impl Front {
         Err(self.denied(denial, context, spec, args))
     }
 
-    /// Whether a command that was queued is not allowed any more; then its reply.
+    /// Checks a queued command again at EXEC; returns its NOPERM error if the user has lost the permission
+    /// since.
     pub fn recheck_rights(&self, spec: &Spec, args: &[&[u8]]) -> Option<Reply> {
         let Err(Refusal::Denied(denial)) = self.session.access.check(spec, args) else { return None };
         self.denied(denial, Context::Multi, spec, args);
@@ -85,14 +90,15 @@ impl Front {
         )))
     }
 
-    /// What the group has to know of the user to run a script; `None`: the user may do everything.
+    /// Returns the encoded ACL rules that a storage node needs to run a script as this user; `None` if the
+    /// user is unrestricted or the command is no script.
     pub fn script_rights(&self, spec: &Spec) -> Option<Bytes> {
         let runs = matches!(spec.group_command(), Some(GroupCommand::Script(_)));
         let access = &self.session.access;
         (runs && access.is_restricted).then(|| access.account().for_scripts())
     }
 
-    /// Keeps account of what is denied, and answers the error.
+    /// Records a denial for ACL LOG and returns the NOPERM error.
     pub fn denied(&self, denial: Denial, context: Context, spec: &Spec, args: &[&[u8]]) -> Reply {
         let account = self.session.access.account();
         let shared = &self.conn.worker.shared;
@@ -101,17 +107,18 @@ impl Front {
     }
 }
 
-/// Whether a client may change something for the whole cluster. When its command came, this proxy may have been
-/// cut off from meta, and not have known that the user had lost the right to it.
+/// Re-checks a client's permission against up-to-date users before a cluster-wide change. When the command
+/// arrived, this proxy may have been cut off from meta and unaware that the permission was revoked.
 pub async fn confirm(conn: &Connection, spec: &Spec) -> Result<(), Reply> {
     conn.worker.cluster.sure_before_change().await?;
     still_may(&conn.worker.shared, &conn.info, spec)
 }
 
-/// Whether a client may execute a command, which names no keys, by the users that are in force now.
+/// Checks that the client may run a command without keys according to the current users.
 pub fn still_may(shared: &Shared, client: &ClientInfo, spec: &Spec) -> Result<(), Reply> {
     let table = shared.accounts.table();
-    // One that is closed came when nobody knew yet that it should give a password, or gave one of before.
+    // A killed client connected before it was known that a password is required, or logged in with an
+    // outdated password.
     let account = table.of_account(&client.account()).filter(|_| !client.is_killed());
     let account = account.ok_or_else(|| Reply::error("NOAUTH Authentication required."))?;
     let args = [spec.name().as_bytes()];
@@ -121,7 +128,7 @@ pub fn still_may(shared: &Shared, client: &ClientInfo, spec: &Spec) -> Result<()
     })
 }
 
-/// The reply of a command that was waiting when its user lost the right to it.
+/// Records the denial and returns the NOPERM error for a blocked command whose user has lost the permission.
 pub fn denied_while_waiting(conn: &Connection, denial: Denial, question: &Question) -> Reply {
     let args: Vec<&[u8]> = question.args.iter().map(|arg| &arg[..]).collect();
     let (account, shared) = (conn.info.account(), &conn.worker.shared);
@@ -130,7 +137,7 @@ pub fn denied_while_waiting(conn: &Connection, denial: Denial, question: &Questi
     denial_reply(&account, denial, question.spec)
 }
 
-/// Keeps account of what was denied.
+/// Records a denial in ACL LOG and the denial counters, if it is of a kind that Redis logs.
 pub fn note_denial(
     shared: &Shared,
     client: &ClientInfo,
@@ -143,7 +150,7 @@ pub fn note_denial(
     }
 }
 
-/// Keeps account of a refusal.
+/// Adds an entry to ACL LOG and increments the denial counter for `reason`.
 pub fn note(
     shared: &Shared,
     client: &ClientInfo,

@@ -1,5 +1,5 @@
-//! Scripts that keep groups from their other commands, as storage nodes tell. Past `busy-reply-threshold`
-//! clients are answered BUSY instead of being kept waiting.
+//! Tracks the long-running scripts that storage nodes report. Once a script has run for
+//! `busy-reply-threshold`, clients get BUSY instead of waiting for its group.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use proto::v1::RunningScript;
 use topology::GroupId;
 
-/// Storage nodes tell again and again; of one that does not, nothing is known any more.
+/// The time in milliseconds after which a script is forgotten if its storage node stops repeating the report.
 const SILENT_MS: u64 = 1500;
 
 #[derive(Debug)]
@@ -21,17 +21,17 @@ struct Script {
     is_function: bool,
 }
 
-/// Those that this process knows of.
+/// The long-running scripts known to this process, at most one per group.
 #[derive(Debug, Default)]
 pub struct Running {
-    /// There may be some: all that most commands look at.
+    /// True if `scripts` may be non-empty. Lets most commands skip the lock.
     any: AtomicBool,
-    /// Held for moments.
+    /// The running script of each group. The lock is held only briefly.
     scripts: Mutex<BTreeMap<GroupId, Script>>,
 }
 
 impl Running {
-    /// What a storage node tells.
+    /// Records a storage node's report that a script is running or has finished.
     pub fn note(&self, now_ms: u64, told: &RunningScript) {
         let mut scripts = self.scripts.lock();
         let group = GroupId(told.group);
@@ -49,7 +49,8 @@ impl Running {
         self.any.load(Relaxed)
     }
 
-    /// Why a command has to be refused, if a script of a group that it `concerns` runs for so long.
+    /// Returns the BUSY error if a script has run for at least `limit_ms` in a group for which `concerns` is
+    /// true.
     pub fn refusal(
         &self,
         now_ms: u64,

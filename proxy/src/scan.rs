@@ -1,9 +1,9 @@
-//! SCAN over all slots that a client sees, one run of slots of one group at a time.
+//! Runs SCAN over all slots that a client sees, one range of consecutive slots of one group at a time.
 //!
-//! A cursor is `slot << 39 | position inside the slot`: 53 bits, for many clients hold it as a double. The
-//! command that a storage node executes has the end of its run as an additional argument; when the run
-//! is done and not enough was found, the next one is asked, and else the cursor for the client points to its
-//! start.
+//! A cursor is `slot << 39 | position inside the slot`. It has 53 bits, because many clients store it as a
+//! double. The storage node gets the end of the range as an additional argument. When a range is exhausted
+//! and fewer than COUNT elements were found, the proxy scans the next range; otherwise it returns a cursor to
+//! the start of that range.
 
 use std::rc::Rc;
 
@@ -18,12 +18,13 @@ use crate::{
     scope::{Run, Scope},
 };
 
-/// Runs that one call looks through at most, while it has not found enough.
+/// The maximum number of slot ranges that one SCAN call visits.
 const RUNS_MAX: usize = 16;
 const COUNT_DEFAULT: usize = 10;
 const SLOT_SHIFT: u32 = 39;
 
-/// Where a scan goes on: the cursor to send, and the run it lies in; `None`: nothing is left.
+/// Returns the cursor to send and the slot range that contains it, skipping slots outside `scope`; `None` if
+/// the scan is complete.
 fn place(cursor: u64, backend: &dyn Submit, scope: &Scope) -> Option<(u64, Run)> {
     let slot = u16::try_from(cursor >> SLOT_SHIFT).ok()?;
     let run = scope.runs(backend, slot).next()?;
@@ -32,14 +33,15 @@ fn place(cursor: u64, backend: &dyn Submit, scope: &Scope) -> Option<(u64, Run)>
     Some((cursor, run))
 }
 
-/// How many elements a client asks for, of the options that it named; wrong ones are refused by the group.
+/// Returns the COUNT option of a scan, or the default of 10. Invalid options are left for the storage node to
+/// reject.
 fn wanted(options: &[&[u8]]) -> usize {
     let mut counts = options.windows(2).rev().filter(|pair| pair[0].eq_ignore_ascii_case(b"COUNT"));
     let number = |pair: &[&[u8]]| std::str::from_utf8(pair[1]).ok()?.parse().ok();
     counts.find_map(number).unwrap_or(COUNT_DEFAULT)
 }
 
-/// SCAN from a cursor on, with these options; the first run is asked now.
+/// Starts SCAN at `cursor` and returns a future for its reply. The first request is sent immediately.
 pub fn keys(
     backend: Rc<dyn Submit>,
     asker: Asker,
@@ -51,7 +53,7 @@ pub fn keys(
     Walk::new(backend, asker, scope, Id::Scan.spec(), options, place).begin(cursor)
 }
 
-/// Looks through one run after the other, until enough is found.
+/// One SCAN or HSCAN call, which visits slot ranges in turn until it has found COUNT elements.
 pub struct Walk<P> {
     backend: Rc<dyn Submit>,
     asker: Asker,
@@ -63,7 +65,8 @@ pub struct Walk<P> {
 }
 
 impl<P: Fn(Bytes, Run) -> Vec<Bytes>> Walk<P> {
-    /// Groups are told with `spec` what `place` says of a cursor and the run it lies in, and the options.
+    /// Creates a scan that sends the command `spec` to each range. Its arguments are what `place` returns for
+    /// the cursor and range, followed by `options`.
     pub fn new(
         backend: Rc<dyn Submit>,
         asker: Asker,
@@ -77,7 +80,7 @@ impl<P: Fn(Bytes, Run) -> Vec<Bytes>> Walk<P> {
         Self { backend, asker, scope, spec, place, options, wanted }
     }
 
-    /// Asks the first run now.
+    /// Sends the first request immediately and returns a future for the client's reply.
     pub fn begin(self, cursor: u64) -> impl Future<Output = Reply> {
         let first = place(cursor, &*self.backend, &self.scope);
         let first = first.map(|(cursor, run)| (run, self.ask(cursor, run)));
@@ -94,7 +97,8 @@ impl<P: Fn(Bytes, Run) -> Vec<Bytes>> Walk<P> {
         let mut args = (self.place)(cursor.to_string().into(), run);
         args.extend(self.options.iter().cloned());
         let question = Question::new(asker, Target::Slot(run.first), spec, args);
-        // The client's own, also where another command stands for what it sent.
+        // Pass the client's flags explicitly, because an internal command may stand in for the client's
+        // command.
         ask_this(&*self.backend, &question, asker.flags)
     }
 
@@ -111,7 +115,7 @@ impl<P: Fn(Bytes, Run) -> Vec<Bytes>> Walk<P> {
                 }
                 Ok((None, refusal)) if is_first => return Reply::Raw(refusal),
                 Err(error) if is_first => return error.into(),
-                // What was found is not lost: the next call tells the error.
+                // Return the elements found so far; the client's next call will get the error.
                 Ok(_) | Err(_) => return page(start(run), found),
             }
             let Some(next) = self.scope.runs(&*self.backend, run.end).next() else {
@@ -139,7 +143,7 @@ fn page(cursor: Bytes, found: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::Bulk(cursor), Reply::Array(found)])
 }
 
-/// Cursor and elements of a reply; `None`: it is an error.
+/// Parses a SCAN reply into its cursor and elements; returns `None` for an error reply.
 fn page_of(reply: &Bytes, protocol: Protocol) -> Option<(Bytes, Vec<Reply>)> {
     let (Reply::Array(parts), _) = resp::parse(reply, protocol).ok()?? else { return None };
     match <[Reply; 2]>::try_from(parts) {
@@ -160,7 +164,8 @@ mod tests {
         clients::Side,
     };
 
-    /// Groups 1 and 2 take turns every 1000 slots; nobody serves those from 16000 on.
+    /// A fake backend in which groups 1 and 2 alternate every 1000 slots, and slots from 16000 on are
+    /// unserved.
     struct Turns;
 
     impl Submit for Turns {
@@ -193,7 +198,8 @@ mod tests {
         assert_eq!(place(5, &Turns, &some), Some((1900 << 39, run(1900, 2000))));
     }
 
-    /// Serves like [`Turns`]; answers one after the other, and remembers in which slot each question began.
+    /// A fake backend with the slot map of [`Turns`] that returns scripted replies in order and records the
+    /// first slot of each request.
     struct Script {
         answers: RefCell<Vec<&'static str>>,
         asked: RefCell<Vec<u16>>,
@@ -219,7 +225,8 @@ mod tests {
         }
     }
 
-    /// The reply to a SCAN of three at a time, and the runs that were asked.
+    /// Runs `SCAN 0 COUNT 3` against scripted replies; returns the reply and the first slot of each range
+    /// requested.
     async fn scanned(answers: &[&'static str]) -> (Reply, Vec<u16>) {
         let script = Rc::new(Script { answers: answers.to_vec().into(), asked: RefCell::default() });
         let asker =
@@ -239,7 +246,7 @@ mod tests {
     #[tokio::test]
     async fn a_scan_goes_on_until_it_has_found_enough() {
         assert_eq!(scanned(&[ONE, NONE, ONE, ONE]).await, (found(4000 << 39, 3), vec![0, 1000, 2000, 3000]));
-        // A run that is not done, and the last one.
+        // The scan also stops in an unfinished range, and after the last range.
         let more = "*2\r\n$2\r\n77\r\n*1\r\n$1\r\nk\r\n";
         assert_eq!(scanned(&[ONE, more]).await, (found(77, 2), vec![0, 1000]));
         let (reply, asked) = scanned(&[NONE; 16]).await;

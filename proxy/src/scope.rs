@@ -1,7 +1,8 @@
-//! Which part of the keyspace a client's commands on whole databases concern. Behind the plain listener there
-//! seems to be one server, with all keys. A node of the announced cluster has those of its slots, which may be
-//! parts of groups: SCAN and KEYS name the slots that they mean, and for all others the batch does
-//! ([`Outgoing::announced`](crate::backend_api::Outgoing)).
+//! Determines which slots a client's whole-database commands (DBSIZE, KEYS, FLUSHDB …) cover.
+//!
+//! On the plain listener they cover all slots. On the cluster listener they cover the slots that this proxy
+//! announces, which may be only part of a group. SCAN and KEYS pass their slots as arguments; for other
+//! commands the batch carries them ([`Outgoing::announced`](crate::backend_api::Outgoing)).
 
 use std::sync::Arc;
 
@@ -10,23 +11,24 @@ use topology::{GroupId, Slot, SlotSet};
 
 use crate::{backend_api::Submit, clients::Side, execute::ArgVec};
 
-/// Slots that one command like KEYS looks through at most: others have their turn only between two commands.
+/// The maximum number of slots that one KEYS request scans, so that other commands can run between the
+/// requests.
 const PIECE_SLOTS: u16 = 256;
 
-/// Slots, and so their keys.
+/// The set of slots that a whole-database command covers.
 #[derive(Debug, Clone)]
 pub struct Scope(Arc<SlotSet>);
 
-/// Neighbouring slots whose keys are in one group.
+/// A range of consecutive slots that are served by the same group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
     pub group: GroupId,
     pub first: Slot,
-    /// One past the last.
+    /// The end of the range: one past its last slot.
     pub end: u16,
 }
 
-/// A part of a command that concerns several groups: whom to ask, and what to say behind the client's arguments.
+/// One request of a broadcast command: the target group, and extra arguments to append to the client's.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Piece {
     pub group: GroupId,
@@ -39,13 +41,15 @@ impl Piece {
     }
 }
 
-/// What tells a storage node that a command came through the plain listener: it may use keys of any slots.
+/// Returns the wire flag that allows keys of different slots in one command if the client uses the plain
+/// listener; otherwise 0.
 pub fn flags(side: Side, spec: &Spec) -> u8 {
-    // The bit means something else for a command that can wait.
+    // For a blocking command the same bit means FLAG_WAIT.
     if side == Side::Plain && spec.timeout.is_none() { wire::FLAG_ANY_SLOTS } else { 0 }
 }
 
-/// Whether a command concerns the slots that this proxy announces, or may call one that does.
+/// Returns true if a command must be limited to the slots that this proxy announces: on the cluster listener,
+/// a whole-database command or a script that could call one.
 pub fn is_of_announced(side: Side, spec: &Spec) -> bool {
     use ScriptCommand::{Call, Eval, EvalSha};
     side == Side::Cluster
@@ -71,7 +75,7 @@ impl Scope {
         self.0.is_empty()
     }
 
-    /// Groups that have any of it, in the order of their first slots.
+    /// Returns the groups that serve any slot of the scope, ordered by their first slot.
     pub fn groups(&self, backend: &dyn Submit) -> Vec<GroupId> {
         if *self.0 == SlotSet::all() {
             return backend.groups();
@@ -85,7 +89,7 @@ impl Scope {
         groups
     }
 
-    /// What is in it from slot `from` on, ascending.
+    /// Returns the scope's slots from `from` on, as ascending ranges that each belong to one group.
     pub fn runs<'a>(&'a self, backend: &'a dyn Submit, from: u16) -> impl Iterator<Item = Run> + 'a {
         let ranges = self.0.ranges().iter().filter(move |(_, last)| *last >= from);
         ranges.flat_map(move |&(first, last)| {
@@ -100,7 +104,7 @@ impl Scope {
         })
     }
 
-    /// The parts of a command: one for each group, or several.
+    /// Splits a broadcast command into requests: one per group, or for KEYS one per chunk of slots.
     pub fn pieces(&self, command: Id, backend: &dyn Submit) -> Vec<Piece> {
         if command != Id::Keys {
             let groups = self.groups(backend).into_iter();
@@ -122,7 +126,7 @@ mod tests {
     use super::*;
     use crate::backend_api::{Outgoing, Sink};
 
-    /// Group 2 has the slots from 300 to 399, and group 1 all others.
+    /// A fake backend in which group 2 serves slots 300 to 399 and group 1 all others.
     struct Two;
 
     impl Submit for Two {

@@ -1,9 +1,9 @@
-//! EVALSHA on a group that has not seen the script: the proxy brings it there first, from a group that has.
+//! Copies a script to the group that is about to run EVALSHA, from another group that has it.
 //!
-//! Each group stores the scripts that it was given. A worker remembers which groups have which, and asks
-//! only about others. What it remembers may be outdated by SCRIPT FLUSH through another proxy, or because
-//! a group dropped its oldest scripts; the group then answers NOSCRIPT, and all is forgotten here. (To bring
-//! the script and try again would let the client's later commands overtake.)
+//! Each group stores only the scripts that it was sent. A worker caches which groups have which scripts and
+//! asks only on a miss. The cache goes stale after SCRIPT FLUSH through another proxy, or when a group evicts
+//! old scripts. The group then replies NOSCRIPT and the cache is cleared. The command is not retried, because
+//! the client's later commands could overtake it.
 
 use std::{cell::RefCell, collections::HashSet, rc::Rc};
 
@@ -17,16 +17,17 @@ use crate::{
     backend_api::{ReplyTarget, RouteError, Sink, Submit},
 };
 
-/// Scripts remembered by a worker, over all groups; past that all are forgotten.
+/// The maximum number of (group, script) pairs that a worker caches; when it is reached, the cache is
+/// cleared.
 const REMEMBERED_MAX: usize = 10_000;
-/// Length of a digest in hexadecimal.
+/// The length of a script's SHA-1 digest in hexadecimal.
 const DIGEST_BYTES: usize = 40;
 
-/// Which groups have which scripts, by digests in lower case.
+/// A worker's cache of which groups store which scripts, by lower-case digest.
 #[derive(Default)]
 pub struct Scripts(RefCell<HashSet<(GroupId, Bytes)>>);
 
-/// The form in which digests are compared; `None`: it is none, and no script has it.
+/// Converts a script digest to lower case; returns `None` if it has the wrong length.
 pub fn digest(text: &[u8]) -> Option<Bytes> {
     (text.len() == DIGEST_BYTES).then(|| text.to_ascii_lowercase().into())
 }
@@ -48,7 +49,7 @@ impl Scripts {
         known.insert((group, digest.clone()));
     }
 
-    /// Brings scripts to a group, as far as any group has them.
+    /// Copies to `group` each of the given scripts that it lacks and that another group has.
     pub async fn bring(&self, backend: &dyn Submit, asker: Asker, group: GroupId, digests: Vec<Bytes>) {
         let asker = Asker { protocol: Protocol::Resp2, db: 0, ..asker };
         let missing = self.note(group, ask_scripts(backend, asker, group, &digests).await, &digests);
@@ -71,7 +72,7 @@ impl Scripts {
         }
     }
 
-    /// Remembers what a group has; answers what it has not.
+    /// Caches the scripts that `group` has, and returns the digests of those that it lacks.
     fn note(&self, group: GroupId, found: Vec<Option<Bytes>>, digests: &[Bytes]) -> Vec<Bytes> {
         let mut missing = Vec::new();
         for (at, digest) in digests.iter().enumerate() {
@@ -84,7 +85,7 @@ impl Scripts {
     }
 }
 
-/// The scripts of these digests that a group has; one that does not answer has none.
+/// Fetches script bodies by digest from one group. Returns an empty list if the group does not reply.
 pub fn ask_scripts(
     backend: &dyn Submit,
     asker: Asker,
@@ -105,14 +106,14 @@ pub fn ask_scripts(
     }
 }
 
-/// Passes a reply on, and forgets what was remembered if that was wrong.
+/// A reply target that forwards each reply, and calls `forget` first if the reply is NOSCRIPT.
 pub struct Doubt<F> {
     pub to: Rc<dyn ReplyTarget>,
     pub forget: F,
 }
 
 impl<F: Fn() + 'static> Doubt<F> {
-    /// `sink`, with a look at what passes.
+    /// Wraps `sink` so that a NOSCRIPT reply calls `forget`.
     pub fn over(sink: Sink, forget: F) -> Sink {
         Sink { to: Rc::new(Self { to: sink.to, forget }), ..sink }
     }

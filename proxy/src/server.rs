@@ -1,7 +1,7 @@
-//! A proxy process: binds, starts the link to meta and the workers, and stops them.
+//! Runs a proxy process: binds the listeners, starts the link to meta and the workers, and shuts them down.
 //!
-//! The first worker runs on the caller's thread, each further one on its own; they share the
-//! listening addresses (the system spreads the clients), the topology and [`Shared`], nothing else.
+//! The first worker runs on the caller's thread and each further one on its own. Workers share only the
+//! listening addresses (the kernel distributes connections), the topology and [`Shared`].
 
 use std::{collections::BTreeSet, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
@@ -36,14 +36,14 @@ use crate::{
     worker::Worker,
 };
 
-/// How long clients are still taken once `/readyz` says that the proxy stops: a load balancer, or Kubernetes, learns
-/// of it late and goes on sending some.
+/// The time for which new clients are still accepted after `/readyz` reports the shutdown, because load
+/// balancers and Kubernetes notice it late.
 const NOTICE: Duration = Duration::from_secs(3);
-/// How long clients have at a stop to get the replies of what they sent.
+/// The time that clients get at shutdown to receive their pending replies.
 const FAREWELL: Duration = Duration::from_secs(5);
 const SWEEP: Duration = Duration::from_secs(1);
 
-/// Where a proxy listens.
+/// The addresses that a proxy listens on.
 #[derive(Debug, Clone, Copy)]
 pub struct Addresses {
     pub cluster: SocketAddr,
@@ -51,10 +51,10 @@ pub struct Addresses {
     pub http: Option<SocketAddr>,
 }
 
-/// Is called once the proxy accepts clients.
+/// A callback that is invoked once the proxy accepts clients.
 pub type Started = Box<dyn FnOnce(Addresses)>;
 
-/// [`run`], and the log says where.
+/// Runs a proxy like [`run`] and logs the addresses that it listens on.
 pub fn serve(
     options: Options,
     env: Env,
@@ -66,8 +66,8 @@ pub fn serve(
     run(options, env, Box::new(started), stop)
 }
 
-/// Runs a proxy until `stop`, on a runtime that takes tasks that are not `Send`. Boxed, so that it is compiled
-/// here, and not again in whatever starts one.
+/// Runs a proxy until `stop` is cancelled; needs a `LocalSet`. The future is boxed so that it is compiled in
+/// this crate only, not again in each caller.
 pub fn run(
     options: Options,
     env: Env,
@@ -83,13 +83,15 @@ async fn live(options: Options, env: Env, started: Started, stop: CancellationTo
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;
     }
     if options.workers > 1 {
-        // Workers share their addresses with whoever does, so with any other proxy: there must be none.
+        // With SO_REUSEPORT the bind would succeed even if another proxy used the port, so bind exclusively
+        // once first.
         drop(Listeners::bind(&env, &Options { workers: 1, ..options.clone() }).await?);
     }
     let listeners = Listeners::bind(&env, &options).await?;
     let mut addresses = listeners.addresses()?;
     let identity = identity::of(&options, addresses.cluster);
-    // Shared with whoever asks meta for changes: the link learns where meta has moved to.
+    // The link and the commands that change the cluster share one client, so all of them learn when meta's
+    // addresses change.
     let meta = MetaClient::new(env.clone(), options.meta.clone());
     let users = accounts::initial_users(options.aclfile.as_deref(), &shared.settings.initial_password())?;
     let has_users = !users.is_empty();
@@ -100,7 +102,7 @@ async fn live(options: Options, env: Env, started: Started, stop: CancellationTo
     };
     let (keep_link, topologies) = link(&env, meta.clone(), identity.clone(), on_state);
     spawn_local(keep_link);
-    // From here on nobody is taken any more.
+    // Cancelling this token stops accepting clients.
     let closing = CancellationToken::new();
     let readiness = Readiness::default();
     if let Some(addr) = &options.http_listen {
@@ -132,19 +134,19 @@ async fn live(options: Options, env: Env, started: Started, stop: CancellationTo
     stop.cancelled().await;
     if addresses.http.is_some_and(|at| !at.ip().is_loopback()) {
         tracing::info!(
-            "takes clients for {} s more, until load balancers know that it stops",
+            "shutting down: still accepting clients for {} s, until load balancers have noticed",
             NOTICE.as_secs()
         );
         sleep(NOTICE).await;
     }
     closing.cancel();
     farewell(&shared).await;
-    // Each worker holds a sender until it ends.
+    // Each worker holds a sender until it exits, so this waits for all workers.
     while endings.recv().await.is_some() {}
     Ok(())
 }
 
-/// What a worker is made of.
+/// The inputs needed to start a worker.
 #[derive(Clone)]
 struct Plan {
     shared: Arc<Shared>,
@@ -187,7 +189,7 @@ impl Plan {
         }
     }
 
-    /// Starts a worker on a thread of its own, which ends when all clients have left after `closing`.
+    /// Starts a worker on its own thread, which exits when `closing` is cancelled and all clients have left.
     fn spawn(mut self, number: usize, addresses: Addresses, ended: mpsc::Sender<()>) -> io::Result<()> {
         self.options.listen = addresses.cluster.to_string();
         self.options.plain_listen = addresses.plain.map(|addr| addr.to_string());
@@ -205,7 +207,7 @@ impl Plan {
                 farewell(&self.shared).await;
             });
             if let Err(error) = work {
-                tracing::error!(number, %error, "worker cannot run");
+                tracing::error!(number, %error, "cannot start the runtime of a worker");
             }
             drop(ended);
         })?;
@@ -240,8 +242,8 @@ impl Listeners {
     }
 }
 
-/// Ready: every key can be read and written. Slots that no proxy announces make no difference, for they are assigned
-/// through proxies. A proxy that is to `stop` is not ready.
+/// Keeps `/readyz` up to date: the proxy is ready while every slot has a responding group and `stop` is not
+/// cancelled. Slots that no proxy announces do not matter, because assigning them needs a reachable proxy.
 async fn follow_readiness(
     readiness: Readiness,
     mut topologies: Topologies,
@@ -261,7 +263,7 @@ async fn follow_readiness(
     }
 }
 
-/// Closes clients that are idle for longer than `timeout`.
+/// Periodically closes clients that have been idle for longer than the `timeout` setting.
 async fn close_idle(shared: Arc<Shared>) {
     loop {
         sleep(SWEEP).await;
@@ -285,7 +287,7 @@ async fn keep_rates(shared: Arc<Shared>) {
     }
 }
 
-/// Lets clients have the replies under way, then closes them.
+/// Closes all clients gracefully, and kills those that have not received their pending replies in time.
 async fn farewell(shared: &Shared) {
     const LOOK_AGAIN: Duration = Duration::from_millis(5);
     let all_left = async || {
@@ -348,11 +350,11 @@ mod tests {
 
     #[tokio::test]
     async fn clients_come_until_load_balancers_know_that_the_proxy_stops() {
-        // It accepts nobody, as a meta node that hangs.
+        // This listener never accepts, like a meta node that hangs.
         let meta = Env::real().net.bind("127.0.0.1:0").await.unwrap();
         let options = Options {
             listen: "127.0.0.1:0".to_owned(),
-            // Others can ask there whether the proxy is ready.
+            // The shutdown is delayed only if other machines can reach `/readyz`.
             http_listen: Some("0.0.0.0:0".to_owned()),
             meta: vec![meta.local_addr().unwrap().to_string()],
             ..Options::default()

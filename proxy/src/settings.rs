@@ -1,8 +1,7 @@
-//! What CONFIG GET shows and CONFIG SET changes: Redis's names, each true to what this proxy does.
+//! The parameters of CONFIG GET and CONFIG SET, under Redis's names.
 //!
-//! A *number* is a limit that is in force and may be changed; a *choice* is accepted because Redis
-//! clients and tools set it, remembered, and changes nothing here; *fixed* ones describe how things
-//! are and accept only that value.
+//! There are three kinds: parameters that take effect; parameters that are stored but ignored, because Redis
+//! clients and tools set them; and fixed parameters, which accept only their current value.
 
 use std::sync::{
     Arc,
@@ -15,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::{options::Options, pubsub::OutputLimits, stats::Percentiles};
 
-/// Settings that are read on the way of commands.
+/// The numeric settings, which are stored in atomics because they are read while commands run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Number {
     MaxClients,
@@ -31,11 +30,12 @@ pub enum Number {
     PubsubSoftBytes,
     PubsubSoftS,
     AclLogLen,
-    /// 1: new users may use all channels.
+    /// `acl-pubsub-default`: 1 if new users may use all channels.
     AclPubsubDefault,
     LatencyTracking,
     TrackingTableKeys,
-    /// A script that runs for so long makes everybody be told BUSY; 0: none does.
+    /// `busy-reply-threshold`: the milliseconds that a script may run before other clients get BUSY; 0
+    /// disables BUSY.
     BusyReplyMs,
     KeepaliveS,
 }
@@ -44,30 +44,31 @@ const NUMBERS: usize = Number::KeepaliveS as usize + 1;
 
 #[derive(Clone, Copy)]
 enum Kind {
-    /// Range, and whether it is written with units (`1mb`).
+    /// A number with its minimum, its maximum, and whether it accepts memory units such as `1mb`.
     Number(Number, i64, i64, bool),
     Flag(Number),
-    /// The words for 0, 1 and so on.
+    /// An enumeration, stored as the index of the chosen word.
     Words(Number, &'static [&'static str]),
-    /// Index into [`LIMITS`].
+    /// A size limit of the compact encodings, given by its index in [`LIMITS`].
     Small(usize),
-    /// The default user's, which is kept elsewhere, and only as a digest.
+    /// The default user's password, which is stored with the users as a hash and never shown.
     Password,
-    /// `class hard soft seconds`, for several classes of clients.
+    /// `client-output-buffer-limit`: `class hard soft seconds` for each class of clients.
     OutputLimits,
-    /// Of durations, as INFO shows them.
+    /// The latency percentiles that INFO shows.
     Percentiles,
-    /// `yes` or `no`, without effect.
+    /// A `yes` or `no` that is stored but has no effect; holds the default.
     Choice(&'static str),
-    /// One of these words, likewise.
+    /// An enumeration that is stored but has no effect; holds the default and the allowed words.
     Word(&'static str, &'static [&'static str]),
-    /// Range, likewise, and whether it is written with units.
+    /// A number that is stored but has no effect; holds the default, the minimum, the maximum and whether it
+    /// accepts memory units.
     Idle(&'static str, i64, i64, bool),
-    /// After how many seconds and changes Redis writes a dump, likewise.
+    /// Redis's `save` schedule, which is stored but has no effect.
     SavePoints,
-    /// As the process is configured: meta knows it.
+    /// The announced host name, which is registered with meta at start-up and cannot be changed.
     Hostname,
-    /// The value, and why there is no other.
+    /// An immutable parameter; holds its value and the reason why it cannot be changed.
     Fixed(&'static str, &'static str),
 }
 
@@ -108,8 +109,8 @@ static PARAMETERS: &[Parameter] = &[
     parameter("acl-pubsub-default", Kind::Words(Number::AclPubsubDefault, &["resetchannels", "allchannels"])),
     parameter("tracking-table-max-keys", Kind::Number(Number::TrackingTableKeys, 0, i64::MAX, false)),
     parameter("cluster-announce-hostname", Kind::Hostname),
-    // Deletion is always lazy below, keys never leave memory for the disk's sake, and what is on the disk
-    // is compressed as the storage nodes say: no effect here.
+    // These have no effect: deletion is always lazy, keys are never evicted, and the storage nodes decide
+    // about compression.
     parameter("list-compress-depth", Kind::Idle("0", 0, INT_MAX, false)),
     parameter("lazyfree-lazy-eviction", Kind::Choice("no")),
     parameter("lazyfree-lazy-expire", Kind::Choice("no")),
@@ -119,8 +120,8 @@ static PARAMETERS: &[Parameter] = &[
     parameter("cluster-node-timeout", Kind::Idle("15000", 0, i64::MAX, false)),
     parameter("cluster-require-full-coverage", Kind::Choice("yes")),
     parameter("cluster-allow-reads-when-down", Kind::Choice("no")),
-    // About Redis's dumps, append-only files and replicas, of which there are none: data is always in a log
-    // that is replicated.
+    // These configure Redis's dumps, append-only files and replication. They have no effect, because all data
+    // goes through the Raft log.
     parameter("save", Kind::SavePoints),
     parameter("appendonly", Kind::Choice("no")),
     parameter("appendfsync", Kind::Word("always", &["everysec", "always", "no"])),
@@ -135,12 +136,12 @@ static PARAMETERS: &[Parameter] = &[
     parameter("repl-backlog-ttl", Kind::Idle("3600", 0, i64::MAX, false)),
     parameter("repl-diskless-sync", Kind::Choice("yes")),
     parameter("repl-timeout", Kind::Idle("60", 1, INT_MAX, false)),
-    // Nobody would heed more.
+    // These are fixed, because a stricter value would not be enforced.
     parameter("min-replicas-to-write", Kind::Fixed("0", MAJORITY)),
     parameter("min-slaves-to-write", Kind::Fixed("0", MAJORITY)),
     parameter("min-replicas-max-lag", Kind::Fixed("10", MAJORITY)),
     parameter("min-slaves-max-lag", Kind::Fixed("10", MAJORITY)),
-    // About how Redis goes about its work, which is done otherwise here.
+    // These tune internals of Redis that do not exist here, and have no effect.
     parameter("hz", Kind::Idle("10", 0, INT_MAX, false)),
     parameter("dynamic-hz", Kind::Choice("yes")),
     parameter("activedefrag", Kind::Choice("no")),
@@ -149,13 +150,13 @@ static PARAMETERS: &[Parameter] = &[
     parameter("activerehashing", Kind::Choice("no")),
     parameter("loglevel", Kind::Word("notice", &["debug", "verbose", "notice", "warning", "nothing"])),
     parameter("maxmemory-samples", Kind::Idle("5", 1, INT_MAX, false)),
-    // One value for the whole cluster: shown and set elsewhere.
+    // This is a placeholder: the CONFIG command reads and sets the cluster-wide value.
     parameter("notify-keyspace-events", Kind::Fixed("", "it is one value for the whole cluster")),
-    // As the client's listener is, and the process is configured: shown elsewhere.
+    // These are placeholders: CONFIG GET fills them in from the client's listener and the process options.
     parameter("aclfile", Kind::Fixed("", "the option `aclfile` of the proxy says it")),
     parameter("cluster-enabled", Kind::Fixed("no", "it follows from the listener that a client uses")),
     parameter("port", Kind::Fixed("0", "the options `listen` and `plain_listen` of the proxy say it")),
-    // Who relies on eviction has to know that there is none.
+    // These are fixed, so that an application that relies on eviction gets an error.
     parameter("maxmemory", Kind::Fixed("0", NO_EVICTION)),
     parameter("maxmemory-policy", Kind::Fixed("noeviction", NO_EVICTION)),
     parameter(
@@ -174,10 +175,11 @@ static PARAMETERS: &[Parameter] = &[
     parameter("client-output-buffer-limit", Kind::OutputLimits),
 ];
 
-/// What Redis shows for replicas, which are no clients here.
+/// The output buffer limits that Redis shows for replicas. They are only displayed, because replicas are not
+/// clients here.
 const REPLICA_LIMITS: &str = "slave 268435456 67108864 60";
 
-/// All that there are.
+/// Returns all parameters: the static table and the encoding limits.
 fn parameters() -> impl Iterator<Item = Parameter> {
     let small = LIMITS.iter().enumerate().flat_map(|(at, limit)| {
         [Some(limit.name), limit.alias]
@@ -188,19 +190,20 @@ fn parameters() -> impl Iterator<Item = Parameter> {
     PARAMETERS.iter().copied().chain(small)
 }
 
-/// Why a parameter cannot be set.
+/// The reason why CONFIG SET rejects a parameter.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SetError {
     Unknown,
-    /// The reason, as Redis words it.
+    /// The value is invalid; holds the message in Redis's wording.
     Refused(String),
 }
 
-/// Up to where collections stay small; each batch tells the storage node.
+/// The size limits of the compact encodings, such as `hash-max-listpack-entries`. Each batch carries them to
+/// the storage node.
 #[derive(Debug)]
 pub struct Small {
     numbers: [AtomicI64; limits::COUNT],
-    /// Some are not the defaults.
+    /// True if any limit differs from its default.
     changed: AtomicBool,
 }
 
@@ -212,7 +215,7 @@ impl Default for Small {
 }
 
 impl Small {
-    /// In the order of [`LIMITS`]; empty while they are the defaults.
+    /// Returns the limits in the order of [`LIMITS`], or an empty list if all have their defaults.
     pub fn numbers(&self) -> Vec<i64> {
         if !self.changed.load(Relaxed) {
             return Vec::new();
@@ -227,25 +230,26 @@ impl Small {
     }
 }
 
-/// The settings of a proxy process.
+/// The runtime settings of a proxy process.
 #[derive(Debug)]
 pub struct Settings {
-    /// See [`Self::atomic`].
+    /// The values of the numeric settings, indexed by [`Number`], except for the two that have their own
+    /// fields.
     numbers: [AtomicI64; NUMBERS],
-    /// [`Number::SlowlogSlowerUs`], for those who do not know the settings.
+    /// The slow log threshold in microseconds, in an `Arc` so that the backend can read it.
     pub slower_us: Arc<AtomicI64>,
-    /// [`Number::KeepaliveS`], likewise.
+    /// The TCP keepalive time in seconds, in an `Arc` so that the listeners can read it.
     pub keepalive_s: Arc<AtomicI64>,
     pub small: Arc<Small>,
     pub percentiles: Percentiles,
-    /// Of the default user until the cluster has users; empty: none.
+    /// The default user's password until the cluster stores its own users; empty if there is none.
     initial_password: Mutex<Bytes>,
     choices: Mutex<Vec<(&'static str, String)>>,
-    /// Announced to cluster clients; empty: none.
+    /// The host name announced to cluster clients; empty if there is none.
     hostname: Bytes,
-    /// All of them as configured.
+    /// The values of all parameters at start-up, used to find the changed ones.
     initial: Vec<(&'static str, Bytes)>,
-    /// Commands of one client under way at the same time.
+    /// The maximum number of commands in flight per client.
     pub pipeline_depth: usize,
 }
 
@@ -301,17 +305,18 @@ impl Settings {
         }
     }
 
-    /// A limit as a size.
+    /// Returns a numeric setting as a `usize`; negative values become 0.
     pub fn limit(&self, number: Number) -> usize {
         usize::try_from(self.number(number)).unwrap_or(0)
     }
 
-    /// Of the default user until the cluster has users; empty: none.
+    /// Returns the password that the default user has until the cluster stores its own users; empty if there
+    /// is none.
     pub fn initial_password(&self) -> Bytes {
         self.initial_password.lock().clone()
     }
 
-    /// How much may wait for a client that subscribes.
+    /// Returns the output buffer limits for subscribers.
     pub fn pubsub_limits(&self) -> OutputLimits {
         OutputLimits {
             hard_bytes: self.limit(Number::PubsubHardBytes),
@@ -328,7 +333,7 @@ impl Settings {
         format!("normal {normal} 0 0 {REPLICA_LIMITS} pubsub {hard} {soft} {seconds}")
     }
 
-    /// Nothing is changed unless all of it is right.
+    /// Parses and applies `client-output-buffer-limit`. Changes nothing if any part is invalid.
     fn set_output_limits(&self, value: &[u8]) -> Result<(), &'static str> {
         let words: Vec<&[u8]> = value.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).collect();
         let (groups, rest) = words.as_chunks::<4>();
@@ -343,7 +348,7 @@ impl Settings {
                 return Err("Error in hard, soft or soft_seconds setting in buffer limit configuration.");
             };
             match class.to_ascii_lowercase().as_slice() {
-                // Nothing is without limit here.
+                // Redis reads 0 as unlimited; here every buffer is bounded, so 0 becomes the maximum.
                 b"normal" => numbers.push((Number::OutputBytesMax, if hard == 0 { BYTES_MAX } else { hard })),
                 b"slave" | b"replica" => {}
                 b"pubsub" => numbers.extend([
@@ -360,12 +365,12 @@ impl Settings {
         Ok(())
     }
 
-    /// Names and values of the parameters whose name `matches`.
+    /// Returns the names and values of the parameters for whose name `matches` is true.
     pub fn get(&self, matches: impl Fn(&'static str) -> bool) -> Vec<(&'static str, Bytes)> {
         parameters().filter(|p| matches(p.name)).map(|p| (p.name, self.value(&p))).collect()
     }
 
-    /// Whether a parameter that changes anything here is not as configured.
+    /// Returns true if any parameter that has an effect differs from its start-up value.
     pub fn has_effective_changes(&self) -> bool {
         let is_idle = |name| {
             let kind = parameters().find(|p| p.name == name).map(|p| p.kind);
@@ -374,7 +379,7 @@ impl Settings {
         self.changed().into_iter().any(|(name, _)| !is_idle(name))
     }
 
-    /// Names and values of the parameters that are not as configured.
+    /// Returns the names and values of the parameters that differ from their start-up values.
     pub fn changed(&self) -> Vec<(&'static str, Bytes)> {
         let now = self.get(|_| true).into_iter();
         let settable = |name| parameters().any(|p| p.name == name && !matches!(p.kind, Kind::Fixed(..)));
@@ -384,12 +389,12 @@ impl Settings {
             .collect()
     }
 
-    /// Whether there is a parameter of that (lower-case) name.
+    /// Returns true if a parameter with this lower-case name exists.
     pub fn knows(&self, name: &str) -> bool {
         parameters().any(|p| p.name == name)
     }
 
-    /// Sets one parameter (lower-case name); answers what undoes it.
+    /// Sets the parameter with this lower-case name and returns its previous value.
     pub fn set(&self, name: &str, value: &[u8]) -> Result<Bytes, SetError> {
         let parameter = parameters().find(|p| p.name == name).ok_or(SetError::Unknown)?;
         let old = self.value(&parameter);
@@ -454,7 +459,7 @@ impl Settings {
                 let at = usize::try_from(self.number(number)).unwrap_or(0);
                 Bytes::from_static(words.get(at).copied().unwrap_or_default().as_bytes())
             }
-            // It is not known.
+            // The password is never shown.
             Kind::Password => Bytes::new(),
             Kind::OutputLimits => self.output_limits().into(),
             Kind::Percentiles => self.percentiles.text().into(),
@@ -468,7 +473,7 @@ impl Settings {
     }
 }
 
-/// Redis's words, and the reason.
+/// Returns Redis's error for an immutable parameter, followed by the reason.
 fn immutable(why: &str) -> SetError {
     SetError::Refused(format!("can't set immutable config: {why}"))
 }
@@ -494,7 +499,7 @@ fn place_of(value: &[u8], words: &[&str]) -> Result<usize, SetError> {
     at.ok_or_else(|| SetError::Refused(one_of()))
 }
 
-/// Pairs of seconds and changes, or nothing.
+/// Returns true if `value` is valid for `save`: empty, or pairs of seconds and changes.
 fn are_save_points(value: &[u8]) -> bool {
     let numbers: Option<Vec<i64>> = value.split(|byte| *byte == b' ').map(resp::number::parse_i64).collect();
     let are_pairs = |numbers: Vec<i64>| {
@@ -512,7 +517,7 @@ fn yes_or_no(value: &[u8]) -> Option<bool> {
     }
 }
 
-/// `10`, `10k` (1000), `10kb` (1024), and so on.
+/// Parses a byte size with an optional unit, such as `10`, `10k` (10,000) or `10kb` (10,240).
 fn parse_memory(text: &[u8]) -> Option<i64> {
     let digits = text.iter().take_while(|b| b.is_ascii_digit() || **b == b'-').count();
     let (number, unit) = text.split_at(digits);

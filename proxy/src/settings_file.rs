@@ -1,7 +1,7 @@
-//! The settings file: what CONFIG SET changed, kept by CONFIG REWRITE for the next start.
+//! The settings file, in which CONFIG REWRITE saves the changes of CONFIG SET for the next start.
 //!
-//! One `name "value"` a line, quoted as in redis.conf. Only what differs from the configuration that
-//! the process was started with is written; everything else goes on following that.
+//! Each line is `name "value"`, quoted as in redis.conf. Only settings that differ from the start-up
+//! configuration are written, so all others keep following that configuration.
 
 use std::{
     fs, io,
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::settings::{SetError, Settings};
 
-/// Why a settings file is not used.
+/// The reason why a settings file cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error(transparent)]
@@ -24,7 +24,7 @@ pub enum LoadError {
     Setting { line: usize, name: String, reason: String },
 }
 
-/// Where the file is. One rewrites it at a time.
+/// The path of the settings file, behind a lock that serializes rewrites.
 #[derive(Debug)]
 pub struct SettingsFile {
     path: Mutex<PathBuf>,
@@ -35,7 +35,7 @@ impl SettingsFile {
         Self { path: Mutex::new(path.into()) }
     }
 
-    /// Puts what the file says into force; there need not be one.
+    /// Applies the file's contents to `settings`. A missing file is not an error.
     pub fn load(&self, settings: &Settings) -> Result<(), LoadError> {
         match fs::read(&*self.path.lock()) {
             Ok(text) => apply(&text, settings),
@@ -44,7 +44,7 @@ impl SettingsFile {
         }
     }
 
-    /// Writes what is in force.
+    /// Replaces the file with the settings that currently differ from the start-up configuration.
     pub fn rewrite(&self, settings: &Settings) -> io::Result<()> {
         let path = self.path.lock();
         replace(&path, &render(settings))
@@ -97,7 +97,7 @@ fn quote(byte: u8, text: &mut Vec<u8>) {
     }
 }
 
-/// Replaces a file that may hold secrets, durably.
+/// Replaces a file durably and makes it readable only by its owner, because it may contain secrets.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     const MODE: u32 = 0o600;
     files::replace(path, MODE, content)

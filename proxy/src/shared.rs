@@ -1,4 +1,4 @@
-//! What all workers of a proxy process share.
+//! The state that all workers of a proxy process share.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -30,7 +30,7 @@ use crate::{
     tracking::Tracking,
 };
 
-/// Counts since the start, or since CONFIG RESETSTAT. One per worker: a single writer each.
+/// One worker's traffic counters since start-up or CONFIG RESETSTAT. Only that worker increments them.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub commands: AtomicU64,
@@ -42,7 +42,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Adds to a counter of the own worker.
+    /// Adds to a counter without an atomic read-modify-write, so only the owning worker may call it.
     pub fn add(counter: &AtomicU64, count: u64) {
         counter.store(counter.load(Relaxed) + count, Relaxed);
     }
@@ -61,14 +61,14 @@ impl Counters {
     }
 }
 
-/// See the module's documentation.
+/// The state that all workers of a proxy process share.
 pub struct Shared {
     pub env: Env,
     pub settings: Settings,
     pub accounts: Accounts,
-    /// `None`: nothing is kept.
+    /// The file that CONFIG REWRITE writes; `None` if none is configured.
     pub settings_file: Option<SettingsFile>,
-    /// Of ACL LOAD and SAVE.
+    /// The path of the file that ACL LOAD reads and ACL SAVE writes.
     pub acl_file: Option<String>,
     pub clients: Clients,
     pub pause: Pause,
@@ -76,23 +76,23 @@ pub struct Shared {
     pub pubsub: Hub,
     pub tracking: Tracking,
     pub running: Running,
-    /// Which groups answer.
+    /// The set of groups that do not respond.
     pub health: Health,
     pub slowlog: Mutex<Slowlog>,
     pub latency: Mutex<Latency>,
     pub rates: Mutex<Rates>,
-    /// Slots that clients moved from or to this node.
+    /// The slot migrations from or to this proxy that clients have started.
     pub moves: Mutex<Moves>,
-    /// What leaders had counted at CONFIG RESETSTAT.
+    /// The counters of the group leaders at the last CONFIG RESETSTAT, which INFO subtracts.
     pub at_reset: Mutex<AtReset>,
-    /// One per worker.
+    /// The traffic counters of each worker.
     pub counters: Vec<Counters>,
-    /// Likewise.
+    /// The command statistics of each worker.
     pub stats: Vec<Stats>,
     pub moved: Moved,
-    /// 40 hex digits, new at each start.
+    /// The random id of this run of the process: 40 hex digits.
     pub run_id: Bytes,
-    /// What was allocated at the start.
+    /// The number of bytes allocated at start-up.
     pub startup_bytes: u64,
     started: Instant,
 }
@@ -127,27 +127,28 @@ impl Shared {
         }
     }
 
-    /// Since the start; monotone.
+    /// Returns the monotonic time in microseconds since the process started.
     pub fn now_us(&self) -> u64 {
         self.us_at(Instant::now())
     }
 
-    /// Likewise, at another moment.
+    /// Converts an instant to microseconds since the process started.
     pub fn us_at(&self, moment: Instant) -> u64 {
         moment.duration_since(self.started).as_micros() as u64
     }
 
-    /// Since the start; monotone.
+    /// Returns the monotonic time in milliseconds since the process started.
     pub fn now_ms(&self) -> u64 {
         self.now_us() / 1000
     }
 
-    /// Sum of a counter over all workers.
+    /// Returns the sum of one counter over all workers.
     pub fn total(&self, counter: impl Fn(&Counters) -> &AtomicU64) -> u64 {
         self.counters.iter().map(|c| counter(c).load(Relaxed)).sum()
     }
 
-    /// To be called every [`rates::EVERY`](crate::stats::rates::EVERY).
+    /// Samples the counters for INFO's per-second rates. Must be called every
+    /// [`rates::EVERY`](crate::stats::rates::EVERY).
     pub fn look_at_rates(&self) {
         let totals = Totals {
             commands: self.total(|c| &c.commands),
@@ -162,7 +163,7 @@ impl Shared {
         self.stats.iter().for_each(Stats::reset);
     }
 
-    /// Makes every connection's task look around.
+    /// Wakes the task of every connection, so that it re-checks its state.
     pub fn wake_all(&self) {
         self.clients.all().iter().for_each(|client| client.wake());
     }

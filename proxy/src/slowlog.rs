@@ -1,5 +1,5 @@
-//! SLOWLOG: commands that took long, from the moment they were read to the moment their reply was there
-//! (network and waiting inside the cluster included).
+//! SLOWLOG: records slow commands. A duration runs from reading the command to having its reply, so it
+//! includes network and waiting time inside the cluster.
 
 use std::{collections::VecDeque, net::SocketAddr};
 
@@ -8,29 +8,29 @@ use commands::{Kind, Spec};
 
 use crate::redact;
 
-/// Words of a command that are kept; as many as Redis keeps.
+/// The maximum number of words kept per command, as in Redis.
 const WORDS_MAX: usize = 32;
-/// Bytes of a word that are kept, likewise.
+/// The maximum number of bytes kept per word, as in Redis.
 const WORD_BYTES_MAX: usize = 128;
-/// Of a number in [`Words`].
+/// The size in bytes of a count or length in the encoding of [`Words`].
 const NUMBER_BYTES: usize = size_of::<u64>();
 
-/// The arguments of a command, clipped and without secrets:
+/// The arguments of a command, truncated and with secrets redacted, in one allocation:
 ///
 /// ```text
 /// arguments:u64le  n × ( len:u64le  bytes )
 /// ```
 ///
-/// `arguments` and `len` count what the client sent, of which only the beginning is here.
+/// `arguments` and `len` are the original count and length, although only a prefix is stored.
 #[derive(Debug)]
 pub struct Words(Box<[u8]>);
 
 impl Words {
-    /// `args` exclude the command's name.
+    /// Truncates and redacts a command's arguments; `args` exclude the command name.
     pub fn of(spec: &Spec, args: &[&[u8]]) -> Self {
-        // The name is a word, too, and so is what tells of those left out.
+        // The limit includes the command name and the final "... (n more arguments)" word.
         let kept = if args.len() < WORDS_MAX { args.len() } else { WORDS_MAX - 2 };
-        // Secrets are told to nobody but the proxy itself.
+        // Only commands that the proxy answers itself can contain secrets.
         if !matches!(spec.kind, Kind::Local(_)) {
             return Self::clipped(args.len(), &args[..kept]);
         }
@@ -39,7 +39,7 @@ impl Words {
         Self::clipped(args.len(), &redact::shown(&words)[1..])
     }
 
-    /// Of so many arguments, those that are kept.
+    /// Encodes the `kept` arguments of a command that had `count` arguments in total.
     fn clipped(count: usize, kept: &[&[u8]]) -> Self {
         let bytes: usize = kept.iter().map(|arg| NUMBER_BYTES + arg.len().min(WORD_BYTES_MAX)).sum();
         let mut out = Vec::with_capacity(NUMBER_BYTES + bytes);
@@ -70,25 +70,26 @@ impl Words {
     }
 }
 
-/// One slow command. Most are pushed out by others before anybody reads them, so they are put into words only
-/// then.
+/// One entry of the slow log. Its command is formatted only when it is read, because most entries are evicted
+/// unread.
 #[derive(Debug)]
 pub struct Entry {
     pub id: u64,
-    /// Seconds since the Unix epoch.
+    /// The time of logging, in seconds since the Unix epoch.
     pub time_s: u64,
     pub duration_us: u64,
     pub spec: &'static Spec,
-    /// Its name was written in capitals.
+    /// True if the client wrote the command name in upper case.
     pub in_capitals: bool,
-    /// `None`: they are not known any more.
+    /// The command's arguments; `None` if they were no longer available when it turned out to be slow.
     pub args: Option<Words>,
     pub client: SocketAddr,
     pub client_name: Bytes,
 }
 
 impl Entry {
-    /// The command. Arguments that are not known any more are left out, but for the name of a subcommand.
+    /// Returns the command's name and arguments. If the arguments were not kept, returns only the name and
+    /// the subcommand.
     pub fn words(&self) -> Vec<Bytes> {
         let name = self.spec.container();
         let name = if self.in_capitals { name.to_ascii_uppercase() } else { name.to_owned() };
@@ -98,16 +99,16 @@ impl Entry {
     }
 }
 
-/// The newest slow commands.
+/// The bounded log of the most recent slow commands.
 #[derive(Debug, Default)]
 pub struct Slowlog {
     next_id: u64,
-    /// Newest first.
+    /// The entries, newest first.
     entries: VecDeque<Entry>,
 }
 
 impl Slowlog {
-    /// Enters a command; `entry.id` is chosen here.
+    /// Adds an entry, assigns its `id`, and drops the oldest entries beyond `len_max`.
     pub fn push(&mut self, mut entry: Entry, len_max: usize) {
         entry.id = self.next_id;
         self.next_id += 1;
@@ -115,7 +116,7 @@ impl Slowlog {
         self.entries.truncate(len_max);
     }
 
-    /// Newest first.
+    /// Returns the entries, newest first.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter()
     }

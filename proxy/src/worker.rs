@@ -1,4 +1,4 @@
-//! One worker: a thread, its backend, and the connections it serves.
+//! A worker: one thread that serves connections, with its own backend.
 
 use std::{
     cell::{Cell, RefCell},
@@ -26,25 +26,26 @@ use crate::{
     stats::Stats,
 };
 
-/// One read takes at most so many bytes.
+/// The maximum number of bytes read from a socket at once.
 const SCRATCH_BYTES: usize = 64 * 1024;
 
-/// See the module's documentation.
+/// The state that all connections of one worker thread share.
 pub struct Worker {
     pub shared: Arc<Shared>,
     pub backend: Rc<dyn Submit>,
     pub cluster: Cluster,
-    /// Messages published here that have no outcome yet.
+    /// The messages published on this worker whose delivery has not been confirmed yet.
     pub publications: Rc<Publications>,
-    /// Which groups have which scripts.
+    /// The cache of which groups store which scripts.
     pub scripts: Scripts,
-    /// Index among the workers of the process.
+    /// The index of this worker in the process.
     pub number: usize,
-    /// What all connections read into: a connection keeps only what it could not process.
+    /// The read buffer shared by all connections; a connection copies only the bytes that it cannot process
+    /// yet.
     scratch: Cell<Vec<u8>>,
-    /// Tasks that wait until less waits in the backend.
+    /// The wakers of connections that stopped reading because the backend is congested.
     congested: RefCell<Vec<Waker>>,
-    /// There are such tasks.
+    /// Notified when a waker is added to `congested`.
     is_awaited: Notify,
 }
 
@@ -71,13 +72,13 @@ impl Worker {
         &self.shared.stats[self.number]
     }
 
-    /// Microseconds since the process started. For replies that came together that is when they came: not each
-    /// one looks at the clock.
+    /// Returns the time in microseconds since the process started. While a batch of replies is delivered,
+    /// returns its arrival time, which saves a clock read per reply.
     pub fn now_us(&self) -> u64 {
         self.shared.us_at(self.backend.replies_came_at().unwrap_or_else(Instant::now))
     }
 
-    /// A command has its reply, which took so long; `error` is its text, if it is one.
+    /// Records a finished command in the statistics. `error` is the text of its reply, if that is an error.
     pub fn executed(&self, spec: &Spec, duration_us: u64, error: Option<&[u8]>) {
         let is_tracked = self.shared.settings.number(Number::LatencyTracking) != 0;
         self.stats().executed(spec, duration_us, error.is_some(), is_tracked);
@@ -86,18 +87,18 @@ impl Worker {
         }
     }
 
-    /// What a client may do that has not said who it is; `info` shows it. The doubt is read first: accounts that
-    /// come in between are newer than it, never older.
+    /// Returns the initial access rights of a new client and publishes its user in `info`. The link to meta
+    /// is checked before the users are read, so the users are never older than that check.
     pub fn let_in(&self, info: &ClientInfo) -> Access {
         let is_doubtful = self.cluster.is_cut_off();
         let access = Access::new(&self.shared.accounts);
         info.set_account(access.account().clone());
-        // Who has to log in first has not been let in yet.
+        // A client that still has to log in has no login that could be unverified.
         info.set_doubtful(is_doubtful && !access.needs_login());
         access
     }
 
-    /// A buffer to read into; to be returned by `put_scratch`.
+    /// Takes the worker's read buffer, which must be given back with `put_scratch`.
     pub fn take_scratch(&self) -> Vec<u8> {
         let mut scratch = self.scratch.take();
         scratch.resize(SCRATCH_BYTES, 0);
@@ -108,8 +109,8 @@ impl Worker {
         self.scratch.set(scratch);
     }
 
-    /// Whether the backend has more than it can send, so that a client, who `waits` for replies or not, is not to
-    /// be read; if so, wakes the task when it has not.
+    /// Returns true if the backend is too congested to read from a client, and then arranges to wake the task
+    /// when the congestion ends. `waits` is true if the client has pending replies.
     pub fn wait_for_relief(&self, waits: bool, cx: &Context<'_>) -> bool {
         if !self.backend.is_congested(waits) {
             return false;
@@ -119,7 +120,7 @@ impl Worker {
         true
     }
 
-    /// Wakes those who wait for relief, each time there is some.
+    /// Wakes the connections that stopped reading, each time the backend's congestion ends.
     pub async fn spread_relief(self: Rc<Self>, backend: Backend) {
         loop {
             self.is_awaited.notified().await;
@@ -129,7 +130,7 @@ impl Worker {
         }
     }
 
-    /// Whether a command that took so long is to be remembered.
+    /// Returns true if a duration reaches the threshold of SLOWLOG or of LATENCY.
     pub fn is_slow(&self, duration_us: u64) -> bool {
         let settings = &self.shared.settings;
         let reaches = |limit: i64| u64::try_from(limit).is_ok_and(|limit| duration_us >= limit);
@@ -138,7 +139,7 @@ impl Worker {
             || latency_ms > 0 && reaches(latency_ms.saturating_mul(1000))
     }
 
-    /// Enters a slow command into SLOWLOG and LATENCY, as they ask for it.
+    /// Records a slow command in SLOWLOG and LATENCY, in each only if it reaches that log's threshold.
     pub fn note_slow(
         &self,
         client: &ClientInfo,
@@ -170,7 +171,7 @@ impl Worker {
         }
     }
 
-    /// Bumps a counter of this worker.
+    /// Increments one of this worker's counters.
     pub fn count(&self, counter: impl Fn(&Counters) -> &AtomicU64) {
         Counters::add(counter(self.counters()), 1);
     }

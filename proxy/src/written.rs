@@ -1,4 +1,4 @@
-//! Which part of the keyspace a client has written to: what WAIT asks about.
+//! Records which slots a client has written to, so that WAIT knows which groups to ask.
 
 use std::cell::Cell;
 
@@ -6,16 +6,16 @@ use topology::{GroupId, SLOT_COUNT, Slot};
 
 use crate::backend_api::{Submit, Target};
 
-/// So many neighbouring slots are remembered as one.
+/// The number of consecutive slots that share one bit.
 const RUN: u16 = SLOT_COUNT / u64::BITS as u16;
 
-/// One bit for each run of slots. Groups have few and long runs, so little is taken for written that
-/// was not.
+/// A 64-bit map of the slot ranges that a client has written to. Groups serve few, long ranges, so the coarse
+/// map rarely includes a group wrongly.
 #[derive(Debug, Clone, Default)]
 pub struct Written(Cell<u64>);
 
 impl Written {
-    /// A command that may write goes there.
+    /// Records that a command that may write is sent to `target`.
     pub fn note(&self, target: Target) {
         let runs = match target {
             Target::Slot(slot) => 1 << (slot.number() / RUN),
@@ -24,7 +24,7 @@ impl Written {
         self.0.set(self.0.get() | runs);
     }
 
-    /// Groups that serve what was written to, each once; all of them if nothing was.
+    /// Returns the groups that serve the slots written to, without duplicates; all groups if there are none.
     pub fn groups(&self, backend: &dyn Submit) -> Vec<GroupId> {
         let mut groups = Vec::new();
         if self.0.get() != 0 {
@@ -43,7 +43,8 @@ mod tests {
     use super::*;
     use crate::backend_api::{Outgoing, Sink};
 
-    /// Two groups share the slots; nobody serves the last thousand.
+    /// A fake backend in which two groups serve half of the slots each, except for the last 1000, which are
+    /// unserved.
     struct Halves;
 
     impl Submit for Halves {

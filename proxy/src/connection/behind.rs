@@ -1,30 +1,31 @@
-//! What is done once the commands before it are answered, and holds up none of those behind it.
+//! Defers an action (such as publishing a message) until the client's earlier commands have their replies,
+//! without blocking its later commands.
 
 use std::{collections::VecDeque, ops::Range};
 
-/// Bytes that may wait; beyond, about, the client is not read.
+/// The number of bytes held by deferred actions above which the proxy stops reading from the client.
 const BYTES_MAX: usize = 1024 * 1024;
 
-/// A deed that waits.
+/// An action that waits for the replies of earlier commands.
 struct Deed {
-    /// Every token before it must be answered.
+    /// The action runs once all commands with a smaller token than this have their replies.
     from: u64,
     bytes: usize,
     work: Box<dyn FnOnce()>,
 }
 
-/// Deeds of one connection, in the order of their commands. Those of commands in a row do not wait for one
-/// another's replies.
+/// The deferred actions of one connection, in command order. Actions of consecutive commands do not wait for
+/// each other's replies.
 #[derive(Default)]
 pub struct Behind {
     waiting: VecDeque<Deed>,
     bytes: usize,
-    /// Tokens of the last commands in a row that have deeds.
+    /// The tokens of the latest run of consecutive commands that all have a deferred action.
     row: Range<u64>,
 }
 
 impl Behind {
-    /// Adds what the command of `token` does.
+    /// Queues the action of the command with this `token`; it holds `bytes` of memory until it runs.
     pub fn push(&mut self, token: u64, bytes: usize, work: impl FnOnce() + 'static) {
         if self.row.end != token {
             self.row.start = token;
@@ -34,7 +35,8 @@ impl Behind {
         self.waiting.push_back(Deed { from: self.row.start, bytes, work: Box::new(work) });
     }
 
-    /// The next one, if every token before `first` is answered.
+    /// Removes and returns the next action if it is due. `first` is the token of the oldest command without a
+    /// reply.
     pub fn next(&mut self, first: u64) -> Option<Box<dyn FnOnce()>> {
         let deed = self.waiting.pop_front_if(|deed| deed.from <= first)?;
         self.bytes -= deed.bytes;

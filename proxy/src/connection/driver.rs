@@ -1,4 +1,5 @@
-//! The task of a connection: reads, decodes, hands commands over, writes, and decides when to stop.
+//! The task of a connection: reads and decodes requests, executes them, writes replies, and decides when to
+//! close.
 
 use std::{
     future::{Future, poll_fn},
@@ -31,16 +32,16 @@ use crate::{
     worker::Worker,
 };
 
-/// Bytes kept, about, of what a client sends while it waits in a command.
+/// The approximate maximum number of bytes read ahead from a client that is blocked in a command.
 const INPUT_BYTES_AHEAD: usize = 1024 * 1024;
-/// Replies made at a time, about, before they are written and the limit is looked at.
+/// The approximate number of reply bytes produced before they are written and the output limit is checked.
 const REPLY_BYTES_AHEAD: usize = 256 * 1024;
-/// Messages handed to the socket at a time, about.
+/// The approximate number of bytes of push messages moved to the output buffer at a time.
 const MESSAGES_BYTES_READY: usize = 64 * 1024;
-/// Beyond this size the decoder's memory is given back at rest.
+/// The size in bytes above which an idle connection frees its decoder's memory.
 const DECODER_BYTES_KEPT: usize = 2 * 1024;
 
-/// Serves a client until it leaves or is closed.
+/// Serves a client until it disconnects or is closed.
 pub async fn serve(worker: Rc<Worker>, info: Arc<ClientInfo>, io: BoxIo) {
     let access = worker.let_in(&info);
     let authenticated = !access.needs_login();
@@ -61,19 +62,19 @@ pub async fn serve(worker: Rc<Worker>, info: Arc<ClientInfo>, io: BoxIo) {
 struct Driver {
     front: Front,
     decoder: Decoder,
-    /// Starts with the first byte of a request.
+    /// The unprocessed input, which always starts at the beginning of a request.
     input: Input,
-    /// Since the task was woken.
+    /// The work done since the task was last woken.
     turn: Turn,
-    /// `input` may hold complete requests: something made us stop before them.
+    /// True if processing stopped early, so that `input` may still contain complete requests.
     stalled: bool,
-    /// Until CLIENT PAUSE ends.
+    /// The timer for the end of CLIENT PAUSE, while a command is held back.
     pause: Option<Pin<Box<Sleep>>>,
-    /// The client sends no more.
+    /// True once the client has closed its side of the socket.
     eof: bool,
 }
 
-/// Nothing more is to be done: close.
+/// The signal that the connection must be closed.
 struct Closed;
 
 impl Driver {
@@ -86,7 +87,7 @@ impl Driver {
         }
     }
 
-    /// Works until there is nothing to do but wait, or it is the turn of others.
+    /// Reads, executes and writes until the task has to wait or its turn is over.
     fn run(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
         loop {
             self.front.follow_users();
@@ -96,7 +97,8 @@ impl Driver {
             let more = self.take_messages();
             self.write(cx)?;
             if self.turn.is_over() {
-                // Woken when all others have run and sockets were looked at.
+                // Yield: the task is woken again after all other tasks have run and the sockets have been
+                // polled.
                 let _ = pin!(yield_now()).poll(cx);
                 self.publish_figures();
                 return Ok(());
@@ -120,7 +122,8 @@ impl Driver {
         }
     }
 
-    /// Writes what is ready; finds out whether the connection has to end.
+    /// Writes pending output. Returns `Closed` if the connection is finished, killed, broken or over its
+    /// output limit.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
         let conn = &self.front.conn;
         if conn.info.is_killed() {
@@ -138,13 +141,13 @@ impl Driver {
         let ended = (self.front.session.closing || self.eof && !self.stalled) && output.is_done();
         let limit = conn.worker.shared.settings.limit(Number::OutputBytesMax);
         if output.bytes() > limit {
-            tracing::warn!(client = %conn.info.peer, limit, "client does not read its replies: closed");
+            tracing::warn!(client = %conn.info.peer, limit, "closed a client whose unread replies exceed the limit");
             return Err(Closed);
         }
         if ended { Err(Closed) } else { Ok(()) }
     }
 
-    /// The command under way got what it needed from elsewhere.
+    /// Runs the continuation of an async command whose background work has finished, and queues its reply.
     fn finish_command(&mut self) {
         let Some((token, rest)) = self.front.conn.take_rest() else { return };
         let reply = rest(&mut self.front);
@@ -153,8 +156,8 @@ impl Driver {
         self.front.conn.reply(token, Ok(bytes.into()));
     }
 
-    /// While the client waits in a command, some of what it sends is kept; that it leaves ends the
-    /// waiting, unless it has sent more than that.
+    /// Reads ahead from a blocked client in order to notice a disconnect. Stops at [`INPUT_BYTES_AHEAD`];
+    /// beyond that, a disconnect goes unnoticed.
     fn listen(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
         if !self.front.conn.info.is_blocked() || self.eof {
             return Ok(());
@@ -176,14 +179,15 @@ impl Driver {
         result
     }
 
-    /// No further command may be taken now; whoever changes that wakes this task.
+    /// Returns true if no command may be executed now. The task is woken when that changes.
     fn is_waiting(&mut self, cx: &mut Context<'_>) -> bool {
         let conn = &self.front.conn;
         if self.front.session.closing || self.eof && !self.stalled || conn.barrier.get() || self.is_full() {
             return true;
         }
         if let Some(pause) = &mut self.pause {
-            // The pause is over, someone changed it, or a promise is known: look at the command again.
+            // Retry the command if the pause has expired, was ended, or the script's `no-writes` flag has
+            // arrived.
             let is_over = pause.as_mut().poll(cx).is_ready();
             let shared = &conn.worker.shared;
             let holds = || shared.pause.holds(|| true, || shared.now_ms()).is_some();
@@ -191,7 +195,7 @@ impl Driver {
                 return true;
             }
             self.pause = None;
-            // It was held back, not idle.
+            // Time spent paused does not count as idle time.
             conn.info.active_ms.store(shared.now_ms(), Relaxed);
             conn.info.set_paused(false);
         }
@@ -204,7 +208,8 @@ impl Driver {
             || conn.behind.borrow().is_full()
     }
 
-    /// Reads once and processes what came. False: nothing to read for now.
+    /// Reads from the socket once and executes the requests received. Returns false if there was nothing to
+    /// read.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, Closed> {
         let worker = self.front.conn.worker.clone();
         let mut scratch = worker.take_scratch();
@@ -242,13 +247,13 @@ impl Driver {
         }
         let limit = self.front.conn.worker.shared.settings.limit(Number::QueryBytesMax);
         if self.input.len() > limit {
-            tracing::warn!(client = %self.front.conn.info.peer, limit, "query buffer limit exceeded: closed");
+            tracing::warn!(client = %self.front.conn.info.peer, limit, "closed a client over the query buffer limit");
             return Err(Closed);
         }
         Ok(true)
     }
 
-    /// Processes what was kept.
+    /// Executes the requests in the input buffer.
     fn process_input(&mut self) {
         let mut input = std::mem::take(&mut self.input);
         let consumed = self.process(input.unread());
@@ -256,12 +261,13 @@ impl Driver {
         self.input = input;
     }
 
-    /// Executes requests in `buf`, as many as may be for now; answers how many bytes they took.
+    /// Executes as many requests from `buf` as currently allowed, and returns the number of bytes consumed.
     fn process(&mut self, buf: &[u8]) -> usize {
         self.front.conn.worker.backend.catch_up();
-        // A change of users may have been answered since this task looked, and before the client sent this.
+        // Refresh the users again: a change may have been acknowledged after the last refresh and before the
+        // client sent these requests.
         self.front.follow_users();
-        // With the first topology it becomes known who should have given a password.
+        // The first topology brings the users, and may have killed this client for lacking a password.
         if self.front.conn.info.is_killed() {
             return 0;
         }
@@ -302,7 +308,7 @@ impl Driver {
         at
     }
 
-    /// Another command may be executed at once.
+    /// Returns true if another command may be executed without writing or yielding first.
     fn takes_more(&self, reply_bytes_max: usize) -> bool {
         let conn = &self.front.conn;
         let may_go_on = !self.front.session.closing && !conn.barrier.get() && !self.turn.is_over();
@@ -321,7 +327,7 @@ impl Driver {
         self.front.conn.info.set_paused(true);
     }
 
-    /// Lines for a monitoring client.
+    /// Moves queued MONITOR lines to the output.
     fn take_monitor_lines(&mut self) {
         if let Some(monitor) = &self.front.session.monitor {
             let lines = monitor.take();
@@ -333,7 +339,8 @@ impl Driver {
         }
     }
 
-    /// Somebody else has something to tell this client for the first time.
+    /// Creates the client's subscriber when the first message is queued for it by another client, as with
+    /// tracking REDIRECT.
     fn begin_to_listen(&mut self) {
         let info = &self.front.conn.info;
         if self.front.session.subscriber.is_none() && info.has_feed() {
@@ -341,8 +348,8 @@ impl Driver {
         }
     }
 
-    /// Messages for a client that subscribes or tracks, as far as the socket takes them: the others wait
-    /// where they are counted. Whether some do.
+    /// Moves queued Pub/Sub and invalidation messages to the output while it has room; the rest stay in the
+    /// subscriber's queue, which enforces the limits. Returns true if any remain.
     fn take_messages(&self) -> bool {
         let Some(subscriber) = &self.front.session.subscriber else { return false };
         let mut output = self.front.conn.output.borrow_mut();
@@ -356,13 +363,13 @@ impl Driver {
         !subscriber.is_empty()
     }
 
-    /// The socket took what was ready, and there is more.
+    /// Returns true if push messages are queued and the output has room for them.
     fn has_messages(&self) -> bool {
         let Some(subscriber) = &self.front.session.subscriber else { return false };
         self.front.conn.output.borrow().bytes() < MESSAGES_BYTES_READY && !subscriber.is_empty()
     }
 
-    /// Nothing to do: give back what is not needed.
+    /// Frees the buffers that an idle connection does not need.
     fn rest(&mut self) {
         if self.input.is_empty() {
             self.input = Input::default();

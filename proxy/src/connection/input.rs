@@ -1,13 +1,14 @@
-//! What a client has sent and nobody has consumed yet.
+//! The input buffer of a connection.
 
-/// Beyond this size, an empty buffer is given back, and consumed bytes are forgotten.
+/// The size in bytes above which an empty buffer is freed and consumed bytes are compacted away.
 const INPUT_BYTES_KEPT: usize = 16 * 1024;
 
-/// See the module's documentation.
+/// The bytes received from a client that have not been executed yet.
 #[derive(Debug, Default)]
 pub struct Input {
     bytes: Vec<u8>,
-    /// So many of them are consumed: many small requests are taken without moving what follows.
+    /// The number of consumed bytes at the front. They stay in place, so that a small request does not move
+    /// the rest.
     consumed: usize,
 }
 

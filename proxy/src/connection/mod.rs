@@ -1,4 +1,4 @@
-//! One client connection: one task, one socket, an ordered queue of replies.
+//! Serves one client connection: one task, one socket, and an ordered queue of replies.
 //!
 //! ```text
 //! read ─► decode ─► execute ─┬─► local reply ────────────┐
@@ -6,10 +6,10 @@
 //!   └── the task ([`Driver`])         the backend's flush, or the task
 //! ```
 //!
-//! All commands of one read are submitted before anything is written. A reply that arrives is
-//! written by the backend's `flush` right away; the task is woken only if the socket is full, messages
-//! wait, or it waits for room in the pipeline. A connection at rest owns no buffers: the read buffer belongs
-//! to the worker, and only the bytes of an incomplete request are kept.
+//! All commands of one read are submitted before anything is written. The backend's `flush` writes an
+//! arriving reply directly; the task is woken only if the socket is full, push messages are queued, or it
+//! waits for room in the pipeline. An idle connection owns no buffers: the read buffer belongs to the worker,
+//! and only the bytes of an incomplete request are kept.
 //!
 //! Invariant: `output` and `io` are never borrowed while the backend or another target is called.
 
@@ -56,28 +56,30 @@ use crate::{
     worker::Worker,
 };
 
-/// The part of a connection that replies find their way to.
+/// The part of a connection that is shared with the backend and background tasks: the socket and the reply
+/// queue.
 pub struct Connection {
     pub worker: Rc<Worker>,
     pub info: Arc<ClientInfo>,
     output: RefCell<Output>,
     behind: RefCell<Behind>,
-    /// `None`: closed.
+    /// The socket; `None` once the connection is closed.
     io: RefCell<Option<BoxIo>>,
     waker: RefCell<Waker>,
-    /// Commands wait until the one under way has its reply: it changes what they would see.
+    /// True while later commands must wait for the current one, because it changes what they would see.
     barrier: Cell<bool>,
-    /// What the command under way has yet to do with the client's session.
+    /// The token and the continuation of an async command whose last step needs the client's session.
     rest: RefCell<Option<(u64, Rest)>>,
-    /// Whether what the command calls that CLIENT PAUSE holds back promises not to write.
+    /// The fetched `no-writes` flag of the script or function whose call CLIENT PAUSE WRITE holds back.
     promise: Cell<Option<bool>>,
-    /// Signalled when the client has left.
+    /// Notified when the client disconnects.
     left: Notify,
     has_left: Cell<bool>,
     me: Weak<Self>,
 }
 
-/// The end of a command that needed something from elsewhere: it answers.
+/// The last step of an async command: runs on the connection's task with access to the session, and returns
+/// the reply.
 pub type Rest = Box<dyn FnOnce(&mut Front) -> Reply>;
 
 impl Connection {
@@ -98,32 +100,32 @@ impl Connection {
         })
     }
 
-    /// Where a command's reply goes; `None`: the connection is being dropped.
+    /// Returns the sink for the reply of `token`, or `None` if the connection is being dropped.
     pub fn sink(&self, token: u64) -> Option<Sink> {
         Some(Sink { to: self.me.upgrade()?, token, origin: self.info.id })
     }
 
-    /// A place in the queue of replies.
+    /// Reserves a place in the reply queue and returns its token.
     pub fn open(&self, call: Call, silent: bool) -> u64 {
         self.output.borrow_mut().open(call, silent)
     }
 
-    /// A command has no reply yet.
+    /// Returns true if any command still waits for its reply.
     pub fn waits(&self) -> bool {
         self.output.borrow().waiting() > 0
     }
 
-    /// A reply that is there already.
+    /// Appends an immediate reply to the reply queue.
     pub fn push(&self, reply: &Reply, protocol: Protocol) {
         self.output.borrow_mut().push(reply, protocol);
     }
 
-    /// Messages come behind the reply of `token`.
+    /// Makes push messages wait until the reply of `token` has been queued for writing.
     pub fn hold_messages(&self, token: u64) {
         self.output.borrow_mut().hold_messages(token);
     }
 
-    /// Puts all messages that wait behind the replies that wait.
+    /// Appends all of the subscriber's queued messages to the reply queue, after the pending replies.
     pub fn push_messages(&self, subscriber: &Subscriber) {
         let mut messages = Vec::new();
         subscriber.take(usize::MAX, |message| messages.extend_from_slice(message));
@@ -132,15 +134,16 @@ impl Connection {
         }
     }
 
-    /// Does what the command of `token` is for once those before it are answered, without holding up later
-    /// ones. Until then it occupies `bytes`.
+    /// Runs `work` for the command of `token` once all earlier commands have their replies, without blocking
+    /// later commands. Until then it counts as `bytes` of memory.
     pub fn run_behind(&self, token: u64, bytes: usize, work: impl FnOnce() + 'static) {
         self.behind.borrow_mut().push(token, bytes, work);
         let first = self.output.borrow().first();
         self.run_due(first);
     }
 
-    /// All before the token `first` are answered.
+    /// Runs the deferred actions that are due, given that all commands before the token `first` have their
+    /// replies.
     fn run_due(&self, first: u64) {
         loop {
             let next = self.behind.borrow_mut().next(first);
@@ -149,12 +152,13 @@ impl Connection {
         }
     }
 
-    /// Starts a task that works for this client.
+    /// Spawns a task that runs on behalf of this client.
     fn spawn(&self, work: impl Future<Output = ()> + 'static) {
         tokio::task::spawn_local(CLIENT.scope(self.info.id, work));
     }
 
-    /// Works on a command outside of the connection's task. Later commands wait for it.
+    /// Computes the reply of `token` in a background task. The client's later commands wait until it has
+    /// finished.
     pub fn run_later(&self, token: u64, protocol: Protocol, work: impl Future<Output = Reply> + 'static) {
         let Some(me) = self.me.upgrade() else { return };
         self.barrier.set(true);
@@ -167,7 +171,8 @@ impl Connection {
         });
     }
 
-    /// Like [`Self::run_later`], for a command whose end changes or reads the client's session.
+    /// Runs `work` in a background task, then its continuation on the connection's task, where it can use the
+    /// session. The client's later commands wait until then.
     pub fn run_then(&self, token: u64, work: impl Future<Output = Rest> + 'static) {
         let Some(me) = self.me.upgrade() else { return };
         self.barrier.set(true);
@@ -179,7 +184,8 @@ impl Connection {
         });
     }
 
-    /// Has a command that is held back looked at again once it is known what it calls promises.
+    /// Fetches a script's `no-writes` flag in the background, then wakes the task to retry the paused
+    /// command.
     pub fn await_promise(&self, asked: impl Future<Output = bool> + 'static) {
         let Some(me) = self.me.upgrade() else { return };
         self.barrier.set(true);
@@ -190,19 +196,19 @@ impl Connection {
         });
     }
 
-    /// What was promised, for the command that waited for it.
+    /// Takes the `no-writes` flag that was fetched for the paused command, if there is one.
     pub fn take_promise(&self) -> Option<bool> {
         self.promise.take()
     }
 
-    /// Takes the end of a command that was under way, and the place of its reply.
+    /// Takes the token and continuation of an async command whose background work has finished.
     fn take_rest(&self) -> Option<(u64, Rest)> {
         self.rest.take()
     }
 
-    /// The client is gone.
+    /// Marks the client as disconnected and notifies the tasks that wait for that.
     fn leave(&self) {
-        // What it has sent takes place all the same.
+        // Commands that the client has already sent still take effect.
         self.run_due(u64::MAX);
         self.has_left.set(true);
         self.left.notify_waiters();
@@ -212,7 +218,7 @@ impl Connection {
         self.has_left.get()
     }
 
-    /// Resolves when the client is gone.
+    /// Resolves when the client has disconnected.
     pub async fn gone(&self) {
         let left = self.left.notified();
         if !self.has_left.get() {
@@ -224,14 +230,14 @@ impl Connection {
         self.waker.borrow().wake_by_ref();
     }
 
-    /// Keeps the arguments of a command under way, in case it turns out to be slow.
+    /// Keeps a copy of a pending command's arguments for the slow log, if the slow log is on.
     pub fn note(&self, token: u64, args: &[&[u8]]) {
         if self.worker.shared.settings.number(Number::SlowlogSlowerUs) >= 0 {
             self.output.borrow_mut().note(token, |call| Words::of(call.spec, args));
         }
     }
 
-    /// Counts a command that has its reply, and remembers it if it took long.
+    /// Records a completed command in the statistics and, if it was slow, in the slow log.
     fn account(&self, Completed { call, words }: Completed, error: Option<&[u8]>) {
         let duration_us = self.worker.now_us().saturating_sub(call.started_us);
         self.worker.executed(call.spec, duration_us, error);
@@ -240,12 +246,13 @@ impl Connection {
         }
     }
 
-    /// Writes what can be written, outside of the connection's task.
+    /// Writes as much output as the socket accepts; for use outside the connection's task.
     fn try_write(&self) -> Poll<std::io::Result<()>> {
         let mut io = self.io.borrow_mut();
         let Some(io) = io.as_mut() else { return Poll::Ready(Ok(())) };
         let mut output = self.output.borrow_mut();
-        // Not the budget of whichever task delivers replies: this is another connection's I/O.
+        // This write belongs to another connection, so it must not use up the Tokio budget of the task that
+        // delivers replies.
         let write = tokio::task::unconstrained(poll_fn(|cx| output.poll_write(io, cx)));
         let written = pin!(write).poll(&mut Context::from_waker(Waker::noop()));
         self.has_written(output.take_count());
@@ -253,7 +260,7 @@ impl Connection {
         written
     }
 
-    /// The socket took so much.
+    /// Counts `count` bytes written to the socket and marks the client as active.
     fn has_written(&self, count: u64) {
         if count > 0 {
             Counters::add(&self.worker.counters().output_bytes, count);
@@ -261,7 +268,7 @@ impl Connection {
         }
     }
 
-    /// Shows others what waits here.
+    /// Publishes the size of the reply queue for CLIENT LIST.
     fn publish_figures(&self, output: &Output) {
         self.info.output_bytes.store(output.bytes(), Relaxed);
         self.info.pending.store(output.waiting(), Relaxed);
@@ -276,7 +283,7 @@ impl ReplyTarget for Connection {
         let completed = output.complete(token, bytes);
         let wants_flush = output.wants_flush();
         if output.bytes() > self.worker.shared.settings.limit(Number::OutputBytesMax) {
-            // The task closes the connection, unless the socket takes more than it did.
+            // Over the limit: the task closes the connection unless it can write enough first.
             self.wake();
         }
         self.publish_figures(&output);
@@ -297,7 +304,7 @@ impl ReplyTarget for Connection {
 
     fn flush(self: Rc<Self>) {
         if self.info.has_messages() {
-            // The task puts them behind the replies, and writes all of it at once.
+            // Let the task append the push messages and write everything at once.
             return self.wake();
         }
         match self.try_write() {
@@ -307,13 +314,13 @@ impl ReplyTarget for Connection {
                     self.wake();
                 }
             }
-            // The task finds the error, or waits for the socket.
+            // Let the task handle the error or wait for the socket.
             Poll::Ready(Err(_)) | Poll::Pending => self.wake(),
         }
     }
 }
 
-/// An error of the road as the client reads it.
+/// Encodes a routing error as RESP.
 fn error_reply(error: RouteError) -> Bytes {
     let mut bytes = Vec::new();
     encode(&error.into(), Protocol::Resp2, &mut bytes);

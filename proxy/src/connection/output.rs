@@ -1,13 +1,13 @@
-//! Replies of one connection on their way out: in the order of the commands, whatever order they
-//! come in. Messages, which answer no command, have their places among them.
+//! The reply queue and output buffer of a connection. Replies arrive in any order and leave in command order;
+//! push messages are interleaved with them.
 //!
 //! Invariants:
 //!
-//! - `slots` starts with a reply that has not come (or is empty), so everything that may be written is
-//!   in `buffer`; `slots[i]` belongs to token `first + i`.
-//! - A message comes behind every reply that was there before it, so that nobody reads that a key has
-//!   changed and then what it was before. It overtakes commands that have no reply yet (one of them may
-//!   wait for ever), but for those that hold messages: parts of their replies may be there.
+//! - `slots` is empty or starts with a reply that has not arrived, so everything that may be written is in
+//!   `buffer`. `slots[i]` belongs to token `first + i`.
+//! - A message is written after every reply that arrived before it, so a client never reads an invalidation
+//!   and then the old value. It overtakes commands without a reply (one may block forever), except those that
+//!   hold messages because part of their reply may have arrived.
 
 use std::{
     collections::VecDeque,
@@ -24,83 +24,83 @@ use tokio::io::AsyncWrite;
 
 use crate::slowlog::Words;
 
-/// Buffer kept allocated while replies come and go.
+/// The capacity in bytes up to which an empty output buffer stays allocated.
 const BUFFER_BYTES_KEPT: usize = 4 * 1024;
-/// Slots kept allocated likewise.
+/// The capacity in entries up to which an empty reply queue stays allocated.
 const SLOTS_KEPT: usize = 64;
 
-/// A reply in its place in the queue.
+/// One command's place in the reply queue.
 #[derive(Debug)]
 struct Slot {
     reply: Option<Bytes>,
-    /// The client does not want it (CLIENT REPLY).
+    /// True if CLIENT REPLY suppresses this reply.
     silent: bool,
-    /// Messages wait for the reply.
+    /// True if push messages must not overtake this reply.
     holds: bool,
-    /// `None`: it was answered at once.
+    /// The command that waits for this reply; `None` once it has its reply.
     call: Option<Call>,
-    /// Its arguments, if it may turn out to be slow.
+    /// The command's arguments, kept in case it enters the slow log.
     words: Option<Words>,
 }
 
-/// A command under way.
+/// A command being executed, with the data that statistics and the slow log need.
 #[derive(Debug, Clone, Copy)]
 pub struct Call {
     pub spec: &'static Spec,
-    /// Microseconds since the process started.
+    /// The time at which the command was read, in microseconds since the process started.
     pub started_us: u64,
-    /// Its name was written in capitals.
+    /// True if the client wrote the command name in upper case.
     pub in_capitals: bool,
 }
 
-/// A command that has its reply.
+/// A command whose reply has arrived, with its arguments if they were kept for the slow log.
 pub struct Completed {
     pub call: Call,
     pub words: Option<Words>,
 }
 
-/// See the module's documentation.
+/// The ordered reply queue of a connection and the bytes that are ready to be written.
 #[derive(Debug, Default)]
 pub struct Output {
     slots: VecDeque<Slot>,
-    /// Token of `slots[0]`.
+    /// The token of `slots[0]`.
     first: u64,
     buffer: Vec<u8>,
-    /// So much of `buffer` is written.
+    /// The number of bytes of `buffer` that have been written to the socket.
     written: usize,
-    /// Bytes that the socket took and nobody has counted.
+    /// The number of written bytes not yet added to the statistics.
     uncounted: u64,
-    /// Messages behind the reply of a token; tokens ascend.
+    /// The push messages that wait, each with the token of the reply that it follows, in ascending order.
     messages: VecDeque<(u64, Vec<u8>)>,
-    /// Bytes in `slots` and `messages`.
+    /// The number of bytes in `slots` and `messages`.
     held: usize,
-    /// The socket takes no more for now; the connection's task waits until it does.
+    /// True while the socket is full and the connection's task waits for it to become writable.
     blocked: bool,
-    /// Someone promised to flush.
+    /// True if a flush has been requested and has not happened yet.
     flush_asked: bool,
-    /// The connection's task waits for replies, even for those that leave nothing to write.
+    /// True if the connection's task must be woken for every reply, even one that leaves nothing to write.
     watched: bool,
-    /// The connection is gone: everything is dropped.
+    /// True once the connection is closed; further replies are dropped.
     closed: bool,
 }
 
 impl Output {
-    /// Commands whose replies have not come, and those behind them.
+    /// Returns the length of the reply queue: the oldest unanswered command and all commands after it.
     pub fn waiting(&self) -> usize {
         self.slots.len()
     }
 
-    /// The token of the first of them.
+    /// Returns the token of the oldest unanswered command, or the next token if there is none.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// Bytes the client has not taken.
+    /// Returns the number of reply and message bytes not yet written to the socket.
     pub fn bytes(&self) -> usize {
         self.buffer.len() - self.written + self.held
     }
 
-    /// Nothing waits, nothing is left to write.
+    /// Returns true if no reply is pending and everything has been written.
     pub fn is_done(&self) -> bool {
         self.slots.is_empty() && self.is_written()
     }
@@ -109,13 +109,13 @@ impl Output {
         self.written == self.buffer.len()
     }
 
-    /// Takes the next place in the queue, for a reply that comes later.
+    /// Reserves the next place in the queue for a reply that arrives later, and returns its token.
     pub fn open(&mut self, call: Call, silent: bool) -> u64 {
         self.slots.push_back(Slot { reply: None, silent, holds: false, call: Some(call), words: None });
         self.first + self.slots.len() as u64 - 1
     }
 
-    /// A reply that is there already.
+    /// Appends an immediate reply after all pending ones.
     pub fn push(&mut self, reply: &Reply, protocol: Protocol) {
         if self.closed {
             return;
@@ -131,14 +131,14 @@ impl Output {
         self.slots.push_back(Slot { reply, silent: false, holds: false, call: None, words: None });
     }
 
-    /// Messages come behind the reply of `token` from here on.
+    /// Makes push messages that arrive from now on wait for the reply of `token`.
     pub fn hold_messages(&mut self, token: u64) {
         if let Some(slot) = self.slot(token) {
             slot.holds = true;
         }
     }
 
-    /// The last command has nothing of its reply yet, and may wait for long: messages overtake it.
+    /// Lets push messages overtake the last command again, because it is blocked and has no partial reply.
     pub fn overtake_last(&mut self) {
         let Some(slot) = self.slots.back_mut().filter(|slot| slot.holds && slot.reply.is_none()) else {
             return;
@@ -152,13 +152,15 @@ impl Output {
         }
     }
 
-    /// Where messages go that come now: behind the reply of a token, or (`None`) before all that wait.
+    /// Returns the token of the reply that a new push message must follow, or `None` if it can be written
+    /// immediately.
     pub fn place(&self) -> Option<u64> {
         let at = self.slots.iter().rposition(|slot| slot.reply.is_some() || slot.holds)?;
         Some(self.first + at as u64)
     }
 
-    /// A message, or a line of MONITOR.
+    /// Queues a push message or MONITOR line after the reply of the token `place`, or for immediate writing
+    /// if that is `None`.
     pub fn push_message(&mut self, place: Option<u64>, message: &[u8]) {
         if self.closed {
             return;
@@ -176,19 +178,20 @@ impl Output {
         self.slots.get_mut(at)
     }
 
-    /// Keeps the arguments of a command that has no reply yet.
+    /// Stores the arguments of a pending command for the slow log.
     pub fn note(&mut self, token: u64, words: impl FnOnce(Call) -> Words) {
         if let Some(slot) = self.slot(token)
             && let Some(call) = slot.call
-            // What the client sent is known already: it may travel in other words.
+            // Keep the client's original arguments; the command sent to the storage node may have been
+            // rewritten.
             && slot.words.is_none()
         {
             slot.words = Some(words(call));
         }
     }
 
-    /// Puts a reply into its place. Answers the call it belongs to; `None`: unknown token, or the
-    /// connection is closed.
+    /// Stores the reply of `token` and returns its command; `None` if the token is unknown or the connection
+    /// closed.
     pub fn complete(&mut self, token: u64, bytes: Bytes) -> Option<Completed> {
         let at = usize::try_from(token.checked_sub(self.first)?).ok()?;
         let slot = self.slots.get_mut(at)?;
@@ -209,7 +212,8 @@ impl Output {
         Some(completed)
     }
 
-    /// The first reply is in the buffer.
+    /// Removes the first place after its reply was copied to the buffer, and appends the messages that follow
+    /// that reply.
     fn pop(&mut self) {
         self.slots.pop_front();
         let first = self.first;
@@ -223,7 +227,7 @@ impl Output {
         }
     }
 
-    /// The task wants to be told of every reply, or no more.
+    /// Sets whether the connection's task must be woken for every reply.
     pub fn watch(&mut self, watched: bool) {
         self.watched = watched;
     }
@@ -232,7 +236,7 @@ impl Output {
         self.watched
     }
 
-    /// Whether to ask for a flush now (asked once until it happens).
+    /// Returns true if the caller should schedule a flush. Returns true only once until the next write.
     pub fn wants_flush(&mut self) -> bool {
         let something = self.watched || (!self.is_written() && !self.blocked);
         let wants = something && !self.flush_asked;
@@ -240,12 +244,12 @@ impl Output {
         wants
     }
 
-    /// Drops everything, and whatever still comes.
+    /// Discards all queued output and ignores any that arrives later.
     pub fn close(&mut self) {
         *self = Self { closed: true, ..Self::default() };
     }
 
-    /// Writes until everything is written or the socket is full (`Pending`).
+    /// Writes until the buffer is empty, or returns `Pending` when the socket is full.
     pub fn poll_write(&mut self, io: &mut BoxIo, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.flush_asked = false;
         while !self.is_written() {
@@ -272,12 +276,12 @@ impl Output {
         Poll::Ready(Ok(()))
     }
 
-    /// Bytes that the socket took since this was asked last.
+    /// Returns the number of bytes written to the socket since the previous call.
     pub fn take_count(&mut self) -> u64 {
         std::mem::take(&mut self.uncounted)
     }
 
-    /// Forgets what is written when that is most of it.
+    /// Removes the written bytes from the buffer once they make up more than half of it.
     fn compact(&mut self) {
         if self.written > BUFFER_BYTES_KEPT && self.written * 2 > self.buffer.len() {
             self.buffer.drain(..self.written);

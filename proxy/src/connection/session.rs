@@ -1,4 +1,4 @@
-//! What a client has agreed with the proxy about its connection.
+//! The per-connection state that a client sets with commands such as SELECT, HELLO, AUTH and MULTI.
 
 use std::sync::Arc;
 
@@ -15,42 +15,42 @@ use crate::{
     written::Written,
 };
 
-/// CLIENT REPLY.
+/// The mode set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Replies {
     #[default]
     On,
     Off,
-    /// The next command gets none.
+    /// The reply of the next command will be suppressed.
     SkipNext,
-    /// The current command gets none.
+    /// The reply of the current command is suppressed.
     Skip,
 }
 
-/// State of a connection that commands set and read.
+/// The state of a connection that commands read and change.
 pub struct Session {
     pub side: Side,
     pub protocol: Protocol,
     pub db: u8,
     pub access: Access,
     pub replies: Replies,
-    /// Present while the client monitors.
+    /// The client's MONITOR registration, while it monitors.
     pub monitor: Option<Arc<Monitor>>,
-    /// Present once the client has subscribed to something.
+    /// The client's subscriptions and message queue, once it has needed them.
     pub subscriber: Option<Arc<Subscriber>>,
-    /// Present between MULTI and EXEC.
+    /// The open transaction, between MULTI and EXEC.
     pub transaction: Option<Transaction>,
-    /// Keys of WATCH.
+    /// The keys under WATCH.
     pub watching: Watching,
-    /// Where the client has written to.
+    /// The slots that the client has written to, for WAIT.
     pub written: Written,
-    /// Of the command under way, beside those of the protocol (`commands::wire`).
+    /// The `commands::wire` flags for the current command, apart from the protocol version.
     pub wire_flags: u8,
-    /// Present while the client tracks what it reads.
+    /// The CLIENT TRACKING options, while tracking is on.
     pub tracking: Option<Box<Tracks>>,
-    /// What the client is called where it changes something, if it is not to be told; else 0.
+    /// The writer id that identifies the client's own changes under CLIENT TRACKING NOLOOP; otherwise 0.
     pub writer: u64,
-    /// No further command is read; the connection ends when its replies are written.
+    /// True if no further command is read and the connection closes once its replies are written.
     pub closing: bool,
 }
 
@@ -74,19 +74,20 @@ impl Session {
         }
     }
 
-    /// Whether the reply of the current command is to be swallowed.
+    /// Returns true if CLIENT REPLY suppresses the reply of the current command.
     pub fn is_silent(&self) -> bool {
         matches!(self.replies, Replies::Off | Replies::Skip)
     }
 
-    /// Before each command of a client that tracks.
+    /// Sets the wire flag for tracked reads if the client's tracking options apply to this command.
     pub fn track(&mut self, spec: &Spec) {
         if self.tracking.as_ref().is_some_and(|tracking| tracking.remembers(spec)) {
             self.wire_flags |= wire::FLAG_TRACKED;
         }
     }
 
-    /// After each command; `None`: it was refused.
+    /// Advances the CLIENT CACHING and CLIENT REPLY SKIP states after a command. `spec` is `None` for a
+    /// refused command.
     pub fn command_ended(&mut self, spec: Option<&Spec>) {
         if let Some(tracking) = &mut self.tracking
             && self.transaction.is_none()

@@ -1,23 +1,23 @@
-//! How much a connection's task does before the others of its worker get their turns.
+//! Limits how long a connection's task runs before it yields to the other connections of its worker.
 
-/// Commands taken in a turn at most.
+/// The maximum number of commands executed in one turn.
 const COMMANDS_MAX: u32 = 1024;
-/// A turn lasts about so long.
+/// The approximate maximum length of a turn, in microseconds.
 const DURATION_US: u64 = 1000;
-/// The clock is looked at after each so many commands.
+/// The number of commands between two reads of the clock.
 const COMMANDS_PER_LOOK: u32 = 16;
 
-/// See the module's documentation.
+/// The work that a connection's task has done since it was last polled.
 #[derive(Debug, Default)]
 pub struct Turn {
     commands: u32,
-    /// When the first of them was taken.
+    /// The time of the turn's first command, in microseconds.
     began_us: u64,
     is_over: bool,
 }
 
 impl Turn {
-    /// A command is taken; `now_us` is asked now and then.
+    /// Counts one executed command and ends the turn if a limit is reached. Calls `now_us` only occasionally.
     pub fn took_one(&mut self, now_us: impl Fn() -> u64) {
         if self.commands == 0 {
             self.began_us = now_us();

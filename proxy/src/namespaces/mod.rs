@@ -1,5 +1,5 @@
-//! Commands on namespaces: hashes whose fields are spread over shards in all groups. A command on
-//! fields is sent to their shards, in parts if there are several; one on the whole to all groups.
+//! Routes commands on namespaces: hashes whose fields are spread over shards in all groups. A command on
+//! fields goes to the shards of those fields; a command on the whole hash goes to all groups.
 
 mod whole;
 
@@ -29,7 +29,7 @@ use crate::{
     scope::{Run, Scope},
 };
 
-/// Executes a command that names a namespace; false: it names none.
+/// Executes a command if one of its keys is a namespace. Returns false, and does nothing, otherwise.
 pub fn run(front: &mut Front, args: &[&[u8]], call: Call) -> bool {
     let Some(rules) = front.conn.worker.backend.namespaces() else { return false };
     match names(&rules, args, call.spec) {
@@ -40,9 +40,11 @@ pub fn run(front: &mut Front, args: &[&[u8]], call: Call) -> bool {
     true
 }
 
-/// Whether one of the keys is a namespace that the command works on.
+/// Returns true if one of the command's keys is a namespace, or an error if the command does not support
+/// namespaces or the key's rule is changing.
 fn names(rules: &Namespaces, args: &[&[u8]], spec: &Spec) -> Result<bool, NamespaceError> {
-    // Groups refuse it while they look for keys. It is refused here already, lest only some of them swap.
+    // A group refuses SWAPDB while a rule changes. Refuse it here, so that it cannot succeed in only some
+    // groups.
     if spec.id == Id::Swapdb && rules.changing().next().is_some() {
         return Err(NamespaceError::Changing);
     }
@@ -58,7 +60,8 @@ fn names(rules: &Namespaces, args: &[&[u8]], spec: &Spec) -> Result<bool, Namesp
     Ok(found)
 }
 
-/// Why a command that needs ordinary keys does not get them, or one on whole databases has to wait.
+/// Returns an error if a command that needs ordinary keys names a namespace, or must wait for a change of the
+/// namespace rules.
 pub fn refusal(front: &Front, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
     let rules = front.conn.worker.backend.namespaces()?;
     let error = match names(&rules, args, spec) {
@@ -69,8 +72,8 @@ pub fn refusal(front: &Front, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
     Some(CommandError::from(error).into())
 }
 
-/// For a command of a transaction on a namespace: its shard, and the shard's key in place of the
-/// first argument.
+/// Resolves a namespace command inside MULTI to its single shard: returns the shard's slot and the key that
+/// replaces the first argument. Returns `None` for an ordinary key.
 pub fn in_transaction(
     front: &Front,
     args: &[&[u8]],
@@ -140,20 +143,21 @@ fn send(front: &Front, name: &[u8], part: &Part<'_>, spec: &Spec, sink: Sink) {
     front.send_as(Target::Slot(part.slot), &args, spec, FLAG_SHARD, sink);
 }
 
-/// What one shard gets of a command on fields.
+/// The part of a command on fields that goes to one shard.
 struct Part<'a> {
     slot: Slot,
-    /// Arguments between the key and the fields.
+    /// The arguments between the key and the fields.
     before: &'a [&'a [u8]],
-    /// FIELDS and their number stand before the fields.
+    /// True if the fields must be preceded by `FIELDS <count>`.
     counted: bool,
-    /// With what belongs to each.
+    /// The shard's fields, each followed by its value if the command takes values.
     fields: ArgVec<'a>,
-    /// Which fields of the command they are.
+    /// The indexes of this part's fields among all fields of the command.
     positions: Positions,
 }
 
-/// One part for each shard. Arguments that make no sense go to one shard, which refuses them.
+/// Splits a command's fields into one part per shard. Malformed arguments go unchanged to one shard, which
+/// returns the error.
 fn parts<'a>(args: &'a [&'a [u8]], spread: Spread) -> Vec<Part<'a>> {
     let as_it_is = |slot: Slot| {
         let positions = Positions::from_elem(0, 1);
@@ -184,7 +188,7 @@ fn parts<'a>(args: &'a [&'a [u8]], spread: Spread) -> Vec<Part<'a>> {
     parts
 }
 
-/// HSCAN: as SCAN, over the slots of shards.
+/// Runs HSCAN on a namespace by scanning the slots of its shards, as SCAN does for keys.
 fn scan_shards(front: &mut Front, args: &[&[u8]], call: Call) {
     let cursor = match cursor(args[1]) {
         Ok(cursor) => cursor,

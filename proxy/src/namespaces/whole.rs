@@ -1,6 +1,6 @@
-//! Commands on a whole namespace. Each group executes them on the shards that it has; one that does not
-//! have them all any more refuses, and those are asked for again by a newer topology. So every shard is
-//! dealt with exactly once, and shards of different groups at different moments.
+//! Runs commands on a whole namespace, such as HGETALL. Each group executes the command on its own shards. A
+//! group that has lost some of them replies TRYAGAIN, and its shards are retried with a newer topology. So
+//! each shard is processed exactly once, but the command is not atomic across groups.
 
 use std::{rc::Rc, time::Duration};
 
@@ -21,8 +21,7 @@ use crate::{
     execute::Front,
 };
 
-/// How long a group may take to learn of a change that the proxy knows of, or the proxy of one that the
-/// group knows of.
+/// The time for which shards are retried while the proxy and a group disagree about the topology.
 const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -31,7 +30,7 @@ pub fn run(front: &mut Front, rules: &Namespaces, args: &[&[u8]], call: Call, jo
         shards().for_each(|shard| front.session.written.note(Target::Slot(shard)));
     }
     let questions: Vec<_> = match call.spec.key_positions(args).count() {
-        // Each key of several is a command of its own.
+        // With several keys, each key is executed as a separate command.
         2.. => args.iter().map(|key| Asking::new(front, rules, &[key], call.spec, join)).collect(),
         _ => vec![Asking::new(front, rules, args, call.spec, join)],
     };
@@ -45,12 +44,12 @@ pub fn run(front: &mut Front, rules: &Namespaces, args: &[&[u8]], call: Call, jo
                 Err(error) => return error.into(),
             }
         }
-        // Of several keys, numbers are counted; of one, this is its answer.
+        // A single key's reply is returned as it is; the counts of several keys are summed.
         if replies.len() == 1 { replies.remove(0) } else { joined(Join::Sum, replies) }
     });
 }
 
-/// A command on one key, sent.
+/// A command on one key whose requests to the groups are in flight.
 struct Asking {
     backend: Rc<dyn Submit>,
     asker: Asker,
@@ -61,7 +60,7 @@ struct Asking {
 }
 
 impl Asking {
-    /// Sends it, in order behind what the client sent before.
+    /// Sends the command immediately, so that it stays in order with the client's earlier commands.
     fn new(front: &Front, rules: &Namespaces, args: &[&[u8]], spec: &'static Spec, join: Join) -> Self {
         let backend = front.conn.worker.backend.clone();
         let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
@@ -84,7 +83,8 @@ impl Asking {
         self.args.iter().map(|arg| &arg[..]).collect()
     }
 
-    /// To each group, or to nobody, the shards that it has.
+    /// Sends one request per group, naming that group's shards. Shards that no group serves share one more
+    /// request.
     fn send(&mut self, shards: Vec<Slot>) {
         let mut parts: Vec<(Option<GroupId>, Vec<Slot>)> = Vec::new();
         for slot in shards {

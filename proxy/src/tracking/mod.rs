@@ -1,4 +1,4 @@
-//! Client-side caching: who is told when a key changes, for all workers of the process.
+//! Client-side caching (CLIENT TRACKING): sends invalidation messages to the clients of all workers.
 //!
 //! ```text
 //! read ─► leader: remembers the stream ─► reply with the keys ─► table (who has read them)
@@ -8,13 +8,13 @@
 //!
 //! Invariants:
 //!
-//! - A key is entered for a client when the reply has come, before it gets it; what is told of changes comes
-//!   behind that on the same stream. So no change is missed between the two, and none is told before.
-//! - Whoever is taken out of the table, unless it made the change itself and does not want to know, is
-//!   told. What nobody remembers (a stream broke, a leader stepped down, a reply was repeated) is told as
-//!   a change of everything.
-//! - Clients are told with the table locked, so that nothing comes to one that has left it.
-//! - The table is bounded; a key that makes room counts as changed.
+//! - A key is recorded for a client after the read's reply arrives and before the client gets it. Changes
+//!   arrive later on the same stream, so no invalidation is missed or sent too early.
+//! - A client whose key is removed from the table gets an invalidation, unless it made the change itself and
+//!   uses NOLOOP. If tracking state is lost (a stream broke, a leader stepped down, a reply was replayed),
+//!   the client's whole cache is invalidated.
+//! - Invalidations are queued with the table locked, so a client that has stopped tracking gets none.
+//! - The table is bounded; an evicted key is invalidated.
 
 mod mode;
 mod table;
@@ -38,19 +38,21 @@ use crate::{
     shared::Shared,
 };
 
-/// Where RESP2 clients are told, if they subscribe.
+/// The Pub/Sub channel on which RESP2 clients receive invalidations.
 const CHANNEL: &str = "__redis__:invalidate";
 
-/// See the module's documentation.
+/// The process-wide state of client-side caching: which clients have read which keys or follow which
+/// prefixes.
 #[derive(Default)]
 pub struct Tracking {
-    /// Held for moments, never across an await; before the hub's, never behind it.
+    /// The tracking table. The lock is held briefly, never across an await, and is taken before the Pub/Sub
+    /// hub's lock.
     table: Mutex<Table>,
 }
 
 impl Tracking {
-    /// The client tracks from here on, or in another way. With prefixes, changes are told for sure once the
-    /// answer has resolved.
+    /// Turns tracking on for a client, or changes its options. With prefixes, returns a future that resolves
+    /// once the leaders report changes for them.
     pub fn join(&self, shared: &Shared, member: Member, prefixes: &[Bytes]) -> Option<Settled> {
         let mut table = self.table.lock();
         table.join(member, prefixes);
@@ -58,7 +60,7 @@ impl Tracking {
         are_told.then(|| shared.pubsub.follow_prefixes(shared.now_ms(), prefixes, true))
     }
 
-    /// The client tracks no more.
+    /// Turns tracking off for a client.
     pub fn leave(&self, shared: &Shared, client: u64) {
         let mut table = self.table.lock();
         let unused = table.leave(client);
@@ -67,26 +69,26 @@ impl Tracking {
         }
     }
 
-    /// What the client has read may have changed unnoticed.
+    /// Invalidates a client's whole cache, because changes of the keys that it has read may have been missed.
     pub fn doubt(&self, shared: &Shared, client: u64) {
         let mut table = self.table.lock();
         tell(shared, table.doubt(client));
     }
 
-    /// Drops what waits for a client that is told nothing from here on.
+    /// Discards the queued messages of a client that must not receive any more.
     pub fn silence(&self, subscriber: &Subscriber) {
-        // Whoever was telling it something is done now.
+        // Taking the lock waits for any invalidation that is being queued for the client.
         let _table = self.table.lock();
         subscriber.clear();
     }
 
-    /// Makes the table as small as it is to be.
+    /// Evicts and invalidates keys until the table fits `tracking-table-max-keys`.
     pub fn trim(&self, shared: &Shared) {
         let mut table = self.table.lock();
         tell(shared, table.trim(shared.settings.limit(Number::TrackingTableKeys)));
     }
 
-    /// A leader told something of keys with a prefix.
+    /// Sends invalidations to BCAST clients for a leader's report of changed keys.
     pub fn heard(&self, shared: &Shared, news: KeyNews) {
         let table = self.table.lock();
         let notices = match news {
@@ -102,7 +104,7 @@ impl Tracking {
     }
 }
 
-/// What the back half of a worker learns.
+/// Feeds the reads and key changes that one worker's backend reports into the tracking table.
 pub struct Reader {
     pub shared: Arc<Shared>,
     pub worker: usize,
@@ -138,7 +140,7 @@ fn tell(shared: &Shared, notices: impl IntoIterator<Item = Notice>) {
     notices.into_iter().for_each(|notice| tell_one(shared, notice));
 }
 
-/// Tells the client, or the one that is told for it.
+/// Sends one invalidation to the tracking client, or to its REDIRECT target.
 fn tell_one(shared: &Shared, Notice { to, redirect, keys }: Notice) {
     if redirect == 0 {
         if to.is_resp3() {
@@ -166,7 +168,7 @@ fn invalidate(keys: Option<Vec<Bytes>>) -> Reply {
     Reply::Push(vec![Reply::bulk("invalidate"), names(keys)])
 }
 
-/// Null stands for all keys.
+/// Encodes the key list of an invalidation; a null reply means all keys.
 fn names(keys: Option<Vec<Bytes>>) -> Reply {
     keys.map_or(Reply::Null, |keys| Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
 }

@@ -1,4 +1,4 @@
-//! How a client tracks: as its connection knows it, and as others see it.
+//! A client's CLIENT TRACKING options, and the summary of them that other threads can read.
 
 use std::{
     collections::BTreeSet,
@@ -8,24 +8,24 @@ use std::{
 use bytes::Bytes;
 use commands::{GroupCommand, Id, Kind, Spec, flags::flag};
 
-/// What CLIENT TRACKING ON said.
+/// The options of CLIENT TRACKING ON.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Tracks {
-    /// The client that is told; 0: itself.
+    /// The id of the client that receives the invalidations (REDIRECT); 0 for the tracking client itself.
     pub redirect: u64,
-    /// Of all keys with a prefix, whatever it reads.
+    /// BCAST: invalidate all keys with one of the prefixes, regardless of what the client reads.
     pub broadcast: bool,
     pub opt_in: bool,
     pub opt_out: bool,
-    /// It is not told what it changes itself.
+    /// NOLOOP: do not invalidate keys that the client changes itself.
     pub no_loop: bool,
-    /// CLIENT CACHING was said of the next command.
+    /// True if CLIENT CACHING was sent and applies to the next command.
     pub caching: bool,
     pub prefixes: BTreeSet<Bytes>,
 }
 
 impl Tracks {
-    /// Whether what a command reads now is to be remembered.
+    /// Returns true if the keys that this command reads must be tracked.
     pub fn remembers(&self, spec: &Spec) -> bool {
         let wanted = match (self.opt_in, self.opt_out) {
             (true, _) => self.caching,
@@ -35,8 +35,7 @@ impl Tracks {
         wanted && !self.broadcast && may_read(spec)
     }
 
-    /// What CLIENT CACHING says is over with the next command that is not CLIENT; `None`: one that was
-    /// refused.
+    /// Resets CLIENT CACHING after any command other than CLIENT. `spec` is `None` for a refused command.
     pub fn command_ended(&mut self, spec: Option<&Spec>) {
         if self.caching && !spec.is_some_and(|spec| spec.full_name.starts_with("client")) {
             self.caching = false;
@@ -49,8 +48,8 @@ fn may_read(spec: &Spec) -> bool {
     spec.flags.has(flag::READONLY) || is_script || spec.id == Id::Exec
 }
 
-/// What CLIENT LIST shows. Written by the connection's task, and by whoever finds that the client that is to
-/// be told is gone.
+/// A client's tracking state as CLIENT LIST shows it. Written by the connection's task, and by any thread
+/// that finds the REDIRECT target gone.
 #[derive(Debug, Default)]
 pub struct Shown {
     on: AtomicBool,
@@ -83,7 +82,7 @@ impl Shown {
         self.broken.load(Relaxed)
     }
 
-    /// As Redis shows it; -1: the client does not track.
+    /// Returns the REDIRECT id as Redis shows it: 0 without redirection, -1 if tracking is off.
     pub fn redirect(&self) -> i64 {
         if self.is_on() { self.redirect.load(Relaxed) } else { -1 }
     }

@@ -1,4 +1,5 @@
-//! Who has read what, and who is told of which prefixes: pure. Whom to tell comes out.
+//! The tracking table: which clients have read which keys or follow which prefixes. It does no I/O; its
+//! methods return the invalidations to send.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -11,21 +12,22 @@ use smallvec::SmallVec;
 
 use crate::pubsub::Subscriber;
 
-/// What the table may hold, whatever the number of keys.
+/// The maximum memory of the table in bytes, regardless of the number of keys.
 const BYTES_MAX: usize = 256 << 20;
-/// What a key, and each client at it, costs beside its bytes, about.
+/// The approximate memory overhead in bytes of one key; the next constant is that of each client recorded for
+/// a key.
 const KEY_OVERHEAD_BYTES: usize = 96;
 const ITEM_BYTES: usize = 64;
 
-/// A client that tracks.
+/// A client that has tracking turned on, with its options.
 pub struct Member {
     pub subscriber: Arc<Subscriber>,
-    /// Of its connection.
+    /// The index of the worker that serves the client.
     pub worker: usize,
-    /// The client that is told; 0: itself.
+    /// The id of the client that receives the invalidations (REDIRECT); 0 for this client itself.
     pub redirect: u64,
     pub broadcast: bool,
-    /// What it is called where it makes a change that it is not to be told of; 0: it is to be.
+    /// The writer id that identifies the client's own changes under NOLOOP; 0 without NOLOOP.
     pub writer: u64,
 }
 
@@ -45,16 +47,16 @@ impl Seat {
     }
 }
 
-/// Something to tell a client.
+/// An invalidation message to send to one client.
 pub struct Notice {
     pub to: Arc<Subscriber>,
-    /// Who is told instead; 0: nobody.
+    /// The id of the client that receives the message instead (REDIRECT); 0 if there is none.
     pub redirect: u64,
-    /// `None`: everything.
+    /// The invalidated keys; `None` invalidates all keys.
     pub keys: Option<Vec<Bytes>>,
 }
 
-/// Sizes, as INFO shows them.
+/// The sizes of the tracking table, as INFO shows them.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Figures {
     pub clients: usize,
@@ -63,21 +65,21 @@ pub struct Figures {
     pub prefixes: usize,
 }
 
-/// See the module's documentation.
+/// The tracking clients, indexed by the keys that they have read and the prefixes that they follow.
 #[derive(Default)]
 pub struct Table {
     seats: BTreeMap<u64, Seat>,
-    /// Ids of those who have read them, ascending.
+    /// The ids of the clients that have read each key, in ascending order.
     keys: BTreeMap<Bytes, SmallVec<[u64; 2]>>,
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
     items: usize,
     bytes: usize,
-    /// The key that made room last.
+    /// The key that was evicted last; the next eviction continues after it.
     evicted: Bytes,
 }
 
 impl Table {
-    /// The client tracks from here on, or in another way: what it has read stays.
+    /// Adds a tracking client, or updates its options while keeping the keys that it has read.
     pub fn join(&mut self, member: Member, prefixes: &[Bytes]) {
         let id = member.subscriber.info.id;
         for prefix in prefixes {
@@ -95,7 +97,7 @@ impl Table {
         }
     }
 
-    /// The client tracks no more. Answers the prefixes that nobody is told of any more.
+    /// Removes a client. Returns the prefixes that no client follows any more.
     pub fn leave(&mut self, client: u64) -> Vec<Bytes> {
         self.forget_reads(client);
         let Some(seat) = self.seats.remove(&client) else { return Vec::new() };
@@ -111,7 +113,7 @@ impl Table {
         unused
     }
 
-    /// The client gets what it has read of `key`. Answers whom to tell of keys that make room.
+    /// Records that a client has read `key`. Returns the invalidations for any keys evicted to make room.
     pub fn has_read(&mut self, client: u64, key: &[u8], keys_max: usize) -> Vec<Notice> {
         let Some(seat) = self.seats.get_mut(&client).filter(|seat| !seat.member.broadcast) else {
             return Vec::new();
@@ -136,7 +138,8 @@ impl Table {
         self.trim(keys_max)
     }
 
-    /// Keys make room until there are no more than so many (0: any number).
+    /// Evicts keys until the table is within `keys_max` (0: unlimited) and its memory limit. Returns their
+    /// invalidations.
     pub fn trim(&mut self, keys_max: usize) -> Vec<Notice> {
         let mut notices = Vec::new();
         while keys_max > 0 && self.keys.len() > keys_max || self.bytes > BYTES_MAX {
@@ -151,7 +154,7 @@ impl Table {
         notices
     }
 
-    /// Keys that were read through `worker` have changed.
+    /// Removes changed keys for the clients of `worker` and returns their invalidations.
     pub fn changed(&mut self, worker: usize, keys: &[Bytes], writers: &[u64]) -> Vec<Notice> {
         let mut notices = Vec::new();
         for (at, key) in keys.iter().enumerate() {
@@ -189,14 +192,15 @@ impl Table {
         }
     }
 
-    /// Everything that was read through `worker` may have changed.
+    /// Invalidates the whole cache of each client of `worker` that has tracked keys.
     pub fn everything(&mut self, worker: usize) -> Vec<Notice> {
         let has_read = |(_, seat): &(&u64, &Seat)| seat.member.worker == worker && !seat.keys.is_empty();
         let clients: Vec<u64> = self.seats.iter().filter(has_read).map(|(&client, _)| client).collect();
         clients.into_iter().filter_map(|client| self.doubt(client)).collect()
     }
 
-    /// Everything that the client has read may have changed.
+    /// Forgets all keys of a client and returns the invalidation of its whole cache; `None` for a BCAST or
+    /// unknown client.
     pub fn doubt(&mut self, client: u64) -> Option<Notice> {
         self.forget_reads(client);
         let seat = self.seats.get(&client).filter(|seat| !seat.member.broadcast)?;
@@ -219,7 +223,7 @@ impl Table {
         }
     }
 
-    /// Keys with a prefix have changed.
+    /// Returns the invalidations of changed keys for the BCAST clients that follow `prefix`.
     pub fn broadcast(&self, prefix: &[u8], keys: &[Bytes], writers: &[u64]) -> Vec<Notice> {
         let told = |seat: &Seat| {
             let is_told = |(at, _): &(usize, &Bytes)| seat.is_told_of(writers.get(*at).copied().unwrap_or(0));
@@ -230,7 +234,8 @@ impl Table {
         self.seats_of(prefix).filter_map(told).collect()
     }
 
-    /// What was changed of keys with a prefix is not known.
+    /// Returns a whole-cache invalidation for each client that follows `prefix`, after changes may have been
+    /// missed.
     pub fn renewed(&self, prefix: &[u8]) -> Vec<Notice> {
         self.seats_of(prefix).map(|seat| seat.notice(None)).collect()
     }
@@ -240,7 +245,7 @@ impl Table {
         clients.filter_map(|client| self.seats.get(client))
     }
 
-    /// All keys have changed.
+    /// Returns a whole-cache invalidation for every BCAST client.
     pub fn all_broadcast(&self) -> Vec<Notice> {
         let broadcasts = |seat: &&Seat| seat.member.broadcast;
         self.seats.values().filter(broadcasts).map(|seat| seat.notice(None)).collect()
@@ -269,7 +274,7 @@ mod tests {
         names.iter().map(|name| Bytes::from(*name)).collect()
     }
 
-    /// Clients, and what they are told.
+    /// Converts invalidations to pairs of client id and keys, for assertions.
     fn shown(notices: impl IntoIterator<Item = Notice>) -> Vec<(u64, Option<Vec<Bytes>>)> {
         notices.into_iter().map(|notice| (notice.to.info.id, notice.keys)).collect()
     }

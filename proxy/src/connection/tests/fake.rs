@@ -1,4 +1,5 @@
-//! Two groups that keep strings in memory; replies can be held back and released in any order.
+//! A fake backend with two groups that store strings in memory. Tests can hold its replies back and release
+//! them in any order.
 
 use std::{
     cell::{Cell, RefCell},
@@ -25,38 +26,38 @@ const RIGHT: GroupId = GroupId(2);
 
 type Answer = (Sink, Result<Bytes, RouteError>);
 
-/// Database and key to value.
+/// The stored values, by database and key.
 type Data = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
 #[derive(Default)]
 pub struct Fake {
     data: RefCell<Data>,
-    /// Hold replies back until `release`.
+    /// True if replies are held back until `release` is called.
     pub holding: Cell<bool>,
     held: RefCell<Vec<Answer>>,
-    /// Commands that came, parts counted singly.
+    /// The number of commands received; each part of a split command counts separately.
     pub received: Cell<usize>,
-    /// Every command fails like this.
+    /// The error with which every command fails, if set.
     pub failure: RefCell<Option<RouteError>>,
-    /// The left group is said to be the only one.
+    /// True if `groups` reports only the left group.
     pub is_one_group: Cell<bool>,
-    /// No slot is served until it catches up.
+    /// True if commands fail as unserved until `catch_up` is called.
     pub is_behind: Cell<bool>,
-    /// No slot is served.
+    /// True if no group serves any slot.
     pub is_unserved: Cell<bool>,
-    /// So much waits that clients who wait for replies should not be read.
+    /// True if the backend reports congestion to clients that have pending replies.
     pub is_congested: Cell<bool>,
-    /// Cluster clients are told that this node is a replica of one that has the slots of the left group.
+    /// True if this proxy is announced as a replica of the master of the left group's slots.
     pub is_replica: Cell<bool>,
-    /// Cluster clients are told that this node has met no other.
+    /// True if this proxy is announced as knowing no other node and has no slots.
     pub is_stranger: Cell<bool>,
-    /// What happens when it catches up next.
+    /// A callback that runs at the next `catch_up`.
     pub meanwhile: Cell<Option<Box<dyn FnOnce()>>>,
-    /// What cluster clients are told about slots; `None`: nothing.
+    /// The announced topology that cluster clients see; `None` if none is known.
     pub announced: RefCell<Option<backend::Announced>>,
 }
 
-/// Keys that a group has of a database.
+/// Counts the keys of one database that belong to `group`.
 fn count(data: &Data, group: Target, db: u8) -> i64 {
     let mine = |key: &[u8]| Target::Group(group_of(slot_of(key))) == group;
     data.keys().filter(|(at, key)| *at == db && mine(key)).count() as i64
@@ -67,12 +68,12 @@ impl Fake {
         self.held.borrow().len()
     }
 
-    /// Says that what is held is late, all of it this encoded command.
+    /// Reports every held reply as late, passing `command` as its encoded command.
     pub fn tell_late(&self, command: &[u8]) {
         self.held.borrow().iter().for_each(|(sink, _)| sink.to.late(sink.token, command));
     }
 
-    /// Delivers what is held, the last first if `reversed`, then flushes each target once.
+    /// Delivers the held replies, in reverse order if `reversed`, then flushes each target once.
     pub fn release(&self, reversed: bool) {
         let mut held = std::mem::take(&mut *self.held.borrow_mut());
         if reversed {
@@ -81,13 +82,13 @@ impl Fake {
         deliver(held);
     }
 
-    /// Delivers what is held; `tell` is called before anything is written.
+    /// Delivers the held replies and runs the callback before any of them is written.
     pub fn release_and(&self, tell: impl FnOnce()) {
         let held = std::mem::take(&mut *self.held.borrow_mut());
         backend::deliver(held.into_iter(), true, tell);
     }
 
-    /// Delivers one of those that are held.
+    /// Delivers the held reply at index `at`.
     pub fn release_one(&self, at: usize) {
         let answer = self.held.borrow_mut().remove(at);
         deliver(vec![answer]);
@@ -124,7 +125,7 @@ impl Fake {
             }
             Id::Blpop => match data.get(&place(args[0])) {
                 Some(value) => Reply::Array(vec![Reply::bulk(args[0]), Reply::bulk(value)]),
-                // Nothing is there: it is to be sent again, and waits.
+                // An empty reply means that there is no data and the command must be resent to block.
                 None => Reply::Raw(Bytes::new()),
             },
             Id::Dbsize => Reply::Int(count(&data, command.target, db)),
@@ -194,7 +195,7 @@ impl Submit for Fake {
         if self.holding.get() {
             self.held.borrow_mut().push((sink, result));
         } else {
-            // As the backend does: later, never from within `submit`.
+            // Like the real backend, deliver the reply later rather than from within `submit`.
             tokio::task::spawn_local(async move { deliver(vec![(sink, result)]) });
         }
     }

@@ -1,4 +1,4 @@
-//! Bounds, pauses, and clients that act on others.
+//! Tests buffer and pipeline limits, CLIENT PAUSE, and commands that affect other clients.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -273,7 +273,7 @@ fn who_has_its_replies_is_idle() {
         stage.backend.release(false);
         client.expect("$-1\r\n").await;
         assert!(info.idle_ms(now_ms() + 1000) >= 1000);
-        // Since the reply, however long that took.
+        // Idle time starts at the reply, however long the command took.
         assert!(info.active_ms.load(Relaxed) > sent_ms);
     });
 }

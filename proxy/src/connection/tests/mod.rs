@@ -1,4 +1,4 @@
-//! A connection from the client's side, over a backend in memory.
+//! Tests a connection from the client's side, against an in-memory backend.
 
 mod fake;
 mod limits;
@@ -37,7 +37,7 @@ use crate::{
 };
 
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Of the pipe between client and proxy.
+/// The capacity in bytes of the in-memory pipe between client and proxy.
 const PIPE_BYTES: usize = 256 * 1024;
 
 fn identity(port: u16) -> crate::backend::LinkOptions {
@@ -48,7 +48,7 @@ fn identity(port: u16) -> crate::backend::LinkOptions {
     }
 }
 
-/// A worker, and what it needs to be one.
+/// A test fixture: one worker with a fake backend and a topology that the test controls.
 struct Stage {
     worker: Rc<Worker>,
     backend: Rc<Fake>,
@@ -84,7 +84,7 @@ impl Stage {
     }
 }
 
-/// The far end of a connection.
+/// The client's end of a test connection.
 struct Client {
     io: DuplexStream,
     id: u64,
@@ -95,7 +95,7 @@ impl Client {
         self.io.write_all(bytes.as_ref()).await.unwrap();
     }
 
-    /// Reads exactly what is expected.
+    /// Reads as many bytes as `expected` has and asserts that they match.
     async fn expect(&mut self, expected: &str) {
         let mut got = vec![0; expected.len()];
         let read = timeout(PATIENCE, self.io.read_exact(&mut got)).await;
@@ -109,7 +109,7 @@ impl Client {
         self.expect(expected).await;
     }
 
-    /// Reads until something ends like this.
+    /// Reads until the received text ends with `end`, and returns that text.
     async fn until(&mut self, end: &str) -> String {
         let mut seen = Vec::new();
         while !seen.ends_with(end.as_bytes()) {
@@ -130,16 +130,16 @@ impl Client {
         String::from_utf8(body).unwrap()
     }
 
-    /// Reads what is left; the proxy must close.
+    /// Reads until the proxy closes the connection, and returns what was received.
     async fn rest(&mut self) -> String {
         let mut rest = Vec::new();
-        // A reset counts as the end, too.
+        // A connection reset also counts as closed.
         let _ = timeout(PATIENCE, self.io.read_to_end(&mut rest)).await.expect("not closed");
         String::from_utf8(rest).unwrap()
     }
 }
 
-/// Another thread that does something again and again, until this is dropped.
+/// A background thread that repeats some work until this guard is dropped.
 struct Meanwhile(Arc<AtomicBool>);
 
 impl Meanwhile {
@@ -162,7 +162,7 @@ impl Drop for Meanwhile {
     }
 }
 
-/// Runs a test on a worker thread of its own.
+/// Runs a test on a new single-threaded runtime, with a worker that has received the users from meta.
 fn on_stage<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Stage>) -> F) {
     before_meta(options, |stage| {
         accounts::update(&stage.worker.shared, &topology::Users::default());
@@ -170,7 +170,7 @@ fn on_stage<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Stage
     });
 }
 
-/// Likewise, while meta has not been heard.
+/// Runs a test on a new single-threaded runtime, with a worker that has not heard from meta yet.
 fn before_meta<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Stage>) -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
@@ -178,7 +178,7 @@ fn before_meta<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<St
     });
 }
 
-/// Lets other tasks run until `done`.
+/// Yields to other tasks until `done` returns true; panics after a timeout.
 async fn until(mut done: impl FnMut() -> bool) {
     let wait = async {
         while !done() {
@@ -188,7 +188,7 @@ async fn until(mut done: impl FnMut() -> bool) {
     timeout(PATIENCE, wait).await.expect("the condition never came true");
 }
 
-/// Lets the connections' tasks do all they can.
+/// Yields often enough for the connection tasks to finish their pending work.
 async fn settle() {
     for _ in 0..50 {
         tokio::task::yield_now().await;

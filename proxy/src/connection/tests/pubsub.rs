@@ -1,4 +1,4 @@
-//! Clients that subscribe and publish, as Redis answers them.
+//! Tests that subscribing and publishing clients get the same replies as from Redis.
 
 use topology::{ClusterState, FORMAT, Proxy, ProxyId, SlotSet};
 
@@ -9,7 +9,7 @@ use crate::{
     pubsub::tests::{lead, say},
 };
 
-/// With a leader for every channel.
+/// Runs a test with a fake leader that serves every Pub/Sub channel.
 fn on_air<F: Future<Output = ()>>(test: impl FnOnce(Rc<Stage>) -> F) {
     on_stage(Options::default(), async |stage| {
         let leading = spawn_local(lead(stage.worker.shared.clone()));
@@ -22,7 +22,8 @@ fn bulk(text: &str) -> String {
     format!("${}\r\n{text}\r\n", text.len())
 }
 
-/// `*3 word name :count`
+/// Returns the encoded confirmation of a subscribe or unsubscribe: `word`, the channel `name` and the
+/// subscription `count`.
 fn confirmed(word: &str, name: &str, count: usize) -> String {
     format!("*3\r\n{}{}:{count}\r\n", bulk(word), bulk(name))
 }
@@ -153,7 +154,7 @@ fn resp3_subscribers_may_use_everything() {
         assert!(String::from_utf8(seen).unwrap().ends_with(&(confirmed + "+OK\r\n")));
         client.ask("ping", "+PONG\r\n").await;
         client.ask("get k", "_\r\n").await;
-        // Its own message may come before or behind the reply.
+        // The client's own message may arrive before or after the reply to PUBLISH.
         client.send("publish a hi\r\n").await;
         let mut seen = String::new();
         while seen.len() < ":1\r\n".len() + message("a", "hi").len() {
@@ -259,7 +260,7 @@ fn shard_channels_of_several_slots_are_refused_in_a_cluster() {
     });
 }
 
-/// A replica of the node on port 7000, which has every slot.
+/// Returns the announced topology of a proxy that is a replica of the node on port 7000, which has all slots.
 fn replica() -> Announced {
     let [master, me] = [7000, 7001].map(|port| ProxyId::of_address("127.0.0.1", port));
     let announced = Proxy { announce_host: "127.0.0.1".to_owned(), live: true, ..Proxy::default() };
@@ -316,7 +317,7 @@ fn a_transaction_whose_client_has_left_subscribes_to_nothing() {
         stage.worker.shared.clients.get(client.id).unwrap().kill();
         until(|| stage.worker.shared.clients.is_empty()).await;
         stage.backend.release(false);
-        // What is behind it in the transaction is under way.
+        // The command after SUBSCRIBE in the transaction has been sent to the backend.
         until(|| stage.backend.held() == 1).await;
         assert_eq!(stage.worker.shared.pubsub.subscribers(crate::pubsub::Kind::Channel, b"a"), 0);
     });

@@ -1,4 +1,4 @@
-//! What is refused, in the words of Redis, and what is refused later than one might think.
+//! Tests which commands are refused, when, and that the errors match those of Redis.
 
 use tokio::time::Instant;
 use topology::{ClusterState, FORMAT, Proxy, ProxyId, SlotSet};
@@ -8,7 +8,7 @@ use crate::{accounts::tests::users, backend::Announced};
 
 const CROSSING: &str = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 
-/// What each command is answered by one client, in order.
+/// Sends each command of `exchange` from one client, in order, and asserts its reply.
 fn answers(side: Side, exchange: &[(&str, &str)]) {
     on_stage(Options::default(), async |stage| {
         let mut client = stage.connect(side);
@@ -43,7 +43,7 @@ fn before_meta_is_heard_nobody_acts_on_others() {
 fn without_meta_no_password_is_right_or_wrong() {
     let options = Options { requirepass: "old".to_owned(), ..Options::default() };
     before_meta(options, async |stage| {
-        // The proxy has been waiting for meta for a while.
+        // Pretend that the proxy has not heard from meta for a while.
         let heard = Instant::now() - PATIENCE;
         stage.topology.send_replace(Topology { heard, ..Topology::unknown() });
         let mut client = stage.connect(Side::Plain);
@@ -208,7 +208,8 @@ fn transactions_reach_no_more_keys_than_the_node_has() {
     });
 }
 
-/// The state in which the node on port 7001 has met no other. `theirs` are the slots of the one on port 7000.
+/// Returns a cluster state in which the node on port 7001 (with slots `mine`) has not met the node on port
+/// 7000 (with slots `theirs`).
 fn of_strangers(theirs: SlotSet, mine: SlotSet) -> ClusterState {
     let proxy = |port, slots, realm| {
         let announce_host = "127.0.0.1".to_owned();
@@ -225,7 +226,7 @@ fn stranger(theirs: SlotSet, mine: SlotSet) -> Announced {
 
 const NOBODY: &str = "-CLUSTERDOWN Hash slot not served\r\n";
 
-/// `redis-cli --cluster del-node` leaves a node behind that others have forgotten.
+/// A node removed with `redis-cli --cluster del-node` keeps running, and must redirect its clients.
 #[test]
 fn a_node_that_was_forgotten_sends_clients_to_those_who_have_the_slots() {
     on_stage(Options::default(), async |stage| {
@@ -258,7 +259,7 @@ fn scripts_without_keys_run_only_among_nodes_that_have_met() {
         assert_eq!(stage.backend.received.get(), 0);
         stage.backend.announced.replace(Some(stranger(left, right)));
         client.ask(&script, ":1\r\n").await;
-        // So many replicas has the right group.
+        // The fake's right group has one replica.
         client.ask("wait 0 0", ":1\r\n").await;
     });
 }

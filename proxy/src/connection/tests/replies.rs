@@ -1,9 +1,10 @@
-//! What a client gets for what it sends.
+//! Tests the replies that a client gets for its commands.
 
 use super::*;
 use crate::backend_api::RouteError;
 
-/// Slots: a 15495, b 3300, c 7365, d 11298 (the fake's groups meet at 8192).
+/// An MSET whose keys span both fake groups, which meet at slot 8192: a is in slot 15495, b in 3300, c in
+/// 7365, d in 11298.
 const MSET: &str = "mset a 1 b 2 c 3 d 4";
 
 #[test]
@@ -54,11 +55,11 @@ fn broadcasts_see_what_the_listener_shows() {
         plain.ask(MSET, "+OK\r\n").await;
         plain.ask("dbsize", ":4\r\n").await;
         cluster.ask("dbsize", ":2\r\n").await;
-        // The right group's run starts at slot 8192.
+        // The right group's slots start at 8192.
         let next = (8192u64 << 39).to_string();
         let all = ["b", "c", "a", "d"].map(|key| format!("$1\r\n{key}\r\n")).concat();
         plain.ask("scan 0", &format!("*2\r\n$1\r\n0\r\n*4\r\n{all}")).await;
-        // Enough was found before that.
+        // With COUNT 2 the scan stops before the right group.
         plain.send("scan 0 count 2\r\n").await;
         plain.expect(&format!("*2\r\n${}\r\n{next}\r\n*2\r\n$1\r\nb\r\n$1\r\nc\r\n", next.len())).await;
         plain.ask(&format!("scan {next}"), "*2\r\n$1\r\n0\r\n*2\r\n$1\r\na\r\n$1\r\nd\r\n").await;
@@ -114,7 +115,7 @@ fn commands_name_keys_of_one_group_on_the_plain_listener() {
         let evaluated = |keys: &str| format!("evalsha {} 2 {keys}", "0".repeat(40));
         let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         let mut plain = stage.connect(Side::Plain);
-        // The first time the script is brought there.
+        // The first round also copies the script to the group.
         for _ in 0..2 {
             plain.ask(&evaluated("b c"), ":1\r\n").await;
         }

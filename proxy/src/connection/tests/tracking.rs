@@ -1,4 +1,4 @@
-//! What a client that caches is told, and when.
+//! Tests which invalidations a tracking client gets, and their order relative to replies.
 
 use bytes::Bytes;
 use proto::v1::{Changed, EventChanged};
@@ -10,7 +10,8 @@ use crate::{
     tracking::Reader,
 };
 
-/// A client that tracks, and the other end of its worker.
+/// Connects a client with tracking on; also returns the hook through which the test reports reads and key
+/// changes.
 async fn tracker(stage: &Stage) -> (Client, Reader) {
     let mut client = stage.connect(Side::Plain);
     client.send("hello 3\r\nclient tracking on\r\n").await;
@@ -85,7 +86,7 @@ fn a_change_is_told_behind_each_reply_that_is_made_of_several() {
         until(|| stage.backend.held() == 4).await;
         stage.backend.release_one(1);
         stage.backend.release_one(0);
-        // One part of the second.
+        // Only one part of the second command gets its reply.
         reader.has_read(client.id, b"a");
         stage.backend.release_one(0);
         changes(&reader, "a");
@@ -125,7 +126,7 @@ fn a_change_of_a_prefix_is_told_behind_commands_with_ways_of_their_own() {
         let mut client = stage.connect(Side::Plain);
         client.ask("set k old", "+OK\r\n").await;
         let script = format!("evalsha {} 1 k", "0".repeat(40));
-        // The first time the script is brought there.
+        // The first call also copies the script to the group.
         client.ask(&script, ":1\r\n").await;
         client.send("hello 3\r\nclient tracking on bcast\r\n").await;
         client.until("+OK\r\n").await;
