@@ -1,6 +1,6 @@
-//! The seam between the two halves of the proxy: the front (connections, RESP, local commands)
-//! hands commands over, the back (routing, batching, retries) hands replies over. Both live on the
-//! same worker thread, so everything here is `Rc` and synchronous.
+//! The interface between the two halves of the proxy. The client half (connections, RESP, local commands)
+//! submits commands; the backend (routing, batching, retries) delivers their replies. Both halves run on the
+//! same worker thread, so this interface is synchronous and uses `Rc`.
 
 use std::{future::Future, pin::Pin, rc::Rc, sync::Arc};
 
@@ -12,94 +12,98 @@ use topology::{GroupId, Namespaces, Slot, SlotSet};
 
 use crate::backend::Announced;
 
-/// Who executes a command.
+/// Selects the group that executes a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// The group that serves the slot, whichever that is at the time of sending.
+    /// The group that serves this slot at the moment when the command is sent.
     Slot(Slot),
-    /// One particular group: a part of a broadcast.
+    /// One particular group, as for one part of a broadcast command.
     Group(GroupId),
 }
 
-/// One command on its way to a storage node. Everything is borrowed from the connection's read
-/// buffer; whoever keeps it copies it (into the batch of its group).
+/// A command to send to a storage node. The arguments are borrowed from the connection's read buffer; the
+/// backend copies them into the batch for the command's group.
 #[derive(Debug, Clone, Copy)]
 pub struct Outgoing<'a> {
     pub target: Target,
-    /// Id of the command in the command table.
+    /// The id of the command in the command table.
     pub id: u16,
-    /// `commands::wire` flags (bit 0: the client speaks RESP3).
+    /// The `commands::wire` flags of the command (bit 0: the client speaks RESP3).
     pub flags: u8,
     pub db: u8,
-    /// Arguments without the command's name.
+    /// The arguments, without the command's name.
     pub args: &'a [&'a [u8]],
-    /// It may write: its batch needs a sequence number.
+    /// True if the command may write, so that its batch needs a sequence number.
     pub write: bool,
-    /// The client, if it is not to be told what it changes itself (`commands::wire`); else 0.
+    /// The id of the client if it wants no invalidations for its own writes (CLIENT TRACKING NOLOOP), else 0.
     pub writer: u64,
-    /// It concerns whole databases, or may call a command that does, and its client finds only those slots here
-    /// that this proxy announces: its batch names them.
+    /// True if the command (or one that it may call) works on whole databases and must be restricted to the
+    /// slots that this proxy announces. Its batch then lists these slots.
     pub announced: bool,
 }
 
-/// Where the reply of one command goes.
+/// The destination of one command's reply.
 pub struct Sink {
     pub to: Rc<dyn ReplyTarget>,
-    /// Chosen by the target, meaningless to the backend; names the command at the target.
+    /// Identifies the command to the reply target, which chose the value. The backend only passes it back.
     pub token: u64,
-    /// The client connection it comes from, also where `to` is a gatherer: commands of one origin
-    /// for one slot are executed in the order of submission; those of different origins may
-    /// overtake each other (reads do not wait for other clients' writes to be durable).
+    /// The id of the client connection that sent the command, even if `to` merges several replies. Commands
+    /// of one connection for one slot are executed in the order of submission. Commands of different
+    /// connections may overtake each other: reads do not wait for other clients' writes to be durable.
     pub origin: u64,
 }
 
-/// Receives replies: a client connection, or a gatherer of several parts.
+/// A receiver of replies: a client connection, or an object that merges the replies to a split command.
 ///
-/// Contract: `reply` is called exactly once per submitted command, in any order, possibly from
-/// within `submit` (a command that fails at once). `flush` is never called from within `submit`:
-/// whoever submits looks for replies that are already there by itself.
+/// `reply` is called exactly once for each submitted command, in any order, possibly from within `submit` (if
+/// the command fails at once). `flush` is never called from within `submit`: after submitting, the caller
+/// must check for itself whether replies have already arrived.
 pub trait ReplyTarget {
-    /// Hands the reply over: RESP bytes for the client, or why there are none. Returns true if the
-    /// target now has something to write, and `flush` should be called when the backend has
-    /// handed over everything it got with the same message.
+    /// Accepts the result of one command: RESP bytes for the client, or a routing error. Returns true if the
+    /// target now has output to write; the backend then calls `flush` after it has delivered all replies that
+    /// arrived in the same message.
     fn reply(&self, token: u64, result: Result<Bytes, RouteError>) -> bool;
 
-    /// The reply of a command is late, and comes now: here is the command, in the form of `commands::wire`.
+    /// Reports that a command was slow, just before its reply is delivered. The command is passed in
+    /// `commands::wire` encoding, so that it can be entered into SLOWLOG.
     fn late(&self, _token: u64, _command: &[u8]) {}
 
-    /// Writes what can be written.
+    /// Writes the replies that are ready to the client.
     fn flush(self: Rc<Self>);
 }
 
-/// The back half as the front sees it.
+/// The backend's interface for client connections: sends commands to storage nodes and answers routing
+/// questions.
 pub trait Submit {
-    /// Sends a command; the reply goes to `sink`.
+    /// Sends a command to its group. The reply is delivered to `sink`.
     fn submit(&self, command: Outgoing<'_>, sink: Sink);
 
-    /// The group that serves `slot` by the newest topology known here.
+    /// Returns the group that serves `slot` in the newest topology that this worker knows.
     fn group_of(&self, slot: Slot) -> Option<GroupId>;
 
-    /// Every group that serves slots, ascending by first slot. Empty while no topology is known.
+    /// Returns every group that serves slots, ordered by first slot. Empty while no topology is known.
     fn groups(&self) -> Vec<GroupId>;
 
-    /// Slots whose keys cluster clients find here when they look at a whole database, or change one: see
-    /// [`Announced::here`].
+    /// Returns the slots to which a cluster client's whole-database command (DBSIZE, FLUSHDB …) is restricted
+    /// on this proxy. See [`Announced::here`].
     fn announced_here(&self, writes: bool) -> Arc<SlotSet> {
         let mut slots = Arc::default();
         self.with_announced(&mut |announced| slots = announced.here(writes).clone());
         slots
     }
 
-    /// Which keys are namespaces; `None`: none is.
+    /// Returns the rules that say which keys are namespaces, or `None` if there are no rules.
     fn namespaces(&self) -> Option<Arc<Namespaces>> {
         None
     }
 
-    /// What cluster clients of this proxy are told about slots; not called while no topology is known.
+    /// Calls the closure with the slot owners that this proxy announces to cluster clients. Does nothing
+    /// while no topology is known.
     fn with_announced(&self, _look: &mut dyn FnMut(&Announced)) {}
 
-    /// Sends a command that waits on the storage side until it is served or `end` resolves. `command` is
-    /// one command in `commands::wire` form, with [`commands::wire::FLAG_WAIT`].
+    /// Sends a blocking command (BLPOP …), which waits on the storage node until it is served or `end`
+    /// resolves. `command` is one command in `commands::wire` encoding, with [`commands::wire::FLAG_WAIT`]
+    /// set.
     fn wait(&self, _slot: Slot, _command: Bytes, _writes: bool, end: End) -> Wait {
         Box::pin(async move {
             end.await;
@@ -107,67 +111,72 @@ pub trait Submit {
         })
     }
 
-    /// Asks the leader of a group what does not wait behind its other commands; `command` is one command in
-    /// `commands::wire` form.
+    /// Sends a read-only command to a group's leader, bypassing the commands queued for that group. `command`
+    /// is one command in `commands::wire` encoding.
     fn ask_urgently(&self, _group: GroupId, _command: Bytes) -> Answer {
         Box::pin(async { Err(RouteError::Timeout) })
     }
 
-    /// So much waits that a client, who `waits` for replies or not, should not be read for now.
+    /// Returns true if the backend has queued so much that the proxy should pause reading from a client. The
+    /// threshold is lower for a client that already `waits` for replies.
     fn is_congested(&self, _waits: bool) -> bool {
         false
     }
 
-    /// While replies are handed out that came with one message: when it came.
+    /// Returns the arrival time of the message whose replies are being delivered; `None` outside such a
+    /// delivery.
     fn replies_came_at(&self) -> Option<Instant> {
         None
     }
 
-    /// Goes by the newest topology from here on. To be called before commands are executed: their client may
-    /// rely on a change that was confirmed to it elsewhere.
+    /// Switches to the newest topology that the process has received. Call this before executing commands:
+    /// their client may rely on a topology change that was confirmed to it on another connection.
     fn catch_up(&self) {}
 }
 
-/// Caches of clients, as the back half of one worker sees them.
+/// The events that a worker's backend reports to client-side caching (CLIENT TRACKING).
 pub trait Caches {
-    /// The client gets what it has read of `key`, and changes of it will be told.
+    /// Records that `client` is about to receive a value of `key`, and that the storage node will report
+    /// changes of the key.
     fn has_read(&self, client: u64, key: &[u8]);
 
-    /// The client got replies to reads that nobody may have remembered.
+    /// Reports that `client` received replies to reads that the storage node may not be tracking, so its
+    /// cache must be invalidated.
     fn is_unsure(&self, client: u64);
 
-    /// A storage node tells what changed of that which was read through the stream to it.
+    /// Reports that keys have changed which tracking clients had read through this worker.
     fn changed(&self, changed: Changed);
 
-    /// A stream broke through which changes were told, or another storage node leads a group.
+    /// Reports that invalidations may have been missed, because a stream to a storage node broke or a group
+    /// has a new leader.
     fn stream_lost(&self);
 }
 
-/// Resolves to the reply of one command.
+/// A future that resolves to the reply of one command.
 pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, RouteError>>>>;
 
-/// What storage nodes tell beside replies.
+/// Receives the information that storage nodes send along with replies, mostly about scripts.
 pub trait Notices {
-    /// What scripts did beside.
+    /// Handles the side effects of scripts: the messages they published and the commands they called.
     fn aside(&self, aside: Aside);
 
-    /// Whether anybody wants to see what scripts call.
+    /// Returns true if storage nodes should report each command that scripts call (for MONITOR).
     fn wants_calls(&self) -> bool {
         false
     }
 
     fn running(&self, script: &RunningScript);
 
-    /// A script of the client was refused something.
+    /// Reports that ACL rules denied a call in a script that `client` ran.
     fn denied(&self, client: u64, call: &DeniedCall);
 
-    /// Whether the client is gone, or is being closed.
+    /// Returns true if the client has disconnected or is being closed.
     fn is_closed(&self, _client: u64) -> bool {
         false
     }
 }
 
-/// Nobody wants to know.
+/// Ignores all notices.
 impl Notices for () {
     fn aside(&self, _: Aside) {}
 
@@ -176,43 +185,44 @@ impl Notices for () {
     fn denied(&self, _: u64, _: &DeniedCall) {}
 }
 
-/// Resolves when a command is to wait no longer.
+/// A future that resolves when a blocking command should stop waiting.
 pub type End = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Resolves to what became of a command that waited.
+/// A future that resolves to the outcome of a blocking command.
 pub type Wait = Pin<Box<dyn Future<Output = Result<Waited, RouteError>>>>;
 
-/// What became of a command that waited.
+/// The outcome of a blocking command.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Waited {
-    /// RESP bytes for the client.
+    /// The command was served; contains the RESP reply for the client.
     Served(Bytes),
-    /// It was ended before it was served: it has changed nothing.
+    /// The command was cancelled before it was served, and has changed nothing.
     Ended,
 }
 
-/// Why a command has no reply from a storage node. Displayed, it is the error text for the client.
+/// The reason why a command got no reply from a storage node. Its `Display` text is the client's error reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouteError {
-    /// Nobody serves the slot (or the cluster is not up). Definitely not executed.
+    /// No group serves the slot, or the cluster is not up. The command was not executed.
     #[error("CLUSTERDOWN {0}")]
     ClusterDown(&'static str),
-    /// Slots moved while the command waited, and no group has all of its keys any more. Definitely not executed.
+    /// Slots moved while the command was queued, so its keys are now in different groups. The command was not
+    /// executed.
     #[error("TRYAGAIN Multiple keys request during rehashing of slot")]
     Scattered,
-    /// The deadline passed before the command was accepted anywhere. Definitely not executed.
+    /// The deadline passed before any leader accepted the command. The command was not executed.
     #[error("CLUSTERDOWN The cluster is down: no leader answered in time")]
     Timeout,
-    /// The deadline passed after a write was sent: it may or may not have been executed.
+    /// The deadline passed after a write was sent. The write may or may not have been executed.
     #[error("UNKNOWN The outcome of the command is unknown: the write was sent but not acknowledged in time")]
     Unknown,
-    /// Queues are full. Definitely not executed.
+    /// The queues are full. The command was not executed.
     #[error("OVERLOADED Too many commands are waiting, try again later")]
     Overloaded,
 }
 
 impl RouteError {
-    /// No group serves anything, or no topology is known yet.
+    /// The error for when no group serves any slot, or no topology is known yet.
     pub const NO_CLUSTER: Self = Self::ClusterDown("The cluster is down");
 }
 

@@ -1,18 +1,18 @@
-//! Which node cluster clients are told to be the master of a slot, as seen by this proxy. Where the keys of the
-//! slot are is another matter, and for [`super::routes`] to know.
+//! The proxy that cluster clients are told is the master of each slot, from this proxy's point of view. This
+//! is independent of which group stores the slot's keys; see [`super::routes`] for that.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use topology::{ClusterState, Proxy, ProxyId, Slot, SlotSet, view::View};
 
-/// The masters of one topology, for one proxy.
+/// The announced master of each slot in one topology version, as one proxy sees it.
 #[derive(Debug, Default)]
 pub struct Announced {
-    /// Slots of the nodes that this proxy knows.
+    /// The slots that are assigned to any cluster node that this proxy knows.
     known: SlotSet,
-    /// Slots that this proxy is the master of.
+    /// The slots that this proxy is the master of.
     own: Arc<SlotSet>,
-    /// The same, but of a replica those of its master.
+    /// The slots that this proxy serves reads for: its own, or its master's if it is announced as a replica.
     seen: Arc<SlotSet>,
     masters: Vec<Master>,
 }
@@ -20,19 +20,19 @@ pub struct Announced {
 #[derive(Debug)]
 struct Master {
     slots: SlotSet,
-    /// host:port
+    /// The announced address, as host:port.
     address: Arc<str>,
     relation: Relation,
 }
 
-/// What a master is to this proxy.
+/// The relation between this proxy and the announced master of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Relation {
     Myself,
-    /// This proxy is announced as a replica of it.
+    /// This proxy is announced as a replica of that master.
     MyMaster,
     Other,
-    /// This proxy has not met it, or was forgotten by it.
+    /// This proxy has not met that master (CLUSTER MEET), or the master has forgotten this proxy.
     Stranger,
 }
 
@@ -64,33 +64,34 @@ impl Announced {
         Self { known, own, seen, masters }
     }
 
-    /// The nodes that this proxy knows have all slots.
+    /// Returns true if every slot is assigned to a cluster node that this proxy knows.
     pub fn is_whole(&self) -> bool {
         self.known == SlotSet::all()
     }
 
-    /// No node that this proxy knows has a slot.
+    /// Returns true if no slot is assigned to a cluster node that this proxy knows.
     pub fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
 
-    /// Slots of the nodes that this proxy knows.
+    /// Returns the slots that are assigned to any cluster node that this proxy knows.
     pub fn known(&self) -> &SlotSet {
         &self.known
     }
 
-    /// Slots whose keys cluster clients find at this proxy when they look at a whole database, or change one.
+    /// Returns the slots that a cluster client's whole-database command covers on this proxy: the proxy's own
+    /// slots, except that a read on a replica covers its master's slots.
     pub fn here(&self, writes: bool) -> &Arc<SlotSet> {
         if writes { &self.own } else { &self.seen }
     }
 
-    /// The master of a slot, and its address.
+    /// Returns this proxy's relation to the master of `slot`, and that master's address.
     pub fn master(&self, slot: Slot) -> Option<(Relation, &Arc<str>)> {
         self.masters.iter().find(|m| m.slots.contains(slot)).map(|m| (m.relation, &m.address))
     }
 }
 
-/// The masters that know one another, but nobody of `realm`.
+/// Returns the masters of all realms other than `realm`, that is, those that this proxy has not met.
 fn strangers(state: &ClusterState, realm: u64) -> impl Iterator<Item = Master> {
     let realms: BTreeSet<u64> = state.proxies.values().map(|proxy| proxy.realm).collect();
     let roles = realms

@@ -1,6 +1,5 @@
-//! Batches that are sent once, each in a session of its own, and awaited: for commands that wait on
-//! the storage side longer than any deadline. What becomes of a refusal or a broken stream is for the
-//! sender to decide ([`super::waiting`]).
+//! Tracks one-shot batches, which bypass the router: each is sent once and has no deadline. Blocking and
+//! urgent commands use them, and decide for themselves how to handle a refusal or a broken stream.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,10 +7,11 @@ use proto::v1::{Batch, BatchReply};
 use tokio::sync::oneshot;
 use topology::StoreId;
 
-/// Marks the ids of these batches; those of the session's queues never get there.
+/// The bit that is set in the ids of one-shot batches. The router's batch ids never grow large enough to set
+/// it.
 const MARK: u64 = 1 << 63;
 
-/// The stream broke, or never was.
+/// The error for a batch whose stream broke, or could not be opened, before the reply arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lost;
 
@@ -22,17 +22,17 @@ struct Sent {
     answer: oneshot::Sender<Answer>,
 }
 
-/// Those of one worker.
+/// The one-shot batches of one worker that are queued or awaiting their reply.
 #[derive(Default)]
 pub struct Attempts {
     last_id: u64,
-    /// To be sent with the next message, in order.
+    /// The batches to send with the next message to each store, in order.
     waiting: BTreeMap<StoreId, Vec<Batch>>,
     sent: HashMap<u64, Sent>,
 }
 
 impl Attempts {
-    /// Queues a batch; its id is chosen here.
+    /// Assigns an id to `batch` and queues it for `store`. Returns the id and the receiver of the reply.
     pub fn send(&mut self, store: StoreId, mut batch: Batch) -> (u64, oneshot::Receiver<Answer>) {
         let (answer, receiver) = oneshot::channel();
         self.last_id += 1;
@@ -52,12 +52,12 @@ impl Attempts {
         self.waiting.contains_key(&store)
     }
 
-    /// What is to be sent to `store` now.
+    /// Removes and returns the batches that are queued for `store`.
     pub fn collect(&mut self, store: StoreId) -> Vec<Batch> {
         self.waiting.remove(&store).unwrap_or_default()
     }
 
-    /// Hands over an answer; gives it back if it belongs to somebody else.
+    /// Passes a reply to the caller that awaits it. Returns the reply if it is not for a one-shot batch.
     pub fn reply(&mut self, reply: BatchReply) -> Option<BatchReply> {
         if reply.id & MARK == 0 {
             return Some(reply);
@@ -68,7 +68,7 @@ impl Attempts {
         None
     }
 
-    /// The stream to `store` broke.
+    /// Fails all batches for `store`, because the stream to it broke.
     pub fn disconnected(&mut self, store: StoreId) {
         self.waiting.remove(&store);
         let lost: Vec<u64> = self.sent.iter().filter(|(_, s)| s.store == store).map(|(&id, _)| id).collect();
@@ -79,7 +79,7 @@ impl Attempts {
         }
     }
 
-    /// Nobody awaits the answer any more.
+    /// Unregisters a batch whose caller no longer waits for the reply.
     pub fn forget(&mut self, id: u64) {
         self.sent.remove(&id);
     }

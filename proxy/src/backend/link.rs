@@ -1,5 +1,5 @@
-//! The link to meta: registers this proxy, keeps the watch stream, and publishes each topology.
-//! One per process.
+//! The process's link to meta: registers this proxy, keeps the watch stream open, and publishes each topology
+//! to the workers.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -17,29 +17,31 @@ use topology::{ClusterState, FORMAT, ProxyId, Version};
 
 use super::topologies::{Topologies, Topology};
 
-/// After meta refused this proxy, or sent what cannot be read.
+/// The delay before registering again after meta refused this proxy or the watch stream ended.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Who this proxy is.
+/// The address under which this proxy is announced to cluster clients. It also determines the proxy's id.
 #[derive(Debug, Clone)]
 pub struct LinkOptions {
     pub announce_host: String,
     pub announce_port: u16,
-    /// May be empty.
+    /// The announced host name; empty if there is none.
     pub announce_hostname: String,
 }
 
 impl LinkOptions {
-    /// The id of the proxy that announces this address.
+    /// Returns the id of the proxy that announces this address.
     pub fn proxy_id(&self) -> ProxyId {
         ProxyId::of_address(&self.announce_host, self.announce_port)
     }
 }
 
-/// What has to know of a state before anyone is told that it is in force here.
+/// A callback that receives each new cluster state before workers see it and before meta gets the
+/// acknowledgement.
 pub type OnState = Box<dyn Fn(&ClusterState) + Send + Sync>;
 
-/// The link's task (to be spawned once, dropped to stop), and what it publishes.
+/// Creates the link to meta. Returns its task (spawn it once, drop it to stop) and the receiver of the
+/// topologies that it publishes.
 pub fn link(
     env: &Env,
     meta: MetaClient,
@@ -72,13 +74,14 @@ impl Link {
         loop {
             match self.meta.register_proxy(self.registration()).await {
                 Ok(_) => self.follow().await,
-                Err(refused) => tracing::error!(%refused, "this proxy cannot join the cluster"),
+                Err(refused) => tracing::error!(%refused, "meta refused to register this proxy; retrying"),
             }
             sleep(PAUSE).await;
         }
     }
 
-    /// Puts in force what meta sends, until it does not know this proxy any more.
+    /// Publishes the updates that meta sends, until meta no longer knows this proxy or sends a malformed
+    /// state.
     async fn follow(&self) {
         let (heartbeat, mut updates) = self.meta.watch(self.heartbeat());
         while let Some(update) = updates.next().await {
@@ -86,14 +89,14 @@ impl Link {
                 Ok(None) => {}
                 Ok(Some(version)) => heartbeat.update(|h| h.acked_version = version.0),
                 Err(error) => {
-                    tracing::error!(%error, "the topology received is malformed");
+                    tracing::error!(%error, "meta sent a malformed topology; registering again");
                     return;
                 }
             }
         }
     }
 
-    /// The version that is in force from here on, if that is a new one.
+    /// Publishes one update from meta. Returns the version of the topology if it is a new one.
     fn take(&self, update: Update) -> Result<Option<Version>, serde_json::Error> {
         let mut routes = None;
         if !update.state.is_empty() {
@@ -107,14 +110,14 @@ impl Link {
         self.publish.send_modify(|topology| {
             topology.heard = Instant::now();
             if let Some(routes) = routes {
-                tracing::info!(version = %routes.version, "topology in force");
+                tracing::info!(version = %routes.version, "switched to a new topology");
                 topology.routes = routes;
                 topology.lease_until = None;
             }
             if !update.leaders.is_empty() {
                 topology.leaders = Arc::from(update.leaders);
             }
-            // A lease is for one version: that of another says nothing about ours.
+            // A lease is valid for one version only, so ignore a lease for any other version.
             if Version(update.version) == topology.routes.version {
                 topology.lease_until = topology.lease_until.max(update.lease_until);
             }

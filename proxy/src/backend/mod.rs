@@ -1,5 +1,5 @@
-//! The back half of the proxy: takes commands from connections, routes them to storage nodes,
-//! and hands the replies back.
+//! The proxy's backend: takes commands from connections, routes them to storage nodes, and delivers the
+//! replies.
 //!
 //! ```text
 //! connection ─ submit ─► session (pure) ─ collect ─► stream to each storage node
@@ -8,8 +8,8 @@
 //! meta link (one per process) ── topologies ─► session, CLUSTER commands
 //! ```
 //!
-//! One `Backend` per worker thread; nothing here is shared between workers but [`Topologies`].
-//! Invariant: the session is never borrowed while a reply target is called, so targets may submit.
+//! Each worker thread has its own `Backend`; workers share only [`Topologies`]. Invariant: the router is
+//! never borrowed while a reply target is called, so a target may submit further commands.
 
 mod announced;
 mod attempts;
@@ -64,7 +64,7 @@ use crate::backend_api::{
 };
 use crate::settings::Small;
 
-/// How often a worker without commands looks at its timers.
+/// The interval at which a worker with no pending commands checks its timers.
 const IDLE_TICK: Duration = Duration::from_millis(500);
 
 impl Origin for Sink {
@@ -77,14 +77,14 @@ impl Origin for Sink {
     }
 }
 
-/// The back half of one worker; cheap to clone.
+/// A handle to the backend of one worker; cheap to clone.
 #[derive(Clone)]
 pub struct Backend {
     core: Rc<Core>,
 }
 
 impl Backend {
-    /// Starts the tasks of one worker on the current `LocalSet`; they end with it.
+    /// Spawns the backend's tasks on the current `LocalSet`. They run until the `LocalSet` ends.
     pub fn start(
         env: Env,
         topologies: Topologies,
@@ -118,24 +118,25 @@ impl Backend {
         Self { core }
     }
 
-    /// So much waits that a client, who `waits` for replies or not, should not be read for now.
+    /// Returns true if so much is queued that the proxy should pause reading from a client. The threshold is
+    /// lower for a client that already `waits` for replies.
     pub fn is_congested(&self, waits: bool) -> bool {
         self.core.session.borrow().is_congested(waits)
     }
 
-    /// Resolves when any client may be read.
+    /// Waits until the backend is no longer congested, so that all clients may be read again.
     pub async fn relief(&self) {
         while self.is_congested(true) {
             self.core.relief.notified().await;
         }
     }
 
-    /// Which groups answer.
+    /// Returns which groups have been replying to this worker and which have not.
     pub fn heard(&self) -> Heard {
         self.core.session.borrow().heard(self.core.now_ms())
     }
 
-    /// The routing table this worker goes by.
+    /// Returns the routing table that this worker currently uses.
     pub fn routes(&self) -> Arc<Routes> {
         self.core.session.borrow().routes().clone()
     }
@@ -197,38 +198,40 @@ impl Submit for Backend {
     }
 }
 
-/// What the tasks of a worker share.
+/// The state that the backend's tasks on one worker share.
 struct Core {
     env: Env,
-    /// Time zero of the session.
+    /// The instant from which the router's millisecond timestamps are counted.
     start: Instant,
-    /// The time when the clock was last read. While commands wait, that is never long ago (there is a
-    /// timer), so that not every one of them must read it.
+    /// The cached result of the last clock reading, in milliseconds. While commands are pending a timer keeps
+    /// it recent, so submitting a command need not read the clock.
     recently_ms: Cell<u64>,
-    /// See [`Submit::replies_came_at`].
+    /// The arrival time of the message whose replies are being delivered, if a delivery is in progress.
     came_at: Cell<Option<Instant>>,
     session: RefCell<Session<Sink>>,
-    /// For who cannot wait until the task that follows the topology has its turn.
+    /// A second receiver of topologies, for `catch_up`, which cannot wait until the task that follows the
+    /// topology runs.
     news: RefCell<Topologies>,
     nodes: RefCell<HashMap<StoreId, Rc<Node>>>,
-    /// Memory for effects.
+    /// An empty `Effects` whose buffers are reused, to avoid allocations.
     spare: RefCell<Effects<Sink>>,
-    /// A newer topology is in force.
+    /// Notified after this worker has switched to a newer topology.
     adopted: Notify,
-    /// A timer of the session may be due earlier than it was.
+    /// Notified when the router's next timer may be due earlier than was last computed.
     rearm: Notify,
-    /// Congestion may have ended.
+    /// Notified when congestion may have ended.
     relief: Notify,
-    /// Up to where collections stay small.
+    /// The size limits of the compact encoding of collections, which are sent with each batch.
     small: Arc<Small>,
-    /// Of clients that track.
+    /// The receiver of events for client-side caching (CLIENT TRACKING).
     caches: Option<Rc<dyn Caches>>,
-    /// Who is told what storage nodes tell beside replies.
+    /// The receiver of the script reports that storage nodes send along with replies.
     notices: Rc<dyn Notices>,
-    /// Stores that lead, by group, as meta told last.
+    /// The store that leads each group, as meta last reported.
     leaders: RefCell<HashMap<u64, u64>>,
     attempts: RefCell<Attempts>,
-    /// Sessions of commands that waited and are answered: the groups may forget them.
+    /// The session ids of completed blocking commands, by group. The next write batch tells the group that it
+    /// may forget them.
     finished: RefCell<HashMap<GroupId, Vec<u64>>>,
 }
 
@@ -251,7 +254,8 @@ impl Core {
         self.session.borrow().routes().address(store).cloned()
     }
 
-    /// Returns when the store is not reached at `address` any more. Another one may be there now, and answer.
+    /// Waits until the topology no longer lists `store` at `address`. The stream must then be closed, because
+    /// another storage node may be listening at the old address.
     async fn has_moved(&self, store: StoreId, address: &Option<Arc<str>>) {
         loop {
             let adopted = self.adopted.notified();
@@ -306,7 +310,7 @@ impl Core {
         self.came_at.set(None);
     }
 
-    /// The stream to `store` broke; `was_used`: it had brought something.
+    /// Handles the end of the stream to `store`. `was_used` is true if the stream had delivered any message.
     fn disconnected(self: &Rc<Self>, store: StoreId, was_used: bool) {
         if let Some(caches) = self.caches.as_ref().filter(|_| was_used) {
             caches.stream_lost();
@@ -316,12 +320,13 @@ impl Core {
         self.act(true);
     }
 
-    /// Does what the session asks for.
+    /// Carries out the router's pending effects: wakes streams, resets the timer and delivers replies.
     fn act(self: &Rc<Self>, flush: bool) {
         self.act_and_tell(flush, Vec::new());
     }
 
-    /// Likewise; `changes` came with the replies.
+    /// Carries out the router's pending effects, and reports the cache invalidations (`changes`) that arrived
+    /// with the replies.
     fn act_and_tell(self: &Rc<Self>, flush: bool, changes: Vec<Changed>) {
         let mut effects = self.spare.take();
         self.session.borrow_mut().take_effects(&mut effects);
@@ -336,7 +341,7 @@ impl Core {
         }
         effects.asides.drain(..).for_each(|aside| self.notices.aside(aside));
         effects.denied.drain(..).for_each(|(client, call)| self.notices.denied(client, &call));
-        // Behind the replies: some of them are to what was so before.
+        // Invalidations follow the replies, because some replies contain the values from before the change.
         deliver(effects.replies.drain(..), flush, || {
             if let Some(caches) = &self.caches {
                 effects.unsure.drain(..).for_each(|client| caches.is_unsure(client));
@@ -349,7 +354,7 @@ impl Core {
         }
     }
 
-    /// Sends a batch in a session of its own, once.
+    /// Sends a batch to `store` once, bypassing the router and its retries, and waits for the reply.
     async fn attempt(self: &Rc<Self>, store: StoreId, batch: Batch) -> Result<BatchReply, Lost> {
         let (id, answer) = self.attempts.borrow_mut().send(store, batch);
         let _awaited = Awaited { core: self, id };
@@ -381,7 +386,8 @@ impl Core {
         }
     }
 
-    /// A leader that hangs cannot tell that another one has taken over.
+    /// Invalidates client-side caches if meta reports a new leader for a group: an old leader that hangs
+    /// cannot report that it was replaced.
     fn notice_leaders(&self, hints: &[LeaderHint]) {
         let mut leaders = self.leaders.borrow_mut();
         let mut has_changed = false;
@@ -408,7 +414,8 @@ impl Core {
         {
             let mut session = self.session.borrow_mut();
             if !session.routes().is_known() {
-                // By now it may be known that they should have given a password.
+                // The first topology brings the ACL users, so clients that turn out to need a password have
+                // just been closed.
                 session.expire_closed(self.now_ms(), |client| self.notices.is_closed(client));
             }
             session.routes_changed(self.now_ms(), routes);
@@ -419,7 +426,7 @@ impl Core {
     }
 }
 
-/// An attempt, as long as somebody awaits its answer.
+/// A guard that unregisters a one-shot batch when its caller stops waiting for the reply.
 struct Awaited<'a> {
     core: &'a Core,
     id: u64,
@@ -431,10 +438,13 @@ impl Drop for Awaited<'_> {
     }
 }
 
-/// Hands answers to their targets; each that asks is flushed once, in the order of asking: nothing
-/// may depend on where memory was free, or the simulation would not repeat itself. What `tell` has for
-/// clients goes into one write with the answers: who reads that its change is made does not go on believing
-/// in what it had read before.
+/// Delivers replies to their targets, calls `tell`, and then, if `flush` is set, flushes once each target
+/// that asked for it.
+///
+/// Targets are flushed in the order in which they asked, never by address, so that the simulation is
+/// deterministic. `tell` pushes cache invalidations; running it before the flush puts them into the same
+/// socket write as the replies, so a client that sees its write acknowledged does not keep using its stale
+/// cache.
 pub fn deliver(
     answers: impl Iterator<Item = (Sink, Result<Bytes, RouteError>)>,
     flush: bool,

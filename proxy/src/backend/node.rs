@@ -1,5 +1,5 @@
-//! The stream to one storage node. Its messages are built when the transport asks for one, so
-//! whatever queued until then travels together, and no task stands between.
+//! The data stream from one worker to one storage node. A request message is built only when gRPC polls for
+//! one, so all batches queued until then are sent together, without an intermediate task.
 
 use std::{
     cell::{Cell, RefCell},
@@ -18,22 +18,22 @@ use topology::StoreId;
 
 use super::{Core, bound::Bound, stream_error::StreamError};
 
-/// A storage node as seen from one worker.
+/// One worker's connection to one storage node.
 pub(super) struct Node {
     store: StoreId,
-    /// A stream should be opened.
+    /// Notified when there is data to send and no stream is open.
     wanted: Notify,
     stream: RefCell<Option<Rc<Conversation>>>,
 }
 
-/// One stream, shared by its two directions.
+/// The state that the sending and the receiving direction of one stream share.
 struct Conversation {
     open: Cell<bool>,
-    /// It has brought something.
+    /// True once the stream has delivered a message.
     used: Cell<bool>,
-    /// Something to send may have come since the last look.
+    /// True if data to send may have been queued since the sender last checked.
     woken: Cell<bool>,
-    /// Of the task that writes, while there is nothing to write.
+    /// The waker of the sending task, registered while it has nothing to send.
     writer: RefCell<Option<Waker>>,
 }
 
@@ -42,7 +42,7 @@ impl Node {
         Rc::new(Self { store, wanted: Notify::new(), stream: RefCell::new(None) })
     }
 
-    /// There is something to send.
+    /// Signals that there are batches to send, which opens a stream if none is open.
     pub fn wake(&self) {
         match &*self.stream.borrow() {
             Some(stream) => stream.wake(),
@@ -50,7 +50,7 @@ impl Node {
         }
     }
 
-    /// Opens a stream whenever something waits for the node, for as long as the worker lives.
+    /// Opens a stream whenever batches are waiting for this storage node. Runs as long as the worker does.
     pub async fn run(self: Rc<Self>, core: Rc<Core>) {
         loop {
             if !core.wants(self.store) {
@@ -84,7 +84,8 @@ impl Node {
             let call = node.open(&core.cluster().signed(Request::new(())))?;
             return converse_in_memory(source, call).await;
         }
-        // As long as anybody waits for an answer: a node that computes for long is not gone.
+        // The keepalive timeout equals the command deadline: a node that is busy with a long command is not
+        // dead.
         let patience = core.session.borrow().deadline();
         let channel = grpc::patient_channel(core.env(), address, patience).map_err(StreamError::Address)?;
         let mut client = DataClient::new(channel)
@@ -100,7 +101,8 @@ impl Node {
     }
 }
 
-/// With a storage node of this process: one task sends and receives.
+/// Exchanges messages with a storage node in the same process, without gRPC. One task both sends and
+/// receives.
 async fn converse_in_memory(
     mut source: Source,
     mut call: Box<dyn DataStream>,
@@ -148,7 +150,7 @@ impl Conversation {
     }
 }
 
-/// The requests of one stream.
+/// Produces the request messages of one stream.
 struct Source {
     core: Rc<Core>,
     store: StoreId,
@@ -157,9 +159,9 @@ struct Source {
 }
 
 enum Phase {
-    /// Nothing to send.
+    /// The sender waits to be woken.
     Idle,
-    /// Other connections may have commands for the same message: they are read first.
+    /// The sender has yielded, so that other connections can add their commands to the same message.
     Gathering(Pin<Box<dyn Future<Output = ()>>>),
     Sending,
 }

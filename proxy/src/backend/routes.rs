@@ -1,5 +1,5 @@
-//! The routing table: slot → group → replicas, made from a `ClusterState`. Immutable; a new version replaces it
-//! as a whole. Who is announced as the master of a slot changes nothing here.
+//! The routing table (slot → group → replicas), built from a `ClusterState`. It is immutable: each new
+//! version replaces it entirely. Routing does not depend on which proxy is announced as the master of a slot.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,48 +9,48 @@ use topology::{ClusterState, Group, GroupId, Namespaces, ProxyId, SLOT_COUNT, Sl
 
 use super::announced::Announced;
 
-/// Marks a slot whose keys no group has.
+/// The table entry for a slot that no group serves.
 const NOBODY: u16 = u16::MAX;
 
-/// A group as commands are routed to it.
+/// A group's id and the stores to which its commands can be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutedGroup {
     pub id: GroupId,
-    /// Stores of its replicas, in the order of the topology.
+    /// The stores that hold the group's replicas, in topology order.
     pub replicas: SmallVec<[StoreId; 4]>,
 }
 
-/// Where the keys of each slot are.
+/// The routing table: maps each slot to its group, and each group to the addresses of its replicas.
 #[derive(Debug)]
 pub struct Routes {
     pub version: Version,
-    /// Index into `groups` for each slot. The same table as before while the groups keep their slots: most new
-    /// versions are about what is announced.
+    /// The index into `groups` for each slot. Shared with the previous version if no slot changed its group,
+    /// which is the usual case: most versions change only the announced topology.
     slots: Arc<[u16]>,
-    /// Ascending by first slot; groups without slots last.
+    /// The groups, ordered by first slot; groups without slots come last.
     groups: Vec<RoutedGroup>,
-    /// host:port of each store.
+    /// The RPC address (host:port) of each store.
     addresses: BTreeMap<StoreId, Arc<str>>,
-    /// As this proxy announces them.
+    /// The slot owners that this proxy announces to cluster clients.
     announced: Announced,
-    /// `None`: there are no rules.
+    /// The rules that say which keys are namespaces, or `None` if there are no rules.
     namespaces: Option<Arc<Namespaces>>,
-    /// What CLUSTER commands answer from.
+    /// The cluster state that the table was built from. CLUSTER commands are answered from it.
     pub state: ClusterState,
 }
 
 impl Routes {
-    /// Before the first topology: nobody has anything.
+    /// Returns the table used before the first topology arrives, in which no slot is served.
     pub fn empty() -> Self {
         Self::of(ClusterState::default(), &ProxyId::of_address("", 0))
     }
 
-    /// As seen by proxy `me`.
+    /// Builds the table for proxy `me` from a cluster state.
     pub fn of(state: ClusterState, me: &ProxyId) -> Self {
         Self::with(index(&state), state, me)
     }
 
-    /// The routes of a newer state.
+    /// Builds the table for a newer cluster state, reusing the slot index if no slot changed its group.
     pub fn next(&self, state: ClusterState, me: &ProxyId) -> Self {
         let is_same = self.state.groups.keys().eq(state.groups.keys())
             && self.state.groups.values().zip(state.groups.values()).all(|(old, new)| old.slots == new.slots);
@@ -71,22 +71,22 @@ impl Routes {
         Self { version: state.version, slots, groups, addresses, announced, namespaces, state }
     }
 
-    /// Which keys are namespaces; `None`: none is.
+    /// Returns the rules that say which keys are namespaces, or `None` if there are no rules.
     pub fn namespaces(&self) -> Option<&Arc<Namespaces>> {
         self.namespaces.as_ref()
     }
 
-    /// What this proxy announces.
+    /// Returns the slot owners that this proxy announces to cluster clients.
     pub fn announced(&self) -> &Announced {
         &self.announced
     }
 
-    /// A topology has been received.
+    /// Returns true if the table was built from a topology that meta sent, false for the empty initial table.
     pub fn is_known(&self) -> bool {
         self.version > Version(0)
     }
 
-    /// Index into `groups()` of the one that has the keys of `slot`.
+    /// Returns the index into `groups()` of the group that serves `slot`.
     pub fn index_of(&self, slot: Slot) -> Option<usize> {
         let index = self.slots[usize::from(slot.number())];
         (index != NOBODY).then_some(usize::from(index))
@@ -100,7 +100,7 @@ impl Routes {
         &self.groups
     }
 
-    /// Groups that have slots, ascending by the first.
+    /// Returns the groups that serve at least one slot, ordered by first slot.
     pub fn serving(&self) -> impl Iterator<Item = &RoutedGroup> {
         let state = &self.state;
         let serves = |group: &&RoutedGroup| state.groups.get(&group.id).is_some_and(|g| !g.slots.is_empty());
@@ -111,12 +111,12 @@ impl Routes {
         self.addresses.get(&store)
     }
 
-    /// Where the stores belong.
+    /// Returns the id of the cluster, which every call to a storage node must carry.
     pub fn cluster(&self) -> OwnCluster {
         OwnCluster::of(&self.state.cluster_id)
     }
 
-    /// Slots whose keys have another group in `newer`, with the old one.
+    /// Returns each slot whose group differs in `newer`, together with its old group.
     pub fn lost_to(&self, newer: &Routes) -> Vec<(GroupId, Slot)> {
         if Arc::ptr_eq(&self.slots, &newer.slots) {
             return Vec::new();
@@ -129,14 +129,14 @@ impl Routes {
     }
 }
 
-/// Groups by their first slot, those without slots last.
+/// Returns the groups ordered by first slot; groups without slots come last.
 fn in_order(state: &ClusterState) -> Vec<(GroupId, &Group)> {
     let mut groups: Vec<_> = state.groups.iter().map(|(&id, group)| (id, group)).collect();
     groups.sort_by_key(|(id, group)| (group.slots.ranges().first().map_or(u16::MAX, |r| r.0), *id));
     groups
 }
 
-/// For each slot, the place of its group in that order.
+/// Builds the table that maps each slot to its group's position in `in_order`.
 fn index(state: &ClusterState) -> Arc<[u16]> {
     let mut slots = vec![NOBODY; usize::from(SLOT_COUNT)];
     for (at, (_, group)) in in_order(state).into_iter().enumerate() {
@@ -147,7 +147,8 @@ fn index(state: &ClusterState) -> Arc<[u16]> {
     slots.into()
 }
 
-/// The replica to ask after another one, in turn; the first if that is none of them.
+/// Returns the replica after `asked` in round-robin order, or the first replica if `asked` is not in the
+/// list.
 pub fn replica_after(replicas: &[StoreId], asked: Option<StoreId>) -> Option<StoreId> {
     let at = replicas.iter().position(|&replica| Some(replica) == asked);
     let next = at.map_or(0, |at| (at + 1) % replicas.len());

@@ -1,4 +1,4 @@
-//! Why a stream to a storage node ended.
+//! The reasons why a stream to a storage node ends.
 
 use tonic::Status;
 

@@ -1,4 +1,4 @@
-//! The back half with its I/O, against a storage node and a meta node that are made up.
+//! Tests of the backend, including its I/O, against fake storage nodes and a fake meta node.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -35,12 +35,13 @@ use crate::{
 
 type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Answers each command with its first argument, unless that waits or this store does not lead.
+/// A fake storage node that answers each command with its first argument. It leaves blocking commands
+/// unanswered, and refuses everything if it is not the leader.
 #[derive(Clone, Default)]
 struct Store {
-    /// Named in refusals; 0: this one leads.
+    /// The store id to name as leader in refusals, or 0 if this store is the leader.
     leader: Arc<AtomicU64>,
-    /// Why commands that wait, or end the waiting, are refused, one after the other.
+    /// The refusals to return, one each, to the next blocking commands and cancellations.
     refusals: Arc<Mutex<VecDeque<Refusal>>>,
     batches: Arc<AtomicU64>,
     received: Arc<Mutex<Vec<Batch>>>,
@@ -59,7 +60,7 @@ impl Store {
             let mut replies = Vec::new();
             for command in wire::commands(&batch.commands) {
                 let command = command.expect("well formed");
-                // The bit means something else for a command that cannot wait.
+                // The same flag bit has another meaning for commands that cannot block.
                 let waits =
                     command.flags & wire::FLAG_WAIT != 0 && command.id != commands::Id::LibraryStats as u16;
                 if waits || command.id == commands::Id::StopWaiting as u16 {
@@ -93,7 +94,7 @@ impl Data for Store {
     }
 }
 
-/// Grants a lease for every heartbeat, and notes which versions were acknowledged.
+/// A fake meta node that grants a lease for every heartbeat and records the acknowledged versions.
 #[derive(Clone)]
 struct MetaNode {
     state: ClusterState,
@@ -153,7 +154,7 @@ impl Meta for MetaNode {
     }
 }
 
-/// Serves on a free port until the sender is dropped.
+/// Starts a gRPC server on a free port. Returns its address and a sender that stops it when dropped.
 async fn serve(router: tonic::transport::server::Router) -> (String, oneshot::Sender<()>) {
     let listener = Env::real().net.bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
@@ -164,7 +165,7 @@ async fn serve(router: tonic::transport::server::Router) -> (String, oneshot::Se
     (address, stop)
 }
 
-/// One group for all slots on stores 1 and 2.
+/// Returns a cluster state with one group that serves all slots and has replicas on stores 1 and 2.
 fn state(addresses: [&str; 2]) -> ClusterState {
     let mut state = ClusterState { version: Version(3), ..ClusterState::default() };
     let replicas = vec![
@@ -182,7 +183,7 @@ fn state(addresses: [&str; 2]) -> ClusterState {
     state
 }
 
-/// Collects answers; each flush is counted.
+/// A fake client connection that collects replies and counts flushes.
 #[derive(Default)]
 struct Client {
     answers: RefCell<Vec<(u64, Result<Bytes, RouteError>)>>,
@@ -203,7 +204,7 @@ impl ReplyTarget for Client {
 }
 
 impl Client {
-    /// Sends `count` writes and waits for their answers.
+    /// Submits `count` writes and waits for their replies.
     async fn round(self: &Rc<Self>, backend: &Backend, count: u64) {
         for token in 0..count {
             let command = Outgoing {
@@ -254,7 +255,8 @@ fn backend_with(
     )
 }
 
-/// What a client had got when it was told of a change: answers, and flushes.
+/// A fake client-side cache that records how many replies and flushes the client had seen when an
+/// invalidation arrived.
 struct Cache {
     client: Rc<Client>,
     got: Cell<(usize, usize)>,
@@ -322,7 +324,7 @@ async fn the_leader_is_found_through_a_hint_and_past_a_dead_node() {
         leader.leader.store(1, SeqCst);
         let wait = client.round(&backend, 10);
         let recover = async {
-            // Only the dead node is named as leader: its place is tried, then the other one again.
+            // The live node names the dead node as leader, so the backend alternates between the two.
             while leader.batches.load(SeqCst) < 5 {
                 tokio::task::yield_now().await;
             }
@@ -343,7 +345,7 @@ async fn groups_that_do_not_answer_are_known_without_clients() {
         let health = Health::default();
         let mut news = health.news();
         spawn_local(health::watch(health, backend, Topologies::new(changes.subscribe())));
-        // 1: the store does not lead.
+        // A leader hint of 1 makes the store refuse every batch.
         for (leader, silent) in [(0, None), (1, Some(GroupId(1))), (0, None)] {
             store.leader.store(leader, SeqCst);
             let silent: BTreeSet<GroupId> = silent.into_iter().collect();
@@ -361,7 +363,7 @@ async fn what_waited_to_write_leaves_a_session_until_the_next_write() {
     let test = async {
         let (backend, _topology) = backend(state([&address, "127.0.0.1:1"]));
         let client = Rc::new(Client::default());
-        // Who leads is known from here on.
+        // A first write, after which the backend knows the leader.
         client.round(&backend, 1).await;
         for writes in [false, true] {
             let slot = Slot::new(1).expect("valid");
@@ -504,7 +506,7 @@ async fn a_change_is_in_force_before_who_follows_it_has_had_a_turn() {
     LocalSet::new().run_until(test).await;
 }
 
-/// BLPOP, as it waits.
+/// Returns an encoded BLPOP with the flag that makes it block.
 fn blpop() -> Bytes {
     blpop_of(&[b"key", b"0"])
 }
@@ -515,8 +517,8 @@ fn blpop_of(args: &[&[u8]]) -> Bytes {
     command.into()
 }
 
-/// What becomes of a BLPOP that is refused for these reasons, one after the other. Its end is wanted once
-/// `attempts` have come, and is refused for those. Answers also how many batches there were in all.
+/// Runs a BLPOP whose attempts get `refusals`, cancels it after `attempts` attempts, and gives the
+/// cancellation the refusals `of_end`. Returns the outcome and the total number of batches sent.
 async fn waited(
     attempts: usize,
     refusals: &[Refusal],
@@ -539,7 +541,7 @@ async fn waited(
             }
         };
         let outcome = backend.wait(Slot::new(1).expect("valid"), blpop(), true, Box::pin(end)).await;
-        // The end is asked for until it is answered, whoever waits for that.
+        // The cancellation is retried until it is answered, even after the client has stopped waiting.
         while outcome != Err(RouteError::Overloaded) && received(&store) < attempts + of_end.len() + 1 {
             tokio::task::yield_now().await;
         }

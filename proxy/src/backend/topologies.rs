@@ -1,5 +1,4 @@
-//! The topology as the process knows it, shared by its workers: written by the meta link, read by
-//! everyone.
+//! The newest topology that the process knows. The link to meta writes it, and all workers read it.
 
 use std::sync::Arc;
 
@@ -9,21 +8,21 @@ use tokio::{sync::watch, time::Instant};
 use super::routes::Routes;
 use crate::backend_api::RouteError;
 
-/// A topology in force.
+/// A routing table together with the leader hints and the lease that meta sent for it.
 #[derive(Debug, Clone)]
 pub struct Topology {
     pub routes: Arc<Routes>,
-    /// Who leads, as far as meta knows.
+    /// The leader of each group, as far as meta knows.
     pub leaders: Arc<[LeaderHint]>,
-    /// Until then no newer topology can have been acknowledged to anyone without this process
-    /// knowing it. None: never had a lease.
+    /// The end of the lease: until then, meta confirms no newer topology to anyone before this process has
+    /// it. `None` if this version has had no lease yet.
     pub lease_until: Option<Instant>,
-    /// When meta said anything last.
+    /// The time of the last message from meta.
     pub heard: Instant,
 }
 
 impl Topology {
-    /// Before meta was heard.
+    /// Returns the empty topology that is used until meta sends one.
     pub fn unknown() -> Self {
         let heard = Instant::now();
         Self { routes: Arc::new(Routes::empty()), leaders: Arc::from([]), lease_until: None, heard }
@@ -33,13 +32,13 @@ impl Topology {
         self.lease_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// What meta sent last, if it ever sent anything.
+    /// Returns the routing table that meta sent last, or `None` if it has not sent any.
     pub fn last_known(self) -> Option<Arc<Routes>> {
         Some(self.routes).filter(|routes| routes.is_known())
     }
 }
 
-/// Reads the topology; cheap to clone.
+/// A receiver of the process's current topology; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Topologies(watch::Receiver<Topology>);
 
@@ -48,33 +47,34 @@ impl Topologies {
         Self(receiver)
     }
 
-    /// The newest one, fresh or not: good enough to route by, since a wrong route is refused.
+    /// Returns the newest topology even if its lease has expired. That is safe for routing, because a storage
+    /// node refuses a misrouted batch.
     pub fn newest(&self) -> Topology {
         self.0.borrow().clone()
     }
 
-    /// The newest one, if it has not been taken yet.
+    /// Returns the newest topology if this receiver has not seen it yet.
     pub fn take_news(&mut self) -> Option<Topology> {
         let is_new = self.0.has_changed().unwrap_or(false);
         is_new.then(|| self.0.borrow_and_update().clone())
     }
 
-    /// Waits for news. False: the writer is gone.
+    /// Waits for the next update of the topology. Returns false if the link to meta has been dropped.
     pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
 
-    /// The topology if its lease is in force.
+    /// Returns the routing table if its lease is valid.
     pub fn fresh(&self) -> Option<Arc<Routes>> {
         let newest = self.0.borrow();
         newest.is_fresh().then(|| newest.routes.clone())
     }
 
-    /// The topology under a lease; waits for one until `deadline`.
+    /// Returns the routing table once it has a valid lease, or an error if it has none by `deadline`.
     pub async fn fresh_until(&self, deadline: Instant) -> Result<Arc<Routes>, RouteError> {
         let mut news = self.clone();
         loop {
-            // Marks what is there as seen before looking, so that nothing newer is slept through.
+            // Mark the current value as seen before checking it, so that no later update is missed.
             news.0.borrow_and_update();
             if let Some(routes) = news.fresh() {
                 return Ok(routes);
@@ -94,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// A lease that ends so long from now.
+    /// Returns a topology whose lease ends `rest` from now.
     fn leased(rest: Duration) -> Topology {
         Topology { lease_until: Some(Instant::now() + rest), ..Topology::unknown() }
     }

@@ -1,4 +1,4 @@
-//! Questions that do not wait behind a group's other commands: about a script that keeps these waiting.
+//! Sends commands that bypass a group's queue, such as SCRIPT KILL while a long script blocks that queue.
 
 use std::{rc::Rc, time::Duration};
 
@@ -13,12 +13,12 @@ use super::{
 };
 use crate::backend_api::RouteError;
 
-/// Between attempts that failed.
+/// The delay between failed attempts.
 const RETRY: Duration = Duration::from_millis(20);
-/// A group without a leader has no script either.
+/// The timeout of an urgent command. It can be short, because a group without a leader runs no script.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Asks the leader of a group; `command` is one in `commands::wire` form that only reads.
+/// Sends a read-only command, in `commands::wire` encoding, to the leader of `group` and returns the reply.
 pub(super) async fn ask(core: Rc<Core>, group: GroupId, command: Bytes) -> Result<Bytes, RouteError> {
     timeout(PATIENCE, insist(&core, group, command)).await.unwrap_or(Err(RouteError::Timeout))
 }

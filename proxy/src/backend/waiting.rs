@@ -1,16 +1,18 @@
-//! A command that waits on the storage side until it is served: BLPOP and its like.
+//! Runs a blocking command (BLPOP and the like), which waits on the storage node until it is served.
 //!
-//! It travels alone, in a session of its own under the number 1. The group's leader keeps it in memory
-//! and answers when it is served, in the entry of the write that served it. When the leader changes, or
-//! the stream breaks, or the slot moves, the same batch goes to whoever leads then: if it was served
-//! already, that answers from the session's table. To end the waiting, a batch of the same session and
-//! number is sent that does nothing: whichever of the two is executed first counts, and the other is
-//! answered with its outcome. So an element is popped once, and whoever is told that nothing came has
-//! popped nothing. For the same reason a slot that moves is followed only when its old group has said that
-//! it is no longer its own: that one alone knows whether the command was served before. If no group has all
-//! keys of the command then, the waiting is over.
+//! The command is sent alone, in a session of its own, with sequence number 1. The group's leader keeps it in
+//! memory and replies with the log entry of the write that serves it. If the leader changes, the stream
+//! breaks or the slot moves, the same batch is sent to the new leader, which replies from its session table
+//! if the command was already served.
 //!
-//! What only reads has no number: it may be served twice, and leaves nothing behind in the group.
+//! To cancel the command, the proxy sends a no-op batch with the same session and sequence number. Whichever
+//! of the two batches is executed first wins, and the other gets the same reply. So an element is popped at
+//! most once, and a client that times out has popped nothing. For the same reason the command follows a moved
+//! slot only after the old group has refused it: only that group knows whether it was already served. If the
+//! command's keys are then in different groups, it fails.
+//!
+//! A read-only blocking command has no sequence number: it may be served twice, and leaves no state in the
+//! group.
 
 use std::{rc::Rc, time::Duration};
 
@@ -23,26 +25,27 @@ use topology::{GroupId, Slot, StoreId};
 use super::{Core, replica_after};
 use crate::backend_api::{End, RouteError, Waited};
 
-/// Between attempts that failed.
+/// The first delay between failed attempts; it doubles up to `RETRY_MAX`.
 const RETRY: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// How long a client waits for an end, unless a script keeps the group from it; then the outcome is unknown.
+/// The time a client waits for its blocking command to be cancelled before it is told that the outcome is
+/// unknown. Extended while the group runs a script.
 const END_PATIENCE: Duration = Duration::from_millis(if cfg!(test) { 1000 } else { 10_000 });
-/// Sessions of one group that wait to be named as finished.
+/// The maximum number of finished session ids that are kept for reporting to one group.
 const FINISHED_MAX: usize = 10_000;
 
-/// One command that waits.
+/// The state of one blocking command.
 pub(super) struct Waiting {
     core: Rc<Core>,
     slot: Slot,
     session: u64,
-    /// 0: it only reads.
+    /// The sequence number of the batch: 1, or 0 if the command only reads.
     seq: u64,
-    /// Of the last attempt.
+    /// The group and the store to which the last attempt was sent, or to which a refusal redirected it.
     target: Option<(GroupId, StoreId)>,
-    /// An attempt was lost, and may be executed yet.
+    /// True if an attempt was lost with its stream, so that it may still be executed later.
     has_straggler: bool,
-    /// There was an attempt, and a group may know of the command.
+    /// True if the command was sent, so that a group may know of it and it must be cancelled there.
     was_sent: bool,
     pause: Duration,
 }
@@ -53,7 +56,8 @@ impl Waiting {
         Self { core, slot, session, seq, target: None, has_straggler: false, was_sent: false, pause: RETRY }
     }
 
-    /// Sends `command` (one, in `commands::wire` form) until it is answered or `end` resolves.
+    /// Sends `command` (in `commands::wire` encoding) and retries until it is served, or cancels it when
+    /// `end` resolves.
     pub async fn run(mut self, command: Bytes, end: End) -> Result<Waited, RouteError> {
         let served = tokio::select! {
             biased;
@@ -66,8 +70,9 @@ impl Waiting {
         Ok(Waited::Served(served))
     }
 
-    /// The group may forget the session, unless a straggler can ask for the outcome again. (An end follows
-    /// what it ends on the same stream.) What is not named is forgotten after a while anyway.
+    /// Queues the session id for reporting as finished, so that the group can forget the session. Skipped if
+    /// a lost attempt may still arrive and need the recorded outcome. (The command itself cannot arrive after
+    /// its cancellation, which uses the same stream.) Unreported sessions expire eventually.
     fn finish(&self) {
         if let Some((group, _)) = self.target.filter(|_| self.seq > 0 && !self.has_straggler) {
             let mut finished = self.core.finished.borrow_mut();
@@ -78,8 +83,8 @@ impl Waiting {
         }
     }
 
-    /// Ends the waiting. A command that is not ended takes an element for nobody: so this goes on when the
-    /// client has waited long enough.
+    /// Cancels the command. If that takes too long the client gets an error, but the cancellation continues
+    /// in the background: otherwise the command could pop an element that no client receives.
     async fn end(self) -> Result<Waited, RouteError> {
         let in_vain = if self.seq > 0 { RouteError::Unknown } else { RouteError::Timeout };
         let patience = patience(self.core.clone(), self.slot);
@@ -127,7 +132,8 @@ impl Waiting {
                         self.was_sent = self.has_straggler;
                     }
                     Next::Later if is_first => return Err(RouteError::Overloaded),
-                    // An earlier attempt may have been served, or wait there: only an answer tells.
+                    // An earlier attempt may have been served or may still be blocked there, so retry until a
+                    // reply says which.
                     Next::Later => {}
                 }
             }
@@ -136,7 +142,8 @@ impl Waiting {
         }
     }
 
-    /// Where to send it: to whoever is believed to lead, unless a refusal just named another.
+    /// Returns the destination of the next attempt: the store that the last attempt or refusal chose, else
+    /// the presumed leader of the slot's group.
     fn aim(&mut self) -> Option<(GroupId, StoreId)> {
         let found = self.core.session.borrow().leader_of(self.slot);
         let stays = |(group, _): &(GroupId, _)| self.seq > 0 || found.is_some_and(|found| found.0 == *group);
@@ -146,7 +153,7 @@ impl Waiting {
 
     fn batch(&self, group: GroupId, commands: Bytes) -> Batch {
         let session = self.core.session.borrow();
-        // A group that has lost a key is to notice.
+        // If a key has left the group, version 0 is sent, so that the group checks the slots itself.
         let is_owner = session.has_keys(group, &commands);
         Batch {
             group: group.0,
@@ -158,14 +165,14 @@ impl Waiting {
         }
     }
 
-    /// Whether the group of the first key lacks another one.
+    /// Returns true if the command's keys are no longer all in the group of its first key.
     fn is_scattered(&self, commands: &[u8]) -> bool {
         let session = self.core.session.borrow();
         let group = session.routes().group_of(self.slot);
         group.is_some_and(|group| !session.has_keys(group, commands))
     }
 
-    /// Nothing is known of who leads: the replicas are asked in turn.
+    /// Directs the next attempt to the replica after `asked`, because the leader is unknown.
     fn next_replica(&mut self, group: GroupId, asked: StoreId) {
         self.target = next_replica(&self.core, group, asked).map(|next| (group, next));
     }
@@ -180,23 +187,23 @@ async fn patience(core: Rc<Core>, slot: Slot) {
     }
 }
 
-/// The replica of a group to ask after another one.
+/// Returns the replica of `group` to try after `asked`, in round-robin order.
 pub(super) fn next_replica(core: &Core, group: GroupId, asked: StoreId) -> Option<StoreId> {
     let session = core.session.borrow();
     let routed = session.routes().groups().iter().find(|routed| routed.id == group)?;
     replica_after(&routed.replicas, Some(asked))
 }
 
-/// What follows an attempt.
+/// The step to take after one attempt to send a one-shot batch.
 pub(super) enum Next {
     Done(Result<Bytes, RouteError>),
-    /// At once.
+    /// Retry immediately at this store, which the refusal named as the leader.
     Ask(StoreId),
-    /// After a pause.
+    /// Retry at another replica, after a delay.
     Elsewhere,
-    /// After a pause: the key is no longer in that group.
+    /// Retry at the slot's new group, after a delay.
     OtherGroup,
-    /// After a pause, the same again: too much waits there.
+    /// The leader is overloaded: retry there after a delay.
     Later,
 }
 
@@ -205,7 +212,8 @@ pub(super) fn judge(reply: BatchReply, asked: StoreId) -> Next {
         Ok(Refusal::None) => Next::Done(Ok(reply.replies)),
         Ok(Refusal::SessionExpired) => Next::Done(Err(RouteError::Unknown)),
         Ok(Refusal::Overloaded) => Next::Later,
-        // One that names itself is about to lead.
+        // A replica that names itself as leader is about to take over, so its hint is not followed
+        // immediately.
         Ok(Refusal::NotLeader) if ![0, asked.0].contains(&reply.leader_hint) => {
             Next::Ask(StoreId(reply.leader_hint))
         }

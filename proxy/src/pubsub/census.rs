@@ -1,7 +1,8 @@
-//! Who subscribes to what through any proxy. The leaders are asked, for each knows the subscribers of its group's
-//! channels and of all patterns.
+//! Answers PUBSUB queries for the whole cluster by asking the group leaders. Each leader knows the
+//! subscribers of its group's channels and of all patterns, across all proxies.
 //!
-//! Where a leader does not understand the question, being of an earlier build, this proxy tells what it knows itself.
+//! If a leader runs an older version that does not support queries, this proxy reports only its own
+//! subscribers.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +14,14 @@ use topology::{Slot, slot_of};
 use super::{Hub, Kind, Topic, Waiter};
 use crate::{backend_api::RouteError, shared::Shared};
 
-/// `None`: the leader does not understand the question.
+/// The receiver of a leader's answer to a query. The answer is `None` if the leader does not support queries.
 pub(super) type Answer = oneshot::Receiver<Result<Option<EventTold>, RouteError>>;
 
-/// Answers PUBSUB for the whole cluster. See the module's documentation.
+/// Answers PUBSUB subcommands for the whole cluster by querying the group leaders.
 pub struct Census<'a>(pub &'a Shared);
 
 impl Census<'_> {
-    /// How many clients subscribe to each of the topics.
+    /// Returns the number of clients in the whole cluster that subscribe to each of the named topics.
     pub async fn subscribers(&self, kind: Kind, names: &[&[u8]]) -> Result<Vec<u64>, RouteError> {
         let topics = names.iter().map(|name| (slot_of(name), Topic::new(kind, name)));
         let answers = self.ask(topics, About::Subscribers, &Bytes::new());
@@ -32,7 +33,8 @@ impl Census<'_> {
         Ok(counts)
     }
 
-    /// How many patterns have subscribers. Every leader knows them all.
+    /// Returns the number of patterns with subscribers. One leader is asked, since every leader knows all
+    /// patterns.
     pub async fn patterns(&self) -> Result<u64, RouteError> {
         let slot = self.slots()?.first().copied().ok_or(RouteError::ClusterDown("Hash slot not served"))?;
         let asked = [(slot, Topic::new(Kind::Pattern, b""))];
@@ -41,7 +43,7 @@ impl Census<'_> {
         Ok(told.map_or_else(|| self.0.pubsub.topics(Kind::Pattern), |told| told.count))
     }
 
-    /// Names of the topics that have subscribers and match a pattern, in order.
+    /// Returns the sorted names of the topics that have subscribers and match `pattern`.
     pub async fn names(&self, kind: Kind, pattern: &[u8]) -> Result<BTreeSet<Bytes>, RouteError> {
         let mut names = BTreeSet::new();
         for slot in self.slots()? {
@@ -53,7 +55,7 @@ impl Census<'_> {
                     names.extend(self.0.pubsub.names(kind, pattern));
                     break;
                 };
-                // A name is a slice of the message, and would keep all of it.
+                // Copy each name: as a slice it would keep the whole message in memory.
                 names.extend(told.names.iter().map(|name| Bytes::copy_from_slice(name)));
                 if told.next <= from {
                     break;
@@ -79,7 +81,8 @@ impl Census<'_> {
 }
 
 impl Hub {
-    /// Asks the same about several topics, each of the leader that has a slot.
+    /// Sends the same kind of query for several topics, each to the leader of the group that serves the given
+    /// slot.
     pub(super) fn ask(
         &self,
         now_ms: u64,
@@ -101,6 +104,6 @@ impl Hub {
 }
 
 async fn received(answer: Answer) -> Result<Option<EventTold>, RouteError> {
-    // The hub lives as long as the process.
+    // The sender is never dropped unused, because the hub lives as long as the process.
     answer.await.unwrap_or(Ok(None))
 }

@@ -1,8 +1,8 @@
-//! What one group's leader has been told and is still to be told, in order.
+//! A lane: the ordered queue of subscription changes, messages and queries for the leader of one group.
 //!
-//! Invariants: `queue[..sent]` is under way at `target` in this attempt, the rest waits; answers come
-//! in the order of the queue; ids of messages ascend along it. `held` is what some leader has
-//! acknowledged: at the next leader it is restored before anything else.
+//! Invariants: `queue[..sent]` is in flight to the presumed leader in the current attempt, and the rest is
+//! unsent. Replies arrive in queue order. The ids of messages ascend along the queue. `held` contains the
+//! subscriptions that a leader has acknowledged; they are sent to a new leader before anything else.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,38 +14,41 @@ use topology::{GroupId, Slot, StoreId, slot_of};
 use super::topic::Topic;
 use crate::backend::{RoutedGroup, replica_after};
 
-/// First pause before a leader is looked for again; doubled up to the last.
+/// The base of the delay between attempts to find the leader, in milliseconds. It doubles up to
+/// `PAUSE_MAX_MS`.
 const PAUSE_MIN_MS: u64 = 10;
 const PAUSE_MAX_MS: u64 = 200;
 
-/// What a leader is asked to do.
+/// The request that an item makes of a group's leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// So many clients of this process subscribe from here on.
+    /// Sets the number of this process's clients that subscribe to the topic.
     Subscribers(u64),
     Publish(Bytes),
-    /// To tell who subscribes to what in the group that has the slot.
+    /// Queries the subscriptions in the group that serves this slot.
     Tell(Slot, EventQuestion),
 }
 
-/// One thing to tell.
+/// One request in a lane: a subscription change, a message or a query.
 #[derive(Debug)]
 pub struct Item<W> {
     pub id: u64,
     pub topic: Topic,
     pub action: Action,
-    /// Who waits for the answer.
+    /// The receiver of the item's result, if any is still waiting.
     pub waiter: Option<W>,
-    /// Until when, ms.
+    /// The time, in milliseconds, at which the waiter gets a timeout error.
     pub deadline_ms: u64,
-    /// Repeats to a new leader what an old one knew.
+    /// True if the item is dropped instead of resent when the lane restarts, as for one that restores a
+    /// subscription at a new leader.
     pub restores: bool,
-    /// It was under way when an attempt ended without an answer: maybe it is done.
+    /// True if the item was in flight when an attempt ended without a reply, so that it may have been
+    /// executed.
     pub in_doubt: bool,
 }
 
 impl<W> Item<W> {
-    /// Gets its id and deadline where it is queued.
+    /// Creates an item. Its id and deadline are assigned when it is queued.
     pub fn new(topic: Topic, action: Action, waiter: Option<W>) -> Self {
         Self { id: 0, topic, action, waiter, deadline_ms: u64::MAX, restores: false, in_doubt: false }
     }
@@ -54,12 +57,13 @@ impl<W> Item<W> {
         matches!(self.action, Action::Publish(_))
     }
 
-    /// It counts whether or not somebody waits for the answer.
+    /// Returns true if the item changes a subscriber count. Such an item must be sent even if it has no
+    /// waiter.
     pub fn is_subscription(&self) -> bool {
         matches!(self.action, Action::Subscribers(_))
     }
 
-    /// The slot whose leader a message or a question is for.
+    /// Returns the slot whose leader must receive this message or query.
     pub fn slot(&self) -> Slot {
         match self.action {
             Action::Tell(slot, _) => slot,
@@ -67,12 +71,12 @@ impl<W> Item<W> {
         }
     }
 
-    /// It lets something be told from here on.
+    /// Returns true if the item sets a subscriber count above zero.
     pub fn begins(&self) -> bool {
         matches!(self.action, Action::Subscribers(1..))
     }
 
-    /// Bytes it occupies, about.
+    /// Returns the approximate memory use of the item, in bytes.
     pub fn weight(&self) -> usize {
         let content = match &self.action {
             Action::Publish(payload) => payload.len(),
@@ -99,30 +103,30 @@ impl<W> Item<W> {
     }
 }
 
-/// Where to go on after a leader did not take something.
+/// The store to try next after an attempt has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// It leads, someone says.
+    /// This store, which a refusal or meta named as the leader.
     Store(StoreId),
-    /// Another replica knows, maybe.
+    /// The next replica, because the leader is unknown.
     Another,
-    /// It leads, but not all that it should yet.
+    /// The same store: it is the leader, but does not serve the slot yet.
     Same,
 }
 
-/// See the module's documentation.
+/// The ordered queue of requests for one group's leader, with the state of sending and resending them.
 #[derive(Debug)]
 pub struct Lane<W> {
     group: GroupId,
     pub replicas: SmallVec<[StoreId; 4]>,
-    /// Whom we take for the leader.
+    /// The store that is presumed to lead the group.
     pub target: Option<StoreId>,
     attempt: u64,
-    /// Attempts since something was answered.
+    /// The number of failed attempts since the last accepted item.
     failures: u32,
-    /// Nothing is sent before.
+    /// The end of the backoff delay, in milliseconds; nothing is sent before it.
     pub not_before_ms: u64,
-    /// What was last queued for each topic.
+    /// The subscriber count that was last queued for each topic.
     pub known: BTreeMap<Topic, u64>,
     held: BTreeMap<Topic, u64>,
     pub queue: VecDeque<Item<W>>,
@@ -156,12 +160,12 @@ impl<W> Lane<W> {
         self.queue.push_back(item);
     }
 
-    /// Bytes that everything here occupies, about.
+    /// Returns the approximate memory use of all queued items, in bytes.
     pub fn weight(&self) -> usize {
         self.queue.iter().map(Item::weight).sum()
     }
 
-    /// Something waits to be sent, and may be now.
+    /// Returns true if there are unsent items and no backoff delay holds them back.
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.sent < self.queue.len() && now_ms >= self.not_before_ms
     }
@@ -170,7 +174,8 @@ impl<W> Lane<W> {
         self.sent < self.queue.len()
     }
 
-    /// Takes what is to be sent, up to about `bytes`.
+    /// Appends about `bytes` bytes of unsent items to `out` and marks them as in flight. Returns their
+    /// weight.
     pub fn collect(&mut self, bytes: usize, out: &mut Vec<EventItem>) -> usize {
         let mut taken = 0;
         while taken < bytes
@@ -183,12 +188,13 @@ impl<W> Lane<W> {
         taken
     }
 
-    /// Whether an answer belongs to what is under way: to the first of it.
+    /// Returns true if a reply with this id and attempt number belongs to the oldest item in flight.
     pub fn expects(&self, id: u64, attempt: u64) -> bool {
         attempt == self.attempt && self.sent > 0 && self.queue.front().is_some_and(|item| item.id == id)
     }
 
-    /// The first item is answered; `taken`: the leader did what it says.
+    /// Removes and returns the oldest item, which has been answered. `taken` is true if the leader executed
+    /// it.
     pub fn answered(&mut self, taken: bool) -> Option<Item<W>> {
         let item = self.queue.pop_front()?;
         self.sent = self.sent.saturating_sub(1);
@@ -202,19 +208,20 @@ impl<W> Lane<W> {
         Some(item)
     }
 
-    /// The first item is refused, and so is whatever else is under way: nothing of it is done.
+    /// Marks all items in flight as unsent and not executed: after refusing one item, a leader refuses the
+    /// rest of that attempt.
     pub fn refused(&mut self) {
         self.sent = 0;
     }
 
-    /// What is under way gets no answer.
+    /// Marks all items in flight as unsent and possibly executed, because their replies will not arrive.
     pub fn lose(&mut self) {
         self.queue.iter_mut().take(self.sent).for_each(|item| item.in_doubt = true);
         self.sent = 0;
     }
 
-    /// Begins anew: everything that is not answered is sent again, in order. Messages and questions for which
-    /// nobody waits any more are dropped.
+    /// Starts a new attempt, which restores the acknowledged subscriptions and then resends all unanswered
+    /// items in order. Messages and queries without a waiter are dropped.
     pub fn restart(&mut self, now_ms: u64, next: Next, next_id: &mut u64) {
         self.lose();
         self.attempt += 1;
@@ -237,8 +244,9 @@ impl<W> Lane<W> {
         self.not_before_ms = if is_sure { 0 } else { now_ms + pause_ms };
     }
 
-    /// Takes the waiters whose time is over, with whether theirs is a message that was delivered maybe, and
-    /// drops messages and questions that nobody waits for and that are not under way.
+    /// Removes the waiters whose deadline has passed, and drops unsent messages and queries without a waiter.
+    /// Returns the waiters, each with a flag that is true if its message may have been delivered, and the
+    /// bytes dropped.
     pub fn expire(&mut self, now_ms: u64) -> (Vec<(W, bool)>, usize) {
         let mut expired = Vec::new();
         for (at, item) in self.queue.iter_mut().enumerate() {
@@ -264,7 +272,7 @@ impl<W> Lane<W> {
         (expired, dropped)
     }
 
-    /// Takes out what is not sent and `is_elsewhere`.
+    /// Removes and returns the unsent items for which `is_elsewhere` returns true.
     pub fn extract(&mut self, is_elsewhere: impl Fn(&Item<W>) -> bool) -> Vec<Item<W>> {
         let mut extracted = Vec::new();
         let mut at = self.sent;
@@ -277,8 +285,8 @@ impl<W> Lane<W> {
         extracted
     }
 
-    /// The topic has another place now: nothing of it is told any more. Answers who waited for that,
-    /// and the bytes that were dropped.
+    /// Removes the subscription to a topic that has moved to another group. Returns the waiters of its
+    /// pending changes, and the bytes dropped.
     pub fn forget(&mut self, topic: &Topic) -> (Vec<W>, usize) {
         self.held.remove(topic);
         self.known.remove(topic);
@@ -289,7 +297,7 @@ impl<W> Lane<W> {
             let is_dropped = concerned && at >= sent;
             if concerned {
                 waiters.extend(item.waiter.take());
-                // What is under way is not sent again.
+                // An item in flight stays queued for its reply, but must not be resent.
                 item.restores = true;
             }
             dropped += if is_dropped { item.weight() } else { 0 };
@@ -299,7 +307,7 @@ impl<W> Lane<W> {
         (waiters, dropped)
     }
 
-    /// When the first of those who wait gives up.
+    /// Returns the deadline of the first item that has a waiter, in milliseconds.
     pub fn first_deadline_ms(&self) -> Option<u64> {
         self.queue.iter().find(|item| item.waiter.is_some()).map(|item| item.deadline_ms)
     }

@@ -1,7 +1,9 @@
-//! What goes to the leaders of all groups: pure, without I/O or clock.
+//! Routes subscription changes, messages and queries to the lanes of all groups. This module is pure: it has
+//! no I/O and no clock.
 //!
-//! A topic has its lane by its slot; one that may match anything published anywhere has a place in
-//! every lane. When the topology changes, what has another place now moves there.
+//! A topic belongs to the lane of the group that serves its slot. A topic that can match messages from any
+//! group, such as a pattern, belongs to every lane. When the topology changes, topics and unsent items move
+//! to their new lanes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,25 +26,26 @@ use crate::{
     backend_api::RouteError,
 };
 
-/// What waits for leaders, of all clients together; more messages and subscriptions are refused.
+/// The maximum number of bytes queued in all lanes together. Beyond it, new messages and subscriptions are
+/// refused.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// About what one message of a stream holds.
+/// The approximate maximum size of one request message on an event stream, in bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// How often those who wait are looked at.
+/// The longest interval between two checks of deadlines, in milliseconds.
 const TICK_MS: u64 = 100;
 
-/// How something ended: for a message, how many clients it was sent to.
+/// The result of an item. For a published message, the number is how many clients it was sent to.
 pub type Outcome = Result<u64, RouteError>;
 
-/// What is to be done for the lanes.
+/// The actions that the caller must carry out after an event in the lanes.
 #[derive(Debug)]
 pub struct Effects<W> {
-    /// Stores with something to send to.
+    /// The stores for which items are ready to be sent.
     pub wake: BTreeSet<StoreId>,
     pub done: Vec<(W, Outcome)>,
-    /// Answers to questions; `None`: the node does not understand the question.
+    /// The answers to queries, each with its waiter; `None` if the storage node does not support queries.
     pub told: Vec<(W, Option<EventTold>)>,
-    /// Something is to be done earlier than `next_pause_ms` said last.
+    /// True if `tick` is due earlier than `next_pause_ms` last said.
     pub rearm: bool,
 }
 
@@ -52,19 +55,20 @@ impl<W> Default for Effects<W> {
     }
 }
 
-/// See the module's documentation. `W` names who waits for an outcome.
+/// The lanes of all groups, and the routing of items to them. `W` identifies the receiver of an item's
+/// result.
 pub struct Lanes<W> {
     routes: Arc<Routes>,
     leaders: BTreeMap<GroupId, LeaderHint>,
     lanes: BTreeMap<GroupId, Lane<W>>,
-    /// Every topic with subscribers, and how many.
+    /// The number of local subscribers of every topic that has any.
     topics: BTreeMap<Topic, u64>,
     last_id: u64,
-    /// Of what waits in all lanes.
+    /// The total weight of the items in all lanes, in bytes.
     bytes: usize,
     deadline_ms: u64,
     effects: Effects<W>,
-    /// Someone looks at the lanes again without being asked.
+    /// True if the timer is running, so that `tick` will be called without a further request.
     armed: bool,
 }
 
@@ -92,8 +96,8 @@ impl<W> Lanes<W> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Whether there are leaders that can be told of subscribers to these topics, and room for that to wait.
-    /// (What ends a subscription always has room: there are no more ends than beginnings.)
+    /// Checks that new subscriptions to `topics` can be queued: their slots are served and the lanes are not
+    /// full. Unsubscribing needs no such check, because there is at most one for each subscription.
     pub fn can_tell(&self, topics: &[Topic]) -> Result<(), RouteError> {
         topics.iter().try_for_each(|topic| self.places(topic).map(drop))?;
         if self.is_full() { Err(RouteError::Overloaded) } else { Ok(()) }
@@ -103,7 +107,8 @@ impl<W> Lanes<W> {
         self.bytes > WAITING_BYTES_MAX
     }
 
-    /// The groups whose leaders must know of a topic's subscribers, if any can.
+    /// Returns the groups whose leaders must know the topic's subscribers, or an error if its slot is not
+    /// served.
     fn places(&self, topic: &Topic) -> Result<Vec<GroupId>, RouteError> {
         if !self.routes.is_known() {
             return Err(RouteError::NO_CLUSTER);
@@ -117,8 +122,8 @@ impl<W> Lanes<W> {
         }
     }
 
-    /// Tells the leaders how many clients subscribe to a topic from here on. `waiter` is called once
-    /// for each of them; answers how often.
+    /// Queues the new subscriber count of a topic for every leader that must know it. Calls `waiter` once for
+    /// each of these leaders, and returns their number.
     pub fn subscribers(
         &mut self,
         now_ms: u64,
@@ -137,17 +142,18 @@ impl<W> Lanes<W> {
         places.len()
     }
 
-    /// Sends a message on its way; its outcome is among the effects, sooner or later.
+    /// Queues a message for the leader of its channel. The result appears later in the effects.
     pub fn publish(&mut self, now_ms: u64, topic: Topic, payload: Bytes, waiter: W) {
         self.send(now_ms, Item::new(topic, Action::Publish(payload), Some(waiter)));
     }
 
-    /// Asks the leader of the group that has `slot`. The answer is among the effects, sooner or later.
+    /// Queues a query for the leader of the group that serves `slot`. The answer appears later in the
+    /// effects.
     pub fn ask(&mut self, now_ms: u64, slot: Slot, topic: Topic, question: EventQuestion, waiter: W) {
         self.send(now_ms, Item::new(topic, Action::Tell(slot, question), Some(waiter)));
     }
 
-    /// A slot of each group that has any.
+    /// Returns one slot of each group that serves slots.
     pub fn slot_of_each(&self) -> Result<Vec<Slot>, RouteError> {
         if !self.routes.is_known() {
             return Err(RouteError::NO_CLUSTER);
@@ -156,7 +162,7 @@ impl<W> Lanes<W> {
         Ok(groups.filter_map(|group| group.slots.iter().next()).collect())
     }
 
-    /// Queues a message or a question for the group that has its slot now.
+    /// Queues a message or a query for the group that currently serves its slot, or fails it.
     fn send(&mut self, now_ms: u64, message: Item<W>) {
         let place = self.routes.group_of(message.slot());
         let error = match place {
@@ -191,7 +197,7 @@ impl<W> Lanes<W> {
         self.armed = true;
     }
 
-    /// What is to be sent to `store` next; empty: nothing for now.
+    /// Returns the items to send to `store` now, and marks them as in flight.
     pub fn collect(&mut self, now_ms: u64, store: StoreId) -> Vec<EventItem> {
         let mut items = Vec::new();
         let mut room = MESSAGE_BYTES;
@@ -203,7 +209,7 @@ impl<W> Lanes<W> {
         items
     }
 
-    /// host:port of a store.
+    /// Returns the RPC address (host:port) of a store.
     pub fn address(&self, store: StoreId) -> Option<Arc<str>> {
         self.routes.address(store).cloned()
     }
@@ -212,13 +218,14 @@ impl<W> Lanes<W> {
         self.routes.cluster()
     }
 
-    /// To cluster clients, the key is neither this node's nor its master's.
+    /// Returns true if the key's slot is announced for another cluster node than this proxy or its master.
     pub fn is_elsewhere(&self, key: &[u8]) -> bool {
         let master = self.routes.announced().master(slot_of(key));
         master.is_some_and(|(relation, _)| matches!(relation, Relation::Other | Relation::Stranger))
     }
 
-    /// Answers the prefix of which a leader tells since now, if that is so.
+    /// Handles a leader's reply to one item. If the item (re)established a key prefix subscription without a
+    /// waiter, returns that prefix, because earlier changes of its keys may have been missed.
     pub fn answered(&mut self, now_ms: u64, store: StoreId, answer: &EventAnswer) -> Option<Topic> {
         let group = GroupId(answer.group);
         let lane = self.lanes.get_mut(&group)?;
@@ -253,14 +260,14 @@ impl<W> Lanes<W> {
         None
     }
 
-    /// A store gave up what it knew of a group.
+    /// Handles a store's notice that it no longer leads `group` and has dropped its subscriptions.
     pub fn closed(&mut self, now_ms: u64, store: StoreId, group: GroupId) {
         if self.lanes.get(&group).is_some_and(|lane| lane.target == Some(store)) {
             self.restart(now_ms, group, Next::Another);
         }
     }
 
-    /// The stream to a store ended.
+    /// Restarts every lane that was sending to `store`, because the stream to it has ended.
     pub fn disconnected(&mut self, now_ms: u64, store: StoreId) {
         let there = |(_, lane): &(&GroupId, &Lane<W>)| lane.target == Some(store);
         let groups: Vec<GroupId> = self.lanes.iter().filter(there).map(|(group, _)| *group).collect();
@@ -281,7 +288,7 @@ impl<W> Lanes<W> {
         self.armed = true;
     }
 
-    /// Who leads, as meta knows it.
+    /// Applies the leader hints that meta sent.
     pub fn leaders(&mut self, now_ms: u64, hints: &[LeaderHint]) {
         for hint in hints {
             let (group, store) = (GroupId(hint.group), StoreId(hint.store_id));
@@ -296,7 +303,7 @@ impl<W> Lanes<W> {
         }
     }
 
-    /// A topology is in force.
+    /// Switches to a new routing table, and moves topics and unsent items to their new lanes.
     pub fn routes_changed(&mut self, now_ms: u64, routes: Arc<Routes>) {
         if routes.version == self.routes.version {
             return;
@@ -331,7 +338,7 @@ impl<W> Lanes<W> {
         }
     }
 
-    /// A group serves nothing any more: what waits for it has another place, or none.
+    /// Removes the lane of a group that no longer serves any slot, and reroutes the items that have a waiter.
     fn give_up(&mut self, now_ms: u64, group: GroupId) {
         let Some(mut lane) = self.lanes.remove(&group) else { return };
         lane.lose();
@@ -345,7 +352,7 @@ impl<W> Lanes<W> {
         }
     }
 
-    /// Lets someone who waits for a subscription wait for it at its new place.
+    /// Makes the waiter of a subscription change wait for the topic's new group instead.
     fn wait_elsewhere(&mut self, now_ms: u64, topic: &Topic, waiter: W) {
         let count = self.topics.get(topic).copied().unwrap_or(0);
         match self.places(topic).ok().and_then(|places| places.first().copied()) {
@@ -356,7 +363,8 @@ impl<W> Lanes<W> {
         }
     }
 
-    /// Tells each leader of the topics that have their place there, and of no others.
+    /// Unsubscribes each topic from the groups that it has left, and subscribes it at the groups that it now
+    /// belongs to.
     fn move_topics(&mut self, now_ms: u64) {
         let topics = self.topics.clone();
         let mut waiting = Vec::new();
@@ -388,7 +396,7 @@ impl<W> Lanes<W> {
         }
     }
 
-    /// Messages and questions that were not sent follow their slot.
+    /// Moves unsent messages and queries to the lane of the group that now serves their slot.
     fn move_messages(&mut self, now_ms: u64) {
         let mut moved = Vec::new();
         for (group, lane) in &mut self.lanes {
@@ -405,7 +413,8 @@ impl<W> Lanes<W> {
         }
     }
 
-    /// Ends what has waited too long, and goes on where a pause is over.
+    /// Fails the items whose deadline has passed, and wakes the streams of lanes whose backoff delay has
+    /// ended.
     pub fn tick(&mut self, now_ms: u64) {
         for lane in self.lanes.values_mut() {
             let (expired, dropped) = lane.expire(now_ms);
@@ -419,7 +428,7 @@ impl<W> Lanes<W> {
         }
     }
 
-    /// How long until `tick` has something to do; `None`: until something comes.
+    /// Returns the milliseconds until `tick` is due, or `None` if all lanes are empty.
     pub fn next_pause_ms(&mut self, now_ms: u64) -> Option<u64> {
         let pauses = self.lanes.values().filter(|lane| !lane.queue.is_empty()).map(|lane| {
             let paused = lane.has_unsent() && lane.not_before_ms > now_ms;
@@ -431,7 +440,7 @@ impl<W> Lanes<W> {
         next_ms.map(|at| at.saturating_sub(now_ms))
     }
 
-    /// Bytes of what waits.
+    /// Returns the total weight of the queued items, in bytes.
     #[cfg(test)]
     pub fn bytes(&self) -> usize {
         self.bytes

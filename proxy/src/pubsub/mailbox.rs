@@ -1,5 +1,5 @@
-//! Outcomes of messages on their way back to the worker whose client published them. Many arrive
-//! together, and each connection is written to once.
+//! Returns the results of PUBLISH commands to the worker whose client sent them. Results that arrive together
+//! are written to each connection with a single flush.
 
 use std::{
     cell::{Cell, RefCell},
@@ -14,8 +14,8 @@ use tokio::{sync::Notify, task::spawn_local};
 use super::lanes::Outcome;
 use crate::{backend::deliver, backend_api::Sink};
 
-/// Filled by whoever hears of an outcome, emptied by the worker. It holds no more than the worker's
-/// clients have under way.
+/// A queue of PUBLISH results that any thread fills and one worker empties. Its size is bounded by the number
+/// of publications that the worker's clients have pending.
 #[derive(Default)]
 pub struct Mailbox {
     outcomes: Mutex<Vec<(u64, Outcome)>>,
@@ -34,7 +34,7 @@ impl Mailbox {
     }
 }
 
-/// The messages of one worker's clients that have no outcome yet.
+/// The PUBLISH commands of one worker's clients that have no result yet.
 #[derive(Default)]
 pub struct Publications {
     mailbox: Arc<Mailbox>,
@@ -43,8 +43,8 @@ pub struct Publications {
 }
 
 impl Publications {
-    /// Where the outcome of one more message is to be put, and under which number: it becomes the
-    /// reply for `sink`.
+    /// Registers a PUBLISH whose result becomes the reply for `sink`. Returns the mailbox for the result and
+    /// the number to store it under.
     pub fn expect(self: &Rc<Self>, sink: Sink) -> (Arc<Mailbox>, u64) {
         if self.last.get() == 0 {
             spawn_local(self.clone().distribute());

@@ -1,4 +1,4 @@
-//! Publish and subscribe, for all workers of the process.
+//! Publish and subscribe, shared by all workers of the process.
 //!
 //! ```text
 //! SUBSCRIBE ─► Hub ─► registry (who subscribes here) ─► lanes (pure) ─► stream ─► leaders
@@ -6,15 +6,15 @@
 //! messages ◄── subscribers' feeds ◄── registry ◄── stream ◄── leaders
 //! ```
 //!
-//! Proxies do not know one another: they meet at the leader of a channel's group, which is told how
-//! many clients of each proxy subscribe. Invariants:
+//! Proxies do not know one another. Messages pass through the leader of the channel's group, and each proxy
+//! tells that leader how many of its clients subscribe. Invariants:
 //!
-//! - A subscription is confirmed when every leader that must know of it has acknowledged it.
-//! - From there on, and while no leader changes, each message is delivered once, and those of a channel
-//!   in the order in which its leader took them.
-//! - A message that is sent again because its leader died or moved is delivered once, too: its publisher
-//!   and number name it.
-//! - What waits for a client that does not read is bounded; the client is closed.
+//! - A subscription is confirmed once every leader that must know of it has acknowledged it.
+//! - From then on, while no leader changes, each message is delivered once, and a channel's messages arrive
+//!   in the order in which its leader accepted them.
+//! - A message that is resent after a leader change is also delivered only once: its publisher and id
+//!   identify duplicates.
+//! - The messages queued for a client that does not read are bounded; at the limit the client is closed.
 
 mod census;
 mod lane;
@@ -59,31 +59,32 @@ use self::{
 };
 use crate::backend_api::RouteError;
 
-/// Publishers and groups whose last message is remembered; beyond, all are forgotten.
+/// The maximum number of (publisher, group) pairs whose last message id is kept for deduplication. Beyond it,
+/// the table is cleared.
 const SEEN_MAX: usize = 4096;
 
-/// What is told of keys with a prefix.
+/// An event about the keys with a subscribed prefix, for CLIENT TRACKING BCAST.
 pub enum KeyNews {
     Changed(EventChanged),
-    /// A leader tells of them since now: what it has changed before is not known.
+    /// A leader has started to report changes for this prefix; earlier changes may have been missed.
     Renewed(Bytes),
 }
 
-/// Who is told how something ended.
+/// The receiver of the result of a request to a leader.
 enum Waiter {
-    /// A command that subscribes or unsubscribes.
+    /// A pending subscribe or unsubscribe command, identified by its ticket number.
     Ticket(u64),
-    /// A client that published.
+    /// A client's PUBLISH, whose result goes into its worker's mailbox under this number.
     Mail(Arc<Mailbox>, u64),
-    /// Somebody who awaits how many a message was sent to.
+    /// A task that awaits the number of clients that a message was sent to.
     Once(oneshot::Sender<lanes::Outcome>),
-    /// Somebody who asks who subscribes to what.
+    /// A task that awaits the answer to a PUBSUB query.
     Question(oneshot::Sender<Result<Option<EventTold>, RouteError>>),
 }
 
-/// A command that waits for leaders.
+/// A subscribe or unsubscribe command that is waiting for leaders to acknowledge it.
 struct Ticket {
-    /// Answers to come.
+    /// The number of acknowledgements still outstanding.
     left: usize,
     client: u64,
     topics: Vec<Topic>,
@@ -92,7 +93,7 @@ struct Ticket {
     done: oneshot::Sender<Result<(), RouteError>>,
 }
 
-/// Resolves when a command has taken effect.
+/// A receiver that resolves when the leaders have acknowledged a subscription change, or when it has failed.
 pub type Settled = oneshot::Receiver<Result<(), RouteError>>;
 
 struct State {
@@ -100,35 +101,36 @@ struct State {
     lanes: Lanes<Waiter>,
     tickets: BTreeMap<u64, Ticket>,
     last_ticket: u64,
-    /// The last message delivered, by publisher and group.
+    /// The id of the last message delivered, for each (publisher, group). Used to drop duplicates.
     seen: BTreeMap<(u64, u64), u64>,
-    /// Of streams that are open or being opened.
+    /// The senders of the streams that are open or being opened, by store.
     writers: BTreeMap<StoreId, Arc<Writer>>,
-    /// Stores to which a stream is to be opened.
+    /// The stores to which a stream must be opened.
     wanted: BTreeSet<StoreId>,
 }
 
-/// What the process counts.
+/// The pub/sub counters of the process.
 #[derive(Debug, Default)]
 pub struct Figures {
-    /// Clients closed because they did not read their messages.
+    /// The number of clients that were closed because they did not read their messages.
     pub cut_off: AtomicU64,
-    /// Messages received from leaders.
+    /// The number of messages received from leaders.
     pub messages: AtomicU64,
 }
 
-/// See the module's documentation.
+/// The pub/sub state of the process: its subscribers, and the requests pending for group leaders.
 pub struct Hub {
-    /// Used by every worker and by the streams; held for moments, never across an await.
+    /// The state that all workers and streams share. The lock is held briefly, and never across an await.
     state: Mutex<State>,
-    /// The streams' task is to look at the state.
+    /// Notified when the stream task must open a stream or recompute its timer.
     changed: Notify,
     publisher: u64,
     pub figures: Figures,
 }
 
 impl Hub {
-    /// `publisher` names this process; a message may wait for `deadline_ms` until a leader takes it.
+    /// Creates a hub. `publisher` identifies this process; a request fails if no leader accepts it within
+    /// `deadline_ms`.
     pub fn new(publisher: u64, deadline_ms: u64) -> Self {
         let state = State {
             registry: Registry::default(),
@@ -147,8 +149,9 @@ impl Hub {
         }
     }
 
-    /// Subscribes a client. Answers how many subscriptions it has after each topic; messages come once
-    /// all leaders know, which is when the receiver resolves. If they cannot be told, nothing remains.
+    /// Subscribes a client to `topics`. Returns its subscription count after each topic, and a receiver that
+    /// resolves when all leaders have acknowledged; messages are delivered from then on. If that fails, the
+    /// subscriptions are undone.
     pub fn subscribe(
         &self,
         now_ms: u64,
@@ -171,8 +174,8 @@ impl Hub {
         Ok((shown, settled))
     }
 
-    /// Ends subscriptions: no message of theirs comes any more. Answers how many are left after each
-    /// topic; the receiver resolves when the leaders know.
+    /// Unsubscribes a client from `topics`, which stops their messages at once. Returns its subscription
+    /// count after each topic, and a receiver that resolves when the leaders have acknowledged.
     pub fn unsubscribe(
         &self,
         now_ms: u64,
@@ -192,7 +195,8 @@ impl Hub {
         (shown, settled)
     }
 
-    /// Leaders tell, or need not tell any more, of keys that begin in these ways. Resolves when they know.
+    /// Asks all leaders to start (`follow`) or stop reporting changes of keys with these prefixes. The result
+    /// resolves when they have acknowledged.
     pub fn follow_prefixes(&self, now_ms: u64, prefixes: &[Bytes], follow: bool) -> Settled {
         let mut state = self.state.lock();
         let topic = |prefix: &Bytes| (Topic { kind: Kind::Prefix, name: prefix.clone() }, u64::from(follow));
@@ -201,18 +205,19 @@ impl Hub {
         settled
     }
 
-    /// Whether there are leaders that could be asked to tell of changes.
+    /// Checks that a subscription could be sent to the leaders now: a topology is known and the queues are
+    /// not full.
     pub fn knows_leaders(&self) -> Result<(), RouteError> {
         let anywhere = Topic { kind: Kind::Prefix, name: Bytes::new() };
         self.state.lock().lanes.can_tell(&[anywhere])
     }
 
-    /// What this process is called among all.
+    /// Returns the id that identifies this process as a publisher.
     pub fn publisher(&self) -> u64 {
         self.publisher
     }
 
-    /// What a client subscribes to.
+    /// Returns the topics of one kind that a client subscribes to.
     pub fn topics_of(&self, client: u64, kind: Kind) -> Vec<Topic> {
         self.state.lock().registry.topics_of(client, kind)
     }
@@ -221,7 +226,7 @@ impl Hub {
         self.state.lock().registry.counts(client)
     }
 
-    /// The client is gone, or starts anew.
+    /// Ends all subscriptions of a client that has disconnected or is being reset.
     pub fn leave(&self, now_ms: u64, subscriber: &Subscriber) {
         let mut state = self.state.lock();
         for (topic, left) in state.registry.leave(subscriber.info.id) {
@@ -230,14 +235,14 @@ impl Hub {
         self.settle(state, now_ms);
     }
 
-    /// Publishes for a client that is told through its worker's mailbox.
+    /// Publishes a client's message. The result is put into its worker's mailbox under `number`.
     pub fn publish(&self, now_ms: u64, topic: Topic, payload: Bytes, (mailbox, number): (Arc<Mailbox>, u64)) {
         let mut state = self.state.lock();
         state.lanes.publish(now_ms, topic, payload, Waiter::Mail(mailbox, number));
         self.settle(state, now_ms);
     }
 
-    /// Publishes; resolves with the number of clients that the message was sent to.
+    /// Publishes a message. The returned receiver resolves to the number of clients that it was sent to.
     pub fn publish_once(
         &self,
         now_ms: u64,
@@ -251,28 +256,29 @@ impl Hub {
         outcome
     }
 
-    /// Names of topics that clients of this process subscribe to and that match a pattern, in order.
+    /// Returns the sorted names of the topics that match `pattern` and have subscribers in this process.
     pub fn names(&self, kind: Kind, pattern: &[u8]) -> BTreeSet<Bytes> {
         let state = self.state.lock();
         state.registry.names(kind).filter(|name| glob::matches(pattern, name)).cloned().collect()
     }
 
-    /// How many topics of a kind clients of this process subscribe to.
+    /// Returns the number of topics of one kind that have subscribers in this process.
     pub fn topics(&self, kind: Kind) -> u64 {
         self.state.lock().registry.names(kind).len() as u64
     }
 
-    /// Clients of this process that subscribe to a topic.
+    /// Returns the number of clients of this process that subscribe to a topic.
     pub fn subscribers(&self, kind: Kind, name: &[u8]) -> u64 {
         self.state.lock().registry.subscribers(kind, name) as u64
     }
 
-    /// Clients of this process that subscribe to anything.
+    /// Returns the number of clients of this process that have any subscription.
     pub fn clients(&self) -> usize {
         self.state.lock().registry.clients()
     }
 
-    /// What a store said; answers what it told of keys.
+    /// Handles a message from the event stream of `store`. Returns the events in it that concern client
+    /// tracking.
     fn received(&self, now_ms: u64, limits: OutputLimits, store: StoreId, reply: EventReply) -> Vec<KeyNews> {
         let mut state = self.state.lock();
         let (mut told, mut news) = (Vec::new(), Vec::new());
@@ -281,7 +287,8 @@ impl Hub {
                 event::Event::Answer(answer) => {
                     let renewed = state.lanes.answered(now_ms, store, &answer);
                     news.extend(renewed.map(|topic| KeyNews::Renewed(topic.name)));
-                    // A subscription is in force for the messages behind its answer.
+                    // Activate subscriptions right away, so that they receive the messages that follow in
+                    // this reply.
                     state.tell_waiters(now_ms, &mut told);
                 }
                 event::Event::ClosedGroup(group) => {
@@ -299,7 +306,7 @@ impl Hub {
         news
     }
 
-    /// Does what the lanes ask for.
+    /// Carries out the pending effects of the lanes, and releases the lock.
     fn settle(&self, state: MutexGuard<'_, State>, now_ms: u64) {
         if state.lanes.has_effects() {
             self.finish(state, now_ms, Vec::new());
@@ -325,14 +332,14 @@ impl Hub {
     }
 }
 
-/// An outcome whose recipient is called without the lock.
+/// A result that is delivered to its waiter after the lock has been released.
 struct Told(Waiter, lanes::Outcome);
 
 impl Told {
     fn deliver(self) {
         match self {
             Self(Waiter::Mail(mailbox, number), outcome) => mailbox.put(number, outcome),
-            // Whoever asked may be gone.
+            // The receiver may have been dropped.
             Self(Waiter::Once(done), outcome) => drop(done.send(outcome)),
             Self(Waiter::Question(done), outcome) => drop(done.send(outcome.map(|_| None))),
             Self(Waiter::Ticket(_), _) => {}
@@ -341,7 +348,8 @@ impl Told {
 }
 
 impl State {
-    /// Tells the leaders of changed numbers of subscribers, on behalf of one command.
+    /// Queues the changed subscriber counts of one command for the leaders, and creates a ticket that waits
+    /// for their acknowledgements.
     fn tell(&mut self, now_ms: u64, client: u64, changed: Vec<(Topic, u64)>, subscribes: bool) -> Settled {
         let (done, settled) = oneshot::channel();
         self.last_ticket += 1;
@@ -359,7 +367,8 @@ impl State {
         settled
     }
 
-    /// Concludes the commands that have all their answers; the other outcomes are added to `told`.
+    /// Takes the effects of the lanes: completes tickets and queries, and adds the other results to `told`.
+    /// Returns the stores to wake, and whether the timer must be recomputed.
     fn tell_waiters(&mut self, now_ms: u64, told: &mut Vec<Told>) -> (BTreeSet<StoreId>, bool) {
         let (mut wake, mut rearm) = (BTreeSet::new(), false);
         while self.lanes.has_effects() {
@@ -368,7 +377,7 @@ impl State {
             rearm |= effects.rearm;
             for (waiter, answer) in effects.told {
                 if let Waiter::Question(done) = waiter {
-                    // Whoever asked may be gone.
+                    // The receiver may have been dropped.
                     let _ = done.send(Ok(answer));
                 }
             }
@@ -405,7 +414,7 @@ impl State {
                 }
             }
         }
-        // The client may be gone.
+        // The client may have disconnected.
         let _ = done.send(failed.map_or(Ok(()), Err));
     }
 
@@ -418,13 +427,14 @@ impl State {
             TopicKind::Channel | TopicKind::Pattern | TopicKind::Prefix => Kind::Channel,
         };
         let EventMessage { channel, payload, publisher, .. } = message;
-        // A Redis node tells of its own keys alone; what clients publish is told by all.
+        // A Redis cluster node sends keyspace notifications only for its own keys, but messages that clients
+        // publish reach all nodes.
         let key = notifications::key_of(&channel, &payload).filter(|_| publisher == 0);
         let is_elsewhere = key.is_some_and(|key| self.lanes.is_elsewhere(key));
         self.registry.deliver(&Message { kind, channel, payload, is_elsewhere }, limits, now_ms)
     }
 
-    /// Whether a message is not one that was sent again.
+    /// Records a message's id, and returns true unless the message is a duplicate of one already delivered.
     fn is_new(&mut self, message: &EventMessage) -> bool {
         let from = (message.publisher, message.group);
         if self.seen.len() >= SEEN_MAX && !self.seen.contains_key(&from) {

@@ -1,4 +1,4 @@
-//! Which clients of this process subscribe to what, and the delivery of messages to them.
+//! Tracks which clients of this process subscribe to which topics, and delivers messages to them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,23 +15,24 @@ use super::{
 };
 use crate::clients::Side;
 
-/// A client at a topic.
+/// One client's subscription to one topic.
 struct Seat {
     subscriber: Arc<Subscriber>,
-    /// The leaders know: messages are delivered.
+    /// True once the leaders have acknowledged the subscription; only then are messages delivered.
     active: bool,
 }
 
 type Seats = BTreeMap<u64, Seat>;
 
-/// A message for clients of this process.
+/// A published message that is to be delivered to the subscribers in this process.
 #[derive(Debug, Clone)]
 pub struct Message {
-    /// Channel or Shard.
+    /// The kind of the channel: `Channel` or `Shard`.
     pub kind: Kind,
     pub channel: Bytes,
     pub payload: Bytes,
-    /// Cluster clients are told of it by another node.
+    /// True for a keyspace notification about a key of another cluster node, which cluster clients must not
+    /// get here.
     pub is_elsewhere: bool,
 }
 
@@ -41,7 +42,7 @@ impl Message {
     }
 }
 
-/// How many subscriptions a client has.
+/// The numbers of channels, patterns and shard channels that a client subscribes to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     pub channels: usize,
@@ -50,7 +51,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// The number of those of a kind; none for what no client subscribes to.
+    /// Returns the counter for a kind of topic, or `None` for key prefixes, which are not counted.
     fn of(&mut self, kind: Kind) -> Option<&mut usize> {
         match kind {
             Kind::Channel => Some(&mut self.channels),
@@ -60,7 +61,8 @@ impl Counts {
         }
     }
 
-    /// As confirmations show it: shard channels are counted apart.
+    /// Returns the count that a (un)subscribe confirmation shows: channels plus patterns, or shard channels
+    /// alone.
     pub fn shown(self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.channels + self.patterns,
@@ -70,16 +72,16 @@ impl Counts {
     }
 }
 
-/// What one client subscribes to.
+/// The topics that one client subscribes to.
 #[derive(Default)]
 struct Subscriptions {
     topics: BTreeSet<Topic>,
-    /// Of `topics`: each confirmation shows them.
+    /// The number of `topics` of each kind, cached because every confirmation shows it.
     counts: Counts,
 }
 
 impl Subscriptions {
-    /// Whether it is new.
+    /// Adds a topic, and returns true if it was not subscribed to before.
     fn add(&mut self, topic: &Topic) -> bool {
         let is_new = self.topics.insert(topic.clone());
         if let Some(count) = self.counts.of(topic.kind).filter(|_| is_new) {
@@ -88,7 +90,7 @@ impl Subscriptions {
         is_new
     }
 
-    /// Whether it was there.
+    /// Removes a topic, and returns true if it was subscribed to.
     fn remove(&mut self, topic: &Topic) -> bool {
         let was_there = self.topics.remove(topic);
         if let Some(count) = self.counts.of(topic.kind).filter(|_| was_there) {
@@ -98,7 +100,7 @@ impl Subscriptions {
     }
 }
 
-/// See the module's documentation.
+/// The subscriptions of this process's clients, indexed by topic and by client.
 #[derive(Default)]
 pub struct Registry {
     channels: BTreeMap<Bytes, Seats>,
@@ -108,7 +110,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Names of the topics with subscribers.
+    /// Returns the names of the topics of one kind that have subscribers.
     pub fn names(&self, kind: Kind) -> impl ExactSizeIterator<Item = &Bytes> {
         self.seats(kind).keys()
     }
@@ -118,7 +120,7 @@ impl Registry {
             Kind::Channel => &self.channels,
             Kind::Pattern => &self.patterns,
             Kind::Shard => &self.shards,
-            // No client has a seat there.
+            // Clients never subscribe to prefixes here, so any map will do.
             Kind::Prefix => &self.patterns,
         }
     }
@@ -132,7 +134,7 @@ impl Registry {
         }
     }
 
-    /// Clients that subscribe to anything.
+    /// Returns the number of clients that have any subscription.
     pub fn clients(&self) -> usize {
         self.clients.len()
     }
@@ -141,7 +143,7 @@ impl Registry {
         self.seats(kind).get(name).map_or(0, BTreeMap::len)
     }
 
-    /// Of one client, by name.
+    /// Returns the topics of one kind that a client subscribes to, sorted by name.
     pub fn topics_of(&self, client: u64, kind: Kind) -> Vec<Topic> {
         let topics = self.clients.get(&client).into_iter().flat_map(|client| &client.topics);
         topics.filter(|topic| topic.kind == kind).cloned().collect()
@@ -151,7 +153,8 @@ impl Registry {
         self.clients.get(&client).map(|client| client.counts).unwrap_or_default()
     }
 
-    /// Takes a seat; messages come once it is activated. Answers how many there are now, if it is new.
+    /// Adds an inactive subscription. Returns the topic's new subscriber count, or `None` if the client was
+    /// already subscribed.
     pub fn add(&mut self, subscriber: &Arc<Subscriber>, topic: &Topic) -> Option<u64> {
         let client = subscriber.info.id;
         let subscriptions = self.clients.entry(client).or_default();
@@ -164,7 +167,7 @@ impl Registry {
         Some(seats.len() as u64)
     }
 
-    /// Messages are delivered from here on, if the client is still there.
+    /// Starts delivering a topic's messages to a client, if it is still subscribed.
     pub fn activate(&mut self, client: u64, topic: &Topic) {
         let seats = self.seats_mut(topic.kind).get_mut(&topic.name);
         if let Some(seat) = seats.and_then(|seats| seats.get_mut(&client)) {
@@ -172,7 +175,8 @@ impl Registry {
         }
     }
 
-    /// Answers how many seats are left, if there was one.
+    /// Removes a subscription. Returns the topic's remaining subscriber count, or `None` if the client was
+    /// not subscribed.
     pub fn remove(&mut self, client: u64, topic: &Topic) -> Option<u64> {
         let subscriptions = self.clients.get_mut(&client)?;
         if !subscriptions.remove(topic) {
@@ -192,14 +196,15 @@ impl Registry {
         Some(left)
     }
 
-    /// Everything the client subscribes to ends; what is left at each topic.
+    /// Removes all subscriptions of a client. Returns each of its topics with the remaining subscriber count.
     pub fn leave(&mut self, client: u64) -> Vec<(Topic, u64)> {
         let topics = self.clients.get(&client).map(|client| client.topics.clone()).unwrap_or_default();
         let left = |topic: Topic| self.remove(client, &topic).map(|left| (topic, left));
         topics.into_iter().filter_map(left).collect()
     }
 
-    /// Hands a message to everyone it concerns; answers how many were cut off for not reading.
+    /// Delivers a message to the subscribers of its channel and of matching patterns. Returns the number of
+    /// clients that were closed for exceeding their output limit.
     pub fn deliver(&self, message: &Message, limits: OutputLimits, now_ms: u64) -> u64 {
         let mut cut_off = 0;
         let mut give = |seats: &Seats, pattern: Option<&Bytes>| {
@@ -223,7 +228,7 @@ impl Registry {
     }
 }
 
-/// A message as clients of either protocol read it, encoded once.
+/// A cache of a message's RESP2 and RESP3 encodings, so that each is built only once.
 struct Frames<'a> {
     message: &'a Message,
     pattern: Option<&'a Bytes>,

@@ -1,4 +1,4 @@
-//! The streams to storage nodes: one per process and node, opened when there is something to send.
+//! The event streams to storage nodes. The process has one per node, opened when there is something to send.
 
 use std::{
     convert::Infallible,
@@ -24,10 +24,10 @@ use crate::{
     shared::Shared,
 };
 
-/// Wakes the writing direction of a stream.
+/// A handle that wakes or closes the sending direction of an event stream, from any thread.
 #[derive(Default)]
 pub(super) struct Writer {
-    /// Something to send may have come since the last look.
+    /// True if items to send may have been queued since the sender last checked.
     woken: AtomicBool,
     closed: AtomicBool,
     waker: AtomicWaker,
@@ -51,7 +51,8 @@ impl Writer {
     }
 }
 
-/// Keeps the streams of the process, as long as it lives. On a `LocalSet`.
+/// Opens event streams, follows the topology and runs the hub's timers for the life of the process. Must run
+/// on a `LocalSet`.
 pub async fn run(shared: Arc<Shared>, mut topologies: Topologies) {
     follow(&shared, &topologies);
     loop {
@@ -121,8 +122,8 @@ async fn converse(
     }
 }
 
-/// The requests of one stream, made when the transport asks for one: what queued until then travels
-/// together.
+/// Produces the request messages of one event stream. A message is built only when gRPC polls for one, so all
+/// items queued until then are sent together.
 struct Requests {
     shared: Arc<Shared>,
     store: StoreId,
@@ -131,9 +132,9 @@ struct Requests {
 }
 
 enum Phase {
-    /// Nothing to send.
+    /// The sender waits to be woken.
     Idle,
-    /// Other clients may have something for the same message: they are read first.
+    /// The sender has yielded, so that other clients can add their items to the same message.
     Gathering,
     Sending,
 }
@@ -178,7 +179,8 @@ impl Stream for Requests {
 }
 
 impl super::Hub {
-    /// Ends what has waited too long; answers how long there is nothing to do.
+    /// Fails the items whose deadline has passed. Returns the time until the next tick, or `None` if nothing
+    /// is pending.
     fn tick(&self, now_ms: u64) -> Option<Duration> {
         let mut state = self.state.lock();
         state.lanes.tick(now_ms);

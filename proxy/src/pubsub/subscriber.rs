@@ -1,4 +1,4 @@
-//! A client that subscribes, and the messages on their way to it.
+//! A subscribing client, and the bounded queue of messages that wait to be written to it.
 
 use std::{
     collections::VecDeque,
@@ -10,24 +10,24 @@ use parking_lot::Mutex;
 
 use crate::clients::ClientInfo;
 
-/// How much may wait for one subscriber: `client-output-buffer-limit pubsub`. 0: no limit.
+/// The limits on the bytes queued for one subscriber (`client-output-buffer-limit pubsub`). 0 means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutputLimits {
     pub hard_bytes: usize,
-    /// More than this for longer than `soft_ms` is too much as well.
+    /// A client is also closed if more than this many bytes stay queued for longer than `soft_ms`.
     pub soft_bytes: usize,
     pub soft_ms: u64,
 }
 
-/// What became of a message.
+/// The result of queueing a message for a subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pushed {
     Waits,
-    /// The client does not read: it is closed.
+    /// The client exceeded its output limit and is being closed.
     CutOff,
 }
 
-/// Messages on their way to one client, wherever they come from.
+/// The queue of push messages for one client, from pub/sub and from client tracking.
 #[derive(Debug, Default)]
 pub struct Feed(Mutex<Messages>);
 
@@ -39,19 +39,20 @@ impl Feed {
 
 #[derive(Debug, Default)]
 struct Messages {
-    /// Shared among the subscribers of a message.
+    /// The encoded messages. Their buffers are shared among all subscribers of a message.
     messages: VecDeque<Bytes>,
     bytes: usize,
-    /// Since when more than the soft limit waits.
+    /// The time since which the queue has exceeded the soft limit, in milliseconds.
     soft_since_ms: Option<u64>,
-    /// Nothing is taken any more.
+    /// True once the client has exceeded a limit; further messages are discarded.
     closed: bool,
 }
 
-/// See the module's documentation.
+/// A handle for sending push messages to one client, from any thread.
 pub struct Subscriber {
     pub info: Arc<ClientInfo>,
-    /// Of `info`. Locked for a push or a take; written by whoever delivers, read by the connection's task.
+    /// The client's message queue, cached from `info`. Any thread may push to it; the connection's task takes
+    /// from it.
     feed: Arc<Feed>,
 }
 
@@ -65,7 +66,7 @@ impl Subscriber {
         self.info.resp3.load(Relaxed)
     }
 
-    /// Adds a message, unless too much waits already.
+    /// Queues a message. If that exceeds an output limit, drops the queue and closes the client.
     pub fn push(&self, message: &Bytes, limits: OutputLimits, now_ms: u64) -> Pushed {
         let mut feed = self.feed.0.lock();
         if feed.closed {
@@ -87,7 +88,7 @@ impl Subscriber {
         Pushed::Waits
     }
 
-    /// Hands messages to `out` until it has `room` bytes of them or more.
+    /// Passes queued messages to `out` until at least `room` bytes have been passed or the queue is empty.
     pub fn take(&self, room: usize, mut out: impl FnMut(&[u8])) {
         let mut feed = self.feed.0.lock();
         let mut taken = 0;
@@ -107,12 +108,12 @@ impl Subscriber {
         self.feed.is_empty()
     }
 
-    /// Bytes that wait.
+    /// Returns the number of bytes queued.
     pub fn bytes(&self) -> usize {
         self.feed.0.lock().bytes
     }
 
-    /// Drops what waits.
+    /// Discards all queued messages.
     pub fn clear(&self) {
         let mut feed = self.feed.0.lock();
         *feed = Messages { closed: feed.closed, ..Messages::default() };

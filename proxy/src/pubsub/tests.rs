@@ -1,4 +1,4 @@
-//! The hub against storage nodes that are made up.
+//! Tests of the pub/sub hub against fake storage nodes.
 
 use std::{future::poll_fn, task::Poll};
 
@@ -17,7 +17,7 @@ use crate::{backend::Routes, clients::Side, shared::Shared};
 const DEADLINE_MS: u64 = 1000;
 const LIMITS: OutputLimits = OutputLimits { hard_bytes: 1 << 20, soft_bytes: 0, soft_ms: 0 };
 
-/// So many groups share the slots; each has a replica on store 1 and one on store 2.
+/// Builds a routing table in which `groups` groups share the slots, each with replicas on stores 1 and 2.
 pub fn routes(version: u64, groups: u64) -> Arc<Routes> {
     let mut state = ClusterState { version: Version(version), ..ClusterState::default() };
     for group in 1..=groups {
@@ -36,16 +36,16 @@ pub fn routes(version: u64, groups: u64) -> Arc<Routes> {
     Arc::new(Routes::of(state, &ProxyId::of_address("h", 1)))
 }
 
-/// A storage node, as far as the hub can tell.
+/// A fake storage node that implements the event protocol.
 #[derive(Default)]
 pub struct Node {
-    /// Named in refusals; `None`: it leads every group.
+    /// The leader hint with which this node refuses every item, or `None` if it leads all groups.
     elsewhere: Option<u64>,
-    /// It is of a build that knows no questions.
+    /// True if the node acts as an older version that does not support queries.
     answers_nothing: bool,
     refused: BTreeMap<u64, u64>,
     topics: BTreeMap<(u64, TopicKind, Bytes), u64>,
-    /// What happened and was not told yet.
+    /// The events that have not been sent to the hub yet.
     events: Vec<Event>,
 }
 
@@ -99,7 +99,7 @@ impl Node {
         receivers
     }
 
-    /// One name an answer.
+    /// Answers a query. Lists of names are returned one name at a time, to exercise paging.
     fn told(&self, group: u64, kind: TopicKind, name: &Bytes, question: &EventQuestion) -> EventTold {
         let topics = self.topics.iter().filter(|((at, of, _), _)| (*at, *of) == (group, kind));
         match question.about() {
@@ -122,7 +122,7 @@ impl Node {
     }
 }
 
-/// Hands over what waits for `store`, and what the node says to it.
+/// Passes the items queued for `store` to the fake node, and the node's events back to the hub.
 pub fn exchange(hub: &Hub, now_ms: u64, store: u64, node: &mut Node) {
     hand_over(hub, now_ms, store, node);
     let reply = EventReply { events: std::mem::take(&mut node.events) };
@@ -134,7 +134,7 @@ fn hand_over(hub: &Hub, now_ms: u64, store: u64, node: &mut Node) {
     items.into_iter().for_each(|item| node.take(hub.publisher, item));
 }
 
-/// A hub that knows a topology, and two nodes of which the first leads.
+/// A hub with a topology and two fake storage nodes, of which the first is the leader.
 struct World {
     hub: Hub,
     now_ms: u64,
@@ -155,7 +155,7 @@ impl World {
         self.hub.settle(state, self.now_ms);
     }
 
-    /// Some time passes in which everything that can be said is said.
+    /// Advances the clock by 400 ms, exchanging all messages between the hub and the nodes.
     fn run(&mut self) {
         for _ in 0..20 {
             self.now_ms += 20;
@@ -166,7 +166,7 @@ impl World {
         }
     }
 
-    /// The second node leads from here on.
+    /// Makes the second node the leader, and breaks the stream to the first.
     fn fail_over(&mut self) {
         self.nodes[0] = Node { elsewhere: Some(2), ..Node::default() };
         self.nodes[1].elsewhere = None;
@@ -198,7 +198,7 @@ impl Hub {
     }
 }
 
-/// The payloads that reached a subscriber.
+/// Takes the payloads that were delivered to a subscriber.
 fn heard(subscriber: &Subscriber) -> Vec<String> {
     let mut text = Vec::new();
     subscriber.take(usize::MAX, |bytes| text.extend_from_slice(bytes));
@@ -282,7 +282,7 @@ fn cluster_clients_are_told_of_the_keys_of_their_node() {
     let proxy = |slots| Proxy { slots, live: true, ..Proxy::default() };
     let replica = Proxy { master_id: Some(id(2)), ..proxy(SlotSet::default()) };
     let [one, two, three] = [0, 1, 2].map(|at| SlotSet::share(at, 3));
-    // As a replica of the second it leaves the slots of the first group to nobody.
+    // When this proxy is a replica of the second one, the first group's slots have no announced master.
     for (myself, told) in [(proxy(one), &[1][..]), (replica, &[1, 2])] {
         let before = routes(1, 3).state.clone();
         let mut state = ClusterState { version: Version(2), format: FORMAT, ..before };
@@ -320,7 +320,7 @@ fn messages_wait_for_the_next_leader_in_order_and_come_once() {
     let _ = world.subscribe(&one, Kind::Channel, &["a"]);
     world.run();
     let mut outcomes: Vec<_> = (0..10).map(|n| world.publish("a", &format!("text{n}"))).collect();
-    // The leader delivers, but dies before its answers arrive.
+    // The leader delivers the messages, but dies before its acknowledgements arrive.
     hand_over(&world.hub, world.now_ms, 1, &mut world.nodes[0]);
     let is_message = |event: &Event| matches!(event.event, Some(event::Event::Message(_)));
     let events = world.nodes[0].events.drain(..).filter(is_message).take(5).collect();
@@ -342,7 +342,7 @@ fn what_follows_a_refused_message_does_not_overtake_it() {
     let _outcomes: Vec<_> = (0..2).map(|n| world.publish("a", &format!("text{n}"))).collect();
     let items = world.hub.state.lock().lanes.collect(world.now_ms, StoreId(1));
     for (at, item) in items.into_iter().enumerate() {
-        // It leads again when the second one comes.
+        // The node refuses the first item, and is the leader again when the second arrives.
         world.nodes[0].elsewhere = (at == 0).then_some(0);
         world.nodes[0].take(9, item);
     }
@@ -389,7 +389,7 @@ fn nothing_remains_of_a_subscription_that_nobody_took() {
 fn a_message_that_may_be_out_is_not_called_lost() {
     let mut world = World::new(1);
     let mut delivered = world.publish("a", "text1");
-    // The leader takes it, and dies before it answers.
+    // The leader accepts the message, and dies before it replies.
     hand_over(&world.hub, world.now_ms, 1, &mut world.nodes[0]);
     world.fail_over();
     world.nodes[1].elsewhere = Some(0);
@@ -443,7 +443,7 @@ fn questions_follow_the_leader_and_the_slot() {
         world.hub.ask(world.now_ms, topics, About::Subscribers, &Bytes::new()).remove(0)
     };
     let mut under_way = ask(&world);
-    // The leader knows, but dies before it answers.
+    // The leader receives the subscription and the query, but dies before it replies.
     hand_over(&world.hub, world.now_ms, 1, &mut world.nodes[0]);
     world.fail_over();
     let mut waiting = ask(&world);
@@ -500,7 +500,7 @@ fn without_a_topology_nobody_is_kept_waiting() {
     assert_eq!(hub.clients(), 0);
 }
 
-/// A leader tells of a message.
+/// Delivers the message "hi" on `channel` to the hub, as if a leader had sent it.
 pub fn say(shared: &Shared, channel: &'static str) {
     let (channel, payload) = (Bytes::from(channel), Bytes::from("hi"));
     let message = EventMessage { channel, payload, ..EventMessage::default() };
@@ -509,7 +509,7 @@ pub fn say(shared: &Shared, channel: &'static str) {
     shared.pubsub.received(shared.now_ms(), limits, StoreId(1), EventReply { events });
 }
 
-/// Leads everything, for the hub of `shared`, as long as it is polled.
+/// Acts as the leader of all groups for the hub of `shared`, for as long as the future is polled.
 pub async fn lead(shared: Arc<Shared>) {
     let mut node = Node::default();
     let writer = Arc::new(Writer::default());

@@ -1,11 +1,11 @@
-//! What a client subscribes to.
+//! Topics: the channels, patterns, shard channels and key prefixes that can be subscribed to.
 
 use bytes::Bytes;
 use proto::v1::TopicKind;
 use topology::{Slot, notifications::announces_events, slot_of};
 
-/// Channels and patterns know one another; shard channels are a world of their own, and prefixes are
-/// those of keys.
+/// The kind of a topic. Patterns match channels but not shard channels. Prefixes are key prefixes, for CLIENT
+/// TRACKING BCAST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Channel,
@@ -24,19 +24,19 @@ impl Kind {
         }
     }
 
-    /// Word that begins a message.
+    /// Returns the first element of the push message that subscribers of this kind receive.
     pub fn message(self) -> &'static str {
         match self {
             Self::Channel => "message",
             Self::Pattern => "pmessage",
             Self::Shard => "smessage",
-            // Clients are told otherwise.
+            // Not used for delivery: client tracking builds its invalidation messages itself.
             Self::Prefix => "invalidate",
         }
     }
 }
 
-/// A channel, a pattern or a shard channel, by name.
+/// The kind and name of a channel, pattern, shard channel or key prefix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Topic {
     pub kind: Kind,
@@ -44,13 +44,13 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Copies the name, which may be a slice of something larger.
+    /// Creates a topic with a copy of `name`, so that it does not keep a larger buffer alive.
     pub fn new(kind: Kind, name: &[u8]) -> Self {
         Self { kind, name: Bytes::copy_from_slice(name) }
     }
 
-    /// The slot at whose leader subscribers and publishers meet. `None`: at every leader, because
-    /// what is published anywhere may match.
+    /// Returns the slot whose leader must know the topic's subscribers. Returns `None` if every leader must
+    /// know them, because messages from any group may match.
     pub fn slot(&self) -> Option<Slot> {
         match self.kind {
             Kind::Pattern | Kind::Prefix => None,

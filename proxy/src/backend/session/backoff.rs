@@ -1,10 +1,10 @@
-//! Delays between attempts: doubling, bounded, jittered, so that the workers of many proxies do not
-//! fall on a new leader in step.
+//! Exponential backoff with an upper limit and jitter. The jitter keeps the workers of many proxies from
+//! retrying at a new leader all at once.
 
 const FIRST_MS: u64 = 2;
 const LAST_MS: u64 = 100;
 
-/// Deterministic randomness for jitter and session ids (SplitMix64), seeded from the environment.
+/// A deterministic random number generator (SplitMix64) for jitter and session ids.
 #[derive(Debug)]
 pub struct Rng(u64);
 
@@ -22,8 +22,8 @@ impl Rng {
     }
 }
 
-/// Milliseconds to wait before attempt number `attempt` (1 = the first repetition): between half of
-/// the doubling delay and all of it.
+/// Returns the delay in milliseconds before retry number `attempt` (counted from 1): a random value between
+/// half of the exponential delay and all of it.
 pub fn delay_ms(attempt: u32, rng: &mut Rng) -> u64 {
     let full = (FIRST_MS << attempt.saturating_sub(1).min(10)).min(LAST_MS);
     full / 2 + rng.next_u64() % (full / 2 + 1)

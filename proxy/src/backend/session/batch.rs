@@ -1,9 +1,9 @@
-//! Batches: being filled, and waiting for their reply.
+//! Batches of commands: those still being filled, and those awaiting their reply.
 //!
-//! Commands wait in *windows*, each with two lanes: reads and writes. A batch without a write needs
-//! no log entry, so a read goes to the lane that does not wait for durability, unless its own
-//! connection has a command in the write lane of the same window: the read lane is sent first, and
-//! one connection's commands keep their order.
+//! Commands are queued in *pairs* of batches, one of reads and one of writes. A batch without a write needs
+//! no log entry, so a read joins the read batch, which does not wait for durability. The exception is a read
+//! whose connection already has a command in the write batch of the same pair: it joins the write batch,
+//! because the read batch is sent first and a connection's commands must keep their order.
 
 use bytes::Bytes;
 use commands::wire;
@@ -11,29 +11,30 @@ use commands::wire;
 use super::Origin;
 use crate::backend_api::{Outgoing, Target};
 
-/// What a waiting command costs beside its bytes, roughly.
+/// The approximate memory, in bytes, that a queued command uses in addition to its encoding.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
-/// Commands of the write lane that are searched for a connection. In a longer lane a read simply
-/// joins the writes: order is kept, and it waits no longer than they do.
+/// The maximum number of commands in a write batch that are searched for a read's connection. If the batch is
+/// longer, the read simply joins it: order is kept, and the read waits no longer than the writes do.
 const ORIGIN_SEARCH_MAX: usize = 64;
-/// Bytes that a new batch has room for: at least, at most.
+/// The minimum and maximum number of bytes to preallocate for a new batch.
 const ROOM_BYTES: (usize, usize) = (512, 64 * 1024);
-/// Likewise, commands.
+/// The minimum and maximum number of commands to preallocate for a new batch.
 const ROOM_COMMANDS: (usize, usize) = (4, 1024);
 
-/// One command of a batch.
+/// The bookkeeping for one command in a batch.
 #[derive(Debug)]
 pub(super) struct Entry<S> {
-    /// Gone once answered: a deadline may answer before the batch does.
+    /// The destination of the reply; `None` once the client has been answered, which a timeout may do before
+    /// the batch's reply arrives.
     pub sink: Option<S>,
     pub target: Target,
     pub write: bool,
-    /// Its batch names the slots that this proxy announces.
+    /// True if the command's batch must list the slots that this proxy announces.
     pub announced: bool,
     pub deadline_ms: u64,
 }
 
-/// How a command comes: from the front, or out of a batch that is routed again.
+/// A command to append to a batch: newly submitted, or already encoded in a batch that is being rerouted.
 pub(super) enum Payload<'a> {
     Command(&'a Outgoing<'a>),
     Encoded(&'a [u8]),
@@ -48,19 +49,19 @@ impl Payload<'_> {
     }
 }
 
-/// Commands with the ends of their encodings.
+/// The encoded commands of a batch, with the bookkeeping for each.
 #[derive(Debug)]
 pub(super) struct Commands<S, B> {
     pub bytes: B,
     pub entries: Vec<Entry<S>>,
-    /// Where each command's encoding ends.
+    /// The offset in `bytes` at which each command's encoding ends.
     pub ends: Vec<usize>,
     pub has_write: bool,
-    /// Some are of clients that track.
+    /// True if any command comes from a client with CLIENT TRACKING on.
     pub has_tracked: bool,
-    /// Some concern the slots that this proxy announces.
+    /// True if any command is restricted to the slots that this proxy announces.
     pub has_announced: bool,
-    /// Of the entry that runs out first.
+    /// The earliest deadline of any command in the batch, in milliseconds.
     pub deadline_min_ms: u64,
 }
 
@@ -72,23 +73,23 @@ impl<S, B: AsRef<[u8]>> Commands<S, B> {
         self.entries.is_empty()
     }
 
-    /// Bytes this keeps in memory, as the limits count them.
+    /// Returns the approximate memory use of the batch in bytes, which counts towards the queue limits.
     pub fn weight(&self) -> usize {
         self.bytes.as_ref().len() + self.entries.len() * ENTRY_OVERHEAD_BYTES
     }
 
-    /// The encoding of one command.
+    /// Returns the encoding of the command at index `at`.
     pub fn encoded(&self, at: usize) -> &[u8] {
         let start = at.checked_sub(1).map_or(0, |last| self.ends[last]);
         &self.bytes.as_ref()[start..self.ends[at]]
     }
 
-    /// Whether the client of one command tracks.
+    /// Returns true if the command at index `at` comes from a client with CLIENT TRACKING on.
     pub fn is_tracked(&self, at: usize) -> bool {
         wire::is_tracked(self.encoded(at))
     }
 
-    /// The client of one command, if it waits for an answer.
+    /// Returns the client id of the command at index `at`, if that client still waits for the reply.
     pub fn origin_of(&self, at: usize) -> Option<u64>
     where
         S: Origin,
@@ -96,13 +97,13 @@ impl<S, B: AsRef<[u8]>> Commands<S, B> {
         self.entries.get(at)?.sink.as_ref().map(Origin::origin)
     }
 
-    /// Those who still wait get more time.
+    /// Extends the deadline of every unanswered command to at least `deadline_ms`.
     pub fn allow_until(&mut self, deadline_ms: u64) {
         let waiting = self.entries.iter_mut().filter(|entry| entry.sink.is_some());
         waiting.for_each(|entry| entry.deadline_ms = entry.deadline_ms.max(deadline_ms));
     }
 
-    /// Takes it apart, in order.
+    /// Consumes the batch, calling `visit` with each command's entry and encoding, in order.
     pub fn each(mut self, mut visit: impl FnMut(Entry<S>, &[u8])) {
         for (at, entry) in std::mem::take(&mut self.entries).into_iter().enumerate() {
             visit(entry, self.encoded(at));
@@ -125,7 +126,7 @@ impl<S, B: Default> Default for Commands<S, B> {
 }
 
 impl<S: Origin> Filling<S> {
-    /// Appends a command; returns the weight it adds.
+    /// Appends a command, and returns the number of bytes by which the batch's weight grows.
     pub fn push(&mut self, entry: Entry<S>, payload: &Payload<'_>) -> usize {
         let before = self.bytes.len();
         payload.put(&mut self.bytes);
@@ -150,7 +151,8 @@ impl<S: Origin> Filling<S> {
     }
 }
 
-/// What a new batch has room for: what the last one came to have, so that it need not grow again.
+/// The capacity to preallocate for a new batch. It follows the size of the previous batch, to avoid
+/// reallocations.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Room {
     bytes: usize,
@@ -172,7 +174,7 @@ impl Room {
         }
     }
 
-    /// For the one after `batch`; less if most was not used.
+    /// Returns the capacity for the batch after `batch`: the same, or half if less than a quarter was used.
     pub fn after<S>(batch: &Filling<S>) -> Self {
         let next = |used: usize, room: usize, (least, most): (usize, usize)| {
             (if used < room / 4 { room / 2 } else { room }).clamp(least, most)
@@ -184,14 +186,14 @@ impl Room {
     }
 }
 
-/// For each lane.
+/// The capacities to preallocate for the next read batch and the next write batch.
 #[derive(Debug, Default)]
 pub(super) struct Rooms {
     pub reads: Room,
     pub writes: Room,
 }
 
-/// What is sent together: the reads, then the writes.
+/// A read batch and a write batch that are filled at the same time. The reads are sent first.
 #[derive(Debug)]
 pub(super) struct Window<S> {
     pub reads: Filling<S>,
@@ -226,40 +228,41 @@ impl<S: Origin> Window<S> {
     }
 }
 
-/// Where a batch without an answer stands.
+/// The sending state of a batch that has no reply yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flight {
-    /// To be sent (again).
+    /// The batch is waiting to be sent or resent.
     Ready,
-    /// On the way under this id.
+    /// The batch is in flight under this batch id.
     Sent(u64),
-    /// Its sequence number is used up by an empty batch, or it needed none: nothing of it was
-    /// executed, and its commands wait to be routed again.
+    /// The batch is certain never to be executed, and its commands are waiting to be rerouted. Its sequence
+    /// number, if it had one, was consumed by an empty batch.
     Withdrawn,
 }
 
-/// A batch without an answer.
+/// A closed batch whose reply has not fully arrived yet.
 #[derive(Debug)]
 pub(super) struct Unanswered<S> {
-    /// 0: reads only.
+    /// The sequence number of the batch, or 0 if it contains only reads.
     pub seq: u64,
     pub commands: Closed<S>,
     pub flight: Flight,
-    /// Commands that the present attempt has answered.
+    /// The number of commands for which the current attempt has delivered replies.
     pub answered: usize,
-    /// What it has told of the reads of others, for clients that track.
+    /// The tracked keys that the current attempt has reported for commands whose replies have not arrived
+    /// yet.
     pub reads: Bytes,
-    /// When it was sent last, or a part of its answer came.
+    /// The time, in milliseconds, when the batch was last sent or last received a chunk of its reply.
     pub sent_at_ms: u64,
-    /// An attempt ended without an answer: it may have been executed.
+    /// True if an attempt ended without a reply, so that the batch may have been executed.
     pub unknown: bool,
-    /// The next attempt carries no commands: it only uses up the sequence number, or fetches the
-    /// replies if an earlier attempt was executed.
+    /// True if the batch is to be resent without its commands. That only consumes the sequence number, or
+    /// fetches the replies if an earlier attempt was executed.
     pub withdraw: bool,
 }
 
 impl<S: Origin> Unanswered<S> {
-    /// One that was not sent yet.
+    /// Creates a batch that has not been sent yet.
     pub fn new(seq: u64, commands: Closed<S>, flight: Flight) -> Self {
         Self {
             seq,
@@ -277,13 +280,13 @@ impl<S: Origin> Unanswered<S> {
         matches!(self.flight, Flight::Sent(_))
     }
 
-    /// Someone still waits for a reply out of it.
+    /// Returns true if any client still waits for a reply from this batch.
     pub fn has_sink(&self) -> bool {
         self.commands.entries.iter().any(|e| e.sink.is_some())
     }
 
-    /// Lets go of the commands of a batch that nobody waits for, which is sent without them from here
-    /// on. Returns the weight freed.
+    /// Drops the commands if no client waits for them any more, so that the batch is resent empty. Returns
+    /// the weight freed, in bytes.
     pub fn withdraw_unwanted(&mut self) -> usize {
         if self.has_sink() {
             return 0;
@@ -292,7 +295,7 @@ impl<S: Origin> Unanswered<S> {
         std::mem::replace(&mut self.commands, Filling::default().close()).weight()
     }
 
-    /// The attempt under way will bring no answer.
+    /// Marks a batch that is in flight as lost: it must be resent, and may already have been executed.
     pub fn lose(&mut self) {
         if self.in_flight() {
             self.flight = Flight::Ready;

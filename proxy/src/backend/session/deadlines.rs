@@ -1,10 +1,10 @@
-//! What happens to commands whose time is up.
+//! Fails the commands whose deadline has passed.
 //!
-//! A command that certainly was not executed is taken out of its batch, and the client is told so.
-//! One of a batch that may have been executed keeps its place (the batch is repeated as it was), but
-//! nobody waits for it any more; a batch that nobody waits for is withdrawn: it only uses up its
-//! sequence number, so that nothing is executed long after its client was answered. Its commands go at
-//! once: however long a group does not answer, what it was asked counts for nothing.
+//! A command that was certainly not executed is removed from its batch, and its client gets a timeout error.
+//! A command that may have been executed stays in its batch, which must be resent unchanged, but its client
+//! gets an error and stops waiting. Once no client waits for a batch, it is withdrawn: it is resent empty,
+//! only to consume its sequence number, so that nothing is executed long after the client got its error. Its
+//! commands are freed at once, so an unresponsive group cannot fill the queue limits.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ use crate::backend_api::RouteError;
 type Replies<S> = Vec<(S, Result<Bytes, RouteError>)>;
 
 impl<S: Origin> Session<S> {
-    /// Answers the commands of a queue whose time is up.
+    /// Fails the commands of queue `at` whose deadline has passed.
     pub(super) fn expire(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
         let replies = &mut self.effects.replies;
@@ -43,7 +43,8 @@ impl<S: Origin> Session<S> {
         self.waiting_bytes -= freed;
     }
 
-    /// The time of commands that wait for the first topology is up if their clients have been closed since.
+    /// Fails the commands that are waiting for the first topology and whose clients have been closed in the
+    /// meantime.
     pub fn expire_closed(&mut self, now_ms: u64, is_closed: impl Fn(u64) -> bool) {
         for window in &mut self.queues[NOWHERE].windows {
             for lane in [&mut window.reads, &mut window.writes] {
@@ -57,7 +58,7 @@ impl<S: Origin> Session<S> {
     }
 }
 
-/// Returns the weight freed.
+/// Fails the expired commands of one unanswered batch. Returns the weight freed, in bytes.
 fn expire_batch<S: Origin>(batch: &mut Unanswered<S>, now_ms: u64, replies: &mut Replies<S>) -> usize {
     let not_executed = !batch.unknown && !batch.in_flight();
     let freed = if not_executed || batch.flight == Flight::Withdrawn {
@@ -83,7 +84,7 @@ fn expire_batch<S: Origin>(batch: &mut Unanswered<S>, now_ms: u64, replies: &mut
     freed + batch.withdraw_unwanted()
 }
 
-/// The commands without those whose time is up; these are answered. None of them was executed.
+/// Fails the expired commands of a batch that was certainly not executed, and returns the remaining commands.
 fn take_expired<S: Origin, B: AsRef<[u8]>>(
     commands: Commands<S, B>,
     now_ms: u64,

@@ -1,18 +1,18 @@
-//! One worker's commands on their way: which group, which batch, which storage node, and what to do
-//! when it goes wrong. Pure: time, randomness, topology and answers come in; answers for clients,
-//! stores to wake and batches to send come out. [`super::node`] does the I/O around it.
+//! Routes one worker's commands: picks their group, batches them, picks the storage node, and retries after
+//! failures. This module is pure: time, randomness, topologies and replies are its inputs; replies for
+//! clients, stores to wake and batches to send are its outputs. [`super::node`] does the I/O.
 //!
-//! Exactly once: a batch with a write has a sequence number, contiguous per (session, group). It is
-//! repeated under the same number until it is answered, so what was executed before a failure
-//! answers from the storage side's table, and what was not is executed then. A batch refused
-//! because its slots moved is *withdrawn*: an empty batch uses up its number, and only when that is
-//! confirmed are its commands routed again, so no attempt of it can be executed later.
+//! Exactly once: each batch with a write has a sequence number, contiguous per session and group. The batch
+//! is resent under the same number until it is answered; if it was executed before a failure, the storage
+//! node replies from its session table. A batch that is refused because its slots moved is *withdrawn*: an
+//! empty batch consumes its number, and its commands are rerouted only after that is confirmed, so no earlier
+//! attempt can still be executed.
 //!
-//! Order: commands of one origin for one slot are executed in the order of submission, across
-//! retries and across moves of slots (`Barrier`). Two exceptions, both within one client's pipeline,
-//! where the commands are concurrent to an observer: a read repeated after a failure may see a later
-//! write, since reads leave no record to answer the repetition from; and a request that outlives its
-//! broken stream may be executed between two of the empty batches that withdraw its like.
+//! Order: the commands of one connection for one slot are executed in the order of submission, across retries
+//! and slot moves (`Barrier`). There are two exceptions, both within one client's pipeline, where an observer
+//! sees the commands as concurrent. A read that is resent after a failure may see a later write, because
+//! reads are not recorded in the session table. And a request that arrives after its stream broke may be
+//! executed between two of the empty batches that withdraw it and its neighbours.
 
 mod backoff;
 mod batch;
@@ -48,44 +48,46 @@ use self::{
 use super::routes::Routes;
 use crate::backend_api::{Outgoing, RouteError};
 
-/// How often deadlines are looked at.
+/// The interval, in milliseconds, at which command deadlines are checked.
 const SWEEP_MS: u64 = 50;
-/// How long commands have time after their group told that it runs a script: enough for another leader to
-/// run it again and tell.
+/// The time in milliseconds for which deadlines are suspended after a group reports a running script. It is
+/// long enough for a new leader to restart the script and report it again.
 const BUSY_MS: u64 = 5000;
-/// Index of the queue for commands that came before any topology.
+/// The index of the queue that holds commands submitted before the first topology arrived.
 const NOWHERE: usize = 0;
-/// Batch ids carry the index of their queue in the low bits.
+/// The number of low bits of a batch id that hold the index of the batch's queue.
 const QUEUE_BITS: u32 = 16;
 
-/// The reply of one command goes there.
+/// The destination of one command's reply, as far as the router needs to know it.
 pub trait Origin {
-    /// The client connection: its commands keep their order.
+    /// Returns the id of the client connection. Commands with the same id keep their order.
     fn origin(&self) -> u64;
 
-    /// Its reply is late, and comes now; `command` is encoded.
+    /// Reports that the command was slow, just before its reply is delivered. `command` is its wire encoding.
     fn late(&self, _command: &[u8]) {}
 }
 
-/// Bounds on what waits here.
+/// The limits on the size, number and age of the commands and batches that one worker queues.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Batches with a write under way per group; more wait, and grow. A leader waits for those whom it has answered
-    /// to come back, and they come one by one: there must be room for most of them.
+    /// The maximum number of write batches in flight per group; further commands accumulate in larger
+    /// batches. A leader delays its next log entry until the clients it just answered send again, and they do
+    /// so one by one, so this limit must allow for most of them.
     pub write_batches_in_flight_max: usize,
-    /// Batches of reads under way per group.
+    /// The maximum number of read-only batches in flight per group.
     pub read_batches_in_flight_max: usize,
-    /// A batch takes no further command past this size.
+    /// The size in bytes at which a batch accepts no further command.
     pub batch_bytes_max: usize,
-    /// A message takes no further batch past this size.
+    /// The size in bytes at which a message accepts no further batch.
     pub message_bytes_max: usize,
-    /// From here on clients who wait for replies should not be read.
+    /// The number of queued bytes at which the proxy stops reading from clients that already wait for
+    /// replies.
     pub waiting_bytes_congested: usize,
-    /// From here on commands are refused.
+    /// The number of queued bytes at which new commands are refused.
     pub waiting_bytes_max: usize,
-    /// How long a command may take.
+    /// The time in milliseconds after which an unanswered command fails.
     pub deadline_ms: u64,
-    /// Whoever waits longer for a reply is told what for; negative: nobody is.
+    /// The latency in microseconds from which a command is reported as slow; negative disables the reports.
     pub late_us: Arc<AtomicI64>,
 }
 
@@ -104,22 +106,23 @@ impl Default for Limits {
     }
 }
 
-/// What the caller must do after an event.
+/// The actions that the router's caller must carry out after an event.
 #[derive(Debug)]
 pub struct Effects<S> {
-    /// What scripts did beside, to be told before their answers.
+    /// The side effects of scripts, to be reported before the scripts' replies.
     pub asides: Vec<Aside>,
-    /// By client, what its scripts were refused.
+    /// The calls in scripts that ACL rules denied, each with the id of the client that ran the script.
     pub denied: Vec<(u64, DeniedCall)>,
-    /// Answers, in the order they came.
+    /// The results to deliver to clients, in arrival order.
     pub replies: Vec<(S, Result<Bytes, RouteError>)>,
-    /// By client, what is remembered of that which these replies say.
+    /// The keys that the storage node now tracks for these replies, each with the id of the client that read
+    /// it.
     pub reads: Vec<(u64, Bytes)>,
-    /// Clients that track, of which nothing was remembered.
+    /// The ids of tracking clients whose reads the storage node did not record.
     pub unsure: Vec<u64>,
-    /// Stores for which `collect` has something now.
+    /// The stores for which `collect` now has batches to send.
     pub wake: Vec<StoreId>,
-    /// `next_timer_ms` may be earlier than it was.
+    /// True if `next_timer_ms` may now return an earlier time than before.
     pub rearm: bool,
 }
 
@@ -137,26 +140,27 @@ impl<S> Default for Effects<S> {
     }
 }
 
-/// The commands of one worker.
+/// The state machine that routes, batches and retries the commands of one worker.
 #[derive(Debug)]
 pub struct Session<S> {
     limits: Limits,
     rng: Rng,
     routes: Arc<Routes>,
-    /// One for each group ever seen, after the one for commands that came before any topology.
+    /// The queues: first the one for commands submitted before any topology, then one for each group ever
+    /// seen.
     queues: Vec<Queue<S>>,
     by_group: HashMap<GroupId, usize>,
-    /// Queue of each group of `routes`, by its index there.
+    /// The index into `queues` for each group, in the order of `routes.groups()`.
     by_route: Vec<usize>,
     barriers: Vec<Barrier>,
     next_batch: u64,
-    /// Weight of everything waiting or un-answered.
+    /// The total weight, in bytes, of all commands that are queued or in flight.
     waiting_bytes: usize,
     effects: Effects<S>,
 }
 
 impl<S: Origin> Session<S> {
-    /// How long a command may take.
+    /// Returns the time after which an unanswered command fails.
     pub fn deadline(&self) -> std::time::Duration {
         std::time::Duration::from_millis(self.limits.deadline_ms)
     }
@@ -178,7 +182,7 @@ impl<S: Origin> Session<S> {
         session
     }
 
-    /// What must be done; empties it. `into` lends its memory.
+    /// Moves the pending effects into `into`, which must be empty and whose buffers are reused.
     pub fn take_effects(&mut self, into: &mut Effects<S>) {
         std::mem::swap(&mut self.effects, into);
     }
@@ -194,8 +198,9 @@ impl<S: Origin> Session<S> {
         self.waiting_bytes
     }
 
-    /// Whether clients who wait for replies should not be read, or not even those who do not. Whoever has no part in
-    /// what waits is heard for longer, if only to end it.
+    /// Returns true if the proxy should pause reading from a client. A client that `waits` for replies is
+    /// paused earlier; other clients are read for longer, so that they can still send a command that ends the
+    /// congestion.
     pub fn is_congested(&self, waits: bool) -> bool {
         let Limits { waiting_bytes_congested: first, waiting_bytes_max: most, .. } = self.limits;
         self.waiting_bytes >= if waits { first } else { first.midpoint(most) }
@@ -205,14 +210,14 @@ impl<S: Origin> Session<S> {
         &self.routes
     }
 
-    /// The group of a slot, and who is believed to lead it.
+    /// Returns the group that serves `slot`, and the store that is presumed to lead it.
     pub fn leader_of(&self, slot: Slot) -> Option<(GroupId, StoreId)> {
         let index = self.routes.index_of(slot)?;
         let queue = &self.queues[self.by_route[index]];
         Some((queue.group, queue.target?))
     }
 
-    /// Takes a command in. Its answer may be among the effects at once.
+    /// Queues a command for its group. If it fails immediately, its error is added to the effects.
     pub fn submit(&mut self, now_ms: u64, command: &Outgoing<'_>, sink: S) {
         if self.waiting_bytes >= self.limits.waiting_bytes_max {
             return self.effects.replies.push((sink, Err(RouteError::Overloaded)));
@@ -238,7 +243,7 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// The stream to `store` can take a message: everything that may be sent there now.
+    /// Returns the batches that can be sent to `store` now, and marks them as in flight.
     pub fn collect(&mut self, now_ms: u64, store: StoreId) -> Vec<Batch> {
         let mut out = Vec::new();
         let mut bytes = 0;
@@ -265,16 +270,16 @@ impl<S: Origin> Session<S> {
         out
     }
 
-    /// Something waits for `store`.
+    /// Returns true if a batch is ready to be sent to `store`.
     pub fn wants(&self, now_ms: u64, store: StoreId) -> bool {
         self.queues.iter().any(|q| q.target == Some(store) && q.can_send(now_ms, &self.limits))
     }
 
-    /// An answer came.
+    /// Handles a storage node's reply to one batch.
     pub fn reply(&mut self, now_ms: u64, reply: BatchReply) {
         let at = (reply.id & ((1 << QUEUE_BITS) - 1)) as usize;
         let position = self.queues.get(at).and_then(|queue| queue.position(reply.id));
-        // The answer of an attempt that was given up: the repetition brings its own.
+        // Ignore the reply to an abandoned attempt: the resent batch gets its own.
         let Some(position) = position else { return };
         match Refusal::try_from(reply.refusal) {
             Ok(Refusal::None) => self.answered(now_ms, at, position, reply),
@@ -304,7 +309,7 @@ impl<S: Origin> Session<S> {
         let mut commands = std::mem::take(&mut batch.commands);
         if commands.has_tracked {
             let (from, known) = (batch.answered, std::mem::take(&mut batch.reads));
-            // The first piece of an answer says it of all.
+            // The first chunk of a reply lists the tracked keys of the whole batch.
             let reads = reads.map(|reads| if reads.is_empty() { known } else { reads });
             let to = if more { from + count(&replies) } else { commands.entries.len() };
             let left = self.note_reads(&commands, from..to, reads);
@@ -329,8 +334,9 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// What the storage node remembers of reads for clients that track, of the commands that are answered now.
-    /// Answers what is left for later: a client that heard of a change before its reply would keep the reply.
+    /// Reports the keys that the storage node tracks for the commands in `answered`. Returns the keys of
+    /// later commands, which must wait for their replies: a client that got an invalidation before the reply
+    /// would cache the stale reply.
     fn note_reads(&mut self, commands: &Closed<S>, answered: Range<usize>, reads: Option<Bytes>) -> Bytes {
         let client = |at: usize| commands.origin_of(at);
         let mut rest = Vec::new();
@@ -354,7 +360,8 @@ impl<S: Origin> Session<S> {
         rest.into()
     }
 
-    /// Hands out replies, from the one to command `from` on. Answers up to where; to the end unless `more` come.
+    /// Delivers `replies` to the commands from index `from` on. Returns the index of the first command still
+    /// without a reply, which is the end of the batch unless `more` chunks follow.
     fn deliver(
         &mut self,
         now_ms: u64,
@@ -381,9 +388,9 @@ impl<S: Origin> Session<S> {
         commands.entries.len()
     }
 
-    /// Whether a command with this deadline has waited long.
+    /// Returns true if a command with this deadline has waited long enough to be reported as slow.
     fn is_late(&self, now_ms: u64, deadline_ms: u64) -> bool {
-        // The clock of the limit is another one.
+        // The slow log measures with another clock, so err on the side of reporting.
         const MARGIN_MS: u64 = 2;
         let waited_ms = (now_ms + self.limits.deadline_ms + MARGIN_MS).saturating_sub(deadline_ms);
         u64::try_from(self.limits.late_us.load(Relaxed)).is_ok_and(|limit| waited_ms * 1000 >= limit)
@@ -397,7 +404,7 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// The stream to `store` broke, or it cannot be reached.
+    /// Handles a broken or failed stream to `store`: its batches are resent to another replica.
     pub fn disconnected(&mut self, now_ms: u64, store: StoreId) {
         for at in 0..self.queues.len() {
             let queue = &mut self.queues[at];
@@ -408,7 +415,7 @@ impl<S: Origin> Session<S> {
             if queue.is_idle() {
                 continue;
             }
-            // Where nobody accepts connections, each attempt ends here.
+            // If no replica accepts connections, every attempt ends here, and each must lengthen the backoff.
             queue.stop_draining();
             queue.recover(now_ms, &mut self.rng);
             queue.redirect(None, now_ms);
@@ -417,7 +424,7 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// Meta told who leads.
+    /// Applies the leader hints that meta sent.
     pub fn leaders(&mut self, now_ms: u64, leaders: &[LeaderHint]) {
         for hint in leaders {
             let Some(&at) = self.by_group.get(&GroupId(hint.group)) else { continue };
@@ -426,25 +433,25 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// The group runs a script, and answers when that is over: its commands have time.
+    /// Records that `group` is running a long script, which suspends the deadlines of its commands.
     pub fn is_busy(&mut self, now_ms: u64, group: GroupId) {
         if let Some(&at) = self.by_group.get(&group) {
             self.queues[at].busy_until_ms = now_ms + BUSY_MS;
         }
     }
 
-    /// Whether the group of a slot told lately that it runs a script.
+    /// Returns true if the group that serves `slot` recently reported a running script.
     pub fn runs_script(&self, now_ms: u64, slot: Slot) -> bool {
         let index = self.routes.index_of(slot);
         index.is_some_and(|index| now_ms < self.queues[self.by_route[index]].busy_until_ms)
     }
 
-    /// Who is believed to lead a group.
+    /// Returns the store that is presumed to lead `group`.
     pub fn target_of(&self, group: GroupId) -> Option<StoreId> {
         self.queues[*self.by_group.get(&group)?].target
     }
 
-    /// Time passes: deadlines, ends of pauses. To be called when `next_timer_ms` says so.
+    /// Expires deadlines and ends backoff delays. Call this at the time that `next_timer_ms` returns.
     pub fn tick(&mut self, now_ms: u64) {
         for at in 0..self.queues.len() {
             if self.queues[at].is_idle() {
@@ -460,14 +467,15 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// When `tick` is due; none while nothing waits.
+    /// Returns the time at which `tick` is next due, or `None` if no command is pending.
     pub fn next_timer_ms(&self, now_ms: u64) -> Option<u64> {
         let sweep = now_ms + SWEEP_MS;
         let busy = self.queues.iter().filter(|q| !q.is_idle());
         busy.map(|q| q.next_timer_ms().filter(|&t| t > now_ms).map_or(sweep, |t| t.min(sweep))).min()
     }
 
-    /// Whatever an event made possible for a queue.
+    /// Advances a queue after an event: finishes draining, renews a lost session, reroutes withdrawn
+    /// commands, and wakes the stream if there is something to send.
     fn settle(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
         queue.finish_drain(now_ms);
@@ -493,7 +501,7 @@ impl<S: Origin> Session<S> {
     }
 }
 
-/// How many they are.
+/// Returns the number of encoded replies in the buffer.
 fn count(mut replies: &[u8]) -> usize {
     std::iter::from_fn(|| wire::take_bytes(&mut replies).ok()).count()
 }

@@ -1,11 +1,11 @@
-//! The commands of one group: waiting in windows, then un-answered in batches, in order.
+//! The queue of one group's commands: first batches that are being filled, then unanswered batches, in order.
 //!
 //! Invariants:
-//! - sequence numbers of `unanswered` batches with a write ascend by one up to `last_seq`, in order;
-//! - nothing new is sent while an earlier batch is to be sent again (`recovering`), and the
-//!   repetition starts only when every attempt under way was answered or given up: so a leader sees
-//!   the batches of a session in order, and at most one attempt of each at a time;
-//! - the target changes only while no attempt is under way.
+//! - The sequence numbers of the unanswered write batches ascend, up to `last_seq`.
+//! - No new batch is sent while an earlier one must be resent, and resending starts only when every attempt
+//!   in flight has been answered or abandoned. So a leader sees a session's batches in order, and at most one
+//!   attempt of each at a time.
+//! - After the target changes, nothing is sent to the new one until no attempt is in flight.
 
 mod recovery;
 
@@ -23,24 +23,24 @@ use super::{
 };
 use crate::backend::routes::Routes;
 
-/// Why and until when the commands of a queue wait to be routed again.
+/// The condition on which a queue's withdrawn commands are rerouted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Moving {
-    /// Go on when this version is in force…
+    /// Reroute as soon as the routing table has at least this version.
     pub version: Version,
-    /// … or at this time, whichever comes first.
+    /// Reroute at this time, in milliseconds, even if no newer routing table has arrived.
     pub retry_at_ms: u64,
 }
 
-/// The commands of one group.
+/// The pending commands for one group, with the state of sending and retrying them.
 #[derive(Debug)]
 pub(super) struct Queue<S> {
     pub group: GroupId,
-    /// Stores of its replicas, by the topology.
+    /// The stores that hold the group's replicas.
     pub replicas: SmallVec<[StoreId; 4]>,
-    /// Who is believed to lead it.
+    /// The store that is presumed to lead the group.
     pub target: Option<StoreId>,
-    /// Term of the newest leader that meta told.
+    /// The Raft term of the newest leader that meta has reported.
     pub leader_term: u64,
     pub moving: Option<Moving>,
     pub unanswered: VecDeque<Unanswered<S>>,
@@ -48,26 +48,26 @@ pub(super) struct Queue<S> {
     rooms: Rooms,
     session: u64,
     last_seq: u64,
-    /// Since when batches wait to be sent again.
+    /// The time since which batches have been waiting to be resent, in milliseconds.
     recovering_since_ms: Option<u64>,
-    /// Attempts without a success between them.
+    /// The number of consecutive failed attempts.
     attempts: u32,
-    /// Times its commands were routed again without a success between them.
+    /// The number of times that the queue's commands were rerouted since the last successful batch.
     pub reroutes: u32,
     not_before_ms: u64,
-    /// Until then nothing is given up: the group runs a script.
+    /// The time until which deadlines are suspended because the group runs a script, in milliseconds.
     pub busy_until_ms: u64,
-    /// When the target last answered.
+    /// The time of the group's last successful reply, in milliseconds.
     pub answered_at_ms: Option<u64>,
-    /// Since when it is asked, if it has answered nothing since.
+    /// The time of the first command submitted since the group's last successful reply, in milliseconds.
     pub asked_since_ms: Option<u64>,
-    /// The session is lost on the storage side.
+    /// True if the group has lost or expired the session, so that a new one must be started.
     session_lost: bool,
-    /// The writer of the target was woken and has not come yet.
+    /// True if the stream to the leader has been woken and has not collected batches yet.
     woken: bool,
     reads_in_flight: usize,
     writes_in_flight: usize,
-    /// Weight of batches dropped since the session last asked.
+    /// The weight, in bytes, of the batches dropped since the router last subtracted it from its total.
     pub freed_bytes: usize,
 }
 
@@ -103,7 +103,7 @@ impl<S: Origin> Queue<S> {
         self.unanswered.is_empty() && self.windows.is_empty()
     }
 
-    /// Appends a command; returns the weight it adds.
+    /// Appends a command, and returns the number of bytes by which the queue's weight grows.
     pub fn push(&mut self, entry: Entry<S>, payload: &Payload<'_>, limits: &Limits) -> usize {
         match self.windows.back_mut() {
             Some(window) if window.bytes_max() < limits.batch_bytes_max => {
@@ -116,7 +116,8 @@ impl<S: Origin> Queue<S> {
         }
     }
 
-    /// The store whose writer must be woken, if there is something for it that it does not know of.
+    /// Returns the store whose stream must be woken, if batches are ready and the stream has not been woken
+    /// yet.
     pub fn take_wake(&mut self, now_ms: u64, limits: &Limits) -> Option<StoreId> {
         if self.woken || !self.can_send(now_ms, limits) {
             return None;
@@ -135,7 +136,7 @@ impl<S: Origin> Queue<S> {
         self.unanswered.iter().any(|b| b.flight == Flight::Ready) || self.can_close(limits)
     }
 
-    /// When `can_send`, or routing anew, may become possible by time alone; may lie in the past.
+    /// Returns the time at which a delay ends that holds back sending or rerouting. It may be in the past.
     pub fn next_timer_ms(&self) -> Option<u64> {
         let hold = self.moving.map(|m| m.retry_at_ms).filter(|_| self.is_withdrawn());
         let drain = self.recovering_since_ms.map(|since| match self.any_in_flight() {
@@ -158,12 +159,12 @@ impl<S: Origin> Queue<S> {
         self.reads_in_flight + self.writes_in_flight > 0
     }
 
-    /// Every un-answered command may be routed anew.
+    /// Returns true if all unanswered batches are withdrawn, so that their commands may be rerouted.
     pub fn is_withdrawn(&self) -> bool {
         self.unanswered.iter().all(|b| b.flight == Flight::Withdrawn)
     }
 
-    /// Puts what can be sent now into `cx.out`.
+    /// Appends the batches that can be sent now to `cx.out`, and marks them as in flight.
     pub fn collect(&mut self, cx: &mut Collect<'_>) {
         self.woken = false;
         if cx.now_ms < self.not_before_ms {
@@ -213,7 +214,8 @@ impl<S: Origin> Queue<S> {
         self.count_in_flight();
     }
 
-    /// Moves the next lane of the first window to the un-answered batches.
+    /// Closes the oldest batch that is being filled, gives it a sequence number if it writes, and appends it
+    /// to the unanswered batches.
     fn close_next(&mut self) {
         let Some(window) = self.windows.front_mut() else { return };
         let (lane, room) = match window.reads.is_empty() {
@@ -230,7 +232,7 @@ impl<S: Origin> Queue<S> {
         self.unanswered.push_back(Unanswered::new(seq, filled.close(), Flight::Ready));
     }
 
-    /// Every sequence number up to this one was answered.
+    /// Returns the highest sequence number up to which all batches have been answered.
     fn acked_seq(&self) -> u64 {
         self.unanswered.iter().find(|b| b.seq > 0).map_or(self.last_seq, |b| b.seq - 1)
     }
@@ -241,24 +243,27 @@ impl<S: Origin> Queue<S> {
         self.writes_in_flight = self.unanswered.iter().filter(in_flight).count() - self.reads_in_flight;
     }
 
-    /// Position of the batch whose attempt has this id; none for the answer of a given-up attempt.
+    /// Returns the position of the batch that is in flight under `id`, or `None` if that attempt was
+    /// abandoned.
     pub fn position(&self, id: u64) -> Option<usize> {
         self.unanswered.iter().position(|b| b.flight == Flight::Sent(id))
     }
 
-    /// A batch before `at` must be sent again: an answer to reads behind it may miss its writes.
+    /// Returns true if a write batch before position `at` must be resent, so that the reads at `at` may have
+    /// missed its writes.
     pub fn follows_refused_write(&self, at: usize) -> bool {
         self.unanswered.iter().take(at).any(|b| b.seq > 0 && b.flight == Flight::Ready)
     }
 
-    /// Takes an answered batch out.
+    /// Removes the answered batch at position `at`.
     pub fn take(&mut self, at: usize) -> Option<Unanswered<S>> {
         let batch = self.unanswered.remove(at);
         self.count_in_flight();
         batch
     }
 
-    /// The replicas by a new topology.
+    /// Updates the group's replicas from a new topology, and picks a new target if the old one is no longer a
+    /// replica.
     pub fn set_replicas(&mut self, replicas: &[StoreId]) {
         self.replicas = SmallVec::from_slice(replicas);
         let stays = self.target.is_some_and(|t| replicas.contains(&t));
@@ -268,7 +273,7 @@ impl<S: Origin> Queue<S> {
         }
     }
 
-    /// Everything that waits, in order: for another queue, or for this one again.
+    /// Removes and returns all batches, in order, so that their commands can be rerouted.
     pub fn take_all(&mut self) -> impl Iterator<Item = Unanswered<S>> + use<S> {
         self.moving = None;
         self.recovering_since_ms = None;
@@ -281,14 +286,14 @@ impl<S: Origin> Queue<S> {
     }
 }
 
-/// What `collect` needs from its session.
+/// The inputs and the output buffer that the router passes to `Queue::collect`.
 pub(super) struct Collect<'a> {
     pub now_ms: u64,
     pub routes: &'a Routes,
     pub limits: &'a Limits,
     pub next_id: &'a mut dyn FnMut() -> u64,
     pub out: &'a mut Vec<Batch>,
-    /// Bytes of commands in `out`.
+    /// The total size in bytes of the commands in `out`.
     pub bytes: usize,
 }
 

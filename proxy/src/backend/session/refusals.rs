@@ -1,11 +1,12 @@
-//! What follows each refusal.
+//! Handles each kind of refusal with which a storage node can reject a batch.
 
 use proto::v1::{BatchReply, Refusal};
 use topology::{StoreId, Version};
 
 use super::{Moving, Origin, Session, backoff};
 
-/// A session whose oldest batch is out of order so often in a row counts as lost.
+/// The number of consecutive failed attempts after which an OUT_OF_ORDER refusal of the oldest batch makes
+/// the router start a new session.
 const OUT_OF_ORDER_MAX: u32 = 8;
 
 impl<S: Origin> Session<S> {
@@ -43,8 +44,9 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// Nothing of the batch was executed, nor of those behind it: their commands are withdrawn, and
-    /// routed again by a newer topology, or after a while (a slot may be closed for a moment).
+    /// Handles a WRONG_GROUP refusal. Neither the batch nor those after it were executed, so their commands
+    /// are withdrawn. They are rerouted when a newer topology arrives, or after a delay, since a slot may be
+    /// closed only briefly.
     fn wrong_group(&mut self, now_ms: u64, at: usize, known: Version) {
         let queue = &mut self.queues[at];
         queue.retry_at_once(now_ms);

@@ -1,4 +1,4 @@
-//! Which queue a command goes to, and what happens to those that wait when the topology changes.
+//! Chooses the queue for each command, and reroutes queued commands when the topology changes.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use crate::{
     backend_api::{RouteError, Target},
 };
 
-/// Slots that went from one group to another while commands for them were under way at the old
-/// one: newer commands queue behind those.
+/// A set of slots that moved to another group while the old group still had commands pending. New commands
+/// for these slots queue behind the pending ones, to keep their order.
 #[derive(Debug)]
 pub(super) struct Barrier {
-    /// Index of the old group's queue.
+    /// The index of the old group's queue.
     queue: usize,
     slots: SlotSet,
 }
@@ -61,12 +61,13 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// Slots of the keys of a command which were in one group when it was made, and may not be any more, or of
-    /// which one may have to wait. None for a command that was made just now.
+    /// Returns the slots of a command's keys if they must be checked: because the keys may have been split
+    /// across groups since the command was built, or because one may be behind a barrier. Otherwise returns
+    /// no slots.
     fn slots_in_doubt(&self, payload: &Payload<'_>) -> Slots {
         let mut slots = Slots::new();
         match payload {
-            // A transaction may have waited for its scripts.
+            // A transaction may have been delayed while its scripts were loaded, so its slots may have moved.
             Payload::Command(command)
                 if !self.barriers.is_empty() || command.id == Id::Transaction as u16 =>
             {
@@ -78,14 +79,14 @@ impl<S: Origin> Session<S> {
         slots
     }
 
-    /// Whether a group has all keys of encoded commands.
+    /// Returns true if `group` serves every key of the encoded commands.
     pub fn has_keys(&self, group: GroupId, commands: &[u8]) -> bool {
         let mut slots = Slots::new();
         add_slots_of_all(commands, &mut slots);
         slots.iter().all(|&slot| self.routes.group_of(slot) == Some(group))
     }
 
-    /// A newer topology is in force.
+    /// Switches to a newer routing table, and reroutes the commands that it affects.
     pub fn routes_changed(&mut self, now_ms: u64, routes: Arc<Routes>) {
         if routes.version <= self.routes.version {
             return;
@@ -113,7 +114,8 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// Commands for slots that moved wait until those under way at the old group are answered.
+    /// Adds a barrier for the slots that each busy group has lost, so that new commands for them wait for the
+    /// old group's pending commands.
     fn raise_barriers(&mut self, old: &Routes) {
         let lost = old.lost_to(&self.routes);
         let version = self.routes.version;
@@ -127,7 +129,7 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// Groups that are gone answer nothing any more.
+    /// Reroutes the pending commands of groups that have left the topology, since they will never reply.
     fn drop_vanished(&mut self, now_ms: u64) {
         for at in NOWHERE + 1..self.queues.len() {
             if self.by_route.contains(&at) || self.queues[at].is_idle() {
@@ -139,7 +141,8 @@ impl<S: Origin> Session<S> {
         }
     }
 
-    /// Sends every command of a queue on its way again, in order, by the topology in force.
+    /// Routes all commands of a queue again, in order, by the current topology. Writes that may already have
+    /// been executed fail instead.
     pub(super) fn reroute(&mut self, now_ms: u64, at: usize) {
         self.barriers.retain(|b| b.queue != at);
         let batches: Vec<_> = self.queues[at].take_all().collect();
@@ -164,7 +167,8 @@ fn add_slots_of_all(commands: &[u8], slots: &mut Slots) {
         .for_each(|command| add_slots(command.id, &command.args, slots));
 }
 
-/// Of every key that the command names; of a transaction, those of its commands and the watched ones.
+/// Adds the slot of every key of a command to `slots`. For a transaction these are the watched keys and the
+/// keys of its commands.
 fn add_slots(id: u16, args: &[&[u8]], slots: &mut Slots) {
     let Some(spec) = commands::by_id(id) else { return };
     slots.extend(spec.key_positions(args).map(|at| slot_of(args[at])));

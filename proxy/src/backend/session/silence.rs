@@ -1,4 +1,4 @@
-//! Which groups answer, as far as this worker has experienced it.
+//! Derives from one worker's traffic which groups are responsive.
 
 use std::collections::BTreeSet;
 
@@ -6,30 +6,32 @@ use topology::GroupId;
 
 use super::{Origin, Session};
 
-/// A group that is asked for so long without an answer is silent. In less time it chooses another leader.
+/// A group that leaves commands unanswered for this many milliseconds counts as unresponsive. A leader
+/// election takes less time.
 const PATIENCE_MS: u64 = 2000;
-/// A group that answered so recently need not be asked whether it does.
+/// A group that replied within this many milliseconds needs no health probe.
 const FRESH_MS: u64 = 1000;
 
-/// The groups that have keys, by whether they answer.
+/// The responsiveness of the groups that serve slots, as one worker observes it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// They do not answer.
+    /// The groups that have left commands unanswered for too long.
     pub silent: BTreeSet<GroupId>,
-    /// They have never answered, and have not been asked for long.
+    /// The number of groups that have never replied, but have not been waited for long enough to count as
+    /// unresponsive.
     pub unknown: usize,
-    /// They have not answered lately, and nobody waits for an answer: who wants to know has to ask.
+    /// The groups that need a health probe: they have not replied recently and have no command pending.
     pub to_ask: Vec<GroupId>,
 }
 
 impl<S: Origin> Session<S> {
-    /// Looks at each group that has keys.
+    /// Classifies each group that serves slots by how recently it has replied.
     pub fn heard(&self, now_ms: u64) -> Heard {
         let mut heard = Heard::default();
         for group in self.routes.serving() {
             let Some(&at) = self.by_group.get(&group.id) else { continue };
             let queue = &self.queues[at];
-            // It tells that it runs a script.
+            // The group has reported a running script, so it is alive.
             if now_ms < queue.busy_until_ms {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! What a queue does about refusals, lost attempts and lost sessions.
+//! The recovery of a queue from refused batches, lost attempts and lost sessions.
 
 use std::collections::VecDeque;
 
@@ -14,9 +14,10 @@ use super::{
 };
 use crate::{backend::replica_after, backend_api::RouteError};
 
-/// How long a refused batch waits for the answers of those sent after it before they count as lost.
+/// The time in milliseconds that a queue waits, after a refusal, for the replies to its other batches in
+/// flight. Then they count as lost.
 pub(super) const DRAIN_MS: u64 = 500;
-/// A target that answered so recently is not given up because meta names another.
+/// A leader that replied within this many milliseconds is kept even if meta names another one.
 const DEPOSED_AFTER_MS: u64 = 300;
 
 impl<S: Origin> Queue<S> {
@@ -24,7 +25,8 @@ impl<S: Origin> Queue<S> {
         !self.any_in_flight() || self.recovering_since_ms.is_some_and(|since| now_ms >= since + DRAIN_MS)
     }
 
-    /// If everything under way was answered or given up: prepares what must be sent again.
+    /// Ends the wait for batches in flight if all have been answered or the wait has timed out, and prepares
+    /// them for resending. Returns true if the wait is over.
     pub fn finish_drain(&mut self, now_ms: u64) -> bool {
         let over = self.recovering_since_ms.is_some() && self.drained(now_ms);
         if over {
@@ -33,14 +35,14 @@ impl<S: Origin> Queue<S> {
         over
     }
 
-    /// The group answered.
+    /// Records a successful reply from the group, which resets the backoff.
     pub fn reached(&mut self, now_ms: u64) {
         self.attempts = 0;
         self.answered_at_ms = Some(now_ms);
         self.asked_since_ms = None;
     }
 
-    /// The attempt of batch `at` was refused: it is to be sent again.
+    /// Marks the batch at position `at` for resending, because its attempt was refused.
     pub fn refuse(&mut self, at: usize, outcome_known: bool) {
         let batch = &mut self.unanswered[at];
         batch.flight = Flight::Ready;
@@ -48,13 +50,14 @@ impl<S: Origin> Queue<S> {
         self.count_in_flight();
     }
 
-    /// Nothing is under way any more, so what waits to be sent again need not wait for answers. The next
-    /// [`recover`](Self::recover) pauses anew, and longer.
+    /// Leaves the recovery phase after the stream broke, so that the next [`recover`](Self::recover) starts a
+    /// new and longer backoff delay.
     pub fn stop_draining(&mut self) {
         self.recovering_since_ms = None;
     }
 
-    /// Nothing new is sent until what was refused has been sent again. True if that starts now.
+    /// Starts recovery: after a backoff delay the failed batches are resent, before any new batch. Returns
+    /// false if the queue is already recovering.
     pub fn recover(&mut self, now_ms: u64, rng: &mut Rng) -> bool {
         if self.recovering_since_ms.is_some() {
             return false;
@@ -66,7 +69,8 @@ impl<S: Origin> Queue<S> {
         true
     }
 
-    /// Goes to another replica. A hint that was not tried yet is followed at once, the first time.
+    /// Switches to the hinted leader, or else to the next replica. After the first failure, a hint is
+    /// followed without delay.
     pub fn redirect(&mut self, hint: Option<StoreId>, now_ms: u64) {
         match hint {
             Some(leader) if Some(leader) != self.target => {
@@ -80,7 +84,7 @@ impl<S: Origin> Queue<S> {
         self.woken = false;
     }
 
-    /// Refusals in a row without a success.
+    /// Returns the number of consecutive failed attempts.
     pub fn attempts(&self) -> u32 {
         self.attempts
     }
@@ -91,8 +95,8 @@ impl<S: Origin> Queue<S> {
         }
     }
 
-    /// Meta names the leader. Attempts under way at a deposed one count as lost, unless it answered
-    /// just now: then what meta says is old.
+    /// Switches to the leader that meta reports, and treats the attempts in flight at the old one as lost.
+    /// The report is ignored as outdated if the current target has just replied.
     pub fn follow(&mut self, leader: StoreId, term: u64, now_ms: u64) {
         let answers =
             self.any_in_flight() && self.answered_at_ms.is_some_and(|at| now_ms < at + DEPOSED_AFTER_MS);
@@ -109,7 +113,8 @@ impl<S: Origin> Queue<S> {
         self.lose_all();
     }
 
-    /// An answer so late does not come: whoever waited for it is gone. True if there is such a batch.
+    /// Abandons the attempts that have been in flight for `patience_ms` or longer. Returns true if there were
+    /// any.
     pub fn give_up(&mut self, now_ms: u64, patience_ms: u64) -> bool {
         let is_stale = |b: &Unanswered<S>| b.in_flight() && now_ms >= b.sent_at_ms + patience_ms;
         let stale: Vec<_> = (0..self.unanswered.len()).filter(|&at| is_stale(&self.unanswered[at])).collect();
@@ -119,7 +124,8 @@ impl<S: Origin> Queue<S> {
         !stale.is_empty()
     }
 
-    /// No attempt under way will be answered. Whoever was woken to send more may be gone, too.
+    /// Treats every attempt in flight as lost. Also forgets that the stream was woken, since that stream may
+    /// be gone.
     pub fn lose_all(&mut self) {
         self.woken = false;
         self.unanswered.iter_mut().for_each(Unanswered::lose);
@@ -127,9 +133,11 @@ impl<S: Origin> Queue<S> {
         self.prepare_again();
     }
 
-    /// With no attempt under way: applies what refusals said about the batches to be sent again.
+    /// Prepares the batches for resending, once none is in flight: drops unwanted reads, and withdraws
+    /// batches that are unwanted or whose slots moved.
     fn prepare_again(&mut self) {
-        // Reads that nobody waits for any more need no answer; a sequence number does.
+        // A read batch that no client waits for can be dropped; a write batch must still consume its sequence
+        // number.
         let freed = &mut self.freed_bytes;
         self.unanswered.retain(|b| {
             let keep = b.seq > 0 || b.has_sink();
@@ -152,8 +160,8 @@ impl<S: Origin> Queue<S> {
         self.session_lost && !self.any_in_flight()
     }
 
-    /// Begins a new session: what may have been executed in the old one fails, the rest is numbered
-    /// anew. Failed sinks go to `failed`.
+    /// Starts a new session. Writes that may have been executed in the old one fail and are added to
+    /// `failed`; the other batches get new sequence numbers. Returns the weight freed, in bytes.
     pub fn renew_session(&mut self, session: u64, failed: &mut Vec<(S, RouteError)>) -> usize {
         self.session = session;
         self.session_lost = false;
@@ -180,7 +188,8 @@ impl<S: Origin> Queue<S> {
     }
 }
 
-/// Splits a batch of unknown outcome: its writes fail, its reads may be executed (again).
+/// Fails the writes of a batch whose outcome is unknown. Returns its reads as a new batch, since they can
+/// safely be repeated, and that batch's weight.
 fn fail_writes<S: Origin>(
     batch: Unanswered<S>,
     failed: &mut Vec<(S, RouteError)>,

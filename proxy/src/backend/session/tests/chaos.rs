@@ -1,12 +1,13 @@
-//! Random failures against a model of the storage side. Whatever happens: every command is answered
-//! once, every write is executed once and in the order of its client, and a read sees every write
-//! that its client sent before it. Without failures it sees nothing later either.
+//! Tests the router against a model of the storage nodes with random failures. In every run each command is
+//! answered once, each write is executed once and in its client's order, and a read sees every write that its
+//! client sent before it. Without failures, a read also sees no later write.
 //!
-//! With deadlines that pass, a command may fail. What timed out was never executed; of what has an
-//! unknown outcome, at most once.
+//! In runs with short deadlines a command may fail. A command that timed out was never executed; one with an
+//! unknown outcome was executed at most once.
 //!
-//! With stragglers (requests that outlive their broken stream) *and* moving slots at once, only
-//! "once" is demanded: a straggler may come between two of the empty batches that withdraw its like.
+//! In runs with both stragglers (requests that arrive after their stream broke) and moving slots, the order
+//! is not checked: a straggler may be executed between two of the empty batches that withdraw it and its
+//! neighbours.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -18,15 +19,16 @@ use crate::backend::session::backoff::Rng;
 const SLOTS: u16 = 4;
 const ORIGINS: u64 = 3;
 const STORES: [u64; 4] = [1, 2, 3, 4];
-/// Per seed.
+/// The number of random steps in the run for one seed.
 const STEPS: usize = 3000;
 const SEEDS: u64 = 300;
-/// Far beyond what a run takes: an error is a bug.
+/// A command deadline, in milliseconds, that no run reaches, so that any failed command is a bug.
 const DEADLINE_MS: u64 = 100_000_000;
-/// Where deadlines pass: a few times as long as a step of time.
+/// The command deadline, in milliseconds, for runs in which commands should time out: a few steps of the
+/// clock.
 const SHORT_DEADLINE_MS: u64 = 60;
 
-/// A group of the model: its state is common to its replicas, one of which leads.
+/// The model of a group. All replicas share one state, and one of them is the leader.
 #[derive(Default)]
 struct Replicated {
     leader: u64,
@@ -35,39 +37,39 @@ struct Replicated {
     sessions: HashMap<u64, BTreeMap<u64, Bytes>>,
 }
 
-/// What goes wrong in a run.
+/// The kinds of faults that a run injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Faults {
-    /// Broken streams, elections, lost and unknown outcomes.
+    /// True if streams break, leaders change, and batches are refused or get an unknown outcome.
     failures: bool,
-    /// Requests of broken streams arrive later.
+    /// True if requests on a broken stream may still arrive later.
     stragglers: bool,
-    /// Slots change hands.
+    /// True if slots move between groups.
     moves: bool,
-    /// Commands run out of time.
+    /// True if the deadline is so short that commands time out.
     deadlines: bool,
 }
 
-/// What was told of a write that did not succeed.
+/// The outcome that the client of a failed write was given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Failed {
     NotExecuted,
     Unknown,
 }
 
-/// What a command's answer must be.
+/// The reply that a command is expected to get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expected {
     Write,
-    /// How many writes of the client were sent before.
+    /// A read, which must see this many earlier writes of its client.
     Read(usize),
 }
 
-/// Writes executed, by (slot, origin), in order.
+/// The numbers of the executed writes, in execution order, for each (slot, client).
 type Executed = HashMap<(u16, u64), Vec<u64>>;
 
 impl Replicated {
-    /// What the replica on store `at` answers.
+    /// Processes a batch at the replica on store `at`, and returns the reply.
     fn receive(&mut self, at: u64, batch: &Batch, version: u64, executed: &mut Executed) -> BatchReply {
         let refuse = |refusal: Refusal| BatchReply {
             id: batch.id,
@@ -104,7 +106,8 @@ fn parts(command: &wire::WireCommand<'_>) -> (u16, u64, u64) {
     (u16::from_le_bytes(command.args[0].try_into().expect("two bytes")), number(1), number(2))
 }
 
-/// A write answers its number, a read how many writes of its client it sees in the slot.
+/// Executes one command in the model. A write returns its number; a read returns how many writes of its
+/// client it sees in the slot.
 fn execute(command: &wire::WireCommand<'_>, executed: &mut Executed) -> Vec<u8> {
     let (slot, origin, number) = parts(command);
     let log = executed.entry((slot, origin)).or_default();
@@ -122,12 +125,12 @@ struct World {
     groups: BTreeMap<u64, Replicated>,
     version: u64,
     executed: Executed,
-    /// Messages on the way to a store, and answers on the way back, in order. A store takes in the
-    /// batches of one message together: without that, a straggler could come between two empty
-    /// batches that withdraw what it is a copy of.
+    /// The messages in transit to each store, in order. A store processes all batches of one message
+    /// together; otherwise a straggler could be executed between two of the empty batches that withdraw it
+    /// and its neighbours.
     requests: HashMap<u64, Vec<Vec<Batch>>>,
     replies: HashMap<u64, Vec<BatchReply>>,
-    /// Of broken streams; they may still arrive.
+    /// The requests from broken streams that may still arrive.
     stragglers: Vec<(u64, Batch)>,
     expected: HashMap<Tag, Expected>,
     faults: Faults,
@@ -170,7 +173,7 @@ impl World {
         (self.rng.next_u64() % bound as u64) as usize
     }
 
-    /// The session learns the topology of now.
+    /// Gives the router the model's current topology, unless a slot is in the middle of a move.
     fn publish(&mut self) {
         let owned: Vec<(u64, Vec<u16>, Vec<u64>)> = self
             .groups
@@ -214,7 +217,7 @@ impl World {
         group.receive(store, batch, self.version, &mut self.executed)
     }
 
-    /// A store takes its oldest message.
+    /// Lets a store process the oldest message in transit to it.
     fn serve(&mut self, store: u64, faults: bool) {
         let queue = self.requests.entry(store).or_default();
         if queue.is_empty() {
@@ -233,7 +236,7 @@ impl World {
         let reply = match fault {
             18 => refuse(Refusal::Overloaded),
             19 => {
-                // Executed or not, the leader cannot tell.
+                // The batch may or may not be executed, and the leader cannot say which.
                 if self.pick(2) == 0 {
                     self.receive(store, batch);
                 }
@@ -244,8 +247,8 @@ impl World {
         self.replies.entry(store).or_default().push(reply);
     }
 
-    /// A reply arrives. Some overtake others (reads do not wait for commits), but none overtakes a
-    /// refusal, which is made at once.
+    /// Delivers one reply from `store` to the router. Replies may overtake each other, since reads do not
+    /// wait for commits, but none overtakes a refusal, which is sent immediately.
     fn answer(&mut self, store: u64) {
         let waiting = self.replies.entry(store).or_default();
         if !waiting.is_empty() {
@@ -279,7 +282,7 @@ impl World {
         group.leader = group.stores[choice];
     }
 
-    /// A slot leaves its group; sooner or later the other one has it.
+    /// Removes a random slot from its group; `open_slots` later assigns it to a group again.
     fn close_slot(&mut self) {
         let slot = self.pick(usize::from(SLOTS)) as u16;
         self.groups.values_mut().for_each(|g| {
@@ -319,7 +322,7 @@ impl World {
         self.check_answers();
     }
 
-    /// No more failures: everything must come to its end.
+    /// Runs the model without further faults until every command has been answered.
     fn settle(&mut self) {
         self.open_slots();
         self.publish();
@@ -349,7 +352,7 @@ impl World {
         !(self.faults.stragglers && self.faults.moves)
     }
 
-    /// A read sees all writes before it, as far as that is known.
+    /// Returns true if, under this run's faults, a read must see all earlier writes of its client.
     fn is_exact(&self) -> bool {
         self.is_ordered() && !self.faults.deadlines
     }
@@ -364,7 +367,8 @@ impl World {
         self.failed.insert(tag.number, failed);
     }
 
-    /// Whether these are the writes that must have been executed, and some of those that may have been.
+    /// Returns true if `executed` contains, in order, every successful write and otherwise only writes with
+    /// an unknown outcome.
     fn may_have(&self, executed: &[u64], submitted: &[u64]) -> bool {
         let mut executed = executed.iter().peekable();
         let fits = |number: &u64| match (executed.next_if_eq(&number), self.failed.get(number)) {
@@ -449,7 +453,7 @@ fn without_failures_reads_are_exact() {
     run_all(Faults { failures: false, stragglers: false, moves: false, deadlines: false });
 }
 
-// PASTE A FAILING SEED HERE.
+// To debug a failure, paste its seed and faults here.
 #[test]
 fn one_seed() {
     run(0, Faults { failures: true, stragglers: true, moves: true, deadlines: false });

@@ -1,4 +1,4 @@
-//! The session against scripted answers, and against a model of the storage side under random
+//! Tests of the router against scripted replies, and against a model of the storage nodes with random
 //! failures.
 
 mod chaos;
@@ -18,7 +18,7 @@ use crate::{
     backend_api::{Outgoing, RouteError, Target},
 };
 
-/// Stands for a client's command.
+/// A test double for a reply sink, which identifies a command by client and number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Tag {
     origin: u64,
@@ -31,7 +31,7 @@ impl Origin for Tag {
     }
 }
 
-/// Of no command in the table: they name no keys.
+/// A command id that is not in the command table, so that the router finds no keys in the arguments.
 const WRITE: u16 = u16::MAX - 1;
 const READ: u16 = u16::MAX;
 
@@ -39,7 +39,7 @@ fn slot(number: u16) -> Slot {
     Slot::new(number).expect("a valid slot")
 }
 
-/// A topology: each group with its slots and stores.
+/// Builds a routing table from a list of (group id, slots, store ids).
 fn routes(version: u64, groups: &[(u64, &[u16], &[u64])]) -> Arc<Routes> {
     let mut state = ClusterState { version: Version(version), ..ClusterState::default() };
     for &(id, slots, stores) in groups {
@@ -87,7 +87,7 @@ fn answers(session: &mut Session<Tag>) -> Vec<Answer> {
     effects(session).replies
 }
 
-/// Replies, one for each command of a batch.
+/// Encodes one reply for each command of a batch, as computed by `reply`.
 fn replies_to(commands: &[u8], mut reply: impl FnMut(&wire::WireCommand<'_>) -> Vec<u8>) -> Bytes {
     let mut out = Vec::new();
     for command in wire::commands(commands) {

@@ -1,4 +1,4 @@
-//! One failure at a time.
+//! Tests that put the router through one scripted failure at a time.
 
 use commands::Id;
 use proto::v1::{Batch, BatchReply, LeaderHint, Refusal};
@@ -14,7 +14,7 @@ fn tag(number: u64) -> Tag {
     Tag { origin: 1, number }
 }
 
-/// One group on stores 1, 2, 3, serving slots 0 and 1.
+/// Returns a router for one group that serves slots 0 and 1 and has replicas on stores 1, 2 and 3.
 fn session() -> Session<Tag> {
     with_limits(Limits { deadline_ms: 1000, ..Limits::default() })
 }
@@ -34,7 +34,7 @@ fn refusal(batch: &Batch, refusal: Refusal) -> BatchReply {
     BatchReply { id: batch.id, refusal: refusal.into(), ..BatchReply::default() }
 }
 
-/// Submits a write and takes the batch it goes in.
+/// Submits a write, and returns the batch in which it is sent to store A.
 fn sent(session: &mut Session<Tag>, now_ms: u64, number: u64) -> Batch {
     submit(session, now_ms, 0, tag(number), true);
     assert!(effects(session).replies.is_empty());
@@ -66,7 +66,7 @@ fn commands_that_wait_together_travel_together() {
     assert_eq!(session.waiting_bytes(), 0);
 }
 
-/// The answer in parts of so many replies.
+/// Builds a successful reply to `batch`, split into chunks with the given numbers of replies.
 fn pieces(batch: &Batch, lengths: &[usize]) -> Vec<BatchReply> {
     let mut commands = wire::commands(&batch.commands).map(|command| command.expect("well formed"));
     let mut left = commands_in(batch);
@@ -107,7 +107,7 @@ fn a_group_that_is_asked_in_vain_is_silent_until_it_answers() {
     ask(&mut session, 3000);
     assert_eq!(session.heard(4999), Heard::default());
     assert_eq!(session.heard(5000), Heard { silent: [group].into(), ..Heard::default() });
-    // Whoever asked has given up.
+    // The client's command times out, so no command is pending any more.
     session.disconnected(5000, A);
     session.tick(5000);
     assert_eq!(session.heard(5000), Heard { silent: [group].into(), to_ask: vec![group], unknown: 0 });
@@ -129,7 +129,7 @@ fn a_long_answer_comes_in_pieces() {
     let [first, second, third] = &pieces(&batches[0], &[3, 1, 6])[..] else { panic!("three pieces") };
     session.reply(900, first.clone());
     assert_eq!(numbers(&answers(&mut session)), [(0, true), (1, true), (2, true)]);
-    // Whoever waits for the rest has time as long as something comes.
+    // Each chunk extends the deadline of the commands that are still unanswered.
     session.tick(1500);
     assert!(answers(&mut session).is_empty());
     session.reply(1800, second.clone());
@@ -635,7 +635,8 @@ fn what_nobody_waits_for_any_more_counts_for_nothing() {
         (false, 0),
         "the group still says nothing"
     );
-    // Of two that were executed after all, one says so late, and the other says so to its empty repetition.
+    // Two batches were executed after all: one's reply arrives late, the other's comes in response to its
+    // empty resend.
     session.reply(1005, ok(&sent_batches[0]));
     session.disconnected(1005, A);
     let again = session.collect(1100, B);
