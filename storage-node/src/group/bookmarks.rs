@@ -1,21 +1,22 @@
-//! Where iterations over the keys go on. A cursor of SCAN is a number that follows from a key, but the key does not
-//! follow from the number.
+//! A cache from SCAN cursors to the keys at which the scans continue. A cursor is computed from a key, but
+//! the key cannot be computed from the cursor.
 //!
-//! What is forgotten here, or was told by another leader, is looked for among the keys of its slot.
+//! If a cursor was evicted or came from another leader, its key is searched among the keys of its slot.
 
 use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 
-/// Iterations in slots with many keys that may go on at the same time without a search.
+/// The most cursors that are cached, and so the number of concurrent scans of large slots that continue
+/// without a search.
 const BOOKMARKS_MAX: usize = 1024;
-/// Longer keys are not remembered.
+/// The longest key, in bytes, that is cached.
 const KEY_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Default)]
 pub struct Bookmarks {
     keys: HashMap<u64, Bytes>,
-    /// The oldest first.
+    /// The cached cursors, oldest first.
     order: VecDeque<u64>,
 }
 

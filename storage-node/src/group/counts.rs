@@ -1,23 +1,25 @@
-//! Numbers of keys, by database and by slot: DBSIZE, INFO, COUNTKEYSINSLOT and RANDOMKEY walk over no keys.
+//! Key counts per database and per slot, so that DBSIZE, INFO, COUNTKEYSINSLOT and RANDOMKEY need not scan
+//! keys.
 //!
-//! Whoever evaluates a command knows which keys it creates and removes. So an entry of the log says it, and nothing is
-//! looked up when it is applied:
+//! The leader knows which keys a command creates and removes, so log entries contain the count changes and
+//! applying them needs no lookups:
 //!
 //! ```text
-//! change := slot:u16le          db:u8  more:varint (zigzag)         so many more keys than before
+//! change := slot:u16le          db:u8  more:varint (zigzag)         the count changes by `more`
 //!         | first:u16le + 8000  db:u8  last:u16le  removed:varint   no key is left in these slots
 //! ```
 //!
-//! In the number of a database, [`SHARDS`] and [`EXPIRING`] may be set. The sums of databases are part of the record of
-//! what is applied. The slots are in [pages](SlotCounts), which a flush brings to RocksDB where they have changed:
+//! The database number may have the bits [`SHARDS`] and [`EXPIRING`] set. The totals per database are part of
+//! the applied record. The counts per slot are kept in [pages](SlotCounts), and a flush writes the changed
+//! pages to RocksDB:
 //!
 //! ```text
-//! FF 06  db:u8  page:u8  →  256 × keys:u32le                       if one of them is not zero
+//! FF 06  db:u8  page:u8  →  256 × keys:u32le                       stored unless all are zero
 //! ```
 //!
-//! Entries of format 0 tell the sums alone. After one of them the slots are *uncounted*: their numbers are off by some
-//! constant, and questions about a part of the slots walk over keys. Each replica then looks for these constants by
-//! itself, beside its work: [`recount`].
+//! Entries of format 0 contain only the totals. After such an entry the slots are *uncounted*: each count is
+//! off by an unknown constant, and queries about some of the slots scan keys. Each replica then finds these
+//! constants in the background: [`recount`].
 
 pub mod recount;
 
@@ -32,11 +34,12 @@ use super::effects::Malformed;
 use crate::engine::{EngineError, GroupDb};
 
 const EVERY_DATABASE: usize = DATABASES as usize;
-/// One place for each database, then one for the shards of each; then those of the keys that expire.
+/// The number of counters: one per database and one for each database's namespace shards, and all of these
+/// again for keys with an expiry.
 const PLACES: usize = 2 * ALL_KEYS;
 const ALL_KEYS: usize = 2 * EVERY_DATABASE;
 
-/// Something of each database, by its [place](place_of).
+/// An array with one value for each kind of database, indexed by [`place_of`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ByDatabase<T>([T; PLACES]);
 
@@ -60,20 +63,20 @@ impl<T> DerefMut for ByDatabase<T> {
     }
 }
 
-/// The place of a database in [`ByDatabase`].
+/// Returns the index of a database in [`ByDatabase`].
 #[inline]
 pub fn place_of(db: u8) -> usize {
     let place = |bit: u8, at: usize| if db & bit == 0 { 0 } else { at };
     usize::from(db) % EVERY_DATABASE + place(SHARDS, EVERY_DATABASE) + place(EXPIRING, ALL_KEYS)
 }
 
-/// The database that has a place.
+/// Returns the database that has this index in [`ByDatabase`].
 pub fn database_at(place: usize) -> u8 {
     let bit = |every: usize, bit: u8| if (place / every).is_multiple_of(2) { 0 } else { bit };
     (place % EVERY_DATABASE) as u8 | bit(EVERY_DATABASE, SHARDS) | bit(ALL_KEYS, EXPIRING)
 }
 
-/// Numbers of keys by database. Stored as a list, to which later builds may append.
+/// The number of keys in each database. It is stored as a list, to which later builds may append.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<u64>", into = "Vec<u64>")]
 pub struct KeyCounts(ByDatabase<u64>);
@@ -97,7 +100,7 @@ impl KeyCounts {
         self.0[place_of(db)]
     }
 
-    /// Of all databases, shards of namespaces included.
+    /// Returns the number of keys in all databases, including shards of namespaces.
     pub fn sum(&self) -> u64 {
         self.0[..ALL_KEYS].iter().sum()
     }
@@ -108,7 +111,7 @@ impl KeyCounts {
     }
 }
 
-/// What became of the number of keys of a database.
+/// A change of the number of keys in one database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change {
     pub db: u8,
@@ -117,19 +120,19 @@ pub struct Change {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {
-    /// So many more keys in a slot.
+    /// The number of keys in the slot changes by this amount.
     More(Slot, i64),
-    /// No key is left in the slots `first..=last`, where there were so many.
+    /// All keys in this inclusive range of slots were deleted; the second field is their number.
     Cleared((u16, u16), u64),
-    /// So many more keys, in slots that are not told: of format 0.
+    /// The number of keys changes by this amount in unknown slots. Occurs only in entries of format 0.
     Somewhere(i64),
 }
 
-/// Set in the number of the first slot of [`What::Cleared`].
+/// The bit in the encoded first slot that marks a [`What::Cleared`] change.
 const CLEARED: u16 = 0x8000;
 
 impl Change {
-    /// By how much there are more keys in the database.
+    /// Returns the amount by which the database's number of keys changes.
     pub fn more(&self) -> i64 {
         match self.what {
             What::More(_, more) | What::Somewhere(more) => more,
@@ -150,7 +153,7 @@ impl Change {
                 out.extend_from_slice(&last.to_le_bytes());
                 put_varint(out, removed as usize);
             }
-            What::Somewhere(_) => unreachable!("it is read and never written"),
+            What::Somewhere(_) => unreachable!("changes without slots are only decoded, never encoded"),
         }
     }
 
@@ -175,7 +178,7 @@ impl Change {
         Ok(Self { db, what })
     }
 
-    /// Changes the numbers of all slots of the database.
+    /// Applies the change to `counts`, which has the number of keys of each slot of the database.
     pub fn apply(&self, counts: &mut [u32]) {
         match self.what {
             What::More(slot, more) => {
@@ -188,7 +191,7 @@ impl Change {
     }
 }
 
-/// Reads encoded changes; ends behind what does not parse.
+/// Returns an iterator that decodes count changes and ends after the first error.
 pub fn changes(mut rest: &[u8]) -> impl Iterator<Item = Result<Change, Malformed>> {
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -209,14 +212,15 @@ const PAGES: usize = SLOT_COUNT as usize / PAGE_SLOTS;
 
 type Page = [u32; PAGE_SLOTS];
 
-/// Pages of one database. One that is missing is all zeros.
+/// The pages of per-slot key counts of one database. A missing page counts as all zeros.
 struct Database {
     pages: [Option<Box<Page>>; PAGES],
-    /// A bit for each page that has changed since the last flush.
+    /// A bit mask of the pages that have changed since the last flush.
     touched: u64,
 }
 
-/// Numbers of keys by database and slot. They wrap around: an [uncounted](self) slot may have any number.
+/// The number of keys in each database and slot. The counts wrap around, because an [uncounted](self) slot
+/// may have any value.
 pub struct SlotCounts(Vec<Database>);
 
 impl Default for SlotCounts {
@@ -227,7 +231,7 @@ impl Default for SlotCounts {
 }
 
 impl SlotCounts {
-    /// What RocksDB has.
+    /// Loads the counts from RocksDB.
     pub fn load(db: &GroupDb) -> Result<Self, EngineError> {
         let mut counts = Self::default();
         let mut stored = db.range(&PREFIX, &PREFIX_END);
@@ -245,7 +249,7 @@ impl SlotCounts {
         Ok(counts)
     }
 
-    /// All slots of a database.
+    /// Returns the number of keys of `db` in each slot.
     pub fn of(&self, db: u8) -> Vec<u32> {
         let mut counts = Vec::with_capacity(SLOT_COUNT.into());
         for page in &self.0[place_of(db)].pages {
@@ -284,12 +288,12 @@ impl SlotCounts {
         }
     }
 
-    /// No slot has a key.
+    /// Sets all counts to zero.
     pub fn clear_all(&mut self) {
         (0..PLACES).for_each(|place| self.clear(database_at(place), 0, usize::from(SLOT_COUNT) - 1));
     }
 
-    /// Adds the numbers of another table, or takes them away.
+    /// Adds the counts of `other` to this table, or subtracts them if `takes` is true.
     pub fn add_all(&mut self, other: &Self, takes: bool) {
         for (place, database) in other.0.iter().enumerate() {
             for (page, counts) in database.pages.iter().enumerate() {
@@ -302,7 +306,8 @@ impl SlotCounts {
         }
     }
 
-    /// The pages that have changed since this was asked last, as they are stored; `None`: not at all.
+    /// Returns the storage key and encoded value of each page that changed since the last call. `None` marks
+    /// a page to delete because it is all zeros.
     pub fn take_changes(&mut self) -> Vec<([u8; 4], Option<Vec<u8>>)> {
         let mut changes = Vec::new();
         for (place, Database { pages, touched }) in self.0.iter_mut().enumerate() {

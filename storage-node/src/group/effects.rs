@@ -1,5 +1,5 @@
-//! What a Raft entry of a data group carries: the effects of the commands that were evaluated
-//! together, and the replies by which a repeated batch is answered.
+//! The format of a data group's log entries: the effects of the commands that were evaluated together, and
+//! the replies with which retried batches are answered.
 //!
 //! ```text
 //! entry    := version:u8=2  term:u64le  time_ms:u64le
@@ -13,17 +13,17 @@
 //! namespaces := version:u64le  JSON                           present when namespaces changed
 //! ```
 //!
-//! Version 1 is what clusters of format 0 write. It differs in the changes of numbers of keys, of which it tells the
-//! sums: `db:u8 delta:i64le`.
+//! Version 1 is written by clusters of format 0. Its key count changes are sums per database, without slots:
+//! `db:u8 delta:i64le`.
 //!
-//! Version 3 is what a leader writes that sets group time back. It differs in what `time_ms` means: group time is that
-//! from this entry on, even if it was later before. An earlier build cannot read it, so it is written from format 2 on.
+//! Version 3 is written when a leader sets group time back: `time_ms` then replaces group time even if that
+//! was later. Older builds cannot read it, so it is written only from format 2 on.
 //!
-//! Of several operations on one key, only the last is part of the entry, or such changes of the value that it
-//! had before the entry.
+//! If a key is written several times, the entry contains only the last operation, or a series of patches of
+//! the value from before the entry.
 //!
-//! `term` is the term the commands were evaluated in; an entry that ended up under another term is
-//! not applied. Decoding is total: bytes that do not parse stop the group, they never panic.
+//! `term` is the term in which the commands were evaluated; an entry that was logged under another term is
+//! not applied. Decoding never panics: bytes that do not parse stop the replica.
 
 use bytes::{Buf, Bytes};
 use commands::wire::{put_bytes, put_varint, take_bytes, take_varint};
@@ -37,23 +37,25 @@ use super::{
 const VERSION: u8 = 2;
 const FIRST_VERSION: u8 = 1;
 const VERSION_SETTING_TIME: u8 = 3;
-/// The format of a cluster in which entries may set group time back.
+/// The first cluster format in which an entry may set group time back.
 pub const FORMAT_SETTING_TIME: u32 = 2;
 const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
 const OP_PATCH: u8 = 4;
-/// Only here, before an entry is finished: the value of this put is held beside.
+/// A put whose value is held outside the operations buffer. Used only inside the builder, never in a finished
+/// entry.
 const OP_PUT_SHARED: u8 = u8::MAX;
 const HEAD_BYTES: usize = 17;
-/// Longest length of a section.
+/// The most bytes that the encoded length of a section takes.
 const LENGTH_BYTES_MAX: usize = 10;
-/// Values from here on are not copied before the entry is finished.
+/// The smallest value, in bytes, that the builder holds by reference instead of copying it.
 const SHARED_BYTES_MIN: usize = 1 << 10;
-/// What commands may add to an entry. Beside it there is what is not counted: lengths, session numbers.
+/// The most bytes that commands may add to an entry. The margin covers uncounted bytes such as lengths and
+/// session numbers.
 const BYTES_MAX: usize = raft_rocks::ENTRY_BYTES_MAX - (1 << 20);
 
-/// The entry cannot be read: damage, or a build that is too old.
+/// The error for a log entry that cannot be decoded, because it is damaged or this build is too old.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed log entry: {0}")]
 pub struct Malformed(pub &'static str);
@@ -61,7 +63,7 @@ pub struct Malformed(pub &'static str);
 /// Inclusive ranges of slots.
 pub type SlotRanges = Vec<(u16, u16)>;
 
-/// A place in a builder to go back to.
+/// A position in an [`EffectsBuilder`] that it can be rewound to or split at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
     ops: usize,
@@ -72,7 +74,7 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// The same place when everything before `front` is gone.
+    /// Returns this position as it is after everything before `front` was split off.
     pub fn less(&self, front: &Self) -> Self {
         Self {
             ops: self.ops - front.ops,
@@ -84,63 +86,64 @@ impl Mark {
     }
 }
 
-/// The value of an operation.
+/// The long value of a put, held by reference until the entry is finished.
 struct Shared {
     place: u64,
-    /// Empty once it is superseded for good.
+    /// The value; emptied once a later write has replaced it and no rollback can restore it.
     value: Bytes,
 }
 
-/// Collects effects until they are proposed.
+/// Collects the effects of commands and encodes them as a log entry.
 #[derive(Default)]
 pub struct EffectsBuilder {
     ops: Vec<u8>,
-    /// Values that are not among them.
+    /// The long values that are held outside `ops`.
     shared: Vec<Shared>,
     shared_bytes: usize,
-    /// Where the operations begin, counted over all entries.
+    /// The position of the first byte of `ops`, counted over all entries.
     start: u64,
-    /// Where those of the present batch begin.
+    /// The position of the current batch's first operation.
     batch: u64,
-    /// Places of operations that were followed by another one on the same key; also of some that left before.
+    /// The positions of operations that a later operation on the same key has replaced. Some may belong to
+    /// entries already split off.
     superseded: Vec<u64>,
     counts: Vec<u8>,
     sessions: Vec<u8>,
     slots: Vec<u8>,
     namespaces: Vec<u8>,
-    /// Bytes of replies of the present batch, which are to become part of a session.
+    /// The bytes of the current batch's replies, which will be stored in its session record.
     replies: usize,
-    /// The entry sets group time.
+    /// True if the entry sets group time back.
     sets_time: bool,
-    /// The cluster writes format 0.
+    /// True if the cluster writes format 0, so that the entry is encoded as version 1.
     pub in_first_format: bool,
     #[cfg(test)]
     pub bytes_max: Option<usize>,
 }
 
 impl EffectsBuilder {
-    /// A batch begins.
+    /// Starts a new batch and resets the count of its reply bytes.
     pub fn begin_batch(&mut self) {
         self.replies = 0;
         self.batch = self.place();
     }
 
-    /// A command of the batch is answered by so many bytes.
+    /// Reserves space in the entry for a reply of the current batch.
     pub fn expect_reply(&mut self, bytes: usize) {
         self.replies += bytes;
     }
 
-    /// So many bytes of replies are part of the entry by now, or will be of none.
+    /// Releases reserved reply bytes, because the reply has been added to the entry or will not be stored.
     pub fn forget_reply(&mut self, bytes: usize) {
         self.replies = self.replies.saturating_sub(bytes);
     }
 
-    /// Whether so many bytes more fit into the entry.
+    /// Returns true if `bytes` more bytes fit into the entry.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.len_with(bytes) <= self.bytes_max()
     }
 
-    /// Bytes of the entry with so many more, and with the replies of the present batch.
+    /// Returns the size of the entry with the current batch's replies and `bytes` more bytes.
     pub fn len_with(&self, bytes: usize) -> usize {
         self.len().saturating_add(self.replies).saturating_add(bytes)
     }
@@ -155,17 +158,18 @@ impl EffectsBuilder {
         self.bytes_max.unwrap_or(BYTES_MAX)
     }
 
-    /// The place of the next operation, counted over all entries.
+    /// Returns the position of the next operation, counted over all entries.
     pub fn place(&self) -> u64 {
         self.start + self.ops.len() as u64
     }
 
-    /// Likewise, when there was as much as at `mark`.
+    /// Returns the position that the next operation had at `mark`, counted over all entries.
     pub fn place_at(&self, mark: &Mark) -> u64 {
         self.start + mark.ops as u64
     }
 
-    /// The operation at that place, on one key, is followed by another one.
+    /// Marks the single-key operation at `place` as replaced by a later one, so that it is left out of the
+    /// entry.
     pub fn supersede(&mut self, place: u64) {
         if place >= self.start {
             self.superseded.push(place);
@@ -178,7 +182,7 @@ impl EffectsBuilder {
         put_bytes(&mut self.ops, value);
     }
 
-    /// [`Self::put`] of a value that others hold, too.
+    /// Adds a put like [`Self::put`], but holds a long value by reference instead of copying it.
     pub fn put_shared(&mut self, key: &[u8], value: &Bytes) {
         if value.len() < SHARED_BYTES_MIN {
             return self.put(key, value);
@@ -189,14 +193,14 @@ impl EffectsBuilder {
         put_bytes(&mut self.ops, key);
     }
 
-    /// Whether a change may follow the operation at that place, on the same key: not if the value is part of the
-    /// same entry.
+    /// Returns true if a patch may follow the operation at `place` on the same key. It may not if that
+    /// operation puts or deletes the key in this entry.
     pub fn takes_patch(&self, place: u64) -> bool {
         let at = place.checked_sub(self.start).map(|at| at as usize);
         at.is_none_or(|at| self.ops.get(at) == Some(&OP_PATCH))
     }
 
-    /// Changes the value that the key has; nothing before is superseded.
+    /// Adds a patch of the key's current value. A patch does not supersede earlier operations on the key.
     pub fn patch(&mut self, key: &[u8], patch: &Patch<'_>) {
         self.ops.push(OP_PATCH);
         put_bytes(&mut self.ops, key);
@@ -204,9 +208,9 @@ impl EffectsBuilder {
         put_bytes(&mut self.ops, patch.middle);
     }
 
-    /// Nobody will go back to what was put behind the place `from` and superseded since `mark`: its value can
-    /// go. So a large value may change many times in one entry. What was put before the present batch stays: it
-    /// may yet become an entry of its own, without the batch.
+    /// Frees the long values that were put at or after position `from` and superseded since `mark`; the
+    /// caller will not roll back to them. This lets a long value change many times in one entry. Values put
+    /// before the current batch are kept, because they may be split off into an entry without the batch.
     pub fn release(&mut self, mark: &Mark, from: u64) {
         if self.shared_bytes == 0 {
             return;
@@ -230,23 +234,24 @@ impl EffectsBuilder {
         put_bytes(&mut self.ops, to);
     }
 
-    /// There are so many more keys of `db` in a slot.
+    /// Records that the number of keys of `db` in `slot` changes by `more`.
     #[inline]
     pub fn count(&mut self, slot: Slot, db: u8, more: i64) {
         Change { db, what: What::More(slot, more) }.encode(&mut self.counts);
     }
 
-    /// No key of `db` is left in the slots `first..=last`, where there were `removed`.
+    /// Records that all `removed` keys of `db` in an inclusive range of slots were deleted.
     pub fn clear_count(&mut self, slots: (u16, u16), db: u8, removed: u64) {
         Change { db, what: What::Cleared(slots, removed) }.encode(&mut self.counts);
     }
 
-    /// Changes of numbers of keys that were gathered so far, encoded.
+    /// Returns the encoded key count changes collected so far.
     pub fn counts(&self) -> &[u8] {
         &self.counts
     }
 
-    /// A batch has ended: the present one, or that of a client who was served in the midst of it.
+    /// Adds the session record of a finished batch: the current one, or a blocked one that the current batch
+    /// has served.
     pub fn session(&mut self, id: u64, seq: u64, acked: u64, replies: &[u8]) {
         self.forget_reply(replies.len());
         for n in [id, seq, acked] {
@@ -268,20 +273,20 @@ impl EffectsBuilder {
         }
     }
 
-    /// Which keys are namespaces from here on, and the version of the topology that says so.
+    /// Records new namespace rules, with the topology version that they come from.
     pub fn namespaces(&mut self, version: u64, namespaces: &Namespaces) {
         self.namespaces.clear();
         self.namespaces.extend_from_slice(&version.to_le_bytes());
-        let json = serde_json::to_vec(namespaces).expect("rules have a form in JSON");
+        let json = serde_json::to_vec(namespaces).expect("namespace rules serialize to JSON");
         self.namespaces.extend_from_slice(&json);
     }
 
-    /// Group time is that of the entry from there on, even if it was later before.
+    /// Makes the entry replace group time with its own time, even if that is earlier.
     pub fn set_time(&mut self) {
         self.sets_time = true;
     }
 
-    /// The present end of all that is collected.
+    /// Returns the current position of the builder.
     pub fn mark(&self) -> Mark {
         Mark {
             ops: self.ops.len(),
@@ -292,7 +297,8 @@ impl EffectsBuilder {
         }
     }
 
-    /// Splits off what was there at `mark`; changes of slots, namespaces and time belong to it.
+    /// Splits off and returns everything before `mark`, together with any changes of slots, namespaces and
+    /// time.
     pub fn split(&mut self, mark: &Mark) -> Self {
         fn split<T>(section: &mut Vec<T>, at: usize) -> Vec<T> {
             let rest = section.split_off(at);
@@ -322,7 +328,8 @@ impl EffectsBuilder {
         }
     }
 
-    /// Forgets the operations and counts added since `mark`; no session ended since.
+    /// Removes the operations and count changes added since `mark`. No session record may have been added
+    /// since.
     pub fn rewind(&mut self, mark: Mark) {
         self.ops.truncate(mark.ops);
         self.shared_bytes -= bytes_of(&self.shared[mark.shared..]);
@@ -340,7 +347,7 @@ impl EffectsBuilder {
         self.len() == 0 && !self.sets_time
     }
 
-    /// The entry; the builder is empty afterwards and keeps its buffers.
+    /// Encodes and returns the entry. The builder is empty afterwards and keeps its buffers.
     pub fn finish(&mut self, term: u64, time_ms: u64) -> Bytes {
         let head_max = HEAD_BYTES + LENGTH_BYTES_MAX;
         let mut out = Vec::with_capacity(head_max + 20 + self.len());
@@ -371,7 +378,8 @@ impl EffectsBuilder {
         Bytes::from(out).slice(begin..)
     }
 
-    /// Moves the operations that no later one makes pointless; those behind come from another place.
+    /// Moves the operations to `out`, leaving out superseded ones and inserting the long values held by
+    /// reference.
     fn move_ops(&mut self, out: &mut Vec<u8>) {
         let start = self.start;
         self.start = self.place();
@@ -380,12 +388,14 @@ impl EffectsBuilder {
         cuts.sort_unstable_by_key(|(place, value)| (*place, value.is_some()));
         let mut moved = 0;
         for (place, value) in cuts {
-            // Of an earlier entry, or superseded.
+            // Skip positions that belong to an earlier entry, and long values whose operation was just left
+            // out.
             let Some(at) = place.checked_sub(start).map(|at| at as usize).filter(|&at| at >= moved) else {
                 continue;
             };
             out.extend_from_slice(&self.ops[moved..at]);
-            moved = at + op_len(&self.ops[at..]).expect("an operation on one key");
+            moved =
+                at + op_len(&self.ops[at..]).expect("only single-key operations are superseded or shared");
             if let Some(value) = value {
                 out.push(OP_PUT);
                 out.extend_from_slice(&self.ops[at + 1..moved]);
@@ -398,7 +408,7 @@ impl EffectsBuilder {
     }
 }
 
-/// Changes of numbers of keys as version 1 tells them.
+/// Converts encoded key count changes into the per-database sums of entry version 1.
 fn sums_of(changes: &[u8]) -> Vec<u8> {
     let (mut sums, mut encoded): (ByDatabase<i64>, _) = (ByDatabase::default(), Vec::new());
     for change in counts::changes(changes).flatten() {
@@ -415,7 +425,8 @@ fn bytes_of(shared: &[Shared]) -> usize {
     shared.iter().map(|shared| shared.value.len()).sum()
 }
 
-/// Bytes of the operation that `ops` begins with, if it is on one key.
+/// Returns the length in bytes of the first operation in `ops`, or `None` if it is a range deletion or
+/// malformed.
 fn op_len(ops: &[u8]) -> Option<usize> {
     let mut rest = ops;
     if let [OP_PUT_SHARED, behind @ ..] = ops {
@@ -436,24 +447,24 @@ pub enum Op<'a> {
     DeleteRange(&'a [u8], &'a [u8]),
 }
 
-/// The outcome of one batch of a session.
+/// The record of one executed batch of a session: its sequence number and its replies.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SessionRecord {
     pub id: u64,
-    /// 0: the session is dropped.
+    /// The batch's sequence number; 0 means that the session is dropped.
     pub seq: u64,
     pub acked: u64,
     pub replies: Bytes,
 }
 
-/// A decoded entry. Byte strings are slices of it.
+/// A decoded log entry, whose byte strings are slices of the encoded entry.
 #[derive(Debug)]
 pub struct Effects {
     pub term: u64,
     pub time_ms: u64,
-    /// Group time is `time_ms` from there on, even if it was later before.
+    /// True if `time_ms` replaces group time even if that was later.
     pub sets_time: bool,
-    /// The entry tells in which slots there are more keys or fewer.
+    /// True if the key count changes name their slots, which they do from entry version 2 on.
     pub tells_slots: bool,
     ops: Bytes,
     counts: Bytes,
@@ -484,7 +495,7 @@ impl Effects {
         if rest.is_empty() { Ok(effects) } else { Err(Malformed("trailing bytes")) }
     }
 
-    /// The format that a build has to read for this entry.
+    /// Returns the oldest cluster format that can read this entry.
     pub fn format(&self) -> u32 {
         if self.sets_time { FORMAT_SETTING_TIME } else { u32::from(self.tells_slots) }
     }
@@ -493,7 +504,7 @@ impl Effects {
         items(&self.ops[..], take_op)
     }
 
-    /// Changes of numbers of keys.
+    /// Returns the entry's key count changes.
     pub fn counts(&self) -> Result<Vec<Change>, Malformed> {
         if self.tells_slots {
             return counts::changes(&self.counts).collect();
@@ -515,7 +526,8 @@ impl Effects {
         })
     }
 
-    /// The slots the group serves from this entry on, and the topology version they come from.
+    /// Returns the topology version and the slots that the group serves from this entry on, if the entry sets
+    /// them.
     pub fn slots(&self) -> Result<Option<(u64, SlotRanges)>, Malformed> {
         if self.slots.is_empty() {
             return Ok(None);
@@ -529,7 +541,8 @@ impl Effects {
         Ok(Some((version, ranges)))
     }
 
-    /// Which keys are namespaces from this entry on, and the version of the topology that says so.
+    /// Returns the topology version and the namespace rules that apply from this entry on, if the entry sets
+    /// them.
     pub fn namespaces(&self) -> Result<Option<(u64, Namespaces)>, Malformed> {
         if self.namespaces.is_empty() {
             return Ok(None);
@@ -541,7 +554,7 @@ impl Effects {
     }
 }
 
-/// Ends behind what does not parse.
+/// Returns an iterator that decodes items with `take` and ends after the first error.
 fn items<B: Buf, T>(
     rest: B,
     mut take: impl FnMut(&mut B) -> Result<T, Malformed>,

@@ -1,13 +1,16 @@
-//! The evaluator: a small single-threaded Redis per group whose effects go through Raft.
+//! The evaluator: the task that executes a group's commands, like a single-threaded Redis, and replicates
+//! their effects through Raft.
 //!
-//! One task owns it. It takes batches in order, executes their commands over committed state plus
-//! overlay, and gathers the effects of everything that waited into one entry. Invariants:
+//! It takes batches in order, executes their commands against the committed state plus the overlay of
+//! uncommitted writes, and collects the effects of all waiting batches into one log entry, the *pending*
+//! entry. An entry that was handed to Raft is *in flight*; it is *settled* once the evaluator knows that it
+//! is applied. Invariants:
 //!
-//! - It serves only between applying the first entry of its own term and losing leadership.
-//! - An entry is proposed for exactly the leadership it was evaluated under.
-//! - A reply leaves only when every write that its command made or saw is committed and applied.
-//! - A batch of a session executes only if it is the next of that session, counting those in flight.
-//! - A batch that was executed in part, and writes, is the only one that is under way.
+//! - The evaluator serves only between applying the first entry of its own term and losing leadership.
+//! - An entry is proposed only under the leadership in which it was evaluated.
+//! - A reply is sent only after every write that its command made or read is committed and applied.
+//! - A batch is executed only if it is the next one of its session, counting the batches in flight.
+//! - While a write batch is partly executed, no other batch is executed.
 
 mod admission;
 mod leadership;
@@ -53,34 +56,34 @@ use super::{
     view::{EntryId, Overlay, Written},
 };
 
-/// Effects gathered for the next entry beyond which no more batches are taken.
+/// The size of the pending entry, in bytes, at which the evaluator stops adding batches to it.
 const ENTRY_BYTES_MAX: usize = 4 << 20;
 const TICK: Duration = Duration::from_millis(100);
-/// Between attempts to propose without a lease.
+/// The pause before a proposal is retried that Raft refused because the lease had expired.
 const LEASE_PAUSE: Duration = Duration::from_millis(20);
-/// Who has nothing to do only makes sure that it missed no change of leadership.
+/// The tick interval of an idle evaluator, which only checks that it has not missed a change of leadership.
 const IDLE_TICK: Duration = Duration::from_millis(500);
 
-/// Why this replica does not serve, or that it does.
+/// The leadership phase of this replica.
 enum Role {
     Follower,
-    /// Elected, but its state does not yet include the first entry of its term.
+    /// The replica was elected, but has not applied the first entry of its term yet.
     CatchingUp(CommittedLeaderId),
     Serving(CommittedLeaderId),
 }
 
-/// A reply that waits for an entry.
+/// A reply that is held back until the log entry that it depends on is settled.
 struct Waiting {
-    /// `None`: who waited was told to ask again.
+    /// The stream to send the reply to; `None` once the proxy has been asked to retry.
     sink: Option<Arc<ReplyQueue>>,
     id: u64,
     session: u64,
     seq: u64,
     replies: Bytes,
-    /// What was read for clients that track; `None` for one that only joined.
+    /// The keys read for clients that use CLIENT TRACKING; `None` in the reply to a retried batch.
     reads: Option<Bytes>,
     aside: Option<Box<Aside>>,
-    /// The batch has more commands.
+    /// True if the replies to further commands of the batch follow.
     more: bool,
 }
 
@@ -100,67 +103,71 @@ impl Waiting {
     }
 }
 
-/// An entry on its way through Raft, or behind the one that is.
+/// A log entry that was proposed to Raft, or is queued behind the entry that was.
 struct InFlight {
-    /// What it writes has this number, or one after that of the entry before.
+    /// The entry's sequence number. Its writes are tagged with this number, or with a lower one that is above
+    /// the previous entry's.
     eid: EntryId,
-    /// Proposes it, once nothing is before it.
+    /// The future that proposes the entry. It is polled only once all earlier entries are settled.
     proposal: BoxFuture<'static, Outcome>,
-    /// Of batches that may write.
+    /// The number of commands in the entry's write batches.
     commands: u64,
     written: Written,
     waiting: Vec<Waiting>,
 }
 
-/// When an entry was proposed that is applied now; `None`: nobody here knows what becomes of it.
+/// The result of a proposal: the time at which the now applied entry was proposed, or `None` if this replica
+/// cannot know whether the entry will be committed.
 type Outcome = Option<Instant>;
 
-/// See the module's description. All of it begins anew with each leadership.
+/// The task that executes the batches of one group while this replica leads. Its state is reset with each
+/// leadership.
 pub struct Evaluator {
     shared: Arc<Shared>,
     raft: Raft<StateMachine>,
     role: Role,
     overlay: Overlay,
-    /// Effects, keys and replies of the entry that is being gathered.
+    /// The effects of the pending entry.
     effects: EffectsBuilder,
     written: Written,
     waiting: Vec<Waiting>,
-    /// Commands in batches that may write.
+    /// The number of commands in the pending entry's write batches.
     commands: u64,
-    /// Its number, so far.
+    /// The current sequence number of the pending entry.
     eid: EntryId,
-    /// The newest format that the cluster was known to write when an entry was last sent.
+    /// The newest format that the cluster was known to write when the last entry was proposed.
     log_format: u32,
-    /// Entries up to this one are settled.
+    /// The sequence number of the last settled entry.
     settled: EntryId,
     in_flight: VecDeque<InFlight>,
-    /// Last sequence number evaluated per session, where it is ahead of the committed table.
+    /// The last evaluated sequence number of each session that is ahead of the replicated session table.
     evaluated_seq: HashMap<u64, u64>,
-    /// Group time as of the last evaluation.
+    /// The group time of the last evaluation, in milliseconds.
     time_ms: u64,
     time: Time,
-    /// Batches taken from the inbox and not evaluated yet.
+    /// Batches that were taken from the inbox and are not evaluated yet.
     backlog: VecDeque<Incoming>,
-    /// Seed of the next command's randomness.
+    /// The random seed for the next command.
     seed: u64,
     clients: Clients,
-    /// Ticks in a row without a lease.
+    /// The number of consecutive ticks without a lease.
     doubtful_ticks: u32,
-    /// Commands that waited and are served by what is being gathered.
+    /// Blocked commands that the pending entry serves.
     served: Vec<Served>,
     slots_proposed: Proposed<SlotSet>,
     namespaces_proposed: Proposed<Namespaces>,
-    /// Version of the libraries that this leadership proposed or found, and the entry in flight that
-    /// brings them.
+    /// The version of the libraries that this leader has proposed or found in the state, and the unsettled
+    /// entry that stores them.
     libraries: (u64, Option<EntryId>),
-    /// The search for keys in the way of rules for namespaces.
+    /// The running search for keys that conflict with a changing namespace rule.
     search: Option<Search>,
     suspended: Option<Suspended>,
-    /// As long as a session may be idle.
+    /// The recent history of group time, from which idle sessions are found.
     past: Past,
-    /// Nothing expires before that time, unless something is written in that entry or a later one.
+    /// An entry number and a group time: no key expires before that time unless that entry or a later one
+    /// writes.
     no_expiry: (EntryId, u64),
-    /// The entry that deletes as much as one may, if more is due; 0: none.
+    /// The entry that reached the limit of deletions while more keys had expired; 0 if there is none.
     overdue: EntryId,
 }
 
@@ -198,7 +205,7 @@ impl Evaluator {
         }
     }
 
-    /// Runs until `stop`, or until the group's Raft has stopped for good.
+    /// Runs the evaluator until `stop` is cancelled or the group's Raft has shut down.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut server = self.raft.server_metrics();
         let mut tick = std::pin::pin!(tokio::time::sleep(TICK));
@@ -210,7 +217,8 @@ impl Evaluator {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                // Before outcomes: refusals in a row must not hide that another leads by now.
+                // This branch precedes proposal outcomes, so that repeated refusals cannot hide a change of
+                // leader.
                 changed = server.changed() => {
                     if changed.is_err() {
                         break;
@@ -250,7 +258,7 @@ impl Evaluator {
         self.backlog.is_empty() && self.effects.len() < ENTRY_BYTES_MAX && self.may_evaluate()
     }
 
-    /// Evaluates what waits and proposes what was gathered.
+    /// Evaluates the waiting batches and proposes the pending entry.
     async fn work(&mut self) {
         if self.suspended.is_some() {
             self.go_on().await;
@@ -258,7 +266,8 @@ impl Evaluator {
         self.evaluate_backlog().await;
         self.expire_overdue();
         if self.may_propose() {
-            // What is on its way here joins the entry, and replies leave before the disk is busy.
+            // Yield first, so that batches about to arrive join this entry and replies are sent before the
+            // disk gets busy.
             tokio::task::yield_now().await;
             self.evaluate_backlog().await;
             self.propose();
@@ -275,23 +284,24 @@ impl Evaluator {
         }
     }
 
-    /// No batch that writes was executed in part, nor does what was gathered before one wait for its turn.
+    /// Returns true if batches may be evaluated: no batch is suspended, and no entry is queued behind the one
+    /// in flight.
     fn may_evaluate(&self) -> bool {
         self.suspended.is_none() && self.in_flight.len() <= 1
     }
 
-    /// The next batch has been executed in part: the rest of the node has its turn first.
+    /// Returns true if the next batch is partly executed. The node's other tasks run before it continues.
     fn is_in_a_batch(&self) -> bool {
         self.backlog.front().is_some_and(|incoming| incoming.done > 0)
     }
 
-    /// The rest of it can be executed.
+    /// Returns true if a partly executed read batch can continue now.
     fn goes_on(&self) -> bool {
         self.is_in_a_batch() && self.effects.len() < ENTRY_BYTES_MAX && self.may_evaluate()
     }
 
-    /// There is something to propose, and nothing in flight. So batching follows load: what arrives meanwhile
-    /// joins the next entry.
+    /// Returns true if the pending entry has effects and no entry is in flight. With one entry in flight at a
+    /// time, entries grow with the load: batches that arrive meanwhile join the next entry.
     fn has_entry(&self) -> bool {
         !self.effects.is_empty() && self.suspended.is_none() && self.in_flight.is_empty()
     }
@@ -309,10 +319,11 @@ impl Evaluator {
             }
             return;
         }
-        // Before leadership is confirmed: what another leader has done since is later than this.
+        // Read the clock before confirming leadership, so that anything a newer leader does happens after
+        // this time.
         self.advance_time();
         if !self.may_read().await {
-            // Leadership cannot be confirmed now: whoever leads will answer.
+            // Leadership cannot be confirmed, so the proxy must retry these batches with the current leader.
             for incoming in self.backlog.drain(..) {
                 incoming.refuse(Refusal::NotLeader, 0, 0);
             }
@@ -330,8 +341,8 @@ impl Evaluator {
         self.tell_what_reads_did();
     }
 
-    /// Events, and keys that readers are told of, of commands that wrote nothing: behind what is in flight, for
-    /// replies may wait there.
+    /// Sends the keyspace events and invalidations caused by commands that wrote nothing. If an entry is in
+    /// flight they are sent after it, because replies that must precede them may be waiting for that entry.
     fn tell_what_reads_did(&mut self) {
         if !self.effects.is_empty() || self.suspended.is_some() {
             return;
@@ -356,7 +367,7 @@ impl Evaluator {
         }
     }
 
-    /// Executes a batch, or goes on with one.
+    /// Executes a new batch, or resumes a suspended one.
     fn execute(
         &mut self,
         state: &GroupState,
@@ -416,7 +427,7 @@ impl Evaluator {
         }
     }
 
-    /// Answers a batch, or keeps the answer until it may leave.
+    /// Sends the reply to an executed batch, or holds it back until the entry that it depends on is settled.
     fn conclude(&mut self, state: &GroupState, incoming: Incoming, executed: Executed) {
         let Incoming { batch, sink, due, .. } = incoming;
         let (replies, seen, reads, aside, left) = match executed {
@@ -429,13 +440,13 @@ impl Evaluator {
                 (Bytes::from(replies), seen, reads.map(Bytes::from), aside, more.then_some(commands))
             }
             Executed::Waits(heads) => {
-                // Its number is used when it is served.
+                // A blocked batch uses up its sequence number only when it is served.
                 self.evaluated_seq.remove(&batch.session);
                 return self.clients.waiters.wait(Incoming::new(batch, sink), heads);
             }
             Executed::Refused(refusal) => {
                 if batch.seq > 0 {
-                    // Nothing ran, and the number is free again.
+                    // No command ran, so the session may use this sequence number again.
                     self.evaluated_seq.insert(batch.session, batch.seq - 1);
                     let committed = state.sessions.get(batch.session).map_or(0, |session| session.last_seq);
                     self.table_has(batch.session, committed);
@@ -445,9 +456,9 @@ impl Evaluator {
                 sink.push(refused(batch.id, refusal, 0, version));
                 return;
             }
-            Executed::Suspended(_) => unreachable!("it was suspended"),
+            Executed::Suspended(_) => unreachable!("a suspended batch is resumed, not concluded"),
         };
-        // Its parts are answered in order.
+        // A part of a batch's reply must not overtake the earlier parts.
         let mut due = seen.max(due);
         if batch.seq > 0 {
             self.effects.session(batch.session, batch.seq, batch.acked_seq, &replies);
@@ -455,11 +466,12 @@ impl Evaluator {
             due = self.eid;
         }
         if due == self.eid && self.effects.is_empty() {
-            // It came upon what has expired.
+            // The batch read an expired key. Delete expired keys now, so that there is an entry for the reply
+            // to wait for.
             self.expire(state);
         }
         if self.effects.is_empty() {
-            // What it has written was taken back.
+            // The batch's writes were rolled back, so its reply need not wait for the pending entry.
             due = due.min(self.eid - 1);
         }
         self.answer_served();
@@ -486,7 +498,8 @@ impl Evaluator {
         }
     }
 
-    /// The commands that were served get their answers with the entry that served them.
+    /// Holds back the replies to served blocked commands until the pending entry, which served them, is
+    /// settled.
     fn answer_served(&mut self) {
         for Served { sink, id, session, seq, replies } in self.served.drain(..) {
             if seq > 0 {
@@ -498,20 +511,20 @@ impl Evaluator {
         }
     }
 
-    /// Answers that wait, by entry; last those for the one that is being gathered.
+    /// Returns the held replies of each entry in flight, and then those of the pending entry.
     fn all_waiting(&mut self) -> impl Iterator<Item = &mut Vec<Waiting>> {
         let in_flight = self.in_flight.iter_mut().map(|entry| &mut entry.waiting);
         in_flight.chain(std::iter::once(&mut self.waiting))
     }
 
-    /// The committed table knows the session up to that batch.
+    /// Forgets a session's last evaluated sequence number if the replicated session table has reached it.
     fn table_has(&mut self, session: u64, seq: u64) {
         if self.evaluated_seq.get(&session) == Some(&seq) {
             self.evaluated_seq.remove(&session);
         }
     }
 
-    /// Makes an entry of the gathered effects, if there are any and nothing is in flight.
+    /// Proposes the pending entry, if it has effects and no entry is in flight.
     fn propose(&mut self) {
         let Role::Serving(leader) = self.role else { return };
         if !self.has_entry() {
@@ -520,17 +533,17 @@ impl Evaluator {
         let mut effects = std::mem::take(&mut self.effects);
         let written = std::mem::take(&mut self.written);
         self.send(leader, self.eid, &mut effects, written);
-        // It keeps its buffers.
+        // Reuse the builder, which keeps its buffers.
         self.effects = effects;
         self.eid += 1;
     }
 
-    /// The newest format that the cluster is known to write.
+    /// Returns the newest format that the cluster is known to write.
     fn format(&self) -> u32 {
         self.log_format.max(self.shared.desired.load().format)
     }
 
-    /// An entry is on its way, with all that was gathered for it.
+    /// Encodes an entry and queues it for proposal, together with the replies that wait for it.
     fn send(
         &mut self,
         leader: CommittedLeaderId,
@@ -553,7 +566,7 @@ impl Evaluator {
 
     fn on_outcome(&mut self, outcome: Outcome) {
         let Some(proposed_at) = outcome else {
-            // Raft may still call this replica the leader: the next tick asks again, so that a
+            // Raft may still consider this replica the leader. Only the next tick checks that, so that a
             // leader whose proposals are refused does not spin.
             return self.step_down();
         };
@@ -569,14 +582,16 @@ impl Evaluator {
         self.announce_changes(&entry.written.changed);
         entry.waiting.iter().for_each(|waiting| self.table_has(waiting.session, waiting.seq));
         entry.waiting.into_iter().for_each(Waiting::answer);
-        // Behind the replies: some of them are to what was so before.
+        // Send invalidations after the replies, because some replies contain the values from before the
+        // change.
         tracking::tell(self.shared.group, entry.written.told);
         self.report_libraries(eid);
         self.shed_proposed();
     }
 }
 
-/// Nobody evaluates any more, for whatever reason: the node starts a replica again that was not stopped.
+/// A guard that closes the inbox when the evaluator ends. Unless the evaluator was asked to stop, the guard
+/// marks the replica as failed, so that the node restarts it.
 struct Ending {
     shared: Arc<Shared>,
     stop: CancellationToken,
@@ -592,7 +607,7 @@ impl Drop for Ending {
     }
 }
 
-/// What becomes of the first entry in flight: one is proposed when the one before it is applied.
+/// Proposes the oldest entry in flight and returns the outcome. Never resolves if no entry is in flight.
 async fn first_outcome(in_flight: &mut VecDeque<InFlight>) -> Outcome {
     match in_flight.front_mut() {
         Some(entry) => entry.proposal.as_mut().await,
@@ -600,8 +615,9 @@ async fn first_outcome(in_flight: &mut VecDeque<InFlight>) -> Outcome {
     }
 }
 
-/// Proposes an entry. While the lease has run out (a command may have kept the thread busy for longer) it is
-/// refused, without a trace: it comes again, until somebody else leads.
+/// Proposes an entry and waits until it is applied. Raft refuses proposals while the lease is expired, which
+/// a long command can cause. Such a refusal has no effect, so the proposal is retried until another replica
+/// leads.
 async fn propose(raft: Raft<StateMachine>, payload: Payload, leader: CommittedLeaderId) -> Outcome {
     let proposed_at = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! Executing the commands of one batch, one after the other, and whatever waited for their effects.
+//! Executes the commands of one batch in order, and serves the blocked commands that their writes unblock.
 
 mod namespaces;
 mod replication;
@@ -47,31 +47,32 @@ use super::{
 };
 use crate::events::Hub;
 
-/// Bytes of replies after which the rest of a batch of reads has to wait until others had their turn.
+/// The bytes of replies after which a read batch yields to other work before it continues.
 const SLICE_BYTES: usize = 4 << 20;
-/// So has that of any batch after such a time: this node must be heard of by others.
+/// The time after which any batch yields to other work, so that the node keeps sending heartbeats.
 const SLICE: Duration = Duration::from_millis(10);
 
-/// Where there is so much room on the disk, any command fits.
+/// The free disk space, in bytes, from which on every command fits and none is checked.
 const ROOM_AMPLE: u64 = 4 << 30;
-/// An entry may have so many bytes also where there is no room: a part of the disk is kept free for that, and nobody
-/// could delete otherwise.
+/// The entry size, in bytes, that is allowed even on a full disk, so that clients can still delete keys. A
+/// part of the disk is reserved for this.
 const SPARED_BYTES: u64 = if cfg!(test) { 64 << 10 } else { 32 << 20 };
 
-/// What became of a batch.
+/// The result of executing a batch.
 pub enum Executed {
-    /// Replies in `commands::wire` form, the latest entry in flight that they depend on (0: none), how many
-    /// commands have theirs by now, what was read for clients that track, and whether commands are left.
+    /// The batch has replies, in `commands::wire` form. `seen` is the latest unsettled entry that they depend
+    /// on (0 if none), `commands` the number of commands answered so far, `reads` the keys read for tracking
+    /// clients, and `more` is true if commands remain.
     Done { replies: Vec<u8>, seen: EntryId, commands: u64, reads: Option<Vec<u8>>, aside: Aside, more: bool },
-    /// It waits for one of these head records.
+    /// The batch's command blocks until one of the keys with these head records changes.
     Waits(Vec<Bytes>),
-    /// Nothing was executed.
+    /// The batch was refused before any command ran.
     Refused(Refusal),
-    /// A slice of it is over.
+    /// The batch has used up its time slice and must be resumed.
     Suspended(Box<Suspended>),
 }
 
-/// What became of the commands of a batch so far.
+/// The replies of the commands of a batch that have been executed so far.
 #[derive(Default)]
 struct Progress {
     replies: Vec<u8>,
@@ -79,25 +80,26 @@ struct Progress {
     commands: u64,
 }
 
-/// A batch that writes, between two commands, or any in the middle of a script or a transaction. Nothing else
-/// is evaluated until it goes on; if it is dropped, what it has gathered is to be dropped too.
+/// The saved state of a batch that ran out of time: a write batch between two commands, or any batch inside a
+/// script or transaction. No other batch is evaluated until it resumes. If it is dropped, its effects must be
+/// dropped too.
 pub struct Suspended {
     progress: Progress,
-    /// Where the present command stands, and how many keys were written when it began.
+    /// The number of keys written before the interrupted command began, and that command's saved state.
     halt: Option<(usize, Halt)>,
     aside: Aside,
     reads: Option<Vec<u8>>,
 }
 
 impl Suspended {
-    /// Entries up to `eid` are part of the committed state.
+    /// Notifies a paused script that the entries up to `eid` are now part of the committed state.
     pub fn settle(&mut self, eid: EntryId) {
         if let Some((_, Halt { script: Some(script), .. })) = &mut self.halt {
             script.view.settle(eid);
         }
     }
 
-    /// What was gathered before this batch is on its way.
+    /// Adjusts the saved positions after the effects before this batch were split off into their own entry.
     pub fn shift(&mut self, by: &Extent) {
         if let Some((before, halt)) = &mut self.halt {
             *before -= by.keys;
@@ -110,27 +112,30 @@ impl Suspended {
     }
 }
 
-/// A command in the middle of a script, or a transaction between two commands.
+/// The saved state of an interrupted command: a script between two slices, or a transaction between two
+/// commands.
 struct Halt {
     script: Option<scripts::Paused>,
-    /// What there is of the transaction; the script is one of its commands.
+    /// The progress of the enclosing transaction, if the command is one. A paused script is then one of its
+    /// commands.
     transaction: Option<Passed>,
 }
 
-/// The commands of a transaction so far.
+/// The replies of the commands of a transaction that have been executed so far.
 #[derive(Default)]
 struct Passed {
     replies: Vec<Reply>,
     latest: EntryId,
 }
 
-/// What became of one command, for now.
+/// The result of running one command for at most one time slice.
 enum Step {
     Done(Outcome),
     Halted(Box<Halt>),
 }
 
-/// What one leadership remembers, of its clients and for them.
+/// The leader's in-memory state about clients: watched keys, blocked commands, script caches and tracked
+/// keys.
 pub struct Clients {
     pub watches: Watches,
     pub waiters: Waiters,
@@ -139,7 +144,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// `period` as for [`Watches::new`].
+    /// Creates empty tables. `period` is passed to [`Watches::new`].
     pub fn new(period: u64) -> Self {
         Self {
             watches: Watches::new(period),
@@ -149,68 +154,69 @@ impl Clients {
         }
     }
 
-    /// Someone wants to know which keys change.
+    /// Returns true if any client watches, tracks or is blocked on a key.
     pub fn observe(&self) -> bool {
         !self.watches.is_empty() || !self.waiters.is_empty() || !self.tracking.is_empty()
     }
 }
 
-/// What the commands of a batch run against.
+/// The state and settings that the commands of one batch run against.
 pub struct Execution<'a> {
     pub state: &'a GroupState,
     pub overlay: &'a mut Overlay,
     pub effects: &'a mut EffectsBuilder,
     pub written: &'a mut Written,
     pub clients: &'a mut Clients,
-    /// Commands that waited and were served.
+    /// The blocked commands that this batch has served.
     pub served: &'a mut Vec<Served>,
     pub eid: EntryId,
     pub time_ms: u64,
     pub seed: &'a mut u64,
-    /// Served as of this point of the log.
+    /// The slots that the group serves at this point of the log.
     pub slots: &'a SlotSet,
-    /// Which keys are namespaces as of this point of the log, and the version of the topology that
-    /// said so.
+    /// The namespace rules at this point of the log.
     pub namespaces: &'a Namespaces,
     pub namespaces_version: u64,
-    /// Of the topology that the sender routed by.
+    /// The topology version by which the proxy routed the batch.
     pub asked_version: u64,
-    /// Slots that are announced for the sender.
+    /// The slots of which the sending proxy is announced as master.
     pub announced: Option<&'a SlotRanges>,
-    /// The sender routed by the very slots and namespaces that this group has: no key needs a check.
+    /// True if the proxy routed by exactly the group's slots and namespace rules, so that no key needs
+    /// checking.
     pub routed_right: bool,
-    /// Up to where collections stay small.
+    /// The size limits of the compact encodings of collections.
     pub limits: Limits,
-    /// Bytes that there is room for on the disk: without any, commands that may need more are refused.
+    /// The free disk space in bytes. At 0, commands that may need more space are refused.
     pub room: u64,
     pub raft: &'a Raft<StateMachine>,
-    /// What a replica has is synced to its disk.
+    /// True if replicas sync their logs to disk before they acknowledge.
     pub durable: bool,
-    /// Where the batch came from.
+    /// The stream that the batch arrived on.
     pub stream: &'a Arc<ReplyQueue>,
-    /// Somebody is told of changes by the beginnings of keys.
+    /// True if any client tracks keys by prefix (CLIENT TRACKING BCAST).
     pub broadcasts: bool,
-    /// What was read for clients that track.
+    /// The encoded keys that were read for tracking clients.
     pub reads: Option<Vec<u8>>,
-    /// Number of the command that is executed, if its client tracks.
+    /// The index in the batch of the current command, if its client uses tracking.
     pub reader: Option<usize>,
-    /// Who makes the changes and is not to be told of them.
+    /// The id of the client that sent the current command, if it is not to be notified of its own changes;
+    /// else 0.
     pub writer: u64,
-    /// How long a script may run.
+    /// The longest time that a script may run.
     pub script_limit: Duration,
-    /// Somebody wants to see what scripts call.
+    /// True if the commands that scripts call are to be reported to the proxy, for MONITOR.
     pub shows_calls: bool,
     pub stats: &'a GroupStats,
     pub group: u64,
     pub events: &'a Hub,
-    /// What scripts of this batch do beside.
+    /// The side effects of this batch's scripts: published messages, statistics and ACL denials.
     pub aside: Aside,
 }
 
 type Outcome = (Result<Reply, CommandError>, EntryId);
 
 impl<'a> Execution<'a> {
-    /// Executes a batch, or goes on behind so many of its commands.
+    /// Executes a batch, skipping the first `commands` commands, which are already answered.
     pub fn run(self, batch: &Batch, commands: u64) -> Executed {
         if let Err(refusal) = self.check(&batch.commands) {
             return Executed::Refused(refusal);
@@ -222,7 +228,7 @@ impl<'a> Execution<'a> {
         self.go_on(batch, Progress { replies, commands, seen: 0 }, None)
     }
 
-    /// The batch again, where it was suspended.
+    /// Resumes a suspended batch.
     pub fn resume(mut self, batch: &Batch, suspended: Suspended) -> Executed {
         let Suspended { progress, halt, aside, reads } = suspended;
         (self.aside, self.reads) = (aside, reads);
@@ -233,7 +239,7 @@ impl<'a> Execution<'a> {
         let mut scratch = Vec::new();
         let mut more = false;
         let (begun, begun_at) = (done.commands, Instant::now());
-        // Nobody takes what was read before.
+        // Fail reads if the proxy is not consuming the replies already queued for its stream.
         let is_crowded = batch.seq == 0 && self.stream.is_crowded();
         for command in wire::commands(&batch.commands).skip(done.commands as usize) {
             let Ok(command) = command else { break };
@@ -243,7 +249,8 @@ impl<'a> Execution<'a> {
                 break;
             }
             if is_over {
-                // What writes has one number: nothing comes between its commands.
+                // A write batch has one sequence number, so no other batch may run between its commands:
+                // suspend it.
                 let (aside, reads) = (self.aside, self.reads);
                 return Executed::Suspended(Box::new(Suspended { progress: done, halt: None, aside, reads }));
             }
@@ -277,12 +284,12 @@ impl<'a> Execution<'a> {
                 Err(error) if waits && self.may_wait(error, &command) => {
                     return Executed::Waits(heads(&command));
                 }
-                // It may have come before, on a connection that broke.
+                // The same command may still be blocked from an earlier attempt over a connection that broke.
                 _ if waits => self.clients.waiters.remove_session(batch.session),
                 _ => {}
             }
             match reply {
-                // It is sent again to wait.
+                // The command would block. The proxy will resend it as a blocking command.
                 Err(CommandError::WouldBlock(_)) if command.flags & wire::FLAG_TRY != 0 => {
                     self.pin(&command, &mut scratch);
                 }
@@ -297,8 +304,8 @@ impl<'a> Execution<'a> {
         Executed::Done { replies, seen, commands, reads: self.reads, aside: self.aside, more }
     }
 
-    /// How a command that could not be served is to be sent again: nothing, or zero and the arguments
-    /// that say from now on what they say now (XREAD from `$` on).
+    /// Writes the arguments with which a blocked XREAD must be resent: a zero byte, then the arguments with
+    /// `$` replaced by the current last ids. Writes nothing for other commands.
     fn pin(&mut self, command: &WireCommand<'_>, out: &mut Vec<u8>) {
         if command.id != Id::Xread as u16 {
             return;
@@ -313,7 +320,8 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// A batch runs as a whole or not at all, so what can be refused is refused before.
+    /// Checks that all keys of the batch belong to this group. A batch is refused as a whole, before any
+    /// command runs.
     fn check(&self, commands: &[u8]) -> Result<(), Refusal> {
         if self.routed_right {
             return Ok(());
@@ -341,7 +349,7 @@ impl<'a> Execution<'a> {
         spec.key_positions(&command.args).all(|at| self.slots.contains(topology::slot_of(command.args[at])))
     }
 
-    /// Whether the keys of the command count as used.
+    /// Sets whether the command updates the idle time of its keys (CLIENT NO-TOUCH).
     fn spare_uses(&mut self, command: &WireCommand<'_>) {
         let asked = command.flags & wire::FLAG_NO_TOUCH != 0;
         self.overlay.spares_uses = asked && command.id != Id::Touch as u16;
@@ -377,7 +385,8 @@ impl<'a> Execution<'a> {
         })
     }
 
-    /// There is not even room for its arguments. What it really writes is known when it has ended.
+    /// Returns true if the disk has no space even for the arguments of a write command. The size of its
+    /// actual writes is checked after it has run.
     fn lacks_room(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
         self.room < ROOM_AMPLE && spec.is_write() && spec.flags.has(flag::DENYOOM) && {
             let bytes = self.effects.len() + command.args.iter().map(|arg| arg.len()).sum::<usize>();
@@ -394,7 +403,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Those of one command; draws from the seed.
+    /// Returns the context for one command, with a fresh random seed.
     fn circumstances(&mut self, command: &WireCommand<'_>) -> Cx {
         *self.seed =
             self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -409,12 +418,13 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// What the command concerns if it is about a whole database, or calls others that are. (So it never waits.)
+    /// Returns the slots that the command covers if it, or a command that it calls, works on a whole
+    /// database. Such commands never block.
     fn scope(&self, command: &WireCommand<'_>) -> Scope<'a> {
         Scope::of(command.flags & FLAG_ANY_SLOTS != 0, self.announced, self.slots)
     }
 
-    /// One command of the table, as a whole or not at all.
+    /// Runs the handler of one command atomically: on failure its writes are rolled back.
     fn call(&mut self, spec: &Spec, command: &WireCommand<'_>) -> Outcome {
         if self.reader.is_some() {
             self.remember(spec, command);
@@ -428,13 +438,13 @@ impl<'a> Execution<'a> {
             None => Ok(Reply::error("ERR the command is not for storage nodes")),
         };
         match result {
-            // Who waits was noted when the command was tried.
+            // Discard the writes of a blocking retry: the first attempt has already recorded the consumer.
             Err(error) if spec.waits(command.flags) => (Err(error), view.discard()),
             result => view.conclude(result),
         }
     }
 
-    /// Whether a key is there, and the latest entry in flight that says so.
+    /// Returns whether a key exists, and the latest unsettled entry that the answer depends on.
     fn exists(&mut self, db: u8, key: &[u8]) -> (Result<bool, CommandError>, EntryId) {
         let mut view = View::new(self.state, self.overlay, self.effects, self.written, self.eid);
         let found = Reader::new(&mut view, db, self.time_ms).peek(key);
@@ -476,8 +486,8 @@ impl<'a> Execution<'a> {
         (Ok(Reply::Array(tokens)), 0)
     }
 
-    /// MULTI … EXEC: nothing comes between its commands, and all their effects are in one entry. What
-    /// one of them fails with is its reply; the others are executed all the same, as in Redis.
+    /// Executes MULTI … EXEC: no other command runs in between, and all effects go into one entry. As in
+    /// Redis, a command that fails gets an error reply and the other commands still run.
     fn transact(&mut self, command: &WireCommand<'_>) -> Step {
         let [watched, commands] = &*command.args else { return Step::Done((Err(CommandError::Syntax), 0)) };
         for watched in wire::watched(watched) {
@@ -504,7 +514,8 @@ impl<'a> Execution<'a> {
         if self.room < ROOM_AMPLE && any(Self::lacks_room) {
             return Step::Done((Err(CommandError::DiskFull), 0));
         }
-        // One that was sent alone is a part of what its proxy asks of all groups. Nobody adds parts to this one.
+        // Refuse whole-database commands that span several groups. Outside a transaction the proxy merges the
+        // replies of all groups, but inside one it cannot.
         for command in wire::commands(commands).filter_map(Result::ok) {
             let Some(spec) = commands::by_id(command.id).filter(|spec| spec.is_about_all_keys()) else {
                 continue;
@@ -516,8 +527,8 @@ impl<'a> Execution<'a> {
         self.go_through(commands, Passed::default(), None)
     }
 
-    /// The commands of a transaction that are left, the first of which may be a halted script. If they take
-    /// long, it halts between two of them.
+    /// Executes the remaining commands of a transaction, the first of which may be a paused script. Stops
+    /// between two commands when the time slice is over.
     fn go_through(
         &mut self,
         commands: &[u8],
@@ -551,18 +562,19 @@ impl<'a> Execution<'a> {
     }
 }
 
-/// Bytes of the longest entry that the disk has room for; 0: any number. It goes to the log, and later to RocksDB.
+/// Returns the size, in bytes, of the largest entry that fits on the disk, or 0 for no limit. An entry is
+/// written twice: to the log, and later to RocksDB.
 fn entry_bytes(room: u64) -> usize {
     if room < ROOM_AMPLE { (room / 2).max(SPARED_BYTES) as usize } else { 0 }
 }
 
-/// Whether the command waits until it can be served.
+/// Returns true if the command blocks until it can be served.
 fn waits(command: &WireCommand<'_>) -> bool {
     command.flags & FLAG_WAIT != 0
         && commands::by_id(command.id).is_some_and(|spec| spec.waits(command.flags))
 }
 
-/// The reply of a command that may not wait.
+/// Converts a command's result into its reply. A command that would block gets its null reply.
 fn reply_of(result: Result<Reply, CommandError>) -> Reply {
     match result {
         Ok(reply) => reply,
@@ -575,7 +587,7 @@ fn protocol(command: &WireCommand<'_>) -> Protocol {
     if command.flags & wire::FLAG_RESP3 != 0 { Protocol::Resp3 } else { Protocol::Resp2 }
 }
 
-/// Head records of a command's keys.
+/// Returns the storage keys of the head records of a command's keys.
 fn heads(command: &WireCommand<'_>) -> Vec<Bytes> {
     let Some(spec) = commands::by_id(command.id) else { return Vec::new() };
     spec.key_positions(&command.args).map(|at| key::head(command.db, command.args[at])).collect()

@@ -1,19 +1,20 @@
-//! What commands take of the node's memory, as the allocator counts it.
+//! Limits the memory that one command allocates, using the allocator's per-thread counters.
 //!
-//! A command gathers its answer before anybody can weigh it, and a collection may be larger than memory: reading
-//! one as a whole would end the node, and the next leader after it. So who holds too much reads and writes
-//! nothing more. Without jemalloc nothing is counted.
+//! A command builds its whole reply in memory, and a collection can be larger than memory. Reading such a
+//! collection would kill the node, and then the next leader. So the reads and writes of a command fail once
+//! it exceeds its quota. Without jemalloc there is no limit.
 
 use std::fs;
 
 use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp, deallocatedp};
 
-/// A command may take one part in so many of the node's memory: its answer is copied a few times on its way.
+/// The divisor of the node's memory that gives a command's default quota. A reply is copied a few times
+/// before it is sent.
 const PARTS: u64 = 4;
-/// Where nobody tells how much memory there is.
+/// The memory size, in bytes, that is assumed when the operating system does not report one.
 const MEMORY_BYTES: u64 = 8 << 30;
 
-/// What this thread has ever allocated, and what it has freed.
+/// The allocator's counters of all bytes that this thread has allocated and freed.
 #[derive(Clone, Copy)]
 struct Counters {
     allocated: ThreadLocal<u64>,
@@ -31,14 +32,14 @@ impl Counters {
     }
 }
 
-/// Memory that a command may take on this thread.
+/// The memory that one command may still allocate on this thread.
 pub struct Allowance {
     counters: Option<Counters>,
     ceiling: u64,
 }
 
 impl Allowance {
-    /// So many bytes from now on; 0: any number.
+    /// Creates a quota of `bytes` beyond the thread's current usage; 0 means no limit.
     pub fn new(bytes: u64) -> Self {
         let counters = COUNTERS.with(|counters| *counters).filter(|_| bytes > 0);
         let ceiling = counters.map_or(0, |counters| counters.held().wrapping_add(bytes));
@@ -50,12 +51,12 @@ impl Allowance {
     }
 }
 
-/// What a command may take where nobody said so.
+/// Returns the default memory quota of a command, in bytes.
 pub fn command_bytes() -> u64 {
     node_memory().unwrap_or(MEMORY_BYTES) / PARTS
 }
 
-/// The memory of the container, or of the machine if that is less.
+/// Returns the container's memory limit or the machine's memory, whichever is less, in bytes.
 fn node_memory() -> Option<u64> {
     let number = |path: &str| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     let containers = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"].map(number);

@@ -1,18 +1,19 @@
-//! When keys were used last, about: what OBJECT IDLETIME tells.
+//! Approximate last access times of keys, for OBJECT IDLETIME.
 //!
-//! A table of a fixed size, by the hash of the key. Keys that share a place make each other look
-//! younger, never older. A leader knows of its own time only, and of none before.
+//! The times are kept in a fixed-size table indexed by the key's hash. Keys that collide look more recently
+//! used than they are, never less. A leader knows only the accesses since it became leader.
 
 use std::hash::BuildHasher;
 
 use foldhash::fast::RandomState;
 
-/// Places: a quarter of a megabyte for each group that is led.
+/// The number of table cells, which take 256 KiB for each group that the node leads.
 const PLACES: usize = 1 << 16;
 
 #[derive(Default)]
 pub struct LastUses {
-    /// In whole seconds after `since_ms`; 0 where nothing was used. Made at the first use.
+    /// The last access time of each cell, in whole seconds after `since_ms`; 0 if it was never accessed.
+    /// Allocated at the first access.
     seconds: Box<[u32]>,
     since_ms: u64,
     hasher: RandomState,
@@ -27,7 +28,8 @@ impl LastUses {
         self.seconds[place] = second;
     }
 
-    /// How long ago the key was used, at most, in whole seconds.
+    /// Returns the milliseconds since the key was last accessed, in whole seconds. The true idle time can be
+    /// longer.
     pub fn idle_ms(&self, key: &[u8], now_ms: u64) -> u64 {
         let Some(&last) = self.seconds.get(self.place(key)) else { return 0 };
         1000 * u64::from(self.second(now_ms).saturating_sub(last))

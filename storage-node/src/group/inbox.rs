@@ -1,4 +1,4 @@
-//! Batches on their way to a group's evaluator, and replies on their way back to a stream.
+//! The queue of batches for a group's evaluator, and the queue of replies for a proxy's stream.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -18,28 +18,29 @@ use tokio::sync::Notify;
 
 use super::view::EntryId;
 
-/// Bytes of commands that may wait for one evaluator; more is refused as overload.
+/// The bytes of commands that may wait for one evaluator. Further batches are refused as overload.
 const INBOX_BYTES_MAX: usize = 256 << 20;
-/// Keys that changed and wait for one stream; past it, everything counts as changed.
+/// The bytes of invalidated keys that may be queued for one stream. Beyond that, all keys of their groups are
+/// invalidated at once.
 const CHANGES_BYTES_MAX: usize = 16 << 20;
-/// What one such key costs beside its bytes, about.
+/// The estimated memory, in bytes, that a queued invalidation takes in addition to its key.
 const CHANGE_OVERHEAD_BYTES: usize = 48;
 
-/// A message takes no further replies past this size, and longer ones are sent in pieces: whoever waits for
-/// little on the same stream does not wait for much.
+/// The size at which a message takes no more replies, and at which a long reply is cut into chunks, so that
+/// short replies on the same stream do not wait for long ones.
 const PIECE_BYTES: usize = 1 << 20;
-/// Batches that are answered in parts at the same time; a stream has far fewer.
+/// The most batches per stream that are tracked as partly answered. A stream normally has far fewer.
 const UNFINISHED_MAX: usize = 4096;
-/// Replies that wait for one stream; past it nothing more is read for it.
+/// The bytes of replies that may be queued for one stream before its read batches are refused.
 const REPLIES_BYTES_MAX: usize = 1 << 30;
 
-/// A batch and where its reply goes.
+/// A batch from a proxy, with the queue that its reply goes to.
 pub struct Incoming {
     pub batch: Batch,
     pub sink: Arc<ReplyQueue>,
-    /// Commands that were executed already; only reads are executed in parts.
+    /// The number of commands already executed. Only read batches are executed in parts.
     pub done: u64,
-    /// The entry that the answers of these wait for; 0: none.
+    /// The entry that the replies to the executed commands wait for; 0 if there is none.
     pub due: EntryId,
 }
 
@@ -48,7 +49,7 @@ impl Incoming {
         Self { batch, sink, done: 0, due: 0 }
     }
 
-    /// It is about a script that keeps others waiting.
+    /// Returns true if the batch kills or inspects a running script, and so must not wait behind that script.
     pub fn is_urgent(&self) -> bool {
         let id = wire::first_id(&self.batch.commands);
         id.is_some_and(|id| [Id::StopScript as u16, Id::LibraryStats as u16].contains(&id))
@@ -59,12 +60,13 @@ impl Incoming {
     }
 }
 
-/// A reply that says that nothing was executed, and why.
+/// Returns a reply that refuses a batch and gives the reason.
 pub fn refused(id: u64, refusal: Refusal, leader_hint: u64, topology_version: u64) -> BatchReply {
     BatchReply { id, refusal: refusal.into(), leader_hint, topology_version, ..BatchReply::default() }
 }
 
-/// The queue before an evaluator. The mutex is held for a push or a swap, never across an await.
+/// The queue of batches that wait for an evaluator. The mutex is held for a push or a swap, never across an
+/// await.
 #[derive(Default)]
 pub struct Inbox {
     queue: Mutex<Queue>,
@@ -74,16 +76,16 @@ pub struct Inbox {
 #[derive(Default)]
 struct Queue {
     batches: Vec<Incoming>,
-    /// Of their commands.
+    /// The total bytes of the queued batches' commands.
     bytes: usize,
-    /// So many of the first are known not to be urgent.
+    /// The number of batches at the front of the queue that are known not to be urgent.
     patient: usize,
-    /// Nobody will take anything any more.
+    /// True once the evaluator has ended.
     is_closed: bool,
 }
 
 impl Inbox {
-    /// Queues a batch, or refuses it when too much waits already, or nobody takes it.
+    /// Queues a batch, or refuses it if the queue is full or closed.
     pub fn push(&self, incoming: Incoming) {
         let mut queue = self.queue.lock();
         if queue.is_closed {
@@ -103,7 +105,7 @@ impl Inbox {
         }
     }
 
-    /// Resolves when something waits.
+    /// Waits until the queue contains a batch.
     pub async fn ready(&self) {
         while self.queue.lock().batches.is_empty() {
             self.ready.notified().await;
@@ -114,14 +116,14 @@ impl Inbox {
         std::mem::take(&mut *self.queue.lock()).batches
     }
 
-    /// The evaluator ends: what is left.
+    /// Closes the queue and returns the batches left in it.
     pub fn close(&self) -> Vec<Incoming> {
         let mut queue = self.queue.lock();
         queue.is_closed = true;
         std::mem::take(&mut queue.batches)
     }
 
-    /// Takes those batches out that are not to wait.
+    /// Removes and returns the batches that must not wait behind a running script.
     pub fn take_urgent(&self) -> Vec<Incoming> {
         let Queue { batches, bytes, patient, .. } = &mut *self.queue.lock();
         let urgent: Vec<_> = batches.extract_if(*patient.., |incoming| incoming.is_urgent()).collect();
@@ -130,45 +132,46 @@ impl Inbox {
         urgent
     }
 
-    /// Adds the streams of those who wait, each once.
+    /// Adds the stream of each queued batch to `sinks`, without duplicates.
     pub fn add_sinks(&self, sinks: &mut Vec<Arc<ReplyQueue>>) {
         self.queue.lock().batches.iter().for_each(|incoming| add_sink(sinks, &incoming.sink));
     }
 }
 
-/// Adds a stream unless it is there.
+/// Adds a stream to `sinks` unless it is already there.
 pub fn add_sink(sinks: &mut Vec<Arc<ReplyQueue>>, sink: &Arc<ReplyQueue>) {
     if !sinks.iter().any(|known| Arc::ptr_eq(known, sink)) {
         sinks.push(sink.clone());
     }
 }
 
-/// Something that changed, told behind the replies that waited when it did.
+/// An invalidation that is sent only after the replies that were queued before it.
 struct Told {
-    /// So many replies of `short` and of `long` leave before it, as `left` counts them.
+    /// The numbers of short and long replies that must have been sent before this invalidation.
     behind: [u64; 2],
     changed: Changed,
 }
 
-/// What waits for one stream.
+/// The replies and notifications queued for one stream.
 #[derive(Default)]
 struct Waiting {
     short: VecDeque<BatchReply>,
-    /// Pieces of long ones, and parts of those that are answered as they are executed: in order.
+    /// Chunks of long replies, and parts of batches that are answered incrementally, in order.
     long: VecDeque<BatchReply>,
-    /// Of both.
+    /// The total bytes of the short and long replies.
     bytes: usize,
-    /// How many have left `short` and `long`.
+    /// The numbers of short and long replies sent so far.
     left: [u64; 2],
-    /// Batches whose last part has not come yet.
+    /// The ids of batches whose last part has not been queued yet.
     unfinished: Vec<u64>,
-    /// Of what was read through the stream.
+    /// Invalidations of keys that were read through this stream.
     changes: VecDeque<Told>,
     changes_bytes: usize,
     running: Vec<RunningScript>,
 }
 
-/// Replies of all groups for one stream; whatever gathered since the last message becomes the next.
+/// The outgoing queue of one stream, shared by all groups. The replies queued since the last message form the
+/// next one.
 #[derive(Default)]
 pub struct ReplyQueue {
     waiting: Mutex<Waiting>,
@@ -193,18 +196,19 @@ impl ReplyQueue {
         self.waker.wake();
     }
 
-    /// So much waits that nothing more should be read for the stream.
+    /// Returns true if so many reply bytes are queued that reads for this stream should be refused.
     pub fn is_crowded(&self) -> bool {
         self.waiting.lock().bytes > REPLIES_BYTES_MAX
     }
 
-    /// Tells of a script that keeps others waiting.
+    /// Queues a notification that a long script is running, or has ended.
     pub fn tell(&self, running: RunningScript) {
         self.waiting.lock().running.push(running);
         self.waker.wake();
     }
 
-    /// A key that was read through the stream was changed by `writer`, who is not to be told (0: all are).
+    /// Queues the invalidation of a key that was read through this stream. The client `writer` changed the
+    /// key and is not notified; 0 excludes no client.
     pub fn tell_changed(&self, group: u64, key: Bytes, writer: u64) {
         if self.is_closed() {
             return;
@@ -231,7 +235,7 @@ impl ReplyQueue {
         self.waker.wake();
     }
 
-    /// Nothing that was read of `group` through the stream is remembered any more.
+    /// Queues the invalidation of all keys of `group` that were read through this stream.
     pub fn tell_everything(&self, group: u64) {
         if !self.is_closed() {
             self.waiting.lock().tell_everything(group);
@@ -239,7 +243,7 @@ impl ReplyQueue {
         }
     }
 
-    /// The stream has ended: nobody will read what is pushed.
+    /// Marks the stream as ended. Later replies are dropped.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
     }
@@ -263,7 +267,7 @@ impl ReplyQueue {
         waiting.changes.drain(..).map(|told| told.changed).collect()
     }
 
-    /// The next message of the stream.
+    /// Polls for the next message to send on the stream.
     pub fn poll_message(&self, cx: &mut Context<'_>) -> Poll<DataReply> {
         self.waker.register(cx.waker());
         let mut waiting = self.waiting.lock();
@@ -278,7 +282,8 @@ impl ReplyQueue {
 }
 
 impl Waiting {
-    /// Whether other replies to the same batch come before or behind this one.
+    /// Returns true if this reply is one of several parts of a batch's reply, and keeps track of the
+    /// unfinished batches.
     fn is_part(&mut self, reply: &BatchReply) -> bool {
         match self.unfinished.iter().position(|&id| id == reply.id) {
             Some(_) if reply.more => true,
@@ -288,7 +293,8 @@ impl Waiting {
             }
             None => {
                 if reply.more {
-                    // Of some the last part never comes: they were refused before the first one was due.
+                    // Bound the list, because the last part never arrives for a batch that was refused
+                    // midway.
                     self.unfinished.truncate(UNFINISHED_MAX - 1);
                     self.unfinished.insert(0, reply.id);
                 }
@@ -297,7 +303,7 @@ impl Waiting {
         }
     }
 
-    /// What goes with the next message: the short ones first, and a piece of a long one at least.
+    /// Takes the replies for the next message: short replies first, and then one chunk of a long reply.
     fn take_replies(&mut self) -> Vec<BatchReply> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while bytes < PIECE_BYTES
@@ -316,12 +322,13 @@ impl Waiting {
         taken
     }
 
-    /// Behind all replies that wait now.
+    /// Returns the numbers of short and long replies that will have been sent once the queues are empty.
     fn end(&self) -> [u64; 2] {
         [self.left[0] + self.short.len() as u64, self.left[1] + self.long.len() as u64]
     }
 
-    /// Whoever read something is told of its change behind the reply, and waits for none that came later.
+    /// Takes the invalidations whose preceding replies have all been sent. An invalidation never waits for a
+    /// reply queued after it.
     fn take_changes(&mut self) -> Vec<Changed> {
         let left = self.left;
         let is_due = |told: &mut Told| told.behind[0] <= left[0] && told.behind[1] <= left[1];
@@ -339,7 +346,7 @@ impl Waiting {
         self.changes.push_back(Told { behind, changed });
     }
 
-    /// Too many keys: their groups as a whole stand for them.
+    /// Replaces the queued invalidations of single keys by one invalidation of all keys for each group.
     fn give_up_keys(&mut self) {
         let mut groups = BTreeSet::new();
         self.changes.retain(|Told { changed, .. }| {
@@ -353,12 +360,13 @@ impl Waiting {
     }
 }
 
-/// Bytes that a key occupies while it waits to be told, about.
+/// Returns the estimated memory, in bytes, of a queued invalidation of `key`.
 fn change_weight(key: &[u8]) -> usize {
     key.len() + CHANGE_OVERHEAD_BYTES
 }
 
-/// Cuts a long reply where the replies of its commands end. What else it says goes with the first piece.
+/// Cuts a long batch reply into chunks at command boundaries. The first chunk carries the tracked reads and
+/// side effects.
 fn pieces(reply: BatchReply) -> Vec<BatchReply> {
     let BatchReply { id, replies: whole, reads, mut aside, more: more_behind, .. } = reply;
     let mut pieces = Vec::new();
@@ -430,7 +438,7 @@ mod tests {
             two_pieces();
             queue.tell_changed(1, Bytes::from(key), 0);
         }
-        // There is always something to send.
+        // Keep pushing replies, so that the queue is never empty.
         let told = (0..6).map(|_| {
             two_pieces();
             let changes = next(&queue).expect("a message").changes;
@@ -446,7 +454,7 @@ mod tests {
         let long = 3 * PIECE_BYTES;
         for sizes in [[long, 10, 10], [10, long, 10], [10, 10, long]] {
             let queue = ReplyQueue::default();
-            // More short ones than a message takes.
+            // Queue more short replies than fit into one message.
             (10..25).for_each(|id| queue.push(reply(id, &[PIECE_BYTES / 10])));
             for (at, size) in sizes.into_iter().enumerate() {
                 queue.push(BatchReply { more: at < 2, ..reply(1, &[size]) });

@@ -1,4 +1,4 @@
-//! The state machine as openraft drives it: apply, checkpoint, snapshot.
+//! The state machine that openraft drives: applying entries, flushing, checkpoints and snapshots.
 
 use std::{
     io,
@@ -26,17 +26,18 @@ use super::{
 };
 use crate::engine::{Engine, EngineError, Pages};
 
-/// A flush that RocksDB refused (the disk may be full) is tried again.
+/// The pause before a failed flush is retried. The disk may have been full.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Failures in a row after which the replica ends, to be started again.
+/// The number of consecutive failed writes to RocksDB after which the replica stops, so that the node
+/// restarts it.
 const FAILURES_MAX: u32 = 5;
 
-/// Where work that may block on the disk runs.
+/// The way in which work that may block on the disk is run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blocking {
-    /// On the runtime's blocking threads.
+    /// Runs the work on the runtime's blocking threads.
     Threads,
-    /// On the spot: the simulation is one thread.
+    /// Runs the work on the calling thread, for the single-threaded simulation.
     Inline,
 }
 
@@ -49,28 +50,31 @@ impl Blocking {
     }
 }
 
-/// Where the state stood when a snapshot was taken; there as long as its data.
+/// The metadata of a snapshot, set when its data is frozen. It lives as long as the snapshot's data.
 type Taken = OnceLock<SnapshotMeta>;
 
-/// What was announced of each snapshot, the oldest first.
+/// The snapshots handed to Raft, oldest first: the announced metadata of each, and a weak reference that
+/// shows whether it is still in use.
 type Sending = Vec<(SnapshotMeta, Weak<Taken>)>;
 
-/// See the module's description. Cheap to clone; clones are the same machine.
+/// The Raft state machine of one replica. Clones are cheap and refer to the same state machine.
 #[derive(Clone)]
 pub struct StateMachine {
     shared: Arc<Shared>,
     engine: Engine,
     blocking: Blocking,
-    /// One checkpoint at a time, and none while the database is replaced. Locked before `flushing`.
+    /// Serializes checkpoints, and excludes them while a snapshot replaces the database. Locked before
+    /// `flushing`.
     checkpointing: Arc<tokio::sync::Mutex<()>>,
-    /// One flush or snapshot at a time.
+    /// Serializes flushes and the creation of snapshots.
     flushing: Arc<tokio::sync::Mutex<()>>,
-    /// What survives a crash without the log: the log may be purged up to here.
+    /// The applied record of the state that survives a crash without the log. The log may be purged up to its
+    /// index.
     durable: Arc<Mutex<Applied>>,
-    /// Snapshots on their way to other replicas, which will need the log from there on.
+    /// The snapshots being sent to other replicas, which will need the log entries after them.
     sending: Arc<Mutex<Sending>>,
     stop: CancellationToken,
-    /// How often in a row RocksDB has taken nothing.
+    /// The number of consecutive failed writes to RocksDB.
     failures: Arc<AtomicU32>,
 }
 
@@ -86,7 +90,7 @@ impl StateMachine {
         Self { shared, engine, blocking, checkpointing, flushing, durable, sending, stop, failures }
     }
 
-    /// Makes the present state durable.
+    /// Writes the current state to RocksDB's files, so that it survives a crash without the log.
     pub async fn checkpoint(&self) -> io::Result<()> {
         let _one = self.checkpointing.lock().await;
         let flushing = self.flushing.lock().await;
@@ -96,15 +100,16 @@ impl StateMachine {
         }
         let applied = self.flush().await?;
         let db = self.shared.state.lock().db().clone();
-        // RocksDB may wait for compactions first, and what is applied meanwhile has to go somewhere.
+        // Allow flushes again, because RocksDB may wait for compactions and the entries applied meanwhile
+        // must not pile up in memory.
         drop(flushing);
         self.heed(self.blocking.run(move || db.flush()).await?)?;
         *self.durable.lock() = applied;
         Ok(())
     }
 
-    /// Notes whether RocksDB took what it was given. If it did not, another node is to lead before this replica ends;
-    /// where the disk is full, that is decided by who has room.
+    /// Counts consecutive failed writes to RocksDB. On a leader, a failure is also flagged so that leadership
+    /// moves before the replica stops. A full disk is not flagged, since leadership then moves by free space.
     fn heed(&self, outcome: Result<(), EngineError>) -> io::Result<()> {
         match &outcome {
             Ok(()) => self.failures.store(0, Relaxed),
@@ -118,18 +123,19 @@ impl StateMachine {
         outcome.map_err(io::Error::other)
     }
 
-    /// RocksDB has refused again and again, with room on the disk: after some errors it does so until it is
-    /// opened anew.
+    /// Returns true if writes to RocksDB keep failing although the disk has space. After some errors RocksDB
+    /// refuses all writes until it is reopened.
     pub fn is_stuck(&self) -> bool {
         self.failures.load(Relaxed) >= FAILURES_MAX && !self.shared.room.is_used_up()
     }
 
-    /// The last entry that a crash does not take from the state.
+    /// Returns the index of the last entry whose effects survive a crash without the log.
     pub fn durable_index(&self) -> u64 {
         self.durable.lock().index()
     }
 
-    /// Hands everything applied by now to RocksDB; where the state stood then. The caller holds `flushing`.
+    /// Writes all applied changes to RocksDB and returns the applied record that was written. The caller
+    /// holds `flushing`.
     async fn flush(&self) -> io::Result<Applied> {
         let failed_before = self.shared.state.lock().is_flushing();
         if failed_before {
@@ -146,8 +152,8 @@ impl StateMachine {
         Ok(job.applied.clone())
     }
 
-    /// Starts a flush when one is due. Waits, as long as the disk does not take it, only when too much has
-    /// gathered.
+    /// Starts a flush if the delta is large enough. Waits for the flush, retrying failures, only if the delta
+    /// has grown too large.
     async fn flush_if_due(&self) -> io::Result<()> {
         loop {
             let (due, backlogged) = {
@@ -175,37 +181,37 @@ impl StateMachine {
                 return Ok(());
             }
             if self.is_stuck() {
-                return Err(io::Error::other("the state cannot be stored"));
+                return Err(io::Error::other("RocksDB keeps refusing to write the state"));
             }
             drop(one);
             tokio::select! {
-                () = self.stop.cancelled() => return Err(io::Error::other("the replica stops")),
+                () = self.stop.cancelled() => return Err(io::Error::other("the flush was cancelled because the replica is stopping")),
                 () = tokio::time::sleep(RETRY_AFTER) => {}
             }
         }
     }
 
-    /// Whether a flush succeeded.
+    /// Logs the error of a failed flush. Returns true if the flush succeeded.
     fn report(&self, flushed: io::Result<Applied>) -> bool {
         if let Err(error) = &flushed {
-            tracing::error!(group = self.shared.group, %error, "flush failed");
+            tracing::error!(group = self.shared.group, %error, "cannot write the state to RocksDB; retrying");
         }
         flushed.is_ok()
     }
 
-    /// Sees to it that the numbers of keys are known by slot.
+    /// Recounts the keys per slot whenever they are unknown, and returns once they are known for good.
     pub async fn know_slots(self) {
         while !self.knows_slots() {
             if self.shared.desired.load().format > 0
                 && let Err(error) = self.count_slots().await
             {
-                tracing::warn!(group = self.shared.group, %error, "keys not counted by slot");
+                tracing::warn!(group = self.shared.group, %error, "cannot count the keys per slot; retrying");
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }
 
-    /// They are, and no entry will come that does not tell slots.
+    /// Returns true if the key counts per slot are known and all future entries will name their slots.
     fn knows_slots(&self) -> bool {
         let applied = &self.shared.state.lock().applied;
         applied.slots_counted && applied.format > 0
@@ -216,7 +222,7 @@ impl StateMachine {
             return Ok(());
         }
         let flushing = self.flushing.clone().lock_owned().await;
-        // Until the next flush, RocksDB has the state as of this entry.
+        // Until the next flush, RocksDB holds exactly the state as of this entry.
         let counted_at = self.flush().await?.index();
         let (db, stop) = (self.shared.state.lock().db().clone(), self.stop.clone());
         let count = move || {
@@ -244,7 +250,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// A frozen copy of everything applied by now.
+    /// Flushes the state and returns the pages of a frozen copy of the database.
     async fn freeze(self, taken: Arc<Taken>) -> io::Result<Pages> {
         let _one = self.flushing.lock().await;
         let applied = self.flush().await?;
@@ -255,10 +261,10 @@ impl StateMachine {
         Ok(pages)
     }
 
-    /// The pages of a copy that is made when the first is asked for.
+    /// Returns the stream of a snapshot's pages. The state is frozen when the first page is requested.
     fn pages(&self, taken: Arc<Taken>) -> impl Stream<Item = io::Result<Bytes>> + Send + use<> {
         let (machine, blocking) = (self.clone(), self.blocking);
-        // A task of its own: a flush is not to be left half-way when nobody wants the pages any more.
+        // Spawn a task, so that dropping the stream cannot cancel a flush halfway.
         let frozen = async move { tokio::spawn(machine.freeze(taken)).await.map_err(io::Error::other)? };
         let next = move |mut pages: Pages| async move {
             let next = move || pages.next_page().map(|page| page.map(|page| (page, pages)));
@@ -267,7 +273,8 @@ impl StateMachine {
         stream::once(frozen).map_ok(move |pages| stream::try_unfold(pages, next)).try_flatten()
     }
 
-    /// Up to where the log may be purged. A disk that is nearly full cannot wait for who needs a snapshot.
+    /// Returns the point up to which the log may be purged: the oldest snapshot being sent, or else the
+    /// durable state. On a full disk, the log is not kept for snapshots being sent.
     fn purgeable(&self) -> SnapshotMeta {
         let sending = self.sending.lock();
         let mut under_way = sending.iter().filter(|(_, data)| data.strong_count() > 0);
@@ -323,19 +330,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let db = self.blocking.run(move || builder.finish()).await??;
         let state = GroupState::open(db).map_err(io::Error::other)?;
         if state.applied.log_id != meta.last_log_id {
-            return Err(io::Error::other("snapshot holds another state than announced"));
+            return Err(io::Error::other("the snapshot's data does not match its announced log id"));
         }
         *self.durable.lock() = state.applied.clone();
         *self.shared.state.lock() = state;
         self.shared.applied.notify_one();
         if let Err(error) = self.blocking.run(move || old.discard()).await? {
-            tracing::warn!(group = self.shared.group, %error, "old generation not removed");
+            tracing::warn!(group = self.shared.group, %error, "cannot remove the database that a snapshot has replaced");
         }
         Ok(())
     }
 
-    /// Nothing is applied before this has answered, and it is asked again for each attempt to reach a replica
-    /// that is away. So the data is taken when a connection asks for it.
+    /// Returns a snapshot whose data is frozen only when a connection reads it. This method must be cheap: it
+    /// blocks applying, and Raft calls it on every attempt to reach an unreachable replica.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let meta = meta_of(&self.durable.lock());
         if meta.last_log_id.is_none() {
@@ -350,8 +357,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Answers what is durable already: the checkpoint was made before the snapshot was asked for. The
-/// data itself is taken when a follower needs it.
+/// Building a snapshot only reports the state that an earlier checkpoint has made durable. The data is frozen
+/// later, when a follower needs it.
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 

@@ -55,12 +55,12 @@ use crate::{events::Hub, faults::Faults, options::Reads};
 use inbox::Inbox;
 use memory::Share;
 
-/// The libraries of functions as meta has them, for all groups.
+/// The function libraries that meta has assigned to all groups.
 #[derive(Debug, Default)]
 pub struct Assigned {
-    /// 0: meta has not told.
+    /// The version of the libraries; 0 until meta has sent any.
     pub version: u64,
-    /// In the form in which groups store them.
+    /// The libraries, encoded as groups store them.
     pub encoded: bytes::Bytes,
 }
 
@@ -70,27 +70,28 @@ impl Assigned {
     }
 }
 
-/// What meta assigned to the group, as far as this node knows.
+/// The configuration that meta wants the group to have, as this node last received it.
 #[derive(Debug, Default)]
 pub struct Desired {
     pub version: u64,
-    /// The format that the cluster writes.
+    /// The format number in which the cluster writes logs and state.
     pub format: u32,
     pub slots: SlotSet,
-    /// Its replicas, in the order in which meta has them; empty: not all of their nodes are known.
+    /// The group's replicas, in meta's order. Empty if the node of any replica is unknown.
     pub members: Vec<(NodeId, Member)>,
-    /// Replicas that it is to have once there are enough nodes.
+    /// The number of replicas that the group should have once there are enough nodes.
     pub replication: usize,
-    /// Replicas that meta lists beside these, and without which the group went on: they do not come back.
+    /// Further replicas that meta still lists, but that `miraft recover` has excluded from the group for
+    /// good.
     pub cut_off: Vec<NodeId>,
     pub libraries: Arc<Assigned>,
-    /// Which keyspace events are announced.
+    /// The classes of keyspace events to publish.
     pub notifications: Classes,
     pub namespaces: Namespaces,
 }
 
 impl Desired {
-    /// The replicas that are to vote, where these do now.
+    /// Returns the replicas that should be voters, given the current voters.
     fn voters(&self, voting: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let replicas: Vec<ReplicaId> = self.members.iter().map(|(id, _)| ReplicaId(*id)).collect();
         let voting = voting.iter().copied().map(ReplicaId).collect();
@@ -98,7 +99,7 @@ impl Desired {
         voters.into_iter().map(|id| id.0).collect()
     }
 
-    /// Whether the members of the group are as they should be, as far as is known.
+    /// Returns true if the Raft membership matches the desired one, or if the desired one is not known yet.
     fn is_settled(&self, members: &Membership) -> bool {
         let [voting] = &members.get_joint_config()[..] else { return self.members.is_empty() };
         let wanted: BTreeSet<NodeId> = self.members.iter().map(|(id, _)| *id).collect();
@@ -112,64 +113,66 @@ pub struct GroupStats {
     pub expired_keys: AtomicU64,
 }
 
-/// What the parts of one replica share.
+/// The state, settings and handles that the tasks of one replica share.
 pub struct Shared {
     pub group: u64,
     pub replica: u64,
-    /// Held for the evaluation or application of a batch, never across an await. One thread uses it
-    /// in practice; the lock exists because Raft's tasks must be Send.
+    /// The replicated state. The lock is held while a batch is evaluated or an entry is applied, never across
+    /// an await. In practice one thread uses it; the lock exists because Raft's tasks must be `Send`.
     pub state: Mutex<GroupState>,
-    /// Memory for changes that RocksDB does not have yet.
+    /// This group's share of the memory for changes that are not in RocksDB yet.
     pub delta_share: Share,
-    /// Signalled after each application.
+    /// Notified whenever log entries have been applied to the state.
     pub applied: Notify,
     pub inbox: Inbox,
     pub desired: ArcSwap<Desired>,
-    /// Signalled after each change of `desired`.
+    /// Notified whenever `desired` changes.
     pub assigned: Notify,
-    /// What a leader found in the way of rules for namespaces. Held for moments.
+    /// The result of the leader's last search for keys that conflict with a changing namespace rule.
     pub namespaces: Mutex<namespace::Found>,
-    /// Signalled when `namespaces` or the version of the libraries has news for meta.
+    /// Notified when the replica has something new to report to meta.
     pub report: Arc<Notify>,
     pub clock: Arc<dyn Clock>,
-    /// What other nodes say of their clocks and disks.
+    /// The clock and disk status that other nodes have reported.
     pub vitals: Vitals,
     pub entropy: Arc<dyn Entropy>,
     pub reads: Reads,
-    /// The log is synced before an entry counts as written.
+    /// True if an entry counts as written only after the log is synced to disk.
     pub durable: bool,
-    /// How long after a quorum's acknowledgement reads are answered without asking again.
+    /// The time after a quorum's acknowledgement during which the leader answers reads without asking the
+    /// quorum again.
     pub lease: Duration,
     pub session_idle: Duration,
-    /// How long a script may run.
+    /// The longest time that a script may run.
     pub script_limit: Duration,
-    /// Memory that a command may take.
+    /// The most memory, in bytes, that one command may allocate.
     pub command_bytes: u64,
-    /// On the node's disk.
+    /// The free space on the node's disk.
     pub room: Arc<Room>,
     pub faults: Faults,
     pub stats: GroupStats,
-    /// Where publishers and subscribers of the node meet.
+    /// The node's Pub/Sub hub, which delivers published messages to subscribers.
     pub events: Arc<Hub>,
-    /// When the groups that the node leads propose.
+    /// Decides when the groups that this node leads may propose their next entries.
     pub pacer: Arc<Pacer>,
     serving: AtomicBool,
-    /// Raft has stopped for good.
+    /// True once the evaluator has ended without being asked to stop, for example because Raft failed.
     failed: AtomicBool,
-    /// The last term in which this replica asked another to lead: it has no lease in that any more.
+    /// The last term in which this replica handed leadership to another one. It holds no read lease in that
+    /// term.
     left_term: AtomicU64,
 }
 
-/// The index up to which a stored state is applied, and what else its record says but for the membership:
-/// an entry without effects changes nothing of it.
+/// Returns the applied index that RocksDB holds, and the rest of the applied record as JSON. The JSON omits
+/// log id and membership, so an entry without effects does not change it.
 pub fn applied_record(db: &crate::engine::GroupDb) -> Result<(u64, Vec<u8>), state::StateError> {
     let stored = state::stored_applied(db)?;
     let index = stored.index();
     let rest = state::Applied { log_id: None, membership: Default::default(), ..stored };
-    Ok((index, serde_json::to_vec(&rest).expect("the record has a form in JSON")))
+    Ok((index, serde_json::to_vec(&rest).expect("the applied record serializes to JSON")))
 }
 
-/// Whether a stored key is that of the record of what is applied.
+/// Returns true if `key` is the RocksDB key of the applied record.
 pub fn is_applied_record(key: &[u8]) -> bool {
     key == state::APPLIED_KEY
 }
@@ -193,13 +196,14 @@ impl Shared {
         }
     }
 
-    /// Whether nobody but `leader`, which is this replica, leads at this moment.
+    /// Returns true if this replica, elected as `leader`, holds a lease, so that no other replica can be
+    /// leader now.
     fn holds_lease(&self, raft: &Raft<StateMachine>, leader: &CommittedLeaderId) -> bool {
         let has_left = self.left_term.load(Ordering::Relaxed) == leader.term;
         !has_left && raft_rocks::holds_lease(raft, leader, self.lease)
     }
 
-    /// This replica leads and answers.
+    /// Returns true if this replica is the leader and accepts batches.
     pub fn is_serving(&self) -> bool {
         self.serving.load(Ordering::Relaxed)
     }

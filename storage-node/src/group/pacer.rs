@@ -1,12 +1,12 @@
-//! When the groups of a node propose: together, and once those who were just answered had time to ask
-//! for more.
+//! The adaptive commit delay: the groups of a node propose together, after the clients that were just
+//! answered have had time to send their next commands.
 //!
-//! A round (an entry for each group, the syncs and messages of its replicas) costs about the same
-//! whether it carries ten commands or fifty. Clients that send when they have their reply fall into two
-//! halves, one in flight while the other gathers, and each round carries one of them. So after answers
-//! the node waits until nearly as many commands have come as were answered, as long as there are no more than
-//! about a round's time between them. Where clients do not come back like that, or come by a pace of their own
-//! whether they are answered or not, it gives up waiting, for longer each time.
+//! A round (one entry per group, with the syncs and messages of its replicas) costs about the same for ten
+//! commands as for fifty. Without a delay, clients that send after each reply split into two halves that take
+//! turns, and each round carries only one half. So after replying, the node waits until nearly as many
+//! commands have arrived as it answered, or until none has arrived for about one round. If clients do not
+//! return like that, or send at their own rate regardless of replies, the node stops waiting for an
+//! exponentially growing number of rounds.
 
 use std::{pin::Pin, time::Duration};
 
@@ -16,54 +16,59 @@ use tokio::{
     time::{Instant, Sleep},
 };
 
-/// Of sixteen commands that were answered, how many must come back: nearly all,
+/// The share of the answered commands, in sixteenths, that must return before the delay ends.
 const NEARLY_ALL: u64 = 15;
-/// or three quarters where the others stay away. Where these do as well, nobody is waited for.
+/// The lower share, in sixteenths, that is awaited when some clients do not return. If fewer still return,
+/// the delay is switched off.
 const MOST: u64 = 12;
-/// One and a half rounds are waited for the next command, up to this; where a single round takes longer, one round.
+/// The cap on waiting one and a half round times for the next command. If one round takes longer than this,
+/// the wait is one round time.
 const LONG_WAIT: Duration = Duration::from_micros(1500);
-/// The longest wait for all of them.
+/// The longest total delay of a proposal.
 const WAIT_MAX: Duration = Duration::from_millis(5);
-/// Weight of the last round in the average: one in so many.
+/// The smoothing of the average round time: the latest round has a weight of one over this number.
 const AVERAGE_OVER: u32 = 8;
-/// After waiting in vain less is asked of the next rounds: of 1, 3, 7, … up to so many.
+/// The most rounds for which the awaited share stays lowered after a useless delay. The back-off grows as 1,
+/// 3, 7 and so on.
 const EASY_MAX: u32 = 63;
 
-/// Shared by the groups that a node leads.
+/// Decides when the groups that a node leads may propose. All of them share one instance.
 pub struct Pacer {
     state: Mutex<State>,
     opened: Notify,
 }
 
 struct State {
-    /// Commands answered since groups could last propose; 0: they can.
+    /// The number of commands answered since the last delay ended; 0 means that groups may propose.
     answered: u64,
-    /// The first of them.
+    /// The time of the first reply of the current delay.
     began_at: Instant,
-    /// The last of them.
+    /// The time of the last reply of the current delay.
     answered_at: Instant,
-    /// Commands that came since the first of them.
+    /// The number of commands that have arrived during the current delay.
     arrived: u64,
-    /// The last of those.
+    /// The time at which the last command arrived during the current delay.
     arrived_at: Instant,
-    /// Commands that came before, since groups last proposed.
+    /// The number of commands that arrived between the end of the last delay and the start of the current
+    /// one.
     early: u64,
-    /// The last wait was not in vain: if clients come because they are answered, few of them come early now.
+    /// True if the last delay was useful. Clients that send only after a reply then cause few early arrivals.
     gathered: bool,
-    /// How long a round takes, on average.
+    /// The moving average of the time that a round takes.
     round: Duration,
-    /// When the first answers of the last round left. An entry that was proposed before is of that round.
+    /// The time of the first reply of the last round. Entries proposed before that time belong to the same
+    /// round.
     round_at: Instant,
-    /// Of sixteen answered commands, how many must come back in this round.
+    /// The share of the answered commands, in sixteenths, that must return in this round.
     asked: u64,
-    /// Rounds of which no more than that is asked.
+    /// The number of remaining rounds for which the awaited share stays lowered.
     easy: u32,
-    /// What `easy` was set to last.
+    /// The length of the last back-off, in rounds.
     penalty: u32,
 }
 
 impl State {
-    /// Nobody comes any more.
+    /// Returns the time at which the delay ends if no further command arrives.
     fn quiet_at(&self) -> Instant {
         let pause = (self.round * 3 / 2).min(self.round.clamp(LONG_WAIT, WAIT_MAX));
         self.answered_at.max(self.arrived_at) + pause
@@ -85,14 +90,15 @@ impl State {
         }
     }
 
-    /// Commands come about as densely as they did when nobody had been answered.
+    /// Returns true if commands arrive about as fast as before the replies were sent, which shows that
+    /// clients do not wait for replies.
     fn have_own_pace(&self, now: Instant) -> bool {
         let waited = now.saturating_duration_since(self.began_at);
         let before = u128::from(self.early) * waited.as_micros();
         self.gathered && u128::from(self.arrived) * self.round.as_micros() < 2 * before
     }
 
-    /// The wait is over; what it tells about the next ones.
+    /// Ends the delay, and backs off if it was useless.
     fn open(&mut self, now: Instant) {
         let were_many = self.have_come(self.asked);
         if self.have_own_pace(now) {
@@ -135,7 +141,7 @@ impl Pacer {
         Self { state: Mutex::new(state), opened: Notify::new() }
     }
 
-    /// An entry with so many commands was proposed at `since`, and they have their answers.
+    /// Records that the `commands` commands of an entry proposed at `since` have been answered.
     pub fn answered(&self, commands: u64, since: Instant, now: Instant) {
         let mut state = self.state.lock();
         state.round = (state.round * (AVERAGE_OVER - 1) + (now - since)) / AVERAGE_OVER;
@@ -154,7 +160,7 @@ impl Pacer {
         }
     }
 
-    /// So many commands were gathered for the next entry of a group.
+    /// Records that `commands` commands were added to a group's pending entry.
     pub fn arrived(&self, commands: u64, now: Instant) {
         let mut state = self.state.lock();
         if state.answered == 0 {
@@ -170,7 +176,7 @@ impl Pacer {
         }
     }
 
-    /// Groups may propose now.
+    /// Returns true if groups may propose now.
     pub fn is_open(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         if state.answered == 0 {
@@ -185,7 +191,8 @@ impl Pacer {
         true
     }
 
-    /// Resolves when groups may propose, or a moment later. `timer` is the caller's, for this alone.
+    /// Waits until groups may propose, or slightly longer. The caller provides `timer` and uses it for
+    /// nothing else.
     pub async fn opened(&self, mut timer: Pin<&mut Sleep>) {
         let deadline = self.state.lock().deadline();
         if timer.deadline() != deadline {

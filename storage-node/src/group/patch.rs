@@ -1,37 +1,37 @@
-//! A long value as a change of the one before it: what is edited a little is not sent and logged as a whole.
+//! Patches of long values, so that a small edit does not replicate and log the whole value.
 
 use bytes::{Bytes, BytesMut};
 
-/// Compared at a time.
+/// The number of bytes that are compared at a time when searching for the first difference.
 const CHUNK: usize = 64;
 
-/// Bytes in the middle of a value are replaced.
+/// A change that replaces the bytes in the middle of a value and keeps its beginning and end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Patch<'a> {
-    /// Length of the value before.
+    /// The length of the value before the patch.
     pub before: usize,
-    /// So many bytes at its beginning stay.
+    /// The number of bytes kept at the beginning of the value.
     pub head: usize,
-    /// And so many at its end.
+    /// The number of bytes kept at the end of the value.
     pub tail: usize,
     pub middle: &'a [u8],
 }
 
 impl<'a> Patch<'a> {
-    /// The least that makes one value of another.
+    /// Returns the smallest patch that turns `old` into `new`.
     pub fn between(old: &[u8], new: &'a [u8]) -> Self {
         let head = common_head(old, new);
         let tail = common_tail(&old[head..], &new[head..]);
         Self { before: old.len(), head, tail, middle: &new[head..new.len() - tail] }
     }
 
-    /// Length of the value afterwards; `None`: there is no value that this can change.
+    /// Returns the length of the patched value, or `None` if the patch's own lengths are inconsistent.
     pub fn after(&self) -> Option<usize> {
         let kept = self.head.checked_add(self.tail).filter(|&kept| kept <= self.before)?;
         kept.checked_add(self.middle.len())
     }
 
-    /// Changes a value of the right length, in its place if nobody else holds it.
+    /// Applies the patch to a value of length `before`, in place if the buffer is not shared.
     pub fn apply(&self, value: Bytes) -> Bytes {
         let mut value = value.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
         let (old_tail, new_tail) = (self.before - self.tail, self.head + self.middle.len());

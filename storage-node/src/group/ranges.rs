@@ -1,8 +1,9 @@
-//! Ranges of RocksDB that are walked again and again, in memory: making an iterator and placing it
-//! costs more than all else that such a walk does.
+//! An in-memory cache of RocksDB key ranges that are scanned often. Creating and seeking an iterator costs
+//! more than the rest of a short scan.
 //!
-//! Invariant: what is kept of a range is what RocksDB holds of it. RocksDB changes when a layer is
-//! handed to it; all is forgotten then ([`Ranges::clear`]). Layers lie on top, as they do on RocksDB.
+//! Invariant: a cached range equals RocksDB's contents of that range. RocksDB changes only when a layer is
+//! flushed, which clears the cache ([`Ranges::clear`]). The in-memory layers apply on top of the cache as
+//! they do on RocksDB.
 
 use std::{
     collections::{BTreeMap, btree_map},
@@ -16,26 +17,26 @@ use parking_lot::Mutex;
 use super::{memory::Key, state::Direction};
 use crate::engine::{EngineError, GroupDb, StoredPairs};
 
-/// A range is kept when it is walked so often between two changes of RocksDB.
+/// The number of scans between two flushes after which a range is cached.
 const WALKS_MIN: u32 = 8;
-/// Of one range; a larger one is not kept.
+/// The largest range, in bytes, that is cached.
 const RANGE_BYTES_MAX: usize = 4 << 20;
-/// Of all ranges of a group.
+/// The most bytes that all cached ranges of a group take.
 const BYTES_MAX: usize = 16 << 20;
-/// Ranges whose walks are counted.
+/// The most ranges whose scans are counted.
 const RANGES_MAX: usize = 4096;
-/// What a pair takes besides its bytes, about.
+/// The estimated memory, in bytes, that a cached pair takes in addition to its key and value.
 const PAIR_BYTES: usize = 96;
 
 type Pairs = BTreeMap<Key, Bytes>;
 
-/// See the module's description.
+/// The cache of a group's frequently scanned RocksDB ranges.
 #[derive(Default)]
 pub struct Ranges(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// By their beginnings. They do not overlap.
+    /// The counted and cached ranges by their start keys. They do not overlap.
     ranges: BTreeMap<Key, Range>,
     bytes: usize,
 }
@@ -47,7 +48,8 @@ struct Range {
 }
 
 impl Ranges {
-    /// A walk within `from <= key < to` is about to come, one of many.
+    /// Counts a scan of `from <= key < to`, and loads the range into the cache once it was scanned often
+    /// enough.
     pub fn note(&self, db: &GroupDb, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
         let mut state = self.0.lock();
         let has_room = state.bytes + RANGE_BYTES_MAX <= BYTES_MAX;
@@ -69,7 +71,7 @@ impl Ranges {
         Ok(())
     }
 
-    /// What is kept of a range that `from..to` is part of.
+    /// Returns the cached pairs of a range that contains `from..to`, if there is one.
     pub fn covering(&self, from: &[u8], to: &[u8]) -> Option<Arc<Pairs>> {
         let state = self.0.lock();
         let (_, range) =
@@ -82,7 +84,8 @@ impl Ranges {
     }
 }
 
-/// The pairs of a range and what they take; `None`: it is too large.
+/// Reads a range from RocksDB. Returns its pairs and their size in bytes, or `None` if it is too large to
+/// cache.
 fn load(db: &GroupDb, from: &[u8], to: &[u8]) -> Result<Option<(Pairs, usize)>, EngineError> {
     let (mut pairs, mut bytes) = (Pairs::new(), 0);
     let mut stored = db.range(from, to);
@@ -98,7 +101,7 @@ fn load(db: &GroupDb, from: &[u8], to: &[u8]) -> Result<Option<(Pairs, usize)>, 
     Ok(Some((pairs, bytes)))
 }
 
-/// A walk over what RocksDB holds of a range.
+/// A cursor over RocksDB's contents of a range, read from RocksDB or from the cache.
 pub enum Stored<'a> {
     Disk(StoredPairs<'a>, Direction),
     Memory {
@@ -109,7 +112,8 @@ pub enum Stored<'a> {
 }
 
 impl<'a> Stored<'a> {
-    /// `kept`: of a range that `from..to` is part of.
+    /// Opens a cursor over `from..to`. It reads from `kept`, the cached pairs of an enclosing range, if
+    /// given.
     pub fn walk(
         db: &'a GroupDb,
         kept: Option<&'a Pairs>,

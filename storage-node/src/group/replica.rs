@@ -1,4 +1,4 @@
-//! One replica from opening to closing.
+//! The life cycle of one replica: starting it, querying its status and stopping it.
 
 mod checkpoints;
 mod cut_off;
@@ -37,27 +37,28 @@ use crate::{
 use checkpoints::Checkpoints;
 pub use cut_off::CutOff;
 
-/// Entries that a replica may lack and still count as up to date.
+/// The number of entries that a replica may lag behind and still count as up to date.
 const LAG_MAX: u64 = 1000;
-/// A hand-over takes a round trip; without one the group waits for an election.
+/// The time to wait for a leadership transfer, which normally takes one round trip. If it fails, the group
+/// has to wait for an election.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
-/// A follower that has heard nothing of its leader for so long is cut off.
+/// The time without a message from the leader after which a follower counts as disconnected.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// What all replicas of a node share.
+/// The settings and services that all replicas of a node share.
 #[derive(Clone)]
 pub struct ReplicaConfig {
     pub options: Options,
     pub env: Env,
     pub engine: Engine,
-    /// Memory for changes that RocksDB does not have yet.
+    /// The node's memory budget for changes that are not in RocksDB yet.
     pub delta: Arc<Budget>,
     pub log: LogStore,
     pub peers: Peers,
     pub registry: Registry,
     pub blocking: Blocking,
     pub room: Arc<Room>,
-    /// Signalled when a replica has something to tell meta.
+    /// Notified when a replica has something new to report to meta.
     pub report: Arc<Notify>,
     pub events: Arc<Hub>,
     pub pacer: Arc<Pacer>,
@@ -72,7 +73,7 @@ pub struct Replica {
     log: LogStore,
     registry: Registry,
     stop: CancellationToken,
-    /// One membership change at a time.
+    /// Serializes membership changes.
     changing: Arc<tokio::sync::Mutex<()>>,
     cut_off: CutOff,
 }
@@ -152,12 +153,13 @@ impl Replica {
         self.shared.assigned.notify_one();
     }
 
-    /// Leads and answers.
+    /// Returns true if this replica is the leader and accepts batches.
     pub fn is_serving(&self) -> bool {
         self.shared.is_serving()
     }
 
-    /// Leads, and as far as clocks can be trusted nobody else does yet.
+    /// Returns true if this replica is serving and, as far as clocks can be trusted, no other replica has
+    /// become leader.
     pub fn leads_alone(&self) -> bool {
         let holds_lease = || {
             let leader = raft_rocks::leads_as(&self.raft);
@@ -166,7 +168,8 @@ impl Replica {
         self.is_serving() && (self.shared.reads == Reads::Quorum || holds_lease())
     }
 
-    /// Whether it has what its group has: it leads, or hears its leader and has all but the last entries.
+    /// Returns true if this replica is the leader, or is in contact with the leader and lags by only a few
+    /// entries.
     pub async fn is_up_to_date(&self) -> bool {
         if self.is_serving() {
             return self.leads_alone();
@@ -177,28 +180,28 @@ impl Replica {
         lacks <= LAG_MAX && raft_rocks::follows(&self.raft, LEADER_SILENCE_MAX).await.unwrap_or(false)
     }
 
-    /// The store that leads, where known; else 0.
+    /// Returns the store id of the group's leader, or 0 if it is unknown.
     pub fn leader_hint(&self) -> u64 {
         self.shared.leader_hint(&self.raft)
     }
 
-    /// Whether the group serves the slot, by its own log.
+    /// Returns true if the group serves the slot according to its applied log.
     pub fn owns(&self, slot: topology::Slot) -> bool {
         self.shared.state.lock().applied.slots.contains(slot)
     }
 
-    /// Its Raft has stopped for good.
+    /// Returns true if the replica has ended without being stopped, for example because Raft failed.
     pub fn has_failed(&self) -> bool {
         self.shared.failed.load(Ordering::Relaxed)
     }
 
-    /// Without whom `miraft recover` made this replica go on.
+    /// Returns the record of the former members that `miraft recover` has excluded from this replica's group.
     pub fn cut_off(&self) -> &CutOff {
         &self.cut_off
     }
 
-    /// Whether it votes in a membership that is not changing: a majority of it counts, whatever happens to replicas
-    /// outside.
+    /// Returns true if this replica is a voter in a membership that is not changing, so that a majority of
+    /// that membership is decisive.
     pub fn votes(&self) -> bool {
         let metrics = raft_rocks::metrics(&self.raft);
         let members = metrics.membership_config.membership();
@@ -208,7 +211,7 @@ impl Replica {
         !is_joint && is_settled && members.voter_ids().any(|id| id == self.id())
     }
 
-    /// Bytes of log that the group still needs.
+    /// Returns the bytes of the log that the group still needs.
     pub fn log_bytes(&self) -> u64 {
         self.log.group_bytes(self.shared.group)
     }
@@ -221,17 +224,17 @@ impl Replica {
         &self.raft
     }
 
-    /// Forms the group, unless this replica has a history already.
+    /// Initializes the Raft group with these members, unless this replica is already initialized.
     pub async fn initialize(&self, members: BTreeMap<u64, Member>) -> anyhow::Result<()> {
         if self.raft.is_initialized().await? {
             return Ok(());
         }
-        tracing::info!(group = self.shared.group, members = members.len(), "forms the group");
+        tracing::info!(group = self.shared.group, members = members.len(), "initializing the Raft group");
         self.raft.initialize(members).await?;
         Ok(())
     }
 
-    /// Stops Raft and the evaluator; makes the state durable when `checkpoint`.
+    /// Stops Raft and the evaluator. If `checkpoint` is true, also makes the state durable.
     pub async fn stop(&self, checkpoint: bool) -> io::Result<()> {
         self.stop.cancel();
         self.registry.remove(self.shared.group);

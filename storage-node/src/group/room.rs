@@ -1,8 +1,9 @@
-//! Room on the disk of a storage node, for all of its groups.
+//! The free disk space of a storage node, shared by all its groups.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Bytes that may still be written to the disk; 0: what takes more room is refused.
+/// The number of bytes that may still be written to the disk. At 0, commands that need more space are
+/// refused.
 pub struct Room(AtomicU64);
 
 impl Default for Room {
@@ -12,7 +13,7 @@ impl Default for Room {
 }
 
 impl Room {
-    /// Answers whether that is the first room after there was none, or the other way round.
+    /// Sets the free bytes. Returns true if the disk has just become full, or has just stopped being full.
     pub fn set(&self, bytes: u64) -> bool {
         (self.0.swap(bytes, Relaxed) == 0) != (bytes == 0)
     }

@@ -1,25 +1,27 @@
-//! Which slots a command about a whole database concerns.
+//! The slots that a whole-database command such as DBSIZE or FLUSHALL covers.
 //!
-//! The proxies of the cluster listener share the slots among them, whichever groups have the keys. Each batch of theirs
-//! names those of its proxy, so that one master's FLUSHALL spares the keys of the others, and their DBSIZEs add up.
+//! On the cluster listener each proxy is announced as master of some slots, whichever groups store them.
+//! Every batch names its proxy's slots, so that FLUSHALL on one master spares the keys of the others, and the
+//! masters' DBSIZE replies add up.
 
 use commands::Reach;
 use proto::v1::SlotRanges;
 use topology::SlotSet;
 
-/// See the module's description.
+/// The slots that a whole-database command covers, together with the slots that the group has.
 #[derive(Debug, Clone, Copy)]
 pub enum Scope<'a> {
-    /// All that the group has: the proxy is of format 0.
+    /// The command covers all keys of the group. Used for proxies of format 0, which do not send their slots.
     Group,
-    /// All slots. The group has these.
+    /// The command covers all slots of the cluster. The field holds the group's slots.
     Everything(&'a SlotSet),
-    /// Those that are announced for the proxy. The group has these.
+    /// The command covers the slots announced for the proxy (first field). The second field holds the group's
+    /// slots.
     Announced(&'a SlotRanges, &'a SlotSet),
 }
 
 impl<'a> Scope<'a> {
-    /// Of a command that came through the plain listener, or through that of a cluster.
+    /// Returns the scope of a command from the plain listener (`is_plain`) or from the cluster listener.
     pub fn of(is_plain: bool, announced: Option<&'a SlotRanges>, here: &'a SlotSet) -> Self {
         match announced {
             _ if is_plain => Self::Everything(here),
@@ -28,7 +30,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// The slots; all of them if that comes to the same in this group.
+    /// Returns the covered slots, or the set of all slots if they include every slot of this group.
     pub fn slots(&self) -> SlotSet {
         match self {
             Self::Group | Self::Everything(_) => SlotSet::all(),
@@ -39,7 +41,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Whether the group has all of them. Where it does not, what it answers is only a part.
+    /// Returns true if this group has all covered slots. Otherwise its reply is only a part of the result.
     pub fn is_here(&self) -> bool {
         match self {
             Self::Group => true,
@@ -55,7 +57,7 @@ fn decode(announced: &SlotRanges) -> SlotSet {
     SlotSet::from_ranges(ranges)
 }
 
-/// What a command may use besides the keys that it names.
+/// Returns which keys a command may access besides those that it names, as SORT does with BY and GET.
 pub fn reach(is_plain: bool, here: &SlotSet) -> Reach {
     match is_plain {
         false => Reach::Slot,

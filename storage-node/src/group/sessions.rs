@@ -1,7 +1,7 @@
-//! The table that makes retries harmless: for each proxy session, the last batch that took effect
-//! and the replies that its proxy has not acknowledged yet.
+//! The session table, which makes retried writes take effect only once. For each proxy session it holds the
+//! last executed batch and the replies that the proxy has not acknowledged.
 //!
-//! Part of the replicated state: equal on every replica at equal applied index.
+//! The table is part of the replicated state: it is equal on all replicas at the same applied index.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,20 +10,20 @@ use commands::wire::put_bytes;
 
 use super::effects::{Malformed, SessionRecord, take_string, take_u64};
 
-/// One session of one group.
+/// The state of one proxy session in one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Session {
-    /// Highest sequence number that took effect.
+    /// The highest sequence number of a batch that took effect.
     pub last_seq: u64,
-    /// Group time of the last change, ms.
+    /// The group time of the session's last batch, in milliseconds.
     pub active_ms: u64,
-    /// Unacknowledged replies, ascending by sequence number.
+    /// The unacknowledged replies, in ascending order of sequence number.
     replies: VecDeque<(u64, Bytes)>,
     dirty: bool,
 }
 
 impl Session {
-    /// The replies of a batch that took effect, unless they were acknowledged before.
+    /// Returns the stored replies of the batch `seq`, or `None` if the proxy has already acknowledged them.
     pub fn replies_of(&self, seq: u64) -> Option<Bytes> {
         self.replies.iter().find(|(s, _)| *s == seq).map(|(_, r)| r.clone())
     }
@@ -49,7 +49,7 @@ impl Session {
     }
 }
 
-/// All sessions of a group.
+/// The table of all proxy sessions of a group.
 #[derive(Debug, Default)]
 pub struct Sessions {
     table: BTreeMap<u64, Session>,
@@ -65,8 +65,8 @@ impl Sessions {
         self.table.len()
     }
 
-    /// Applies the outcome of one batch. Sequence numbers that are not the next one change nothing:
-    /// the evaluator admits a batch once, so this is damage control, not a protocol.
+    /// Applies the session record of one batch. A record with an old sequence number is ignored; that is only
+    /// a safeguard, because the evaluator admits each batch once.
     pub fn apply(&mut self, record: SessionRecord, time_ms: u64) {
         if record.seq == 0 {
             if self.table.remove(&record.id).is_some() {
@@ -84,23 +84,24 @@ impl Sessions {
         while session.replies.front().is_some_and(|(seq, _)| *seq <= record.acked) {
             session.replies.pop_front();
         }
-        // The entry's buffer would live as long as this slice of it.
+        // Copy the replies, because a slice would keep the whole entry's buffer alive.
         session.replies.push_back((record.seq, Bytes::copy_from_slice(&record.replies)));
     }
 
-    /// Group time has gone back: no session was active later than now.
+    /// Lowers every session's last activity to at most `time_ms`, after group time was set back.
     pub fn set_time_back(&mut self, time_ms: u64) {
         for session in self.table.values_mut().filter(|session| session.active_ms > time_ms) {
             (session.active_ms, session.dirty) = (time_ms, true);
         }
     }
 
-    /// Sessions silent since before `horizon_ms` of group time.
+    /// Returns the ids of the sessions that were last active before the group time `horizon_ms`.
     pub fn idle_since(&self, horizon_ms: u64) -> impl Iterator<Item = u64> + '_ {
         self.table.iter().filter(move |(_, s)| s.active_ms < horizon_ms).map(|(&id, _)| id)
     }
 
-    /// What changed since the last call, to be stored: None removes.
+    /// Returns the encoded sessions that changed since the last call, for writing to RocksDB. `None` marks a
+    /// dropped session.
     pub fn take_changes(&mut self) -> Vec<(u64, Option<Bytes>)> {
         let mut changes: Vec<_> = self.dropped.drain(..).map(|id| (id, None)).collect();
         for (&id, session) in self.table.iter_mut().filter(|(_, s)| s.dirty) {
@@ -110,7 +111,7 @@ impl Sessions {
         changes
     }
 
-    /// Puts a stored session back.
+    /// Decodes a session that was read from RocksDB and adds it to the table.
     pub fn load(&mut self, id: u64, stored: Bytes) -> Result<(), Malformed> {
         self.table.insert(id, Session::decode(stored)?);
         Ok(())

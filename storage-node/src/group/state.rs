@@ -1,12 +1,12 @@
-//! The replicated state of one group on this node: RocksDB, and in front of it the applied changes
-//! that were not handed to RocksDB yet.
+//! The replicated state of one group on this node: RocksDB, and in front of it the applied changes that are
+//! not written to RocksDB yet.
 //!
 //! Invariants:
-//! - RocksDB always holds the state of exactly one applied index: data, applied record and sessions
-//!   go in one batch. Between batches it lags behind; the log replays the difference.
+//! - RocksDB always holds the state of exactly one applied index, because data, applied record and sessions
+//!   are written in one batch. After a crash the log replays the later entries.
 //! - durable ≤ stored (in RocksDB) ≤ applied ≤ committed. The log is purged only up to durable.
-//! - A read sees delta, then frozen, then RocksDB: the newest layer that mentions the key. The frozen
-//!   layer stays when RocksDB has it too: what was written last is read from memory.
+//! - A read checks the delta, then the frozen layer, then RocksDB, and uses the first that has the key. The
+//!   frozen layer is kept after RocksDB has it too, so that recent writes are read from memory.
 
 use std::{
     collections::HashMap,
@@ -37,33 +37,35 @@ pub const APPLIED_KEY: &[u8] = &[0xFF, 0x01];
 const SESSION_PREFIX: [u8; 2] = [0xFF, 0x02];
 const SESSION_END: [u8; 2] = [0xFF, 0x03];
 
-/// Keys of a delta at which it is handed to RocksDB, however small they are: fewer than the seven eighths of
-/// 2^17 at which its hash table doubles.
+/// The number of keys at which the delta is flushed to RocksDB regardless of its size. It is below 7/8 of
+/// 2^17, where the delta's hash table would double.
 const DELTA_KEYS: usize = 104 << 10;
 
-/// Where the state stands; stored with the data it describes.
+/// The applied record: the last applied log id and the group's metadata as of that entry. It is stored in the
+/// same RocksDB batch as the data.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Applied {
     pub log_id: Option<LogId>,
     pub membership: StoredMembership,
-    /// Group time, ms. It goes back only by an entry that says so.
+    /// The group time in milliseconds. It goes back only when an entry explicitly sets it.
     pub time_ms: u64,
-    /// Keys per database.
+    /// The number of keys in each database.
     pub key_counts: KeyCounts,
-    /// Slots the group serves.
+    /// The slots that the group serves.
     pub slots: SlotSet,
-    /// Topology version those slots come from. Only by this one may a leader change the group's members.
+    /// The topology version that `slots` comes from. A leader may change the group's members only according
+    /// to this version.
     pub slots_version: u64,
-    /// Which keys are namespaces.
+    /// The rules that say which key names are namespaces.
     #[serde(default)]
     pub namespaces: Namespaces,
-    /// Topology version those come from.
+    /// The topology version that `namespaces` comes from.
     #[serde(default)]
     pub namespaces_version: u64,
-    /// The newest format of an entry of the log.
+    /// The newest format of any applied entry.
     #[serde(default)]
     pub format: u32,
-    /// The [numbers of keys by slot](SlotCounts) are right.
+    /// True if the [key counts per slot](SlotCounts) are correct.
     #[serde(default)]
     pub slots_counted: bool,
 }
@@ -74,7 +76,7 @@ impl Applied {
     }
 }
 
-/// The state cannot go on: this replica stops.
+/// An error in loading or updating the replicated state, after which the replica stops.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     #[error("entry {index}: {source}")]
@@ -85,27 +87,29 @@ pub enum StateError {
     Rocks(#[from] EngineError),
 }
 
-/// See the module's description.
+/// The replicated state of one group: RocksDB, the unflushed changes in memory, the sessions and the key
+/// counts.
 pub struct GroupState {
     db: GroupDb,
     delta: Layer<()>,
     frozen: Option<Arc<Layer<()>>>,
-    /// The frozen layer is on its way into RocksDB.
+    /// The job that writes the frozen layer to RocksDB, until it has succeeded.
     flushing: Option<Arc<FlushJob>>,
     ranges: Ranges,
-    /// RocksDB could not read or write something.
+    /// True if a RocksDB read or write has failed since the flag was last taken.
     has_disk_failed: AtomicBool,
     pub applied: Applied,
     pub sessions: Sessions,
     slot_counts: SlotCounts,
-    /// The last entry after which nothing is known any more that was counted before.
+    /// The index of the last entry that made the key counts per slot unknown. A recount from before that
+    /// entry is useless.
     uncounted_at: u64,
-    /// Entries with effects that were applied since the state was opened.
+    /// The number of entries with effects that were applied since the state was opened.
     entries: u64,
 }
 
 impl GroupState {
-    /// Loads what RocksDB holds.
+    /// Loads the state from RocksDB.
     pub fn open(db: GroupDb) -> Result<Self, StateError> {
         let applied = stored_applied(&db)?;
         let sessions = load_sessions(&db)?;
@@ -142,8 +146,8 @@ impl GroupState {
         self.db.get(key)
     }
 
-    /// Visits `from <= key < to` in order, with the changes of `upper` on top. Answers where a walk forward
-    /// came out that had to pass much that is deleted before it met anything.
+    /// Visits the keys in `from <= key < to` in order, with the changes of `upper` on top. If a forward scan
+    /// skipped many deleted keys before its first live key, returns the end of that empty range.
     pub fn scan<T: Copy>(
         &self,
         upper: &Layer<T>,
@@ -155,7 +159,7 @@ impl GroupState {
         if from >= to {
             return Ok(None);
         }
-        // What a flush brought to RocksDB is read there.
+        // Skip the frozen layer once it is flushed, because the RocksDB iterator then has the same keys.
         let empty = Layer::default();
         let frozen = self.frozen.as_deref().filter(|_| self.is_flushing()).unwrap_or(&empty);
         let (mut above, mut middle, mut below) = (upper.order(), self.delta.order(), frozen.order());
@@ -173,7 +177,7 @@ impl GroupState {
             let keys = in_memory.chain(stored.key());
             let next = if direction == Direction::Forward { keys.min() } else { keys.max() };
             let Some(key) = next else { break };
-            // The newest layer that mentions the key decides.
+            // The newest layer that contains the key determines its value.
             let decision = layers.iter().find_map(|layer| layer.mentions(key));
             let value = decision.unwrap_or_else(|| stored.value());
             if value.is_none() {
@@ -194,12 +198,13 @@ impl GroupState {
         if !has_met {
             came_out = came_out_at(to, passed, passed_before);
         }
-        // A walk that failed has no key either.
+        // An iterator that failed looks like one that has ended, so check its status.
         stored.status()?;
         Ok(came_out.filter(|_| direction == Direction::Forward))
     }
 
-    /// A walk within `from <= key < to` is about to come, one of many.
+    /// Records that the range `from <= key < to` is about to be scanned, so that a range that is scanned
+    /// often gets cached.
     pub fn expect_walk(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
         self.ranges.note(&self.db, from, to)
     }
@@ -212,15 +217,20 @@ impl GroupState {
         }
     }
 
-    /// Applies the effects of an entry, or changes nothing if it cannot be read. An entry evaluated under
-    /// another term changes nothing either.
+    /// Applies the effects of an entry. A malformed entry changes nothing and is an error. An entry that was
+    /// evaluated in another term is skipped.
     pub fn apply(&mut self, log_id: LogId, entry: &Bytes) -> Result<(), StateError> {
         let index = log_id.index;
         let broken = |source| StateError::Entry { index, source };
         let effects = Effects::decode(entry).map_err(broken)?;
         let term = log_id.committed_leader_id().term;
         if effects.term != term {
-            tracing::warn!(index, term, evaluated = effects.term, "entry of another term skipped");
+            tracing::warn!(
+                index,
+                term,
+                evaluated = effects.term,
+                "skipping an entry that was evaluated in another term"
+            );
             self.applied.log_id = Some(log_id);
             return Ok(());
         }
@@ -239,13 +249,14 @@ impl GroupState {
                         None => self.raise(key)?,
                     };
                     let after = patch.after().filter(|_| before == Some(patch.before));
-                    let after = after.ok_or_else(|| broken(Malformed("a change of another value")))?;
+                    let after =
+                        after.ok_or_else(|| broken(Malformed("a patch does not match the stored value")))?;
                     patched.insert(key, Some(after));
                 }
                 Op::DeleteRange(..) => {}
             }
         }
-        // All of it can be read: from here on nothing fails.
+        // The whole entry is valid, so nothing below can fail and leave it half applied.
         self.applied.log_id = Some(log_id);
         if effects.sets_time {
             self.applied.time_ms = effects.time_ms;
@@ -255,7 +266,7 @@ impl GroupState {
         }
         for op in effects.ops().flatten() {
             match op {
-                // Copied: what is short needs no memory of its own then, and entries can go.
+                // Copy the value, so that the entry's buffer can be freed. Short values are stored inline.
                 Op::Put(key, value) => drop(self.delta.set(key, Value::copy_of(value), ())),
                 Op::Patch(key, patch) => self.delta.patch(key, &patch),
                 Op::Delete(key) => drop(self.delta.set(key, Value::DELETED, ())),
@@ -291,7 +302,7 @@ impl GroupState {
         Ok(())
     }
 
-    /// Where there is no key, each slot has none.
+    /// Marks the key counts per slot as known, and all zero, if the group has no keys.
     fn count_if_empty(&mut self) {
         if !self.applied.slots_counted && self.applied.key_counts.sum() == 0 {
             self.slot_counts.clear_all();
@@ -299,13 +310,13 @@ impl GroupState {
         }
     }
 
-    /// Numbers of keys of all slots, as [`Kv::key_counts`](datatypes::Kv::key_counts).
+    /// Returns the number of keys of `db` in each slot, or `None` if these counts are not known.
     pub fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
         self.applied.slots_counted.then(|| self.slot_counts.of(db))
     }
 
-    /// Takes what each slot had more than was known, as of the entry `counted_at`. In vain if slots have changed since
-    /// that were not told.
+    /// Adds the corrections that a recount found at the entry `counted_at` to the key counts per slot. Does
+    /// nothing if a later entry changed keys without naming their slots.
     pub fn correct_counts(&mut self, counted_at: u64, missing: &SlotCounts) {
         if !self.applied.slots_counted && counted_at >= self.uncounted_at {
             self.slot_counts.add_all(missing, false);
@@ -313,12 +324,13 @@ impl GroupState {
         }
     }
 
-    /// Entries with effects that were applied since the state was opened.
+    /// Returns the number of entries with effects that were applied since the state was opened.
     pub fn entries(&self) -> u64 {
         self.entries
     }
 
-    /// Brings a value into the delta, where it can be changed; its length.
+    /// Copies a key's value into the delta, where it can be patched. Returns the value's length, or `None` if
+    /// the key does not exist.
     fn raise(&mut self, key: &[u8]) -> Result<Option<usize>, StateError> {
         if let Found::Here(value, ()) = self.delta.get(key) {
             return Ok(value.map(|value| value.len()));
@@ -331,49 +343,52 @@ impl GroupState {
         Ok(len)
     }
 
-    /// The value is in memory here, and so it is on other replicas, most likely.
+    /// Returns true if the key is in the in-memory layers here, and so most likely on the other replicas too.
     pub fn is_recent(&self, key: &[u8]) -> bool {
         let mut layers = [Some(&self.delta), self.frozen.as_deref()].into_iter().flatten();
         layers.any(|layer| layer.get(key) != Found::Below)
     }
 
-    /// Notes that RocksDB could not read or write something.
+    /// Records that a RocksDB read or write has failed.
     pub fn note_disk_failure(&self) {
         self.has_disk_failed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether that happened since this was asked last.
+    /// Returns true if a RocksDB read or write has failed since the last call.
     pub fn take_disk_failure(&self) -> bool {
         self.has_disk_failed.swap(false, Ordering::Relaxed)
     }
 
-    /// What the disk has to take of the state, sooner or later, about.
+    /// Returns the estimated bytes of state that are still in memory and will be written to the disk.
     pub fn bytes_to_flush(&self) -> u64 {
         let frozen = self.frozen.as_ref().filter(|_| self.is_flushing()).map_or(0, |layer| layer.bytes());
         (self.delta.bytes() + frozen) as u64 + self.db.memtable_bytes()
     }
 
-    /// The delta is large enough (`bytes` is its share of the memory) to be handed to RocksDB.
+    /// Returns true if the delta should be flushed to RocksDB now. `bytes` is the group's share of the
+    /// memory.
     pub fn wants_flush(&self, bytes: usize) -> bool {
         !self.is_flushing() && (self.delta.bytes() >= bytes || self.delta.len() >= DELTA_KEYS)
     }
 
-    /// So much waits for a flush that applying must wait too.
+    /// Returns true if the delta has reached twice its share of `bytes`, so that applying must wait for a
+    /// flush.
     pub fn is_backlogged(&self, bytes: usize) -> bool {
         self.delta.bytes() >= 2 * bytes
     }
 
-    /// A flush has begun and has not succeeded.
+    /// Returns true if a flush has started and has not succeeded yet.
     pub fn is_flushing(&self) -> bool {
         self.flushing.is_some()
     }
 
-    /// Freezes the delta with the records that belong to it. A layer whose flush failed goes first.
+    /// Freezes the delta, together with the applied record, sessions and counts, and returns the job that
+    /// writes it to RocksDB. If an earlier job has not succeeded, returns that job instead.
     pub fn start_flush(&mut self) -> Arc<FlushJob> {
         if let Some(job) = &self.flushing {
             return job.clone();
         }
-        let applied = serde_json::to_vec(&self.applied).expect("the record has a form in JSON");
+        let applied = serde_json::to_vec(&self.applied).expect("the applied record serializes to JSON");
         self.delta.set(APPLIED_KEY, Value::copy_of(&applied), ());
         for (id, stored) in self.sessions.take_changes() {
             self.delta.set(&session_key(id), stored.into(), ());
@@ -389,14 +404,15 @@ impl GroupState {
         job
     }
 
-    /// The frozen layer is in RocksDB.
+    /// Records that the frozen layer has been written to RocksDB.
     pub fn finish_flush(&mut self) {
         self.flushing = None;
         self.ranges.clear();
     }
 }
 
-/// The key, if much was passed on the way there: here, and in RocksDB since it had passed so much.
+/// Returns a copy of `key` if the scan skipped many deleted keys to reach it: `passed` in memory, plus the
+/// growth of RocksDB's counter since `before`.
 fn came_out_at(key: &[u8], passed: u64, before: u64) -> Option<Bytes> {
     let passed = passed + engine::passed_deletions().saturating_sub(before);
     (passed >= PASSED_MIN).then(|| Bytes::copy_from_slice(key))
@@ -404,14 +420,14 @@ fn came_out_at(key: &[u8], passed: u64, before: u64) -> Option<Bytes> {
 
 type Clears<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
 
-/// The order of a walk.
+/// The direction of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     Forward,
     Backward,
 }
 
-/// A walk over a range of one layer.
+/// A cursor over a key range of one in-memory layer.
 struct Walk<'a> {
     next: Option<Point<'a>>,
     rest: Box<dyn Iterator<Item = Point<'a>> + 'a>,
@@ -434,7 +450,8 @@ impl<'a> Walk<'a> {
         Self { next: rest.next(), rest, clears: Box::new(|key| layer.clearing(key).is_some()) }
     }
 
-    /// What the layer says about a key that no walk has passed yet, if anything.
+    /// Returns the layer's value for a key that the cursor has not passed: `Some(None)` if the layer deletes
+    /// the key, `None` if it does not contain it.
     fn mentions(&self, key: &[u8]) -> Option<Option<&'a [u8]>> {
         match self.next {
             Some((next, value)) if **next == *key => Some(value),
@@ -449,17 +466,18 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// A frozen layer on its way into RocksDB.
+/// The job of writing a frozen layer to RocksDB.
 pub struct FlushJob {
     db: GroupDb,
     layer: Arc<Layer<()>>,
-    /// Where the state stood when the layer was frozen.
+    /// The applied record at the moment when the layer was frozen.
     pub applied: Applied,
     is_done: Mutex<bool>,
 }
 
 impl FlushJob {
-    /// Writes the layer in key order, in one batch; nothing if that was done. Blocks.
+    /// Writes the layer to RocksDB in one batch, in key order, unless it is already written. Blocks the
+    /// thread.
     pub fn run(&self) -> Result<(), EngineError> {
         let mut is_done = self.is_done.lock();
         if *is_done {
@@ -481,7 +499,7 @@ impl FlushJob {
     }
 }
 
-/// The applied record as RocksDB has it; that of an empty state if there is none.
+/// Reads the applied record from RocksDB. Returns the record of an empty state if none is stored.
 pub fn stored_applied(db: &GroupDb) -> Result<Applied, StateError> {
     match db.get(APPLIED_KEY)? {
         Some(json) => serde_json::from_slice(&json).map_err(|e| StateError::Record(e.to_string())),

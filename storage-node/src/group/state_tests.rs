@@ -1,4 +1,4 @@
-//! The layers together behave like one map, whatever is in which layer, and across crashes.
+//! Model tests: overlay, in-memory layers and RocksDB together behave like one map, also across crashes.
 
 mod counts;
 mod time;
@@ -24,28 +24,28 @@ use crate::engine::Engine;
 #[derive(Debug, Clone)]
 enum Step {
     Put(u8, u8),
-    /// Change a few bytes of a value, some times.
+    /// Changes a few bytes of a value, twice in one command.
     Edit(u8, u8),
     Delete(u8),
     DeleteRange(u8, u8),
-    /// A command that writes and then fails.
+    /// Runs a command that writes and then fails.
     Fail(u8, u8),
-    /// Propose, commit and apply what was gathered. Nobody knows of it yet.
+    /// Applies the pending entry to the state, without settling it in the overlay.
     Apply,
-    /// Learn of what was applied.
+    /// Settles the applied entry in the overlay.
     Settle,
-    /// Hand the delta to RocksDB.
+    /// Flushes the delta to RocksDB.
     Flush(Flush),
-    /// Lose everything that is not in RocksDB, and replay the log.
+    /// Loses everything that is not in RocksDB, and replays the log.
     Crash,
-    /// Keep what RocksDB has of a slot in memory.
+    /// Loads RocksDB's contents of a slot into the range cache.
     Keep,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Flush {
     AtOnce,
-    /// The batch is written before the next flush begins.
+    /// The batch is written only just before the next flush begins.
     Later,
     /// RocksDB refuses the batch.
     Fails,
@@ -68,11 +68,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 fn key(k: u8) -> Bytes {
-    // Both kinds of keys: in a slot, and records outside.
+    // Use both kinds of keys: user keys in a slot, and internal keys.
     if k.is_multiple_of(4) { Bytes::from(vec![0xFF, 3, k]) } else { Bytes::from(vec![0, k]) }
 }
 
-/// Some are short and some are long.
+/// Returns a test value: a long one for every third `v`, and otherwise a single byte.
 fn value(v: u8) -> Bytes {
     Bytes::from(vec![v; if v.is_multiple_of(3) { 2000 } else { 1 }])
 }
@@ -89,7 +89,7 @@ fn edited(value: &Bytes, v: u8) -> Bytes {
     value.into()
 }
 
-/// Where the keys of this model are counted.
+/// Returns the slot in which the model counts the key `k`.
 fn slot(k: u8) -> Slot {
     Slot::new(k.into()).unwrap()
 }
@@ -143,7 +143,8 @@ impl World {
                 let Some(before) = view.get(&key(k)).unwrap() else { return };
                 let first = edited(&before, v);
                 view.put(key(k), first.clone());
-                // What was read is not what is there any more, or is read again.
+                // Before the second write the key is deleted, left alone or read again, so the value last
+                // read may be stale.
                 let last = edited(&first, v ^ 0x55);
                 match v % 5 {
                     0 => view.delete(key(k)),
@@ -199,7 +200,8 @@ impl World {
         }
     }
 
-    /// A script that overwrites a key again and again fails, after a command of it has failed.
+    /// Simulates a script that overwrites one key repeatedly, has one command rolled back, and then fails as
+    /// a whole.
     fn fail_in_part(&mut self, k: u8, v: u8) {
         let mut view = self.view();
         let keys = view.key_count(0);
@@ -249,7 +251,7 @@ impl World {
         }
     }
 
-    /// What a flush answers is what a restart finds.
+    /// Completes the pending flush and asserts that RocksDB holds the applied index that the job reports.
     fn finish_flush(&mut self) {
         if let Some(job) = self.flushing.take() {
             job.run().unwrap();
@@ -260,12 +262,11 @@ impl World {
     }
 
     fn crash(&mut self) {
-        // What was evaluated and not committed is gone with the leader; here it commits first, so
-        // that the model stays simple.
+        // A real crash loses uncommitted writes. Here they are committed first, to keep the model simple.
         self.apply();
         self.settle();
         self.flushing = None;
-        // Closing the database drops its memtable: what that held is applied again.
+        // Closing the database drops its memtable, so the entries that it held are applied again.
         let empty = self.engine.open(2).unwrap();
         drop(std::mem::replace(&mut self.state, GroupState::open(empty).unwrap()));
         self.state = GroupState::open(self.engine.open(1).unwrap()).unwrap();
@@ -333,7 +334,8 @@ proptest! {
     }
 }
 
-/// A command that writes or answers more than an entry holds leaves nothing, and the next one has room.
+/// A command whose writes or reply do not fit into an entry is rolled back, and the next command has the
+/// space.
 #[test]
 fn what_does_not_fit_into_an_entry_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -344,7 +346,8 @@ fn what_does_not_fit_into_an_entry_is_refused() {
         let mut view = world.view();
         for (at, &bytes) in writes.iter().enumerate() {
             view.put(key(at as u8), text(bytes));
-            // Whoever loops until nothing is left comes to an end.
+            // Deletes still take effect in a full entry, so that a loop that deletes until nothing is left
+            // terminates.
             view.delete(key(9));
         }
         view.conclude(Ok(Reply::Bulk(text(reply)))).0
@@ -358,12 +361,12 @@ fn what_does_not_fit_into_an_entry_is_refused() {
     assert!(conclude(&mut world, &[10], 100).is_err(), "replies of the batch count");
     world.effects.begin_batch();
     assert!(conclude(&mut world, &[10], 100).is_ok());
-    // A part of a command may fail alone.
+    // A savepoint that overfills the entry can be rolled back without failing the whole command.
     let mut view = world.view();
     view.mark();
     view.put(key(3), text(500));
     assert!(view.is_overfull());
-    // Whatever it read now would be in vain.
+    // Reads fail while the entry is overfull.
     assert!(
         view.get(&key(1)).is_err() && view.scan(&[0], &[1], &mut |_, _| ControlFlow::Continue(())).is_err()
     );
@@ -371,14 +374,15 @@ fn what_does_not_fit_into_an_entry_is_refused() {
     assert!(view.get(&key(1)).is_ok());
     view.put(key(3), text(5));
     assert!(view.conclude(Ok(Reply::OK)).0.is_ok());
-    // Names that are deleted count, too.
+    // The keys of deletions count towards the entry's size too.
     let mut view = world.view();
     view.delete(text(500));
     assert!(view.is_overfull());
     view.discard();
 }
 
-/// What a command is missing from its beginning is missing also when a part of it fails, and after a pause.
+/// A write that did not fit into the entry still fails the command after a later savepoint is rolled back,
+/// and after a pause.
 #[test]
 fn what_did_not_fit_before_a_part_of_a_command_is_not_forgotten() {
     let dir = tempfile::tempdir().unwrap();
@@ -397,7 +401,7 @@ fn what_did_not_fit_before_a_part_of_a_command_is_not_forgotten() {
     assert!(world.effects.is_empty());
 }
 
-/// Neither does what there is no room for on the disk leave anything.
+/// A command whose writes or reply do not fit on the disk is rolled back.
 #[test]
 fn an_entry_is_not_longer_than_the_disk_has_room_for() {
     let dir = tempfile::tempdir().unwrap();
@@ -416,7 +420,7 @@ fn an_entry_is_not_longer_than_the_disk_has_room_for() {
     assert!(conclude(&mut world, 500, 100).is_ok());
 }
 
-/// Who keeps more of what it reads than it may is stopped, and who keeps nothing is not.
+/// A scan fails if the command retains more than its memory quota, and succeeds if it retains nothing.
 #[test]
 fn what_is_read_and_kept_is_bounded() {
     let dir = tempfile::tempdir().unwrap();
@@ -440,7 +444,7 @@ fn what_is_read_and_kept_is_bounded() {
     }
 }
 
-/// What counts of a value that changes again and again is the last one, also within a script.
+/// A repeatedly overwritten value counts towards the entry's size only once, also within a script.
 #[test]
 fn a_value_may_change_more_often_than_an_entry_could_hold_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -463,7 +467,7 @@ fn a_value_may_change_more_often_than_an_entry_could_hold_it() {
     assert_eq!(world.view().get(&key(1)).unwrap(), Some(value(27)));
 }
 
-/// An iteration over one slot goes on where it was, also when the key that it was to go on with is gone.
+/// SCAN continues at the right position in a slot even if the key that its cursor points to was deleted.
 #[test]
 fn an_iteration_goes_on_behind_a_key_that_is_gone() {
     let dir = tempfile::tempdir().unwrap();
@@ -505,7 +509,7 @@ fn an_iteration_goes_on_behind_a_key_that_is_gone() {
     assert_eq!(found.len(), 500);
 }
 
-/// A view that is left and entered again, while what was in flight settles.
+/// A view can be paused and resumed while an entry in flight settles.
 #[test]
 fn a_view_may_pause_while_an_entry_settles() {
     for (clears, keeps) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -514,7 +518,7 @@ fn a_view_may_pause_while_an_entry_settles() {
         let state = GroupState::open(engine.open(1).unwrap()).unwrap();
         let (mut overlay, mut effects) = (Overlay::default(), EffectsBuilder::default());
         let text = Bytes::from_static;
-        // In flight, as entry 1: three keys. Gathered for entry 2: one of them again.
+        // Entry 1 is in flight and writes three keys. The pending entry 2 writes one of them again.
         let mut first = Written::default();
         let mut view = View::new(&state, &mut overlay, &mut effects, &mut first, 1);
         [key(1), key(2), key(5)].into_iter().for_each(|key| view.put(key, text(b"in flight")));
@@ -533,7 +537,7 @@ fn a_view_may_pause_while_an_entry_settles() {
         }
         view.put(key(6), text(b"mine"));
         let mut paused = view.pause();
-        // What was gathered becomes an entry of its own, and the first one is applied.
+        // While the view is paused, entry 2 is split off and entry 1 is settled.
         effects.split(&extent.effects);
         let second = written.split(&extent);
         assert_eq!(second.keys, [Key::from(&key(5)[..])]);
@@ -557,7 +561,7 @@ fn a_view_may_pause_while_an_entry_settles() {
     }
 }
 
-/// An entry that cannot be read to its end changes nothing: a later build may read it.
+/// An entry that cannot be fully decoded changes nothing, so that a later build can still apply it.
 #[test]
 fn a_malformed_entry_leaves_the_state_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
@@ -566,7 +570,7 @@ fn a_malformed_entry_leaves_the_state_as_it_was() {
     world.apply();
     world.settle();
     let mut builder = EffectsBuilder::default();
-    // A change of a value that is not there, and one of a value of another length.
+    // Patch a key that does not exist, and a value that has a different length.
     for (k, before) in [(2, 1), (1, 7)] {
         builder.put(&key(3), b"3");
         builder.patch(&key(k), &Patch { before, head: 0, tail: 0, middle: b"new" });
@@ -591,7 +595,7 @@ fn a_malformed_entry_leaves_the_state_as_it_was() {
 fn what_the_disk_cannot_read_is_noted() {
     let dir = tempfile::tempdir().unwrap();
     let mut world = World::new(dir.path());
-    // More than a block.
+    // Write more data than fits into one RocksDB block.
     (0..16).for_each(|k| world.step(Step::Put(k, 3)));
     world.step(Step::Apply);
     world.step(Step::Settle);

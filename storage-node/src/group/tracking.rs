@@ -1,10 +1,10 @@
-//! Keys that clients have read and may hold in caches of their own: in memory of the leader, for one
-//! leadership. Known are the streams that the reads came through; which clients they were for is known
-//! at their proxies.
+//! The keys that clients have read and may have cached (CLIENT TRACKING). They are kept in the leader's
+//! memory for one leadership. The leader knows only the stream that each read came through; the proxy knows
+//! the client.
 //!
-//! A key is remembered in the evaluation that reads it and forgotten in the one that changes it; what
-//! is to be told then travels with the entry of the change ([`Written`]). So a stream gets the reply
-//! first, and is told once the change is committed. A key that has to make room counts as changed.
+//! A key is added in the evaluation that reads it and removed in the one that changes it. The invalidation is
+//! held with the entry of that change ([`Written`]), so a stream gets the read's reply first and the
+//! invalidation after the change is committed. An evicted key is invalidated as if it had changed.
 
 use std::{
     collections::BTreeMap,
@@ -22,26 +22,26 @@ use super::{
     view::{Changes, Written},
 };
 
-/// What one group remembers; past it, a key has to make room for each new one.
+/// The most bytes of tracked keys per group. Beyond that, keys are evicted to make space for new ones.
 const BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
-/// What a key and each of its streams costs beside its bytes, about.
+/// The estimated memory, in bytes, that a tracked key takes in addition to its name and its streams.
 const KEY_OVERHEAD_BYTES: usize = 96;
 
 type Streams = SmallVec<[Arc<ReplyQueue>; 1]>;
 
-/// Something that a stream is to be told.
+/// An invalidation that is to be sent to one stream.
 pub struct Told {
     stream: Arc<ReplyQueue>,
-    /// The key that changed, and who is not to be told of it; `None`: everything may have.
+    /// The changed key and the client that is not to be notified; `None` invalidates all keys.
     key: Option<(Bytes, u64)>,
 }
 
-/// See the module's documentation.
+/// The table of tracked keys, with the streams through which each was read.
 #[derive(Default)]
 pub struct Tracking {
     keys: BTreeMap<Bytes, Streams>,
     bytes: usize,
-    /// The key that made room last.
+    /// The key that was evicted last. Eviction continues after it in key order.
     evicted: Bytes,
 }
 
@@ -50,7 +50,7 @@ impl Tracking {
         self.keys.is_empty()
     }
 
-    /// The key was read through `stream`.
+    /// Records that `key` was read through `stream`. Invalidations of evicted keys are added to `told`.
     pub fn remember(&mut self, key: &[u8], stream: &Arc<ReplyQueue>, told: &mut Vec<Told>) {
         if let Some(streams) = self.keys.get_mut(key) {
             if !streams.iter().any(|known| Arc::ptr_eq(known, stream)) {
@@ -66,7 +66,7 @@ impl Tracking {
         self.keys.insert(Bytes::copy_from_slice(key), Streams::from_iter([stream.clone()]));
     }
 
-    /// The next key in order makes room; false: there is none.
+    /// Evicts and invalidates the next key in key order. Returns false if the table is empty.
     fn evict(&mut self, told: &mut Vec<Told>) -> bool {
         let after = (Excluded(self.evicted.clone()), Unbounded);
         let next = self.keys.range(after).next().or_else(|| self.keys.iter().next());
@@ -76,14 +76,14 @@ impl Tracking {
         true
     }
 
-    /// The key is not what it was.
+    /// Removes a changed key from the table and creates an invalidation for each stream that has read it.
     fn changed(&mut self, key: &Bytes, writer: u64, told: &mut Vec<Told>) {
         let Some(streams) = self.keys.remove(key) else { return };
         self.bytes -= weight(key, streams.len());
         told.extend(streams.into_iter().map(|stream| Told { stream, key: Some((key.clone(), writer)) }));
     }
 
-    /// Everything may have changed.
+    /// Clears the table and creates an invalidation of all keys for each stream in it.
     pub fn forget_all(&mut self, told: &mut Vec<Told>) {
         let streams = distinct(std::mem::take(self).keys.into_values().flatten());
         told.extend(streams.into_iter().map(|stream| Told { stream, key: None }));
@@ -94,7 +94,7 @@ fn weight(key: &[u8], streams: usize) -> usize {
     key.len() + KEY_OVERHEAD_BYTES + streams * size_of::<Arc<ReplyQueue>>()
 }
 
-/// Each once, in the order of their first appearance.
+/// Returns the streams without duplicates, in the order of their first appearance.
 fn distinct(streams: impl Iterator<Item = Arc<ReplyQueue>>) -> Streams {
     let mut distinct = Streams::new();
     for stream in streams {
@@ -105,7 +105,7 @@ fn distinct(streams: impl Iterator<Item = Arc<ReplyQueue>>) -> Streams {
     distinct
 }
 
-/// Tells the streams.
+/// Queues each invalidation on its stream.
 pub fn tell(group: u64, told: Vec<Told>) {
     for Told { stream, key } in told {
         match key {
@@ -115,13 +115,14 @@ pub fn tell(group: u64, told: Vec<Told>) {
     }
 }
 
-/// The leadership ends: nobody knows what becomes of what was to be told.
+/// Invalidates all keys on the streams of these unsent invalidations. Used when the leader cannot know
+/// whether their entries will be committed.
 pub fn tell_lost(group: u64, told: impl Iterator<Item = Told>) {
     distinct(told.map(|told| told.stream)).iter().for_each(|stream| stream.tell_everything(group));
 }
 
-/// Notes changes by `writer` (0: nobody in particular) in what their entry wrote. `broadcasts`: somebody
-/// is told of keys by their beginnings.
+/// Adds the invalidations for keys changed by the client `writer` (0 if none) to their entry. If `broadcasts`
+/// is true, also records the keys for clients that track by prefix.
 pub fn note(
     tracking: &mut Tracking,
     written: &mut Written,
@@ -144,7 +145,7 @@ pub fn note(
     }
 }
 
-/// The key with that head record; for a shard, its namespace.
+/// Returns the user key of a head record, or the name of the namespace if the record belongs to a shard.
 fn changed_key(head: &Bytes) -> Option<Bytes> {
     let at = key::parse_head(head)?;
     if at.db & SHARDS == 0 {

@@ -1,4 +1,5 @@
-//! What a command sees and changes: committed state under the overlay of writes in flight.
+//! The key-value view through which a command reads and writes: the committed state with the overlay of
+//! uncommitted writes on top.
 
 mod overlay;
 
@@ -29,55 +30,60 @@ use crate::{
     events::{Announced, ChangedKeys},
 };
 
-/// Shorter values are written as a whole.
+/// The smallest value, in bytes, that is logged as a patch. Shorter values are logged whole.
 const PATCHED_MIN: usize = 512;
-/// Likewise if other replicas may have to read them from disk to change them.
+/// The smallest value, in bytes, that is logged as a patch when other replicas may have to read the old value
+/// from disk.
 const PATCHED_OLD_MIN: usize = if cfg!(test) { 1 << 10 } else { 64 << 10 };
-/// Writes of a command for which the next one has memory at once.
+/// The capacity of the undo log that is kept for reuse by the next command.
 const UNDO_KEPT_MAX: usize = 64;
 
-/// Changes of numbers of keys, by [places](place_of) of databases: a command has one or two of them, mostly.
+/// A command's changes to key counts, by [database index](place_of). Most commands change one or two counts.
 type CountChanges = SmallVec<[(usize, i64); 2]>;
 
-/// What one entry wrote, for settling it.
+/// The keys that one entry wrote, and the notifications to send once the entry is settled.
 #[derive(Default)]
 pub struct Written {
     pub keys: Vec<Key>,
-    /// Head records of keys that changed otherwise; kept while [`Overlay::observed`], until someone looks.
+    /// The head keys of collections that changed without a write of their head record. Collected only while
+    /// [`Overlay::observed`] is set.
     touched: Vec<Bytes>,
-    /// Keys were removed by the range.
+    /// True if a range of user keys was deleted, as by FLUSHDB.
     flushed: bool,
-    /// Keyspace events, to be told once it is settled.
+    /// The keyspace events to publish once the entry is settled.
     pub events: Vec<Announced>,
-    /// Likewise, to streams that have read what changed.
+    /// The invalidations to send to tracking streams once the entry is settled.
     pub told: Vec<Told>,
-    /// Likewise, to those who are told of all keys with a prefix; kept while there are any.
+    /// The changed keys to send to clients that track by prefix once the entry is settled. Collected only
+    /// while such clients exist.
     pub changed: ChangedKeys,
 }
 
-/// Which keys the last commands changed.
+/// The keys that the most recent commands changed.
 #[derive(Default)]
 pub struct Changes {
-    /// Keys of their head records.
+    /// The storage keys of the changed keys' head records.
     pub heads: Vec<Bytes>,
-    /// So many of the first were written. The others have nothing for who waits: they had elements before.
+    /// The number of leading `heads` whose record was written. The other keys already had elements, so they
+    /// cannot unblock a command.
     pub written: usize,
-    /// And an unknown number of others.
+    /// True if a flush has also deleted an unknown set of keys.
     pub flushed: bool,
 }
 
 impl Written {
-    /// Splits off what belongs to an entry that ends at `end`.
+    /// Splits off and returns everything before `end`, for an entry of its own.
     pub fn split(&mut self, end: &Extent) -> Self {
         let keys = self.keys.drain(..end.keys).collect();
         let events = self.events.drain(..end.events).collect();
         let told = self.told.drain(..end.told.min(self.told.len())).collect();
-        // Told early, readers read again, which waits until all of it is evaluated.
+        // Prefix invalidations may be sent early: a client that reads the key again waits until the suspended
+        // batch has ended.
         let changed = std::mem::take(&mut self.changed);
         Self { keys, events, told, changed, ..Self::default() }
     }
 
-    /// What was written since there were `from` keys here.
+    /// Returns the user keys that changed after the first `from` writes.
     pub fn changes_since(&mut self, from: usize) -> Changes {
         let heads = self.keys[from..].iter().filter(|stored| datatypes::key::parse_head(stored).is_some());
         let mut heads: Vec<Bytes> = heads.map(|head| Bytes::copy_from_slice(head)).collect();
@@ -87,31 +93,31 @@ impl Written {
     }
 }
 
-/// The view of one command, which ends with [`commit`](View::commit) or [`discard`](View::discard).
+/// The transaction of one command, which ends with [`commit`](View::commit) or [`discard`](View::discard).
 pub struct View<'a> {
     state: &'a GroupState,
     overlay: &'a mut Overlay,
     effects: &'a mut EffectsBuilder,
     written: &'a mut Written,
-    /// The entry that this command's writes will travel in.
+    /// The entry that will contain this command's writes.
     eid: EntryId,
-    /// Latest entry in flight whose writes the command has seen.
+    /// The latest unsettled entry whose writes the command has read.
     seen: Cell<EntryId>,
     undo: Vec<Undo>,
     counts: CountChanges,
     start: Moment,
     latest_before: EntryId,
-    /// What was not kept yet, the latest last; and whether it was overfull by then.
+    /// The open savepoints, innermost last, each with the count changes and the `overfull` flag at its start.
     marks: Vec<(Moment, CountChanges, bool)>,
     allowance: Allowance,
     last_read: Option<LastRead>,
     scope: Scope<'a>,
-    /// What the command writes does not fit into the entry, or it has taken too much memory.
+    /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
     overfull: bool,
 }
 
-/// A view that nobody holds: what its command has done so far. Meanwhile nothing else is evaluated; what is
-/// in flight may settle, and what was gathered before its batch may go on its way.
+/// The saved state of a view while its script is paused. Meanwhile no other command is evaluated, but entries
+/// in flight may settle, and the effects before the script's batch may be proposed.
 pub struct Paused {
     eid: EntryId,
     seen: EntryId,
@@ -123,8 +129,8 @@ pub struct Paused {
 }
 
 impl Paused {
-    /// Entries up to `eid` are part of the committed state: undoing must not bring back what the overlay
-    /// knew of them.
+    /// Drops the undo records of writes from entries up to `eid`. Those writes are in the committed state
+    /// now, and a rollback must not put them back into the overlay.
     pub fn settle(&mut self, eid: EntryId) {
         for undo in &mut self.undo {
             match undo {
@@ -137,7 +143,7 @@ impl Paused {
         }
     }
 
-    /// So much of what was gathered is gone from the front.
+    /// Adjusts the saved positions after the first `by` of the pending entry was split off.
     pub fn shift(&mut self, by: &Extent) {
         self.start.effects = self.start.effects.less(&by.effects);
         self.start.keys -= by.keys;
@@ -145,15 +151,16 @@ impl Paused {
     }
 }
 
-/// The last long value that a command has read: what it writes next may be a change of it.
+/// The last long value that a command has read. A following write of the same key can be logged as a patch of
+/// it.
 struct LastRead {
     key: Key,
     value: Bytes,
-    /// Where it was written, if that is in the overlay.
+    /// The position of the operation that wrote the value, if the value came from the overlay.
     place: Option<u64>,
 }
 
-/// How much has been gathered for an entry.
+/// The size of the pending entry at some moment: its effects, written keys, events and invalidations.
 #[derive(Debug, Clone, Copy)]
 pub struct Extent {
     pub effects: Mark,
@@ -162,7 +169,7 @@ pub struct Extent {
     pub told: usize,
 }
 
-/// A moment of a command: how much there was of all that only grows.
+/// A point that a command can roll back to: the lengths of all its append-only buffers.
 #[derive(Clone, Copy)]
 struct Moment {
     undo: usize,
@@ -186,7 +193,7 @@ impl Moment {
 
 enum Undo {
     Point(Key, Option<(Value, Tag)>),
-    /// A cleared range, and what it has hidden.
+    /// A deleted range, with the overlay contents that the deletion removed.
     Range(Bytes, Bytes, Hidden<Tag>),
 }
 
@@ -218,13 +225,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// What it is to a command about a whole database.
+    /// Sets the slots that whole-database commands cover in this view.
     pub fn about(mut self, scope: Scope<'a>) -> Self {
         self.scope = scope;
         self
     }
 
-    /// Between two commands of a script.
+    /// Saves the view's state between two commands of a script.
     pub fn pause(self) -> Paused {
         debug_assert!(self.marks.is_empty(), "within a command");
         let Self { eid, undo, counts, start, latest_before, overfull, .. } = self;
@@ -251,8 +258,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Keeps the writes if the command succeeded, and it and its reply fit into the entry and onto the disk. One
-    /// that found nothing to wait for may have noted who asked.
+    /// Ends the command: commits its writes if it succeeded and they and the reply fit into the entry and
+    /// onto the disk, or else discards them. A command that would block keeps its writes, since XREADGROUP
+    /// may have created a consumer.
     pub fn conclude(mut self, result: Result<Reply, CommandError>) -> (Result<Reply, CommandError>, EntryId) {
         let result = if self.overfull { Err(CommandError::TooMuchAtOnce) } else { result };
         let result = result.and_then(|reply| self.admit(reply));
@@ -278,7 +286,8 @@ impl<'a> View<'a> {
         Ok(reply)
     }
 
-    /// Keeps the writes. Answers the latest entry whose writes this command saw or made, 0: none.
+    /// Keeps the command's writes. Returns the latest unsettled entry that the command read from or wrote to,
+    /// or 0.
     pub fn commit(self) -> EntryId {
         for &(at, delta) in &self.counts {
             self.overlay.counts[at] = self.overlay.count(self.state, at).saturating_add_signed(delta);
@@ -290,7 +299,7 @@ impl<'a> View<'a> {
         if wrote { self.eid } else { self.seen.get() }
     }
 
-    /// Takes the writes back. Answers the latest entry whose writes this command saw.
+    /// Rolls back the command's writes. Returns the latest unsettled entry that the command read from, or 0.
     pub fn discard(mut self) -> EntryId {
         self.back_to(self.start);
         self.overlay.latest = self.latest_before;
@@ -298,7 +307,7 @@ impl<'a> View<'a> {
         self.seen.get()
     }
 
-    /// Takes back what was done since, but for the changes of counts.
+    /// Rolls back everything done since `moment`, except the changes of key counts.
     fn back_to(&mut self, moment: Moment) {
         self.last_read = None;
         for undo in self.undo.drain(moment.undo..).rev() {
@@ -330,10 +339,10 @@ impl<'a> View<'a> {
             return self.stop();
         }
         if !self.overlay.layer.is_empty() {
-            // Whatever is in flight may belong to the range.
+            // Any uncommitted write may lie in the range, so the scan depends on the latest entry.
             self.saw(self.overlay.latest);
         }
-        // What is deleted there need not be passed.
+        // Skip a leading range that is known to contain only deleted keys.
         let beginning = self.overlay.voids.end(from);
         let from = beginning.as_deref().unwrap_or(from);
         let (allowance, mut too_much) = (&self.allowance, false);
@@ -349,7 +358,8 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    /// The command has taken too much memory, or written too much: whatever it read now would be in vain.
+    /// Fails a read because the command has exceeded its memory quota or the entry's size, and will be rolled
+    /// back anyway.
     fn stop<T>(&mut self) -> Result<T, StoreError> {
         self.overfull = true;
         Err(StoreError("the command takes or writes too much".to_owned()))
@@ -368,7 +378,8 @@ impl<'a> View<'a> {
         self.seen.set(self.seen.get().max(eid));
     }
 
-    /// What becomes of the value that the command has read, if that is shorter to tell than the new one.
+    /// Returns a patch from the value that the command has read to `value`, if logging the patch is allowed
+    /// and much shorter.
     fn patch<'v>(&self, read: &LastRead, value: &'v [u8]) -> Option<Patch<'v>> {
         let follows = |place| self.effects.takes_patch(place);
         let is_recent = || read.place.is_some() || self.state.is_recent(&read.key);
@@ -387,7 +398,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The operation is there already; whether it says all, whatever there was before.
+    /// Writes a key into the overlay after its operation was added to the effects. `says_all` is true if the
+    /// operation does not depend on the old value, and so supersedes the previous operation on the key.
     fn set(&mut self, key: &[u8], value: Value, tag: Tag, says_all: bool) {
         self.overlay.latest = self.eid;
         let key = Key::from(key);
@@ -407,7 +419,8 @@ impl Kv for View<'_> {
         }
         let (value, place) = match self.overlay.layer.get(key) {
             Found::Here(value, tag) => {
-                // Its own writes of this command count as seen: they commit together.
+                // The command's own writes count as read too, which is harmless: they are in the entry that
+                // it waits for anyway.
                 self.saw(tag.eid);
                 (value, Some(tag.place))
             }
@@ -469,8 +482,8 @@ impl Kv for View<'_> {
         *(if found { hits } else { misses }) += 1;
     }
 
-    /// The entry that is being gathered brings the time, if not the deletion itself. Until then a leader with
-    /// another clock could find again what this one no longer does.
+    /// Makes the reply wait for the pending entry after the command found an expired key. That entry
+    /// replicates the current time; before that, a new leader with a slower clock could find the key alive.
     fn lapsed(&mut self) {
         self.saw(self.eid);
     }
@@ -512,7 +525,7 @@ impl KvMut for View<'_> {
     }
 
     fn delete(&mut self, key: Bytes) {
-        // It is done all the same: whatever loops until nothing is left must see it.
+        // Delete even if the entry is full, so that a loop that deletes until nothing is left terminates.
         self.overfull |= !self.effects.has_room(key.len());
         let tag = self.tag();
         self.overlay.voids.vacate(&key);
@@ -566,9 +579,10 @@ impl Savepoints for View<'_> {
     }
 
     fn keep(&mut self) {
-        let (kept, ..) = self.marks.pop().expect("a mark was set");
+        let (kept, ..) = self.marks.pop().expect("a savepoint is open");
         let before = self.marks.last().map_or(self.start, |(outer, ..)| *outer);
-        // What was written since the mark before and again since this one: nobody goes back to it.
+        // A key that was written both before and after this savepoint, within the enclosing one, never rolls
+        // back to the earlier write. Free that value and its undo record.
         let from = self.effects.place_at(&before.effects);
         self.effects.release(&kept.effects, from);
         let is_passed = |undo: &mut Undo| matches!(undo, Undo::Point(_, Some((_, tag))) if tag.place >= from);
@@ -576,7 +590,7 @@ impl Savepoints for View<'_> {
     }
 
     fn roll_back(&mut self) {
-        let (moment, counts, overfull) = self.marks.pop().expect("a mark was set");
+        let (moment, counts, overfull) = self.marks.pop().expect("a savepoint is open");
         self.back_to(moment);
         self.counts = counts;
         self.overfull = overfull;

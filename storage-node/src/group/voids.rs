@@ -1,30 +1,31 @@
-//! Stretches of the key space in which nothing is stored.
+//! A cache of key ranges that are known to contain only deleted keys.
 //!
-//! What is deleted lies in the way of walks until RocksDB has compacted it. Where the first of an order goes again
-//! and again (a queue in a sorted set, what expires), each walk to the next one would pass all that went before it.
-//! So a walk that had to pass much leaves word here, and later ones begin where it came out.
+//! A scan must skip deleted keys until RocksDB has compacted them. If the first key of a range is deleted
+//! again and again, as in a queue in a sorted set or in the expiry index, each scan would skip all earlier
+//! deletions. So a scan that skipped many keys records the empty range here, and later scans start at its
+//! end.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
 
-/// Deleted keys that a walk has to pass before it is worth remembering.
+/// The number of deleted keys that a scan must skip before its empty range is worth caching.
 pub const PASSED_MIN: u64 = if cfg!(test) { 1 } else { 64 };
-/// Past it all are forgotten, and found again.
+/// The most cached ranges. The cache is cleared when it is full.
 const VOIDS_MAX: usize = 4096;
 
-/// By their beginnings: their ends. They neither overlap nor touch.
+/// A map from the start to the exclusive end of each empty key range. The ranges neither overlap nor touch.
 #[derive(Default)]
 pub struct Voids(BTreeMap<Bytes, Bytes>);
 
 impl Voids {
-    /// Where the void ends that `key` lies in.
+    /// Returns the end of the empty range that contains `key`, if there is one.
     pub fn end(&self, key: &[u8]) -> Option<Bytes> {
         let (_, end) = self.until(key)?;
         (key < &end[..]).then(|| end.clone())
     }
 
-    /// The last one that begins at `key` or before.
+    /// Returns the last empty range that starts at or before `key`.
     fn until(&self, key: &[u8]) -> Option<(&Bytes, &Bytes)> {
         if self.0.is_empty() {
             return None;
@@ -32,7 +33,7 @@ impl Voids {
         self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()
     }
 
-    /// Nothing is stored from `from` up to `to`.
+    /// Records that `from <= key < to` is empty, merging it with adjacent ranges.
     pub fn add(&mut self, from: &[u8], to: Bytes) {
         if self.0.len() >= VOIDS_MAX {
             self.0.clear();
@@ -48,7 +49,7 @@ impl Voids {
         self.0.insert(begin, end);
     }
 
-    /// Something may be stored under `key`.
+    /// Removes `key` from the empty range that contains it, because the key may now exist.
     pub fn fill(&mut self, key: &[u8]) {
         let Some((begin, end)) = self.until(key).filter(|(_, end)| key < &end[..]) else { return };
         let (begin, end) = (begin.clone(), end.clone());
@@ -63,7 +64,7 @@ impl Voids {
         }
     }
 
-    /// Nothing is stored under `key` any more: a void that ended there grows.
+    /// Extends an empty range that ends at `key` past that key, which was just deleted.
     pub fn vacate(&mut self, key: &[u8]) {
         if self.until(key).is_some_and(|(_, end)| &end[..] == key) {
             self.add(key, behind(key));
@@ -75,7 +76,7 @@ impl Voids {
     }
 }
 
-/// The least key behind `key`.
+/// Returns the smallest key that is greater than `key`.
 fn behind(key: &[u8]) -> Bytes {
     Bytes::from([key, &[0]].concat())
 }
@@ -92,7 +93,7 @@ mod tests {
     enum Step {
         Put(u8),
         Delete(u8),
-        /// Goes from one key towards another, and tells where it came out.
+        /// Scans from the first key towards the second, and records the empty range that it skipped.
         Walk(u8, u8),
     }
 

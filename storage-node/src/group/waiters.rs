@@ -1,9 +1,10 @@
-//! Blocking commands that wait for a key: in memory of the leader, for one leadership.
+//! The commands that are blocked on keys, such as BLPOP. They are kept in the leader's memory for one
+//! leadership.
 //!
-//! A command that waits is alone in its batch, which has a session of its own and the number 1, or 0 if it
-//! only reads. The batch is answered when the command is served, in the entry of the write that served it; until then
-//! nothing of it is in the log. When leadership ends the batch is refused and its proxy sends it to
-//! the next leader under the same session: what was served answers from the session's table.
+//! A blocking command is alone in its batch, which has its own session and the sequence number 1, or 0 if it
+//! only reads. Nothing is logged for it until a write serves it; its reply is then part of that write's
+//! entry. When leadership ends, the batch is refused and the proxy resends it to the next leader under the
+//! same session, so a command that was already served gets its reply from the session table.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -15,46 +16,46 @@ use proto::v1::{Batch, Refusal};
 
 use super::inbox::{Incoming, ReplyQueue};
 
-/// Commands that may wait in one group.
+/// The most commands that may be blocked in one group.
 const WAITERS_MAX: usize = 100_000;
-/// Commands of which it is asked at a time whether their proxy is gone.
+/// The number of blocked commands that one tick checks for a closed stream.
 const LOOKS: usize = 1000;
 
-/// Place in the order in which commands began to wait.
+/// The position of a command in the order in which commands blocked.
 pub type Place = u64;
 
-/// A command that waits.
+/// A blocked command.
 pub struct Waiter {
     pub batch: Batch,
     pub sink: Arc<ReplyQueue>,
-    /// Keys of the head records that it waits for.
+    /// The storage keys of the head records that the command is blocked on.
     heads: Vec<Bytes>,
 }
 
 impl Waiter {
-    /// It is also told when its stream goes.
+    /// Returns true if the command is XREADGROUP, which must also be woken when its stream is deleted.
     fn reads_for_group(&self) -> bool {
         let id = commands::wire::first_id(&self.batch.commands);
         id.and_then(commands::by_id).is_some_and(|spec| spec.on_nokey)
     }
 }
 
-/// Who waits for one key.
+/// The commands that are blocked on one key.
 #[derive(Default)]
 struct Queue {
     places: BTreeSet<Place>,
-    /// Of them, those that read for a group.
+    /// The XREADGROUP commands among `places`.
     readers: BTreeSet<Place>,
 }
 
-/// All that wait.
+/// All blocked commands of a group, indexed by key and by session.
 #[derive(Default)]
 pub struct Waiters {
     begun: Place,
     waiting: BTreeMap<Place, Waiter>,
     by_head: HashMap<Bytes, Queue>,
     by_session: HashMap<u64, Place>,
-    /// Where [`Waiters::forget_closed`] goes on.
+    /// The position at which the next check for closed streams continues.
     looked: Place,
 }
 
@@ -68,7 +69,7 @@ impl Waiters {
         self.waiting.len()
     }
 
-    /// Lets a command wait. One that was sent again keeps its place.
+    /// Blocks a command on the given keys. A command that is resent keeps its position in the queue.
     pub fn wait(&mut self, incoming: Incoming, heads: Vec<Bytes>) {
         let Incoming { batch, sink, .. } = incoming;
         if let Some(waiter) = self.by_session.get(&batch.session).and_then(|at| self.waiting.get_mut(at)) {
@@ -95,19 +96,20 @@ impl Waiters {
         self.by_head.contains_key(head)
     }
 
-    /// All keys that are waited for.
+    /// Returns the head keys of all keys that commands are blocked on.
     pub fn heads(&self) -> Vec<Bytes> {
         self.by_head.keys().cloned().collect()
     }
 
-    /// Who waits for a key, at `from` or behind: who began first. If the key `is_gone`, who reads for a group.
+    /// Returns the first command at or after position `from` that is blocked on a key. If the key `is_gone`,
+    /// only XREADGROUP commands are considered.
     pub fn next(&self, head: &[u8], from: Place, is_gone: bool) -> Option<Place> {
         let queue = self.by_head.get(head)?;
         let places = if is_gone { &queue.readers } else { &queue.places };
         places.range(from..).next().copied()
     }
 
-    /// The command at `place`, if its proxy is still there.
+    /// Returns the blocked command at `place`. If its stream is closed, removes it and returns `None`.
     pub fn get(&mut self, place: Place) -> Option<&Waiter> {
         if self.waiting.get(&place)?.sink.is_closed() {
             self.remove(place);
@@ -131,14 +133,15 @@ impl Waiters {
         Some(waiter)
     }
 
-    /// The command of a session waits no more. It gets no answer: whoever ended it gets one.
+    /// Removes the blocked command of a session without replying to it. The batch that cancelled it gets the
+    /// reply.
     pub fn remove_session(&mut self, session: u64) {
         if let Some(&place) = self.by_session.get(&session) {
             self.remove(place);
         }
     }
 
-    /// Refuses those for which `refusal` has a reason.
+    /// Removes and refuses each blocked command for whose keys `refusal` returns a reason.
     pub fn refuse_where(&mut self, refusal: impl Fn(&[Bytes]) -> Option<Refusal>, hint: u64, version: u64) {
         let doomed: Vec<_> = self
             .waiting
@@ -152,7 +155,7 @@ impl Waiters {
         }
     }
 
-    /// Forgets those whose proxy is gone, some at a time.
+    /// Removes blocked commands whose stream is closed, checking a limited number in each call.
     pub fn forget_closed(&mut self) {
         let places: Vec<Place> = self.waiting.range(self.looked..).take(LOOKS).map(|(&at, _)| at).collect();
         self.looked = places.last().filter(|_| places.len() == LOOKS).map_or(0, |last| last + 1);

@@ -1,30 +1,31 @@
-//! Keys that clients watch for a transaction: in memory of the leader, for one leadership.
+//! The keys that clients WATCH. They are kept in the leader's memory for one leadership.
 //!
-//! A token says "as of this change, under this leadership". A transaction is executed only if each of
-//! its tokens is still the newest of its key; a token of another leadership, or one that was forgotten
-//! because too many keys were watched, never is. So watching may fail a transaction that could have
-//! been executed, and never lets one pass that must not be.
+//! WATCH returns a token that names the key's current version under this leadership. A transaction is
+//! executed only if all its tokens are still current. A token from another leadership, or one that was
+//! forgotten because too many keys were watched, is never current. So WATCH may abort a transaction
+//! unnecessarily, but never lets a conflicting one pass.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
 
-/// What the keys that are watched may take; past it, all are forgotten.
+/// The most bytes that watched keys may take. Beyond that, all watches are forgotten.
 const BYTES_MAX: usize = 16 << 20;
-/// What a key takes besides its bytes, about.
+/// The estimated memory, in bytes, that a watch takes in addition to its key.
 const KEY_BYTES: usize = 100;
 
 #[derive(Debug)]
 struct Watched {
     version: u64,
-    /// The key was there when someone began to watch it as of this version.
+    /// True if the key existed when any client began to watch this version.
     existed: bool,
 }
 
-/// What is watched, by the keys of head records.
+/// The table of watched keys, indexed by the storage keys of their head records.
 #[derive(Debug)]
 pub struct Watches {
-    /// Names a period in which nothing was forgotten.
+    /// The id of this table's contents. It changes when all watches are forgotten, which invalidates all
+    /// earlier tokens.
     period: u64,
     changes: u64,
     keys: HashMap<Bytes, Watched>,
@@ -32,7 +33,7 @@ pub struct Watches {
 }
 
 impl Watches {
-    /// `period` must be one that no other table of the group has.
+    /// Creates an empty table. `period` must differ from that of every other table of the group.
     pub fn new(period: u64) -> Self {
         Self { period, changes: 0, keys: HashMap::new(), bytes: 0 }
     }
@@ -41,7 +42,7 @@ impl Watches {
         self.keys.is_empty()
     }
 
-    /// Begins to watch; the token.
+    /// Starts watching a key and returns the token for its current version.
     pub fn watch(&mut self, head: Bytes, exists: bool) -> [u8; 16] {
         if self.bytes >= BYTES_MAX {
             *self = Self { changes: self.changes, ..Self::new(self.period.wrapping_add(1)) };
@@ -51,37 +52,39 @@ impl Watches {
             self.bytes += bytes;
             Watched { version: changes, existed: exists }
         });
-        // A key that is due and not yet removed is there for one watcher and not for the next.
+        // An expired key that is not deleted yet can exist for one watcher and be missing for the next.
         watched.existed |= exists;
         token(self.period, watched.version)
     }
 
-    /// The key was written.
+    /// Invalidates the tokens of a key that was written.
     pub fn changed(&mut self, head: &[u8]) {
         if let Some(watched) = self.keys.get_mut(head) {
             self.changes += 1;
-            // No token is good any more.
+            // A new version invalidates all earlier tokens of the key.
             *watched = Watched { version: self.changes, existed: false };
         }
     }
 
-    /// The key was removed because it was due. Whoever began to watch it then saw no key.
+    /// Invalidates the tokens of a key that was deleted by expiry, unless it had already expired when it was
+    /// watched.
     pub fn expired(&mut self, head: &[u8]) {
         if self.keys.get(head).is_some_and(|watched| watched.existed) {
             self.changed(head);
         }
     }
 
-    /// Keys that were there when someone began to watch them.
+    /// Returns the watched keys that existed when a client began to watch them.
     pub fn existing(&self) -> Vec<Bytes> {
         let existing = self.keys.iter().filter(|(_, watched)| watched.existed);
         existing.map(|(head, _)| head.clone()).collect()
     }
 
-    /// Whether nothing happened to the key since the token was given; `exists` says whether it is there.
+    /// Returns true if the key has not changed since the token `given` was issued. `exists` says whether the
+    /// key exists now.
     pub fn holds(&self, head: &[u8], given: &[u8], exists: bool) -> bool {
         self.keys.get(head).is_some_and(|watched| {
-            // It may be due and not yet removed.
+            // A key that existed and is missing now has expired, even if it is not deleted yet.
             given == token(self.period, watched.version) && (exists || !watched.existed)
         })
     }
@@ -133,7 +136,7 @@ mod tests {
         assert!(watches.existing().is_empty());
         watches.expired(b"a");
         assert!(!watches.holds(b"a", &first, false) && watches.holds(b"a", &second, false));
-        // Due, and not yet removed when the second one looks.
+        // The key has expired, but is not deleted yet, when the second client watches it.
         let there = watches.watch(a.clone(), true);
         watches.watch(a, false);
         watches.expired(b"a");

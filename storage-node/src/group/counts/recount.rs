@@ -1,8 +1,8 @@
-//! Counting the keys of all slots where the state does not know them, because a build wrote it that did not tell.
+//! Recounts the keys of all slots after an older build has written entries without per-slot counts.
 //!
-//! What is counted is what RocksDB has at one moment, when it is the state as of a certain entry; applying goes on
-//! meanwhile. The numbers that were stored with it are right but for constants, which are the same from then on, as long
-//! as entries tell the slots of their keys.
+//! The recount scans RocksDB as of one log entry, while later entries continue to be applied. The counts
+//! stored with that entry are off by a constant for each slot, and these constants stay the same as long as
+//! later entries name their slots.
 
 use datatypes::{
     key,
@@ -13,21 +13,21 @@ use datatypes::{
 use super::SlotCounts;
 use crate::engine::{EngineError, GroupDb, StoredPairs};
 
-/// Pairs that are passed before somebody is asked whether to go on.
+/// The number of pairs that are scanned between two checks for cancellation.
 const PAIRS_AT_ONCE: usize = 1 << 12;
 
-/// Why nothing was counted.
+/// The reason why a recount failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecountError {
     #[error(transparent)]
     Rocks(#[from] EngineError),
     #[error(transparent)]
     Record(#[from] StoreError),
-    #[error("the replica stops")]
+    #[error("the recount was cancelled because the replica is stopping")]
     Stopped,
 }
 
-/// A walk over what a database has at the moment of its creation.
+/// A scan that counts the keys that RocksDB held when the scan was created.
 pub struct Recount<'a> {
     pairs: StoredPairs<'a>,
     stored: SlotCounts,
@@ -39,7 +39,8 @@ impl<'a> Recount<'a> {
         Ok(Self { pairs: db.range(&all.from, &all.to), stored: SlotCounts::load(db)? })
     }
 
-    /// By how much each slot has more keys than was stored. Blocks for as long as it takes to read them all.
+    /// Returns, for each slot, the actual number of keys minus the stored count. Blocks the thread until all
+    /// keys are read.
     pub fn run(mut self, is_stopped: impl Fn() -> bool) -> Result<SlotCounts, RecountError> {
         let (mut missing, mut passed) = (SlotCounts::default(), 0usize);
         while let Some((stored, value)) = self.pairs.item() {
@@ -54,7 +55,7 @@ impl<'a> Recount<'a> {
                     missing.add(head.db | EXPIRING, head.slot, 1);
                 }
             } else if let Some(part) = key::parse_part(stored) {
-                // All that is left of the database in this slot is parts of collections.
+                // Skip the rest of this database in this slot, which holds only parts of collections.
                 let rest = key::database_in_slot(part.slot, part.db).to;
                 self.pairs.seek(rest);
                 continue;

@@ -1,4 +1,4 @@
-//! Entries and what is gathered for them.
+//! Tests of building, encoding and decoding log entries.
 
 use super::*;
 
@@ -67,7 +67,7 @@ fn the_entry_that_is_to_set_time_does_so_and_no_later_one() {
     assert!(sets_time(&b.finish(1, 1)) && b.is_empty());
 }
 
-/// What is put by an entry that does nothing else.
+/// Returns the key-value pairs of an entry that contains only puts.
 fn puts(entry: &Bytes) -> Vec<(String, String)> {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let put = |op| match op {
@@ -81,7 +81,7 @@ fn put(key: &str, value: &str) -> (String, String) {
     (key.to_owned(), value.to_owned())
 }
 
-/// Puts `k` over what is at a place; answers its own.
+/// Puts the key `k`, superseding the operation at `previous`. Returns the position of the new operation.
 fn put_over(b: &mut EffectsBuilder, previous: Option<u64>, value: &[u8]) -> u64 {
     previous.into_iter().for_each(|place| b.supersede(place));
     let place = b.place();
@@ -102,7 +102,7 @@ fn only_the_last_operation_on_a_key_is_part_of_an_entry() {
     put_over(&mut b, Some(third), b"undone");
     b.rewind(mark);
     assert_eq!(puts(&b.finish(1, 1)), [put("other", "o"), put("k", "3")]);
-    // The next entry knows nothing of this one.
+    // Superseding an operation of an earlier entry does not affect the next entry.
     put_over(&mut b, Some(third), b"4");
     assert_eq!(puts(&b.finish(1, 1)), [put("k", "4")]);
 }
@@ -179,7 +179,7 @@ fn what_leaves_before_a_batch_keeps_long_values_that_the_batch_changes() {
 #[test]
 fn damage_is_an_error_never_a_panic() {
     let entry = sample();
-    // An entry without a change of namespaces ends before them.
+    // The namespaces section is optional, so an entry cut just before it is valid.
     let whole = entry.len() - 1 - 8 - 2;
     for cut in (0..entry.len()).filter(|&cut| cut != whole) {
         assert!(Effects::decode(&entry.slice(..cut)).is_err(), "cut at {cut}");

@@ -1,4 +1,4 @@
-//! Which batches are evaluated: each one of a session once, in order.
+//! Admission of batches: each write batch of a session is executed exactly once, in sequence order.
 
 use proto::v1::{BatchReply, Refusal};
 
@@ -6,15 +6,17 @@ use super::{Evaluator, Waiting};
 use crate::group::{inbox::Incoming, state::GroupState};
 
 impl Evaluator {
-    /// Lets a batch in if it is the next of its session; answers it otherwise.
+    /// Executes a batch if it only reads or is the next of its session. Otherwise sends its stored reply or a
+    /// refusal.
     pub(super) fn admit(&mut self, state: &GroupState, incoming: Incoming) {
-        // Nobody would get the answer, and who still wants it asks again.
+        // Skip batches of a closed stream: the reply cannot be delivered, and a live proxy will retry.
         if incoming.sink.is_closed() {
             return;
         }
         let (session, seq) = (incoming.batch.session, incoming.batch.seq);
         if seq == 0 {
-            // What is left of a batch that had answers is not refused: it would be read from its beginning.
+            // Never refuse a batch that is partly answered, because the proxy would resend it from its first
+            // command.
             if incoming.done == 0 && incoming.sink.is_crowded() {
                 return incoming.refuse(Refusal::Overloaded, 0, 0);
             }
@@ -27,7 +29,7 @@ impl Evaluator {
             self.evaluated_seq.insert(session, seq);
             self.evaluate(state, incoming);
         } else if seq > last {
-            // An acknowledged batch means that the session was here, and was dropped since.
+            // If the proxy has acknowledged an earlier batch, the session existed and has been dropped since.
             let expired = last == 0 && incoming.batch.acked_seq > 0;
             let refusal = if expired { Refusal::SessionExpired } else { Refusal::OutOfOrder };
             incoming.refuse(self.as_leader(refusal), 0, 0);
@@ -46,7 +48,8 @@ impl Evaluator {
         }
     }
 
-    /// A repeated batch whose first copy is in flight is answered with it.
+    /// Attaches a retried batch to its first copy, which is not committed yet, so that it gets the same
+    /// reply.
     fn join_in_flight(&mut self, incoming: Incoming) {
         let (session, seq) = (incoming.batch.session, incoming.batch.seq);
         for waiting in self.all_waiting() {

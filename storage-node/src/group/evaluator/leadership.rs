@@ -1,4 +1,4 @@
-//! Taking up and laying down leadership, and what is known of it at a moment.
+//! Starting and ending a leadership, and checking that this replica still leads.
 
 use proto::v1::Refusal;
 use raft_rocks::ReadPolicy;
@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl Evaluator {
-    /// Gives up everything evaluated and not applied. Its outcome is for the sessions to find out.
+    /// Discards everything that is evaluated and not applied, and refuses all waiting batches. Proxies learn
+    /// the outcome of their writes by retrying under the same session.
     pub(super) fn step_down(&mut self) {
         let refusal = Refusal::UnknownOutcome;
         let hint = self.shared.leader_hint(&self.raft);
@@ -25,11 +26,11 @@ impl Evaluator {
             sink.push(refused(id, refusal, hint, 0));
         }
         self.clients.waiters.refuse_where(|_| Some(refusal), hint, 0);
-        // Nothing holds in another leadership.
+        // Reset the evaluator, because none of its state is valid in another leadership.
         *self = Self::new(self.shared.clone(), self.raft.clone());
     }
 
-    /// Takes up or lays down the role that Raft says this replica has.
+    /// Updates the evaluator's role to match Raft's view of who leads.
     pub(super) fn follow_leadership(&mut self) {
         let leader = raft_rocks::leads_as(&self.raft);
         match (&self.role, leader) {
@@ -51,7 +52,7 @@ impl Evaluator {
         let shared = self.shared.clone();
         let state = shared.state.lock();
         if state.applied.log_id.is_some_and(|id| id.committed_leader_id() == leader) {
-            tracing::info!(group = shared.group, term = leader.term, "leads");
+            tracing::info!(group = shared.group, term = leader.term, "this replica now leads its group");
             self.role = Role::Serving(*leader);
             self.log_format = state.applied.format;
             self.time = Time::new(state.applied.time_ms, Instant::now());
@@ -62,33 +63,34 @@ impl Evaluator {
         }
     }
 
-    /// Whether what waits may read.
+    /// Returns true if the batches in the backlog may read, confirming leadership first if necessary.
     pub(super) async fn may_read(&mut self) -> bool {
-        // Reads of a batch that writes are answered with its writes; their commit confirms leadership.
+        // A write batch needs no confirmation: its replies wait for its commit, which proves leadership.
         let only_writes = self.backlog.iter().all(|incoming| incoming.batch.seq > 0);
         only_writes || self.leads_now().await
     }
 
-    /// Whether this replica is known to lead at this moment.
+    /// Returns true if this replica is known to lead right now, by its lease or by asking a quorum.
     pub(super) async fn leads_now(&mut self) -> bool {
         let holds_lease = self.shared.reads == Reads::Lease && self.lease_holds();
         holds_lease || self.shared.faults.stale_read || self.confirm().await
     }
 
-    /// Asks the other replicas.
+    /// Asks a quorum whether this replica still leads. Returns false after a timeout.
     async fn confirm(&mut self) -> bool {
         let confirm = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         match tokio::time::timeout(self.shared.lease, confirm).await {
             Ok(Ok(_)) => true,
             Ok(Err(error)) => {
-                tracing::debug!(group = self.shared.group, %error, "leadership not confirmed");
+                tracing::debug!(group = self.shared.group, %error, "the quorum did not confirm leadership");
                 false
             }
             Err(_) => false,
         }
     }
 
-    /// What a leader refuses for by what it knows of its group. Another may lead by now, and know more.
+    /// Returns `refusal` if this replica holds the lease, and `NotLeader` otherwise. Without the lease, a
+    /// newer leader may have state that makes the refusal wrong.
     pub(super) fn as_leader(&self, refusal: Refusal) -> Refusal {
         if self.lease_holds() { refusal } else { Refusal::NotLeader }
     }

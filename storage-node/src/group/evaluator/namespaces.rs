@@ -1,6 +1,8 @@
-//! Which keys are namespaces: rules that meta decided on become part of the replicated state, and while
-//! one of them comes or goes, the group looks for keys that would be lost from sight. Nothing can add
-//! any meanwhile: the log says that their keys are closed.
+//! Writes meta's namespace rules into the replicated state, and searches for keys that conflict with a
+//! changing rule.
+//!
+//! A key conflicts if adding or removing the rule would hide it. No such key can be created during the
+//! search, because commands on the names of a changing rule are refused.
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 
@@ -19,13 +21,13 @@ use topology::{
 use super::{Evaluator, slots::in_force};
 use crate::group::{Desired, view::View};
 
-/// Keys looked at before others have their turn; a slot is looked at as a whole.
+/// The number of keys that the search visits before it yields. A slot is always finished first.
 const LOOK_AT_ONCE: usize = 20_000;
 
-/// A search through all keys of the group, a part at a time.
+/// The position and findings of an incremental search through all keys of the group.
 pub(super) struct Search {
     version: u64,
-    /// Databases that are left, the present one first.
+    /// The databases that remain to be searched, the current one first.
     databases: Vec<u8>,
     slot: u16,
     in_use: BTreeSet<String>,
@@ -36,7 +38,7 @@ impl Search {
         Self { version, databases: databases().collect(), slot: 0, in_use: BTreeSet::new() }
     }
 
-    /// Goes on; answers whether it has come to its end.
+    /// Searches the next part of the keys. Returns true if the search is complete.
     fn go_on(&mut self, kv: &mut dyn Kv, rules: &Namespaces, now_ms: u64) -> Result<bool, StoreError> {
         let mut seen = 0;
         while let Some(&db) = self.databases.first() {
@@ -60,7 +62,7 @@ impl Search {
     }
 }
 
-/// The changing rule in whose way a key is.
+/// Returns the rule being added or removed that would hide this key, if there is one.
 fn in_the_way<'a>(rules: &'a Namespaces, db: u8, key: &[u8]) -> Option<&'a str> {
     let (name, phase) = match db & SHARDS {
         0 => (key, Phase::Adding),
@@ -70,7 +72,8 @@ fn in_the_way<'a>(rules: &'a Namespaces, db: u8, key: &[u8]) -> Option<&'a str> 
 }
 
 impl Evaluator {
-    /// What is evaluated from here on goes by the rules, since it follows in the log.
+    /// Adds new namespace rules to the pending entry. Commands evaluated afterwards use them, because they
+    /// follow in the log.
     pub(super) fn adopt_namespaces(&mut self, desired: &Desired) {
         let is_new = {
             let applied = &self.shared.state.lock().applied;
@@ -83,7 +86,8 @@ impl Evaluator {
         }
         self.effects.namespaces(desired.version, &desired.namespaces);
         self.namespaces_proposed = Some((desired.version, desired.namespaces.clone()));
-        // What waits would write to its keys without being looked at again.
+        // Refuse commands blocked on names that a rule covers: when served, they would write without being
+        // checked against the rules.
         let is_named =
             |head: &Bytes| key::parse_head(head).is_some_and(|at| desired.namespaces.of(at.key).is_some());
         let refusal = self.as_leader(Refusal::WrongGroup);
@@ -115,10 +119,12 @@ impl Evaluator {
             }
             Ok(false) => {
                 self.search = Some(search);
-                // After whatever else waits for its turn.
+                // Schedule the next part of the search, after the evaluator's other work.
                 shared.assigned.notify_one();
             }
-            Err(error) => tracing::error!(group = shared.group, %error, "keys not looked through"),
+            Err(error) => {
+                tracing::error!(group = shared.group, %error, "cannot search for keys that conflict with a namespace rule; retrying")
+            }
         }
     }
 }

@@ -1,18 +1,18 @@
-//! Group time as it was a while ago.
+//! The recent history of group time, for measuring how long a session has been idle.
 //!
-//! Group time may leap: a clock is set, or the next leader's is ahead. How long something has lasted is
-//! measured by a clock of this process that only goes on, and since this replica leads.
+//! Group time can jump when a clock is set or the next leader's clock is ahead. Durations are therefore
+//! measured by this process's monotonic clock, and only since this replica became leader.
 
 use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-/// Moments that are remembered, at most.
+/// The number of samples of group time that are kept for one period.
 const MOMENTS: u32 = 16;
 
-/// See the module's description.
+/// Samples of group time over the last period, taken by the monotonic clock.
 pub(super) struct Past {
-    /// What was idle at that time, as it was then, has been dropped.
+    /// The group time before which all idle sessions have already been dropped, in milliseconds.
     pub cleared_ms: u64,
     length: Duration,
     moments: VecDeque<(Instant, u64)>,
@@ -23,8 +23,8 @@ impl Past {
         Self { cleared_ms: 0, length, moments: VecDeque::new() }
     }
 
-    /// Notes what time it is. Answers what time it was `length` ago or a little before; `None` if that was not
-    /// noted.
+    /// Records the current group time. Returns the group time of one period ago or slightly earlier, or
+    /// `None` if no sample is that old.
     pub fn pass(&mut self, now: Instant, time_ms: u64) -> Option<u64> {
         let since = |at: Instant| now.saturating_duration_since(at);
         if self.moments.back().is_none_or(|(at, _)| since(*at) >= self.length / MOMENTS) {

@@ -1,5 +1,4 @@
-//! What meta assigned becomes part of the replicated state: the slots whose keys the group has, and the libraries of
-//! functions.
+//! Writes the slots and function libraries that meta assigned to the group into the replicated state.
 
 use bytes::Bytes;
 use datatypes::{key, kv::Savepoints as _};
@@ -12,27 +11,29 @@ use crate::group::{
     view::{EntryId, View},
 };
 
-/// What this leadership has brought into the log, with its version, until it is applied: commands are evaluated
-/// behind that entry.
+/// A value and its version that this leader has proposed and that is not applied yet. Commands evaluated
+/// afterwards already use the value, because they follow it in the log.
 pub(super) type Proposed<T> = Option<(u64, T)>;
 
-/// What commands are evaluated by, and its version.
+/// Returns the version and value that commands must use: the proposed ones if there are any, or else the
+/// applied ones.
 pub(super) fn in_force<'a, T>(proposed: &'a Proposed<T>, applied: (u64, &'a T)) -> (u64, &'a T) {
     proposed.as_ref().map_or(applied, |(version, value)| (*version, value))
 }
 
 impl Evaluator {
-    /// Makes what meta decided part of the replicated state. What is evaluated from here on goes by it,
-    /// since it follows in the log.
+    /// Adds meta's latest libraries, slots and namespace rules to the pending entry. Commands evaluated
+    /// afterwards use them, because they follow in the log.
     pub(super) fn adopt(&mut self) {
-        // The next tick looks again.
+        // The next tick tries again once the suspended batch has ended.
         if self.suspended.is_some() {
             return;
         }
         let desired = self.shared.desired.load_full();
-        // First: no slot is served without the libraries that were there before.
+        // Adopt the libraries first, so that no slot is served without the libraries that were loaded before
+        // it was assigned.
         self.adopt_libraries(&desired);
-        // There was no room for them: the next tick tries again.
+        // The libraries did not fit into the pending entry; the next tick tries again.
         if self.libraries.0 < desired.libraries.version {
             return;
         }
@@ -41,7 +42,8 @@ impl Evaluator {
         self.look_for_keys_in_the_way(&desired);
     }
 
-    /// Forgets what was proposed once it is applied, and looks for keys in the way of new rules for namespaces.
+    /// Forgets proposed slots and namespace rules once they are applied, and then searches for keys that
+    /// conflict with the new rules.
     pub(super) fn shed_proposed(&mut self) {
         if self.slots_proposed.is_none() && self.namespaces_proposed.is_none() {
             return;
@@ -65,11 +67,12 @@ impl Evaluator {
         }
         let shared = self.shared.clone();
         let state = shared.state.lock();
-        // The replies of the last batch take no room from this.
+        // Start a new batch, so that the previous batch's replies do not count against the entry's size
+        // limit.
         self.effects.begin_batch();
         let mut view = View::new(&state, &mut self.overlay, &mut self.effects, &mut self.written, self.eid);
         match scripts::adopt_libraries(&mut view, assigned) {
-            // The next entry has room for them.
+            // The libraries do not fit into this entry; the next entry will take them.
             _ if view.is_overfull() => {
                 view.discard();
             }
@@ -83,12 +86,13 @@ impl Evaluator {
             }
             Err(error) => {
                 view.discard();
-                tracing::error!(group = shared.group, %error, "libraries not adopted");
+                tracing::error!(group = shared.group, %error, "cannot store the function libraries; retrying");
             }
         }
     }
 
-    /// Tells meta at once when the libraries are applied: somebody waits for it.
+    /// Triggers a report to meta as soon as the new libraries are applied, because a client's FUNCTION
+    /// command waits for that.
     pub(super) fn report_libraries(&mut self, settled: EntryId) {
         if self.libraries.1.is_some_and(|eid| eid <= settled) {
             self.libraries.1 = None;
@@ -103,14 +107,15 @@ impl Evaluator {
             let is_settled = desired.is_settled(applied.membership.membership());
             (desired.version > version, desired.slots != *slots, is_settled)
         };
-        // A later leader may know less than this one. By the version in the log it leaves slots alone that were
-        // taken from the group before it had them, and members that came or went.
+        // Log the topology version even if only the members change. A later leader may have an older
+        // topology, and the logged version keeps it from undoing changes of slots or members.
         if is_new && (changes || !is_settled) {
             self.effects.slots(desired.version, desired.slots.ranges());
             self.slots_proposed = Some((desired.version, desired.slots.clone()));
         }
         if is_new && changes {
-            // What happens to keys that are lost is told by others.
+            // Invalidate all tracked keys, because this group will not see changes in the slots that it
+            // loses.
             self.clients.tracking.forget_all(&mut self.written.told);
             let stays =
                 |head: &Bytes| key::parse_head(head).is_some_and(|at| desired.slots.contains(at.slot));

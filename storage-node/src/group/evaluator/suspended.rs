@@ -1,6 +1,8 @@
-//! A batch that takes longer than a slice. Until it has ended nothing else of the group is evaluated
-//! and nothing is proposed, but what was gathered before it; the rest of the node goes on between slices.
-//! Those whose batches wait for a script are told that it runs, and may stop it.
+//! Suspension of a batch that runs longer than one time slice.
+//!
+//! Until the batch ends, the group evaluates no other batch and proposes only the effects collected before
+//! it. The node's other tasks run between slices. Proxies whose batches wait behind a script are notified
+//! that it is running, and may kill it.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -19,21 +21,23 @@ use crate::group::{
     view::{EntryId, Extent},
 };
 
-/// How often the others have their turn between two slices: about as many hops as a request takes here.
+/// The number of times that the evaluator yields between two slices: about the number of task hops that a
+/// request takes in this node.
 const TURNS: usize = 8;
-/// How long a script runs before anybody is told.
+/// The time that a script runs before waiting proxies are first notified of it.
 const TELL_AFTER: Duration = Duration::from_millis(10);
-/// How often it is told.
+/// The interval between notifications that a script is still running.
 const TELL_EVERY: Duration = Duration::from_millis(250);
 
-/// See the module's description.
+/// A batch that is suspended between two time slices, with the streams that wait behind it.
 pub(super) struct Suspended {
     incoming: Incoming,
     batch: execute::Suspended,
-    /// Who is told.
+    /// The streams that are notified of the running script.
     sinks: Vec<Arc<ReplyQueue>>,
     tell_at: Instant,
-    /// What it has read is not remembered any more.
+    /// True if the client tracking table was cleared while the batch was suspended, so its reads are no
+    /// longer tracked.
     pub lost_readers: bool,
 }
 
@@ -73,14 +77,14 @@ fn respond(incoming: &Incoming, reply: &Reply, protocol: Protocol) {
     incoming.sink.push(BatchReply { id, replies: replies.into(), ..BatchReply::default() });
 }
 
-/// What was gathered before a batch.
+/// The size of the pending entry just before a batch began.
 pub(super) struct Front {
     eid: EntryId,
     extent: Extent,
     is_empty: bool,
 }
 
-/// Lets the rest of the node do what it has to do.
+/// Yields several times, so that the node's other tasks can run.
 pub(super) async fn breathe() {
     for _ in 0..TURNS {
         tokio::task::yield_now().await;
@@ -88,8 +92,8 @@ pub(super) async fn breathe() {
 }
 
 impl Evaluator {
-    /// A batch begins. What it writes has a number of its own, so that what was gathered before can become
-    /// an entry without it.
+    /// Marks the start of a batch in the pending entry. The batch's writes get a new entry number, so that
+    /// the effects before them can be proposed without the batch.
     pub(super) fn front(&mut self) -> Front {
         let extent = Extent {
             effects: self.effects.mark(),
@@ -115,7 +119,7 @@ impl Evaluator {
         self.suspended = Some(Suspended { incoming, batch, sinks, tell_at, lost_readers: false });
     }
 
-    /// The next slice.
+    /// Runs the next time slice of the suspended batch.
     pub(super) async fn go_on(&mut self) {
         let Some(mut suspended) = self.suspended.take() else { return };
         if suspended.batch.script().is_some() {
@@ -137,7 +141,7 @@ impl Evaluator {
         }
         let over = RunningScript { group: shared.group, function: is_function, over: true, ran_ms: 0 };
         sinks.iter().for_each(|sink| sink.tell(over));
-        // The lease may have ended meanwhile.
+        // The lease may have expired while the batch was suspended.
         if incoming.batch.seq == 0 && !self.leads_now().await {
             return incoming.refuse(Refusal::NotLeader, 0, 0);
         }
@@ -145,7 +149,7 @@ impl Evaluator {
         self.tell_what_reads_did();
     }
 
-    /// Answers what is about the script that runs.
+    /// Answers the queued SCRIPT KILL, FUNCTION KILL and FUNCTION STATS commands while a script is running.
     fn answer_urgent(&mut self, suspended: &Suspended) {
         let urgent: VecDeque<Incoming>;
         (urgent, self.backlog) = self.backlog.drain(..).partition(Incoming::is_urgent);
@@ -167,7 +171,7 @@ impl Evaluator {
         suspended.tell(self.shared.group, false);
     }
 
-    /// Drops the batch: nothing of it was proposed.
+    /// Discards the suspended batch and refuses it. None of its effects were proposed.
     pub(super) fn drop_suspended(&mut self, leader_hint: u64) {
         if let Some(suspended) = self.suspended.take() {
             suspended.tell(self.shared.group, true);

@@ -1,4 +1,4 @@
-//! A group with one replica: batches go in, replies come out.
+//! Tests that send batches to a group with a single replica and check the replies.
 
 mod time;
 mod whole;
@@ -33,7 +33,7 @@ use crate::{
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Stands still unless it is set.
+/// A test clock that changes only when the test sets it.
 struct Hands(AtomicU64);
 
 impl Clock for Hands {
@@ -73,7 +73,7 @@ impl Leader {
         leader
     }
 
-    /// Sends a batch of a session of its own. One without a number may only read.
+    /// Sends a batch on a new stream and returns that stream. A batch with sequence number 0 may only read.
     fn send(&self, session: u64, seq: u64, commands: &[Command<'_>]) -> Arc<ReplyQueue> {
         self.submit(session, seq, encoded(commands))
     }
@@ -85,7 +85,7 @@ impl Leader {
         replies
     }
 
-    /// The reply to one command that writes.
+    /// Sends one command as the first write batch of `session` and returns its reply.
     async fn write(&self, session: u64, id: Id, args: &[&str]) -> String {
         text(reply(&self.send(session, 1, &[(id, 0, args)])).await)
     }
@@ -94,7 +94,7 @@ impl Leader {
         text(reply(&self.send(0, 0, &[(id, 0, args)])).await)
     }
 
-    /// From here on it cannot commit anything: two more voters are nowhere.
+    /// Makes the leader lose its quorum by adding two voters that do not exist.
     async fn lose_quorum(&self) {
         let raft = self.replica.raft().clone();
         for id in [2, 3] {
@@ -106,7 +106,7 @@ impl Leader {
     }
 }
 
-/// What it is, its flags and its arguments.
+/// A command's id, flags and arguments.
 type Command<'a> = (Id, u8, &'a [&'a str]);
 
 fn encoded(commands: &[Command<'_>]) -> Vec<u8> {
@@ -180,7 +180,8 @@ async fn reads_that_are_answered_in_parts_are_answered_in_order() {
     let long = "x".repeat(4 << 20);
     leader.write(5, Id::Set, &["long", &long]).await;
     leader.write(6, Id::Set, &["last", "z"]).await;
-    // The first read waits for this write; what follows the long value does not.
+    // Only the first read depends on this write; the read after the long value does not, and must still be
+    // answered last.
     let write = leader.send(7, 1, &[(Id::Set, 0, &["hot", "v"])]);
     let read = leader.send(0, 0, &[(Id::Get, 0, &["hot"]), (Id::Get, 0, &["long"]), (Id::Get, 0, &["last"])]);
     let mut replies = Vec::new();
@@ -244,7 +245,7 @@ async fn scripts_write_nothing_more_where_the_disk_is_full() {
     assert_eq!(eval(8, "return redis.call('DEL', KEYS[1])").await, ":1\r\n");
 }
 
-/// What counts is how much would come into the log, not how long the command is.
+/// The disk check counts the bytes that a command would add to the log, not the length of its arguments.
 #[tokio::test]
 async fn what_the_disk_has_no_room_for_is_taken_back() {
     let leader = Leader::start().await;
@@ -256,7 +257,7 @@ async fn what_the_disk_has_no_room_for_is_taken_back() {
         (Id::Setrange, &["k", "100000", "x"]),
         (Id::Copy, &["{k}long", "k", "REPLACE"]),
         (Id::Eval, &[script, "1", "k"]),
-        // What who writes is answered is part of the entry.
+        // A read in a write batch counts too, because its reply is stored in the entry.
         (Id::Get, &["{k}long"]),
     ];
     for (session, (id, args)) in (7..).zip(refused) {
@@ -327,7 +328,8 @@ async fn who_reads_in_a_batch_is_told_of_its_changes_behind_the_reply() {
 async fn who_has_read_a_key_that_is_forgotten_is_told_behind_the_reply() {
     let leader = Leader::start().await;
     leader.write(4, Id::Set, &["long", &"ab".repeat(3000)]).await;
-    // The first read takes longer than a slice, and in the second one no other key has room beside this one.
+    // The transaction's first read outlasts a time slice, and its second read tracks a key so large that all
+    // other tracked keys are evicted.
     let large = "x".repeat(1 << 20);
     let slow: Command<'_> = (Id::Lcs, 0, &["long", "long", "LEN"]);
     let commands = encoded(&[slow, (Id::Get, 0, &[large.as_str()])]);
@@ -379,7 +381,8 @@ async fn who_goes_by_an_older_topology_than_the_log_leaves_the_members_alone() {
     timeout(PATIENCE, reach(&[1])).await.expect("it goes again");
 }
 
-/// Keys would go from where the group has not looked yet to where it has.
+/// SWAPDB could move keys from a database that the search for conflicting keys has not reached into one that
+/// it has finished.
 #[tokio::test]
 async fn databases_are_not_swapped_while_a_rule_for_namespaces_comes() {
     let leader = Leader::start().await;
@@ -410,7 +413,7 @@ async fn a_script_ends_though_the_clock_stands_still() {
     assert!(stopped.starts_with('-'), "{stopped}");
 }
 
-/// Who leads next may have a clock that is behind.
+/// The deletion must be logged before the reply, because the next leader's clock may be behind.
 #[tokio::test]
 async fn what_was_found_expired_is_deleted_in_the_log_before_the_reply() {
     let leader = Leader::start().await;
@@ -419,14 +422,15 @@ async fn what_was_found_expired_is_deleted_in_the_log_before_the_reply() {
     leader.write(7, Id::Hpexpire, &["h", "200000", "FIELDS", "1", "a"]).await;
     let applied_ms = || leader.replica.shared().state.lock().applied.time_ms;
     for (id, args, nothing) in [(Id::Get, &["k"][..], "$-1\r\n"), (Id::Hget, &["h", "a"], "$-1\r\n")] {
-        // With time to spare: that of the group goes on where the clock stands still.
+        // Advance well past the expiry, because group time keeps running while the test clock stands still.
         let now = leader.clock.0.fetch_add(150_000, Ordering::Relaxed) + 150_000;
         assert_eq!(leader.read(id, args).await, nothing);
         assert!(applied_ms() >= now, "{args:?}");
     }
 }
 
-/// It came over a connection that broke, and again when the disk was full.
+/// A blocked command is resent after its connection broke, and is refused because the disk is full. Its first
+/// copy must be unblocked too.
 #[tokio::test]
 async fn a_command_that_is_refused_waits_no_more() {
     let leader = Leader::start().await;
@@ -450,7 +454,8 @@ async fn a_leader_whose_database_does_not_write_says_that_another_is_to_lead() {
     until(|| leader.replica.shared().state.lock().take_disk_failure()).await;
 }
 
-/// A proxy that is gone, or has opened another stream.
+/// A stream ends when its proxy is gone or has opened another stream; its queued batches must then be
+/// skipped.
 #[tokio::test]
 async fn what_a_stream_asked_that_has_ended_is_not_executed() {
     let leader = Leader::start().await;
@@ -460,7 +465,7 @@ async fn what_a_stream_asked_that_has_ended_is_not_executed() {
     let batch = Batch { group: 1, session: 5, seq: 1, commands: commands.into(), ..Batch::default() };
     leader.replica.submit(Incoming::new(batch.clone(), ended));
     assert_eq!(leader.read(Id::Exists, &["n"]).await, ":0\r\n");
-    // It comes again.
+    // The proxy resends the batch on a new stream.
     let replies = Arc::<ReplyQueue>::default();
     leader.replica.submit(Incoming::new(batch, replies.clone()));
     assert_eq!(text(reply(&replies).await), ":1\r\n");

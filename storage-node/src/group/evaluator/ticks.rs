@@ -1,4 +1,5 @@
-//! What a leader does from time to time: it deletes what has expired, and lets go who waits in vain.
+//! Periodic work of the leader: deleting expired keys and idle sessions, and refusing batches that are stuck
+//! without a quorum.
 
 use std::{
     collections::VecDeque,
@@ -14,10 +15,10 @@ use tokio::time::Instant;
 use super::{Evaluator, IDLE_TICK, Role, TICK};
 use crate::group::{inbox::Incoming, state::GroupState, tracking, view::View};
 
-/// Expired keys that an entry deletes at most, unless it writes more: so whatever the pace at which keys with
-/// an expiry come, they go as fast.
+/// The most expired keys that one entry deletes. An entry that writes more keys may delete as many as it
+/// writes, so that expiry keeps up with any write rate.
 const EXPIRE_PER_ENTRY: usize = 1000;
-/// Idle sessions dropped per tick.
+/// The most idle sessions that one tick drops.
 const SESSIONS_PER_TICK: usize = 1000;
 
 impl Evaluator {
@@ -42,7 +43,7 @@ impl Evaluator {
         self.expire_sessions();
     }
 
-    /// Until the next tick.
+    /// Returns the time until the next tick.
     pub(super) fn pause(&self) -> Duration {
         let is_idle = self.is_at_rest() && self.nothing_expires() && !self.clients.observe();
         match self.role {
@@ -55,13 +56,14 @@ impl Evaluator {
         }
     }
 
-    /// Nobody waits for anything.
+    /// Returns true if no entry is in flight, no batch is suspended and no command is blocked.
     fn is_at_rest(&self) -> bool {
         self.in_flight.is_empty() && self.suspended.is_none() && self.clients.waiters.is_empty()
     }
 
-    /// Cut off from the quorum: the callers look for another leader. The entries stay in flight, as does what
-    /// is gathered behind them, and what wrote can be joined there by whoever comes back with it.
+    /// Refuses all waiting batches after the quorum was lost, so that proxies look for another leader. The
+    /// entries in flight and the pending entry stay, and a retried write batch can still receive its reply
+    /// from them.
     fn release_stuck(&mut self) {
         self.clients.waiters.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
         for waiting in self.all_waiting() {
@@ -73,13 +75,15 @@ impl Evaluator {
         }
     }
 
-    /// Nothing was written since nothing was due, and nothing is due yet.
+    /// Returns true if no key can have expired: nothing was written since the last check, and the next expiry
+    /// is in the future.
     fn nothing_expires(&self) -> bool {
         let (eid, until_ms) = self.no_expiry;
         self.effects.is_empty() && eid == self.eid && self.time_ms < until_ms
     }
 
-    /// Where more was due than the last entry may delete, the next one goes on with it.
+    /// Continues deleting expired keys in the next entry if the previous entry reached its limit of
+    /// deletions.
     pub(super) fn expire_overdue(&mut self) {
         let is_next = (1..self.eid).contains(&self.overdue);
         if is_next && self.in_flight.is_empty() && self.may_evaluate() {
@@ -92,7 +96,7 @@ impl Evaluator {
         self.expire(&shared.state.lock());
     }
 
-    /// Deletes what has expired.
+    /// Adds the deletion of expired keys to the pending entry.
     pub(super) fn expire(&mut self, state: &GroupState) {
         self.overdue = 0;
         if self.nothing_expires() {
@@ -105,11 +109,12 @@ impl Evaluator {
         let is_observed = broadcasts || self.clients.observe();
         self.overlay.announced = shared.desired.load().notifications;
         self.overlay.observed = is_observed;
-        // The replies of the last batch take no room from this.
+        // Start a new batch, so that the previous batch's replies do not count against the entry's size
+        // limit.
         self.effects.begin_batch();
         let mut view = View::new(state, &mut self.overlay, &mut self.effects, &mut self.written, self.eid);
         match datatypes::active_expire(&mut view, self.time_ms, limit) {
-            // The next entry has room for it.
+            // The deletions do not fit into this entry; the next entry will take them.
             _ if view.is_overfull() => {
                 view.discard();
             }
@@ -133,13 +138,13 @@ impl Evaluator {
                 }
             }
             Err(error) => {
-                tracing::error!(group = shared.group, %error, "active expiry");
+                tracing::error!(group = shared.group, %error, "cannot delete expired keys; retrying");
                 view.discard();
             }
         }
     }
 
-    /// Who reads for a group learns that its stream has expired.
+    /// Retries the commands blocked on expired keys, so that XREADGROUP fails when its stream has expired.
     fn tell_waiters(&mut self, state: &GroupState, expired: Vec<Bytes>) {
         let awaited = |head: &Bytes| self.clients.waiters.waits_for(head);
         let expired: VecDeque<_> = expired.into_iter().filter(awaited).collect();
@@ -150,8 +155,8 @@ impl Evaluator {
         }
     }
 
-    /// Drops sessions that nobody has used for long. A session that is dropped too early may execute a
-    /// batch again.
+    /// Drops sessions that have been idle for too long. If a session is dropped too early, a retried batch
+    /// may be executed twice.
     fn expire_sessions(&mut self) {
         let horizon = self.past.pass(Instant::now(), self.time_ms);
         let Some(horizon) = horizon.filter(|&horizon| horizon > self.past.cleared_ms) else { return };

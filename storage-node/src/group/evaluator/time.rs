@@ -1,11 +1,12 @@
-//! Group time: the leader's clock as the majority of the nodes has it, and never below what any entry has seen, unless
-//! that was wrong.
+//! Group time: the leader's clock, corrected to agree with the majority of nodes, and normally never behind
+//! any earlier entry.
 //!
-//! Where the clock is a little behind, because it was set back or the last leader's was ahead, time passes a tenth more
-//! slowly until they meet. If it stood still, nothing would expire for as long as the clocks were apart.
+//! If the clock is slightly behind group time, because it was set back or the previous leader's was ahead,
+//! group time runs 10 % slower until the clock catches up. If it stood still instead, no key would expire in
+//! the meantime.
 //!
-//! Group time that is further ahead was driven by a wrong clock. An entry of the log sets it back, so on every replica:
-//! else keys would expire early until the right clock has come as far.
+//! If group time is far ahead, a wrong clock has advanced it. A log entry then sets it back on every replica;
+//! otherwise keys would expire early until the correct clock had caught up.
 
 use proto::v1::Refusal;
 use tokio::time::Instant;
@@ -13,12 +14,12 @@ use tokio::time::Instant;
 use super::{Evaluator, past::Past};
 use crate::group::effects::FORMAT_SETTING_TIME;
 
-/// How far group time may be ahead of the clock without being wrong: two clocks that each agree with the majority may be
-/// almost so far apart.
+/// The most milliseconds by which group time may be ahead of the clock before it counts as wrong. Two clocks
+/// that both agree with the majority can be almost this far apart.
 const AHEAD_MAX_MS: u64 = 4_000;
 
 pub(super) struct Time {
-    /// Group time, and when it was that.
+    /// The group time, in milliseconds, at the instant `at`.
     ms: u64,
     at: Instant,
 }
@@ -28,7 +29,7 @@ impl Time {
         Self { ms, at }
     }
 
-    /// The time now: that of the clock, or later.
+    /// Returns the current group time: the clock's time, or a later one while the clock is behind.
     pub fn now_ms(&mut self, clock_ms: u64, now: Instant) -> u64 {
         let passed_ms = now.saturating_duration_since(self.at).as_millis() as u64;
         let slow_ms = self.ms + passed_ms - passed_ms / 10;
@@ -41,30 +42,34 @@ impl Time {
 }
 
 impl Evaluator {
-    /// Looks at the clock, between two evaluations.
+    /// Advances group time from the clock. Called only between two evaluations.
     pub(super) fn advance_time(&mut self) {
         let (shared, now) = (&self.shared, Instant::now());
         let clock_ms = shared.clock.now_ms().saturating_add_signed(shared.vitals.clock_correction_ms());
         self.time_ms = self.time.now_ms(clock_ms, now);
         let ahead_ms = self.time_ms - clock_ms;
         if ahead_ms > AHEAD_MAX_MS && self.format() >= FORMAT_SETTING_TIME {
-            tracing::warn!(group = shared.group, ahead_ms, "a clock was ahead: group time is set back");
+            tracing::warn!(
+                group = shared.group,
+                ahead_ms,
+                "setting group time back, because a wrong clock had advanced it"
+            );
             self.set_time_back(clock_ms, now);
         }
     }
 
-    /// Group time is `ms` from here on, also for what was gathered for the same entry.
+    /// Sets group time back to `ms`, also for the effects already in the pending entry.
     ///
-    /// A key that was found expired by the wrong time may be there again: only its deletion is for good, and an entry
-    /// deletes so many keys at most. To keep what was answered true, all other keys would have to expire early. So
-    /// whoever remembers that there is no such key, or waits for it, is told to ask again.
+    /// A key that looked expired under the wrong time can reappear if it was not deleted yet, and one entry
+    /// deletes only a limited number of keys. The alternative would be to expire all other keys early. Client
+    /// caches are therefore invalidated, and blocked commands are refused so that they are retried.
     fn set_time_back(&mut self, ms: u64, now: Instant) {
         (self.time_ms, self.time) = (ms, Time::new(ms, now));
         self.effects.set_time();
         self.clients.tracking.forget_all(&mut self.written.told);
         self.written.changed.flushed |= self.shared.events.broadcasts();
         self.clients.waiters.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
-        // Both compare moments with the present one.
+        // Reset the idle times of sessions and keys, which were recorded in the wrong group time.
         self.past = Past::new(self.shared.session_idle);
         self.overlay.forget_uses();
     }
@@ -81,7 +86,7 @@ mod tests {
         const AHEAD: u64 = 1_800;
         let begin = Instant::now();
         let (mut time, mut last) = (Time::new(0, begin), 0);
-        // Ahead at first, then right; looked at every 7 ms.
+        // The clock is ahead at first and then correct; it is read every 7 ms.
         for passed in (0..4_000).map(|look| 7 * look) {
             let clock = 1_000_000 + passed + if passed < 3_500 { AHEAD } else { 0 };
             let now = time.now_ms(clock, begin + Duration::from_millis(passed));

@@ -1,11 +1,12 @@
-//! What the caches of clients are told, and when they are told that this replica cannot tell any more.
+//! Invalidation of client-side caches, including when this replica can no longer observe changes.
 
 use std::mem::take;
 
 use super::Evaluator;
 use crate::{events::ChangedKeys, group::tracking};
 
-/// Ticks without a lease after which another replica may lead. It may lapse for a moment on a busy machine.
+/// The number of ticks without a lease after which another replica may be leading. A single tick is not
+/// enough, because the lease can lapse briefly on a busy machine.
 const DOUBTFUL_TICKS_MAX: u32 = 2;
 
 impl Evaluator {
@@ -15,7 +16,7 @@ impl Evaluator {
         }
     }
 
-    /// Nobody is told any more what changes of what was read here.
+    /// Clears the client tracking table and notifies every stream in it that all its keys may have changed.
     pub(super) fn lose_readers(&mut self) {
         let mut told = take(&mut self.written.told);
         told.extend(self.in_flight.iter_mut().flat_map(|entry| entry.written.told.drain(..)));
@@ -27,7 +28,8 @@ impl Evaluator {
         }
     }
 
-    /// Cut off from the others, it would go on telling nothing of what they change.
+    /// Invalidates all tracked keys once the lease has been missing for several ticks. A leader that is cut
+    /// off would otherwise never report the changes that a new leader makes.
     pub(super) fn doubt_readers(&mut self) {
         if self.clients.tracking.is_empty() || self.lease_holds() {
             self.doubtful_ticks = 0;

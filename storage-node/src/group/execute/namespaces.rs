@@ -1,5 +1,5 @@
-//! Namespaces: whoever routed by other rules than the group's log has is refused, as with slots; and
-//! commands on all shards that the group has.
+//! Checks that commands were routed by the namespace rules in the group's log, and runs commands on all
+//! shards of a namespace that the group has.
 
 use commands::{
     CommandError, Cx, Id, Spec,
@@ -16,16 +16,16 @@ use topology::{
 use super::{Execution, Outcome};
 use crate::group::view::View;
 
-/// Whether a command moves keys that it does not name, while the group looks for some of them: they could go from
-/// where it has not looked yet to where it has.
+/// Returns true if the command is SWAPDB and the group is searching for keys that conflict with a namespace
+/// rule. SWAPDB could move keys from a database not yet searched into one already searched.
 pub(super) fn evades_search(rules: &Namespaces, spec: &Spec) -> bool {
     spec.id == Id::Swapdb && rules.changing().next().is_some()
 }
 
 impl Execution<'_> {
-    /// The command takes a namespace for an ordinary key, or the other way round, or a rule that concerns it is
-    /// coming or going. Looked at whatever version it was sent by: it may have been made by an older one, and
-    /// waited since.
+    /// Returns true if the command treats a namespace as an ordinary key or the reverse, or uses a name whose
+    /// rule is being added or removed. The batch's topology version is ignored, because the proxy may have
+    /// built the command under an older one.
     pub(super) fn is_misled(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
         let is_shard = command.flags & FLAG_SHARD != 0;
         if self.namespaces.is_empty() && !is_shard {
@@ -38,7 +38,8 @@ impl Execution<'_> {
         evades_search(self.namespaces, spec) || spec.key_positions(&command.args).any(is_misled)
     }
 
-    /// It is misled because the group does not know yet what its sender knows: it will.
+    /// Returns true if the command conflicts with the group's namespace rules and the proxy has newer rules,
+    /// which the group will receive.
     pub(super) fn knows_less(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
         self.asked_version > self.namespaces_version && self.is_misled(spec, command)
     }
@@ -47,7 +48,7 @@ impl Execution<'_> {
         self.namespaces.phase_of(name) == Some(Phase::Active)
     }
 
-    /// A command on shards that the sender believes to be here: on all of them, or on none.
+    /// Runs a command on several shards of a namespace. Fails unless this group has all of those shards.
     pub(super) fn spread(&mut self, command: &WireCommand<'_>) -> Outcome {
         let Some(task) = Task::decode(&command.args) else { return (Err(CommandError::Syntax), 0) };
         let here = task.shards.iter().all(|&slot| self.slots.contains(slot));

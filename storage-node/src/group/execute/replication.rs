@@ -1,4 +1,4 @@
-//! WAIT and WAITAOF: how far the log of the group has come to its replicas.
+//! WAIT and WAITAOF: reports how many replicas have a given log entry.
 
 use commands::{Args, replication::Progress, wire::WireCommand};
 use resp::Reply;
@@ -6,8 +6,9 @@ use resp::Reply;
 use super::{Execution, Outcome};
 
 impl<'e> Execution<'e> {
-    /// Without an argument: OK once all that was evaluated before is committed. Else who has the entry
-    /// at an index; 0 means the last one applied here, and so all that was answered before.
+    /// Handles the internal command behind WAIT. Without an argument, replies OK once all earlier commands
+    /// are committed. With a log index, replies which replicas have that entry; 0 stands for the last applied
+    /// entry, which covers all earlier replies.
     pub(super) fn replication(&self, command: &WireCommand<'_>) -> Outcome {
         if command.args.is_empty() {
             let latest = if self.effects.is_empty() { self.eid - 1 } else { self.eid };
@@ -17,7 +18,8 @@ impl<'e> Execution<'e> {
         (index.map(|index| self.progress(index)().to_reply()), 0)
     }
 
-    /// Tells how far an entry has come to the replicas, or for 0 the last one applied here.
+    /// Returns a function that reports which replicas have the entry at `index`; 0 stands for the last
+    /// applied entry.
     pub(super) fn progress(&self, index: u64) -> impl Fn() -> Progress + use<'e> {
         let index = if index == 0 { self.state.applied.index() } else { index };
         let (raft, durable) = (self.raft, self.durable);

@@ -1,4 +1,5 @@
-//! What scripts may do. The proxy names the user for whom one runs, with its rules, if it may not do everything.
+//! Access control for the commands that scripts call. For a restricted user, the proxy sends the user's name
+//! and ACL rules with the script.
 
 use std::{cell::RefCell, collections::HashMap, rc::Rc};
 
@@ -16,26 +17,26 @@ use topology::Namespaces;
 use super::namespaces::evades_search;
 use crate::group::scope::Scope;
 
-/// Rules that were read and are kept; past that all are forgotten.
+/// The most parsed users that are cached. The cache is cleared when it is full.
 const KNOWN_MAX: usize = 256;
-/// What a script is refused and that is told; past that, nothing is.
+/// The most ACL denials of one script that are reported to the proxy. Further ones are dropped.
 pub const DENIED_MAX: usize = 64;
-/// A longer name is cut off there.
+/// The length, in bytes, to which a denied key or channel name is truncated in the report.
 const OBJECT_BYTES_MAX: usize = 4096;
 
 thread_local! {
     static KNOWN: RefCell<HashMap<Vec<u8>, Rc<Caller>>> = RefCell::default();
 }
 
-/// A user for whom a script runs.
+/// The ACL user that a script runs as.
 pub struct Caller {
     name: Vec<u8>,
     user: User,
-    /// What its script was refused, until that is told.
+    /// The denied calls of the user's script that have not been reported yet.
     denied: RefCell<Vec<DeniedCall>>,
 }
 
-/// Takes the user off the command that runs a script; `None`: whoever asked may do everything.
+/// Splits the ACL user off the arguments of a scripting command. Returns `None` if the user is unrestricted.
 pub fn take<'a>(command: &WireCommand<'a>) -> Option<(WireCommand<'a>, Rc<Caller>)> {
     if command.flags & FLAG_USER == 0 {
         return None;
@@ -55,7 +56,7 @@ fn caller(text: &[u8]) -> Rc<Caller> {
         }
         let caller = match User::from_named(text) {
             Ok((name, user)) => Caller::new(name, user),
-            // Whoever cannot be read may do nothing.
+            // A user whose rules cannot be parsed gets no permissions.
             Err(_) => Caller::new(b"", User::new(Channels::None)),
         };
         let caller = Rc::new(caller);
@@ -99,12 +100,12 @@ impl Rights for Caller {
     }
 }
 
-/// What keeps a script from calling a command.
+/// The restrictions on which commands a script may call.
 pub struct Bounds<'a> {
     pub namespaces: &'a Namespaces,
-    /// `None`: it runs for someone who may do everything.
+    /// The ACL user that the script runs as; `None` for an unrestricted user.
     pub caller: Option<&'a Caller>,
-    /// What commands about a whole database concern.
+    /// The slots that whole-database commands cover.
     pub scope: Scope<'a>,
 }
 
@@ -114,7 +115,8 @@ impl Rights for Bounds<'_> {
         if evades_search(self.namespaces, spec) {
             return Err(CommandError::from(NamespaceError::Changing).text().into_owned());
         }
-        // The script would take a part for the whole.
+        // Refuse the command, because the script would mistake this group's part of the database for all of
+        // it.
         if spec.is_about_all_keys() && !self.scope.is_here() {
             return Err(CommandError::SeveralGroups(spec.full_name).text().into_owned());
         }

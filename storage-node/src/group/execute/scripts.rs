@@ -1,7 +1,8 @@
-//! EVAL, FCALL and their kin: a script is one command of this group, and calls others.
+//! EVAL, FCALL and the other scripting commands. A script is one command of its group that calls other
+//! commands.
 //!
-//! The scripts and libraries that a group knows are part of its replicated state. What a machine has
-//! compiled of them is a cache. A script runs in slices; between two of them it is [`Paused`].
+//! The scripts and libraries of a group are part of its replicated state; their compiled form in a Lua engine
+//! is only a cache. A script runs in time slices and is [`Paused`] between them.
 
 mod deadline;
 mod engines;
@@ -46,56 +47,58 @@ use crate::{
     },
 };
 
-/// A script is told one time for so long, as in Redis, which reads its clock again when others are answered
-/// that it is busy. Whoever waits in a script for a moment to come waits at least that long.
+/// The time for which a script sees a frozen clock, as in Redis, which reads its clock again once it replies
+/// BUSY to other clients. A script that polls the clock therefore waits at least this long.
 const FROZEN: Duration = Duration::from_secs(5);
-/// Messages of one script; a further one is refused.
+/// The most bytes of messages that one script may publish. Further messages are refused.
 const PUBLISHED_BYTES_MAX: usize = 16 << 20;
-/// Of a script's digest, in hexadecimal digits.
+/// The length of a script's SHA-1 digest in hexadecimal digits.
 const DIGEST_BYTES: usize = 40;
-/// What is shown of one script's calls.
+/// The most bytes of one script's calls that are reported for MONITOR.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
-/// What one leadership remembers of the scripts and libraries in the state.
+/// The leader's cache of the scripts and libraries in the replicated state.
 #[derive(Default)]
 pub struct Scripts {
     known: stored::Known,
     libraries: libraries::Current,
-    /// When the last script began, and how many had in the same millisecond.
+    /// The group time at which the last script began, and the number of earlier scripts in the same
+    /// millisecond.
     begun: (u64, u64),
 }
 
 impl Scripts {
-    /// A script begins. By how much what TIME tells it is ahead of `now_ms`: many take that for a number of
-    /// their own.
+    /// Registers the start of a script and returns the microseconds to add to its TIME reply. Scripts often
+    /// use TIME as a unique id, so scripts that start in the same millisecond get different times.
     fn begin(&mut self, now_ms: u64) -> Duration {
         let before = if self.begun.0 == now_ms { self.begun.1 + 1 } else { 0 };
         self.begun = (now_ms, before);
         Duration::from_micros(before.min(999))
     }
 
-    /// FUNCTION STATS while a script runs.
+    /// Returns the reply to FUNCTION STATS while a script is running.
     pub fn stats(&self, running: &Paused) -> Reply {
         functions::stats(running.shown(), self.libraries.last().engines())
     }
 }
 
-/// A script between two slices.
+/// A script that is paused between two time slices.
 pub struct Paused {
     pub view: view::Paused,
     ticket: Ticket,
     standing: Standing,
     stored: Option<String>,
     beside: Beside,
-    /// The command that called it.
+    /// The name and arguments of the command that started the script.
     words: Arc<[Bytes]>,
-    /// Called by FCALL.
+    /// True if FCALL started the script.
     pub is_function: bool,
     ahead: Duration,
 }
 
 impl Paused {
-    /// SCRIPT KILL or FUNCTION KILL: it leaves nothing, so it may have written.
+    /// Handles SCRIPT KILL or FUNCTION KILL. Unlike in Redis, a script that has written can be killed,
+    /// because its writes are rolled back.
     pub fn kill(&self, is_function: bool) -> Reply {
         match self.is_function == is_function {
             true => {
@@ -106,7 +109,7 @@ impl Paused {
         }
     }
 
-    /// How long it has run.
+    /// Returns the time since the script started.
     pub fn ran(&self) -> Duration {
         self.ticket.look(|lua| lua.deadline.ran()).unwrap_or_default()
     }
@@ -119,12 +122,12 @@ impl Paused {
     }
 }
 
-/// What is told while a script runs that the command is not for.
+/// Returns the BUSY error for SCRIPT KILL while a function runs, or for FUNCTION KILL while a script runs.
 fn busy(is_function: bool) -> Reply {
     CommandError::Busy { function: is_function }.into()
 }
 
-/// Why a command on scripts has no other answer; nothing of it stays.
+/// The error with which a scripting command fails. All its writes are rolled back.
 enum Failed {
     Script(ScriptError),
     Library(LibraryError),
@@ -178,7 +181,7 @@ impl<'e> Execution<'e> {
         let serves = |slot| slots.contains(slot);
         let progress = self.progress(0);
         let site = self.site(&serves, &progress, caller, spec.full_name, command);
-        // Where there is hardly any room, nothing is stored that nobody asked for.
+        // On a full disk, EVAL does not store its script; only SCRIPT LOAD does.
         let keeps = self.room > 0;
         let asked = Asked { spec, args: &command.args, cx, deadline, keeps, any_slots: site.any_slots };
         let view = View::new(self.state, self.overlay, self.effects, self.written, self.eid);
@@ -197,11 +200,11 @@ impl<'e> Execution<'e> {
         };
         let outcome = match done {
             Ok(reply) => view.conclude(Ok(reply)),
-            // Whatever it wrote goes with it.
+            // Roll back everything that the failed command wrote.
             Err(failed) => (Ok(failed.into()), view.discard()),
         };
         if what == ScriptCommand::Store && outcome.0.is_err() {
-            // It is not stored after all.
+            // The write was rolled back, so remove the script from the cache of stored digests.
             scripts.known.forget(&sha1_hex(command.args[0]));
         }
         Step::Done(outcome)
@@ -267,10 +270,11 @@ impl<'e> Execution<'e> {
     }
 }
 
-/// Keys that a script has read in a slice.
+/// The keys that a script has read during one time slice.
 type Reads = RefCell<BTreeSet<Vec<u8>>>;
 
-/// What a script does beside reading and writing keys.
+/// The side effects of a script other than writes: published messages, call statistics, calls for MONITOR and
+/// ACL denials.
 #[derive(Default)]
 struct Beside {
     published: Vec<Publication>,
@@ -282,7 +286,7 @@ struct Beside {
 }
 
 impl Beside {
-    /// Whether there is room for one more message.
+    /// Records a published message. Returns false if the script has exceeded its limit of message bytes.
     fn publish(&mut self, message: Publication) -> bool {
         let bytes = size_of::<Publication>() + message.channel.len() + message.payload.len();
         let has_room = self.published_bytes + bytes <= PUBLISHED_BYTES_MAX;
@@ -301,7 +305,8 @@ impl Beside {
         }
     }
 
-    /// The proxy is told, of messages only if the script `succeeded`.
+    /// Adds the side effects to the batch's reply. Published messages are added only if the script
+    /// `succeeded`.
     fn tell(self, aside: &mut Aside, succeeded: bool) {
         let Self { published, tally: Tally { commands, errors }, shown, denied, .. } = self;
         if succeeded {
@@ -319,28 +324,29 @@ impl Beside {
     }
 }
 
-/// What is the same in all slices of a script.
+/// The environment of a script, which stays the same in all its time slices.
 struct Site<'a> {
     serves: &'a dyn Fn(datatypes::Slot) -> bool,
-    /// How far what is applied has come to the replicas.
+    /// Reports which replicas have the last applied entry, for WAIT.
     progress: &'a dyn Fn() -> Progress,
-    /// Keys that no script may touch.
+    /// The namespace rules. Scripts may not access the keys that they cover.
     namespaces: &'a Namespaces,
-    /// For whom scripts run; `None`: someone who may do everything.
+    /// The ACL user that the script runs as; `None` for an unrestricted user.
     caller: Option<&'a Caller>,
     hub: &'a Hub,
     group: u64,
-    /// Somebody wants to see what scripts call.
+    /// True if the commands that the script calls are to be reported for MONITOR.
     shows_calls: bool,
-    /// Nothing that takes more room is written.
+    /// True if the disk is full, so that commands that need more space fail.
     is_full: bool,
-    /// Where its first key is elsewhere, the script leaves nothing and says so.
+    /// True if the proxy guessed the group. If the script's first key is in another group, the script is
+    /// rolled back and the reply names that key's slot.
     is_tried: bool,
-    /// Keys of any slots that are here go together.
+    /// True if the script may use keys from different slots of this group.
     any_slots: bool,
-    /// What commands about a whole database concern.
+    /// The slots that whole-database commands cover.
     scope: Scope<'a>,
-    /// The command that called the script.
+    /// The name of the command that started the script.
     name: &'static str,
     args: &'a [&'a [u8]],
 }
@@ -354,17 +360,17 @@ impl Site<'_> {
     }
 }
 
-/// A script in a slice.
+/// A script during a time slice.
 struct UnderWay {
     lua: Lua,
     standing: Standing,
-    /// Digest of the script that was stored with it.
+    /// The digest of the script, if this EVAL stored it.
     stored: Option<String>,
     beside: Beside,
-    /// The command that called it, from the second slice on.
+    /// The name and arguments of the command that started the script; `None` during the first slice.
     words: Option<Arc<[Bytes]>>,
     is_function: bool,
-    /// See [`Scripts::begin`].
+    /// The offset added to the script's TIME reply; see [`Scripts::begin`].
     ahead: Duration,
 }
 
@@ -395,11 +401,12 @@ impl UnderWay {
         self.beside.tell(aside, succeeded);
         let outcome: Outcome = match result {
             Ok(reply) => view.conclude(Ok(reply)),
-            // Whatever it wrote goes with it.
+            // Roll back everything that the failed script wrote.
             Err(error) => (Ok(error.into()), view.discard()),
         };
         if !succeeded || outcome.0.is_err() {
-            // It may have been stored with what is taken back now.
+            // The rolled-back writes may include the script's own body, so remove it from the cache of stored
+            // digests.
             self.stored.iter().for_each(|digest| known.forget(digest));
         }
         Step::Done(outcome)
@@ -452,20 +459,20 @@ impl UnderWay {
     }
 }
 
-/// One command on scripts.
+/// A scripting command with its arguments and settings.
 struct Asked<'a> {
     spec: &'a Spec,
     args: &'a [&'a [u8]],
     cx: Cx,
     deadline: Rc<Deadline>,
-    /// Scripts of EVAL are stored.
+    /// True if EVAL stores its script for later EVALSHA.
     keeps: bool,
-    /// Keys of any slots that are here go together.
+    /// True if the script may use keys from different slots of this group.
     any_slots: bool,
 }
 
 impl Asked<'_> {
-    /// Begins to run a script; `None`: the command runs none.
+    /// Starts the script of EVAL, EVALSHA or FCALL. Returns `None` for a command that runs no script.
     fn begin(
         &self,
         what: ScriptCommand,
@@ -484,7 +491,7 @@ impl Asked<'_> {
         })
     }
 
-    /// What runs no script.
+    /// Executes a scripting command that runs no script, such as SCRIPT LOAD or FUNCTION LIST.
     fn execute(
         &self,
         what: ScriptCommand,
@@ -518,7 +525,8 @@ impl Asked<'_> {
                 Ok(libraries::read_one(libraries.of(view)?, self.args, self.deadline.clone())?)
             }
             ScriptCommand::ReadLibraries => Ok(libraries::read_payload(self.args[0], self.deadline.clone())?),
-            // Whatever runs is stopped before it comes to this.
+            // A kill command gets here only when no script is running; otherwise the evaluator answers it
+            // earlier.
             _ => Err(CommandError::NotBusy.into()),
         }
     }
@@ -541,7 +549,7 @@ impl Asked<'_> {
     }
 
     fn eval_sha(&self, known: &stored::Known, view: &mut View<'_>) -> Result<UnderWay, Failed> {
-        // What is no digest is refused before the keys are counted.
+        // Reject a digest of the wrong length before validating the number of keys.
         if self.args[0].len() != DIGEST_BYTES {
             return Err(ScriptError::NoScript.into());
         }
@@ -577,7 +585,7 @@ impl Asked<'_> {
         }
     }
 
-    /// That of the first key that is declared.
+    /// Returns the slot of the script's first declared key.
     fn slot(&self) -> Result<Option<Slot>, CommandError> {
         if !self.any_slots {
             return self.spec.slot(self.args);

@@ -1,4 +1,5 @@
-//! Reads for clients that track are remembered in the evaluation that makes them.
+//! Records the keys that commands read for clients that use CLIENT TRACKING, in the same evaluation as the
+//! read.
 
 use commands::{
     Spec,
@@ -12,13 +13,13 @@ use super::Execution;
 use crate::group::{tracking, view::Changes};
 
 impl Execution<'_> {
-    /// What the next command reads, the `number`th of its batch, is remembered.
+    /// Starts tracking the reads of the next command, which has index `number` in its batch.
     pub(super) fn begin_reading(&mut self, number: usize) {
         self.reader = Some(number);
         self.reads.get_or_insert_default();
     }
 
-    /// Remembers the keys of a command that only reads, whatever it finds.
+    /// Tracks the keys of a read-only command, whether or not they exist.
     pub(super) fn remember(&mut self, spec: &Spec, command: &WireCommand<'_>) {
         if !spec.flags.has(flag::READONLY) {
             return;
@@ -32,7 +33,7 @@ impl Execution<'_> {
         }
     }
 
-    /// Likewise the namespace of a command on its shards here.
+    /// Tracks the name of a namespace that a read-only command reads through its shards.
     pub(super) fn remember_namespace(&mut self, task: &Task<'_>) {
         if let Some(name) = task.name().filter(|_| task.spec.flags.has(flag::READONLY)) {
             self.remember_key(name);
@@ -42,7 +43,7 @@ impl Execution<'_> {
     pub(super) fn remember_key(&mut self, key: &[u8]) {
         let (Some(number), Some(reads)) = (self.reader, &mut self.reads) else { return };
         wire::put_read(reads, number, key);
-        // What the same batch changes behind it is to be told, too.
+        // Observe changes from now on, because a later command of the same batch may change the key.
         self.overlay.observed = true;
         self.clients.tracking.remember(key, self.stream, &mut self.written.told);
     }

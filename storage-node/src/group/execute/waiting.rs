@@ -1,5 +1,5 @@
-//! What happens after a command: transactions that watched its keys will fail, and commands that
-//! waited for them are served, in the order in which they began to wait.
+//! Reacts to a command's writes: invalidates WATCH tokens and client caches, and serves blocked commands in
+//! the order in which they blocked.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -22,34 +22,36 @@ use crate::group::{
     waiters::Place,
 };
 
-/// A command that waited and has its answer, which is in the entry that is being gathered.
+/// A blocked command that has been served. Its reply is sent once the pending entry is settled.
 pub struct Served {
     pub sink: Arc<ReplyQueue>,
-    /// Id of its batch.
+    /// The id of the command's batch.
     pub id: u64,
     pub session: u64,
-    /// 0: it only read.
+    /// The batch's sequence number; 0 if the command only reads.
     pub seq: u64,
     pub replies: Bytes,
 }
 
-/// What became of one attempt to serve a command that waits.
+/// The result of one attempt to serve a blocked command.
 enum Attempt {
     Served,
-    /// There is nothing for it, and may be something for others.
+    /// The command stays blocked, but other commands blocked on the key may be served.
     NotThis,
-    /// There is nothing for anybody, since the key is gone.
+    /// The command stays blocked and the key does not exist, so only XREADGROUP commands still need an
+    /// attempt.
     Nothing,
 }
 
 impl Execution<'_> {
-    /// Tells those who watch or wait what was written since there were `before` written keys.
+    /// Notifies watchers, client caches and blocked commands of the keys written after the first `before`
+    /// keys.
     pub(super) fn tell(&mut self, before: usize) {
         let changed = self.note_changes(before);
         self.serve(changed);
     }
 
-    /// Lets those who wait for keys that changed try again.
+    /// Retries the commands that are blocked on the changed keys.
     pub fn serve(&mut self, mut changed: VecDeque<Bytes>) {
         while let Some(head) = changed.pop_front() {
             let (mut from, mut is_gone) = (0, false);
@@ -65,12 +67,13 @@ impl Execution<'_> {
         }
     }
 
-    /// Keys that changed and are waited for, each once.
+    /// Invalidates watches and client caches for the keys written after the first `before` keys. Returns,
+    /// without duplicates, the changed keys that commands are blocked on.
     fn note_changes(&mut self, before: usize) -> VecDeque<Bytes> {
         let changes = self.written.changes_since(before);
         self.note_for_caches(&changes);
         if changes.flushed {
-            // Of one database, perhaps.
+            // The flush may have covered only one database, so check which watched keys are really gone.
             for head in self.clients.watches.existing() {
                 if !self.is_stored(&head) {
                     self.clients.watches.changed(&head);
@@ -80,7 +83,7 @@ impl Execution<'_> {
         let mut known = HashSet::new();
         let mut waited_for = VecDeque::new();
         if changes.flushed {
-            // Who reads for a group is told that it is gone.
+            // Retry all blocked commands, so that XREADGROUP fails if its stream was flushed.
             let mut heads = self.clients.waiters.heads();
             heads.sort_unstable();
             known.extend(heads.iter().cloned());
@@ -121,7 +124,7 @@ impl Execution<'_> {
         wire::put_bytes(&mut replies, &encoded);
         let (Batch { id, session, seq, .. }, replies) = (waiter.batch, Bytes::from(replies));
         match seq {
-            // Who only reads is answered beside the entry.
+            // The reply to a read is not stored in the entry, so it does not count towards the entry's size.
             0 => self.effects.forget_reply(replies.len()),
             _ => self.effects.session(session, seq, 0, &replies),
         }
@@ -132,7 +135,8 @@ impl Execution<'_> {
         self.stored(head).is_some()
     }
 
-    /// Whether a command that comes to wait does so. It was tried before, and found no key of a wrong type.
+    /// Returns true if a blocking command that failed with `error` should block. A wrong type also blocks it,
+    /// because its first attempt found no key of a wrong type.
     pub(super) fn may_wait(&mut self, error: &CommandError, command: &WireCommand<'_>) -> bool {
         match (error, commands::by_id(command.id)) {
             (CommandError::WouldBlock(_), _) => true,
@@ -144,8 +148,8 @@ impl Execution<'_> {
         }
     }
 
-    /// The key may be of another type now, and of the right one later. Who reads for a group is told; so is
-    /// everyone who is refused for another key.
+    /// Returns true if the key has a different type than the command waits for, so the command stays blocked
+    /// until the type is right. Always false for XREADGROUP, which fails instead.
     fn is_of_another_type(&mut self, spec: &Spec, head: &[u8]) -> bool {
         let found = self.stored(head).and_then(|stored| Some(record::peek(&stored).ok()?.0));
         !spec.on_nokey && found != spec.awaits

@@ -1,11 +1,11 @@
-//! Memory for changes that are not in RocksDB yet, shared by the groups of a node.
+//! The memory budget for changes that are not in RocksDB yet, divided among the groups of a node.
 
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering},
 };
 
-/// No group hands its changes to RocksDB before it has so many bytes of them.
+/// The smallest share of a group, in bytes, however many groups the node has.
 const SHARE_MIN: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl Budget {
     }
 }
 
-/// The part of one group, as long as it is held.
+/// One group's share of the budget. Dropping it returns the share to the other groups.
 #[derive(Debug)]
 pub struct Share(Arc<Budget>);
 

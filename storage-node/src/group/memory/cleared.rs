@@ -1,11 +1,11 @@
-//! Ranges of keys that a layer has cleared: disjoint, so that a lookup finds the one of a key at once
-//! however many there are.
+//! The key ranges that a layer has deleted. They are kept disjoint, so that one lookup finds the range that
+//! contains a key.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
 
-/// By where they begin: where they end, and the tag of who cleared them last.
+/// A map from the start of each deleted range to its exclusive end and the tag of its latest deletion.
 #[derive(Clone)]
 pub struct Ranges<T>(BTreeMap<Bytes, (Bytes, T)>);
 
@@ -20,7 +20,7 @@ impl<T: Copy> Ranges<T> {
         self.0.is_empty()
     }
 
-    /// Who cleared `key` last.
+    /// Returns the tag of the latest range deletion that covers `key`.
     pub fn of(&self, key: &[u8]) -> Option<T> {
         if self.0.is_empty() {
             return None;
@@ -33,7 +33,7 @@ impl<T: Copy> Ranges<T> {
         self.0.iter().map(|(from, (to, _))| (from, to))
     }
 
-    /// Clears `from <= key < to`; answers the ranges that lay there, wholly or in part.
+    /// Adds the deleted range `from <= key < to`. Returns the earlier ranges that it overlaps, for undoing.
     pub fn insert(&mut self, from: Bytes, to: Bytes, tag: T) -> Vec<(Bytes, Bytes, T)> {
         let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&from[..]))).next_back();
         let before = before.filter(|(_, (end, _))| *end > from).map(|(begin, _)| begin.clone());
@@ -54,8 +54,8 @@ impl<T: Copy> Ranges<T> {
         hidden
     }
 
-    /// Undoes [`insert`](Self::insert), the latest first. Some of what it answered may have been forgotten, as
-    /// here.
+    /// Undoes an [`insert`](Self::insert); several must be undone latest first. Ranges that were forgotten
+    /// meanwhile must have been removed from `hidden` too.
     pub fn restore(&mut self, from: &Bytes, to: &Bytes, hidden: Vec<(Bytes, Bytes, T)>) {
         self.0.remove(from);
         for (begin, end, tag) in hidden {
@@ -66,7 +66,7 @@ impl<T: Copy> Ranges<T> {
         }
     }
 
-    /// Forgets ranges by tag.
+    /// Removes the ranges whose tag matches the predicate.
     pub fn forget(&mut self, forget: impl Fn(T) -> bool) {
         self.0.retain(|_, (_, tag)| !forget(*tag));
     }
@@ -102,7 +102,7 @@ mod tests {
                 prop_assert_eq!(&tags(&ranges), &next);
                 model.push(next);
             }
-            // What is settled is forgotten here and in what is kept for undoing.
+            // Forget the settled ranges both in the table and in the undo records.
             ranges.forget(|tag| tag < settled);
             for (_, _, hidden) in &mut done {
                 hidden.retain(|(_, _, tag)| *tag >= settled);

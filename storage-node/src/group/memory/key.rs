@@ -1,4 +1,4 @@
-//! Keys of the layers in memory.
+//! The key type of the in-memory layers.
 
 use std::{
     borrow::Borrow,
@@ -8,11 +8,11 @@ use std::{
     sync::Arc,
 };
 
-/// Longest key that is kept in place: with it a [`Key`] takes half a cache line.
+/// The longest key, in bytes, that is stored inline. A [`Key`] then takes half a cache line.
 const SHORT_MAX: usize = 30;
 
-/// A stored key. A short one is in place, so that comparing it with another touches no other memory:
-/// looking up keys is mostly waiting for memory.
+/// A storage key. Short keys are stored inline, so that comparing them causes no further cache miss; cache
+/// misses dominate the cost of lookups.
 #[derive(Debug, Clone)]
 pub enum Key {
     Short { len: u8, bytes: [u8; SHORT_MAX] },
@@ -22,7 +22,8 @@ pub enum Key {
 const _: () = assert!(size_of::<Key>() == 32);
 
 impl Key {
-    /// Its first bytes as a number. Where those of two keys differ, they are in the order of the keys.
+    /// Returns the key's first 16 bytes as a number. If the prefixes of two keys differ, they are ordered
+    /// like the keys.
     pub fn prefix(&self) -> u128 {
         let bytes: &[u8] = match self {
             Self::Short { bytes, .. } => bytes,

@@ -1,8 +1,9 @@
-//! Key-value changes that are not in RocksDB yet: a layer of points and cleared ranges.
+//! An in-memory layer of key-value changes that are not in RocksDB yet: single keys (points) and deleted
+//! ranges.
 //!
-//! A layer hides everything below it that it mentions. Points live in a hash map, so that a lookup
-//! touches one key; beside it is an order for walks, brought up to date when one comes: a walk over
-//! a range costs what the range holds, and writes that nobody walks over cost no sorting.
+//! A layer hides the lower layers for every key that it contains. Points are in a hash map, so a lookup
+//! touches one key. A sorted index for scans is updated only when a scan needs it, so writes that are never
+//! scanned cost no sorting.
 
 mod budget;
 mod cleared;
@@ -23,14 +24,15 @@ pub use value::Value;
 
 use super::patch::Patch;
 
-/// Keys beyond the user's data: few, and walked over ten times a second (the expiry index).
+/// The first byte of internal keys. They are few and always kept sorted, because the expiry index among them
+/// is scanned ten times a second.
 const SYSTEM_KEYS: u8 = 0xFF;
-/// What a point takes beside a long key or value, about.
+/// The estimated memory, in bytes, that a point takes in addition to its key and value.
 const POINT_BYTES: usize = 64;
-/// So many keys of the past may stay in the order, beside twice those that live.
+/// The number of removed keys that may stay in the sorted index, beyond twice the number of live keys.
 const STALE_MAX: usize = 1024;
 
-/// A layer whose points carry a tag (the entry that wrote them, or nothing).
+/// A layer of changes, each with a tag: the entry that wrote it, or `()`.
 pub struct Layer<T> {
     points: HashMap<Key, (Value, T), RandomState>,
     order: Mutex<Order>,
@@ -38,26 +40,26 @@ pub struct Layer<T> {
     bytes: usize,
 }
 
-/// What a layer knew of a range before it was cleared.
+/// The points and ranges that a range deletion removed from a layer, kept for undoing it.
 pub struct Hidden<T> {
     points: Vec<(Key, (Value, T))>,
     ranges: Vec<(Bytes, Bytes, T)>,
 }
 
 impl<T: Copy> Hidden<T> {
-    /// Forgets points and ranges by tag.
+    /// Removes the points and ranges whose tag matches the predicate.
     pub fn forget(&mut self, forget: impl Fn(T) -> bool) {
         self.points.retain(|(_, (_, tag))| !forget(*tag));
         self.ranges.retain(|(_, _, tag)| !forget(*tag));
     }
 }
 
-/// The keys of a layer, and perhaps some that it does not hold any more. Those of users are kept from
-/// the first walk over them on.
+/// The sorted index of a layer's keys, which may also contain keys that were removed. User keys are indexed
+/// only from the first scan over them on.
 #[derive(Default)]
 pub struct Order {
     sorted: BTreeSet<Key>,
-    /// Added since the last walk, in no order.
+    /// The keys added since the last scan, unsorted.
     recent: Vec<Key>,
     keeps_all: bool,
 }
@@ -71,12 +73,13 @@ impl Order {
         }
     }
 
-    /// Likewise for all keys of a layer.
+    /// Adds each of the keys to the index.
     fn add_all<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
         keys.for_each(|key| self.add(key));
     }
 
-    /// Makes sure that it has the keys from `from` on of a layer that has these.
+    /// Prepares the index for a scan that starts at `from`: the first scan of user keys adds all `keys` of
+    /// the layer.
     fn complete<'a, I: Iterator<Item = &'a Key>>(&mut self, from: &[u8], keys: impl FnOnce() -> I) {
         if from.first() != Some(&SYSTEM_KEYS) && !self.keeps_all {
             self.keeps_all = true;
@@ -121,15 +124,15 @@ impl<T: Copy> Clone for Layer<T> {
     }
 }
 
-/// A key that a layer mentions, and its value; `None`: it is deleted.
+/// A key in a layer with its value; `None` means that the key is deleted.
 pub type Point<'a> = (&'a Key, Option<&'a [u8]>);
 
-/// What a layer says about a key.
+/// The result of looking up a key in one layer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found<T> {
-    /// Stored (`Some`) or deleted (`None`) here.
+    /// The layer has a value for the key (`Some`) or deletes it (`None`).
     Here(Option<Bytes>, T),
-    /// Ask the layer below.
+    /// The layer does not contain the key, so the next lower layer decides.
     Below,
 }
 
@@ -144,18 +147,19 @@ impl<T: Copy> Layer<T> {
         }
     }
 
-    /// Brings what a lookup of the key will need nearer. Lookups of many keys in a row wait for memory one
-    /// after the other; these wait together.
+    /// Prefetches a key's hash table entry into the CPU cache. The cache misses of many prefetches overlap,
+    /// unlike those of dependent lookups.
     pub fn touch(&self, key: &[u8]) {
         std::hint::black_box(self.points.get(key).map(|(value, _)| value.len()));
     }
 
-    /// Sets or deletes a key; answers what the layer said of it before.
+    /// Sets or deletes a key. Returns the key's previous value and tag in this layer.
     pub fn set(&mut self, key: &[u8], value: Value, tag: T) -> Option<(Value, T)> {
         self.set_as(key, || Key::from(key), value, tag)
     }
 
-    /// Likewise, where there is a key to be shared.
+    /// Sets or deletes a key like [`set`](Self::set), but clones the given [`Key`] instead of copying its
+    /// bytes.
     pub fn set_shared(&mut self, key: &Key, value: Value, tag: T) -> Option<(Value, T)> {
         self.set_as(key, || key.clone(), value, tag)
     }
@@ -185,7 +189,8 @@ impl<T: Copy> Layer<T> {
         }
     }
 
-    /// Changes a value that the layer holds.
+    /// Applies a patch to a value in this layer. Does nothing if the value is missing or has the wrong
+    /// length.
     pub fn patch(&mut self, key: &[u8], patch: &Patch<'_>) {
         let known = self.points.get_mut(key).filter(|(value, _)| value.len() == patch.before);
         let Some((value, _)) = known else { return };
@@ -195,7 +200,7 @@ impl<T: Copy> Layer<T> {
         self.bytes += value.len();
     }
 
-    /// Keeps the order in proportion to the points.
+    /// Rebuilds the sorted index if it contains too many removed keys.
     fn trim_order(&mut self) {
         let order = self.order.get_mut();
         if order.len() > 2 * self.points.len() + STALE_MAX {
@@ -204,7 +209,7 @@ impl<T: Copy> Layer<T> {
         }
     }
 
-    /// Puts back what [`set`](Self::set) answered.
+    /// Undoes a [`set`](Self::set), given the previous value that it returned.
     pub fn restore(&mut self, key: &[u8], previous: Option<(Value, T)>) {
         match previous {
             Some((value, tag)) => drop(self.set(key, value, tag)),
@@ -212,7 +217,8 @@ impl<T: Copy> Layer<T> {
         }
     }
 
-    /// Deletes `from <= key < to`, here and below; answers what the layer said of it before.
+    /// Deletes `from <= key < to` in this layer and hides that range in the lower layers. Returns the removed
+    /// contents, for undoing.
     pub fn clear_range(&mut self, from: Bytes, to: Bytes, tag: T) -> Hidden<T> {
         if from >= to {
             return Hidden { points: Vec::new(), ranges: Vec::new() };
@@ -230,7 +236,8 @@ impl<T: Copy> Layer<T> {
         Hidden { points, ranges: self.cleared.insert(from, to, tag) }
     }
 
-    /// Puts back what [`clear_range`](Self::clear_range) answered, when all that was done since is undone.
+    /// Undoes a [`clear_range`](Self::clear_range), given the contents that it returned. All later changes
+    /// must be undone first.
     pub fn restore_range(&mut self, from: &Bytes, to: &Bytes, hidden: Hidden<T>) {
         if from >= to {
             return;
@@ -241,7 +248,7 @@ impl<T: Copy> Layer<T> {
         }
     }
 
-    /// Forgets `key` if it still carries `tag`.
+    /// Removes `key` from the layer if its tag matches the predicate.
     pub fn forget(&mut self, key: &[u8], forget: impl Fn(T) -> bool) {
         if let EntryRef::Occupied(point) = self.points.entry_ref(key)
             && forget(point.get().1)
@@ -255,7 +262,7 @@ impl<T: Copy> Layer<T> {
         }
     }
 
-    /// Forgets cleared ranges by tag.
+    /// Removes the deleted ranges whose tag matches the predicate.
     pub fn forget_cleared(&mut self, forget: impl Fn(T) -> bool) {
         self.cleared.forget(forget);
     }
@@ -264,17 +271,17 @@ impl<T: Copy> Layer<T> {
         self.cleared.of(key)
     }
 
-    /// Disjoint, in order.
+    /// Returns the deleted ranges, which are disjoint, in key order.
     pub fn cleared(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.cleared.iter()
     }
 
-    /// Prepares walks: what [`walk`](Self::walk) needs to be held meanwhile.
+    /// Locks the sorted index, which [`walk`](Self::walk) needs for the duration of a scan.
     pub fn order(&self) -> MutexGuard<'_, Order> {
         self.order.lock()
     }
 
-    /// The points of `from <= key < to` in key order.
+    /// Returns the points in `from <= key < to`, in key order.
     pub fn walk<'a>(
         &'a self,
         order: &'a mut Order,
@@ -287,9 +294,9 @@ impl<T: Copy> Layer<T> {
         order.range(from, to).filter_map(living)
     }
 
-    /// All points in key order.
+    /// Returns all points in key order.
     pub fn sorted(&self) -> impl Iterator<Item = Point<'_>> {
-        // The beginnings of the keys lie together: most comparisons wait for no other memory.
+        // Sort by a copied prefix first, so that most comparisons cause no cache miss.
         let points = self.points.iter().map(|(key, (value, _))| (key.prefix(), key, value.get()));
         let mut points: Vec<_> = points.collect();
         points.sort_unstable_by_key(|&(prefix, key, _)| (prefix, key));
@@ -304,7 +311,7 @@ impl<T: Copy> Layer<T> {
         self.points.len()
     }
 
-    /// What it takes, at most.
+    /// Returns an upper estimate of the layer's memory, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -391,7 +398,7 @@ mod tests {
         );
         layer.restore_range(&b("d"), &b("e"), inner);
         assert_eq!(state(&layer).1, before.1);
-        // A range of nothing.
+        // Deleting and restoring an empty range changes nothing.
         let nothing = layer.clear_range(b("c"), b("b"), 6);
         layer.restore_range(&b("c"), &b("b"), nothing);
         assert_eq!(state(&layer).1, before.1);

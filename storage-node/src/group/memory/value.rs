@@ -1,13 +1,13 @@
-//! Values of the layers in memory.
+//! The value type of the in-memory layers.
 
 use bytes::Bytes;
 
-/// Longest value that is kept in place: what leaves a [`Value`] as large as [`Bytes`].
+/// The longest value, in bytes, that is stored inline. A [`Value`] is then no larger than [`Bytes`].
 const SHORT_MAX: usize = 23;
-/// In place of a length: there is no value.
+/// The length byte that marks a deleted key.
 const NONE: u8 = u8::MAX;
 
-/// What is stored under a key, or that nothing is. A short one, such as a counter, is in place.
+/// The value of a key, or a marker that the key is deleted. Short values such as counters are stored inline.
 #[derive(Debug, Clone)]
 pub enum Value {
     Short { len: u8, bytes: [u8; SHORT_MAX] },
@@ -17,10 +17,10 @@ pub enum Value {
 const _: () = assert!(size_of::<Value>() == size_of::<Bytes>());
 
 impl Value {
-    /// The key is deleted.
+    /// The marker for a deleted key.
     pub const DELETED: Self = Self::Short { len: NONE, bytes: [0; SHORT_MAX] };
 
-    /// A copy, so that what it was part of can be let go.
+    /// Copies `value`, so that the buffer that it is part of can be freed.
     pub fn copy_of(value: &[u8]) -> Self {
         Self::short(value).unwrap_or_else(|| Self::Long(Bytes::copy_from_slice(value)))
     }

@@ -1,4 +1,4 @@
-//! When a group's state goes to the disk for good, so that its log can be purged.
+//! The task that makes a group's state durable from time to time, so that its log can be purged.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,11 +9,13 @@ use super::ReplicaConfig;
 use crate::group::{Room, StateMachine};
 
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
-/// The log of a node is kept up to so many times `checkpoint_log_bytes`, whoever needs more of it.
+/// The most log that a node keeps, as a multiple of `checkpoint_log_bytes`, even if a lagging follower needs
+/// more.
 pub(super) const LOG_KEPT: u64 = 8;
 
-/// Flushes the state every so many log bytes, so that the log can be purged. And when others wrote much since the
-/// group's oldest entry: nothing of that can be freed before.
+/// Makes a checkpoint whenever the group has written `checkpoint_log_bytes` of log. It also makes one when
+/// other groups have written much since this group's oldest entry, because that entry keeps the shared log
+/// from being purged.
 pub(super) struct Checkpoints {
     machine: StateMachine,
     raft: Raft<StateMachine>,
@@ -31,7 +33,8 @@ impl Checkpoints {
     }
 
     pub async fn run(self, stop: CancellationToken) {
-        // Not what the log holds: what it keeps for followers that lag is no reason for a checkpoint.
+        // Count the bytes written, not the bytes retained: entries kept for lagging followers are no reason
+        // for a checkpoint.
         let mut covered = 0;
         let mut tick = tokio::time::interval(CHECKPOINT_TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -53,23 +56,25 @@ impl Checkpoints {
                 Err(error) => tracing::error!(group = self.group, %error, "checkpoint failed"),
             }
             if self.machine.is_stuck() {
-                // The node starts a replica again whose Raft has ended.
+                // Shut Raft down, which makes the node restart the replica and reopen RocksDB.
                 let _ = self.raft.shutdown().await;
                 return;
             }
         }
     }
 
-    /// The group's last entry that is too old to be kept for anybody.
+    /// Returns the index of the group's last entry that is too old to keep, even for a lagging follower.
     fn in_the_way(&self) -> Option<u64> {
         let kept = if self.room.is_used_up() { 0 } else { LOG_KEPT * self.log_bytes };
         self.log.last_before(self.group, kept)
     }
 
-    /// Lets Raft purge what is durable, but for the entries that it keeps for followers; up to `in_the_way` also
-    /// these. What Raft is only now told to be durable goes with the next tick.
+    /// Lets Raft purge the durable entries, except those that it keeps for followers; entries up to
+    /// `in_the_way` are purged regardless. Entries that become durable in this call are purged at the next
+    /// tick.
     async fn purge(&self, with_checkpoint: bool, in_the_way: Option<u64>) -> anyhow::Result<()> {
-        // First: a snapshot takes the limit of the log back to `log_keep_entries`.
+        // Purge before triggering a snapshot, because a snapshot resets the purge limit to
+        // `log_keep_entries`.
         if let Some(index) = in_the_way {
             raft_rocks::purge_log(&self.raft, &self.peers, self.group, index).await?;
         }

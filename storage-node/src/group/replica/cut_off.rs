@@ -1,9 +1,9 @@
-//! What a replica remembers of `miraft recover`, which made it go on without the other members of its group.
+//! The record of the members that `miraft recover` cut off when it made this replica continue alone.
 //!
-//! The copies of these are not the group's any more, for it has gone on from where this one stood. If one came back it
-//! would have entries that the others do not know. Ids of replicas are given out in order, so one number tells them
-//! from those that meta has placed since: every other replica below it is cut off. The file `CUT_OFF` in the group's
-//! directory has that number, or 0 as long as meta has not been heard, and is written before the log is changed.
+//! Those members must never rejoin, because their logs may contain entries that the recovered group does not
+//! have. Replica ids are allocated in ascending order, so one number separates them from the replicas placed
+//! later: every other replica with a lower id is cut off. The file `CUT_OFF` in the group's directory holds
+//! that number, or 0 until meta has been reached. It is written before the log is changed.
 
 use std::{
     fs, io,
@@ -18,16 +18,16 @@ use crate::group::Desired;
 
 const FILE: &str = "CUT_OFF";
 
-/// See the module's description.
+/// The persistent record of which former members a recovery has cut off from this replica's group.
 pub struct CutOff {
     path: PathBuf,
     own: NodeId,
-    /// As the file has it; `None`: there is no file. Held for moments.
+    /// The id below which other replicas are cut off, as in the file; `None` if there is no file.
     below: Mutex<Option<NodeId>>,
 }
 
 impl CutOff {
-    /// Of the replica `own` of the group that has the directory `dir`.
+    /// Loads the record of the replica `own` from its group's directory `dir`.
     pub fn load(dir: &Path, own: NodeId) -> io::Result<Self> {
         let path = dir.join(FILE);
         let below = match fs::read_to_string(&path) {
@@ -41,17 +41,19 @@ impl CutOff {
         Ok(Self { path, own, below: Mutex::new(below) })
     }
 
-    /// The replica is about to go on alone.
+    /// Records that the replica is about to continue alone.
     pub fn begin(&self) -> io::Result<()> {
         self.write(0)
     }
 
-    /// Whether this replica has gone on alone, and its group has no other members yet that make up for that.
+    /// Returns true if this replica was recovered and the members that were cut off have not been replaced
+    /// yet.
     pub fn is_remembered(&self) -> bool {
         self.below.lock().is_some()
     }
 
-    /// Meta is heard, which gives out the ids from `next_id` on from now on.
+    /// Stores meta's next replica id as the boundary, unless a boundary is already stored or there was no
+    /// recovery.
     pub fn learn(&self, next_id: NodeId) -> io::Result<()> {
         let is_new = *self.below.lock() == Some(0);
         if is_new { self.write(next_id) } else { Ok(()) }
@@ -61,8 +63,8 @@ impl CutOff {
         replica != self.own && self.below.lock().is_some_and(|below| replica < below)
     }
 
-    /// Whether the leader of the group need not remember it any more. Either meta has replaced all that were cut off;
-    /// or they are members, because the log was never changed.
+    /// Returns true if the leader no longer needs the record: either meta has replaced all members that were
+    /// cut off, or they are still members because the recovery never changed the log.
     pub fn is_over(&self, members: &Membership, desired: &Desired) -> bool {
         let has_others = !desired.members.is_empty() && desired.cut_off.is_empty();
         self.is_remembered()

@@ -1,4 +1,5 @@
-//! How the leader of a group brings its members to what meta wants, one step at a time.
+//! Membership changes: the leader moves its group's members towards those that meta wants, one step at a
+//! time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,20 +13,21 @@ use raft_rocks::{
 use super::{HAND_OVER_PATIENCE, LAG_MAX, Replica};
 use crate::group::Desired;
 
-/// A change that a leader makes next.
+/// The next membership change that a leader makes.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// These follow, without a vote.
+    /// Adds these replicas as learners.
     Add(BTreeMap<NodeId, Member>),
-    /// These have no vote and are not wanted.
+    /// Removes these learners, which meta no longer wants.
     Remove(BTreeSet<NodeId>),
-    /// From here on these vote.
+    /// Makes exactly these replicas the voters.
     Vote(BTreeSet<NodeId>),
-    /// One of these leads, for the present leader is to lose its vote.
+    /// Transfers leadership to one of these replicas, because the current leader is to lose its vote.
     HandOver(BTreeSet<NodeId>),
 }
 
-/// What `leader` does next, if it can do anything now. The members are not as `desired`.
+/// Returns the next step from `members` towards `desired`, which must differ. Returns `None` while a future
+/// voter is still catching up.
 fn next_step(
     leader: NodeId,
     members: &Membership,
@@ -62,8 +64,9 @@ fn next_step(
 }
 
 impl Replica {
-    /// As leader: one step from the present members towards those that meta wants. Idempotent. Goes only by the
-    /// version of the topology that the log names: whoever knows less would undo what a leader before has done.
+    /// Makes one membership change towards the members that meta wants; called on the leader, and idempotent.
+    /// Acts only if its topology version is the one in the log, because a leader with an older topology would
+    /// undo its predecessor's changes.
     pub async fn drive_membership(&self) -> anyhow::Result<()> {
         let Ok(_one) = self.changing.try_lock() else { return Ok(()) };
         let desired = self.shared.desired.load_full();
@@ -81,7 +84,7 @@ impl Replica {
         let metrics = raft_rocks::metrics(&self.raft);
         let step = next_step(self.id(), members, &desired, |id| has_caught_up(&metrics, id));
         let Some(step) = step else { return Ok(()) };
-        tracing::info!(group = self.shared.group, ?step, "changes the members");
+        tracing::info!(group = self.shared.group, ?step, "changing the group's members");
         match step {
             Step::Add(new) => self.change_members(&present, ChangeMembers::AddNodes(new), true).await,
             Step::Remove(ids) => self.change_members(&present, ChangeMembers::RemoveNodes(ids), true).await,
@@ -92,7 +95,7 @@ impl Replica {
                 let stores: BTreeSet<u64> =
                     ids.iter().filter_map(|id| Some(members.get_node(id)?.store)).collect();
                 self.hand_over_if(|member| stores.contains(&member.store)).await;
-                // The group goes on elsewhere.
+                // Once another replica leads, this one no longer needs its record of excluded members.
                 if !self.leads() {
                     self.cut_off.forget()?;
                 }
@@ -101,7 +104,7 @@ impl Replica {
         }
     }
 
-    /// Changes the members that were looked at, and no later ones.
+    /// Applies a membership change, unless the membership has changed since `present` was read.
     async fn change_members(
         &self,
         present: &StoredMembership,
@@ -114,25 +117,25 @@ impl Replica {
         Ok(())
     }
 
-    /// As leader: lets another replica lead.
+    /// Transfers leadership to another replica, if this one leads.
     pub async fn hand_over(&self) {
         self.hand_over_if(|_| true).await;
     }
 
-    /// As leader: lets another replica lead, one for which `may_lead` holds.
+    /// Transfers leadership to a replica for which `may_lead` returns true, if this one leads.
     pub async fn hand_over_if(&self, may_lead: impl Fn(&Member) -> bool) {
         let term = raft_rocks::metrics(&self.raft).current_term;
         let leaving = || self.shared.left_term.store(term, Ordering::Relaxed);
         raft_rocks::hand_over(&self.raft, self.shared.lease, HAND_OVER_PATIENCE, leaving, may_lead).await;
     }
 
-    /// Whether Raft calls this replica the leader of its group.
+    /// Returns true if Raft considers this replica the leader of its group.
     fn leads(&self) -> bool {
         raft_rocks::leads_as(&self.raft).is_some()
     }
 }
 
-/// Whether a replica that follows `metrics`' leader has enough of the log to vote.
+/// Returns true if the follower `id` has replicated enough of the leader's log to become a voter.
 fn has_caught_up(metrics: &RaftMetrics, id: NodeId) -> bool {
     let matched = metrics.replication.as_ref().and_then(|matched| matched.get(&id)?.as_ref());
     matched.is_some_and(|at| at.index > 0 && at.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
@@ -158,7 +161,8 @@ mod tests {
         Desired { members, replication, ..Desired::default() }
     }
 
-    /// Takes step after step with 1 as the first leader; each says who then votes and leads.
+    /// Runs membership steps until the members are as desired, with replica 1 as the first leader. Returns
+    /// the names of the steps.
     fn steps(mut present: Membership, desired: &Desired) -> Vec<String> {
         let (mut leader, mut steps) = (1, Vec::new());
         while !desired.is_settled(&present) {
@@ -182,7 +186,7 @@ mod tests {
                     members(&[&voters], &left)
                 }
                 Step::HandOver(ids) => {
-                    leader = *ids.first().expect("somebody");
+                    leader = *ids.first().expect("a successor");
                     present
                 }
             };
@@ -204,7 +208,7 @@ mod tests {
     fn a_leader_hands_over_before_it_loses_its_vote() {
         let three = members(&[&[1, 2, 3]], &[]);
         assert_eq!(steps(three, &desired(&[4, 2, 3], 3)), ["Add", "HandOver", "Vote"]);
-        // There is nobody else yet.
+        // The only voter cannot hand over until the new replica votes too.
         assert_eq!(steps(members(&[&[1]], &[]), &desired(&[4], 1)), ["Add", "Vote", "HandOver", "Vote"]);
     }
 

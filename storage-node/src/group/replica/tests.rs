@@ -1,4 +1,4 @@
-//! What replicas keep of the log that they share, and what they send to each other.
+//! Tests of log retention, snapshots and failure of replicas.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -38,7 +38,7 @@ fn effects(term: u64, key: u64, value_bytes: usize) -> Payload {
     Payload(effects.finish(term, 0))
 }
 
-/// A replica that forms a group alone.
+/// Starts a replica as the only member of its group, and waits until it leads.
 async fn alone(config: &ReplicaConfig, group: u64) -> Replica {
     let replica = Replica::start(config, group, 1).await.expect("started");
     replica.initialize(BTreeMap::from([(1, Member::default())])).await.expect("formed");
@@ -67,7 +67,7 @@ async fn a_quiet_group_does_not_keep_what_others_write() {
         }
     };
     tokio::time::timeout(WAIT, freed).await.expect("old segments are freed");
-    // A disk that is nearly full needs all of it.
+    // On a nearly full disk, the replicas purge as much of the log as possible.
     config.room.set(0);
     let freed = async {
         while config.log.usage().segments > 1 {
@@ -99,7 +99,7 @@ async fn a_replica_whose_database_takes_nothing_more_ends() {
     tokio::time::timeout(WAIT, ended).await.expect("it ends");
 }
 
-/// Applies entries as Raft does.
+/// Applies one entry for each number in `keys` to the state machine, as Raft would.
 async fn apply(machine: &mut StateMachine, keys: std::ops::RangeInclusive<u64>) {
     let item = |index| -> io::Result<ApplyItem> {
         let payload = EntryPayload::Normal(effects(1, index, 10));
@@ -145,7 +145,7 @@ async fn a_snapshot_is_taken_when_it_is_asked_for() {
         from.get_current_snapshot().await.expect("asked").expect("a snapshot");
     apply(&mut from, 6..=9).await;
     let pages: Vec<Bytes> = (&mut snapshot).try_collect().await.expect("read");
-    // As the receiver is told.
+    // Give the receiver the log id at which the data was actually frozen, as the transport does.
     meta.last_log_id = from.applied_state().await.expect("state").0;
     let pages = SnapshotData::new(stream::iter(pages.into_iter().map(Ok)));
     to.install_snapshot(&meta, pages).await.expect("installed");

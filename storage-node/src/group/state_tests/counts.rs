@@ -1,4 +1,4 @@
-//! Numbers of keys by slot are those that a walk over all keys finds, whatever wrote or removed them.
+//! Model test: the key counts per slot equal those found by scanning all keys, after any sequence of writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,21 +17,21 @@ use topology::{Slot, SlotSet};
 use super::{Flush, World};
 use crate::group::counts::recount::Recount;
 
-/// Two in one slot, and others that are far apart.
+/// The keys of the model: two in the same slot, and three in slots far apart.
 const KEYS: [&[u8]; 5] = [b"{a}1", b"{a}2", b"b", b"c", b"d"];
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// A string, which may expire after so many milliseconds.
+    /// Sets a string key, optionally with an expiry in milliseconds.
     Set(u8, usize, Option<u64>),
     Remove(u8, usize),
     Rename((u8, usize), (u8, usize)),
-    /// What has expired by then is removed.
+    /// Advances time by this many milliseconds and deletes the expired keys.
     Pass(u64),
-    /// One database, or all of them.
+    /// Flushes these slots of one database, or of all databases.
     Empty(Option<u8>, SlotSet),
     Swap(u8, u8),
-    /// A command that writes and then fails.
+    /// Runs a command that writes and then fails.
     Fail(usize),
     Apply {
         in_first_format: bool,
@@ -39,7 +39,7 @@ enum Step {
     Settle,
     Flush(Flush),
     Crash,
-    /// Walk over all keys, and apply so many entries of the new format before the result is known.
+    /// Recounts all keys, and applies this many entries of the new format before the result is used.
     Recount(usize),
 }
 
@@ -133,7 +133,7 @@ impl World {
     fn recount(&mut self, now_ms: u64, entries: usize) {
         self.apply();
         self.flush(Flush::AtOnce);
-        // One that was refused goes first.
+        // Flush twice, because the first call may only retry an earlier failed flush.
         self.flush(Flush::AtOnce);
         let (db, counted_at) = (self.state.db().clone(), self.state.applied.index());
         let recount = Recount::begin(&db).unwrap();
@@ -146,7 +146,7 @@ impl World {
         assert!(self.state.applied.slots_counted);
     }
 
-    /// Compares with all that a walk finds.
+    /// Asserts that the key counts equal those found by scanning all keys.
     fn check_counts(&mut self) {
         let mut view = self.view();
         let mut walked = Tally::default();
@@ -188,7 +188,7 @@ proptest! {
             world.take(&step, &mut now_ms);
             world.check_counts();
         }
-        // A state that no entry of the first format has touched, or that was counted since, answers at once.
+        // After a restart and a recount, the counts per slot must be known and correct.
         world.take(&Step::Crash, &mut now_ms);
         world.take(&Step::Recount(1), &mut now_ms);
         world.check_counts();

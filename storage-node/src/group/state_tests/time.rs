@@ -1,4 +1,4 @@
-//! Group time that is set back.
+//! Tests of applying an entry that sets group time back.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn time_goes_back_for_followers_and_in_what_is_stored() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "none").unwrap();
     let log = [entry(9_000, false, 1), entry(5_000, true, 2), entry(4_000, false, 3)];
-    // Started again after so many entries, or got the state then.
+    // Restart the replica after `stored` entries, which is also the state that a snapshot would give it.
     for stored in 0..=3 {
         let open = || GroupState::open(engine.open(stored + 1).unwrap()).unwrap();
         let mut state = open();

@@ -1,4 +1,4 @@
-//! Writes of a leader that are not part of the committed state yet.
+//! The leader's writes that are evaluated but not part of the committed state yet.
 
 use std::collections::VecDeque;
 
@@ -14,59 +14,61 @@ use crate::group::{
     voids::Voids,
 };
 
-/// Number of an entry of this leadership, counted from 1; 0 stands for committed state.
+/// The sequence number of an entry within one leadership, counted from 1. The number 0 stands for the
+/// committed state.
 pub type EntryId = u64;
 
-/// What wrote something in the overlay.
+/// The origin of a write in the overlay: its entry, and its position among the effects.
 #[derive(Debug, Clone, Copy)]
 pub struct Tag {
     pub eid: EntryId,
-    /// Where the operation is ([`EffectsBuilder::place`](crate::group::effects::EffectsBuilder::place)).
+    /// The position of the operation, as returned by `EffectsBuilder::place`.
     pub place: u64,
 }
 
-/// Writes evaluated but not applied yet, tagged with the entry that carries them.
+/// The writes that are evaluated but not applied yet, each tagged with the entry that contains it.
 #[derive(Default)]
 pub struct Overlay {
     pub layer: Layer<Tag>,
-    /// Numbers of keys as the entry has left them that changed each of them last, and which entry that was. In
-    /// force until it is settled. (A difference to the committed state would be counted twice once the entry is
-    /// applied and nobody here knows yet.)
+    /// The key count of each database after the last entry that changed it; `counted_by` names that entry. A
+    /// count is valid until its entry is settled. Counts are absolute, because a difference would be added
+    /// twice between the entry being applied and being settled.
     pub(super) counts: ByDatabase<u64>,
     pub(super) counted_by: ByDatabase<EntryId>,
-    /// Changes of numbers of keys in entries that are on their way, the oldest first.
+    /// The key count changes of the entries in flight, oldest first.
     sent: VecDeque<Sent>,
-    /// So many entries will the state have applied when all of them are.
+    /// The number of entries that the state will have applied once all entries in flight are applied.
     entries: u64,
     settled: EntryId,
-    /// The latest entry that wrote anything here.
+    /// The latest entry that wrote to the overlay.
     pub(super) latest: EntryId,
-    /// Someone wants to know of keys that change without a write of their head record.
+    /// True if watchers, blocked commands or client caches need to know of keys that change without a write
+    /// of their head record.
     pub observed: bool,
-    /// Which keyspace events are announced.
+    /// The classes of keyspace events to publish.
     pub announced: Classes,
-    /// Memory that a command may take; 0: any.
+    /// The most memory, in bytes, that one command may allocate; 0 means no limit.
     pub command_bytes: u64,
-    /// Bytes of an entry that the disk has room for, while a batch that writes is executed; 0: any number.
+    /// The largest entry, in bytes, that fits on the disk while a write batch runs; 0 means no limit.
     pub entry_bytes: usize,
     pub(super) last_uses: LastUses,
     pub(super) bookmarks: Bookmarks,
-    /// Empty: the next command uses its memory again.
+    /// An empty undo log whose allocation the next command reuses.
     pub(super) undo: Vec<Undo>,
-    /// Where neither the committed state nor what is in flight has anything.
+    /// The key ranges that are known to be empty in both the committed state and the overlay.
     pub(super) voids: Voids,
-    /// The command that is executed uses no key, for [`LastUses`].
+    /// True if the current command does not update the idle time of its keys.
     pub spares_uses: bool,
-    /// Keys that commands were to read, since this replica leads.
+    /// The keyspace hits and misses since this replica became leader.
     pub lookups: Lookups,
 }
 
-/// What an entry on its way changes of the numbers of keys.
+/// The key count changes of one entry in flight.
 struct Sent {
     eid: EntryId,
-    /// See [`GroupState::entries`]: it is applied when there are so many.
+    /// The value that [`GroupState::entries`] reaches when this entry is applied.
     number: u64,
-    /// Encoded.
+    /// The encoded count changes.
     counts: Vec<u8>,
 }
 
@@ -77,24 +79,25 @@ pub struct Lookups {
 }
 
 impl Overlay {
-    /// Nothing is on its way: the state has all that there is.
+    /// Starts a leadership: records that no entry is in flight and `state` is up to date.
     pub fn begin(&mut self, state: &GroupState) {
         self.entries = state.entries();
     }
 
-    /// An entry goes on its way, behind those before it, with these changes of numbers of keys.
+    /// Records that an entry with these key count changes is now in flight.
     pub fn send(&mut self, eid: EntryId, counts: &[u8]) {
         self.entries += 1;
         self.sent.push_back(Sent { eid, number: self.entries, counts: counts.to_vec() });
     }
 
-    /// Changes of numbers of keys in entries that the state has not applied. (Nobody here may know yet that it has.)
+    /// Returns the key count changes of the entries that `state` has not applied. An entry can be applied
+    /// before it is settled.
     pub(super) fn count_changes(&self, state: &GroupState) -> impl Iterator<Item = &[u8]> {
         let applied = state.entries();
         self.sent.iter().filter(move |sent| sent.number > applied).map(|sent| &sent.counts[..])
     }
 
-    /// Forgets what entries up to `eid` wrote: it is in the committed state now.
+    /// Removes the writes of entries up to `eid`, which are in the committed state now.
     pub fn settle(&mut self, eid: EntryId, written: &Written) {
         for key in &written.keys {
             self.layer.forget(key, |tag| tag.eid <= eid);
@@ -104,12 +107,12 @@ impl Overlay {
         self.settled = eid;
     }
 
-    /// From here on it counts anew how long keys have not been used.
+    /// Resets the idle times of all keys.
     pub fn forget_uses(&mut self) {
         self.last_uses = LastUses::default();
     }
 
-    /// Keys of the database that has the place `at`.
+    /// Returns the number of keys, including uncommitted changes, of the database with index `at`.
     pub(super) fn count(&self, state: &GroupState, at: usize) -> u64 {
         if self.counted_by[at] > self.settled {
             self.counts[at]
@@ -118,7 +121,7 @@ impl Overlay {
         }
     }
 
-    /// Keeps the memory of a command that has ended.
+    /// Keeps the allocation of a finished command's undo log for the next command.
     pub(super) fn reuse(&mut self, mut undo: Vec<Undo>) {
         undo.clear();
         undo.shrink_to(UNDO_KEPT_MAX);

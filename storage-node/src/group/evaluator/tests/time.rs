@@ -1,4 +1,4 @@
-//! Clocks that were wrong.
+//! Tests of group time after a clock was wrong.
 
 use super::*;
 
@@ -15,7 +15,7 @@ impl Leader {
         answer.strip_prefix(':').and_then(|number| number.trim_end().parse().ok()).expect(&answer)
     }
 
-    /// Adds an entry to a stream; the two numbers of its id.
+    /// Adds an entry to a stream with XADD and returns the two numbers of its id.
     async fn xadd(&self, session: u64) -> (u64, u64) {
         let answer = self.write(session, Id::Xadd, &["stream", "*", "field", "value"]).await;
         let id = answer.lines().nth(1).and_then(|id| id.split_once('-')).expect(&answer);
@@ -35,7 +35,8 @@ async fn a_clock_that_was_an_hour_ahead_leaves_nothing_that_expires_early() {
     until(|| leader.time_ms() < right_ms + MINUTE_MS).await;
     let left_ms = leader.number(Id::Pttl, "ahead").await;
     assert!(left_ms > HOUR_MS, "it expires when that clock would have said so: {left_ms}");
-    // What is written now goes by the right clock: by the other, it would have been too late for the second.
+    // New writes use the correct clock. Under the wrong clock, the key set with EXAT would have expired at
+    // once.
     let in_a_minute = ((right_ms + MINUTE_MS) / 1000).to_string();
     leader.write(7, Id::Psetex, &["in", &MINUTE_MS.to_string(), "v"]).await;
     leader.write(8, Id::Set, &["at", "v", "EXAT", &in_a_minute]).await;
@@ -47,7 +48,7 @@ async fn a_clock_that_was_an_hour_ahead_leaves_nothing_that_expires_early() {
 
     leader.clock.0.store(right_ms + 2 * MINUTE_MS, Ordering::Relaxed);
     assert_eq!(leader.read(Id::Exists, &["in", "at", "ahead"]).await, ":1\r\n");
-    // Those that were in use by the wrong clock are not kept for an hour.
+    // Sessions that were last active under the wrong clock must not be kept for an extra hour.
     until(|| leader.replica.shared().state.lock().sessions.len() == 0).await;
 }
 
@@ -64,7 +65,7 @@ async fn who_went_by_the_wrong_time_is_told_to_ask_again() {
     assert_eq!(reply(&popper).await.refusal, i32::from(Refusal::NotLeader));
 }
 
-/// They could not read the entry.
+/// Older builds could not read the entry that sets group time back.
 #[tokio::test]
 async fn time_is_not_set_back_while_there_are_earlier_builds() {
     let leader = Leader::start_in(1, Options::default()).await;

@@ -1,4 +1,4 @@
-//! Commands about whole databases: which slots they concern, and who is refused.
+//! Tests of whole-database commands: which slots they cover, and when they are refused.
 
 use commands::wire::FLAG_ANY_SLOTS;
 use proto::v1::SlotRanges;
@@ -12,22 +12,22 @@ fn ranges(slots: &SlotSet) -> SlotRanges {
     SlotRanges { bounds }
 }
 
-/// Of three masters.
+/// Returns the slots of each of three masters.
 fn shares() -> [SlotSet; 3] {
     [0, 1, 2].map(|share| SlotSet::share(share, 3))
 }
 
-/// Who asks.
+/// The kind of client that sends a command.
 #[derive(Clone, Copy)]
 enum Client<'a> {
     Plain,
-    /// Of the master of these slots.
+    /// A cluster client of the master of these slots.
     Cluster(&'a SlotSet),
-    /// Of a proxy of the first format.
+    /// A client of a proxy of format 0.
     Old,
 }
 
-/// How a command comes.
+/// The way in which a command is sent: alone, in a transaction or from a script.
 #[derive(Debug, Clone, Copy)]
 enum By {
     Itself,
@@ -79,7 +79,7 @@ impl Leader {
         size.strip_prefix(':').and_then(|size| size.trim_end().parse().ok()).expect(&size)
     }
 
-    /// The group has these slots alone from here on.
+    /// Restricts the group to these slots and waits until that is applied.
     async fn restrict(&self, slots: SlotSet) {
         self.replica.set_desired(Desired { version: 2, format: 1, slots, ..Desired::default() });
         until(|| self.replica.shared().state.lock().applied.slots_version == 2).await;
@@ -114,7 +114,7 @@ async fn each_master_has_its_own_keys_however_it_is_asked() {
             (KEYS, KEYS, KEYS)
         );
     }
-    // One way each. What a script iterates over is its master's, too.
+    // Flush each master in a different way. SCAN in a script also covers only its master's slots.
     for ((share, by), id) in shares.iter().zip(EVERY_WAY).zip([Id::Flushall, Id::Flushdb, Id::Flushall]) {
         let (mine, all) = (Client::Cluster(share), leader.count(Client::Plain, By::Itself).await);
         let count = leader.count(mine, By::Itself).await;
@@ -142,7 +142,7 @@ async fn no_part_passes_for_the_whole() {
     ];
     for (id, args) in commands {
         for by in [By::Script, By::Transaction] {
-            // A proxy has no SCAN in a transaction.
+            // Real proxies never send SCAN inside a transaction; the group refuses it all the same.
             for client in [Client::Plain, Client::Cluster(across)] {
                 let refused = leader.ask(client, by, id, args).await;
                 let is_clear = ["groups = 1", "hash tag"].iter().all(|words| refused.contains(words));
@@ -155,7 +155,7 @@ async fn no_part_passes_for_the_whole() {
         assert!(leader.count(Client::Cluster(within), by).await < KEYS);
         assert_eq!(leader.count(Client::Old, by).await, KEYS);
     }
-    // A part of what a proxy asks of all groups.
+    // A command sent alone is accepted, because the proxy merges the replies of all groups.
     assert_eq!(leader.count(Client::Plain, By::Itself).await, KEYS);
 }
 
@@ -185,7 +185,7 @@ async fn patterns_of_sort_lead_to_any_slot_where_all_are_here() {
     assert!(refused.contains("groups = 1") && refused.contains("hash tag"), "{refused}");
 }
 
-/// The numbers of keys that a batch finds are as its own writes have left them.
+/// The key counts that a command reads include the earlier writes of its own batch.
 #[tokio::test]
 async fn keys_are_counted_as_they_come_and_go() {
     let leader = Leader::start().await;

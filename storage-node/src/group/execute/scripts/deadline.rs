@@ -1,27 +1,27 @@
-//! When a script is to make room for others, and when it is to end.
+//! Time limits of a script: when it must yield, and when it is aborted.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use scripting::{StopReason, Watch};
 use tokio::time::Instant;
 
-/// How long a script runs before others have their turn.
+/// The time that a script runs before it yields to other tasks.
 const SLICE: Duration = Duration::from_millis(2);
-/// How long it may run where it cannot be left: inside a function that C calls, as `table.sort` does. Nothing
-/// else happens on this node meanwhile, and connections are given up that are silent for two seconds.
+/// The longest time that a script may run without being able to yield, as in a Lua callback of `table.sort`.
+/// The node does nothing else meanwhile, and peers close connections that are silent for two seconds.
 const SLICE_MAX: Duration = Duration::from_millis(1500);
-/// And how often it must have been looked at since the slice was over: the machine may have been busy with
-/// something else.
+/// The number of deadline checks after the end of a slice before a script that cannot yield is aborted. Time
+/// alone is not enough, because the process may not have been scheduled.
 const ASKED_MIN: u32 = 64;
 
-/// Watches over one script, by a clock that only goes on.
+/// Enforces the time limits of one script, by the monotonic clock.
 pub struct Deadline {
     limit: Duration,
     begun: Instant,
-    /// When the present slice began.
+    /// The time at which the current slice began.
     slice_begun: Cell<Instant>,
     looked: Cell<Instant>,
-    /// How often it was looked at in this slice when that was over.
+    /// The number of deadline checks since the current slice should have ended.
     asked: Cell<u32>,
     killed: Cell<bool>,
 }
@@ -39,13 +39,13 @@ impl Deadline {
         })
     }
 
-    /// A slice begins.
+    /// Starts a new time slice.
     pub fn begin_slice(&self) {
         self.slice_begun.set(Instant::now());
         self.asked.set(0);
     }
 
-    /// The script ends with its next step.
+    /// Makes the script abort at its next deadline check.
     pub fn kill(&self) {
         self.killed.set(true);
     }

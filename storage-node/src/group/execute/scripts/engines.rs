@@ -1,5 +1,5 @@
-//! The Lua machines of this thread, which they cannot leave. One serves all groups, as long as no script
-//! needs a second slice; a script that does keeps its machine until it ends.
+//! The thread-local pool of Lua engines, which cannot move between threads. One engine serves all groups as
+//! long as every script ends within its first time slice; a paused script keeps its engine until it ends.
 
 use std::{
     cell::{Cell, RefCell},
@@ -11,7 +11,7 @@ use scripting::{Engine, Limits, Run, ScriptError};
 
 use super::deadline::Deadline;
 
-/// Machines kept without a script.
+/// The most idle Lua engines that a thread keeps.
 const IDLE_MAX: usize = 2;
 
 thread_local! {
@@ -20,7 +20,7 @@ thread_local! {
     static LAST_TICKET: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A script in its machine.
+/// A running script together with its Lua engine.
 pub struct Lua {
     pub engine: Engine,
     pub run: Run,
@@ -28,7 +28,7 @@ pub struct Lua {
 }
 
 impl Lua {
-    /// Leaves it to the thread, between two slices.
+    /// Parks the script in thread-local storage between two slices, and returns the ticket to get it back.
     pub fn leave(self) -> Ticket {
         let ticket = LAST_TICKET.get() + 1;
         LAST_TICKET.set(ticket);
@@ -37,11 +37,11 @@ impl Lua {
     }
 }
 
-/// Stands for a script between two slices. Dropped, it ends the script, and its machine with it.
+/// A handle to a parked script. Dropping the handle destroys the script and its Lua engine.
 pub struct Ticket(u64);
 
 impl Ticket {
-    /// `None` if this is another thread.
+    /// Takes the parked script back. Returns `None` on a thread other than the one that parked it.
     pub fn redeem(self) -> Option<Lua> {
         UNDER_WAY.with_borrow_mut(|under_way| under_way.remove(&self.0))
     }
@@ -53,12 +53,12 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        // The thread may be ending.
+        // The thread-local storage may already be destroyed if the thread is exiting.
         let _ = UNDER_WAY.try_with(|under_way| under_way.borrow_mut().remove(&self.0));
     }
 }
 
-/// A machine that runs nothing.
+/// Takes an idle Lua engine from the pool, or creates one.
 pub fn take() -> Result<Engine, ScriptError> {
     match IDLE.with_borrow_mut(Vec::pop) {
         Some(engine) => Ok(engine),
@@ -66,7 +66,7 @@ pub fn take() -> Result<Engine, ScriptError> {
     }
 }
 
-/// Its script has ended.
+/// Returns a Lua engine to the pool after its script has ended.
 pub fn put_back(engine: Engine) {
     IDLE.with_borrow_mut(|idle| {
         if idle.len() < IDLE_MAX {
@@ -75,7 +75,7 @@ pub fn put_back(engine: Engine) {
     });
 }
 
-/// Runs `work` with a machine, to its end.
+/// Runs `work` to completion with a Lua engine from the pool.
 pub fn with_engine<T, E: From<ScriptError>>(work: impl FnOnce(&mut Engine) -> Result<T, E>) -> Result<T, E> {
     let mut engine = take()?;
     let result = work(&mut engine);

@@ -1,5 +1,5 @@
-//! The libraries of functions in the replicated state of a group. Meta keeps them for the whole cluster;
-//! each group has them in its log, so that a function is called as of one point of that log.
+//! The function libraries in the replicated state of a group. Meta keeps them for the whole cluster, and each
+//! group copies them into its log, so that FCALL sees the libraries of one point in that log.
 //!
 //! ```text
 //! FF 05 00  →  version:u64be
@@ -20,7 +20,7 @@ use crate::group::{Assigned, state::GroupState};
 const VERSION_KEY: [u8; 3] = [0xFF, 0x05, 0x00];
 const LIBRARIES_KEY: [u8; 3] = [0xFF, 0x05, 0x01];
 
-/// The libraries of one version, as read from the state.
+/// A cache of the decoded libraries, with the version that they were read at.
 #[derive(Default)]
 pub struct Current {
     version: u64,
@@ -28,12 +28,12 @@ pub struct Current {
 }
 
 impl Current {
-    /// As they were when somebody last asked.
+    /// Returns the cached libraries without checking that they are current.
     pub fn last(&self) -> &Libraries {
         &self.libraries
     }
 
-    /// The libraries in `view`.
+    /// Returns the libraries in `view`, decoding them again if their version has changed.
     pub fn of(&mut self, view: &mut dyn Kv) -> Result<&Arc<Libraries>, ScriptError> {
         let version = version(view).map_err(failed)?;
         if version != self.version {
@@ -45,7 +45,8 @@ impl Current {
     }
 }
 
-/// Makes what meta assigned part of the state, if it is newer. Answers whether it was.
+/// Writes the libraries from meta into the state if they are newer than the stored ones. Returns true if it
+/// wrote them.
 pub fn adopt(view: &mut dyn KvMut, assigned: &Assigned) -> Result<bool, StoreError> {
     if assigned.version <= version(view.as_kv())? {
         return Ok(false);
@@ -56,14 +57,14 @@ pub fn adopt(view: &mut dyn KvMut, assigned: &Assigned) -> Result<bool, StoreErr
     Ok(true)
 }
 
-/// The form in which libraries are stored.
+/// Encodes libraries in the form in which a group stores them.
 pub fn encode<'a>(libraries: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
     let mut encoded = Vec::new();
     libraries.into_iter().for_each(|library| wire::put_bytes(&mut encoded, library));
     encoded.into()
 }
 
-/// The version that is applied; 0 if it cannot be read.
+/// Returns the version of the libraries in the applied state, or 0 if it cannot be read.
 pub fn applied_version(state: &GroupState) -> u64 {
     let stored = state.get(&VERSION_KEY).unwrap_or_else(|_| {
         state.note_disk_failure();
@@ -95,17 +96,18 @@ fn failed(StoreError(error): StoreError) -> ScriptError {
     ScriptError::Machine(error)
 }
 
-/// FUNCTION LIST; `args` begin with the subcommand.
+/// Returns the reply to FUNCTION LIST. `args` begin with the subcommand.
 pub fn list(libraries: &Libraries, args: &[&[u8]]) -> Result<Reply, CommandError> {
     let listing = functions::listing(&Args::new(args))?;
     Ok(libraries.list(listing.pattern, listing.with_code))
 }
 
-/// What the code of a library registers: name, functions, library. `args`: the code, and whatever else
-/// if it may replace one.
+/// Compiles the library code in `args[0]` and returns its name, function names and encoded form. A second
+/// argument allows it to replace an existing library.
 pub fn read_one(libraries: &Libraries, args: &[&[u8]], watch: Rc<dyn Watch>) -> Result<Reply, LibraryError> {
     let code = args[0];
-    // Meta decides; but as in Redis nobody is told that the code is wrong of what exists.
+    // Meta decides about conflicts. They are checked here too because Redis reports an existing library
+    // before errors in the code.
     let mut own = if args.len() > 1 { Libraries::default() } else { libraries.clone() };
     let mut name = Bytes::new();
     with_engine(|engine| {
@@ -115,7 +117,8 @@ pub fn read_one(libraries: &Libraries, args: &[&[u8]], watch: Rc<dyn Watch>) -> 
     Ok(own.get(&name).map_or(Reply::Null, described))
 }
 
-/// The same of all libraries of a payload.
+/// Compiles the libraries of a FUNCTION RESTORE payload and returns the name, function names and encoded form
+/// of each.
 pub fn read_payload(payload: &[u8], watch: Rc<dyn Watch>) -> Result<Reply, LibraryError> {
     let read = with_engine(|engine| Libraries::read(engine, payload, &watch))?;
     Ok(Reply::Array(read.iter().map(described).collect()))

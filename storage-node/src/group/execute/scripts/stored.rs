@@ -1,9 +1,9 @@
-//! The scripts that a group has stored, by digest: those of SCRIPT LOAD, and those that EVAL brought. They
-//! are a cache that outlives leaders: when there are too many, the oldest go.
+//! The scripts that a group has stored by digest, from SCRIPT LOAD and EVAL. They form a replicated cache
+//! that survives leader changes; when it is full, the oldest scripts are evicted.
 //!
 //! ```text
 //! FF 04 01  digest in hexadecimal  →  number:u64be  the script
-//! FF 04 02  number:u64be           →  digest                        in the order of their coming
+//! FF 04 02  number:u64be           →  digest                        in order of insertion
 //! FF 04 03                         →  scripts:u64be  bytes:u64be  next number:u64be
 //! ```
 
@@ -19,12 +19,12 @@ const ORDER: u8 = 0x02;
 const TOTALS: u8 = 0x03;
 const NUMBER_BYTES: usize = 8;
 
-/// Scripts that a group stores.
+/// The most scripts that a group stores.
 const SCRIPTS_MAX: u64 = 4096;
-/// Bytes of them.
+/// The most bytes of scripts that a group stores.
 const SCRIPTS_BYTES_MAX: u64 = 32 << 20;
 
-/// Digests of scripts that are stored for certain, or will be with an entry of this leadership.
+/// The digests of scripts that are known to be stored, or that an entry of this leader will store.
 #[derive(Default)]
 pub struct Known(HashSet<String>);
 
@@ -36,7 +36,7 @@ struct Totals {
 }
 
 impl Known {
-    /// Stores a script unless it is stored, or no script of this length can be.
+    /// Stores a script, unless it is already stored or is larger than the whole cache.
     pub fn keep(&mut self, view: &mut dyn KvMut, digest: &str, body: &[u8]) -> Result<(), StoreError> {
         let length = body.len() as u64;
         if self.0.contains(digest) || length > SCRIPTS_BYTES_MAX {
@@ -84,25 +84,25 @@ impl Known {
         self.0.contains(digest)
     }
 
-    /// What was not committed is not known: the run that stored it is taken back.
+    /// Removes a digest from the set because the write that stored its script was rolled back.
     pub fn forget(&mut self, digest: &str) {
         self.0.remove(digest);
     }
 
-    /// SCRIPT FLUSH
+    /// Deletes all stored scripts, for SCRIPT FLUSH.
     pub fn drop_all(&mut self, view: &mut dyn KvMut) {
         self.0.clear();
         view.delete_range(Bytes::from_static(&PREFIX), Bytes::from_static(&PREFIX_END));
     }
 }
 
-/// The script of a digest, in any case.
+/// Returns the stored script with this digest, which may be in upper or lower case.
 pub fn script(view: &mut dyn Kv, digest: &[u8]) -> Result<Option<Bytes>, StoreError> {
     let stored = view.get(&body_key(&digest.to_ascii_lowercase()))?;
     Ok(stored.filter(|stored| stored.len() >= NUMBER_BYTES).map(|stored| stored.slice(NUMBER_BYTES..)))
 }
 
-/// How many scripts are stored.
+/// Returns the number of stored scripts.
 pub fn count(view: &mut dyn Kv) -> Result<u64, StoreError> {
     totals(view).map(|totals| totals.scripts)
 }
