@@ -10,47 +10,24 @@
 //! server: one process · worker: one thread · shared: what workers share
 //! ```
 
-mod accounts;
-mod ask;
-mod awaited;
+mod authorization;
 mod backend;
 mod backend_api;
-mod blocking;
 mod clients;
 mod cluster;
+mod command;
 mod connection;
-mod elsewhere;
-mod execute;
-mod gather;
-mod health;
-mod identity;
-mod latency;
-mod listener;
+mod forward;
 mod local;
-mod memory;
-mod metrics;
-mod monitor;
-mod namespaces;
-mod notices;
 mod options;
-mod pause;
-mod promises;
 mod pubsub;
-mod redact;
-mod rights;
-mod running;
-mod scan;
-mod scope;
-mod scripts;
+mod requests;
 mod server;
 mod settings;
-mod settings_file;
-mod shared;
-mod slowlog;
 mod stats;
 mod tracking;
+mod users;
 mod worker;
-mod written;
 
 pub use options::Options;
 pub use server::{Addresses, run, serve};

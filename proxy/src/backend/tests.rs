@@ -24,13 +24,13 @@ use topology::{ClusterState, Group, Replica, ReplicaId, SlotSet, StorageNode, Ve
 
 use super::*;
 use crate::{
-    accounts,
     backend_api::{Target, Waited},
     clients::{ClientInfo, Side},
-    health::{self, Health},
-    notices,
+    cluster::health::{self, Health},
     options::Options,
-    shared::Shared,
+    server::script_reports,
+    users,
+    worker::Shared,
 };
 
 type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -13,6 +13,8 @@
 //! topology any more.
 
 mod changes;
+pub mod health;
+pub mod identity;
 mod meet;
 mod meta;
 mod metaraft;
@@ -50,7 +52,7 @@ use crate::{
     backend::{LinkOptions, Routes, Topologies},
     backend_api::RouteError,
     clients::Side,
-    health::Health,
+    cluster::health::Health,
 };
 
 /// The maximum time that a CLUSTER reply waits for a new lease from meta.

@@ -23,13 +23,11 @@ use tokio::{
 use super::{Connection, Session, input::Input, turn::Turn};
 use crate::{
     backend_api::ReplyTarget,
-    clients::ClientInfo,
-    execute::{ARGS_INLINE, Front, Verdict},
+    clients::{ClientInfo, Subscriber},
+    command::{ARGS_INLINE, Front, Verdict},
     local,
-    pubsub::Subscriber,
     settings::Number,
-    shared::Counters,
-    worker::Worker,
+    worker::{Worker, shared::Counters},
 };
 
 /// The approximate maximum number of bytes read ahead from a client that is blocked in a command.

@@ -13,13 +13,11 @@
 //!
 //! Invariant: `output` and `io` are never borrowed while the backend or another target is called.
 
-mod behind;
+mod deferred;
 mod driver;
 mod input;
 mod output;
 mod session;
-#[cfg(test)]
-mod tests;
 mod turn;
 
 use std::{
@@ -37,7 +35,7 @@ use daemon::env::BoxIo;
 use resp::{Protocol, Reply, encode};
 use tokio::sync::Notify;
 
-use self::behind::Behind;
+use self::deferred::Behind;
 pub use self::{
     driver::serve,
     output::{Call, Completed, Output},
@@ -45,15 +43,12 @@ pub use self::{
 };
 use crate::{
     backend_api::{ReplyTarget, RouteError, Sink},
-    clients::{CLIENT, ClientInfo},
-    execute::Front,
+    clients::{CLIENT, ClientInfo, Subscriber},
+    command::Front,
     local::own_args,
-    pubsub::Subscriber,
     settings::Number,
-    shared::Counters,
-    slowlog::Words,
-    stats::error_in,
-    worker::Worker,
+    stats::{error_in, slowlog::Words},
+    worker::{Worker, shared::Counters},
 };
 
 /// The part of a connection that is shared with the backend and background tasks: the socket and the reply

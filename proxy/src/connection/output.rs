@@ -22,7 +22,7 @@ use daemon::env::BoxIo;
 use resp::{Protocol, Reply, encode};
 use tokio::io::AsyncWrite;
 
-use crate::slowlog::Words;
+use crate::stats::slowlog::Words;
 
 /// The capacity in bytes up to which an empty output buffer stays allocated.
 const BUFFER_BYTES_KEPT: usize = 4 * 1024;

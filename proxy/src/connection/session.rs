@@ -6,13 +6,11 @@ use commands::{Spec, wire};
 use resp::Protocol;
 
 use crate::{
-    accounts::Access,
-    clients::Side,
+    clients::{Side, Subscriber, monitor::Monitor},
     local::{Transaction, Watching},
-    monitor::Monitor,
-    pubsub::Subscriber,
+    requests::written_slots::Written,
     tracking::Tracks,
-    written::Written,
+    users::Access,
 };
 
 /// The mode set by CLIENT REPLY.

@@ -9,11 +9,10 @@ use resp::Reply;
 
 use super::{Outcome, integer, is};
 use crate::{
-    accounts::{Edit, Editor, Table},
+    command::Front,
     connection::{Call, Rest},
-    execute::Front,
-    settings::Number,
-    settings_file,
+    settings::{Number, file},
+    users::{Edit, Editor, Table},
 };
 
 /// The number of entries that ACL LOG shows by default.
@@ -218,7 +217,7 @@ pub fn save(front: &mut Front, call: Call) {
         }
         let table = shared.accounts.table();
         let text = acl::file::render(table.accounts().map(|account| (&account.name[..], &account.user)));
-        let write = move || settings_file::replace(Path::new(&path), &text);
+        let write = move || file::replace(Path::new(&path), &text);
         match tokio::task::spawn_blocking(write).await.map_err(std::io::Error::from).flatten() {
             Ok(()) => Reply::OK,
             Err(error) => {

@@ -15,11 +15,10 @@ use tokio::time::timeout;
 
 use super::{Outcome, integer, is, surplus, syntax_error};
 use crate::{
-    accounts::Table,
-    clients::{ClientInfo, Unblocked},
+    clients::{ClientInfo, Unblocked, pause::Paused},
+    command::Front,
     connection::{Call, Replies},
-    execute::Front,
-    pause::Paused,
+    users::Table,
 };
 
 /// The maximum time that CLIENT UNBLOCK waits for the target client to block, and then to be unblocked.

@@ -8,14 +8,16 @@ use resp::{Protocol, Reply};
 
 use super::Outcome;
 use crate::{
-    ask::{Asker, ask, ask_all},
+    authorization,
     backend_api::{Submit, Target},
     clients::Side,
     cluster::{Answer, Cluster, Question, Wish, parse_meta_raft, parse_migration},
+    command::Front,
     connection::{Call, Connection},
-    execute::Front,
-    rights,
-    scope::Scope,
+    requests::{
+        internal::{Asker, ask, ask_all},
+        scope::Scope,
+    },
     worker::Worker,
 };
 
@@ -89,7 +91,7 @@ pub fn migrate(front: &mut Front, args: &[&[u8]], call: Call) {
     let token = front.open(call);
     front.conn.run_later(token, front.session.protocol, async move {
         if wish.is_change()
-            && let Err(refusal) = rights::confirm(&conn, call.spec).await
+            && let Err(refusal) = authorization::confirm(&conn, call.spec).await
         {
             return refusal;
         }
@@ -107,7 +109,7 @@ pub fn meta_raft(front: &mut Front, args: &[&[u8]], call: Call) {
     let token = front.open(call);
     front.conn.run_later(token, front.session.protocol, async move {
         if action.is_change()
-            && let Err(refusal) = rights::confirm(&conn, call.spec).await
+            && let Err(refusal) = authorization::confirm(&conn, call.spec).await
         {
             return refusal;
         }
@@ -131,7 +133,7 @@ impl Changer {
     pub async fn run(self, wishes: Vec<(&'static Spec, Wish)>) -> Result<Vec<Reply>, Reply> {
         let Worker { cluster, backend, .. } = &*self.conn.worker;
         for (spec, _) in &wishes {
-            rights::confirm(&self.conn, spec).await?;
+            authorization::confirm(&self.conn, spec).await?;
         }
         // Switch to the newest topology, which decides whose keys the emptiness check counts.
         backend.catch_up();

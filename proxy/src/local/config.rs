@@ -9,13 +9,13 @@ use topology::Classes;
 
 use super::Outcome;
 use crate::{
-    accounts::{Edit, Editor, Table},
+    authorization,
     clients::Side,
+    command::Front,
     connection::{Call, Connection},
-    execute::Front,
-    rights,
     settings::{SetError, Settings},
-    shared::Shared,
+    users::{Edit, Editor, Table},
+    worker::Shared,
 };
 
 const PASSWORD: &str = "requirepass";
@@ -99,7 +99,7 @@ impl Changed {
     async fn spread(&self, conn: &Connection, spec: &'static Spec) -> Result<(), Reply> {
         let cluster = &conn.worker.cluster;
         if let Some(classes) = self.notifications {
-            rights::confirm(conn, spec).await?;
+            authorization::confirm(conn, spec).await?;
             cluster.set_notifications(classes).await?;
         }
         let Some(password) = &self.password else { return Ok(()) };

@@ -12,12 +12,12 @@ use resp::{Protocol, Reply, number::parse_i64};
 
 use super::{Outcome, client, is, syntax_error};
 use crate::{
-    accounts::{Context, Reason},
+    authorization,
     clients::{Names, Side},
     cluster::Role,
+    command::Front,
     connection::{Call, Rest, Session},
-    execute::Front,
-    rights,
+    users::{Context, Reason},
     worker::Worker,
 };
 
@@ -81,7 +81,14 @@ fn authenticate(front: &mut Front, user: &[u8], password: &[u8], command: &[u8])
     // Check for a stale user table before the login, in the same order as `Worker::let_in`.
     let is_doubtful = front.conn.worker.cluster.is_cut_off();
     if !front.session.access.log_in(&shared.accounts, user, password) {
-        rights::note(shared, info, Reason::Auth, Context::Toplevel, command, Bytes::copy_from_slice(user));
+        authorization::note(
+            shared,
+            info,
+            Reason::Auth,
+            Context::Toplevel,
+            command,
+            Bytes::copy_from_slice(user),
+        );
         return Err(Reply::error("WRONGPASS invalid username-password pair or user is disabled."));
     }
     info.set_account(front.session.access.account().clone());

@@ -9,12 +9,12 @@ use resp::{Protocol, Reply};
 use topology::{LibraryChange, LibraryRecord, RestorePolicy};
 
 use crate::{
-    ask::{Asker, ask_group, ask_urgently, malformed},
+    authorization,
     backend_api::{RouteError, Submit},
     clients::Side,
+    command::Front,
     connection::{Call, Connection},
-    execute::Front,
-    rights,
+    requests::internal::{Asker, ask_group, ask_urgently, malformed},
 };
 
 /// A parsed FUNCTION subcommand.
@@ -172,7 +172,7 @@ impl Librarian {
     }
 
     async fn change(&self, spec: &Spec, change: LibraryChange) -> Result<(), Reply> {
-        rights::confirm(&self.conn, spec).await?;
+        authorization::confirm(&self.conn, spec).await?;
         self.conn.worker.cluster.change_libraries(change).await
     }
 

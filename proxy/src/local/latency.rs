@@ -5,11 +5,13 @@ use resp::Reply;
 
 use super::{Outcome, syntax_error};
 use crate::{
-    execute::Front,
-    latency::{Sample, Series},
+    command::Front,
     settings::Number,
-    shared::Shared,
-    stats::{Durations, durations},
+    stats::{
+        Durations, durations,
+        latency::{Sample, Series},
+    },
+    worker::Shared,
 };
 
 pub fn run(front: &Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
@@ -159,7 +161,7 @@ fn diagnosed(event: &str, series: &Series) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::latency::Latency;
+    use crate::stats::latency::Latency;
 
     #[test]
     fn a_graph_has_a_column_for_each_sample() {

@@ -6,7 +6,7 @@ use commands::{Kind, ProxyCommand, Spec, flags::flag};
 use resp::Reply;
 
 use super::{Outcome, integer, surplus, syntax_error};
-use crate::{execute::Front, pause::replicates, slowlog::Entry};
+use crate::{clients::pause::replicates, command::Front, stats::slowlog::Entry};
 
 /// The number of entries that SLOWLOG GET shows by default.
 const SLOWLOG_SHOWN: usize = 10;

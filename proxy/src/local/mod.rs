@@ -2,7 +2,7 @@
 //! command family.
 
 mod acl;
-mod alone;
+mod asynchronous;
 mod client;
 mod cluster;
 mod config;
@@ -10,12 +10,12 @@ mod connection;
 mod function;
 mod info;
 mod latency;
-mod later;
 mod logs;
 mod migrate;
 mod pubsub;
 mod replication;
 mod script;
+mod standalone;
 mod tracking;
 mod transaction;
 mod undeclared;
@@ -32,14 +32,14 @@ pub use transaction::{Transaction, abort, own_args, queue};
 pub use undeclared::run as run_undeclared;
 pub use watch::Watching;
 
-use crate::{connection::Call, execute::Front};
+use crate::{command::Front, connection::Call};
 
 /// Executes a proxy-local command; `args` exclude the command's name, and begin with the subcommand's name if
 /// there is one.
 pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Call) {
     use ProxyCommand as P;
     match command {
-        P::Later(command) => later::run(front, command, args, call),
+        P::Later(command) => asynchronous::run(front, command, args, call),
         P::Apart(command) => run_apart(front, command, args, call),
         // These may wait for meta or for another client. Inside a transaction `immediate` answers them.
         P::AclDryRun | P::AclGetUser | P::AclList | P::AclUsers => acl::tell(front, command, args, call),
@@ -80,7 +80,9 @@ fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]], spec: &Sp
     use ProxyCommand as P;
     let table = Args::new(args);
     match command {
-        P::Alone => alone::run(args, spec, front.session.side, front.conn.worker.shared.env.clock.now_ms()),
+        P::Alone => {
+            standalone::run(args, spec, front.session.side, front.conn.worker.shared.env.clock.now_ms())
+        }
         P::Auth => connection::auth(front, args),
         P::Hello => connection::hello(front, args),
         P::Role => Ok(connection::role(front).reply()),

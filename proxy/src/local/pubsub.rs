@@ -11,10 +11,10 @@ use resp::{Protocol, Reply, encode};
 
 use super::Outcome;
 use crate::{
-    clients::Side,
+    clients::{Side, Subscriber},
+    command::Front,
     connection::{Call, Connection},
-    execute::Front,
-    pubsub::{Census, Hub, Kind, Settled, Subscriber, Topic},
+    pubsub::{Census, Hub, Kind, Settled, Topic},
 };
 
 /// The operation that a Pub/Sub command performs.

@@ -18,11 +18,11 @@ use tokio::time::sleep;
 use topology::GroupId;
 
 use crate::{
-    ask::{Asker, ask_group},
     backend_api::{RouteError, Submit},
-    blocking::{Ending, Shown, Trying, until_ended},
+    command::Front,
     connection::Call,
-    execute::Front,
+    forward::blocking::{Ending, Shown, Trying, until_ended},
+    requests::internal::{Asker, ask_group},
 };
 
 /// The initial delay between two polls, about the time to replicate an entry. It doubles up to `PAUSE_MAX`,

@@ -1,5 +1,5 @@
 //! EVALSHA and the SCRIPT command. Each group has its own script cache: SCRIPT LOAD fills all of them, EVAL
-//! only that of its group, and [`Scripts`](crate::scripts::Scripts) copies a script to another group when it
+//! only that of its group, and [`Scripts`](crate::requests::script_cache::Scripts) copies a script to another group when it
 //! is called there.
 
 use std::rc::Rc;
@@ -10,11 +10,13 @@ use resp::{Protocol, Reply};
 
 use super::{Outcome, is};
 use crate::{
-    ask::{Asker, Question, ask_groups, ask_this, ask_urgently},
     backend_api::{RouteError, Submit, Target},
+    command::{Front, are_together},
     connection::Call,
-    execute::{Front, are_together},
-    scripts::{Doubt, digest},
+    requests::{
+        internal::{Asker, Question, ask_groups, ask_this, ask_urgently},
+        script_cache::{Doubt, digest},
+    },
     worker::Worker,
 };
 

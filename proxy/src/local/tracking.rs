@@ -8,9 +8,10 @@ use resp::Reply;
 
 use super::{Outcome, integer, is, syntax_error};
 use crate::{
+    clients::Subscriber,
+    command::Front,
     connection::{Call, Rest},
-    execute::Front,
-    pubsub::{Settled, Subscriber},
+    pubsub::Settled,
     tracking::{Member, Tracks},
 };
 

@@ -11,12 +11,14 @@ use resp::Reply;
 use topology::slot_of;
 
 use crate::{
-    ask::{Question, ask_this},
     backend_api::{RouteError, Target},
     clients::Side,
+    command::Front,
     connection::{Call, Rest},
-    execute::Front,
-    scripts::digest,
+    requests::{
+        internal::{Question, ask_this},
+        script_cache::digest,
+    },
     worker::Worker,
 };
 

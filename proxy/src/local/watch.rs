@@ -13,11 +13,11 @@ use topology::{Slot, slot_of};
 
 use super::Outcome;
 use crate::{
-    ask::{Asker, Question, ask_this, malformed},
     backend_api::{Submit, Target},
+    command::Front,
     connection::{Call, Rest},
-    execute::Front,
-    namespaces,
+    forward::namespaces,
+    requests::internal::{Asker, Question, ask_this, malformed},
 };
 
 /// The maximum number of keys that one client may watch.

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use topology::{Slot, slot_of};
 
 use super::{Hub, Kind, Topic, Waiter};
-use crate::{backend_api::RouteError, shared::Shared};
+use crate::{backend_api::RouteError, worker::Shared};
 
 /// The receiver of a leader's answer to a query. The answer is `None` if the leader does not support queries.
 pub(super) type Answer = oneshot::Receiver<Result<Option<EventTold>, RouteError>>;

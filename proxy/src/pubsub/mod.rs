@@ -22,7 +22,6 @@ mod lanes;
 mod mailbox;
 mod registry;
 mod stream;
-mod subscriber;
 #[cfg(test)]
 pub mod tests;
 mod topic;
@@ -42,14 +41,10 @@ use proto::v1::{Event, EventChanged, EventMessage, EventReply, EventTold, TopicK
 use tokio::sync::{Notify, oneshot};
 use topology::{StoreId, notifications};
 
-#[cfg(test)]
-pub use self::subscriber::tests::subscriber as subscriber_for_tests;
 pub use self::{
     census::Census,
     mailbox::{Mailbox, Publications},
-    registry::Counts,
     stream::run,
-    subscriber::{Feed, OutputLimits, Pushed, Subscriber},
     topic::{Kind, Topic},
 };
 use self::{
@@ -57,7 +52,10 @@ use self::{
     registry::{Message, Registry},
     stream::Writer,
 };
-use crate::backend_api::RouteError;
+use crate::{
+    backend_api::RouteError,
+    clients::{OutputLimits, Subscriber, SubscriptionCounts},
+};
 
 /// The maximum number of (publisher, group) pairs whose last message id is kept for deduplication. Beyond it,
 /// the table is cleared.
@@ -222,7 +220,7 @@ impl Hub {
         self.state.lock().registry.topics_of(client, kind)
     }
 
-    pub fn counts(&self, client: u64) -> Counts {
+    pub fn counts(&self, client: u64) -> SubscriptionCounts {
         self.state.lock().registry.counts(client)
     }
 

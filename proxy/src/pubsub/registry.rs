@@ -9,11 +9,8 @@ use bytes::Bytes;
 use commands::glob;
 use resp::{Protocol, Reply, encode};
 
-use super::{
-    subscriber::{OutputLimits, Pushed, Subscriber},
-    topic::{Kind, Topic},
-};
-use crate::clients::Side;
+use super::topic::{Kind, Topic};
+use crate::clients::{OutputLimits, Pushed, Side, Subscriber, SubscriptionCounts};
 
 /// One client's subscription to one topic.
 struct Seat {
@@ -42,15 +39,7 @@ impl Message {
     }
 }
 
-/// The numbers of channels, patterns and shard channels that a client subscribes to.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
-    pub channels: usize,
-    pub patterns: usize,
-    pub shards: usize,
-}
-
-impl Counts {
+impl SubscriptionCounts {
     /// Returns the counter for a kind of topic, or `None` for key prefixes, which are not counted.
     fn of(&mut self, kind: Kind) -> Option<&mut usize> {
         match kind {
@@ -77,7 +66,7 @@ impl Counts {
 struct Subscriptions {
     topics: BTreeSet<Topic>,
     /// The number of `topics` of each kind, cached because every confirmation shows it.
-    counts: Counts,
+    counts: SubscriptionCounts,
 }
 
 impl Subscriptions {
@@ -149,7 +138,7 @@ impl Registry {
         topics.filter(|topic| topic.kind == kind).cloned().collect()
     }
 
-    pub fn counts(&self, client: u64) -> Counts {
+    pub fn counts(&self, client: u64) -> SubscriptionCounts {
         self.clients.get(&client).map(|client| client.counts).unwrap_or_default()
     }
 
@@ -261,7 +250,7 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
     use super::*;
-    use crate::pubsub::subscriber::tests::subscriber;
+    use crate::clients::subscriber::tests::subscriber;
 
     const LIMITS: OutputLimits = OutputLimits { hard_bytes: 1000, soft_bytes: 0, soft_ms: 0 };
 
@@ -332,11 +321,11 @@ mod tests {
             join(&mut registry, &one, topic);
             join(&mut registry, &two, topic);
         }
-        assert_eq!(registry.counts(1), Counts { channels: 1, patterns: 1, shards: 1 });
+        assert_eq!(registry.counts(1), SubscriptionCounts { channels: 1, patterns: 1, shards: 1 });
         assert_eq!(registry.add(&one, &topics[0]), None, "it counts once");
-        assert_eq!(registry.counts(1), Counts { channels: 1, patterns: 1, shards: 1 });
+        assert_eq!(registry.counts(1), SubscriptionCounts { channels: 1, patterns: 1, shards: 1 });
         assert_eq!(registry.remove(1, &topics[1]), Some(1));
-        assert_eq!(registry.counts(1), Counts { channels: 1, patterns: 0, shards: 1 });
+        assert_eq!(registry.counts(1), SubscriptionCounts { channels: 1, patterns: 0, shards: 1 });
         assert_eq!(registry.remove(1, &topics[1]), None);
         join(&mut registry, &one, &topics[1]);
         assert_eq!(registry.leave(1), topics.clone().map(|topic| (topic, 1)));

@@ -21,7 +21,7 @@ use topology::StoreId;
 
 use crate::{
     backend::{StreamError, Topologies},
-    shared::Shared,
+    worker::Shared,
 };
 
 /// A handle that wakes or closes the sending direction of an event stream, from any thread.

@@ -8,11 +8,15 @@ use topology::{
     slot_of,
 };
 
-use super::{
-    subscriber::tests::{subscriber, subscriber_at},
-    *,
+use super::*;
+use crate::{
+    backend::Routes,
+    clients::{
+        Side,
+        subscriber::tests::{subscriber, subscriber_at},
+    },
+    worker::Shared,
 };
-use crate::{backend::Routes, clients::Side, shared::Shared};
 
 const DEADLINE_MS: u64 = 1000;
 const LIMITS: OutputLimits = OutputLimits { hard_bytes: 1 << 20, soft_bytes: 0, soft_ms: 0 };
@@ -377,7 +381,7 @@ fn nothing_remains_of_a_subscription_that_nobody_took() {
     }
     assert_eq!(settled.try_recv(), Ok(Err(RouteError::Timeout)));
     assert!(matches!(outcome.try_recv(), Ok(Err(RouteError::Timeout | RouteError::Unknown))));
-    assert_eq!((world.hub.clients(), world.hub.counts(1)), (0, Counts::default()));
+    assert_eq!((world.hub.clients(), world.hub.counts(1)), (0, SubscriptionCounts::default()));
     assert!(!one.info.is_subscribed());
     world.nodes[0].elsewhere = None;
     world.run();

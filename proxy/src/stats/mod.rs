@@ -5,9 +5,13 @@
 
 mod errors;
 mod histogram;
+pub mod latency;
 pub mod leaders;
+pub mod memory;
 mod percentiles;
 pub mod rates;
+pub mod redact;
+pub mod slowlog;
 
 use std::sync::{
     OnceLock,

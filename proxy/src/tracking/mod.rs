@@ -33,9 +33,10 @@ pub use self::{
 };
 use crate::{
     backend_api::Caches,
-    pubsub::{KeyNews, Pushed, Settled, Subscriber},
+    clients::{Pushed, Subscriber},
+    pubsub::{KeyNews, Settled},
     settings::Number,
-    shared::Shared,
+    worker::Shared,
 };
 
 /// The Pub/Sub channel on which RESP2 clients receive invalidations.

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::pubsub::Subscriber;
+use crate::clients::Subscriber;
 
 /// The maximum memory of the table in bytes, regardless of the number of keys.
 const BYTES_MAX: usize = 256 << 20;
@@ -264,7 +264,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pubsub::subscriber_for_tests as subscriber;
+    use crate::clients::subscriber::tests::subscriber;
 
     fn member(id: u64, worker: usize) -> Member {
         Member { subscriber: subscriber(id), worker, redirect: 0, broadcast: false, writer: 0 }

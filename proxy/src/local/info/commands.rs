@@ -5,8 +5,8 @@ use commands::{Spec, table};
 use super::Fields;
 use crate::{
     settings::Number,
-    shared::Shared,
     stats::{durations, errors as error_counts, percent_shown, total},
+    worker::Shared,
 };
 
 fn specs() -> impl Iterator<Item = &'static Spec> {

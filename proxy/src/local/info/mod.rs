@@ -16,14 +16,15 @@ use topology::GroupId;
 
 use super::is;
 use crate::{
-    ask::{Asker, ask_groups, ask_urgently},
     clients::{ClientInfo, Side},
+    command::Front,
     connection::Call,
-    execute::Front,
-    memory::process_memory,
-    shared::Shared,
-    stats::leaders::{AtReset, Counted},
-    worker::Worker,
+    requests::internal::{Asker, ask_groups, ask_urgently},
+    stats::{
+        leaders::{AtReset, Counted},
+        memory::process_memory,
+    },
+    worker::{Shared, Worker},
 };
 
 /// INFO's sections in output order, each with whether it is a default section.

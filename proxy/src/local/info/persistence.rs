@@ -2,7 +2,7 @@
 //! fields are constant.
 
 use super::{Fields, fields, setting, zeros};
-use crate::shared::Shared;
+use crate::worker::Shared;
 
 /// INFO fields about loading, RDB dumps and child processes, which are always 0.
 const IDLE: [&str; 16] = [

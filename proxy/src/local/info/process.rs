@@ -12,8 +12,8 @@ use super::{Figures, Inquiry, fields, setting, zeros};
 use crate::{
     clients::Side,
     local::connection::REDIS_VERSION,
-    memory::{process_memory, told_bytes},
-    shared::Shared,
+    stats::memory::{process_memory, told_bytes},
+    worker::Shared,
 };
 
 /// The maximum of Redis's 24-bit LRU clock, at which `lru_clock` wraps.

@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use super::{Fields, Figures, fields, zeros};
 use crate::{
-    accounts::Reason,
     clients::ClientInfo,
     pubsub::Kind,
     settings::Number,
-    shared::{Counters, Shared},
     stats::{self, rates::Totals},
+    users::Reason,
+    worker::{Shared, shared::Counters},
 };
 
 /// INFO counters that are always 0, because they count Redis's own replication, eviction, forks,

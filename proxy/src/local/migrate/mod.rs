@@ -15,12 +15,12 @@ use topology::{Slot, slot_of};
 use self::target::{Destination, Moved, Restore};
 use super::{is, syntax_error, watch::ask_tokens};
 use crate::{
-    ask::{Asker, Question, ask, ask_this, malformed},
     backend_api::{Submit, Target},
     clients::Side,
+    command::Front,
     connection::Call,
-    execute::Front,
-    namespaces,
+    forward::namespaces,
+    requests::internal::{Asker, Question, ask, ask_this, malformed},
 };
 
 /// The maximum number of keys whose values MIGRATE holds in memory at once.

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     backend_api::{RouteError, Submit, Target},
+    command::{Front, READ_ONLY},
     connection::Call,
-    execute::{Front, READ_ONLY},
     local::{cluster::Changer, tracking, watch},
 };
 

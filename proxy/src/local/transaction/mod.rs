@@ -21,7 +21,7 @@ pub use self::{
     queue::queue,
 };
 use super::{Outcome, watch};
-use crate::{cluster::Wish, execute::Front};
+use crate::{cluster::Wish, command::Front};
 
 /// The maximum number of commands queued in one transaction.
 const QUEUED_MAX: usize = 1 << 20;
@@ -68,7 +68,7 @@ enum Queued {
         command: ProxyCommand,
         args: Vec<Bytes>,
     },
-    /// An asynchronous command that [`Later`](super::later::Later) executes in database `db`. `command` is
+    /// An asynchronous command that [`Later`](super::asynchronous::Later) executes in database `db`. `command` is
     /// `None` for a whole-database command.
     Later {
         spec: &'static Spec,
@@ -100,7 +100,7 @@ impl Transaction {
         self.push(copied_bytes(args), |_| Queued::Later { spec, command, db, args: copied(args) })
     }
 
-    /// Returns true if an asynchronous command for [`Later`](super::later::Later) is queued.
+    /// Returns true if an asynchronous command for [`Later`](super::asynchronous::Later) is queued.
     fn has_later(&self) -> bool {
         self.queued.iter().any(|queued| matches!(queued, Queued::Later { .. }))
     }

@@ -12,14 +12,12 @@ use topology::slot_of;
 
 use super::{Queued, Transaction, copied, copied_bytes};
 use crate::{
-    clients::Side,
+    clients::{Side, pause::replicates},
     cluster::Cluster,
-    execute::{Front, with_user},
+    command::{Front, with_user},
+    forward::namespaces,
     local::{Outcome, connection, pubsub},
-    namespaces,
-    pause::replicates,
-    scope,
-    scripts::digest,
+    requests::{scope, script_cache::digest},
 };
 
 /// Queues the command and replies to it if the client is in a transaction. Returns false if the command must

@@ -8,13 +8,12 @@ use topology::GroupId;
 
 use super::{Queued, Transaction, borrowed, own_args};
 use crate::{
-    ask::{Asker, Question, ask_this},
     backend_api::Target,
+    command::Front,
     connection::{Call, Rest},
-    execute::Front,
-    local::{immediate, later::Later, watch},
-    slowlog::Words,
-    stats::error_of,
+    local::{asynchronous::Later, immediate, watch},
+    requests::internal::{Asker, Question, ask_this},
+    stats::{error_of, slowlog::Words},
 };
 
 /// The approximate limit in bytes on the replies of a transaction's proxy-local commands, which are all

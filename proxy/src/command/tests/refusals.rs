@@ -1,0 +1,369 @@
+//! Tests which commands are refused, when, and that the errors match those of Redis.
+
+use tokio::time::Instant;
+use topology::{ClusterState, FORMAT, Proxy, ProxyId, SlotSet};
+
+use super::*;
+use crate::{backend::Announced, users::tests::users};
+
+const CROSSING: &str = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+
+/// Sends each command of `exchange` from one client, in order, and asserts its reply.
+fn answers(side: Side, exchange: &[(&str, &str)]) {
+    on_stage(Options::default(), async |stage| {
+        let mut client = stage.connect(side);
+        for (command, expected) in exchange {
+            client.ask(command, &format!("{expected}\r\n")).await;
+        }
+    });
+}
+
+#[test]
+fn before_meta_is_heard_nobody_acts_on_others() {
+    before_meta(Options::default(), async |stage| {
+        let mut client = stage.connect(Side::Cluster);
+        for command in [
+            "cluster flushslots",
+            "cluster metaraft remove 1",
+            "function flush",
+            "config set timeout 7",
+            "client pause 3600000",
+            "publish news x",
+        ] {
+            client.ask(command, "-LOADING Miraft has not heard from its meta service yet\r\n").await;
+        }
+        client.ask("ping", "+PONG\r\n").await;
+        client.ask("get k", "$-1\r\n").await;
+        users::update(&stage.worker.shared, &topology::Users::default());
+        client.ask("config set timeout 7", "+OK\r\n").await;
+    });
+}
+
+#[test]
+fn without_meta_no_password_is_right_or_wrong() {
+    let options = Options { requirepass: "old".to_owned(), ..Options::default() };
+    before_meta(options, async |stage| {
+        // Pretend that the proxy has not heard from meta for a while.
+        let heard = Instant::now() - PATIENCE;
+        stage.topology.send_replace(Topology { heard, ..Topology::unknown() });
+        let mut client = stage.connect(Side::Plain);
+        for command in ["auth old", "auth new", "hello 3 auth default old"] {
+            client.ask(command, "-LOADING Miraft is loading the dataset in memory\r\n").await;
+        }
+        client.ask("get k", "-NOAUTH Authentication required.\r\n").await;
+        users::update(&stage.worker.shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
+        client.ask("auth new", "+OK\r\n").await;
+    });
+}
+
+#[test]
+fn a_client_that_comes_before_meta_is_heard_logs_in_by_the_users_of_the_cluster() {
+    let options = Options { requirepass: "old".to_owned(), ..Options::default() };
+    before_meta(options, async |stage| {
+        let mut clients = [stage.connect(Side::Plain), stage.connect(Side::Plain)];
+        let shared = &stage.worker.shared;
+        for (client, password) in clients.iter_mut().zip(["old", "new"]) {
+            client.send(format!("auth {password}\r\n")).await;
+            let is_under_way = |info: Arc<ClientInfo>| info.pending.load(Relaxed) == 1;
+            until(|| shared.clients.get(client.id).is_some_and(is_under_way)).await;
+        }
+        users::update(shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
+        let lease_until = Some(Instant::now() + PATIENCE);
+        stage.topology.send_replace(Topology { lease_until, ..Topology::unknown() });
+        clients[0].expect("-WRONGPASS invalid username-password pair or user is disabled.\r\n").await;
+        clients[1].expect("+OK\r\n").await;
+    });
+}
+
+#[test]
+fn a_right_that_is_lost_while_meta_is_waited_for_is_lost() {
+    on_stage(Options::default(), async |stage| {
+        let commands = [
+            ("cluster addslots 1", "cluster|addslots"),
+            ("cluster metaraft remove 1", "cluster|metaraft"),
+            ("function flush", "function|flush"),
+            ("config set notify-keyspace-events K", "config|set"),
+        ];
+        let mut clients = commands.map(|_| stage.connect(Side::Cluster));
+        for (client, (command, _)) in clients.iter_mut().zip(commands) {
+            client.send(format!("{command}\r\n")).await;
+        }
+        let shared = &stage.worker.shared;
+        let is_under_way = |client: &Client| {
+            shared.clients.get(client.id).is_some_and(|info| info.pending.load(Relaxed) == 1)
+        };
+        until(|| clients.iter().all(is_under_way)).await;
+        let rules = "on nopass ~* &* +@all -@admin -function";
+        users::update(shared, &users(1, &[("default", 1, rules)]));
+        let lease_until = Some(Instant::now() + PATIENCE);
+        stage.topology.send_replace(Topology { lease_until, ..Topology::unknown() });
+        for (client, (_, name)) in clients.iter_mut().zip(commands) {
+            let denied = format!("-NOPERM User default has no permissions to run the '{name}' command\r\n");
+            client.expect(&denied).await;
+        }
+    });
+}
+
+#[test]
+fn a_command_goes_by_the_newest_users() {
+    on_stage(Options::default(), async |stage| {
+        let mut client = stage.connect(Side::Plain);
+        client.ask("get k", "$-1\r\n").await;
+        let shared = stage.worker.shared.clone();
+        let without_get = users(1, &[("default", 1, "on nopass ~* +@all -get")]);
+        stage.backend.meanwhile.set(Some(Box::new(move || users::update(&shared, &without_get))));
+        client.ask("get k", "-NOPERM User default has no permissions to run the 'get' command\r\n").await;
+    });
+}
+
+#[test]
+fn a_user_is_not_taken_for_a_key_that_a_script_lacks() {
+    on_stage(Options::default(), async |stage| {
+        users::update(&stage.worker.shared, &users(1, &[("default", 1, "on nopass ~* +@all -flushall")]));
+        let script = format!("evalsha {} 2", "0".repeat(40));
+        for side in [Side::Cluster, Side::Plain] {
+            let mut client = stage.connect(side);
+            let lacking = "-ERR Number of keys can't be greater than number of args\r\n";
+            client.ask(&format!("{script} b"), lacking).await;
+            client.ask(&format!("{script} b c{{b}}"), ":1\r\n").await;
+        }
+    });
+}
+
+#[test]
+fn a_password_that_meta_confirms_lasts() {
+    let options = Options { requirepass: "same".to_owned(), ..Options::default() };
+    on_stage(options, async |stage| {
+        let mut client = stage.connect(Side::Plain);
+        client.ask("auth same", "+OK\r\n").await;
+        users::update(&stage.worker.shared, &users(1, &[("default", 1, "on >same ~* +@all")]));
+        client.ask("get k", "$-1\r\n").await;
+    });
+}
+
+#[test]
+fn an_old_password_lasts_as_long_as_the_proxy_is_cut_off() {
+    let options = Options { requirepass: "old".to_owned(), ..Options::default() };
+    on_stage(options, async |stage| {
+        let mut client = stage.connect(Side::Plain);
+        client.ask("auth old", "+OK\r\n").await;
+        client.ask("get k", "$-1\r\n").await;
+        users::update(&stage.worker.shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
+        assert_eq!(client.rest().await, "");
+    });
+}
+
+#[test]
+fn a_cluster_has_one_database() {
+    answers(
+        Side::Cluster,
+        &[
+            ("copy k{t} l{t} db 1", "-ERR Copying to another database is not allowed in cluster mode"),
+            (
+                "copy k{t} k{t} replace DB 15",
+                "-ERR Copying to another database is not allowed in cluster mode",
+            ),
+            ("move k 1", "-ERR MOVE is not allowed in cluster mode"),
+            ("select 1", "-ERR SELECT is not allowed in cluster mode"),
+            ("select a", "-ERR value is not an integer or out of range"),
+        ],
+    );
+}
+
+#[test]
+fn keys_of_several_slots_are_refused_in_transactions_too() {
+    on_stage(Options::default(), async |stage| {
+        for (side, renamed) in [(Side::Cluster, CROSSING), (Side::Plain, "+QUEUED\r\n")] {
+            let mut client = stage.connect(side);
+            client.ask("multi", "+OK\r\n").await;
+            client.ask("mget b c", "+QUEUED\r\n").await;
+            client.ask("rename b c", renamed).await;
+            client.ask("discard", "+OK\r\n").await;
+        }
+    });
+}
+
+async fn transaction(client: &mut Client, commands: &[&str], reply: &str) {
+    client.ask("multi", "+OK\r\n").await;
+    for command in commands {
+        client.ask(command, "+QUEUED\r\n").await;
+    }
+    client.ask("exec", reply).await;
+}
+
+#[test]
+fn transactions_reach_no_more_keys_than_the_node_has() {
+    on_stage(Options::default(), async |stage| {
+        let read_only = "-READONLY You can't write against a read only replica.\r\n";
+        stage.backend.is_one_group.set(true);
+        stage.backend.is_replica.set(true);
+        let mut client = stage.connect(Side::Cluster);
+        client.ask("flushall", read_only).await;
+        transaction(&mut client, &["flushall"], &format!("*1\r\n{read_only}")).await;
+        transaction(&mut client, &["flushall", "set b 1"], read_only).await;
+        stage.backend.is_stranger.set(true);
+        client.ask("dbsize", ":0\r\n").await;
+        transaction(&mut client, &["dbsize"], "*1\r\n:0\r\n").await;
+        assert_eq!(stage.backend.received.get(), 0);
+    });
+}
+
+/// Returns a cluster state in which the node on port 7001 (with slots `mine`) has not met the node on port
+/// 7000 (with slots `theirs`).
+fn of_strangers(theirs: SlotSet, mine: SlotSet) -> ClusterState {
+    let proxy = |port, slots, realm| {
+        let announce_host = "127.0.0.1".to_owned();
+        let announced = Proxy { announce_host, announce_port: port, ..Proxy::default() };
+        (ProxyId::of_address("127.0.0.1", port), Proxy { slots, realm, live: true, ..announced })
+    };
+    let proxies = [proxy(7000, theirs, 0), proxy(7001, mine, 7)].into();
+    ClusterState { format: FORMAT, proxies, ..ClusterState::default() }
+}
+
+fn stranger(theirs: SlotSet, mine: SlotSet) -> Announced {
+    Announced::of(&of_strangers(theirs, mine), &ProxyId::of_address("127.0.0.1", 7001))
+}
+
+const NOBODY: &str = "-CLUSTERDOWN Hash slot not served\r\n";
+
+/// A node removed with `redis-cli --cluster del-node` keeps running, and must redirect its clients.
+#[test]
+fn a_node_that_was_forgotten_sends_clients_to_those_who_have_the_slots() {
+    on_stage(Options::default(), async |stage| {
+        let mut client = stage.connect(Side::Cluster);
+        let mut waiting = stage.connect(Side::Cluster);
+        waiting.send("blpop foo 0\r\n").await;
+        until(|| stage.worker.shared.clients.blocked() == 1).await;
+        stage.backend.announced.replace(Some(stranger(SlotSet::all(), SlotSet::default())));
+        stage.topology.send_replace(Topology::unknown());
+        waiting.expect("-MOVED 12182 127.0.0.1:7000\r\n").await;
+        client.ask("get foo", "-MOVED 12182 127.0.0.1:7000\r\n").await;
+        client.ask("mget foo bar", CROSSING).await;
+        client.ask(&format!("evalsha {} 0", "0".repeat(40)), "-MOVED 0 127.0.0.1:7000\r\n").await;
+        let mut plain = stage.connect(Side::Plain);
+        plain.ask("get foo", "$-1\r\n").await;
+        stage.backend.announced.replace(Some(stranger(SlotSet::default(), SlotSet::default())));
+        client.ask("get foo", NOBODY).await;
+    });
+}
+
+#[test]
+fn scripts_without_keys_run_only_among_nodes_that_have_met() {
+    on_stage(Options::default(), async |stage| {
+        let script = format!("evalsha {} 0", "0".repeat(40));
+        let mut client = stage.connect(Side::Cluster);
+        let [left, right] = [0, 1].map(|at| SlotSet::share(at, 2));
+        stage.backend.announced.replace(Some(stranger(SlotSet::default(), SlotSet::default())));
+        client.ask(&script, NOBODY).await;
+        transaction(&mut client, &[&script], NOBODY).await;
+        assert_eq!(stage.backend.received.get(), 0);
+        stage.backend.announced.replace(Some(stranger(left, right)));
+        client.ask(&script, ":1\r\n").await;
+        // The fake's right group has one replica.
+        client.ask("wait 0 0", ":1\r\n").await;
+    });
+}
+
+#[test]
+fn pairs_are_counted_when_they_are_set() {
+    answers(
+        Side::Plain,
+        &[
+            ("mset a 1 b", "-ERR wrong number of arguments for 'mset' command"),
+            ("msetnx a 1 b", "-ERR wrong number of arguments for 'msetnx' command"),
+            ("get a", "$-1"),
+            ("acl dryrun default mset a b c", "+OK"),
+            ("acl dryrun default mset a", "-ERR wrong number of arguments for 'mset' command"),
+            ("multi", "+OK"),
+            ("mset a 1 b", "+QUEUED"),
+            ("msetnx a 1 b", "+QUEUED"),
+            ("discard", "+OK"),
+        ],
+    );
+}
+
+#[test]
+fn a_database_that_is_not_there_is_refused_by_exec() {
+    answers(
+        Side::Plain,
+        &[
+            ("multi", "+OK"),
+            ("select 99", "+QUEUED"),
+            ("select a", "+QUEUED"),
+            ("exec", "*2\r\n-ERR DB index is out of range\r\n-ERR value is not an integer or out of range"),
+            ("get k", "$-1"),
+        ],
+    );
+}
+
+#[test]
+fn times_must_end() {
+    let range = "-ERR timeout is out of range";
+    answers(
+        Side::Plain,
+        &[
+            ("client pause 9223372036854775807 write", range),
+            ("client pause -1", "-ERR timeout is negative"),
+            ("client pause x", "-ERR timeout is not an integer or out of range"),
+            ("wait 0 9223372036854775807", range),
+            ("ping", "+PONG"),
+        ],
+    );
+}
+
+#[test]
+fn surplus_words_are_refused() {
+    let surplus = |name: &str, container: &str| {
+        format!("-ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP.")
+    };
+    answers(
+        Side::Plain,
+        &[
+            ("client PAUSE 10 all x", &surplus("PAUSE", "CLIENT")),
+            ("client unblock 1 timeout x", &surplus("unblock", "CLIENT")),
+            ("slowlog get 1 2", &surplus("get", "SLOWLOG")),
+            ("pubsub channels a b", &surplus("channels", "PUBSUB")),
+            ("pubsub shardchannels a b", &surplus("shardchannels", "PUBSUB")),
+            ("slowlog get abc", "-ERR count should be greater than or equal to -1"),
+            ("slowlog get -2", "-ERR count should be greater than or equal to -1"),
+            ("script flush sync x", "-ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
+            ("script debug foo", "-ERR Use SCRIPT DEBUG YES/SYNC/NO"),
+            (
+                "select 99999999999",
+                "-ERR value is out of range, value must between -2147483648 and 2147483647",
+            ),
+            ("client kill id 0 type", "-ERR client-id should be greater than 0"),
+            ("client kill type foo addr", "-ERR Unknown client type 'foo'"),
+            ("client kill type normal addr", "-ERR syntax error"),
+            (
+                "client setinfo LIB-NAME \"a b\"",
+                "-ERR LIB-NAME cannot contain spaces, newlines or special characters.",
+            ),
+            ("cluster help", "-ERR This instance has cluster support disabled"),
+            ("scan -", "-ERR invalid cursor"),
+            ("scan -1", "*2\r\n$1\r\n0\r\n*0"),
+            ("scan \"\"", "*2\r\n$1\r\n0\r\n*0"),
+            ("config get MAXCLIENTS", "*2\r\n$10\r\nMAXCLIENTS\r\n$5\r\n10000"),
+            ("config get m[ab]xcl*", "*2\r\n$10\r\nmaxclients\r\n$5\r\n10000"),
+            ("config get cluster-enabled", "*2\r\n$15\r\ncluster-enabled\r\n$2\r\nno"),
+        ],
+    );
+}
+
+#[test]
+fn whoever_monitors_leaves_keys_alone() {
+    let refused = "-ERR Replica can't interact with the keyspace";
+    answers(
+        Side::Plain,
+        &[
+            ("monitor", "+OK"),
+            ("get k", refused),
+            ("set k v", refused),
+            ("eval x 0", refused),
+            ("publish c m", refused),
+            ("dbsize", refused),
+            ("monitor\r\nreset", "+RESET"),
+            ("get k", "$-1"),
+        ],
+    );
+}

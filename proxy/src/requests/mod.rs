@@ -1,0 +1,9 @@
+//! Sends commands to groups through the backend and combines their replies, without knowing any connection.
+
+pub mod gather;
+pub mod internal;
+pub mod scan;
+pub mod scope;
+pub mod script_cache;
+pub mod script_flags;
+pub mod written_slots;

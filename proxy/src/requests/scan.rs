@@ -1,0 +1,275 @@
+//! Runs SCAN over all slots that a client sees, one range of consecutive slots of one group at a time.
+//!
+//! A cursor is `slot << 39 | position inside the slot`. It has 53 bits, because many clients store it as a
+//! double. The storage node gets the end of the range as an additional argument. When a range is exhausted
+//! and fewer than COUNT elements were found, the proxy scans the next range; otherwise it returns a cursor to
+//! the start of that range.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use commands::{Id, Merge, Spec};
+use resp::{Protocol, Reply};
+
+use crate::{
+    backend_api::{RouteError, Submit, Target},
+    requests::{
+        gather::of_nothing,
+        internal::{Asker, Question, ask_this},
+        scope::{Run, Scope},
+    },
+};
+
+/// The maximum number of slot ranges that one SCAN call visits.
+const RUNS_MAX: usize = 16;
+const COUNT_DEFAULT: usize = 10;
+const SLOT_SHIFT: u32 = 39;
+
+/// Returns the cursor to send and the slot range that contains it, skipping slots outside `scope`; `None` if
+/// the scan is complete.
+fn place(cursor: u64, backend: &dyn Submit, scope: &Scope) -> Option<(u64, Run)> {
+    let slot = u16::try_from(cursor >> SLOT_SHIFT).ok()?;
+    let run = scope.runs(backend, slot).next()?;
+    let first = run.first.number();
+    let cursor = if first == slot { cursor } else { u64::from(first) << SLOT_SHIFT };
+    Some((cursor, run))
+}
+
+/// Returns the COUNT option of a scan, or the default of 10. Invalid options are left for the storage node to
+/// reject.
+fn wanted(options: &[&[u8]]) -> usize {
+    let mut counts = options.windows(2).rev().filter(|pair| pair[0].eq_ignore_ascii_case(b"COUNT"));
+    let number = |pair: &[&[u8]]| std::str::from_utf8(pair[1]).ok()?.parse().ok();
+    counts.find_map(number).unwrap_or(COUNT_DEFAULT)
+}
+
+/// Starts SCAN at `cursor` and returns a future for its reply. The first request is sent immediately.
+pub fn keys(
+    backend: Rc<dyn Submit>,
+    asker: Asker,
+    scope: Scope,
+    cursor: u64,
+    options: &[&[u8]],
+) -> impl Future<Output = Reply> + use<> {
+    let place = |cursor: Bytes, run: Run| vec![cursor, run.end.to_string().into()];
+    Walk::new(backend, asker, scope, Id::Scan.spec(), options, place).begin(cursor)
+}
+
+/// One SCAN or HSCAN call, which visits slot ranges in turn until it has found COUNT elements.
+pub struct Walk<P> {
+    backend: Rc<dyn Submit>,
+    asker: Asker,
+    scope: Scope,
+    spec: &'static Spec,
+    place: P,
+    options: Vec<Bytes>,
+    wanted: usize,
+}
+
+impl<P: Fn(Bytes, Run) -> Vec<Bytes>> Walk<P> {
+    /// Creates a scan that sends the command `spec` to each range. Its arguments are what `place` returns for
+    /// the cursor and range, followed by `options`.
+    pub fn new(
+        backend: Rc<dyn Submit>,
+        asker: Asker,
+        scope: Scope,
+        spec: &'static Spec,
+        options: &[&[u8]],
+        place: P,
+    ) -> Self {
+        let wanted = wanted(options);
+        let options = options.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        Self { backend, asker, scope, spec, place, options, wanted }
+    }
+
+    /// Sends the first request immediately and returns a future for the client's reply.
+    pub fn begin(self, cursor: u64) -> impl Future<Output = Reply> {
+        let first = place(cursor, &*self.backend, &self.scope);
+        let first = first.map(|(cursor, run)| (run, self.ask(cursor, run)));
+        async move {
+            match first {
+                Some((run, answer)) => self.go_on(run, answer).await,
+                None => of_nothing(Merge::Scan, self.asker.protocol),
+            }
+        }
+    }
+
+    fn ask(&self, cursor: u64, run: Run) -> impl Future<Output = Result<Bytes, RouteError>> + use<P> {
+        let Self { asker, spec, .. } = *self;
+        let mut args = (self.place)(cursor.to_string().into(), run);
+        args.extend(self.options.iter().cloned());
+        let question = Question::new(asker, Target::Slot(run.first), spec, args);
+        // Pass the client's flags explicitly, because an internal command may stand in for the client's
+        // command.
+        ask_this(&*self.backend, &question, asker.flags)
+    }
+
+    async fn go_on(self, mut run: Run, first: impl Future<Output = Result<Bytes, RouteError>>) -> Reply {
+        let (mut found, mut answer) = (Vec::new(), first.await);
+        for runs_left in (0..RUNS_MAX).rev() {
+            let is_first = runs_left + 1 == RUNS_MAX;
+            match answer.map(|reply| (page_of(&reply, self.asker.protocol), reply)) {
+                Ok((Some((cursor, elements)), _)) => {
+                    found.extend(elements);
+                    if &cursor[..] != b"0" {
+                        return page(cursor, found);
+                    }
+                }
+                Ok((None, refusal)) if is_first => return Reply::Raw(refusal),
+                Err(error) if is_first => return error.into(),
+                // Return the elements found so far; the client's next call will get the error.
+                Ok(_) | Err(_) => return page(start(run), found),
+            }
+            let Some(next) = self.scope.runs(&*self.backend, run.end).next() else {
+                return page(Bytes::from_static(b"0"), found);
+            };
+            run = next;
+            if runs_left == 0 || found.len() >= self.wanted {
+                break;
+            }
+            answer = self.ask(cursor_of(run), run).await;
+        }
+        page(start(run), found)
+    }
+}
+
+fn cursor_of(run: Run) -> u64 {
+    u64::from(run.first.number()) << SLOT_SHIFT
+}
+
+fn start(run: Run) -> Bytes {
+    cursor_of(run).to_string().into()
+}
+
+fn page(cursor: Bytes, found: Vec<Reply>) -> Reply {
+    Reply::Array(vec![Reply::Bulk(cursor), Reply::Array(found)])
+}
+
+/// Parses a SCAN reply into its cursor and elements; returns `None` for an error reply.
+fn page_of(reply: &Bytes, protocol: Protocol) -> Option<(Bytes, Vec<Reply>)> {
+    let (Reply::Array(parts), _) = resp::parse(reply, protocol).ok()?? else { return None };
+    match <[Reply; 2]>::try_from(parts) {
+        Ok([Reply::Bulk(cursor), Reply::Array(found)]) => Some((cursor, found)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::RefCell, sync::Arc};
+
+    use topology::{GroupId, Slot, SlotSet};
+
+    use super::*;
+    use crate::{
+        backend_api::{Outgoing, Sink},
+        clients::Side,
+    };
+
+    /// A fake backend in which groups 1 and 2 alternate every 1000 slots, and slots from 16000 on are
+    /// unserved.
+    struct Turns;
+
+    impl Submit for Turns {
+        fn submit(&self, _: Outgoing<'_>, _: Sink) {}
+
+        fn group_of(&self, slot: Slot) -> Option<GroupId> {
+            let n = slot.number();
+            (n < 16000).then_some(GroupId(u64::from(n / 1000 % 2) + 1))
+        }
+
+        fn groups(&self) -> Vec<GroupId> {
+            vec![GroupId(1), GroupId(2)]
+        }
+    }
+
+    #[test]
+    fn a_cursor_leads_to_a_run_of_slots() {
+        let all = Scope::everything();
+        let run = |first: u16, end| {
+            let group = GroupId(u64::from(first / 1000 % 2) + 1);
+            Run { group, first: Slot::new(first).unwrap(), end }
+        };
+        assert_eq!(place(0, &Turns, &all), Some((0, run(0, 1000))));
+        let cursor = 1500u64 << 39 | 77;
+        assert_eq!(place(cursor, &Turns, &all), Some((cursor, run(1500, 2000))));
+        assert_eq!(place(16000 << 39, &Turns, &all), None);
+        assert_eq!(place(u64::MAX, &Turns, &all), None);
+        assert!(cursor_of(run(16383, 16384)) < 1 << f64::MANTISSA_DIGITS, "a double holds it");
+        let some = Scope::of(Arc::new(SlotSet::from_slots((1900..2100).filter_map(Slot::new))));
+        assert_eq!(place(5, &Turns, &some), Some((1900 << 39, run(1900, 2000))));
+    }
+
+    /// A fake backend with the slot map of [`Turns`] that returns scripted replies in order and records the
+    /// first slot of each request.
+    struct Script {
+        answers: RefCell<Vec<&'static str>>,
+        asked: RefCell<Vec<u16>>,
+    }
+
+    impl Submit for Script {
+        fn submit(&self, command: Outgoing<'_>, sink: Sink) {
+            let Target::Slot(first) = command.target else { panic!("runs begin at a slot") };
+            self.asked.borrow_mut().push(first.number());
+            let answer = match self.answers.borrow_mut().remove(0) {
+                "" => Err(RouteError::ClusterDown("nobody")),
+                answer => Ok(answer.into()),
+            };
+            sink.to.reply(sink.token, answer);
+        }
+
+        fn group_of(&self, slot: Slot) -> Option<GroupId> {
+            Turns.group_of(slot)
+        }
+
+        fn groups(&self) -> Vec<GroupId> {
+            Turns.groups()
+        }
+    }
+
+    /// Runs `SCAN 0 COUNT 3` against scripted replies; returns the reply and the first slot of each range
+    /// requested.
+    async fn scanned(answers: &[&'static str]) -> (Reply, Vec<u16>) {
+        let script = Rc::new(Script { answers: answers.to_vec().into(), asked: RefCell::default() });
+        let asker =
+            Asker { origin: 1, protocol: Protocol::Resp2, db: 0, flags: 0, writer: 0, side: Side::Plain };
+        let options: [&[u8]; 2] = [b"COUNT", b"3"];
+        let reply = keys(script.clone(), asker, Scope::everything(), 0, &options).await;
+        (reply, script.asked.take())
+    }
+
+    const ONE: &str = "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n";
+    const NONE: &str = "*2\r\n$1\r\n0\r\n*0\r\n";
+
+    fn found(cursor: u64, count: usize) -> Reply {
+        page(cursor.to_string().into(), vec![Reply::bulk("k"); count])
+    }
+
+    #[tokio::test]
+    async fn a_scan_goes_on_until_it_has_found_enough() {
+        assert_eq!(scanned(&[ONE, NONE, ONE, ONE]).await, (found(4000 << 39, 3), vec![0, 1000, 2000, 3000]));
+        // The scan also stops in an unfinished range, and after the last range.
+        let more = "*2\r\n$2\r\n77\r\n*1\r\n$1\r\nk\r\n";
+        assert_eq!(scanned(&[ONE, more]).await, (found(77, 2), vec![0, 1000]));
+        let (reply, asked) = scanned(&[NONE; 16]).await;
+        assert_eq!((reply, asked.len()), (found(0, 0), 16));
+    }
+
+    #[tokio::test]
+    async fn what_was_found_before_an_error_is_not_lost() {
+        let refusal = "-ERR syntax error\r\n";
+        assert_eq!(scanned(&[refusal]).await, (Reply::Raw(refusal.into()), vec![0]));
+        assert_eq!(scanned(&[""]).await.0, Reply::error("CLUSTERDOWN nobody"));
+        for failed in [refusal, ""] {
+            assert_eq!(scanned(&[ONE, failed]).await, (found(1000 << 39, 1), vec![0, 1000]));
+        }
+    }
+
+    #[test]
+    fn the_count_of_a_client_is_heeded() {
+        assert_eq!(wanted(&[]), 10);
+        assert_eq!(wanted(&[b"MATCH", b"COUNT", b"count", b"7"]), 7);
+        assert_eq!(wanted(&[b"NOVALUES", b"COUNT", b"7"]), 7);
+        assert_eq!(wanted(&[b"COUNT", b"-1"]), 10);
+    }
+}

@@ -1,0 +1,88 @@
+//! Asks storage nodes whether the script behind EVALSHA or FCALL is read-only, for CLIENT PAUSE WRITE.
+
+use bytes::Bytes;
+use commands::{Id, Spec};
+use resp::{Protocol, Reply};
+
+use crate::{
+    backend_api::Submit,
+    clients::pause::promises_no_writes,
+    requests::{
+        internal::{Asker, ask_group},
+        script_cache::{ask_scripts, digest},
+    },
+};
+
+/// The flag that marks a function as read-only.
+const NO_WRITES: &[u8] = b"no-writes";
+
+pub enum Called {
+    Script(Bytes),
+    Function(Bytes),
+}
+
+impl Called {
+    /// Returns the script digest of an EVALSHA or the function name of an FCALL; `None` for other commands.
+    pub fn by(spec: &Spec, args: &[&[u8]]) -> Option<Self> {
+        match (spec.id, args.first()) {
+            (Id::Evalsha, Some(name)) => digest(name).map(Self::Script),
+            (Id::Fcall, Some(name)) => Some(Self::Function(Bytes::copy_from_slice(name))),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the script or function has the `no-writes` flag; false if it lacks the flag or is
+    /// unknown.
+    pub async fn promises_no_writes(self, backend: &dyn Submit, asker: Asker) -> bool {
+        let asker = Asker { protocol: Protocol::Resp2, db: 0, ..asker };
+        match self {
+            Self::Script(digest) => script_promises(backend, asker, &digest).await,
+            Self::Function(name) => function_promises(backend, asker, &name).await,
+        }
+    }
+}
+
+async fn script_promises(backend: &dyn Submit, asker: Asker, digest: &Bytes) -> bool {
+    let digests = [digest.clone()];
+    let asked: Vec<_> =
+        backend.groups().into_iter().map(|group| ask_scripts(backend, asker, group, &digests)).collect();
+    for answer in asked {
+        if let Some(Some(script)) = answer.await.first() {
+            return promises_no_writes(script);
+        }
+    }
+    false
+}
+
+/// Returns true if the function `name` has the `no-writes` flag. Asks only one group, because every group has
+/// all libraries.
+async fn function_promises(backend: &dyn Submit, asker: Asker, name: &[u8]) -> bool {
+    let Some(group) = backend.groups().first().copied() else { return false };
+    let listing = vec![Bytes::from_static(b"LIST")];
+    let listed = ask_group(backend, asker, group, Id::ListLibraries, listing).await.unwrap_or_default();
+    let Ok(Some((Reply::Array(libraries), _))) = resp::parse(&listed, Protocol::Resp2) else { return false };
+    let functions = libraries.iter().flat_map(|library| field(library, b"functions"));
+    let mut named = functions.filter(|function| field(function, b"name").any(|found| is_text(found, name)));
+    named.next().is_some_and(|function| field(function, b"flags").any(|flag| is_text(flag, NO_WRITES)))
+}
+
+/// Looks `name` up in a RESP2 map (a flat array of pairs). Yields the elements of the value if it is an
+/// array, otherwise the value itself.
+fn field<'a>(map: &'a Reply, name: &'static [u8]) -> impl Iterator<Item = &'a Reply> {
+    let pairs = items(map).chunks_exact(2);
+    let found = pairs.filter(move |pair| is_text(&pair[0], name)).map(|pair| &pair[1]);
+    found.flat_map(
+        |value| if matches!(value, Reply::Array(_)) { items(value) } else { std::slice::from_ref(value) },
+    )
+}
+
+fn items(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(items) = reply { items } else { &[] }
+}
+
+fn is_text(reply: &Reply, text: &[u8]) -> bool {
+    match reply {
+        Reply::Bulk(bytes) | Reply::Status(bytes) => bytes.eq_ignore_ascii_case(text),
+        _ => false,
+    }
+}

@@ -1,0 +1,110 @@
+//! The proxy's Prometheus metrics, which are read from its counters at each scrape.
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use commands::table;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+
+use crate::{
+    stats::{self, Total},
+    worker::{Shared, shared::Counters},
+};
+
+/// The Prometheus collector that exports the proxy's counters.
+pub struct ProxyMetrics(Arc<Shared>);
+
+impl ProxyMetrics {
+    pub fn new(shared: Arc<Shared>) -> Self {
+        Self(shared)
+    }
+}
+
+impl fmt::Debug for ProxyMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ProxyMetrics")
+    }
+}
+
+type Counter = (&'static str, &'static str, fn(&Counters) -> &AtomicU64);
+
+const COUNTERS: [Counter; 6] = [
+    ("miraft_proxy_commands", "Commands received", |c| &c.commands),
+    ("miraft_proxy_connections", "Clients that connected", |c| &c.connections),
+    ("miraft_proxy_rejected_connections", "Clients turned away", |c| &c.rejected_connections),
+    ("miraft_proxy_protocol_errors", "Clients closed because they do not speak RESP", |c| &c.protocol_errors),
+    ("miraft_proxy_input_bytes", "Bytes received from clients", |c| &c.input_bytes),
+    ("miraft_proxy_output_bytes", "Bytes sent to clients", |c| &c.output_bytes),
+];
+
+type OfCommand = (&'static str, &'static str, fn(&Total) -> f64);
+
+/// The metrics that are labelled by command name.
+const OF_COMMANDS: [OfCommand; 4] = [
+    ("miraft_proxy_command_calls", "Commands executed", |total| total.calls as f64),
+    ("miraft_proxy_command_seconds", "Time from reading commands to their replies", |total| {
+        total.usec as f64 / 1e6
+    }),
+    ("miraft_proxy_command_failed", "Commands executed that answered an error", |total| total.failed as f64),
+    ("miraft_proxy_command_rejected", "Commands refused before they were executed", |total| {
+        total.rejected as f64
+    }),
+];
+
+impl ProxyMetrics {
+    fn encode_commands(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let totals = table::all().map(|spec| (spec.full_name, stats::total(&self.0.stats, spec)));
+        let seen: Vec<_> = totals.filter(|(_, total)| total.calls + total.rejected > 0).collect();
+        for (name, help, read) in OF_COMMANDS {
+            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for (command, total) in &seen {
+                ConstCounter::new(read(total)).encode(metric.encode_family(&[("command", *command)])?)?;
+            }
+        }
+        let help = "Errors that clients were told, by their first word";
+        let mut metric = encoder.encode_descriptor("miraft_proxy_errors", help, None, MetricType::Counter)?;
+        for (code, count) in stats::errors(&self.0.stats).by_code {
+            ConstCounter::new(count).encode(metric.encode_family(&[("code", code)])?)?;
+        }
+        Ok(())
+    }
+}
+
+impl Collector for ProxyMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        self.encode_commands(&mut encoder)?;
+        for (name, help, counter) in COUNTERS {
+            let metric = ConstCounter::new(self.0.total(counter));
+            metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
+        }
+        let figures = &self.0.pubsub.figures;
+        for (name, help, count) in [
+            (
+                "miraft_proxy_pubsub_messages",
+                "Messages received for clients that subscribe",
+                &figures.messages,
+            ),
+            ("miraft_proxy_pubsub_cut_off", "Subscribers closed because they did not read", &figures.cut_off),
+        ] {
+            let metric = ConstCounter::new(count.load(Relaxed));
+            metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
+        }
+        let clients = ConstGauge::new(self.0.clients.len() as i64);
+        let help = "Clients connected now";
+        clients.encode(encoder.encode_descriptor(
+            "miraft_proxy_clients",
+            help,
+            None,
+            clients.metric_type(),
+        )?)
+    }
+}

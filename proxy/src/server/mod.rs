@@ -1,0 +1,381 @@
+//! Runs a proxy process: binds the listeners, starts the link to meta and the workers, and shuts them down.
+//!
+//! The first worker runs on the caller's thread and each further one on its own. Workers share only the
+//! listening addresses (the kernel distributes connections), the topology and [`Shared`].
+
+mod listener;
+mod metrics;
+mod script_reports;
+
+use std::{collections::BTreeSet, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use daemon::{
+    env::{Env, Listener},
+    http::{self, Readiness},
+    meta_client::MetaClient,
+    process,
+};
+use futures::future::LocalBoxFuture;
+use prometheus_client::registry::Registry;
+use tokio::{sync::mpsc, task::spawn_local, time::sleep};
+use tokio_util::sync::CancellationToken;
+use topology::ClusterState;
+
+use crate::{
+    backend::{Backend, Limits, LinkOptions, Topologies, link},
+    clients::Side,
+    cluster::{
+        Cluster,
+        health::{self, Health},
+        identity,
+    },
+    options::Options,
+    pubsub,
+    server::metrics::ProxyMetrics,
+    settings::Number,
+    stats::rates,
+    tracking, users,
+    worker::{Shared, Worker},
+};
+
+/// The time for which new clients are still accepted after `/readyz` reports the shutdown, because load
+/// balancers and Kubernetes notice it late.
+const NOTICE: Duration = Duration::from_secs(3);
+/// The time that clients get at shutdown to receive their pending replies.
+const FAREWELL: Duration = Duration::from_secs(5);
+const SWEEP: Duration = Duration::from_secs(1);
+
+/// The addresses that a proxy listens on.
+#[derive(Debug, Clone, Copy)]
+pub struct Addresses {
+    pub cluster: SocketAddr,
+    pub plain: Option<SocketAddr>,
+    pub http: Option<SocketAddr>,
+}
+
+/// A callback that is invoked once the proxy accepts clients.
+pub type Started = Box<dyn FnOnce(Addresses)>;
+
+/// Runs a proxy like [`run`] and logs the addresses that it listens on.
+pub fn serve(
+    options: Options,
+    env: Env,
+    stop: CancellationToken,
+) -> LocalBoxFuture<'static, anyhow::Result<()>> {
+    let started = |at: Addresses| {
+        tracing::info!(cluster = %at.cluster, plain = ?at.plain, http = ?at.http, "serves");
+    };
+    run(options, env, Box::new(started), stop)
+}
+
+/// Runs a proxy until `stop` is cancelled; needs a `LocalSet`. The future is boxed so that it is compiled in
+/// this crate only, not again in each caller.
+pub fn run(
+    options: Options,
+    env: Env,
+    started: Started,
+    stop: CancellationToken,
+) -> LocalBoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(live(options, env, started, stop))
+}
+
+async fn live(options: Options, env: Env, started: Started, stop: CancellationToken) -> anyhow::Result<()> {
+    let shared = Arc::new(Shared::new(&options, env.clone()));
+    if let (Some(file), Some(path)) = (&shared.settings_file, &options.settings_file) {
+        file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;
+    }
+    if options.workers > 1 {
+        // With SO_REUSEPORT the bind would succeed even if another proxy used the port, so bind exclusively
+        // once first.
+        drop(Listeners::bind(&env, &Options { workers: 1, ..options.clone() }).await?);
+    }
+    let listeners = Listeners::bind(&env, &options).await?;
+    let mut addresses = listeners.addresses()?;
+    let identity = identity::of(&options, addresses.cluster);
+    // The link and the commands that change the cluster share one client, so all of them learn when meta's
+    // addresses change.
+    let meta = MetaClient::new(env.clone(), options.meta.clone());
+    let users = users::initial_users(options.aclfile.as_deref(), &shared.settings.initial_password())?;
+    let has_users = !users.is_empty();
+    shared.accounts.begin_with(users);
+    let on_state = {
+        let shared = shared.clone();
+        Box::new(move |state: &ClusterState| users::update(&shared, &state.users))
+    };
+    let (keep_link, topologies) = link(&env, meta.clone(), identity.clone(), on_state);
+    spawn_local(keep_link);
+    // Cancelling this token stops accepting clients.
+    let closing = CancellationToken::new();
+    let readiness = Readiness::default();
+    if let Some(addr) = &options.http_listen {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(ProxyMetrics::new(shared.clone())));
+        let bound = http::start(&env, addr, registry, readiness.clone(), closing.clone()).await;
+        addresses.http = Some(bound.with_context(|| format!("http_listen: cannot bind {addr}"))?);
+    }
+    spawn_local(follow_readiness(readiness, topologies.clone(), shared.health.clone(), stop.clone()));
+    spawn_local(identity::check(options.clone(), identity.clone(), topologies.clone()));
+    spawn_local(close_idle(shared.clone()));
+    spawn_local(keep_rates(shared.clone()));
+    if has_users {
+        let (topologies, health) = (topologies.clone(), shared.health.clone());
+        let cluster = Cluster::new(env.clone(), topologies, health, &identity, meta.clone());
+        spawn_local(users::begin(shared.clone(), cluster));
+    }
+    spawn_local(pubsub::run(shared.clone(), topologies.clone()));
+
+    let plan = Plan { shared: shared.clone(), topologies, meta, identity, options, closing: closing.clone() };
+    let (ended, mut endings) = mpsc::channel::<()>(1);
+    for number in 1..plan.options.workers {
+        plan.clone().spawn(number, addresses, ended.clone())?;
+    }
+    drop(ended);
+    plan.serve(0, listeners);
+    started(addresses);
+
+    stop.cancelled().await;
+    if addresses.http.is_some_and(|at| !at.ip().is_loopback()) {
+        tracing::info!(
+            "shutting down: still accepting clients for {} s, until load balancers have noticed",
+            NOTICE.as_secs()
+        );
+        sleep(NOTICE).await;
+    }
+    closing.cancel();
+    farewell(&shared).await;
+    // Each worker holds a sender until it exits, so this waits for all workers.
+    while endings.recv().await.is_some() {}
+    Ok(())
+}
+
+/// The inputs needed to start a worker.
+#[derive(Clone)]
+struct Plan {
+    shared: Arc<Shared>,
+    topologies: Topologies,
+    meta: MetaClient,
+    identity: LinkOptions,
+    options: Options,
+    closing: CancellationToken,
+}
+
+impl Plan {
+    /// Starts a worker on the current `LocalSet`.
+    fn serve(&self, number: usize, listeners: Listeners) {
+        let limits = Limits {
+            deadline_ms: self.options.deadline_ms,
+            late_us: self.shared.settings.slower_us.clone(),
+            ..Limits::default()
+        };
+        let env = self.shared.env.clone();
+        let caches = Rc::new(tracking::Reader { shared: self.shared.clone(), worker: number });
+        let backend = Backend::start(
+            env,
+            self.topologies.clone(),
+            limits,
+            self.shared.settings.small.clone(),
+            Some(caches),
+            Rc::new(script_reports::Listener { shared: self.shared.clone(), number }),
+        );
+        let (env, topologies, health) =
+            (self.shared.env.clone(), self.topologies.clone(), self.shared.health.clone());
+        if number == 0 {
+            spawn_local(health::watch(health.clone(), backend.clone(), topologies.clone()));
+        }
+        let cluster = Cluster::new(env, topologies, health, &self.identity, self.meta.clone());
+        let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), cluster, number);
+        spawn_local(worker.clone().spread_relief(backend));
+        spawn_local(listener::accept(worker.clone(), listeners.cluster, Side::Cluster, self.closing.clone()));
+        if let Some(plain) = listeners.plain {
+            spawn_local(listener::accept(worker, plain, Side::Plain, self.closing.clone()));
+        }
+    }
+
+    /// Starts a worker on its own thread, which exits when `closing` is cancelled and all clients have left.
+    fn spawn(mut self, number: usize, addresses: Addresses, ended: mpsc::Sender<()>) -> io::Result<()> {
+        self.options.listen = addresses.cluster.to_string();
+        self.options.plain_listen = addresses.plain.map(|addr| addr.to_string());
+        let name = format!("proxy-worker-{number}");
+        let thread = std::thread::Builder::new().name(name);
+        thread.spawn(move || {
+            let work = process::block_on(async {
+                match Listeners::bind(&self.shared.env, &self.options).await {
+                    Ok(listeners) => self.serve(number, listeners),
+                    Err(error) => {
+                        tracing::error!(number, error = format!("{error:#}"), "worker cannot listen")
+                    }
+                }
+                self.closing.cancelled().await;
+                farewell(&self.shared).await;
+            });
+            if let Err(error) = work {
+                tracing::error!(number, %error, "cannot start the runtime of a worker");
+            }
+            drop(ended);
+        })?;
+        Ok(())
+    }
+}
+
+/// The listening sockets of one worker.
+struct Listeners {
+    cluster: Box<dyn Listener>,
+    plain: Option<Box<dyn Listener>>,
+}
+
+impl Listeners {
+    async fn bind(env: &Env, options: &Options) -> anyhow::Result<Self> {
+        let shared = options.workers > 1;
+        let bind = async |key: &str, addr: &str| {
+            let bound = if shared { env.net.bind_shared(addr).await } else { env.net.bind(addr).await };
+            bound.with_context(|| format!("{key}: cannot bind {addr}"))
+        };
+        let cluster = bind("listen", &options.listen).await?;
+        let plain = match &options.plain_listen {
+            Some(addr) => Some(bind("plain_listen", addr).await?),
+            None => None,
+        };
+        Ok(Self { cluster, plain })
+    }
+
+    fn addresses(&self) -> io::Result<Addresses> {
+        let plain = self.plain.as_ref().map(|listener| listener.local_addr()).transpose()?;
+        Ok(Addresses { cluster: self.cluster.local_addr()?, plain, http: None })
+    }
+}
+
+/// Keeps `/readyz` up to date: the proxy is ready while every slot has a responding group and `stop` is not
+/// cancelled. Slots that no proxy announces do not matter, because assigning them needs a reachable proxy.
+async fn follow_readiness(
+    readiness: Readiness,
+    mut topologies: Topologies,
+    health: Health,
+    stop: CancellationToken,
+) {
+    let mut news = health.news();
+    loop {
+        let routes = topologies.newest().routes;
+        let serves_all = |silent: Arc<BTreeSet<_>>| routes.state.unserved_slots(&silent).is_empty();
+        readiness.set(health.silent().is_some_and(serves_all));
+        tokio::select! {
+            true = topologies.changed() => {}
+            Ok(()) = news.changed() => {}
+            () = stop.cancelled() => return readiness.set(false),
+        }
+    }
+}
+
+/// Periodically closes clients that have been idle for longer than the `timeout` setting.
+async fn close_idle(shared: Arc<Shared>) {
+    loop {
+        sleep(SWEEP).await;
+        let timeout_ms = shared.settings.number(Number::TimeoutS).saturating_mul(1000);
+        if timeout_ms <= 0 {
+            continue;
+        }
+        let now_ms = shared.now_ms();
+        for client in shared.clients.all() {
+            if client.idle_ms(now_ms) > timeout_ms as u64 {
+                client.kill();
+            }
+        }
+    }
+}
+
+async fn keep_rates(shared: Arc<Shared>) {
+    loop {
+        shared.look_at_rates();
+        sleep(rates::EVERY).await;
+    }
+}
+
+/// Closes all clients gracefully, and kills those that have not received their pending replies in time.
+async fn farewell(shared: &Shared) {
+    const LOOK_AGAIN: Duration = Duration::from_millis(5);
+    let all_left = async || {
+        while !shared.clients.is_empty() {
+            sleep(LOOK_AGAIN).await;
+        }
+    };
+    shared.clients.all().iter().for_each(|client| client.dismiss());
+    if tokio::time::timeout(FAREWELL, all_left()).await.is_err() {
+        shared.clients.all().iter().for_each(|client| client.kill());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        sync::{oneshot, watch},
+        task::{LocalSet, yield_now},
+    };
+    use topology::{Group, GroupId, ProxyId, SlotSet, Version};
+
+    use super::*;
+    use crate::backend::{Routes, Topology};
+
+    #[tokio::test]
+    async fn the_port_of_another_proxy_is_not_shared() {
+        let env = Env::real();
+        let other = env.net.bind_shared("127.0.0.1:0").await.unwrap();
+        let listen = other.local_addr().unwrap().to_string();
+        let options = Options { listen, workers: 2, ..Options::default() };
+        let refused = run(options, env, Box::new(|_| ()), CancellationToken::new()).await.unwrap_err();
+        assert!(refused.to_string().contains("cannot bind"), "{refused:#}");
+    }
+
+    #[tokio::test]
+    async fn a_proxy_is_ready_while_every_group_answers() {
+        let group = Group { formed: true, ..Group::of(SlotSet::all()) };
+        let groups = [(GroupId(1), group)].into();
+        let state = ClusterState { version: Version(1), groups, ..ClusterState::default() };
+        let routes = Arc::new(Routes::of(state, &ProxyId::of_address("h", 1)));
+        let (_writer, reader) = watch::channel(Topology { routes, ..Topology::unknown() });
+        let (readiness, health, stop) = (Readiness::default(), Health::default(), CancellationToken::new());
+        let following =
+            follow_readiness(readiness.clone(), Topologies::new(reader), health.clone(), stop.clone());
+        let test = async {
+            yield_now().await;
+            assert!(!readiness.get(), "not all groups have been asked");
+            for (silent, is_ready) in [(None, true), (Some(GroupId(1)), false), (None, true)] {
+                health.set(silent.into_iter().collect());
+                while readiness.get() != is_ready {
+                    yield_now().await;
+                }
+            }
+            stop.cancel();
+        };
+        tokio::join!(following, test);
+        assert!(!readiness.get(), "it stops");
+    }
+
+    #[tokio::test]
+    async fn clients_come_until_load_balancers_know_that_the_proxy_stops() {
+        // This listener never accepts, like a meta node that hangs.
+        let meta = Env::real().net.bind("127.0.0.1:0").await.unwrap();
+        let options = Options {
+            listen: "127.0.0.1:0".to_owned(),
+            // The shutdown is delayed only if other machines can reach `/readyz`.
+            http_listen: Some("0.0.0.0:0".to_owned()),
+            meta: vec![meta.local_addr().unwrap().to_string()],
+            ..Options::default()
+        };
+        let (stop, (started, addresses)) = (CancellationToken::new(), oneshot::channel());
+        let running = run(options, Env::real(), Box::new(|at| started.send(at).unwrap()), stop.clone());
+        let clients = async {
+            let address = addresses.await.unwrap().cluster.to_string();
+            stop.cancel();
+            for _ in 0..10 {
+                let mut client = Env::real().net.dial(&address).await.unwrap();
+                client.write_all(b"PING\r\n").await.unwrap();
+                let mut reply = [0; 7];
+                client.read_exact(&mut reply).await.unwrap();
+                assert_eq!(&reply, b"+PONG\r\n");
+            }
+        };
+        let test = async { tokio::join!(running, clients).0 };
+        LocalSet::new().run_until(test).await.unwrap();
+    }
+}
