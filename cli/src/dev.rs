@@ -1,4 +1,4 @@
-//! `miraft dev`: a cluster on this machine, until a signal ends it.
+//! `miraft dev`: runs a whole cluster on this machine until a signal stops it.
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -15,45 +15,45 @@ use daemon::{
 use indicatif::{ProgressBar, ProgressStyle};
 use local_cluster::{Bootstrap, Config, LocalCluster, Mode, Progress, Role};
 
-/// How often to look whether a member died.
+/// The interval for checking whether a node of the local cluster has died.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Keep everything in this directory; what is there already is found again.
+    /// Directory for all data and logs; existing data is reused.
     #[arg(long, default_value = crate::target::DEFAULT_DIR)]
     dir: PathBuf,
-    /// Meta nodes: 1, 3 or 5.
+    /// Number of meta nodes: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     meta: u32,
-    /// Storage nodes.
+    /// Number of storage nodes.
     #[arg(long, default_value_t = 3)]
     nodes: u32,
-    /// Proxies.
+    /// Number of proxies.
     #[arg(long, default_value_t = 3)]
     proxies: u32,
-    /// Port of the first cluster listener; 0 picks free ones [default: as before, else 7000].
+    /// Port of the first cluster listener; 0 picks free ports [default: that of the last run, else 7000].
     #[arg(long)]
     port: Option<u16>,
-    /// Port of the first plain listener; 0 picks free ones [default: as before, else 7100].
+    /// Port of the first plain listener; 0 picks free ports [default: that of the last run, else 7100].
     #[arg(long)]
     plain_port: Option<u16>,
     /// Address that the proxies listen on.
     #[arg(long, default_value = "127.0.0.1")]
     bind: String,
-    /// Address that cluster clients are told [default: that of --bind].
+    /// Address announced to cluster clients [default: that of --bind].
     #[arg(long)]
     announce: Option<String>,
     /// Run each node as a child process instead of a thread.
     #[arg(long)]
     processes: bool,
-    /// Who decides which proxy has which slots.
+    /// Slot assignment mode: automatic or manual.
     #[arg(long, value_enum, default_value_t = BootstrapArg::Auto)]
     bootstrap: BootstrapArg,
-    /// Raft groups that share the keys, made at the first start; 0: one per storage node [default: 1].
+    /// Number of Raft groups, created at the first start; 0 means one per storage node [default: 1].
     #[arg(long)]
     groups: Option<u32>,
-    /// When a write counts as written.
+    /// Durability of acknowledged writes.
     #[arg(long, value_enum, default_value_t = DurabilityArg::Fsync)]
     durability: DurabilityArg,
     /// Log filter: `info`, `debug`, `info,meta=debug`.
@@ -63,17 +63,17 @@ pub struct Args {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum BootstrapArg {
-    /// Meta: all proxies share them.
+    /// Meta distributes the slots among all proxies.
     Auto,
-    /// You, with `redis-cli --cluster create`.
+    /// You assign the slots, with `redis-cli --cluster create`.
     Manual,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum DurabilityArg {
-    /// After fdatasync: survives a power cut.
+    /// Acknowledge writes after fdatasync: they survive a power cut.
     Fsync,
-    /// After the write call: survives kill -9.
+    /// Acknowledge writes after the write call: they survive kill -9.
     Os,
 }
 
@@ -128,7 +128,7 @@ fn config(args: &Args) -> anyhow::Result<Config> {
     })
 }
 
-/// Members that are threads log through this process.
+/// Sets up this process's log file, to which nodes that run as threads write.
 fn start_log(args: &Args) -> anyhow::Result<()> {
     let dir = LocalCluster::log_dir(&args.dir);
     std::fs::create_dir_all(&dir)
@@ -175,7 +175,7 @@ fn announce(cluster: &LocalCluster, args: &Args) -> anyhow::Result<()> {
     Ok(out.flush()?)
 }
 
-/// Shows the start: a bar on a terminal, a line per step elsewhere.
+/// Shows the startup progress: a progress bar on a terminal, or else one line for each step.
 enum Display {
     Bar(ProgressBar),
     Lines(std::cell::Cell<Option<usize>>),

@@ -1,8 +1,8 @@
-//! The `miraft` command line: one module a subcommand.
+//! The `miraft` command line, with one module for each subcommand.
 //!
-//! Invariants: what a command was asked for goes to stdout, everything else to stderr; colours and
-//! bars appear on terminals only; the exit status is 0 if all is well, 1 for findings, refusals and
-//! failures, 2 for a command line that makes no sense (clap's).
+//! Invariants: a command's result goes to stdout and everything else to stderr; colours and progress bars
+//! appear only on terminals; the exit status is 0 on success, 1 for problems found, refusals and failures,
+//! and 2 for an invalid command line.
 
 mod admin;
 mod cluster;
@@ -36,27 +36,28 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a whole cluster on this machine, to try things out. For several machines there is `miraft server`.
+    /// Run a whole cluster on this machine, for trying things out. Use `miraft server` for several machines.
     Dev(dev::Args),
-    /// Set up, look at and check a cluster.
+    /// Set up, inspect and check a cluster.
     #[command(subcommand)]
     Cluster(cluster::Command),
     /// Short for `cluster status`.
     Status(cluster::status::Args),
     /// Short for `cluster doctor`.
     Doctor(cluster::doctor::Args),
-    /// Show what the data directories of stopped nodes hold, and go on with it when a majority is lost for good.
+    /// Inspect the data directories of stopped nodes, and recover from them after a majority is permanently
+    /// lost.
     Recover(recover::Args),
     /// Write manual pages and shell completions into a directory.
     #[command(hide = true)]
     Manual { dir: PathBuf },
 }
 
-/// How a command that ran to its end went.
+/// The outcome of a command that completed, which decides the exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Fine,
-    /// It found something wrong, or was refused, and has said so.
+    /// The command found a problem or was refused, and has already printed the details.
     Findings,
 }
 
@@ -69,7 +70,7 @@ impl From<Outcome> for ExitCode {
     }
 }
 
-/// The whole command line.
+/// Builds the clap command for `miraft` with all its subcommands.
 pub fn command() -> clap::Command {
     let server = config::command::<server::Options>()
         .name("server")
@@ -81,8 +82,8 @@ pub fn command() -> clap::Command {
     Cli::command().subcommands([server, meta, storage, proxy])
 }
 
-/// Runs what the command line of this process asks for. Called as `miraft-meta` and the like, it is that program: a
-/// package has one program, and links to it.
+/// Runs the command given on this process's command line. When invoked as `miraft-meta`, `miraft-storage` or
+/// `miraft-proxy`, it acts as that server, because packages install those names as links.
 pub fn main() -> ExitCode {
     let called = std::env::args_os().next().unwrap_or_default();
     let role = Path::new(&called).file_name().and_then(|name| name.to_str()?.strip_prefix("miraft-"));
@@ -112,7 +113,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// One of the separate programs.
+/// Runs one server (`miraft meta`, `storage` or `proxy`) with the options of its subcommand.
 fn serve<T, F>(matches: &ArgMatches, serve: impl FnOnce(T, Env, CancellationToken) -> F) -> ExitCode
 where
     T: Options,

@@ -1,4 +1,4 @@
-//! `miraft`: runs servers and clusters, and looks after them.
+//! The `miraft` binary, which runs servers and administers clusters.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Manual pages and completions for shells, made from the command line itself.
+//! Generates manual pages and shell completions from the command line definition.
 
 use std::{
     fs::{self, File},
@@ -9,10 +9,10 @@ use anyhow::Context as _;
 use clap::Command;
 use clap_complete::{Shell, generate};
 
-/// Subcommands that are programs, too: `miraft meta` is `miraft-meta`.
+/// The subcommands that also exist as separate programs: `miraft meta` is `miraft-meta`.
 const PROGRAMS: [&str; 3] = ["meta", "storage", "proxy"];
 
-/// Writes them below `dir`, each where Debian expects it below `/usr/share`.
+/// Writes the manual pages and completions into `dir`, in the layout that Debian uses below `/usr/share`.
 pub fn write(command: Command, dir: &Path) -> anyhow::Result<()> {
     let name = command.get_name().to_owned();
     for program in PROGRAMS {

@@ -1,8 +1,8 @@
-//! Colours, where they are wanted: on a terminal, unless `NO_COLOR` says no (no-color.org).
+//! Coloured output, used only on a terminal and unless `NO_COLOR` is set (no-color.org).
 
 use std::io::IsTerminal as _;
 
-/// What a word means to the reader; how it looks follows from that.
+/// The meaning of a piece of output, which decides its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Tone {
     #[default]
@@ -14,7 +14,7 @@ pub(crate) enum Tone {
     Faint,
 }
 
-/// Whether to colour at all.
+/// A switch for whether output is coloured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Paint(bool);
 

@@ -1,8 +1,8 @@
-//! Plain aligned tables.
+//! Renders plain text tables with aligned columns.
 
 use crate::paint::{Paint, Tone};
 
-/// A cell, and what it means to the reader.
+/// A table cell: its text, and the tone that decides its colour.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cell {
     text: String,
@@ -18,7 +18,7 @@ impl Cell {
         Self { text: text.to_string(), tone }
     }
 
-    /// `?` stands for what nobody told.
+    /// Returns a cell with the value, or with `?` if the value is unknown.
     pub fn known(text: Option<impl ToString>) -> Self {
         text.map_or_else(|| Self::toned(Tone::Faint, "?"), Self::of)
     }
@@ -28,7 +28,7 @@ impl Cell {
     }
 }
 
-/// Rows under a header, columns as wide as their widest cell.
+/// A table with a header row, in which each column is as wide as its widest cell.
 pub(crate) struct Table {
     header: Vec<Cell>,
     rows: Vec<Vec<Cell>>,
@@ -52,7 +52,7 @@ impl Table {
     }
 }
 
-/// Nothing is padded after the last cell that says something.
+/// Renders one row, without padding after its last non-empty cell.
 fn render_line(cells: &[Cell], widths: &[usize], paint: Paint) -> String {
     let said = cells.iter().rposition(|cell| !cell.text.is_empty()).map_or(0, |last| last + 1);
     let mut line = String::new();

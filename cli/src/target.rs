@@ -1,4 +1,4 @@
-//! Which cluster a command speaks of, and how its answer is to look.
+//! The flags shared by cluster commands: which cluster to contact, the timeout, and the output format.
 
 use std::{
     io,
@@ -11,26 +11,26 @@ use anyhow::{Context as _, bail, ensure};
 use daemon::meta_client;
 use local_cluster::{Listener, Manifest, Role};
 
-/// The meta node of `miraft server` on this machine.
+/// The address of the meta node of a `miraft server` on this machine.
 const SERVER: &str = "127.0.0.1:7300";
 const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Where `miraft dev` keeps a cluster unless told otherwise.
+/// The default directory of `miraft dev`.
 pub(crate) const DEFAULT_DIR: &str = "miraft-data";
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Target {
-    /// Meta nodes to ask, host:port, separated by commas [default: those of the cluster in --dir, else the one on this
-    /// machine].
+    /// Meta nodes to contact, as comma-separated host:port [default: those of the cluster in --dir, else the
+    /// one on this machine].
     #[arg(long, value_delimiter = ',', value_parser = parse_address)]
     pub meta: Vec<String>,
     /// Directory of a running `miraft dev`.
     #[arg(long, default_value = DEFAULT_DIR)]
     pub dir: PathBuf,
-    /// Give up on meta after so many seconds.
+    /// Timeout for requests to meta, in seconds.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_s: u64,
-    /// Print JSON.
+    /// Print the output as JSON.
     #[arg(long)]
     pub json: bool,
 }
@@ -40,13 +40,14 @@ impl Target {
         Duration::from_secs(self.timeout_s)
     }
 
-    /// host:port of meta nodes: at least one.
+    /// Returns at least one meta address: from `--meta`, from the manifest in `--dir`, or that of a local
+    /// `miraft server`.
     pub fn meta_addresses(&self) -> anyhow::Result<Vec<String>> {
         if !self.meta.is_empty() {
             return Ok(self.meta.clone());
         }
         let dir = self.dir.display();
-        // Whoever names a directory does not mean another cluster.
+        // Fall back to a local `miraft server` only if no directory was named explicitly.
         let may_be_server = self.dir == Path::new(DEFAULT_DIR);
         let manifest = match Manifest::read(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && may_be_server && listens(SERVER) => {
@@ -64,13 +65,14 @@ impl Target {
         Ok(addresses)
     }
 
-    /// Of the cluster in --dir, unless --meta names another: how many of a role it has.
+    /// Returns the number of nodes with `role` in the cluster in `--dir`, or `None` if `--meta` is given or
+    /// there is no manifest.
     pub fn count(&self, role: Role) -> Option<usize> {
         let manifest = self.manifest()?;
         Some(manifest.nodes.iter().filter(|node| node.role == role).count())
     }
 
-    /// Cluster listeners of the cluster in --dir, for when meta does not tell.
+    /// Returns the cluster listeners' addresses from the manifest in `--dir`, for use while meta is down.
     pub fn proxies(&self) -> Vec<String> {
         let manifest = self.manifest();
         manifest.map(|manifest| addresses(&manifest, Role::Proxy, Listener::Cluster)).unwrap_or_default()
@@ -90,7 +92,7 @@ fn addresses(manifest: &Manifest, role: Role, listener: Listener) -> Vec<String>
     of_role.filter_map(|node| node.addresses.get(&listener).cloned()).collect()
 }
 
-/// host:port.
+/// Validates a host:port argument.
 pub(crate) fn parse_address(text: &str) -> Result<String, String> {
     meta_client::dial_problem(text).map_or_else(|| Ok(text.to_owned()), Err)
 }

@@ -1,4 +1,4 @@
-//! Meta's administration as the commands use it. Protobuf messages and gRPC statuses stay in here.
+//! The CLI's client of meta's admin API. Protobuf messages and gRPC statuses do not leave this module.
 
 mod types;
 
@@ -23,17 +23,18 @@ pub(crate) use types::{
     Answer, Asked, BehindFormat, Health, Member, Members, Process, ReplicaReport, StoreHealth, best_view,
 };
 
-/// A meta node that is asked by itself and is well answers much sooner.
+/// The timeout for querying a single meta node directly. A healthy node replies much sooner.
 const NODE_PATIENCE: Duration = Duration::from_secs(2);
-/// Between two looks at whether meta's leader has heard from everybody.
+/// The interval for polling whether meta's leader has heard from all nodes.
 const LOOK: Duration = Duration::from_millis(100);
-/// Meta waits so long for a change to be in force; then it is asked again, by the same operation id.
+/// The time that meta waits for a change to take effect. After it, the change is retried with the same
+/// operation id.
 const APPLY_TIMEOUT_MS: u32 = 2_500;
 
-/// Why meta did not do, or tell, what it was asked for.
+/// The reason why a request to meta failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
-    /// Says of each node that was asked why it does not help.
+    /// Meta's leader did not reply. The text lists the outcome for each meta node.
     #[error("no answer from meta: {0}")]
     Silent(String),
     #[error("meta does not know how to {0}: its build is older than this command line")]
@@ -44,14 +45,14 @@ pub(crate) enum AskError {
     State(#[source] serde_json::Error),
 }
 
-/// The replicated state, and who leads its groups.
+/// The cluster state together with the current leader of each group.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Snapshot {
     pub state: ClusterState,
     pub leaders: BTreeMap<GroupId, StoreId>,
 }
 
-/// Asks meta's leader; single nodes with [`Admin::ask_each`].
+/// Sends admin requests to meta's leader, or to each meta node with [`Admin::ask_each`].
 pub(crate) struct Admin {
     env: Env,
     client: MetaClient,
@@ -69,7 +70,7 @@ impl Admin {
     pub async fn snapshot(&self) -> Result<Snapshot, AskError> {
         let call = async |mut admin: Stub| admin.get_state(GetStateRequest {}).await;
         let answer = match self.ask("tell its state", call).await {
-            // Every meta node does.
+            // Every meta version implements GetState, so this address is not a meta node.
             Err(AskError::Unimplemented(_)) => {
                 return Err(AskError::Silent(self.explain(self.patience / 4).await));
             }
@@ -80,8 +81,8 @@ impl Admin {
         Ok(Snapshot { state, leaders: leaders.collect() })
     }
 
-    /// Reads the replicated state once meta's leader has had the time to hear from every node. A leader that was elected a
-    /// moment ago takes some for dead.
+    /// Reads the cluster state after meta's leader has had time to hear from every node. A newly elected
+    /// leader would report some live nodes as down.
     pub async fn settled(&self) -> Result<Snapshot, AskError> {
         let settled_at = Instant::now() + Duration::from_millis(types::SETTLED_MS);
         while self.health().await?.is_some_and(|health| !health.is_settled()) && Instant::now() < settled_at {
@@ -90,7 +91,7 @@ impl Admin {
         self.snapshot().await
     }
 
-    /// None: this meta does not tell.
+    /// Returns the nodes' health as meta's leader sees it, or `None` if meta is too old to report it.
     pub async fn health(&self) -> Result<Option<Health>, AskError> {
         let call = async |mut admin: Stub| admin.get_health(GetHealthRequest {}).await;
         match self.ask("tell the health of its nodes", call).await {
@@ -124,7 +125,8 @@ impl Admin {
         self.ask("remove members", call).await.map(Members::from)
     }
 
-    /// What each change of `command` answers. However often it is sent, it is done once.
+    /// Applies a command through meta and returns the reply to each of its changes. Retries are applied only
+    /// once.
     pub async fn apply(&self, command: &Command) -> Result<Vec<Answer>, AskError> {
         let entropy = &self.env.entropy;
         let request = ApplyRequest {
@@ -143,8 +145,8 @@ impl Admin {
         }
     }
 
-    /// Asks each meta node that is configured, or named by one that answers, by itself. One without a group names those
-    /// with which it is to form one.
+    /// Queries each meta node directly: the configured ones, and those that the replies name as members or as
+    /// peers of a group that has not formed yet.
     pub async fn ask_each(&self) -> Vec<Asked> {
         let mut asked: Vec<Asked> = Vec::new();
         let mut next = self.addresses.clone();
@@ -160,17 +162,19 @@ impl Admin {
         asked
     }
 
-    /// The members as the one of `metas` sees them that knows best.
+    /// Returns the most authoritative view of meta's membership among the replies, or an error if no node
+    /// replied.
     pub fn best_view(&self, metas: &[Asked]) -> Result<Members, AskError> {
         best_view(metas).cloned().ok_or_else(|| AskError::Silent(told(metas)))
     }
 
-    /// Why there is no answer: what each node says when it is asked by itself.
+    /// Queries each configured meta node directly, and returns a text that explains why the leader does not
+    /// reply.
     async fn explain(&self, patience: Duration) -> String {
         told(&ask_nodes(&self.env, self.addresses.clone(), patience.min(NODE_PATIENCE)).await)
     }
 
-    /// Until the leader answers, refuses for good, or time is up.
+    /// Calls meta's leader, retrying until it replies, refuses permanently, or the timeout expires.
     async fn ask<T, F>(&self, what: &'static str, call: impl Fn(Stub) -> F) -> Result<T, AskError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -185,7 +189,7 @@ impl Admin {
                 }
             }
         });
-        // The rest of the time is for finding out why nobody answers.
+        // The last quarter of the timeout is reserved for diagnosing why meta does not reply.
         match timeout(self.patience * 3 / 4, answered).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(status))) if status.code() == Code::Unimplemented => Err(AskError::Unimplemented(what)),
@@ -196,7 +200,7 @@ impl Admin {
     }
 }
 
-/// Says of each meta node that was asked what it answered, or why it did not.
+/// Formats each meta node's reply or error as part of one error message.
 fn told(metas: &[Asked]) -> String {
     let node = |node: &Asked| match &node.answer {
         Err(why) => format!("{}: {why}", node.address),
@@ -210,26 +214,26 @@ fn told(metas: &[Asked]) -> String {
 
 type Stub = meta_client::Admin;
 
-/// Asking again, or someone else, would not help.
+/// Returns true if the error is permanent, so that neither a retry nor another meta node would help.
 fn is_final(status: &Status) -> bool {
     use Code::*;
     match status.code() {
         InvalidArgument | NotFound | AlreadyExists | PermissionDenied | Unimplemented | Unauthenticated => {
             true
         }
-        // With it: a node that does not lead.
+        // With a leader's address in the metadata, this is only a follower's redirect.
         FailedPrecondition => status.metadata().get(LEADER_METADATA).is_none(),
         _ => false,
     }
 }
 
-/// All at the same time.
+/// Queries the given meta nodes concurrently for their view of the membership.
 async fn ask_nodes(env: &Env, addresses: Vec<String>, patience: Duration) -> Vec<Asked> {
     let tasks: Vec<_> =
         addresses.into_iter().map(|address| tokio::spawn(ask_node(env.clone(), address, patience))).collect();
     let mut answers = Vec::new();
     for task in tasks {
-        // Nothing cancels the tasks.
+        // A task can fail only by panicking, because nothing cancels it.
         answers.extend(task.await);
     }
     answers

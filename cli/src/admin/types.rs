@@ -1,40 +1,42 @@
-//! What meta tells about itself and about the nodes, in the words of the commands.
+//! Meta's reports about its own members and the nodes' health, converted from protobuf to the CLI's types.
 
 use std::collections::BTreeMap;
 
 use proto::v1;
 use topology::{GroupId, ProxyId, ReplicaId, StoreId};
 
-/// A storage node that was heard so recently is there: it speaks several times a second.
+/// A storage node counts as up if its last heartbeat is at most this many milliseconds old. It sends several
+/// a second.
 const SILENCE_MS: u64 = 3_000;
-/// A leader of meta that has led for so long has heard from everybody who is there.
+/// The milliseconds after its election by which meta's leader has heard from every running node.
 pub(super) const SETTLED_MS: u64 = 5_000;
 
-/// What one change answers, as Redis would say it.
+/// The reply to one topology change: a Redis status text, or a Redis error text.
 pub(crate) type Answer = Result<String, String>;
 
 pub(super) fn answer(reply: v1::ChangeReply) -> Answer {
     if reply.is_error { Err(reply.text) } else { Ok(reply.text) }
 }
 
-/// A meta node that was asked by itself.
+/// The outcome of querying one meta node directly.
 #[derive(Debug, Clone)]
 pub(crate) struct Asked {
     pub address: String,
-    /// Its members as it sees them, or why it did not answer.
+    /// The node's view of meta's membership, or the reason why it did not reply.
     pub answer: Result<Members, String>,
 }
 
-/// Meta's own Raft group as one of its nodes sees it.
+/// The membership and Raft state of meta's own group, as one meta node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Members {
     pub members: Vec<Member>,
     pub leader: Option<u64>,
     pub term: u64,
-    /// Of the node that answered; 0 if it does not tell.
+    /// The last log index of the node that replied; 0 if it does not report one.
     pub last_index: u64,
     pub applied_index: u64,
-    /// Addresses of the nodes with which the one that answered is to form the group; empty: it does not tell.
+    /// The addresses of the initial peers with which the replying node forms the group; empty if not
+    /// reported.
     pub peers: Vec<String>,
 }
 
@@ -43,7 +45,7 @@ pub(crate) struct Member {
     pub id: u64,
     pub address: String,
     pub voter: bool,
-    /// 0: the node that answered does not know.
+    /// The highest log index known to be replicated on this member; 0 if the replying node does not know it.
     pub matched_index: u64,
 }
 
@@ -52,18 +54,18 @@ impl Members {
         self.members.iter().filter(|member| member.voter)
     }
 
-    /// The addresses of the meta nodes; before they have formed a group, of those that are to form it.
+    /// Returns the addresses of the members, or of the initial peers if the group has not formed yet.
     pub fn addresses(&self) -> impl Iterator<Item = &String> {
         let peers = if self.members.is_empty() { &self.peers[..] } else { &[] };
         self.members.iter().map(|member| &member.address).chain(peers)
     }
 
-    /// The node at `address`, which answered this, leads as far as it knows.
+    /// Returns true if this view names the member at `address` as the leader.
     pub fn are_led_from(&self, address: &str) -> bool {
         self.members.iter().any(|member| self.leader == Some(member.id) && member.address == address)
     }
 
-    /// Entries that the member lacks, as far as the node that answered knows: a leader does.
+    /// Returns the number of log entries that `member` lags behind, or `None` unless the view is a leader's.
     pub fn lag(&self, member: &Member) -> Option<u64> {
         let newest = self.members.iter().map(|other| other.matched_index).max().unwrap_or(0);
         let told = self.members.iter().filter(|other| other.matched_index > 0).count() > 1;
@@ -90,28 +92,29 @@ impl From<v1::MembersResponse> for Members {
     }
 }
 
-/// The members as the node sees them that knows best: the leader of the latest term.
+/// Returns the most authoritative view of meta's membership: a leader's if there is one, and then that of the
+/// highest term.
 pub(crate) fn best_view(metas: &[Asked]) -> Option<&Members> {
     let views = metas.iter().filter_map(|node| Some((node, node.answer.as_ref().ok()?)));
     let best = views.max_by_key(|(node, members)| (members.are_led_from(&node.address), members.term));
     best.map(|(_, members)| members)
 }
 
-/// What heartbeats told meta's leader.
+/// The health of all storage nodes and proxies, as meta's leader knows it from their heartbeats.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Health {
     pub stores: BTreeMap<StoreId, StoreHealth>,
     pub proxies: BTreeMap<ProxyId, ProxyHealth>,
-    /// For whom the cluster is still kept in an older format than meta's leader could write.
+    /// The processes that keep the cluster on an older data format than meta's leader could write.
     pub behind_format: Vec<BehindFormat>,
-    /// For how long that leader has led.
+    /// The milliseconds since meta's current leader was elected.
     pub leads_for_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct BehindFormat {
     pub process: Process,
-    /// The newest format that it reads; none: it has not told.
+    /// The newest data format that the process can read, or `None` if it has not reported one.
     pub reads: Option<u32>,
 }
 
@@ -125,11 +128,11 @@ pub(crate) enum Process {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct StoreHealth {
     pub connected: bool,
-    /// None: not since the leader leads.
+    /// The milliseconds since the node's last heartbeat; `None` if meta's current leader has received none.
     pub heard_ms_ago: Option<u64>,
     pub clock_skew_ms: i64,
     pub disk_free_bytes: u64,
-    /// 0: it does not tell.
+    /// The size of the node's disk in bytes; 0 if it does not report one.
     pub disk_total_bytes: u64,
     pub replicas: Vec<ReplicaReport>,
 }
@@ -142,11 +145,11 @@ pub(crate) struct ReplicaReport {
     pub term: u64,
     pub last_index: u64,
     pub applied_index: u64,
-    /// Only a leader tells.
+    /// The group's voters. Only the group's leader reports them.
     pub voters: Vec<ReplicaId>,
     pub keys: u64,
     pub failed: bool,
-    /// It holds nothing of its group yet.
+    /// True if the replica has no data of its group yet.
     pub blank: bool,
 }
 
@@ -159,7 +162,7 @@ pub(crate) struct ProxyHealth {
 }
 
 impl StoreHealth {
-    /// The node is there now.
+    /// Returns true if the storage node is connected to meta and sent a heartbeat recently.
     pub fn is_heard(&self) -> bool {
         self.connected && self.heard_ms_ago.is_some_and(|ms| ms <= SILENCE_MS)
     }
@@ -170,25 +173,28 @@ impl Health {
         self.stores.get(&store).is_some_and(StoreHealth::is_heard)
     }
 
-    /// The reports of a group's replicas whose storage nodes are heard now.
+    /// Returns the reports of those replicas of a group whose storage nodes are up.
     pub fn of_group(&self, group: GroupId) -> impl Iterator<Item = &ReplicaReport> {
         let heard = self.stores.values().filter(|store| store.is_heard());
         heard.flat_map(|store| &store.replicas).filter(move |report| report.group == group)
     }
 
-    /// Of those that claim to lead, the one of the latest term.
+    /// Returns the report of a group's leader: of the replicas that claim to lead, the one with the highest
+    /// term.
     pub fn leader_of(&self, group: GroupId) -> Option<&ReplicaReport> {
         self.of_group(group).filter(|report| report.leads).max_by_key(|report| report.term)
     }
 
-    /// Tells whether keys of the group can be read and written: it has a leader, and a majority of its voters works.
+    /// Returns true if the group can serve reads and writes: it has a leader, and a majority of its voters is
+    /// up.
     pub fn is_served(&self, group: GroupId) -> bool {
         let Some(leader) = self.leader_of(group) else { return false };
         let works = |voter: &&ReplicaId| self.of_group(group).any(|r| r.replica == **voter && !r.failed);
         2 * leader.voters.iter().filter(works).count() > leader.voters.len()
     }
 
-    /// Tells whether meta's leader has heard from every node, or has led for long enough to hear from all that run.
+    /// Returns true if meta's leader has heard from every node, or has led long enough to have heard from all
+    /// running ones.
     pub fn is_settled(&self) -> bool {
         let mut stores = self.stores.values().map(|store| store.heard_ms_ago);
         let mut proxies = self.proxies.values().map(|proxy| proxy.heard_ms_ago);
@@ -214,7 +220,7 @@ impl From<v1::GetHealthResponse> for Health {
     }
 }
 
-/// None: its id cannot be read.
+/// Converts a process's id from protobuf. Returns `None` for a malformed proxy id.
 fn process(process: v1::behind_format::Process) -> Option<Process> {
     use v1::behind_format::Process::*;
     Some(match process {

@@ -1,4 +1,4 @@
-//! `miraft cluster groups`: the Raft groups.
+//! `miraft cluster groups`: lists the Raft groups with their slots, leaders and replicas.
 
 use serde::Serialize;
 use topology::{Group, GroupId, Replica};
@@ -16,7 +16,7 @@ pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// `--json`. What meta does not tell is null.
+/// The list of groups, as `--json` prints it. Values that meta does not report are null.
 #[derive(Debug, Serialize)]
 struct Report {
     groups: Vec<GroupRow>,
@@ -26,15 +26,15 @@ struct Report {
 struct GroupRow {
     id: GroupId,
     slots: usize,
-    /// Inclusive.
+    /// The group's slot ranges, with inclusive bounds.
     ranges: Vec<(u16, u16)>,
-    /// Always 0.
+    /// An obsolete slot count that is always 0, kept so that the JSON does not change.
     parked: usize,
-    /// A leader was seen once.
+    /// True once the group has had a leader.
     formed: bool,
-    /// Name of the storage node.
+    /// The name of the storage node that leads the group.
     leader: Option<String>,
-    /// Address of the proxy that is announced for the most of its slots.
+    /// The address of the proxy that is announced as the master of most of the group's slots.
     front: Option<String>,
     keys: Option<u64>,
     replicas: Vec<ReplicaRow>,
@@ -43,16 +43,16 @@ struct GroupRow {
 #[derive(Debug, Serialize)]
 struct ReplicaRow {
     id: u64,
-    /// Name of the storage node.
+    /// The name of the storage node that holds the replica.
     store: String,
     leader: bool,
-    /// Its storage node is there now.
+    /// True if the replica's storage node is up.
     heard: Option<bool>,
-    /// In the membership that is in force.
+    /// True if the replica is a voter in the group's current Raft membership.
     voter: Option<bool>,
     failed: Option<bool>,
     applied_index: Option<u64>,
-    /// Entries of the leader that it has not applied.
+    /// The number of the leader's log entries that the replica has not applied yet.
     lag: Option<u64>,
 }
 
@@ -118,7 +118,7 @@ impl GroupRow {
 
 impl ReplicaRow {
     fn of(seen: &Seen, group: GroupId, replica: &Replica, leader: Option<&ReplicaReport>) -> Self {
-        // What a silent node said last is not so any more.
+        // Reports from nodes that are down are stale, so `of_group` leaves them out.
         let mut reports = seen.health.iter().flat_map(|health| health.of_group(group));
         let own = reports.find(|report| report.replica == replica.id);
         let behind = |own: &ReplicaReport| Some(leader?.last_index.saturating_sub(own.applied_index));

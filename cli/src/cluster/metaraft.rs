@@ -1,4 +1,4 @@
-//! `miraft cluster metaraft`: the members of meta's own Raft group.
+//! `miraft cluster metaraft`: lists and changes the members of meta's own Raft group.
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -15,17 +15,17 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Who they are.
+    /// List the meta nodes.
     #[command(visible_alias = "ls")]
     Members(Shown),
-    /// How the group is: leader, term, log.
+    /// Show the leader, term and log position of meta's Raft group.
     Status(Shown),
-    /// Add a node that follows without a vote; it must have been started with `join`.
+    /// Add a meta node as a learner (non-voting member); it must have been started with `join`.
     #[command(visible_alias = "addlearner")]
     AddLearner(AddLearner),
-    /// Give learners a vote. Takes none away.
+    /// Promote learners to voters. Existing voters are kept.
     Promote(Promote),
-    /// Take the vote of members away, and remove them.
+    /// Remove members from meta's Raft group.
     Remove(Remove),
 }
 
@@ -37,10 +37,10 @@ pub(crate) struct Shown {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddLearner {
-    /// Its number: decimal, or 40 hex digits.
+    /// Id of the new meta node: decimal, or 40 hex digits.
     #[arg(value_parser = parse_id)]
     id: u64,
-    /// host:port of its gRPC listener.
+    /// host:port of the new meta node's gRPC listener.
     #[arg(value_parser = parse_address)]
     addr: String,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct AddLearner {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Promote {
-    /// Numbers of learners: decimal, or 40 hex digits.
+    /// Ids of the learners to promote: decimal, or 40 hex digits.
     #[arg(required = true, value_parser = parse_id)]
     ids: Vec<u64>,
     #[command(flatten)]
@@ -58,22 +58,22 @@ pub(crate) struct Promote {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remove {
-    /// Numbers of members: decimal, or 40 hex digits.
+    /// Ids of the members to remove: decimal, or 40 hex digits.
     #[arg(required = true, value_parser = parse_id)]
     ids: Vec<u64>,
-    /// They stay, without a vote.
+    /// Demote the members to learners instead of removing them.
     #[arg(long)]
     keep_as_learners: bool,
     #[command(flatten)]
     target: Target,
 }
 
-/// `--json`.
+/// The state of meta's Raft group, as `--json` prints it.
 #[derive(Debug, Serialize)]
 struct Report {
     leader: Option<u64>,
     term: u64,
-    /// Of the log of the node that answered: its end, and what is applied. 0: it does not tell.
+    /// The last log index of the meta node that replied; 0 if it does not report one.
     last_index: u64,
     applied_index: u64,
     members: Vec<MetaNode>,
@@ -105,14 +105,14 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// As the leader sees it, if there is one; else as any node does.
+/// Returns the state of meta's group as its leader sees it, or as another node does if there is no leader.
 async fn current(admin: &Admin) -> anyhow::Result<Report> {
     let metas = admin.ask_each().await;
     let members = admin.best_view(&metas)?;
     Ok(report(Seen { members, metas, ..Seen::default() }))
 }
 
-/// Shows what has become of the group.
+/// Prints meta's members after a membership change.
 async fn done(target: &Target, admin: &Admin, members: Members) -> anyhow::Result<()> {
     let report = report(Seen { members, metas: admin.ask_each().await, ..Seen::default() });
     super::print(target, &report, |paint| meta_table(&report.members).render(paint))
@@ -135,7 +135,7 @@ impl Report {
     }
 }
 
-/// Decimal, or 40 hex digits: the same number, padded with zeros.
+/// Parses a meta node id, given in decimal or as 40 zero-padded hex digits.
 fn parse_id(text: &str) -> Result<u64, String> {
     const HEX_DIGITS: usize = 40;
     const NUMBER_DIGITS: usize = 16;

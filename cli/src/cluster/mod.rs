@@ -1,5 +1,5 @@
-//! `miraft cluster`: sets a cluster up, shows it, checks it. Everything is asked of meta, and
-//! changed through meta; only the doctor speaks to other processes too.
+//! `miraft cluster`: commands that set up, inspect and check a cluster. They read and change everything
+//! through meta; only the doctor also contacts other processes.
 
 pub(crate) mod doctor;
 mod groups;
@@ -30,21 +30,21 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a cluster of proxies that know nobody: meet, assign all slots, make replicas. Does only
-    /// what is missing.
+    /// Form a cluster from unconfigured proxies: introduce them to each other, assign all slots and add
+    /// replicas. Safe to run again.
     #[command(visible_alias = "create")]
     Setup(setup::Args),
-    /// Show how the cluster is.
+    /// Show a summary of the cluster's state.
     #[command(visible_alias = "info")]
     Status(status::Args),
-    /// Look for what is wrong, and say what to do about it.
+    /// Check the cluster for problems and suggest fixes.
     #[command(visible_alias = "check")]
     Doctor(doctor::Args),
-    /// Show every process: meta nodes, storage nodes, proxies.
+    /// List all processes: meta nodes, storage nodes and proxies.
     Nodes(Target),
-    /// Show the Raft groups: the slots whose keys they have, replicas, leaders.
+    /// List the Raft groups with their slots, replicas and leaders.
     Groups(Target),
-    /// Show which proxy is announced for which slots, and which group has their keys; or share them evenly.
+    /// Show each slot range's master proxy and storage group, or rebalance the slots among the proxies.
     Slots(slots::Args),
     /// Replace, drain and remove storage nodes.
     #[command(subcommand)]
@@ -53,10 +53,10 @@ pub(crate) enum Command {
     Drain(storage::Drain),
     /// Short for `storage remove`.
     Remove(storage::Remove),
-    /// Show and change which hashes have their fields spread over all groups.
+    /// List and change namespaces: hashes whose fields are spread over all groups.
     #[command(subcommand, visible_alias = "ns")]
     Namespaces(namespaces::Command),
-    /// Show and change the members of meta's own Raft group.
+    /// List and change the members of meta's own Raft group.
     #[command(subcommand, visible_alias = "meta")]
     Metaraft(metaraft::Command),
 }
@@ -77,14 +77,14 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
     }
 }
 
-/// What meta tells, for tables.
+/// The data fetched from meta, from which the listing commands build their tables.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Seen {
     pub snapshot: Snapshot,
-    /// None: this meta does not tell.
+    /// The nodes' health, or `None` if meta is too old to report it.
     pub health: Option<Health>,
     pub members: Members,
-    /// Every meta node, asked by itself.
+    /// The outcome of querying each meta node directly.
     pub metas: Vec<Asked>,
 }
 
@@ -96,18 +96,18 @@ impl Seen {
         Ok(Self { snapshot, health, members: admin.best_view(&metas)?, metas })
     }
 
-    /// The meta node answered when it was asked by itself.
+    /// Returns true if the meta node at `address` replied to a direct query.
     fn reached(&self, address: &str) -> bool {
         self.metas.iter().any(|node| node.address == address && node.answer.is_ok())
     }
 
-    /// Tells whether keys of the group can be read and written now.
+    /// Returns true if the group can currently serve reads and writes.
     fn is_served(&self, group: GroupId) -> bool {
         let leads = self.snapshot.leaders.contains_key(&group);
         leads && self.health.as_ref().is_none_or(|health| health.is_served(group))
     }
 
-    /// Tells whether meta hears the storage node now; `None` if this meta does not say.
+    /// Returns whether the storage node is up according to meta, or `None` if meta reports no health.
     fn hears(&self, store: StoreId) -> Option<bool> {
         self.health.as_ref().map(|health| health.hears(store))
     }
@@ -117,7 +117,7 @@ fn admin(target: &Target) -> anyhow::Result<Admin> {
     Ok(Admin::new(target.meta_addresses()?, target.timeout()))
 }
 
-/// Prints what was asked for: as JSON, or as text.
+/// Prints a report to stdout: as JSON with `--json`, or else as text.
 fn print(target: &Target, report: &impl Serialize, text: impl FnOnce(Paint) -> String) -> anyhow::Result<()> {
     match target.json {
         true => println!("{}", serde_json::to_string_pretty(report)?),

@@ -1,31 +1,31 @@
-//! What things are called in tables, findings and JSON.
+//! Formats addresses, names and quantities for tables, findings and JSON.
 
 use std::net::IpAddr;
 
 use topology::{ClusterState, GroupId, Proxy, ProxyId, SlotSet, StoreId};
 
-/// As cluster clients dial it.
+/// Returns a proxy's announced address as host:port, with brackets around an IPv6 host.
 pub(crate) fn address(proxy: &Proxy) -> String {
     let (host, port) = (&proxy.announce_host, proxy.announce_port);
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Of a host that is written as an address, in brackets or not.
+/// Parses a host as an IP address, with or without brackets.
 pub(crate) fn ip(host: &str) -> Option<IpAddr> {
     host.trim_start_matches('[').trim_end_matches(']').parse().ok()
 }
 
-/// Whether every machine reaches itself under that name.
+/// Returns true if `host` is `localhost` or a loopback address.
 pub(crate) fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || ip(host).is_some_and(|ip| ip.is_loopback())
 }
 
-/// The id that cluster clients see.
+/// Returns the node id that a proxy shows to cluster clients, which changes with CLUSTER RESET HARD.
 pub(crate) fn shown<'a>(id: &'a ProxyId, proxy: &'a Proxy) -> &'a ProxyId {
     proxy.alias.as_ref().unwrap_or(id)
 }
 
-/// How an operator asks that proxy.
+/// Returns the `redis-cli` command line that connects to a proxy.
 pub(crate) fn redis_cli(proxy: &Proxy) -> String {
     format!("redis-cli -h {} -p {}", proxy.announce_host, proxy.announce_port)
 }
@@ -38,7 +38,7 @@ pub(crate) fn store(state: &ClusterState, id: StoreId) -> String {
     state.stores.get(&id).map_or_else(|| id.to_string(), |store| store.name.clone())
 }
 
-/// `a`, `a and b`, `a, b and c`.
+/// Joins items into an English list: `a`, `a and b`, `a, b and c`.
 pub(crate) fn list(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
     match (items.pop(), items.is_empty()) {
@@ -47,13 +47,13 @@ pub(crate) fn list(items: impl IntoIterator<Item = String>) -> String {
     }
 }
 
-/// `group 1`, `groups 1 and 5`.
+/// Formats group ids as `group 1` or `groups 1 and 5`.
 pub(crate) fn groups(groups: &[GroupId]) -> String {
     let noun = if groups.len() == 1 { "group" } else { "groups" };
     format!("{noun} {}", list(groups.iter().map(GroupId::to_string)))
 }
 
-/// `0-5460 9000`; a long list ends with how many ranges are left out.
+/// Formats slots as ranges, such as `0-5460 9000`. A long list ends with the number of omitted ranges.
 pub(crate) fn slots(slots: &SlotSet) -> String {
     const RANGES_MAX: usize = 8;
     let range = |&(first, last): &(u16, u16)| match first == last {
@@ -68,7 +68,7 @@ pub(crate) fn slots(slots: &SlotSet) -> String {
     text
 }
 
-/// `1 slot`, `2 slots`.
+/// Formats a number with a singular or plural noun: `1 slot`, `2 slots`.
 pub(crate) fn count(number: usize, what: &str) -> String {
     match number {
         1 => format!("1 {what}"),
@@ -76,7 +76,7 @@ pub(crate) fn count(number: usize, what: &str) -> String {
     }
 }
 
-/// `340 ms`, `12 s`.
+/// Formats a duration in milliseconds as `340 ms` or `12 s`.
 pub(crate) fn duration(ms: u64) -> String {
     match ms {
         0..10_000 => format!("{ms} ms"),
@@ -84,11 +84,11 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
-/// `2026-03-01 14:05:09 UTC`, of milliseconds since the epoch.
+/// Formats milliseconds since the Unix epoch as `2026-03-01 14:05:09 UTC`.
 pub(crate) fn time(ms: u64) -> String {
     const DAY_S: u64 = 86_400;
     let (seconds, days) = (ms / 1000 % DAY_S, ms / 1000 / DAY_S);
-    // Years begin in March here, so that a leap day is the last one; 400 of them are an era of the calendar.
+    // Civil-from-days algorithm: years start in March so that a leap day comes last, and an era is 400 years.
     let days = days + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
@@ -100,7 +100,7 @@ pub(crate) fn time(ms: u64) -> String {
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
-/// `1.5 GiB`.
+/// Formats a byte count with a binary unit, such as `1.5 GiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let unit = (bytes.max(1).ilog2() / 10).min(4) as usize;
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(time(951_868_800_999), "2000-03-01 00:00:00 UTC");
         assert_eq!(time(1_767_225_599_000), "2025-12-31 23:59:59 UTC");
         assert_eq!(time(1_767_225_600_000), "2026-01-01 00:00:00 UTC");
-        // No clock is so wrong that it stops the command.
+        // Even an absurd timestamp must not cause a panic.
         assert!(time(u64::MAX).ends_with(" UTC"));
     }
 

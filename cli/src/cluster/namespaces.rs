@@ -1,4 +1,4 @@
-//! `miraft cluster namespaces`: which hashes have their fields spread over all groups.
+//! `miraft cluster namespaces`: lists and changes the rules that spread a hash's fields over all groups.
 
 use std::time::Duration;
 
@@ -15,18 +15,18 @@ use crate::{
     table::{Cell, Table},
 };
 
-/// Between two looks at whether a rule is in force.
+/// The interval for polling whether a namespace rule has taken effect.
 const LOOK: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show the rules.
+    /// List the namespace rules.
     #[command(visible_alias = "ls")]
     List(Shown),
-    /// Make hashes of a name, or with `*` at the end of all names that begin so, namespaces. Refused
-    /// while there are such keys.
+    /// Add a rule that makes the hash with this name, or all hashes with a prefix (`prefix*`), namespaces.
+    /// Refused while matching keys exist.
     Add(Named),
-    /// Make the names ordinary keys again. Refused while there are such namespaces.
+    /// Remove a rule, so that the names are ordinary keys again. Refused while matching namespaces exist.
     #[command(visible_alias = "rm")]
     Remove(Named),
 }
@@ -39,16 +39,16 @@ pub(crate) struct Shown {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Named {
-    /// The name of a key, or the beginning of names and a `*`.
+    /// A key name, or a prefix followed by `*`.
     rule: String,
-    /// How long to wait for every group to have looked for keys in the way, seconds.
+    /// Seconds to wait for all groups to check for conflicting keys.
     #[arg(long, default_value_t = 60)]
     patience_s: u64,
     #[command(flatten)]
     target: Target,
 }
 
-/// `--json`.
+/// The list of namespace rules, as `--json` prints it.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Report {
     namespaces: Vec<Row>,
@@ -102,7 +102,8 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// Changes a rule and waits until that is in force everywhere, or was refused.
+/// Adds or removes a namespace rule and waits until the change has taken effect or was refused. Returns the
+/// rule's final phase.
 async fn settled(named: &Named, change: &Change) -> anyhow::Result<Option<Phase>> {
     let admin = super::admin(&named.target)?;
     admin.apply(change).await?;
@@ -120,7 +121,7 @@ async fn settled(named: &Named, change: &Change) -> anyhow::Result<Option<Phase>
     };
     let wanted = matches!(change, Change::AddNamespace { .. });
     if phase.is_some() == wanted {
-        // Answered once every proxy knows.
+        // Repeat the change, because meta replies to it only once every proxy has the final state.
         admin.apply(change).await?;
         show(&named.target, &admin).await?;
     }

@@ -1,4 +1,4 @@
-//! `miraft cluster nodes`: every process of the cluster.
+//! `miraft cluster nodes`: lists the cluster's meta nodes, storage nodes and proxies.
 
 use serde::Serialize;
 use topology::{Announced, ClusterState, GroupId, ProxyId, StorageNode, StoreId};
@@ -15,7 +15,7 @@ pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// `--json`. What meta does not tell is null.
+/// The list of all nodes, as `--json` prints it. Values that meta does not report are null.
 #[derive(Debug, Serialize)]
 struct Report {
     meta: Vec<MetaNode>,
@@ -30,25 +30,26 @@ pub(crate) struct MetaNode {
     pub addr: String,
     pub voter: bool,
     pub leader: bool,
-    /// It answered when asked by itself.
+    /// True if the meta node replied to a direct query.
     pub reachable: bool,
     pub matched_index: u64,
-    /// Entries behind the leader.
+    /// The number of log entries that the meta node lags behind the leader.
     pub lag: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
 struct StorageRow {
-    /// Decimal, as text: it may not fit the numbers of a JSON reader.
+    /// The store id as a decimal string, because JSON parsers may not handle 64-bit integers.
     id: String,
     name: String,
     addr: String,
-    /// Removed, or its data was given up.
+    /// True if the storage node was removed or its data was given up.
     gone: bool,
     removed: bool,
-    /// Its replicas move to others.
+    /// True while the node's replicas are being moved to other nodes.
     draining: bool,
-    /// Name of the storage node whose place it waits for.
+    /// The name of the storage node that this one is waiting to replace, if it started with a different data
+    /// directory.
     waits_for: Option<String>,
     replicas: usize,
     leads: usize,
@@ -63,26 +64,26 @@ struct StorageRow {
 
 #[derive(Debug, Serialize)]
 struct ProxyRow {
-    /// As cluster clients see it.
+    /// The proxy's node id, as cluster clients see it.
     id: ProxyId,
     addr: String,
     hostname: String,
-    /// `master`, `replica`, or `idle`: without slots and without a master.
+    /// The proxy's role: `master`, `replica`, or `idle` if it has neither slots nor a master.
     role: &'static str,
-    /// Of a replica: the id of its master as cluster clients see it.
+    /// The node id of the proxy's master, if the proxy is a replica.
     master: Option<ProxyId>,
-    /// That it is announced as the master of.
+    /// The number of slots that the proxy is announced as the master of.
     slots: usize,
-    /// Groups that have the keys of these slots.
+    /// The groups that store the keys of the proxy's slots.
     fronts: Vec<GroupId>,
-    /// Proxies with the same number know each other.
+    /// The proxy's realm. Proxies in the same realm know each other.
     realm: u64,
     live: bool,
     connected: Option<bool>,
     heard_ms_ago: Option<u64>,
     clock_skew_ms: Option<i64>,
     acked_version: Option<u64>,
-    /// Versions of the cluster state that it has not put in force yet.
+    /// The number of cluster state versions that the proxy has not acknowledged yet.
     lag: Option<u64>,
 }
 
@@ -106,7 +107,7 @@ impl Report {
     fn storage(&self) -> Table {
         let header = ["STORAGE", "ADDRESS", "STATE", "HEARD", "DISK FREE", "REPLICAS", "LEADS", "STORE ID"];
         let mut table = Table::new(header);
-        // Who left long ago is in the JSON only.
+        // Nodes that are gone and hold no replicas appear only in the JSON output.
         for row in self.storage.iter().filter(|row| !row.gone || row.replicas > 0) {
             table.row([
                 Cell::of(&row.name),
@@ -226,7 +227,7 @@ impl StorageRow {
         Cell::toned(tone, text)
     }
 
-    /// Why it waits, and what ends that.
+    /// Returns a note for a storage node that waits because of a wrong data directory, with advice.
     fn reason(&self) -> Option<String> {
         let other = self.waits_for.as_ref()?;
         let address = &self.addr;

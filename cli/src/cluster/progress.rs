@@ -1,4 +1,4 @@
-//! How far a change that takes time has come: a bar on a terminal, lines elsewhere.
+//! Shows the progress of a long operation: a progress bar on a terminal, or else plain lines.
 
 use std::io::IsTerminal as _;
 
@@ -7,12 +7,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 pub(super) struct Progress {
     bar: Option<ProgressBar>,
     is_quiet: bool,
-    /// What was written last.
+    /// The last line printed, kept to suppress repeats.
     said: String,
 }
 
 impl Progress {
-    /// Quiet: whoever asked reads only the result.
+    /// Creates a progress display. With `is_quiet`, no lines are printed (for `--json`).
     pub fn new(is_quiet: bool) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(1);
@@ -24,7 +24,7 @@ impl Progress {
         Self { bar, is_quiet, said: String::new() }
     }
 
-    /// `done` of `all`, and what is waited for.
+    /// Shows that `done` of `all` steps are complete, and what the operation is waiting for.
     pub fn show(&mut self, done: usize, all: usize, waiting_for: &str) {
         match &self.bar {
             Some(bar) => {
@@ -37,7 +37,7 @@ impl Progress {
         }
     }
 
-    /// A line of its own, but not the same twice in a row.
+    /// Prints a line of text, unless it equals the previous line.
     pub fn say(&mut self, text: &str) {
         if self.is_quiet || self.said == text {
             return;

@@ -1,4 +1,4 @@
-//! Replicas of groups: what is lost without one, and where there is room for another.
+//! Computes what the groups would lose with a storage node, and where their replicas could go instead.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,14 @@ use topology::{ClusterState, Group, GroupId, Replica, ReplicaId, StoreId};
 use super::names;
 use crate::admin::Health;
 
-/// What the groups lose with the data of a storage node.
+/// The groups that would lose their data or their majority if one storage node's data were lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Loss {
-    /// Groups whose last replica is there.
+    /// The groups whose last replica is on the storage node.
     pub last: Vec<GroupId>,
-    /// Groups that have other replicas, but no majority without this one.
+    /// The groups that have other replicas, but no majority without the storage node.
     pub majority: Vec<GroupId>,
-    /// Storage nodes that have these other replicas.
+    /// The storage nodes that hold the other replicas of the groups in `majority`.
     others: BTreeSet<StoreId>,
 }
 
@@ -38,7 +38,7 @@ impl Loss {
         self.last.is_empty() && self.majority.is_empty()
     }
 
-    /// The storage nodes with the other replicas, and whether they are there.
+    /// Lists the storage nodes that hold the affected groups' other replicas, marking those that are down.
     pub fn others(&self, state: &ClusterState, health: Option<&Health>) -> String {
         let name = |&store: &StoreId| {
             let is_silent = health.is_some_and(|health| !health.hears(store));
@@ -48,7 +48,8 @@ impl Loss {
     }
 }
 
-/// Whether the group goes on with `others` alone: they are a majority, or there is nothing in it yet.
+/// Returns true if the group can continue with only the replicas `others`: they are a working majority, or
+/// the group has no data yet.
 fn suffice(others: &[&Replica], health: Option<&Health>, id: GroupId, group: &Group) -> bool {
     let Some(health) = health else { return 2 * others.len() > group.replicas.len() };
     let report = |replica: &Replica| health.of_group(id).find(|report| report.replica == replica.id);
@@ -66,7 +67,7 @@ fn suffice(others: &[&Replica], health: Option<&Health>, id: GroupId, group: &Gr
     2 * others.iter().filter(works).count() > voters.len()
 }
 
-/// Groups with a replica on the storage node.
+/// Returns the groups that have a replica on the storage node.
 pub(crate) fn groups_on(state: &ClusterState, store: StoreId) -> impl Iterator<Item = (&GroupId, &Group)> {
     let is_there = move |group: &Group| group.replicas.iter().any(|replica| replica.store == store);
     state.groups.iter().filter(move |(_, group)| is_there(group))
@@ -76,14 +77,14 @@ pub(crate) fn is_gone(state: &ClusterState, replica: &Replica) -> bool {
     state.stores.get(&replica.store).is_none_or(|node| node.gone)
 }
 
-/// Storage nodes that are there and may get replicas.
+/// Returns the storage nodes that can receive new replicas: those that are up and not draining.
 pub(crate) fn open_stores(state: &ClusterState, health: Option<&Health>) -> BTreeSet<StoreId> {
     let is_open =
         |store: &StoreId| !state.stores[store].draining && health.is_none_or(|health| health.hears(*store));
     state.present_stores().filter(is_open).collect()
 }
 
-/// Whether another storage node can get a replica of the group.
+/// Returns true if some storage node without a replica of the group can receive one.
 pub(crate) fn has_place(state: &ClusterState, health: Option<&Health>, group: &Group) -> bool {
     open_stores(state, health).into_iter().any(|store| !group.is_on(store))
 }

@@ -1,10 +1,11 @@
-//! What clients are told about each proxy: its slots, or whom it replicates.
+//! Computes each proxy's announced role: the slots it is the master of, or the master it replicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use topology::{Announced, ClusterState, ProxyId, SlotSet};
 
-/// Of every proxy. One that is away has no slots while others stand in for it, and its own while nobody does.
+/// Returns the announced role of every proxy. A dead proxy has no slots if live proxies of its realm have
+/// taken them over, and otherwise keeps them.
 pub(crate) fn all(state: &ClusterState) -> BTreeMap<ProxyId, Announced> {
     let realms: BTreeSet<u64> = state.live_proxies().map(|(_, proxy)| proxy.realm).collect();
     let mut roles: BTreeMap<ProxyId, Announced> =
@@ -16,13 +17,13 @@ pub(crate) fn all(state: &ClusterState) -> BTreeMap<ProxyId, Announced> {
     roles
 }
 
-/// Slots that some proxy is the master of.
+/// Returns the slots that have a master, live or not.
 pub(crate) fn assigned(state: &ClusterState) -> SlotSet {
     let roles = all(state);
     SlotSet::union_of(roles.values().map(|role| &role.slots))
 }
 
-/// Slots that a client finds: their master is live.
+/// Returns the slots whose master is a live proxy.
 pub(crate) fn reachable(state: &ClusterState) -> SlotSet {
     let roles = all(state);
     SlotSet::union_of(state.live_proxies().map(|(id, _)| &roles[id].slots))

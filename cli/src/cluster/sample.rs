@@ -1,4 +1,4 @@
-//! A made-up cluster for tests: three meta nodes, storage nodes, groups and proxies, all well.
+//! A healthy sample cluster for tests, with three each of meta nodes, storage nodes, groups and proxies.
 
 use topology::{
     ClusterState, FORMAT, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId, SlotSet, StorageNode, StoreId,
@@ -14,7 +14,7 @@ pub(crate) fn proxy_id(number: u16) -> ProxyId {
     ProxyId::of_address(&format!("10.0.0.{}", number + 1), 7000 + number)
 }
 
-/// Storage node N leads group N.
+/// Returns the healthy sample cluster, in which storage node N leads group N.
 pub(crate) fn seen() -> Seen {
     let state = state();
     let health = health(&state);
@@ -28,13 +28,13 @@ pub(crate) fn seen() -> Seen {
     }
 }
 
-/// The storage node has not been heard for a minute.
+/// Marks a storage node as disconnected, with its last heartbeat a minute ago.
 pub(crate) fn silence(health: Option<&mut Health>, store: u64) {
     let store = health.and_then(|health| health.stores.get_mut(&StoreId(store))).unwrap();
     (store.connected, store.heard_ms_ago) = (false, Some(60_000));
 }
 
-/// Another storage node, which holds nothing.
+/// Adds an empty storage node to the sample cluster.
 pub(crate) fn add_store(snapshot: &mut Snapshot, health: Option<&mut Health>, id: u64) {
     snapshot.state.stores.insert(StoreId(id), store(id));
     if let Some(health) = health {
@@ -42,7 +42,8 @@ pub(crate) fn add_store(snapshot: &mut Snapshot, health: Option<&mut Health>, id
     }
 }
 
-/// A new directory under the name of a storage node with data, which is missing.
+/// Simulates restarting a storage node with a new data directory: the old store goes down, and a new one
+/// waits for its place.
 pub(crate) fn replace_directory(snapshot: &mut Snapshot, health: Option<&mut Health>, store: u64) {
     let (old, new) = (StoreId(store), StoreId(100 + store));
     let waiting = StorageNode {

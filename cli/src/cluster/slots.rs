@@ -1,5 +1,5 @@
-//! `miraft cluster slots`: which proxy is announced for which slots, and which group has their keys. Also gives
-//! the proxies even shares again.
+//! `miraft cluster slots`: shows each slot range's master proxy and storage group, and can rebalance the
+//! slots among the proxies.
 
 use serde::Serialize;
 use topology::{ClusterState, Command, GroupId, SlotSet};
@@ -13,8 +13,8 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// First give all live masters even shares of the slots, and from then on each new proxy one, until the next
-    /// command that says who has a slot.
+    /// First rebalance the slots evenly among all live masters. New proxies then get a share automatically,
+    /// until slots are next assigned by hand.
     #[arg(long)]
     even: bool,
     #[command(flatten)]
@@ -31,10 +31,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// `--json`.
+/// The list of slot ranges, as `--json` prints it.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Report {
-    /// Ascending; together they are all slots.
+    /// Ranges of slots with the same owner, in ascending order and covering all slots.
     ranges: Vec<Range>,
     assigned: usize,
     unassigned: usize,
@@ -51,11 +51,11 @@ struct Range {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 struct Owner {
     state: State,
-    /// That has their keys.
+    /// The group that stores the keys of the slots.
     group: Option<GroupId>,
-    /// Name of the storage node that leads the group.
+    /// The name of the storage node that leads the group.
     leader: Option<String>,
-    /// Address of the proxy that is announced as their master.
+    /// The address of the proxy that is announced as the master of the slots.
     proxy: Option<String>,
 }
 
@@ -63,9 +63,9 @@ struct Owner {
 #[serde(rename_all = "snake_case")]
 enum State {
     Served,
-    /// Their group has no leader.
+    /// The slots have a master, but their group has no leader.
     Unled,
-    /// No proxy is announced as their master.
+    /// No proxy is announced as the master of the slots.
     #[default]
     Unassigned,
 }
@@ -117,7 +117,7 @@ impl State {
     }
 }
 
-/// Of each slot, ascending.
+/// Returns the proxy, group and state of every slot, indexed by slot number.
 fn owners(snapshot: &Snapshot) -> Vec<Owner> {
     let state = &snapshot.state;
     let mut owners = vec![Owner::default(); SlotSet::all().len()];
@@ -139,7 +139,7 @@ fn owners(snapshot: &Snapshot) -> Vec<Owner> {
     owners
 }
 
-/// Address of the proxy that is announced for the most slots of the group.
+/// Returns the address of the proxy that is announced as the master of most of a group's slots.
 pub(super) fn front(state: &ClusterState, group: GroupId) -> Option<String> {
     let slots = &state.groups.get(&group)?.slots;
     let roles = roles::all(state);

@@ -1,4 +1,4 @@
-//! `miraft cluster status`: how the cluster is, at a glance.
+//! `miraft cluster status`: prints a short summary of the cluster's state.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +24,12 @@ pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     Ok(report.summary.outcome())
 }
 
-/// `--json`; `state` is `topology::ClusterState` as meta keeps it.
+/// The cluster's status, as `--json` prints it. `state` is meta's complete `topology::ClusterState`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report<'a> {
     pub summary: Summary,
     pub meta: Vec<MetaNode>,
-    /// Group to storage node.
+    /// The store id of each group's leader, by group id.
     leaders: BTreeMap<String, String>,
     state: &'a ClusterState,
 }
@@ -38,29 +38,29 @@ pub(crate) struct Report<'a> {
 pub(crate) struct Summary {
     pub cluster_id: String,
     pub version: u64,
-    /// `ok`: every key can be read and written now; else `fail`.
+    /// `ok` if every key can currently be read and written, or else `fail`.
     pub cluster_state: &'static str,
     pub slots: Slots,
     pub meta: Meta,
     pub storage: Storage,
     pub groups: Groups,
     pub proxies: Proxies,
-    /// Storage node to how many groups it leads.
+    /// The number of groups that each storage node leads, by node name.
     pub leads: BTreeMap<String, usize>,
-    /// Always empty.
+    /// An obsolete list that is always empty, kept so that the JSON does not change.
     pub moving: [(); 0],
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Slots {
-    /// A proxy is announced as their master.
+    /// The number of slots that have a proxy as their master.
     pub assigned: usize,
     pub unassigned: usize,
-    /// A proxy that is live is announced as their master, and their group has a leader with a majority.
+    /// The number of slots whose master is live and whose group has a leader with a majority.
     pub served: usize,
-    /// Always 0.
+    /// An obsolete slot count that is always 0, kept so that the JSON does not change.
     pub parked: usize,
-    /// Always 0.
+    /// An obsolete slot count that is always 0, kept so that the JSON does not change.
     pub moving: usize,
 }
 
@@ -70,27 +70,28 @@ pub(crate) struct Meta {
     pub term: u64,
     pub voters: usize,
     pub learners: usize,
-    /// Of the voters.
+    /// The number of meta's voters that replied to a direct query.
     pub reachable: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Storage {
     pub present: usize,
-    /// Removed, or their data was given up.
+    /// The number of storage nodes that were removed or whose data was given up.
     pub gone: usize,
-    /// They wait for the place of another one.
+    /// The number of storage nodes that started with a different data directory and wait to replace the old
+    /// one.
     pub waiting: usize,
-    /// Heard now. Absent where meta does not tell.
+    /// The number of storage nodes that are up; `None` if meta reports no health.
     pub connected: Option<usize>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Groups {
     pub total: usize,
-    /// With a leader that has a majority.
+    /// The number of groups that have a leader and a working majority.
     pub led: usize,
-    /// With as many replicas as replication asks for, all on storage nodes that are there.
+    /// The number of groups that have all their replicas on storage nodes that are up.
     pub complete: usize,
     pub replication: u32,
 }
@@ -99,10 +100,10 @@ pub(crate) struct Groups {
 pub(crate) struct Proxies {
     pub total: usize,
     pub live: usize,
-    /// Live, with slots.
+    /// The number of live proxies that own slots.
     pub masters: usize,
     pub replicas: usize,
-    /// Sets of live proxies that know each other.
+    /// The number of realms: separate sets of live proxies that know each other. A healthy cluster has one.
     pub realms: usize,
 }
 
@@ -220,7 +221,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// `name  what there is to say about it`.
+/// One line of the status summary: a label and its text.
 struct Line {
     name: &'static str,
     tone: Tone,
@@ -239,7 +240,7 @@ impl Summary {
         if self.cluster_state == "ok" { Outcome::Fine } else { Outcome::Findings }
     }
 
-    /// For a reader; `setup` ends with them too.
+    /// Renders the summary as text, which both `status` and `setup` print.
     pub fn text(&self, paint: Paint) -> String {
         self.lines().iter().map(|line| line.render(paint)).collect()
     }
@@ -265,7 +266,7 @@ impl Summary {
         if self.cluster_state == "ok" { Tone::Good } else { Tone::Bad }
     }
 
-    /// `ok`, or why not.
+    /// Returns the text of the `state` line: `ok`, or `fail` with the reasons.
     fn state_text(&self) -> String {
         let unserved = self.slots.assigned.saturating_sub(self.slots.served);
         let reasons = [

@@ -1,4 +1,5 @@
-//! The copies of meta and of groups that data directories hold.
+//! Reads the replicas of meta and of the groups from the data directories of stopped nodes, and picks the
+//! best ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use local_cluster::Role;
 use topology::GroupId;
 
-/// What there are copies of.
+/// A Raft group that can be recovered: meta's own, or a data group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     Meta,
@@ -18,30 +19,30 @@ pub(super) enum Part {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct StoredCopy {
-    /// Data directory of its node.
+    /// The data directory that holds this copy.
     pub dir: PathBuf,
-    /// Number of the meta node, or of the replica.
+    /// The meta node's id, or the replica's id.
     pub id: u64,
-    /// Of the last entry.
+    /// The Raft term of the copy's last log entry.
     pub term: u64,
     pub last_index: u64,
-    /// When that was written, ms since the epoch; none: it does not say.
+    /// The time of the last log entry in milliseconds since the Unix epoch, if recorded.
     pub time_ms: Option<u64>,
-    /// Without those that only the log has.
+    /// The number of keys in the copy's RocksDB, not counting writes that are only in the log.
     pub keys: Option<u64>,
-    /// Those who vote, as far as this copy knows, with the host:port of their nodes.
+    /// The group's voters as this copy last knew them: id, and host:port of the node.
     pub voters: BTreeMap<u64, String>,
 }
 
-/// Of one cluster.
+/// All copies found in the given directories, which belong to one cluster.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// Empty: none of the nodes has joined one.
+    /// The cluster's id; empty if none of the nodes has joined a cluster.
     pub cluster_id: String,
     pub parts: BTreeMap<Part, Vec<StoredCopy>>,
 }
 
-/// Reads what is in `dirs`, of which no process may run. Changes nothing.
+/// Reads the copies in `dirs` without changing anything. No process may be running on these directories.
 pub(super) fn read(dirs: &[PathBuf]) -> anyhow::Result<Found> {
     let mut found = Found::default();
     for (role, dir) in node_directories(dirs)? {
@@ -105,25 +106,27 @@ impl Found {
     }
 }
 
-/// The copy with the most: by the term of the last entry, then by its index. Equal ones are the same.
+/// Returns the most up-to-date copy, by the term and then the index of its last entry; on a tie, the first.
 pub(super) fn best(copies: &[StoredCopy]) -> Option<&StoredCopy> {
     copies.iter().rev().max_by_key(|copy| (copy.term, copy.last_index))
 }
 
-/// Which of those who vote have no copy here.
+/// Returns the addresses of the voters whose copies are not among `copies`.
 pub(super) fn missing(copies: &[StoredCopy]) -> Vec<String> {
     let here: BTreeSet<u64> = copies.iter().map(|copy| copy.id).collect();
     let voters = best(copies).into_iter().flat_map(|best| &best.voters);
     voters.filter(|(id, _)| !here.contains(id)).map(|(_, address)| address.clone()).collect()
 }
 
-/// Whether everything that was acknowledged is in one of the copies: the missing ones are no majority.
+/// Returns true if the copies must contain every acknowledged write, because the missing voters are not a
+/// majority.
 pub(super) fn are_complete(copies: &[StoredCopy]) -> bool {
     let voters = best(copies).map_or(0, |best| best.voters.len());
     missing(copies).len() <= voters / 2
 }
 
-/// Each directory itself, or those of a server's roles in it.
+/// Resolves each directory to node data directories: itself, or the `meta` and `storage` subdirectories of a
+/// `miraft server`.
 fn node_directories(dirs: &[PathBuf]) -> anyhow::Result<Vec<(Role, PathBuf)>> {
     let mut found = Vec::new();
     for dir in dirs {
@@ -143,7 +146,7 @@ fn node_directories(dirs: &[PathBuf]) -> anyhow::Result<Vec<(Role, PathBuf)>> {
     Ok(found)
 }
 
-/// Whose data directory that is.
+/// Returns whether `dir` is the data directory of a storage node or a meta node, or `None` if it is neither.
 fn role_of(dir: &Path) -> Option<Role> {
     if dir.join("identity.json").is_file() {
         Some(Role::Storage)
@@ -156,7 +159,7 @@ fn role_of(dir: &Path) -> Option<Role> {
 pub(super) mod tests {
     use super::*;
 
-    /// Of three that vote.
+    /// Returns a test copy of a group that has three voters.
     pub fn copy(id: u64, term: u64, last_index: u64) -> StoredCopy {
         StoredCopy {
             dir: format!("/data/{id}").into(),

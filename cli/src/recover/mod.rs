@@ -1,8 +1,8 @@
-//! `miraft recover`: what the directories of stopped nodes hold, and how a group, or meta, goes on from the best of its
-//! copies after most of them are lost for good.
+//! `miraft recover`: inspects the directories of stopped nodes, and restarts a group or meta from its best
+//! remaining copy after the majority is permanently lost.
 //!
-//! Meta nodes that still run are asked one thing: whether what is to be recovered goes on without these copies. A second
-//! group beside it would take its place, with less.
+//! Running meta nodes are asked only whether a group still works without these copies. Such a group is left
+//! alone, because the recovered one would replace it with older data.
 
 mod copies;
 
@@ -32,47 +32,48 @@ const META_PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Data directories of storage nodes, meta nodes or servers. Nothing may run on them.
+    /// Data directories of storage nodes, meta nodes or servers. Their processes must be stopped.
     #[arg(required = true)]
     dirs: Vec<PathBuf>,
-    /// Make each group, and meta, go on with the best of these copies, and give up all others.
+    /// Recover each group, and meta, from its best copy in these directories, and discard all other copies.
     #[arg(long)]
     write: bool,
-    /// Write without asking.
+    /// Do not ask for confirmation.
     #[arg(long, requires = "write")]
     yes: bool,
-    /// Meta nodes that still run, host:port, separated by commas: what they know to go on is left alone.
+    /// Meta nodes that are still running, as comma-separated host:port. Groups that they report as working
+    /// are not touched.
     #[arg(long, value_delimiter = ',', value_parser = parse_address)]
     meta: Vec<String>,
-    /// Print JSON.
+    /// Print the output as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// `--json`.
+/// The result of `miraft recover`, as `--json` prints it.
 #[derive(Debug, Serialize)]
 struct Report {
     cluster_id: String,
     parts: Vec<PartReport>,
-    /// What is to be done now, in order.
+    /// The recommended next steps, in order.
     next: Vec<String>,
 }
 
-/// Meta, or a group.
+/// The recovery report for meta or for one data group.
 #[derive(Debug, Serialize)]
 struct PartReport {
-    /// None: meta.
+    /// The group's id, or `None` for meta.
     group: Option<GroupId>,
     copies: Vec<CopyRow>,
-    /// How many there were.
+    /// The number of voters that the group had, according to its best copy.
     voters: usize,
-    /// Everything that was acknowledged is in the best copy.
+    /// True if the best copy must contain every acknowledged write.
     complete: bool,
-    /// host:port of the nodes whose copies are not here.
+    /// The host:port of each voter whose copy is not in the given directories.
     missing: Vec<String>,
-    /// It goes on without these copies.
+    /// True if the group still works without these copies, so that it needs no recovery.
     serves: bool,
-    /// It goes on with the best copy from now on.
+    /// True if this run has recovered the group from its best copy.
     written: bool,
 }
 
@@ -87,7 +88,8 @@ struct CopyRow {
     best: bool,
 }
 
-/// Outside of any runtime: what is stored is read and written by runtimes of its own.
+/// Runs `miraft recover`. It must be called outside a tokio runtime, because reading and rewriting the copies
+/// start their own.
 pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     let found = copies::read(&args.dirs)?;
     let serving = process::block_on(serving(&args.meta, &found))?;
@@ -115,7 +117,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// What has a leader, as far as meta nodes that can be found say so.
+/// Returns the groups, and meta, that still have a working leader according to the reachable meta nodes.
 async fn serving(named: &[String], found: &Found) -> BTreeSet<Part> {
     let metas = found.parts.get(&Part::Meta).into_iter().flatten().flat_map(|copy| copy.voters.values());
     let addresses: BTreeSet<String> = named.iter().chain(metas).cloned().collect();
@@ -135,13 +137,13 @@ async fn serving(named: &[String], found: &Found) -> BTreeSet<Part> {
     groups.map(Part::Group).chain([Part::Meta]).collect()
 }
 
-/// With which copy each part is to go on.
+/// Returns the best copy of each group, or meta, that needs recovery.
 fn chosen<'a>(found: &'a Found, serving: &BTreeSet<Part>) -> Vec<(Part, &'a StoredCopy)> {
     let lost = found.parts.iter().filter(|(part, _)| !serving.contains(part));
     lost.filter_map(|(&part, copies)| Some((part, copies::best(copies)?))).collect()
 }
 
-/// Says what writing means, and asks.
+/// Prints what recovery will do and asks for confirmation, unless `yes` is set.
 fn confirm(chosen: &[(Part, &StoredCopy)], yes: bool) -> anyhow::Result<bool> {
     for (part, copy) in chosen {
         eprintln!("{} will go on with {}, and with nothing else", part.name(), copy.dir.display());
@@ -207,7 +209,7 @@ impl Report {
     }
 }
 
-/// After the copies were written.
+/// Returns the steps that an operator should take after the chosen copies were recovered.
 fn next_steps(chosen: &[(Part, &StoredCopy)]) -> Vec<String> {
     let mut steps = Vec::new();
     let meta = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, copy)| copy);

@@ -1,4 +1,4 @@
-//! The hosts of a cluster, and which of them is this one.
+//! Parses the hosts in `join`, and finds out which of them is this machine.
 
 use std::{
     net::{IpAddr, SocketAddr, UdpSocket},
@@ -8,20 +8,20 @@ use std::{
 use daemon::reminder::Reminder;
 use tokio::{net::lookup_host, time::sleep};
 
-/// Port of meta nodes, unless a host is written with another one.
+/// The default port of meta nodes, used for a host that is given without a port.
 const META_PORT: u16 = 7300;
 const RETRY: Duration = Duration::from_millis(200);
 
-/// A host as it is written in `join`.
+/// One host of the `join` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Host {
-    /// Name or address.
+    /// The host's DNS name or IP address.
     pub name: String,
     pub meta_port: u16,
 }
 
 impl Host {
-    /// `name`, `10.0.0.1`, `fd00::1`, each also with a port.
+    /// Parses a host such as `name`, `10.0.0.1` or `fd00::1`, optionally with its meta port.
     pub fn parse(text: &str) -> Option<Self> {
         if let Ok(address) = text.parse::<IpAddr>() {
             return Some(Self::of(&address.to_string()));
@@ -38,7 +38,7 @@ impl Host {
         fits.then(|| Self { name: name.to_owned(), meta_port })
     }
 
-    /// For a host that is alone.
+    /// Returns the loopback host, used when `join` is empty.
     pub fn local() -> Self {
         Self::of("127.0.0.1")
     }
@@ -51,7 +51,7 @@ impl Host {
         self.address(self.meta_port)
     }
 
-    /// host:port.
+    /// Formats this host and `port` as host:port, with brackets around an IPv6 address.
     pub fn address(&self, port: u16) -> String {
         match self.name.contains(':') {
             true => format!("[{}]:{port}", self.name),
@@ -60,8 +60,8 @@ impl Host {
     }
 }
 
-/// This host as it is written among `hosts`; else by `advertise`, or by the address from which it calls the others.
-/// Waits for names that do not resolve yet.
+/// Identifies this machine: by `advertise` if set, else as the one of `hosts` with a local address, else by
+/// its source address towards them. Waits while names do not resolve.
 pub(super) async fn own(hosts: &[Host], advertise: &str) -> Host {
     if let Some(own) = Host::parse(advertise) {
         return hosts.iter().find(|host| host.name == own.name).cloned().unwrap_or(own);
@@ -94,12 +94,12 @@ pub(super) async fn own(hosts: &[Host], advertise: &str) -> Host {
     }
 }
 
-/// Only an address of this host can be bound.
+/// Returns true if `address` belongs to this machine, which is tested by binding to it.
 fn is_own(address: IpAddr) -> bool {
     !address.is_unspecified() && UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// The address from which this host would call `target`. Sends nothing.
+/// Returns the local address that this machine would use to reach `target`. No packet is sent.
 fn source_towards(target: SocketAddr) -> Option<IpAddr> {
     let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any).ok()?;
@@ -131,7 +131,7 @@ mod tests {
 
     #[tokio::test]
     async fn this_host_is_the_one_whose_address_it_has() {
-        // Reserved for documentation: no host has them.
+        // These addresses are reserved for documentation, so no machine has them.
         let elsewhere = [host("198.51.100.1", 7300), host("198.51.100.2", 7300)];
         let hosts = [&elsewhere[..], &[host("127.0.0.1", 9)]].concat();
         assert_eq!(own(&hosts, "").await, host("127.0.0.1", 9));

@@ -1,4 +1,5 @@
-//! `miraft server`: a meta node, a storage node and a proxy in one process, and with the same on other hosts a cluster.
+//! `miraft server`: runs a meta node, a storage node and a proxy in one process. Several such hosts form a
+//! cluster.
 
 mod hosts;
 mod options;
@@ -26,7 +27,7 @@ use roles::Roles;
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const RESOLVE_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Where options come from, beside the command line.
+/// The configuration file and environment variables, from which each role's options are loaded.
 struct Given {
     file: Option<PathBuf>,
     variables: Vec<(String, String)>,
@@ -45,7 +46,7 @@ pub(crate) fn main(matches: &ArgMatches) -> ExitCode {
     }
 }
 
-/// `--check-config` and `--dump-config`, the tables of the roles included.
+/// Implements `--check-config` and `--dump-config`, including the roles' tables.
 fn show(loaded: &Loaded<Options>, given: &Given) -> ExitCode {
     let own = own_host(loaded);
     match Roles::load(&loaded.options, &own, given.file.as_deref(), &given.variables) {
@@ -61,7 +62,8 @@ fn show(loaded: &Loaded<Options>, given: &Given) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// This host. It makes no difference for a check, which may be made elsewhere, nor where names do not resolve.
+/// Identifies this host for `--dump-config`. Falls back to the first host if names do not resolve, and for
+/// `--check-config`, which may run on any machine.
 fn own_host(loaded: &Loaded<Options>) -> Host {
     let options = &loaded.options;
     let any = options.meta_hosts().into_iter().next().unwrap_or_else(Host::local);
@@ -93,7 +95,7 @@ async fn serve(options: Options, given: Given, env: Env, stop: CancellationToken
     if let Err(error) = &end {
         tracing::error!("stopping: {error:#}");
     }
-    // The proxy first: its clients get what they wait for.
+    // Stop the proxy first, so that its clients still get their pending replies.
     for (name, thread) in running.iter_mut().rev() {
         thread.stop();
         if let Err(error) = ended(thread).await {
@@ -105,7 +107,7 @@ async fn serve(options: Options, given: Given, env: Env, stop: CancellationToken
 
 type Running = Vec<(&'static str, Thread)>;
 
-/// Each role has a thread. `started` is told when the proxy listens.
+/// Starts each role on its own thread. `started` is notified when the proxy is listening.
 fn start(roles: Roles, env: &Env, started: oneshot::Sender<()>) -> anyhow::Result<Running> {
     let mut running = Running::new();
     if let Some(options) = roles.meta {
@@ -118,7 +120,7 @@ fn start(roles: Roles, env: &Env, started: oneshot::Sender<()>) -> anyhow::Resul
         running.push(thread("proxy", options, env, |options, env, stop| {
             let tell = |at: proxy::Addresses| {
                 tracing::info!(cluster = %at.cluster, plain = ?at.plain, http = ?at.http, "serves");
-                // Nobody waits for it when the process is about to stop.
+                // The receiver is gone if the process is already stopping.
                 let _ = started.send(());
             };
             proxy::run(options, env, Box::new(tell), stop)
@@ -142,7 +144,8 @@ where
     Ok((name, thread.with_context(|| format!("cannot start the {name}"))?))
 }
 
-/// None should end by itself.
+/// Waits until any role's thread ends and returns that as an error, because roles should run until they are
+/// stopped.
 async fn first_end(running: &mut Running) -> anyhow::Result<()> {
     loop {
         for (name, thread) in running.iter_mut() {

@@ -6,23 +6,24 @@ use local_cluster::Role;
 
 use super::hosts::Host;
 
-/// Meta runs on so many hosts at most.
+/// The maximum number of hosts that run a meta node.
 const META_HOSTS_MAX: usize = 5;
 
 daemon::options! {
-    /// Options of `miraft server`. The tables `[meta]`, `[storage]` and `[proxy]` of its file take the options of the
-    /// separate programs.
+    /// The options of `miraft server`. The tables `[meta]`, `[storage]` and `[proxy]` in its file take the
+    /// options of the separate programs.
     pub struct Options("miraft server", "server", check = problems) {
-        /// Hosts of the cluster, names or addresses, the same on each of them; with `:PORT` if meta nodes do not use 7300.
-        /// The first one, three or five run a meta node. A host that is not among them joins their cluster. Empty: this
-        /// host alone, for clients of its own.
+        /// Names or addresses of the cluster's hosts, the same list on every host; add `:PORT` if meta nodes
+        /// do not use 7300. The first one, three or five hosts run a meta node. A host that is not in the
+        /// list joins their cluster. Empty: a single host, for local clients only.
         pub join: Vec<String> = Vec::new(),
-        /// Directory for everything that this host keeps.
+        /// Directory for all data of this host.
         pub data_dir: PathBuf = "miraft-server".into(),
-        /// Name or address by which the others reach this host, as it is written in `join`; empty: found out.
+        /// Name or address at which other hosts reach this one, as written in `join`; empty: detected
+        /// automatically.
         pub advertise: String = String::new(),
-        /// Roles of this host, of `meta`, `storage` and `proxy`; empty: `storage` and `proxy`, and on the first hosts of
-        /// `join` also `meta`.
+        /// Roles to run on this host: any of `meta`, `storage` and `proxy`. Empty: `storage` and `proxy`,
+        /// plus `meta` on the first hosts of `join`.
         pub roles: Vec<Role> = Vec::new(),
     }
 }
@@ -32,10 +33,11 @@ impl Options {
         self.join.iter().filter_map(|text| Host::parse(text)).collect()
     }
 
-    /// Those that run a meta node: an odd number, for an even one survives no more failures.
+    /// Returns the hosts that run a meta node: the first one, three or five. An even number would tolerate no
+    /// more failures.
     pub(super) fn meta_hosts(&self) -> Vec<Host> {
         let mut hosts = self.hosts();
-        // The largest odd number that is not above it.
+        // Round the number of hosts down to an odd number.
         hosts.truncate(hosts.len().min(META_HOSTS_MAX).saturating_sub(1) | 1);
         hosts
     }

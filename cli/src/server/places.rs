@@ -1,13 +1,13 @@
-//! Options that were given to `miraft server` in the wrong place, or by the name that other servers have for them: what
-//! is said about them names the right place.
+//! Improves the error messages for options given to `miraft server` in the wrong place or under a Redis name,
+//! by naming the right place.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use daemon::config::{ConfigError, Field, Options as _, Origin, Problem};
 
-/// Where clients connect is `listen` here.
+/// Names that other servers use for the option that is called `listen` here.
 const LISTEN: [&str; 4] = ["port", "bind", "addr", "address"];
 
-/// For keys above the tables of the file, and variables that begin with `MIRAFT_SERVER_`.
+/// Improves the hints for unknown top-level keys of the file and unknown `MIRAFT_SERVER_` variables.
 pub(super) fn above_tables(error: ConfigError) -> ConfigError {
     corrected(error, |origin, name| match name {
         "logging" | "log" => Some("write `log_level`, above the tables".to_owned()),
@@ -24,7 +24,7 @@ pub(super) fn above_tables(error: ConfigError) -> ConfigError {
     })
 }
 
-/// For the tables of roles, and the variables of their programs.
+/// Improves the hints for logging options that were put into a role's table or variables.
 pub(super) fn in_table(error: ConfigError) -> ConfigError {
     corrected(error, |origin, name| {
         let name = ["log_level", "log_format"].into_iter().find(|own| name.ends_with(own))?;
@@ -37,7 +37,7 @@ pub(super) fn in_table(error: ConfigError) -> ConfigError {
     })
 }
 
-/// With another advice about unknown names, where there is one.
+/// Replaces the hint of each unknown-key error with the one that `advice` returns, if any.
 fn corrected(mut error: ConfigError, advice: impl Fn(&Origin, &str) -> Option<String>) -> ConfigError {
     for problem in &mut error.problems {
         let Problem::UnknownKey { origin, key, fix } = problem else { continue };
@@ -49,7 +49,7 @@ fn corrected(mut error: ConfigError, advice: impl Fn(&Origin, &str) -> Option<St
     error
 }
 
-/// For a flag that `miraft server` does not have.
+/// Adds a hint to clap's error for an unknown flag of `miraft server` that is an option of one of its roles.
 pub(crate) fn of_flag(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else { return error };
     let place = place(&flag.trim_start_matches('-').to_lowercase().replace('-', "_"));
@@ -65,7 +65,8 @@ pub(crate) fn of_flag(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// The role that has an option of that name, and the option. Who names no role means clients first.
+/// Returns the section and description of the role's option with this name. The proxy's options are searched
+/// first.
 fn place(name: &str) -> Option<(&'static str, &'static Field)> {
     let name = if LISTEN.contains(&name) { "listen" } else { name };
     let roles = [

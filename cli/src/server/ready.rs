@@ -1,4 +1,4 @@
-//! Says when clients can begin, and until then what is missing.
+//! Prints the "ready" line when clients can connect, and until then logs what the server is waiting for.
 
 use std::{convert::Infallible, future::pending, path::PathBuf, time::Duration};
 
@@ -18,7 +18,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const META_PATIENCE: Duration = Duration::from_secs(2);
 const REPLY_BYTES_MAX: u64 = 4096;
 
-/// Begins when the proxy of this process has `started`. Never ends, so that it may stand beside what does.
+/// Waits until this process's proxy has `started` and serves keys, then prints the "ready" line. The future
+/// never completes, so that it can be a `select!` branch.
 pub(super) fn announce(
     roles: &Roles,
     options: &Options,
@@ -48,7 +49,7 @@ pub(super) fn announce(
     }
 }
 
-/// Returns when the proxy serves every key.
+/// Waits until the proxy serves keys, and periodically logs what is still missing.
 async fn until_served(proxy: &str, meta: &MetaClient) {
     let mut reminder = Reminder::default();
     while !is_served(proxy).await.unwrap_or(false) {
@@ -80,8 +81,8 @@ fn missing(state: &ClusterState) -> String {
     }
 }
 
-/// Asks the proxy for a key; true if keys can be read. A proxy that refuses this client, because it gave no password
-/// for example, serves others.
+/// Sends EXISTS to the proxy and returns true unless it replies CLUSTERDOWN. Other errors, such as NOAUTH,
+/// count as ready.
 async fn is_served(proxy: &str) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect(proxy).await?;
     stream.write_all(b"EXISTS ready\r\n").await?;

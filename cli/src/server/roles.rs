@@ -1,5 +1,5 @@
-//! The options of a meta node, a storage node and a proxy that follow from those of `miraft server`. The file and the
-//! environment may change each of them, as for the separate programs.
+//! Derives the options of the meta node, storage node and proxy from those of `miraft server`. The file and
+//! the environment can override each of them, as for the separate programs.
 
 use std::path::Path;
 
@@ -12,27 +12,27 @@ use local_cluster::Role;
 
 use super::{hosts::Host, options::Options, places};
 
-/// Tables of the file that belong to one role each.
+/// The names of the configuration file's tables, one for each role.
 pub(super) const TABLES: [&str; 3] = ["meta", "storage", "proxy"];
 
 const STORAGE_PORT: u16 = 7400;
 const CLUSTER_PORT: u16 = 6379;
 const PLAIN_PORT: u16 = 6380;
-/// Replicas of a group, where there are hosts enough; the first groups wait for so many.
+/// The number of storage nodes that meta waits for before it creates groups, if `join` has that many hosts.
 const REPLICAS: usize = 3;
 
-/// The roles of this host, each with its options.
+/// The options of each role that this host runs; `None` for a role that it does not run.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Roles {
     pub meta: Option<meta::Options>,
     pub storage: Option<storage_node::Options>,
     pub proxy: Option<proxy::Options>,
-    /// host:port of the cluster's meta nodes.
+    /// The host:port addresses of the cluster's meta nodes.
     pub meta_addresses: Vec<String>,
 }
 
 impl Roles {
-    /// `own`: this host.
+    /// Decides which roles the host `own` runs, and loads the options of each.
     pub fn load(
         options: &Options,
         own: &Host,
@@ -90,7 +90,7 @@ impl Roles {
         Ok(Self { meta, storage, proxy, meta_addresses })
     }
 
-    /// The tables of a file, with the options in force.
+    /// Renders the effective options of each role as a TOML table.
     pub fn dump(&self, logging: &logging::Options) -> String {
         let tables = [
             self.meta.as_ref().map(|options| table(options, logging)),
@@ -109,7 +109,8 @@ fn load<T: config::Options>(
     given.map(|given| load_table(&given, file, variables)).transpose().map_err(places::in_table)
 }
 
-/// A dump ends with the options of the log, which are no options of a role.
+/// Renders one role's options as a TOML table, without the logging options, which belong to the whole
+/// process.
 fn table<T: config::Options>(options: &T, logging: &logging::Options) -> String {
     let whole = config::dump(options, logging);
     let log = <logging::Options as config::Options>::FIELDS[0];
@@ -118,7 +119,7 @@ fn table<T: config::Options>(options: &T, logging: &logging::Options) -> String 
     format!("\n[{}]\n{}\n", T::SECTION, own.trim_end())
 }
 
-/// Others reach the storage node at this host, and at the port on which it listens.
+/// Sets the storage node's `advertise`, if it is empty, to this host and the port that the node listens on.
 fn reachable(storage: storage_node::Options, own: &Host) -> anyhow::Result<storage_node::Options> {
     if !storage.advertise.is_empty() {
         return Ok(storage);

@@ -1,6 +1,6 @@
-//! The seams between a process and the world: clock, randomness, network. Production passes
-//! [`Env::real`]; the deterministic simulation passes its own. Timers are tokio's (the simulation
-//! controls them); only the wall clock needs a seam.
+//! Traits for a process's access to the wall clock, randomness and the network. Production uses
+//! [`Env::real`]; the deterministic simulation passes its own implementations. Timers need no trait, because
+//! the simulation controls tokio's.
 
 use std::{
     future::Future,
@@ -22,31 +22,32 @@ use tokio::{
 
 use crate::local::LocalNodes;
 
-/// Bytes both ways.
+/// A bidirectional byte stream, such as a TCP connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// A connection of either side.
+/// A boxed network connection, either accepted or dialled.
 pub type BoxIo = Box<dyn Io>;
 /// A boxed future, for the object-safe traits below.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Wall clock. May jump; whoever needs monotone time takes the maximum with what it saw last.
+/// The wall clock. It may jump, so a caller that needs monotonic time takes the maximum with its last
+/// reading.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
 
-    /// Microseconds since the Unix epoch, as far as the clock tells them.
+    /// Returns the microseconds since the Unix epoch, at the clock's resolution.
     fn now_us(&self) -> u64 {
         self.now_ms() * 1000
     }
 }
 
-/// Randomness for ids and jitter, and some that nobody can guess.
+/// A source of randomness for ids, jitter and secrets.
 pub trait Entropy: Send + Sync + 'static {
     fn next_u64(&self) -> u64;
 
-    /// Randomness for secrets.
+    /// Fills `bytes` with randomness for secrets. The real implementation is cryptographically secure.
     fn fill_secret(&self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             chunk.copy_from_slice(&self.next_u64().to_le_bytes()[..chunk.len()]);
@@ -54,48 +55,48 @@ pub trait Entropy: Send + Sync + 'static {
     }
 }
 
-/// A connection that was accepted.
+/// A newly accepted connection with its addresses.
 pub struct Accepted {
     pub io: BoxIo,
     pub peer: SocketAddr,
-    /// Of this end of the connection; a listener may be reached by many addresses.
+    /// The local address of the connection, which matters when the listener is bound to all interfaces.
     pub local: SocketAddr,
 }
 
-/// Accepts connections.
+/// A listening socket that accepts connections.
 pub trait Listener: Send + 'static {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>>;
-    /// Peers of connections accepted from now on are asked whether they are still there after so many seconds
-    /// of silence; 0: never.
+    /// Sets the idle time in seconds after which TCP keepalive probes start on newly accepted connections; 0
+    /// disables them.
     fn set_keepalive(&mut self, _idle_s: Arc<AtomicI64>) {}
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// Dials and binds.
+/// Opens outgoing connections and listening sockets.
 pub trait Net: Send + Sync + 'static {
-    /// `addr` is host:port.
+    /// Connects to `addr`, given as host:port.
     fn dial<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxIo>>;
-    /// `addr` is host:port; port 0 picks a free one.
+    /// Listens on `addr`, given as host:port; port 0 picks a free port.
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
-    /// Like `bind`, for an address that several threads of the process listen on: the system
-    /// spreads the connections over them.
+    /// Listens on an address that several threads share (`SO_REUSEPORT`). The kernel spreads the connections
+    /// over them.
     fn bind_shared<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         self.bind(addr)
     }
 }
 
-/// What a process takes from outside.
+/// A process's clock, randomness and network, replaceable for the simulation.
 #[derive(Clone)]
 pub struct Env {
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     pub net: Arc<dyn Net>,
-    /// Storage nodes of this process, which are reached without `net`.
+    /// The storage nodes that run in this process, which a proxy reaches without the network.
     pub local: LocalNodes,
 }
 
 impl Env {
-    /// The real world.
+    /// Returns the production environment: the system clock, OS randomness and TCP.
     pub fn real() -> Self {
         Self {
             clock: Arc::new(SystemClock),
@@ -113,7 +114,7 @@ impl Clock for SystemClock {
         self.now_us() / 1000
     }
 
-    // The one place that reads the wall clock.
+    // This is the only place where the code may read the system clock.
     #[allow(clippy::disallowed_methods)]
     fn now_us(&self) -> u64 {
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64)
@@ -125,7 +126,7 @@ struct OsEntropy;
 impl Entropy for OsEntropy {
     fn next_u64(&self) -> u64 {
         use std::hash::{BuildHasher, Hasher};
-        // Seeded by the operating system, different at every call.
+        // `RandomState` is seeded by the operating system and gives a different hash on every call.
         std::collections::hash_map::RandomState::new().build_hasher().finish()
     }
 
@@ -146,7 +147,7 @@ impl TcpListener {
         Box::new(Self { socket, keepalive_s: None })
     }
 
-    /// `None`: peers are never asked.
+    /// Returns the TCP keepalive settings for a new connection, or `None` if keepalive is off.
     fn keepalive(&self) -> Option<TcpKeepalive> {
         const PROBES: u32 = 3;
         let idle_s = self.keepalive_s.as_ref()?.load(Relaxed);
@@ -209,7 +210,7 @@ impl Net for Tcp {
 mod tests {
     use super::*;
 
-    /// The kernel's timer of the connection between two ports of this machine.
+    /// Returns the kernel's timer field, from `/proc/net/tcp`, of the connection between two local ports.
     fn timer(local: u16, remote: u16) -> String {
         let connections = std::fs::read_to_string("/proc/net/tcp").unwrap();
         let ends = [format!(":{local:04X}"), format!(":{remote:04X}")];

@@ -1,4 +1,4 @@
-//! Files that are replaced as a whole.
+//! Atomic and durable replacement of files.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -7,11 +7,11 @@ use std::{
     path::Path,
 };
 
-/// Of files without secrets. The umask of the process takes its part from it, as from any mode.
+/// The permission bits for files without secrets. The process's umask still applies.
 pub const DEFAULT_MODE: u32 = 0o666;
 
-/// Replaces a file, durably: a reader sees the old content or the new one, never a part. Each file is for one
-/// caller at a time.
+/// Replaces a file atomically and durably: a reader sees either the old content or the new. Callers must not
+/// replace the same file concurrently.
 pub fn replace(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");

@@ -12,41 +12,44 @@ use tonic::{
 
 use crate::env::{Accepted, BoxIo, Env, Listener};
 
-/// Largest message either side accepts: 1 GiB of commands or replies and what surrounds them.
+/// The maximum size of a gRPC message: 1 GiB of commands or replies, plus room for the envelope.
 pub const MESSAGE_BYTES_MAX: usize = (1 << 30) + (64 << 20);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection on which nothing arrives for so long is asked for a sign of life.
+/// The idle time after which a gRPC connection sends a keepalive ping.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Without one for so long, the peer is taken to be gone.
+/// The time that a client waits for the reply to a keepalive ping before it closes the connection.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A server waits longer: it may itself have been busy, and has not read yet what its clients answered. As long as a
-/// busy storage node keeps its leaders.
+/// The time that a server waits for the reply to a keepalive ping. It is longer than a client's, because a
+/// busy server may not have read the reply yet; it matches how long a busy storage node keeps its
+/// leaderships.
 const SERVER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
-/// Of a frame that others may send: each one costs a system call, here and there.
+/// The maximum HTTP/2 frame size that peers may send. It is large because each frame costs a system call on
+/// both sides.
 const FRAME_BYTES: u32 = 256 << 10;
-/// What is read at a time, where a message has so much.
+/// The size of a connection's read buffer.
 const READ_BYTES: usize = 64 << 10;
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
-/// host:port under which others reach a process: as configured, else where it listens.
+/// Returns the host:port that a process advertises to others: the configured one, or else its listening
+/// address.
 pub fn advertised(configured: &str, bound: SocketAddr) -> anyhow::Result<String> {
     anyhow::ensure!(
         !configured.is_empty() || !bound.ip().is_unspecified(),
-        "advertise: name host:port under which others reach this node, for it listens on every address"
+        "advertise: this node listens on every address; set the host:port under which others reach it"
     );
     Ok(if configured.is_empty() { bound.to_string() } else { configured.to_owned() })
 }
 
-/// A channel to `addr` (host:port) that connects when first used, and again after a failure.
+/// Creates a gRPC channel to `addr` (host:port) that connects on first use and reconnects after a failure.
 pub fn channel(env: &Env, addr: &str) -> Result<Channel, tonic::transport::Error> {
     patient_channel(env, addr, KEEPALIVE_TIMEOUT)
 }
 
-/// A [`channel`] to a server that may give no sign of life for `patience`. A storage node gives none while it executes
-/// a command: whoever took it to be gone would lose the answer, and ask it for the same again.
+/// Creates a [`channel`] whose keepalive timeout is `patience`. A storage node answers no pings while it
+/// executes a long command; a client that gave up would lose the reply and send the same command again.
 pub fn patient_channel(
     env: &Env,
     addr: &str,
@@ -68,7 +71,7 @@ pub fn patient_channel(
     })))
 }
 
-/// Why a call failed, in the words of the server if it answered.
+/// Describes why a gRPC call failed: the server's message if it replied, or else the connection error.
 pub fn cause_of(status: &Status) -> String {
     let Some(source) = status.source() else { return status.message().to_owned() };
     let mut sources = iter::successors(Some(source), |&error| error.source());
@@ -80,7 +83,7 @@ pub fn cause_of(status: &Status) -> String {
 }
 
 fn cause_of_io(error: &io::Error) -> String {
-    // The standard library has no kind for it.
+    // A failed DNS lookup has no `ErrorKind` of its own, so it is recognised by its text.
     const UNRESOLVED: &str = "failed to lookup address information";
     let text = error.to_string();
     match error.kind() {
@@ -91,13 +94,13 @@ fn cause_of_io(error: &io::Error) -> String {
     }
 }
 
-/// [`channel`] with its environment, for whoever dials later.
+/// Returns a function that creates a [`channel`] to a given address in this environment.
 pub fn dialer(env: &Env) -> impl Fn(&str) -> Result<Channel, tonic::transport::Error> + use<> {
     let env = env.clone();
     move |addr| channel(&env, addr)
 }
 
-/// A server builder with the settings every component uses.
+/// Returns a gRPC server builder with the settings that all Miraft servers use.
 pub fn server() -> tonic::transport::Server {
     tonic::transport::Server::builder()
         .max_frame_size(FRAME_BYTES)
@@ -107,8 +110,8 @@ pub fn server() -> tonic::transport::Server {
         .http2_keepalive_timeout(Some(SERVER_KEEPALIVE_TIMEOUT))
 }
 
-/// Serves `router` on `listener` until `shutdown` resolves. Calls under way get a moment to end;
-/// streams between processes never would by themselves.
+/// Serves `router` on `listener` until `shutdown` resolves. Running calls then get a short grace period and
+/// are cut off, because streams between processes never end by themselves.
 pub async fn serve(
     listener: Box<dyn Listener>,
     router: Router,
@@ -153,7 +156,7 @@ async fn accept_loop(mut listener: Box<dyn Listener>, tx: tokio::sync::mpsc::Sen
     }
 }
 
-/// An accepted connection as tonic wants it.
+/// Adapts an accepted connection to the traits that tonic requires.
 struct ServerIo(BufReader<BoxIo>);
 
 fn buffered(io: BoxIo) -> BufReader<BoxIo> {
@@ -230,7 +233,7 @@ mod tests {
         assert!(advertised("", at("0.0.0.0:7")).is_err());
     }
 
-    /// Answers each stream at once, with one message.
+    /// A data service that answers each stream at once with one message.
     struct Prompt;
 
     #[tonic::async_trait]
@@ -245,7 +248,7 @@ mod tests {
         }
     }
 
-    /// A listener whose process computes for a while after it has accepted a connection, and reads nothing.
+    /// A listener that simulates a busy server: it reads nothing from a new connection for the given time.
     struct Busy(Box<dyn Listener>, Duration);
 
     impl Listener for Busy {
@@ -322,7 +325,7 @@ mod tests {
         tokio::spawn(async move {
             let mut redis = listener.accept().await.unwrap().io;
             redis.write_all(b"-ERR unknown command 'PRI'\r\n").await.unwrap();
-            // It stays until the client has read that.
+            // Keep the connection open until the client has read the error.
             let _ = redis.read_to_end(&mut Vec::new()).await;
         });
         let mut client = MetaAdminClient::new(channel(&env, &addr).unwrap());

@@ -1,7 +1,8 @@
-//! Everything a process needs around its work: the seams to the world, configuration, files, logs,
-//! health, metrics, and its life from start to stop. Knows nothing of Redis, Raft or the topology.
+//! Infrastructure that every Miraft process needs: clock and network traits, configuration, files, logging,
+//! health, metrics, the client of meta, and startup and shutdown. It knows nothing of Redis, Raft or the
+//! topology.
 
-// `options!` names this crate by its name, also in here.
+// `options!` expands to paths that begin with `daemon::`, which must resolve inside this crate too.
 extern crate self as daemon;
 
 pub mod config;

@@ -1,4 +1,4 @@
-//! The way from a proxy to a storage node of its own process: through memory, without a connection.
+//! In-memory transport from a proxy to a storage node in the same process, which bypasses gRPC.
 
 use std::{
     collections::HashMap,
@@ -10,25 +10,26 @@ use parking_lot::Mutex;
 use proto::v1::{DataReply, DataRequest};
 use tonic::{Request, Status};
 
-/// A storage node, as the service `miraft.v1.Data` offers it.
+/// The in-process equivalent of a storage node's gRPC service `miraft.v1.Data`.
 pub trait LocalData: Send + Sync {
-    /// Begins what is one `Stream` call there. The request says who calls.
+    /// Opens the equivalent of one `Stream` call. `caller` carries the metadata that names the caller's
+    /// cluster.
     fn open(&self, caller: &Request<()>) -> Result<Box<dyn DataStream>, Status>;
 }
 
-/// Both directions of one call. Dropping it ends the call.
+/// An open in-process stream of requests and replies. Dropping it ends the stream.
 pub trait DataStream: Send {
     fn send(&mut self, request: DataRequest);
-    /// `None`: the storage node has stopped.
+    /// Polls for the next reply. Yields `None` once the storage node has stopped.
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Option<DataReply>>;
 }
 
-/// The storage nodes of this process, by the address under which others reach them. Clones are the same.
+/// A registry of the storage nodes in this process, by advertised address. Clones share the registry.
 #[derive(Clone, Default)]
 pub struct LocalNodes(Arc<Mutex<HashMap<String, Arc<dyn LocalData>>>>);
 
 impl LocalNodes {
-    /// The node is found until what this returns is dropped.
+    /// Registers a storage node under `address` until the returned guard is dropped.
     pub fn add(&self, address: &str, node: Arc<dyn LocalData>) -> LocalNode {
         self.0.lock().insert(address.to_owned(), node);
         LocalNode { nodes: self.clone(), address: address.to_owned() }
@@ -39,7 +40,7 @@ impl LocalNodes {
     }
 }
 
-/// A place in [`LocalNodes`].
+/// A guard that removes a storage node from [`LocalNodes`] when it is dropped.
 pub struct LocalNode {
     nodes: LocalNodes,
     address: String,

@@ -1,5 +1,5 @@
-//! Logs: text for people or JSON for machines, to standard error or a file, with a filter that can
-//! be changed while the process runs. One subscriber per process.
+//! Sets up logging: text or JSON lines, to standard error or a file, with a filter that can be changed at run
+//! time. Logging can be set up only once per process.
 
 use std::{
     fs::{File, OpenOptions},
@@ -14,10 +14,10 @@ use tracing_subscriber::{
     util::SubscriberInitExt,
 };
 
-/// Raft tells every step of its life at `info`.
+/// The default log filter. openraft is limited to warnings, because it is very verbose at `info`.
 pub const DEFAULT_FILTER: &str = "info,openraft=warn";
 
-/// Shape of a log line.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
@@ -26,7 +26,7 @@ pub enum Format {
 }
 
 crate::options! {
-    /// Options every process has.
+    /// The logging options, which every process has.
     pub struct Options("", "", check = check) {
         /// Log filter: `error`, `warn`, `info`, `debug`, or by module (`info,meta=debug`). Changed
         /// at run time with `PUT /log-level` on the HTTP listener, from the same machine.
@@ -43,7 +43,7 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
     }
 }
 
-/// Why the logs cannot be set up or changed.
+/// The reason why logging cannot be set up or its filter cannot be changed.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("`{0}` is not a log filter; write for example `info` or `info,meta=debug`")]
@@ -60,7 +60,7 @@ static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 fn parse(filter: &str) -> Result<EnvFilter, LogError> {
     let bad = || LogError::BadFilter(filter.to_owned());
-    // A bare word parses as a module name: `inof` would silently switch everything off.
+    // A bare word would parse as a module name, so a typo like `inof` would silently turn all logging off.
     let known_level = |word: &str| word.parse::<tracing::level_filters::LevelFilter>().is_ok();
     let sound = |part: &str| part.contains(['=', '[']) || known_level(part.trim());
     if filter.is_empty() || !filter.split(',').all(sound) {
@@ -69,12 +69,12 @@ fn parse(filter: &str) -> Result<EnvFilter, LogError> {
     EnvFilter::builder().parse(filter).map_err(|_| bad())
 }
 
-/// Logs to standard error.
+/// Sets up logging to standard error.
 pub fn init(options: &Options) -> Result<(), LogError> {
     init_writer(options, BoxMakeWriter::new(io::stderr))
 }
 
-/// Logs to the end of the file at `path`.
+/// Sets up logging that appends to the file at `path`.
 pub fn init_file(options: &Options, path: &Path) -> Result<(), LogError> {
     let file: File = OpenOptions::new().create(true).append(true).open(path)?;
     init_writer(options, BoxMakeWriter::new(file))
@@ -82,7 +82,7 @@ pub fn init_file(options: &Options, path: &Path) -> Result<(), LogError> {
 
 fn init_writer(options: &Options, writer: BoxMakeWriter) -> Result<(), LogError> {
     let (filter, handle) = reload::Layer::new(parse(&options.log_level)?);
-    // In-process clusters run one server per named thread: the name tells them apart.
+    // Thread names are logged because an in-process cluster runs each server on its own named thread.
     let lines = fmt::layer().with_writer(writer).with_ansi(false).with_thread_names(true);
     let lines = match options.log_format {
         Format::Text => lines.boxed(),
@@ -93,14 +93,14 @@ fn init_writer(options: &Options, writer: BoxMakeWriter) -> Result<(), LogError>
     FILTER.set(handle).map_err(|_| LogError::AlreadySetUp)
 }
 
-/// Changes the filter of this process.
+/// Replaces the log filter of this process.
 pub fn set_filter(filter: &str) -> Result<(), LogError> {
     let parsed = parse(filter)?;
     let handle = FILTER.get().ok_or(LogError::NotSetUp)?;
     handle.reload(parsed).map_err(|_| LogError::NotSetUp)
 }
 
-/// The filter in force, if logs were set up.
+/// Returns the current log filter, or `None` if logging was not set up.
 pub fn filter() -> Option<String> {
     FILTER.get()?.with_current(ToString::to_string).ok()
 }

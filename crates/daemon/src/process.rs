@@ -1,6 +1,6 @@
-//! The life of a process: configuration, logs, signals, one runtime, an exit status.
+//! Startup and shutdown of a process: configuration, logging, signals, the runtime and the exit status.
 //!
-//! A server is one `!Send` future on a current-thread runtime; threads are its own affair.
+//! A server is one `!Send` future on a current-thread runtime, and starts any further threads itself.
 
 use std::{future::Future, io, process::ExitCode};
 
@@ -17,11 +17,11 @@ use crate::{
     logging,
 };
 
-/// Exit status when the configuration is wrong.
+/// The exit status for an invalid configuration.
 pub const STATUS_BAD_CONFIG: u8 = 2;
 
-/// `main` of a server: loads `T`, sets up logs, runs `run` until it ends or a signal cancels the
-/// token it was given.
+/// Implements a server's `main`: loads the options `T`, sets up logging, and runs `run` to completion.
+/// SIGTERM and SIGINT cancel the token passed to `run`.
 pub fn main<T, F>(run: impl FnOnce(T, Env, CancellationToken) -> F) -> ExitCode
 where
     T: Options,
@@ -30,7 +30,7 @@ where
     start(config::load::<T>(&Sources::of_process()), run)
 }
 
-/// [`main`] for a configuration that is loaded already.
+/// Runs a server like [`main`], with a configuration that the caller has already loaded.
 pub fn start<T, F>(
     loaded: Result<Loaded<T>, LoadError>,
     run: impl FnOnce(T, Env, CancellationToken) -> F,
@@ -86,24 +86,24 @@ where
     }
 }
 
-/// Lets this process, and those that it starts, open as many files as the system allows: each client takes one, and
-/// the limit to begin with is often 1024.
+/// Raises the soft limit of open files to the hard limit, for this process and its children. Each client
+/// needs a descriptor, and the default is often 1024.
 pub fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, open_files = limit.current, "the limit of open files was not raised");
+        tracing::warn!(%error, open_files = limit.current, "cannot raise the limit of open files");
     }
 }
 
-/// Runs `future` on a new runtime of this thread, which also takes tasks that are not `Send`, to its end. Tasks
-/// it left behind are dropped with the runtime.
+/// Runs `future` to completion on a new current-thread runtime that also accepts `!Send` tasks. Tasks still
+/// running then are dropped.
 pub fn block_on<F: Future>(future: F) -> io::Result<F::Output> {
     let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
     Ok(runtime.block_on(future))
 }
 
-/// Cancels `stop` at the first SIGTERM or SIGINT. A second one ends the process at once, for whom
-/// the graceful way takes too long.
+/// Cancels `stop` at the first SIGTERM or SIGINT. A second signal exits the process at once, without a
+/// graceful shutdown.
 pub fn stop_on_signals(stop: CancellationToken) -> io::Result<()> {
     const STATUS_IMPATIENT: i32 = 130;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -123,7 +123,7 @@ pub fn stop_on_signals(stop: CancellationToken) -> io::Result<()> {
     Ok(())
 }
 
-/// Panics go to the log as well: tokio swallows those of a task.
+/// Installs a panic hook that also logs each panic, because tokio catches panics in tasks.
 fn log_panics() {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -1,29 +1,29 @@
-//! When a process that waits for others says what is missing.
+//! A timer for repeating "still waiting for …" log messages while a process waits for others.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Others may take so long before the log says that they are missing.
+/// The time that a process waits before it first logs what it is waiting for.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Time between that message and each later one.
+/// The interval between later log messages about the same wait.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Tells when to say what a process waits for: three seconds after it began to wait, then every ten.
+/// A timer for logging what a process is waiting for: due after three seconds, then every ten.
 #[derive(Debug)]
 pub struct Reminder {
     due_at: Instant,
 }
 
 impl Default for Reminder {
-    /// The process begins to wait now.
+    /// Starts the timer for a wait that begins now.
     fn default() -> Self {
         Self { due_at: Instant::now() + PATIENCE }
     }
 }
 
 impl Reminder {
-    /// Whether to say it now. True once each time.
+    /// Returns true if a log message is due, and then schedules the next one.
     pub fn is_due(&mut self) -> bool {
         let now = Instant::now();
         let is_due = now >= self.due_at;
@@ -33,7 +33,7 @@ impl Reminder {
         is_due
     }
 
-    /// Returns when it is time to say it.
+    /// Sleeps until a log message is due, and schedules the next one.
     pub async fn due(&mut self) {
         sleep_until(self.due_at).await;
         self.due_at = Instant::now() + INTERVAL;

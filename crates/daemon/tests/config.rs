@@ -1,4 +1,4 @@
-//! Layers, problems and print-outs of the configuration.
+//! Tests of configuration layers, error messages and dumps.
 
 use std::path::{Path, PathBuf};
 
@@ -15,18 +15,18 @@ enum Durability {
 daemon::options! {
     /// Options of a test program.
     struct Kettle("miraft-kettle", "kettle", check = check) {
-        /// Where to keep
+        /// The directory for
         /// the water.
         data_dir: PathBuf = PathBuf::from("water"),
-        /// Give up after so many milliseconds.
+        /// The timeout in milliseconds.
         deadline_ms: u64 = 5_000,
         /// Whistle when done.
         whistle: bool = false,
-        /// Ask these.
+        /// The addresses of the peers.
         peers: Vec<String> = Vec::new(),
-        /// Health and metrics.
+        /// The address of the HTTP listener.
         http_listen: Option<String> = None,
-        /// `fsync` or `os`.
+        /// The durability mode: `fsync` or `os`.
         durability: Durability = Durability::Fsync,
     }
 }
@@ -116,16 +116,16 @@ fn an_unknown_key_names_the_file_the_line_and_the_fix() {
 fn names_of_other_servers_lead_to_the_options_that_are_meant() {
     with_file("dir = '/data'\n", |path| {
         let text = problems(load(&["--config", path], &[("MIRAFT_KETTLE_DIR", "/data")])).to_string();
-        let help = "Where to keep the water.";
+        let help = "The directory for the water.";
         assert!(text.contains(&format!(":1: unknown key `dir`: here it is `data_dir`: {help}")), "{text}");
         assert!(text.contains(&format!("here it is `MIRAFT_KETTLE_DATA_DIR`: {help}")), "{text}");
     });
     let Err(LoadError::CommandLine(refused)) = load(&["--dir", "/data"], &[]) else { panic!("accepted") };
     let text = refused.to_string();
-    assert!(text.contains("--data-dir") && text.contains("Where to keep the water."), "{text}");
+    assert!(text.contains("--data-dir") && text.contains("The directory for the water."), "{text}");
     let Err(LoadError::CommandLine(help)) = load(&["--help"], &[]) else { panic!("--help ends the program") };
     assert!(!help.to_string().contains("--dir"), "it is no option");
-    // Only where the program has the option that is meant.
+    // A hint appears only if the program has the corresponding option.
     let Err(LoadError::CommandLine(refused)) = load(&["--port", "1"], &[]) else { panic!("accepted") };
     assert!(!refused.to_string().contains("--listen"), "{refused}");
 }
@@ -189,7 +189,10 @@ fn help_and_reference_show_every_option_with_its_default() {
         assert!(reference.contains(key), "{reference}");
     }
     assert!(help.contains("[default: 5000]"), "{help}");
-    assert!(reference.contains("| `data_dir` | text | `water` | Where to keep the water. |"), "{reference}");
+    assert!(
+        reference.contains("| `data_dir` | text | `water` | The directory for the water. |"),
+        "{reference}"
+    );
 }
 
 #[test]
@@ -215,7 +218,7 @@ fn a_file_may_have_a_table_for_each_role() {
     });
 }
 
-/// The message about a file with this content.
+/// Returns the error message for a configuration file with this content.
 fn complaint_about(content: &[u8]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("kettle.toml");

@@ -1,4 +1,4 @@
-//! The HTTP listener, over real TCP.
+//! Tests of the HTTP listener over real TCP.
 
 use daemon::{
     env::Env,

@@ -1,4 +1,4 @@
-//! Everything that the checks look at, asked for at once and then only looked at.
+//! Collects all data that the doctor's checks need, so that the checks themselves do no I/O.
 
 use std::collections::BTreeMap;
 
@@ -17,21 +17,22 @@ use crate::{
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Collected {
-    /// Every meta node, asked by itself.
+    /// The outcome of querying each meta node directly.
     pub metas: Vec<Asked>,
-    /// What meta's leader says; none: nobody leads, or nobody answers.
+    /// The cluster state from meta's leader; `None` if meta has no leader or does not reply.
     pub snapshot: Option<Snapshot>,
     pub health: Option<Health>,
-    /// Of live proxies, at the addresses they announce.
+    /// The results of connecting to each live proxy at its announced address.
     pub probes: Vec<Probe>,
-    /// Whether storage nodes accept connections at their addresses.
+    /// The result of a TCP connection attempt to each storage node.
     pub stores: BTreeMap<StoreId, Result<(), String>>,
 }
 
-/// What was found at an announced address.
+/// The result of probing one announced proxy address.
 #[derive(Debug, Clone)]
 pub(crate) struct Probe {
-    /// None: the address is known from elsewhere, as meta does not tell.
+    /// The proxy that announces the address; `None` if meta is down and the address comes from the local
+    /// manifest.
     pub proxy: Option<ProxyId>,
     pub address: String,
     pub reached: Reached,
@@ -41,7 +42,8 @@ const NO_STATE: Unknown = Unknown("meta does not tell the cluster state");
 const NO_HEALTH: Unknown = Unknown("meta does not tell the health of its nodes");
 
 impl Collected {
-    /// Health last: what lags then has had time.
+    /// Collects the data from meta, the proxies and the storage nodes. Health is fetched last, to give
+    /// lagging nodes time to catch up.
     pub async fn ask(admin: &Admin, target: &Target, password: Option<&str>) -> Self {
         let (metas, snapshot) = tokio::join!(admin.ask_each(), admin.settled());
         let snapshot = snapshot.ok();
@@ -70,7 +72,7 @@ impl Collected {
         self.health.as_ref().ok_or(NO_HEALTH)
     }
 
-    /// The members of meta as the node sees them that knows best.
+    /// Returns the most authoritative view of meta's membership, if any meta node replied.
     pub fn members(&self) -> Option<&Members> {
         best_view(&self.metas)
     }
@@ -108,7 +110,7 @@ async fn reach_all(state: Option<&ClusterState>) -> BTreeMap<StoreId, Result<(),
     joined(stores.map(start).collect()).await.into_iter().collect()
 }
 
-/// Nothing cancels the tasks, so none is missing.
+/// Awaits all tasks and returns their results. None is missing, because nothing cancels the tasks.
 async fn joined<T>(tasks: Vec<JoinHandle<T>>) -> Vec<T> {
     let mut results = Vec::with_capacity(tasks.len());
     for task in tasks {

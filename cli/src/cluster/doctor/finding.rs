@@ -1,34 +1,34 @@
-//! What a check answers.
+//! The results of doctor checks.
 
 use serde::Serialize;
 
-/// How bad it is.
+/// The severity of a doctor finding, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Severity {
     Ok,
-    /// It could not be looked at.
+    /// The check could not run, because the data it needs is unavailable.
     Unknown,
-    /// It works, but less of it than there should be, or not for long.
+    /// The cluster works, but with reduced redundancy or at risk of failing soon.
     Warning,
-    /// Something does not work.
+    /// Part of the cluster does not work.
     Error,
 }
 
-/// Something that was found, or found to be in order.
+/// One line of the doctor's report: a problem, or a check that passed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Finding {
-    /// The check that found it: a stable name.
+    /// The stable name of the check that produced the finding.
     pub check: &'static str,
     pub severity: Severity,
     pub what: String,
-    /// Why it matters; empty if nothing is wrong.
+    /// The consequence of the problem; empty if the check passed.
     pub why: String,
-    /// What to do about it, a command where there is one; empty if nothing is wrong.
+    /// The recommended action, as a command where possible; empty if the check passed.
     pub next: String,
 }
 
-/// What is wrong, without the name of the check.
+/// A problem that a check has found, before it is labelled with the check's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub severity: Severity,
@@ -55,15 +55,15 @@ impl Fault {
     }
 }
 
-/// What a check needs was not told, and why.
+/// The reason why a check could not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unknown(pub &'static str);
 
-/// No fault: all is well.
+/// The result of a check: the problems found (none if it passed), or why it could not run.
 pub(crate) type Judged = Result<Vec<Fault>, Unknown>;
 
 impl Finding {
-    /// What `judged` says in the name of `check`; `title` says what is so when nothing is wrong.
+    /// Converts a check's result into findings. A check that passed yields one finding with the text `title`.
     pub fn all(check: &'static str, title: &str, judged: Judged) -> Vec<Self> {
         let good =
             |severity, what: String| Self { check, severity, what, why: String::new(), next: String::new() };

@@ -1,8 +1,7 @@
-//! `miraft cluster doctor`: what is wrong, why it matters, and what to do about it.
+//! `miraft cluster doctor`: reports the cluster's problems, their consequences, and how to fix them.
 //!
-//! First everything is collected (from meta's leader, from each meta node by itself, from proxies and
-//! storage nodes at their addresses), then each check judges what was collected; a check is a pure
-//! function. What could not be collected makes checks answer "not known", never "fine".
+//! It first collects data from meta's leader, each meta node, the proxies and the storage nodes. Each check
+//! is then a pure function of that data. A check whose data is missing reports "unknown", never "ok".
 
 mod checks;
 mod collect;
@@ -21,21 +20,21 @@ use crate::paint::{Paint, Tone};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Password of the proxies.
+    /// Password for connecting to the proxies.
     #[arg(long, env = "REDISCLI_AUTH", hide_env_values = true)]
     auth: Option<String>,
     #[command(flatten)]
     target: Target,
 }
 
-/// `--json`.
+/// The doctor's report, as `--json` prints it.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// No errors and no warnings.
+    /// True if there are neither errors nor warnings.
     healthy: bool,
     errors: usize,
     warnings: usize,
-    /// The worst first.
+    /// All findings, the most severe first.
     findings: Vec<Finding>,
 }
 

@@ -1,15 +1,15 @@
-//! What CLUSTER NODES says, read as clients read it.
+//! Parses the output of CLUSTER NODES the way a Redis client does.
 
-/// One line.
+/// One parsed line of CLUSTER NODES.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeLine {
     pub id: String,
-    /// host:port.
+    /// The node's address as host:port.
     pub address: String,
     pub myself: bool,
-    /// The master of a replica.
+    /// The id of the node's master, if the node is a replica.
     pub master: Option<String>,
-    /// As written, in order; open slots (`[…]`) are left out.
+    /// The node's slot ranges as printed, without migrating and importing marks (`[…]`).
     pub slots: String,
 }
 
@@ -19,7 +19,8 @@ impl NodeLine {
     }
 }
 
-/// `<id> <host>:<port>@<bus port>[,hostname] <flags> <master|-> <ping> <pong> <epoch> <link> <slot>…`
+/// Parses CLUSTER NODES, whose lines are `<id> <host>:<port>@<bus port>[,hostname] <flags> <master|-> <ping>
+/// <pong> <epoch> <link> <slot>…`.
 pub(crate) fn parse(text: &str) -> Result<Vec<NodeLine>, String> {
     let line =
         |line: &str| parse_line(line).ok_or_else(|| format!("a line that clients cannot read: {line:?}"));

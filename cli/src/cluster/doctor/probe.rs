@@ -1,5 +1,5 @@
-//! Asks a proxy as a Redis client would, and a storage node whether it accepts connections.
-//! Whatever answers, and however, is a result: the address may lead anywhere.
+//! Probes a proxy as a Redis client would, and checks that a storage node accepts connections. Any kind of
+//! response is classified, because a wrong address may lead to any server.
 
 use std::{io, time::Duration};
 
@@ -12,35 +12,35 @@ use tokio::{
 use super::nodes_text::{NodeLine, parse};
 
 const PATIENCE: Duration = Duration::from_secs(3);
-/// A proxy without a lease of meta waits for one before it answers.
+/// The timeout for CLUSTER NODES, which a proxy without a lease of meta delays.
 const TOPOLOGY_PATIENCE: Duration = Duration::from_secs(2);
 const LINE_BYTES_MAX: u64 = 4 << 10;
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// Who answers at an address that a proxy announces.
+/// The kind of server found at a proxy's announced address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reached {
     Nobody(String),
-    /// An HTTP server.
+    /// An HTTP server replied.
     Http,
-    /// Something that is not Redis; what it said.
+    /// A server that does not speak RESP replied with this line.
     Stranger(String),
-    /// It wants a password that it was not given.
+    /// A Redis server refused PING with this error, usually because it needs a password.
     Locked(String),
-    /// A Redis that is not a cluster node: a plain listener.
+    /// A Redis server without cluster support replied, such as a proxy's plain listener.
     Plain,
     Node(Told),
 }
 
-/// What a cluster node says.
+/// A cluster node's replies to CLUSTER MYID and CLUSTER NODES.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Told {
     pub my_id: String,
-    /// CLUSTER NODES, or why it does not say.
+    /// The parsed output of CLUSTER NODES, or the reason why there is none.
     pub nodes: Result<Vec<NodeLine>, String>,
 }
 
-/// Asks PING, CLUSTER MYID and CLUSTER NODES.
+/// Probes a proxy's address with PING, CLUSTER MYID and CLUSTER NODES.
 pub(super) async fn proxy(address: &str, password: Option<&str>) -> Reached {
     match timeout(PATIENCE, ask_proxy(address, password)).await {
         Ok(Ok(reached)) => reached,
@@ -49,7 +49,7 @@ pub(super) async fn proxy(address: &str, password: Option<&str>) -> Reached {
     }
 }
 
-/// Whether anybody listens.
+/// Checks that a TCP connection to `address` can be opened.
 pub(super) async fn listener(address: &str) -> Result<(), String> {
     match timeout(PATIENCE, TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
@@ -61,7 +61,7 @@ pub(super) async fn listener(address: &str) -> Result<(), String> {
 async fn ask_proxy(address: &str, password: Option<&str>) -> io::Result<Reached> {
     let mut stream = BufReader::new(TcpStream::connect(address).await?);
     if let Some(password) = password {
-        // One that wants none refuses it, and answers the rest.
+        // Ignore AUTH's reply: a server without a password refuses AUTH but still answers the other commands.
         let _refused = ask(&mut stream, &["AUTH", password]).await?;
     }
     match ask(&mut stream, &["PING"]).await? {
@@ -87,7 +87,7 @@ async fn ask_proxy(address: &str, password: Option<&str>) -> io::Result<Reached>
 enum Reply {
     Text(String),
     Error(String),
-    /// Not a status, an error or a bulk string.
+    /// A line that is not a RESP status, error or bulk string.
     Foreign(String),
 }
 
@@ -109,7 +109,8 @@ async fn ask(stream: &mut BufReader<TcpStream>, words: &[&str]) -> io::Result<Re
     })
 }
 
-/// Without its end. A peer that speaks something else may never end one.
+/// Reads one line and strips its line ending. The length is limited, because a foreign server may never send
+/// a newline.
 async fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
     let mut line = Vec::new();
     stream.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
@@ -120,7 +121,7 @@ async fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
     Ok(printable)
 }
 
-/// Memory is taken as bytes arrive, not as announced.
+/// Reads a bulk string's content. Memory grows as bytes arrive, so a false length allocates nothing.
 async fn bulk(stream: &mut BufReader<TcpStream>, length: usize) -> io::Result<String> {
     let mut content = Vec::new();
     stream.take(length as u64 + 2).read_to_end(&mut content).await?;
@@ -137,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that says these things, one after each line that begins a request.
+    /// Starts a fake server that sends the next of `answers` for each request, and returns its address.
     async fn server(answers: &'static [&'static str]) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

@@ -1,8 +1,8 @@
-//! `miraft cluster setup`: from proxies that know nobody to a cluster that serves every slot.
+//! `miraft cluster setup`: turns unconfigured proxies into a cluster that serves every slot.
 //!
-//! A loop around [`plan`]: read the state, plan what is missing, ask meta for it, read again, until
-//! nothing is missing and every slot is served. It remembers nothing, so it may be cut short and run
-//! again, and a cluster that meta or someone else sets up at the same time is no trouble.
+//! It loops around [`plan`]: read the state, plan the missing changes, send them to meta, and repeat until
+//! every slot is served. It keeps no state, so it can be interrupted and run again, or run while meta or
+//! another operator sets up the same cluster.
 
 mod plan;
 mod share;
@@ -20,37 +20,38 @@ use super::{Outcome, Seen, Target, names, progress::Progress, status::Summary};
 use crate::admin::{Admin, AskError, Snapshot};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Meta may refuse a change that was planned for a state that is gone; not so often in a row.
+/// The maximum number of consecutive refusals by meta before setup gives up. A few are normal when a change
+/// was planned for an outdated state.
 const REFUSALS_MAX: u32 = 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Proxies that own slots [default: as many as there can be with --replicas].
+    /// Number of proxies that own slots [default: as many as --replicas allows].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=16384))]
     masters: Option<u32>,
-    /// Proxies that stand by for each master; those left over are shared out too.
+    /// Number of replica proxies for each master; any remaining proxies become replicas too.
     #[arg(long, default_value_t = 0)]
     replicas: u32,
-    /// Storage nodes to wait for [default: those of the cluster in --dir, else as many as each group
-    /// has replicas].
+    /// Number of storage nodes to wait for [default: those of the cluster in --dir, else the replication
+    /// factor].
     #[arg(long)]
     nodes: Option<u32>,
-    /// Proxies to wait for [default: those of the cluster in --dir, else as few as will do].
+    /// Number of proxies to wait for [default: those of the cluster in --dir, else the minimum needed].
     #[arg(long)]
     proxies: Option<u32>,
-    /// Give up when the cluster is not whole after so many seconds.
+    /// Seconds to wait for the cluster to serve all slots before giving up.
     #[arg(long, default_value_t = 60)]
     wait_s: u64,
     #[command(flatten)]
     target: Target,
 }
 
-/// `--json`.
+/// The result of setup, as `--json` prints it.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// False: there was nothing to do.
+    /// True if setup changed anything; false if the cluster was already set up.
     changed: bool,
-    /// What was done, in order.
+    /// Descriptions of the changes made, in order.
     steps: Vec<String>,
     summary: Summary,
 }
@@ -70,12 +71,12 @@ pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// Who is to be there before anything is changed.
+/// The numbers of storage nodes and proxies that setup waits for before it changes anything.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Expected {
     stores: Option<usize>,
     proxies: Option<usize>,
-    /// Nobody else will come.
+    /// True if the number of proxies is final, so that waiting for more is pointless.
     complete: bool,
 }
 
@@ -89,7 +90,7 @@ struct Setup {
     refusals: u32,
 }
 
-/// What to do next.
+/// The next step of setup: finish, wait for something, or apply changes.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     Done,
@@ -127,7 +128,7 @@ impl Setup {
         }
     }
 
-    /// What is waited for; none: it is done.
+    /// Runs one round of setup. Returns what setup is waiting for, or `None` when it is done.
     async fn round(&mut self) -> anyhow::Result<Option<String>> {
         let snapshot = match self.admin.snapshot().await {
             Err(silent @ AskError::Silent(_)) => return Ok(Some(silent.to_string())),
@@ -142,8 +143,8 @@ impl Setup {
         Ok(Some(waiting_for))
     }
 
-    /// Until meta refuses one of them: the state is another by now, or it takes time. Answers what
-    /// was asked for last.
+    /// Applies the planned commands in order, stopping at the first that meta refuses. Returns a description
+    /// of the last one tried.
     async fn change(&mut self, state: &ClusterState, commands: Vec<Command>) -> anyhow::Result<String> {
         let mut last = String::new();
         for command in commands {
@@ -169,7 +170,7 @@ impl Setup {
     }
 }
 
-/// Waits for who is expected, but only where there is something to do.
+/// Decides setup's next step. It waits for the expected nodes only if there are changes to make.
 fn next(snapshot: &Snapshot, wish: Wish, expected: Expected) -> Result<Next, Problem> {
     let state = &snapshot.state;
     let absent = absent(state, wish, expected);
@@ -186,7 +187,7 @@ fn next(snapshot: &Snapshot, wish: Wish, expected: Expected) -> Result<Next, Pro
     }
 }
 
-/// Who is expected and not there yet.
+/// Returns a message if fewer storage nodes or proxies have registered than expected.
 fn absent(state: &ClusterState, wish: Wish, expected: Expected) -> Option<String> {
     let (stores, proxies) = (state.present_stores().count(), state.live_proxies().count());
     let least_proxies = wish.masters.unwrap_or(1) * (wish.replicas + 1);
@@ -203,14 +204,14 @@ fn absent(state: &ClusterState, wish: Wish, expected: Expected) -> Option<String
     }
 }
 
-/// Slots whose group has a leader.
+/// Returns the slots whose group has a leader.
 fn served(snapshot: &Snapshot) -> SlotSet {
     let led =
         snapshot.state.groups.iter().filter(|(id, group)| group.formed && snapshot.leaders.contains_key(id));
     SlotSet::union_of(led.map(|(_, group)| &group.slots))
 }
 
-/// Nothing is missing, but it takes time.
+/// Returns a message if some slots are not served yet although no change is left to make.
 fn unserved(snapshot: &Snapshot) -> Option<String> {
     let (served, all) = (served(snapshot).len(), SlotSet::all().len());
     (served < all).then(|| match snapshot.state.groups.is_empty() {

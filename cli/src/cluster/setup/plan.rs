@@ -1,12 +1,12 @@
-//! What a cluster still lacks to be set up, as changes to ask meta for.
+//! Plans the topology changes that a cluster still needs in order to be set up.
 //!
-//! Pure, and nothing is remembered between two calls: after each round, or after a run that was cut
-//! short, the plan for the state as it is then holds what is still missing, and nothing else.
+//! Planning is a pure function of the cluster state, so after an interrupted run the plan contains exactly
+//! the changes that are still missing.
 //!
-//! - Every live proxy meets the first one: who owns slots comes first, then by address.
-//! - Who owns slots stays their master; nobody is ever made to give one up.
-//! - Slots without a master are shared out so that the masters end up with as many each.
-//! - Whoever is no master becomes the replica of the master that has the fewest.
+//! - Every live proxy meets the first one, in the order slot owners first, then by address.
+//! - A proxy that owns slots keeps them; setup never moves a slot.
+//! - Unassigned slots are distributed so that the masters end up as even as possible.
+//! - Every other proxy becomes a replica of the master that has the fewest replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +15,16 @@ use topology::{Announced, Change, ClusterState, Command, Proxy, ProxyId, SlotSet
 use super::share::{Load, share_out};
 use crate::cluster::{names, roles};
 
-/// What the operator asked for.
+/// The numbers of masters and replicas that the operator requested.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Wish {
-    /// None: as many as there can be with so many replicas each.
+    /// The number of masters; `None` means as many as the proxies allow with `replicas` each.
     pub masters: Option<usize>,
-    /// Of each master.
+    /// The number of replicas for each master.
     pub replicas: usize,
 }
 
-/// What cannot be done.
+/// The reason why the requested setup is impossible.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Problem {
     #[error("no proxy is live: start one that knows this meta group")]
@@ -55,13 +55,13 @@ pub(crate) enum Problem {
 }
 
 impl Problem {
-    /// Once more processes are there.
+    /// Returns true if the problem can go away when more processes start.
     pub fn may_pass(&self) -> bool {
         matches!(self, Self::NoProxy | Self::NoStorage | Self::TooFewProxies { .. })
     }
 }
 
-/// The changes that are missing, in this order.
+/// Returns the commands that complete the cluster's setup, in the order in which to apply them.
 pub(crate) fn plan(state: &ClusterState, wish: Wish) -> Result<Vec<Command>, Problem> {
     let roles = roles::all(state);
     let proxies = by_rank(state, &roles);
@@ -73,7 +73,8 @@ pub(crate) fn plan(state: &ClusterState, wish: Wish) -> Result<Vec<Command>, Pro
         proxies.iter().map(|(id, _)| *id).filter(|id| roles[*id].master.is_none()).collect();
     let owners = may_own.iter().filter(|id| !roles[**id].slots.is_empty()).count();
     if is_automatic(state) {
-        // Meta shares the slots by itself, but gives nobody back what a command took away.
+        // In automatic mode meta assigns the slots itself, but not those that a CLUSTER command has
+        // unassigned.
         if state.slots_by_hand {
             let masters = if owners == 0 { &may_own[..] } else { &may_own[..owners] };
             commands.extend(assign(state, &roles, masters, &free)?);
@@ -87,7 +88,8 @@ pub(crate) fn plan(state: &ClusterState, wish: Wish) -> Result<Vec<Command>, Pro
     Ok(commands)
 }
 
-/// Proxies begin in realm 0 only where meta shares the slots by itself.
+/// Returns true if meta assigns slots automatically, which is the only mode in which proxies start in realm
+/// 0.
 fn is_automatic(state: &ClusterState) -> bool {
     state.live_proxies().any(|(_, proxy)| proxy.realm == 0)
 }
@@ -95,7 +97,8 @@ fn is_automatic(state: &ClusterState) -> bool {
 type Roles = BTreeMap<ProxyId, Announced>;
 type Ranked<'a> = Vec<(&'a ProxyId, &'a Proxy)>;
 
-/// Live proxies: owners of slots, then masters, then by address.
+/// Returns the live proxies in planning order: slot owners first, then other non-replicas, then replicas,
+/// each by address.
 fn by_rank<'a>(state: &'a ClusterState, roles: &Roles) -> Ranked<'a> {
     let mut proxies: Ranked<'_> = state.live_proxies().collect();
     proxies.sort_by_cached_key(|(id, proxy)| {
@@ -105,7 +108,7 @@ fn by_rank<'a>(state: &'a ClusterState, roles: &Roles) -> Ranked<'a> {
     proxies
 }
 
-/// Others stand in for a dead owner that somebody knows; an island that is dead keeps its slots for itself.
+/// Fails if a dead proxy still owns slots, which happens when no live proxy knows it and so none took over.
 fn owners_live(state: &ClusterState, roles: &Roles) -> Result<(), Problem> {
     let mut dead = state.proxies.iter().filter(|(id, proxy)| !proxy.live && !roles[*id].slots.is_empty());
     match dead.next() {
@@ -118,7 +121,8 @@ fn owners_live(state: &ClusterState, roles: &Roles) -> Result<(), Problem> {
     }
 }
 
-/// How many masters there are to be, of `free` proxies that are no replicas. `owners` of these have slots.
+/// Returns the number of masters to set up. Of the `live` proxies, `free` are not replicas, and `owners` of
+/// those own slots.
 fn count_masters(
     live: usize,
     free: usize,
@@ -138,7 +142,7 @@ fn count_masters(
     }
 }
 
-/// One of each set of proxies that do not know the first is enough: all of a set come to know it.
+/// Returns the command by which `first` meets one proxy of every other realm, which merges those realms.
 fn meet(proxies: &Ranked<'_>, first: &ProxyId) -> Option<Command> {
     let mut known: BTreeSet<u64> = BTreeSet::new();
     let mut changes = Vec::new();
@@ -150,7 +154,7 @@ fn meet(proxies: &Ranked<'_>, first: &ProxyId) -> Option<Command> {
     (!changes.is_empty()).then(|| Command::Cluster { at: first.clone(), changes })
 }
 
-/// One command a master that gets some of the `free` slots.
+/// Distributes the `free` slots among `masters`, and returns one command for each master that gets any.
 fn assign(
     state: &ClusterState,
     roles: &Roles,
@@ -170,7 +174,8 @@ fn assign(
     Ok(with_slots.map(|(&id, load)| add_slots(state, id, load.gets)).collect())
 }
 
-/// Its first slots also give it an epoch of its own, as CLUSTER BUMPEPOCH does.
+/// Returns the command that gives slots to a proxy. A proxy without a config epoch also gets one, as by
+/// CLUSTER BUMPEPOCH.
 fn add_slots(state: &ClusterState, id: &ProxyId, slots: SlotSet) -> Command {
     let mut changes = vec![Change::AddSlots { slots }];
     if state.proxies.get(id).is_some_and(|proxy| proxy.config_epoch == 0) {
@@ -179,8 +184,8 @@ fn add_slots(state: &ClusterState, id: &ProxyId, slots: SlotSet) -> Command {
     Command::Cluster { at: id.clone(), changes }
 }
 
-/// Who is neither master nor replica follows the master with the fewest; then those with fewer than
-/// `wanted` get one of a master with more.
+/// Plans replicas: each proxy without a role replicates the master with the fewest. Then masters with fewer
+/// than `wanted` take one from a master with more.
 fn replicate(
     state: &ClusterState,
     roles: &Roles,
@@ -211,12 +216,13 @@ fn replicate(
 
 type Followers<'a> = BTreeMap<&'a ProxyId, Vec<&'a ProxyId>>;
 
-/// The first of them, in order of rank.
+/// Returns the master with the fewest replicas; on a tie, the first in `masters`.
 fn with_fewest<'a>(masters: &[&'a ProxyId], followers: &Followers<'a>) -> Option<&'a ProxyId> {
     masters.iter().copied().min_by_key(|master| followers.get(master).map_or(0, Vec::len))
 }
 
-/// A replica of a master that has more than `wanted`, for one that has fewer: it follows that now.
+/// Moves one replica from a master with more than `wanted` to one with fewer. Returns the replica and its new
+/// master.
 fn one_too_many<'a>(
     masters: &[&'a ProxyId],
     followers: &mut Followers<'a>,

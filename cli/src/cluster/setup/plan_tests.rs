@@ -1,4 +1,5 @@
-//! Plans for states at every stage. Each plan is also carried out, and must leave nothing to plan.
+//! Tests of setup plans for clusters at every stage. Each plan is also applied, and must leave nothing more
+//! to plan.
 
 use topology::{FORMAT, StoreId, check};
 
@@ -15,7 +16,8 @@ fn run(state: &mut ClusterState, command: &Command) {
     assert!(outcome.replies.iter().all(Result::is_ok), "{command:?}: {:?}", outcome.replies);
 }
 
-/// Registered and live, each on its own unless `automatic`.
+/// Returns a state with registered storage nodes and live proxies. Unless `automatic`, the proxies do not
+/// know each other.
 fn registered(stores: u64, ports: impl IntoIterator<Item = u16>, automatic: bool) -> ClusterState {
     let mut state = ClusterState::default();
     run(&mut state, &Command::Init { cluster_id: "c".to_owned(), replication: 3, format: FORMAT });
@@ -49,7 +51,7 @@ fn wish(masters: usize, replicas: usize) -> Wish {
     Wish { masters: Some(masters), replicas }
 }
 
-/// Carries the plan out to the end, and checks that nothing is left to do.
+/// Applies the setup plan to `state`, and asserts that a second plan is empty.
 fn set_up(state: &mut ClusterState, wish: Wish) -> Vec<Command> {
     let commands = plan(state, wish).unwrap();
     for command in &commands {

@@ -1,8 +1,8 @@
-//! Sharing slots out.
+//! Distributes unassigned slots evenly among masters.
 
 use topology::{Slot, SlotSet};
 
-/// The slots of a master: those it had, and those it gets.
+/// The slots of one master during planning: those it already owns, and those it is given.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Load {
     pub had: SlotSet,
@@ -15,8 +15,8 @@ impl Load {
     }
 }
 
-/// Gives each of `slots` to one of `loads`, so that the largest ends up as small as can be: in
-/// ascending order, each one's share in one piece.
+/// Distributes `slots` among `loads` so that the largest total is as small as possible. Each master gets
+/// consecutive slots, in ascending order.
 pub(super) fn share_out(slots: &SlotSet, loads: &mut [Load]) {
     let mut left = slots.iter();
     for (count, load) in counts(slots.len(), loads).into_iter().zip(loads) {
@@ -25,7 +25,7 @@ pub(super) fn share_out(slots: &SlotSet, loads: &mut [Load]) {
     }
 }
 
-/// How many each gets: one after the other, always whoever has the fewest.
+/// Returns how many slots each master gets, by giving each slot to the master that has the fewest.
 fn counts(slots: usize, loads: &[Load]) -> Vec<usize> {
     let mut sizes: Vec<usize> = loads.iter().map(Load::len).collect();
     for _ in 0..slots {

@@ -1,4 +1,4 @@
-//! Moves everything off a storage node, and shows how that goes.
+//! `miraft cluster storage drain`: moves all replicas off a storage node and shows the progress.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ pub(super) async fn undo(cluster: &Cluster, store: StoreId) -> anyhow::Result<Re
     Ok(cluster.report(store, done, &[]))
 }
 
-/// Returns when the node is empty. Whoever ends the command before does not end that.
+/// Starts draining a storage node and waits until it is empty. Interrupting the command does not stop the
+/// drain.
 pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> anyhow::Result<Report> {
     refuse(cluster, store)?;
     let name = cluster.name(store);
@@ -56,7 +57,8 @@ pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> an
     Ok(cluster.report(store, format!("{name} is empty and stays so"), &next))
 }
 
-/// An error if its replicas have nowhere to go.
+/// Returns an error if the node cannot be drained: it is gone, waiting or down, or too few other nodes can
+/// take its replicas.
 fn refuse(cluster: &Cluster, store: StoreId) -> anyhow::Result<()> {
     let (name, node) = (cluster.name(store), &cluster.state.stores[&store]);
     ensure!(!node.gone, "{name} does not belong to the cluster any more");
@@ -81,7 +83,7 @@ fn refuse(cluster: &Cluster, store: StoreId) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The groups of which the store still has something.
+/// Returns the groups that still have a replica on the draining node, or an error if the drain was cancelled.
 fn still_on(state: &ClusterState, store: StoreId) -> anyhow::Result<Vec<GroupId>> {
     match state.stores.get(&store) {
         Some(node) if !node.gone && node.draining => {}
@@ -90,7 +92,8 @@ fn still_on(state: &ClusterState, store: StoreId) -> anyhow::Result<Vec<GroupId>
     Ok(state.groups.iter().filter(|(_, group)| group.is_on(store)).map(|(&id, _)| id).collect())
 }
 
-/// Meta moves a replica only while all others of its group are there.
+/// Describes the groups left to move, and names the nodes that block them: meta moves a replica only while
+/// the group's other replicas are up.
 fn waiting_for(state: &ClusterState, health: Option<&Health>, store: StoreId, left: &[GroupId]) -> String {
     let others = left.iter().flat_map(|id| &state.groups[id].replicas).map(|replica| replica.store);
     let mut silent: Vec<StoreId> = others

@@ -1,6 +1,7 @@
 //! `miraft cluster storage`: replaces, drains and removes storage nodes.
 //!
-//! What would lose data that the cluster still has is refused here, with the way out: meta itself does what it is told.
+//! This module refuses operations that would lose data, and suggests alternatives. Meta itself does not check
+//! that.
 
 mod drain;
 
@@ -17,21 +18,22 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Give up the data of a storage node. Its replicas are made anew from the others, and a node that waits for its
-    /// place gets it.
+    /// Give up a storage node's data. Its replicas are rebuilt from the other replicas, and a node that waits
+    /// to replace it takes its place.
     Replace(Replace),
-    /// Let a storage node go on with an older copy of its data directory, when there is no newer one.
+    /// Let a storage node continue with an older copy of its data directory, such as a backup, when no newer
+    /// data exists.
     Accept(Accept),
-    /// Move everything off a storage node, so that it can be removed.
+    /// Move all replicas off a storage node, so that it can be removed.
     Drain(Drain),
-    /// Take a storage node out of the cluster, for good.
+    /// Remove a storage node from the cluster permanently.
     #[command(visible_alias = "rm")]
     Remove(Remove),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Replace {
-    /// Do it although keys are lost by it.
+    /// Proceed even if keys are lost.
     #[arg(long)]
     lose_data: bool,
     #[command(flatten)]
@@ -40,7 +42,7 @@ pub(crate) struct Replace {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Accept {
-    /// Do it although the cluster has newer data.
+    /// Proceed even if the cluster has newer data.
     #[arg(long)]
     lose_data: bool,
     #[command(flatten)]
@@ -49,7 +51,7 @@ pub(crate) struct Accept {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Drain {
-    /// Let it keep what it has, and get more.
+    /// Cancel the drain: the node keeps its replicas and may get new ones.
     #[arg(long)]
     undo: bool,
     #[command(flatten)]
@@ -58,17 +60,17 @@ pub(crate) struct Drain {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remove {
-    /// It has replicas and will not come back: make them anew from the others.
+    /// The node has replicas and will not come back: rebuild them from the other replicas.
     #[arg(long)]
     lost: bool,
     #[command(flatten)]
     node: Node,
 }
 
-/// The storage node that a command is about.
+/// The arguments that name the storage node on which a subcommand acts.
 #[derive(Debug, clap::Args)]
 struct Node {
-    /// Name or address of the storage node, also of one that waits for its place.
+    /// Name or address of the storage node, or of a node that waits to replace it.
     name: String,
     #[command(flatten)]
     target: Target,
@@ -93,15 +95,15 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// `--json`.
+/// The result of a storage subcommand, as `--json` prints it.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// Decimal, as text.
+    /// The store id as a decimal string.
     id: String,
     name: String,
-    /// What is so now.
+    /// A sentence that describes the outcome.
     done: String,
-    /// What may, or has to, be done then; in order.
+    /// The recommended next steps, in order.
     next: Vec<String>,
 }
 
@@ -112,11 +114,11 @@ impl Report {
     }
 }
 
-/// The cluster before the change.
+/// The cluster's state and health before the change, and the client for making it.
 struct Cluster {
     admin: Admin,
     state: ClusterState,
-    /// None: this meta does not tell.
+    /// The nodes' health, or `None` if meta is too old to report it.
     health: Option<Health>,
 }
 
@@ -128,8 +130,8 @@ impl Cluster {
         Ok(Self { admin, state, health })
     }
 
-    /// The storage node with that name, address or id. Who has data comes before who waits for its place, and both
-    /// before who is gone.
+    /// Finds a storage node by name, address or id. If several match, prefers an active node to a waiting
+    /// one, and that to one that is gone.
     fn find(&self, name: &str) -> anyhow::Result<StoreId> {
         let is_meant = |(id, node): &(&StoreId, &StorageNode)| {
             [&node.name, &node.rpc_addr, &id.to_string()].into_iter().any(|word| word == name)
@@ -152,7 +154,7 @@ impl Cluster {
         }
     }
 
-    /// Of a node that waits for the place of another one: that other one.
+    /// Returns the store that `store` is waiting to replace, or `store` itself if it is not waiting.
     fn owner(&self, store: StoreId) -> StoreId {
         self.state.stores[&store].waits_for.unwrap_or(store)
     }
@@ -161,12 +163,12 @@ impl Cluster {
         names::store(&self.state, store)
     }
 
-    /// Not known: yes.
+    /// Returns true if the storage node is up, or if meta reports no health.
     fn hears(&self, store: StoreId) -> bool {
         self.health.as_ref().is_none_or(|health| health.hears(store))
     }
 
-    /// Groups with a replica there.
+    /// Returns the groups that have a replica on the storage node.
     fn groups_on(&self, store: StoreId) -> Vec<GroupId> {
         replicas::groups_on(&self.state, store).map(|(&id, _)| id).collect()
     }
@@ -207,7 +209,8 @@ impl Cluster {
         Ok(self.report(store, done, &next))
     }
 
-    /// What is to be done so that groups get a replica for the one that the store had.
+    /// Returns the steps that an operator should take so that `groups` get back the replicas lost with
+    /// `store`.
     fn after_loss(&self, store: StoreId, groups: &[GroupId]) -> Vec<String> {
         let health = self.health.as_ref();
         let has_successor = self.state.stores.values().any(|node| node.waits_for == Some(store));
@@ -221,7 +224,7 @@ impl Cluster {
         }
     }
 
-    /// An error if a group would lose keys, or its majority, with the data of the store.
+    /// Returns an error if giving up the store's data would cost a group its last replica or its majority.
     fn refuse_loss(&self, store: StoreId) -> anyhow::Result<()> {
         let loss = replicas::Loss::of(&self.state, self.health.as_ref(), store);
         let name = self.name(store);
@@ -260,7 +263,8 @@ impl Cluster {
         Ok(self.report(store, done, &next))
     }
 
-    /// Why an older copy of the store is of no use.
+    /// Returns the reason why accepting an older copy of the store is unnecessary, or `None` if it should
+    /// proceed.
     fn needless(&self, store: StoreId, lose_data: bool) -> Option<String> {
         let name = self.name(store);
         let loss = replicas::Loss::of(&self.state, self.health.as_ref(), store);
@@ -293,7 +297,8 @@ impl Cluster {
         Ok(self.report(store, format!("{} belongs to the cluster no more", self.name(store)), &next))
     }
 
-    /// An error if the store has replicas that are not lost.
+    /// Returns an error if the store still has replicas, unless it is down, `lost` is set, and no group needs
+    /// them.
     fn refuse_removal(&self, store: StoreId, lost: bool) -> anyhow::Result<()> {
         let (name, groups) = (self.name(store), self.groups_on(store));
         if groups.is_empty() || self.state.stores[&store].gone {
@@ -318,7 +323,7 @@ mod tests {
     use super::*;
     use crate::cluster::{Seen, sample};
 
-    /// Nobody is asked.
+    /// Builds a `Cluster` from the sample cluster as modified by `change`, without a connection to meta.
     pub(super) fn cluster(change: impl FnOnce(&mut Seen)) -> Cluster {
         let mut seen = sample::seen();
         change(&mut seen);

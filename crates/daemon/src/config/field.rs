@@ -1,34 +1,34 @@
-//! What the declaration of options says about each field.
+//! Metadata about the options that `options!` declares: their names, types and help texts.
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-/// A struct declared by [`options!`](crate::options).
+/// A configuration struct declared with [`options!`](crate::options).
 pub trait Options: Default + Clone + PartialEq + Serialize + DeserializeOwned {
-    /// Name of the binary.
+    /// The name of the program's binary.
     const PROGRAM: &'static str;
-    /// Names the environment variables: `MIRAFT_<SECTION>_<KEY>`.
+    /// The section name that environment variables contain: `MIRAFT_<SECTION>_<KEY>`.
     const SECTION: &'static str;
     const FIELDS: &'static [Field];
 
-    /// Values that do not fit together: (key, what to do about it).
+    /// Validates the option values. Returns a (key, advice) pair for each invalid or conflicting one.
     fn check(&self) -> Vec<(&'static str, String)> {
         Vec::new()
     }
 }
 
-/// One option.
+/// The description of one configuration option.
 #[derive(Debug, Clone, Copy)]
 pub struct Field {
-    /// The TOML key.
+    /// The option's key in the TOML file.
     pub name: &'static str,
-    /// As written in the declaration.
+    /// The option's Rust type, as written in the declaration.
     pub rust_type: &'static str,
-    /// Doc comment; each source line begins with a space.
+    /// The option's doc comment, used as its help text. Each line begins with a space.
     pub doc: &'static str,
 }
 
-/// How text (environment, flags) becomes a value.
+/// The type of an option's value, which decides how a flag or environment variable is parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Bool,
@@ -39,22 +39,23 @@ pub enum Kind {
 }
 
 impl Field {
-    /// `--like-this`, without the dashes in front.
+    /// Returns the option's flag name without the leading dashes, such as `data-dir`.
     pub fn flag(&self) -> String {
         self.name.replace('_', "-")
     }
 
-    /// `MIRAFT_<SECTION>_<KEY>`.
+    /// Returns the option's environment variable name, `MIRAFT_<SECTION>_<KEY>`.
     pub fn variable(&self, section: &str) -> String {
         format!("MIRAFT_{}_{}", section.to_uppercase().replace('-', "_"), self.name.to_uppercase())
     }
 
-    /// The doc comment as one line.
+    /// Returns the option's help text, joined into one line.
     pub fn help(&self) -> String {
         self.doc.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
-    /// What to write for an option that has another name elsewhere; `name` is the one that it has here.
+    /// Returns the hint for a user who gave this option by its Redis name; `name` is the spelling to use
+    /// instead.
     pub(super) fn called(&self, name: &str) -> String {
         format!("here it is `{name}`: {}", self.help())
     }
@@ -71,9 +72,9 @@ impl Field {
         }
     }
 
-    /// Reads `text` as this field's kind. What does not parse is passed on as text, so that the
-    /// error names both what came and what was expected. No text takes an option away that an earlier
-    /// layer gave.
+    /// Parses the text of a flag or environment variable as this option's type. Invalid text is kept as a
+    /// string, so that the later error shows both the value and the expected type. Empty text unsets an
+    /// optional value from an earlier layer.
     pub fn value_of(&self, text: &str) -> Value {
         let as_text = || Value::String(text.to_owned());
         if text.is_empty() && self.rust_type.starts_with("Option") {
@@ -94,7 +95,7 @@ impl Field {
 }
 
 impl Kind {
-    /// For people.
+    /// Returns the name of the value type as error messages and the reference show it.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Bool => "true or false",

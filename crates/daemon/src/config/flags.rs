@@ -1,4 +1,4 @@
-//! The command line, generated from the fields.
+//! Builds a program's command line parser from its declared options.
 
 use clap::{Arg, ArgAction, Command, builder::UnknownArgumentValueParser};
 use serde_json::{Map, Value};
@@ -13,12 +13,12 @@ pub(super) const CONFIG: &str = "config";
 pub(super) const CHECK: &str = "check-config";
 pub(super) const DUMP: &str = "dump-config";
 
-/// Every field of a program: its own, then those every process has.
+/// Returns all options of a program: its own, followed by the logging options that every process has.
 pub(super) fn fields<T: Options>() -> Vec<Field> {
     T::FIELDS.iter().chain(logging::Options::FIELDS).copied().collect()
 }
 
-/// The defaults by key.
+/// Returns the default value of each option, by key.
 pub(super) fn defaults<T: Options>() -> Map<String, Value> {
     let mut all = object(&T::default());
     all.extend(object(&logging::Options::default()));
@@ -32,15 +32,15 @@ pub(super) fn object(options: &impl serde::Serialize) -> Map<String, Value> {
     }
 }
 
-/// The command line of a program.
+/// Builds the clap command with a flag for each of the program's options.
 pub fn command<T: Options>() -> Command {
     let (fields, defaults) = (fields::<T>(), defaults::<T>());
     let options = fields.iter().map(|&field| argument(field, &defaults[field.name]));
     Command::new(T::PROGRAM)
         .version(env!("CARGO_PKG_VERSION"))
         .arg(Arg::new(CONFIG).long(CONFIG).value_name("FILE").help("TOML file to read"))
-        .arg(switch(CHECK, "Check the configuration, say what is wrong with it, and stop"))
-        .arg(switch(DUMP, "Print the configuration in force as TOML, and stop"))
+        .arg(switch(CHECK, "Validate the configuration, print any errors, and exit"))
+        .arg(switch(DUMP, "Print the effective configuration as TOML, and exit"))
         .args(options)
         .args(foreign::names(&fields).map(|(name, field)| refused(name, field)))
         .after_help(format!(
@@ -55,7 +55,7 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
 }
 
 fn argument(field: Field, default: &Value) -> Arg {
-    // The command is built once per process, so its names may live as long as it does.
+    // Leaking the name is fine, because the command is built once per process.
     let long: &'static str = field.flag().leak();
     let arg = Arg::new(field.name).long(long).help(help(&field, default));
     match field.kind() {
@@ -66,7 +66,7 @@ fn argument(field: Field, default: &Value) -> Arg {
     }
 }
 
-/// A flag that other servers have: whoever gives it is told which one to give here.
+/// Builds a hidden flag for another server's option name. Using it fails with a hint at the flag to use here.
 fn refused(name: &'static str, field: &Field) -> Arg {
     let long: &'static str = name.replace('_', "-").leak();
     let own = UnknownArgumentValueParser::suggest(field.called(&format!("--{}", field.flag())));
@@ -80,7 +80,7 @@ fn help(field: &Field, default: &Value) -> String {
     }
 }
 
-/// How a default is shown; `None` when there is none.
+/// Formats a default value for help texts. Returns `None` if the default is absent or empty.
 pub(super) fn default_text(default: &Value) -> Option<String> {
     match default {
         Value::Null => None,

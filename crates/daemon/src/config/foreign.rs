@@ -1,8 +1,8 @@
-//! Names of options that people bring from Redis and other servers, and what the options are called here.
+//! Maps option names of Redis and other servers to Miraft's, for hints in error messages.
 
 use super::field::Field;
 
-/// The foreign name, and ours.
+/// Pairs of (option name in other servers, option name here).
 const NAMES: [(&str, &str); 10] = [
     ("addr", "listen"),
     ("address", "listen"),
@@ -16,7 +16,7 @@ const NAMES: [(&str, &str); 10] = [
     ("cluster_announce_port", "announce_port"),
 ];
 
-/// Foreign names of the options of a program, each with the option.
+/// Returns the other servers' names for this program's options, each with the option that it corresponds to.
 pub(super) fn names(fields: &[Field]) -> impl Iterator<Item = (&'static str, &Field)> {
     let is_own = |name: &str| fields.iter().any(|field| field.name == name);
     NAMES
@@ -25,7 +25,7 @@ pub(super) fn names(fields: &[Field]) -> impl Iterator<Item = (&'static str, &Fi
         .filter_map(|(foreign, own)| Some((foreign, fields.iter().find(|field| field.name == own)?)))
 }
 
-/// The option that a foreign name, written with `_` or `-`, stands for.
+/// Returns the option that another server's option name corresponds to. `_` and `-` are treated alike.
 pub(super) fn find<'a>(fields: &'a [Field], name: &str) -> Option<&'a Field> {
     let name = name.to_lowercase().replace('-', "_");
     names(fields).find(|(foreign, _)| *foreign == name).map(|(_, field)| field)

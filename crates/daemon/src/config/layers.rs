@@ -1,4 +1,4 @@
-//! The layers above the defaults, each read into (key, value, origin) triples.
+//! Reads the configuration layers (file, environment, flags) into values that remember their origin.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -12,7 +12,7 @@ use super::{
     text,
 };
 
-/// What the layers so far say; a later layer overwrites.
+/// The option values collected so far, by key. A later layer overwrites an earlier one.
 #[derive(Debug, Default)]
 pub(super) struct Settings(pub BTreeMap<&'static str, Setting>);
 
@@ -32,12 +32,12 @@ impl Settings {
     }
 }
 
-/// Which keys of a file are read.
+/// The part of a TOML file from which options are read.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Part<'a> {
-    /// Those above its tables; `tables` are read elsewhere.
+    /// The top-level keys. The named `tables` are skipped, because they are read separately.
     Top { tables: &'a [&'a str] },
-    /// Those of one table, if there is one.
+    /// The keys of the named table, if the file has it.
     Table(&'a str),
 }
 
@@ -45,7 +45,7 @@ fn find<'a>(fields: &'a [Field], name: &str) -> Option<&'a Field> {
     fields.iter().find(|field| field.name == name)
 }
 
-/// The TOML file at `path`.
+/// Reads the TOML file at `path` into `settings`, and adds any errors to `problems`.
 pub(super) fn file(
     path: &Path,
     part: Part<'_>,
@@ -118,7 +118,7 @@ fn json_of(value: toml::Value) -> Value {
     }
 }
 
-/// Variables that begin with `MIRAFT_<SECTION>_`.
+/// Reads the environment variables that begin with `MIRAFT_<SECTION>_` into `settings`.
 pub(super) fn environment(
     variables: &[(String, String)],
     section: &str,
@@ -142,7 +142,7 @@ pub(super) fn environment(
     }
 }
 
-/// Flags given on the command line.
+/// Reads the flags given on the command line into `settings`.
 pub(super) fn flags(matches: &clap::ArgMatches, fields: &[Field], settings: &mut Settings) {
     for field in fields {
         if let Some(given) = matches.get_many::<String>(field.name) {

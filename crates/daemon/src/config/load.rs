@@ -1,4 +1,4 @@
-//! Merges the layers into one checked struct.
+//! Merges defaults, file, environment and flags into one validated options struct.
 
 use std::{
     ffi::OsString,
@@ -16,17 +16,17 @@ use super::{
 };
 use crate::logging;
 
-/// Where configuration comes from.
+/// The inputs from which a configuration is loaded.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
-    /// Command line, program name first.
+    /// The command line arguments, beginning with the program name.
     pub arguments: Vec<OsString>,
-    /// Environment; variables of other sections are ignored.
+    /// The environment variables. Those of other sections are ignored.
     pub variables: Vec<(String, String)>,
 }
 
 impl Sources {
-    /// Of this process. Variables that are not UTF-8 cannot be meant for us.
+    /// Returns this process's arguments and environment, skipping variables that are not valid UTF-8.
     pub fn of_process() -> Self {
         let text =
             |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
@@ -37,7 +37,7 @@ impl Sources {
     }
 }
 
-/// What the command line asks for.
+/// The action that the command line requests: run, `--check-config` or `--dump-config`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     Run,
@@ -45,34 +45,34 @@ pub enum Action {
     Dump,
 }
 
-/// A configuration without problems.
+/// A successfully loaded and validated configuration.
 #[derive(Debug)]
 pub struct Loaded<T> {
     pub action: Action,
-    /// The TOML file that was read.
+    /// The path of the TOML file that was read, if any.
     pub file: Option<PathBuf>,
     pub options: T,
     pub logging: logging::Options,
 }
 
-/// Why there is no configuration.
+/// The reason why loading a configuration failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Unknown flag, or `--help` and `--version`: clap says it.
+    /// A command line error, or `--help` or `--version`; clap prints the message.
     #[error(transparent)]
     CommandLine(#[from] clap::Error),
     #[error(transparent)]
     Config(#[from] ConfigError),
 }
 
-/// Reads and checks everything before it complains.
+/// Loads and validates a program's configuration. An error lists all problems, not only the first.
 pub fn load<T: Options>(sources: &Sources) -> Result<Loaded<T>, LoadError> {
     let matches = flags::command::<T>().try_get_matches_from(&sources.arguments)?;
     Ok(load_matched(&matches, &sources.variables, &[])?)
 }
 
-/// [`load`] for a command line that is parsed already, by [`command`](super::command). `tables` are those parts of
-/// the file that [`load_table`] reads.
+/// Loads a configuration like [`load`], from a command line that [`command`](super::command) has already
+/// parsed. The file's `tables` are skipped, for [`load_table`] to read.
 pub fn load_matched<T: Options>(
     matches: &clap::ArgMatches,
     variables: &[(String, String)],
@@ -102,8 +102,8 @@ pub fn load_matched<T: Options>(
     Ok(Loaded { action, file, options, logging })
 }
 
-/// The options of one role in a process that has several: `given`, changed by the role's table in `file`
-/// (`[meta]`) and by its environment variables.
+/// Loads the options of one role of a process with several roles: `given`, overridden by the role's table in
+/// `file` (such as `[meta]`) and by the role's environment variables.
 pub fn load_table<T: Options>(
     given: &T,
     file: Option<&Path>,
@@ -122,7 +122,7 @@ pub fn load_table<T: Options>(
     }
 }
 
-/// Values that do not fit together.
+/// Runs the options' own validation and returns its findings, each with the origin of the value.
 fn unfit(options: &impl Options, settings: &Settings) -> Vec<Problem> {
     let found = options.check().into_iter();
     found
@@ -130,7 +130,7 @@ fn unfit(options: &impl Options, settings: &Settings) -> Vec<Problem> {
         .collect()
 }
 
-/// Puts each setting into what is `given` by itself, so that one wrong value does not hide another.
+/// Applies the settings to `given` one at a time, so that one invalid value does not hide another.
 fn assemble<T: Options>(given: &T, settings: &Settings, problems: &mut Vec<Problem>) -> T {
     let mut document = flags::object(given);
     for field in T::FIELDS {

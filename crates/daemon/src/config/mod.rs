@@ -5,7 +5,7 @@
 //! A later layer overrides an earlier one: defaults, TOML file, environment, flags.
 //!
 //! Invariants: an unknown key or variable is an error; every problem of every layer is reported at
-//! once; nothing is read from outside but what the caller passes in ([`Sources`]).
+//! once; the only inputs are those that the caller passes in ([`Sources`]).
 
 mod field;
 mod flags;
@@ -28,11 +28,11 @@ pub use render::{dump, reference};
 /// daemon::options! {
 ///     /// Options of the kettle.
 ///     pub struct Options("miraft-kettle", "kettle") {
-///         /// Where to boil.
+///         /// The address to listen on.
 ///         pub listen: String = "127.0.0.1:0".to_owned(),
-///         /// Give up after so many milliseconds.
+///         /// The timeout in milliseconds.
 ///         pub deadline_ms: u64 = 5_000,
-///         /// Ask these peers.
+///         /// The addresses of the peers.
 ///         pub peers: Vec<String> = Vec::new(),
 ///         /// Health and metrics; off when absent.
 ///         pub http_listen: Option<String> = None,

@@ -1,8 +1,8 @@
-//! What can be wrong with a configuration, and how it is told.
+//! Configuration errors and their messages.
 
 use std::{fmt, path::PathBuf};
 
-/// Where a value came from.
+/// The source of an option's value: the default, a line of the file, a variable or a flag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     Default,
@@ -22,7 +22,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One thing to repair.
+/// One error in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
     #[error("{origin}: unknown key `{key}`: {fix}")]
@@ -39,7 +39,7 @@ pub enum Problem {
     Unreadable { path: PathBuf, cause: String },
 }
 
-/// All problems of one configuration.
+/// All errors found in one program's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     pub program: &'static str,
@@ -57,7 +57,7 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// What to do about the unknown name `given`.
+/// Returns advice for the unknown name `given`: the most similar known name, or to remove it.
 pub(super) fn suggestion<'a>(given: &str, known: impl Iterator<Item = &'a str>) -> String {
     const SIMILAR_ENOUGH: f64 = 0.75;
     let best = known

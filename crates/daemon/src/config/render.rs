@@ -1,4 +1,4 @@
-//! Prints configuration: in force (`--dump-config`) and as reference for the docs.
+//! Renders a configuration as TOML (`--dump-config`), and the options as a Markdown reference.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::logging;
 
-/// `options` as a TOML file with every key explained. Reading it back gives the same options.
+/// Renders `options` as a TOML file with a comment for each key. Loading that file gives the same options.
 pub fn dump<T: Options>(options: &T, logging: &logging::Options) -> String {
     let mut values = flags::object(options);
     values.extend(flags::object(logging));
@@ -33,7 +33,7 @@ fn toml_text(value: &Value) -> String {
     }
 }
 
-/// The options of a program as a Markdown section.
+/// Renders the reference of a program's options as a Markdown section.
 pub fn reference<T: Options>() -> String {
     let defaults = flags::defaults::<T>();
     let mut text = format!("## {}\n\n| key | type | default | |\n|---|---|---|---|\n", T::PROGRAM);

@@ -1,4 +1,4 @@
-//! The text of a configuration file, however it was saved or pasted; or what is wrong with it, and where.
+//! Reads and decodes a configuration file, and explains encoding and copy-paste errors with their line.
 //!
 //! UTF-8 and UTF-16 are read. Other encodings are refused, not guessed.
 
@@ -8,7 +8,7 @@ use super::problem::{Origin, Problem};
 
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Something wrong on one line.
+/// An error on one line of a configuration file.
 #[derive(Debug, PartialEq, Eq)]
 struct LineProblem {
     line: usize,
@@ -16,7 +16,7 @@ struct LineProblem {
 }
 
 impl LineProblem {
-    /// `before` is the text in front of it.
+    /// Creates an error on the line where the text `before` ends.
     fn after(before: &str, cause: impl Into<String>) -> Self {
         Self { line: 1 + unified(before).matches('\n').count(), cause: cause.into() }
     }
@@ -26,7 +26,8 @@ impl LineProblem {
     }
 }
 
-/// The text of the file at `path`, with `\n` at the end of each line.
+/// Reads and decodes the file at `path`, and normalises its line endings to `
+/// `.
 pub(super) fn read(path: &Path) -> Result<String, Problem> {
     let unreadable = |cause| Problem::Unreadable { path: path.to_owned(), cause };
     let bytes = bytes(path).map_err(|error| unreadable(cause_of(&error)))?;
@@ -36,11 +37,11 @@ pub(super) fn read(path: &Path) -> Result<String, Problem> {
     decode(&bytes).map_err(|problem| problem.in_file(path))
 }
 
-/// Reads a file, up to one byte more than is allowed.
+/// Reads at most one byte more than the size limit from a file, so that an oversized file can be detected.
 fn bytes(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let kind = file.metadata()?.file_type();
-    // /dev/null stands for an empty file.
+    // Devices are refused, except /dev/null, which counts as an empty file.
     if kind.is_block_device() || kind.is_char_device() && path != Path::new("/dev/null") {
         return Err(io::Error::other("a device, not a file"));
     }
@@ -49,7 +50,7 @@ fn bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Why a file cannot be read, and what to do.
+/// Describes why a configuration file cannot be read, with advice.
 fn cause_of(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "no such file; check the path given with --config".to_owned(),
@@ -65,7 +66,7 @@ fn decode(bytes: &[u8]) -> Result<String, LineProblem> {
     let text = match bytes {
         [0xFF, 0xFE, text @ ..] => utf16(text, u16::from_le_bytes)?,
         [0xFE, 0xFF, text @ ..] => utf16(text, u16::from_be_bytes)?,
-        // UTF-16 without a byte order mark: TOML begins with an ASCII character.
+        // UTF-16 without a byte order mark is recognised by its first character, which is ASCII in TOML.
         [1..=0x7F, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0, 1..=0x7F, ..] => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8(bytes)?.to_owned(),
@@ -105,17 +106,19 @@ fn damaged(before: &str) -> LineProblem {
     LineProblem::after(before, "damaged UTF-16; save the file as UTF-8")
 }
 
-/// Lines end with `\n`, whichever system wrote them.
+/// Converts Windows and old Mac line endings to `
+/// `.
 fn unified(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-/// For a text that is not valid TOML at the byte `at`: whether that is due to a character that a word processor, a
-/// web page or a chat puts where TOML wants another one.
+/// Explains a TOML syntax error at byte `at` if it is caused by pasted text: a typographic quote or dash, a
+/// special space, or a Markdown fence.
 pub(super) fn foreign_character(path: &Path, text: &str, at: usize) -> Option<Problem> {
     let at = text.floor_char_boundary(at);
     let is_between = |c: char| c.is_ascii_whitespace();
-    // Such a character between plain spaces is a word of its own, and the parser stops at the next one.
+    // If the offending character stands between spaces, the parser reports the next word, so search backwards
+    // too.
     let is_skipped = |c: char| c == ' ' || advice(c).is_some();
     let start = text[..at].rfind(is_between).map_or(0, |space| space + 1);
     let start = text[..start].trim_end_matches(is_skipped).len();
@@ -129,7 +132,7 @@ pub(super) fn foreign_character(path: &Path, text: &str, at: usize) -> Option<Pr
     Some(LineProblem::after(&text[..start + offset], cause).in_file(path))
 }
 
-/// The advice for a character that looks like one of TOML's, or is invisible.
+/// Returns advice for a character that is invisible or looks like TOML punctuation, or `None` for any other.
 fn advice(c: char) -> Option<String> {
     let code = format!("U+{:04X}", u32::from(c));
     let instead = match c {

@@ -35,7 +35,7 @@ use crate::{
     logging,
 };
 
-/// Whether the process can do its work. Clones share one flag; false at first.
+/// A shared flag that says whether the process is ready to serve (`/readyz`). It is initially false.
 #[derive(Debug, Clone, Default)]
 pub struct Readiness(Arc<AtomicBool>);
 
@@ -49,15 +49,15 @@ impl Readiness {
     }
 }
 
-/// What the listener shows.
+/// The state that the HTTP handlers report: readiness and metrics.
 #[derive(Debug, Clone)]
 struct Shown {
     readiness: Readiness,
     registry: Arc<Registry>,
 }
 
-/// Serves until `stop`, in a task of the current runtime. Adds metrics of the process itself to
-/// `registry`, which holds those of the server. `addr` is host:port; answers the bound address.
+/// Starts the HTTP server on `addr` (host:port) in a background task that runs until `stop`, and returns the
+/// bound address. Adds the process metrics to the server's `registry`.
 pub async fn start(
     env: &Env,
     addr: &str,
@@ -111,10 +111,11 @@ async fn log_level() -> Response {
     }
 }
 
-/// Scrapers reach the listener from elsewhere. What a process writes, and how much, is not for them to decide.
+/// Handles `PUT /log-level`. Only loopback clients may change the level, because remote metrics scrapers
+/// reach this listener too.
 async fn put_log_level(ConnectInfo(Peer(peer)): ConnectInfo<Peer>, body: String) -> Response {
     if !peer.ip().to_canonical().is_loopback() {
-        return (StatusCode::FORBIDDEN, "to be changed from the same machine\n").into_response();
+        return (StatusCode::FORBIDDEN, "the log level can be changed only from localhost\n").into_response();
     }
     match logging::set_filter(body.trim()) {
         Ok(()) => {
@@ -125,7 +126,7 @@ async fn put_log_level(ConnectInfo(Peer(peer)): ConnectInfo<Peer>, body: String)
     }
 }
 
-/// Who asks.
+/// The address of an HTTP client.
 #[derive(Debug, Clone, Copy)]
 struct Peer(SocketAddr);
 
@@ -135,7 +136,7 @@ impl Connected<IncomingStream<'_, AxumListener>> for Peer {
     }
 }
 
-/// Our listener as axum wants it.
+/// Adapts a [`Listener`] to axum's listener trait.
 struct AxumListener(Box<dyn Listener>);
 
 impl axum::serve::Listener for AxumListener {

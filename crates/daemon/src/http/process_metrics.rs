@@ -1,4 +1,4 @@
-//! Metrics every process has, read from `/proc/self` when scraped.
+//! Process metrics (CPU time, resident memory, open files), read from `/proc/self` at each scrape.
 
 use std::fmt::Error;
 
@@ -42,11 +42,12 @@ fn gauge(
     metric.encode(encoder.encode_descriptor(name, help, unit, metric.metric_type())?)
 }
 
-/// Fields 14 and 15 of `/proc/self/stat` (proc(5)), in ticks of 10 ms on every Linux.
+/// Returns the process's user plus system CPU seconds, from fields 14 and 15 of `/proc/self/stat` (ticks of
+/// 10 ms).
 fn cpu_seconds() -> Option<f64> {
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The second field is the name in parentheses and may hold spaces: count behind it.
+    // The second field, the process name in parentheses, may contain spaces, so count the fields after it.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;

@@ -1,16 +1,16 @@
-//! Addresses as people write them: what is wrong with one, and what to write instead.
+//! Validates host:port addresses in the configuration, and explains how to fix invalid ones.
 
 use std::net::Ipv6Addr;
 
 use super::target::is_addr;
 
-/// Checks the addresses of listeners, each with the key of its option, and returns the problems. `None`: that listener
-/// is off.
+/// Validates listening addresses, given as (option key, address) pairs, and returns the errors by key. An
+/// address of `None` is a disabled listener.
 pub fn listen_problems(options: &[(&'static str, Option<&str>)]) -> Vec<(&'static str, String)> {
     options.iter().filter_map(|&(key, address)| Some((key, problem(address?)?))).collect()
 }
 
-/// Checks the address of another process, and returns the problem if there is one.
+/// Validates the address of another process, and returns the error message if it cannot be dialled.
 pub fn dial_problem(address: &str) -> Option<String> {
     problem(address).or_else(|| {
         let (_, port) = address.rsplit_once(':')?;
@@ -43,7 +43,7 @@ fn problem(address: &str) -> Option<String> {
     Some(format!("`{address}` {cause}; write host:port{example}"))
 }
 
-/// Host and port; what is missing is empty.
+/// Splits an address into host and port. A missing part is empty.
 fn parts(address: &str) -> (&str, &str) {
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     match address.rsplit_once(':') {

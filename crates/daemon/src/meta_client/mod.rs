@@ -1,15 +1,14 @@
-//! The way to meta, for storage nodes, proxies and the CLI: finds the leader among the addresses it
-//! knows, retries with a bounded, jittered pause, and keeps one watch stream alive.
+//! The client of the meta service, used by storage nodes, proxies and the CLI. It finds meta's leader,
+//! retries with capped and jittered backoff, and keeps one watch stream open.
 //!
-//! It knows the configured addresses, for good, and those that meta named last: nodes that joined
-//! later. So all of the configured ones may be replaced while a process runs.
+//! It tries the configured addresses and the member addresses that meta last reported. So all configured meta
+//! nodes may be replaced while the process runs.
 //!
-//! A lease is counted from when the heartbeat it answers was *sent*, on this process's monotone
-//! clock: however long an event was on its way, or this process suspended, it never lasts longer
-//! than meta believes.
+//! A lease is counted from when the heartbeat that it answers was *sent*, on this process's monotonic clock.
+//! So it never lasts longer than meta assumes, however long the event was delayed or the process suspended.
 //!
-//! At an address there may be another cluster by now. Its nodes refuse this process, and the next address is
-//! tried.
+//! An address may have been taken over by another cluster. Its nodes refuse this process, which then tries
+//! the next address.
 
 mod address;
 mod target;
@@ -40,58 +39,57 @@ use crate::{env::Env, grpc, reminder::Reminder};
 use target::{Target, is_definite, leader_named_by};
 use watch::Watcher;
 
-/// Metadata entry in which a node that does not lead names the leader.
+/// The gRPC metadata key under which a meta follower returns the leader's address.
 pub const LEADER_METADATA: &str = "miraft-leader";
-/// The latest heartbeat is repeated this often, whether or not it changed; more often where leases
-/// are short.
+/// The interval at which the latest heartbeat is resent to meta even if unchanged. Short leases shorten it.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
-/// Meta is never silent for so long on a stream that works.
+/// The time without any event from meta after which a watch stream counts as broken.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE_MIN_MS: u64 = 20;
 const PAUSE_MAX_MS: u64 = 250;
-/// How often in a row a node's word for who leads is followed without a pause.
+/// The maximum number of consecutive redirects to a leader that are followed without backoff.
 const HOPS_MAX: u32 = 2;
 const EVENTS_QUEUED: usize = 16;
 
-/// To a meta node; each call says where it comes from.
+/// A gRPC channel to a meta node that adds this process's cluster id to each call.
 type Way = InterceptedService<Channel, OwnCluster>;
-/// Makes the calls of [`MetaClient::admin`].
+/// The gRPC client that [`MetaClient::admin`] passes to its closure.
 pub type Admin = MetaAdminClient<Way>;
 
-/// Cheap to clone; clones share what they know about the leader.
+/// A client of the meta service. Clones are cheap and share the known leader and the connections.
 #[derive(Clone)]
 pub struct MetaClient {
     env: Env,
-    /// Learned when a node registers.
+    /// The id of the cluster that this process belongs to, learned at registration.
     cluster: OwnCluster,
-    /// Never held across an await.
+    /// The known meta addresses and leader. The lock is never held across an await.
     target: Arc<Mutex<Target>>,
 }
 
-/// What a watch yields.
+/// One event of a watch on meta: changes of the cluster state, and the current lease.
 #[derive(Debug, Clone)]
 pub struct Update {
-    /// JSON of `topology::ClusterState`; empty when the state is what it was.
+    /// The `topology::ClusterState` as JSON, or empty if it has not changed.
     pub state: Bytes,
-    /// Of the state in force at meta when the event was made.
+    /// The version of meta's cluster state when the event was created.
     pub version: u64,
-    /// Topology answers *from this version* may be given until then; from another, this update
-    /// allows none. Never moves back for one version.
+    /// The end of the lease during which the topology of `version`, and no other, may be shown to clients. It
+    /// never decreases for one version.
     pub lease_until: Option<Instant>,
-    /// Current leaders; empty when they are what they were.
+    /// The current leaders of the groups, or empty if they have not changed.
     pub leaders: Vec<LeaderHint>,
-    /// The libraries of functions; none when they are what they were, and for proxies.
+    /// The function libraries. `None` if they have not changed, and always for proxies.
     pub libraries: Option<Libraries>,
 }
 
-/// Sets what the next heartbeats say. Dropping it ends the watch.
+/// A handle that sets the content of a watch's heartbeats. Dropping it ends the watch.
 pub struct HeartbeatSender(latest::Sender<Heartbeat>);
 
 impl HeartbeatSender {
-    /// Sends `heartbeat` at once if the stream is up, and from then on instead of the last one.
-    /// `number` and `clock_ms` are filled in.
+    /// Replaces the heartbeat that the watch repeats, and sends it at once if the stream is up. `number` and
+    /// `clock_ms` are filled in automatically.
     pub fn send(&self, heartbeat: Heartbeat) {
         self.0.send_replace(heartbeat);
     }
@@ -102,12 +100,12 @@ impl HeartbeatSender {
     }
 }
 
-/// Meta refused for good: asking again would not help.
+/// An error from meta that a retry would not fix.
 #[derive(Debug, thiserror::Error)]
 #[error("meta refused: {0}")]
 pub struct Refused(#[from] Box<Status>);
 
-/// What is wrong with the option `meta` of a process.
+/// Validates the meta addresses of a process's `meta` option, and returns the errors.
 pub fn problems_of(addrs: &[String]) -> Vec<(&'static str, String)> {
     if addrs.is_empty() {
         return vec![("meta", "name at least one meta node".to_owned())];
@@ -116,19 +114,20 @@ pub fn problems_of(addrs: &[String]) -> Vec<(&'static str, String)> {
 }
 
 impl MetaClient {
-    /// `addrs` are host:port of meta nodes, any of them, in any order.
+    /// Creates a client. `addrs` are the host:port addresses of any meta nodes, in any order.
     pub fn new(env: Env, addrs: Vec<String>) -> Self {
         let next = if addrs.is_empty() { 0 } else { env.entropy.next_u64() as usize % addrs.len() };
         let target = Arc::new(Mutex::new(Target::new(addrs, next)));
         Self { env, cluster: OwnCluster::default(), target }
     }
 
-    /// For a process that may know its cluster before it registers.
+    /// Sets the cluster id, for a process that may already know it before it registers.
     pub fn belonging_to(self, cluster: OwnCluster) -> Self {
         Self { cluster, ..self }
     }
 
-    /// Tries until it succeeds or is refused for good. Drop the future to give up.
+    /// Registers a storage node with meta, retrying until it succeeds or is permanently refused. Drop the
+    /// future to cancel.
     pub async fn register_storage(
         &self,
         request: RegisterStorageRequest,
@@ -145,7 +144,8 @@ impl MetaClient {
         Ok(response)
     }
 
-    /// Tries until it succeeds or is refused for good. Drop the future to give up.
+    /// Registers a proxy with meta, retrying until it succeeds or is permanently refused. Drop the future to
+    /// cancel.
     pub async fn register_proxy(
         &self,
         request: RegisterProxyRequest,
@@ -162,8 +162,9 @@ impl MetaClient {
         Ok(response)
     }
 
-    /// Calls the leader, whoever it is: `client.admin(async |mut admin| admin.members(…).await)`.
-    /// Tries until it succeeds or is refused for good; only for what may be asked twice.
+    /// Makes an admin call to meta's current leader: `client.admin(async |mut admin|
+    /// admin.members(…).await)`. Retries until it succeeds or is permanently refused, so the call must be
+    /// idempotent.
     pub async fn admin<T, F>(&self, call: impl Fn(Admin) -> F) -> Result<T, Refused>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
@@ -176,9 +177,9 @@ impl MetaClient {
         .await
     }
 
-    /// Keeps one watch stream to the leader: connects again by itself, repeats the heartbeat, and
-    /// yields what meta sends. It ends when meta does not know the node (any more): register again,
-    /// then watch again. Dropping either half ends it too.
+    /// Opens a watch on meta's leader that reconnects by itself, repeats the heartbeat, and yields meta's
+    /// events. The stream ends if meta does not know the node; the caller must then register and watch again.
+    /// Dropping either returned value also ends it.
     pub fn watch(
         &self,
         first: Heartbeat,
@@ -201,7 +202,7 @@ impl MetaClient {
         }
     }
 
-    /// Says why there is no answer yet, and what to do.
+    /// Periodically logs that meta has not answered yet, with the last error and advice. Never returns.
     async fn complain(&self) -> Infallible {
         let mut reminder = Reminder::default();
         loop {
@@ -242,7 +243,7 @@ impl MetaClient {
         answer
     }
 
-    /// To the one that is asked next, and its address.
+    /// Returns the address of the meta node to call next, and a channel to it.
     fn way(&self) -> Result<(String, Way), Status> {
         let (addr, channel) = self.target.lock().channel(&self.env)?;
         Ok((addr, InterceptedService::new(channel, self.cluster.clone())))
@@ -253,7 +254,7 @@ impl MetaClient {
     }
 }
 
-/// Exponential, bounded, jittered.
+/// The state of the retry backoff towards meta: exponential, capped and jittered.
 #[derive(Default)]
 struct Pause {
     failures: u32,
@@ -261,7 +262,7 @@ struct Pause {
 }
 
 impl Pause {
-    /// Returns at once if `status` tells whom to ask instead.
+    /// Sleeps before the next retry, or returns at once if `status` redirects to the leader.
     async fn wait(&mut self, env: &Env, status: &Status) {
         if leader_named_by(status).is_some() && self.hops < HOPS_MAX {
             self.hops += 1;

@@ -1,4 +1,4 @@
-//! Which meta node is asked next.
+//! Tracks meta's leader and chooses the meta node to call next.
 
 use proto::{is_of_another_cluster, v1::WatchEvent};
 use tonic::{
@@ -9,27 +9,27 @@ use tonic::{
 use super::LEADER_METADATA;
 use crate::{env::Env, grpc};
 
-/// Addresses taken from meta, beside the configured ones.
+/// The maximum number of addresses learned from meta, in addition to the configured ones.
 const LEARNED_MAX: usize = 32;
 const ADDR_BYTES_MAX: usize = 255;
 
 #[derive(Default)]
 pub(super) struct Target {
     configured: Vec<String>,
-    /// Named by meta, and not configured.
+    /// Addresses of meta nodes that meta reported and that are not configured.
     learned: Vec<String>,
-    /// As it answered last, or as another node named it.
+    /// The presumed leader: the node that last replied, or the one that a follower redirected to.
     leader: Option<String>,
-    /// Counts through the configured and the learned ones, while no leader is known.
+    /// The round-robin position in the configured and learned addresses, used while no leader is known.
     next: usize,
-    /// Why the last one that was asked did not answer; none if it did.
+    /// The error of the last call, or `None` if it got a reply.
     failure: Option<String>,
-    /// To nodes that were asked.
+    /// Cached gRPC channels to the meta nodes that were called, by address.
     channels: Vec<(String, Channel)>,
 }
 
 impl Target {
-    /// Begins with the `next`th of the configured addresses.
+    /// Creates a tracker that first tries the configured address at index `next`.
     pub fn new(configured: Vec<String>, next: usize) -> Self {
         Self { configured, next, ..Self::default() }
     }
@@ -53,18 +53,18 @@ impl Target {
         })
     }
 
-    /// Who may be asked: the configured ones first.
+    /// Returns all known meta addresses, the configured ones first.
     pub fn addrs(&self) -> Vec<String> {
         self.configured.iter().chain(&self.learned).cloned().collect()
     }
 
-    /// The addresses of meta nodes, and why the one that was asked last did not answer.
+    /// Returns the known meta addresses and the last call's error, as text for a log line.
     pub fn tried(&self) -> (String, String) {
         let failure = self.failure.clone().unwrap_or_else(|| "no answer".to_owned());
         (self.addrs().join(", "), failure)
     }
 
-    /// Closes those to nodes that nobody names any more.
+    /// Closes the channels to addresses that are no longer configured, learned or the leader's.
     fn forget_channels(&mut self) {
         let (leader, learned, configured) = (&self.leader, &self.learned, &self.configured);
         self.channels.retain(|(addr, _)| {
@@ -72,7 +72,8 @@ impl Target {
         });
     }
 
-    /// Takes the leader from how `addr` answered; without a clue the next address is tried.
+    /// Updates the presumed leader from the outcome of a call to `addr`. After a failure without a redirect,
+    /// moves on to the next address.
     pub fn learn(&mut self, addr: &str, error: Option<&Status>) {
         let Some(status) = error.filter(|status| !is_definite(status)) else {
             self.leader = Some(addr.to_owned());
@@ -87,7 +88,7 @@ impl Target {
         }
     }
 
-    /// Takes in the addresses that meta names instead of those it named before.
+    /// Replaces the learned addresses with those in a watch event, if it lists any.
     pub fn learn_addrs(&mut self, event: &WatchEvent) {
         if event.meta_addrs.is_empty() {
             return;
@@ -97,14 +98,14 @@ impl Target {
     }
 }
 
-/// Whether asking again would get the same answer. Not so if the address belongs to another cluster by now, or
-/// to something else than a meta node, which is `Unimplemented`: then others are asked.
+/// Returns true if the error is permanent, so that a retry would fail too. An address that belongs to another
+/// cluster, or to a server that is not meta (`Unimplemented`), is not permanent: other addresses are tried.
 pub(super) fn is_definite(status: &Status) -> bool {
     use Code::*;
     match status.code() {
         PermissionDenied => !is_of_another_cluster(status),
         InvalidArgument | NotFound | AlreadyExists | Unauthenticated => true,
-        // A node that does not lead names the leader; else the request itself is refused.
+        // With a leader's address this is a follower's redirect; without one, the request itself was refused.
         FailedPrecondition => leader_named_by(status).is_none(),
         _ => false,
     }
@@ -121,7 +122,7 @@ pub(super) fn leader_named_by(status: &Status) -> Option<&str> {
     status.metadata().get(LEADER_METADATA)?.to_str().ok()
 }
 
-/// host:port, as it can be dialled.
+/// Returns true if `text` is a host:port address that can be dialled.
 pub(super) fn is_addr(text: &str) -> bool {
     let port = text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     let fits = text.len() <= ADDR_BYTES_MAX && port.is_some();
@@ -144,7 +145,7 @@ mod tests {
         WatchEvent { meta_addrs, ..WatchEvent::default() }
     }
 
-    /// Everybody it asks when nobody answers.
+    /// Returns the distinct addresses that `target` tries when every call fails.
     fn asked(target: &mut Target, tries: usize) -> Vec<String> {
         let mut asked = Vec::new();
         for _ in 0..tries {
@@ -157,7 +158,7 @@ mod tests {
         asked
     }
 
-    /// Nodes that joined later are found.
+    /// Checks that meta nodes that joined later are tried too.
     // covers: R6
     #[test]
     fn addresses_that_meta_names_are_asked_beside_the_configured_ones() {

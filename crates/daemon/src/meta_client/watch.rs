@@ -1,4 +1,4 @@
-//! The task behind one watch: a stream to the leader, opened again whenever it breaks.
+//! The background task of a watch: keeps a stream to meta's leader open, and reopens it when it breaks.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -14,9 +14,9 @@ use super::{CALL_TIMEOUT, EVENTS_QUEUED, HEARTBEAT_INTERVAL, MetaClient, Pause, 
 use crate::grpc;
 
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// Heartbeats in the time of a lease: one may be late.
+/// The number of heartbeats sent per lease duration, so that one late heartbeat does not end the lease.
 const HEARTBEATS_PER_LEASE: u32 = 3;
-/// Heartbeats whose sending time is remembered; meta answers one of the latest.
+/// The number of recent heartbeats whose send time is kept, to compute the lease when meta answers one.
 const SENT_REMEMBERED: usize = 64;
 
 pub(super) struct Watcher {
@@ -24,11 +24,11 @@ pub(super) struct Watcher {
     heartbeats: watch::Receiver<Heartbeat>,
     events: mpsc::Sender<Update>,
     lease: Lease,
-    /// Between two heartbeats.
+    /// The current interval between two heartbeats.
     interval: Duration,
 }
 
-/// Until when answers from one version may be given.
+/// The time until which one version of the topology may be shown to clients.
 #[derive(Default)]
 struct Lease {
     version: u64,
@@ -45,11 +45,11 @@ impl Lease {
     }
 }
 
-/// Why a stream ended.
+/// The reason why a watch stream ended.
 enum Ended {
-    /// Connect again.
+    /// The stream failed and should be reopened.
     Broken(Status),
-    /// Nobody listens any more, or meta wants the node to register: the watch is over.
+    /// The watch is over: its receiver was dropped, or meta requires the node to register again.
     Over,
 }
 
@@ -78,7 +78,7 @@ impl Watcher {
         }
     }
 
-    /// One stream, to its end.
+    /// Opens one watch stream and runs it until it ends.
     async fn stream(&mut self) -> Ended {
         let (addr, way) = match self.client.way() {
             Ok(target) => target,
@@ -86,7 +86,7 @@ impl Watcher {
         };
         let mut sent = Sent::default();
         let (outbound, messages) = mpsc::channel(EVENTS_QUEUED);
-        // The first one must be there before the call: the server answers once it has read it.
+        // Queue the first heartbeat before the call, because the server replies only after reading one.
         if outbound.send(self.heartbeat(&mut sent)).await.is_err() {
             return Ended::Over;
         }
@@ -140,14 +140,14 @@ impl Watcher {
                 },
                 () = tokio::time::sleep_until(repeat) => {}
                 () = tokio::time::sleep_until(silent) => {
-                    return Ended::Broken(Status::deadline_exceeded("meta fell silent"));
+                    return Ended::Broken(Status::deadline_exceeded("no event from meta in time"));
                 }
                 () = self.events.closed() => return Ended::Over,
             }
             repeat = Instant::now() + self.interval;
             let heartbeat = self.heartbeat(sent);
-            // A full channel: meta does not read. The silence timer decides; what is not sent now
-            // is superseded by the next one anyway.
+            // If the channel is full, meta is not reading: drop this heartbeat, which the next one
+            // supersedes. The silence timer detects a dead stream.
             if let Err(mpsc::error::TrySendError::Closed(_)) = outbound.try_send(heartbeat) {
                 return Ended::Broken(Status::unavailable("meta closed the stream"));
             }
@@ -178,7 +178,7 @@ impl Watcher {
     }
 }
 
-/// When the latest heartbeats of one stream were sent.
+/// The send times of a stream's most recent heartbeats, by heartbeat number.
 #[derive(Default)]
 struct Sent {
     last: u64,

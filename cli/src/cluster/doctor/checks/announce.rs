@@ -1,4 +1,4 @@
-//! What proxies tell clients to connect to.
+//! Doctor checks of the addresses that proxies announce to cluster clients.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,8 @@ fn locked(address: &str, said: &str) -> Fault {
         .next("give the password with --auth or REDISCLI_AUTH")
 }
 
-/// The id that it shows, and the one it was born with; none if meta does not tell.
+/// Returns the node ids that a probed proxy may report: its current id and its original one. `None` without
+/// meta's state.
 fn expected_ids(seen: &Collected, probe: &Probe) -> Option<[String; 2]> {
     let id = probe.proxy.as_ref()?;
     let proxy = seen.state().ok()?.proxies.get(id)?;
@@ -76,7 +77,7 @@ pub(super) fn distinct(seen: &Collected) -> Judged {
     Ok(shared.map(fault).collect())
 }
 
-/// A loopback address is reached from its own machine only, and the unspecified one from none.
+/// Reports announced addresses that remote clients cannot use: loopback addresses, 0.0.0.0 and port 0.
 pub(super) fn sensible(seen: &Collected) -> Judged {
     let state = seen.state()?;
     let elsewhere = announced_hosts(state).find(|host| !is_loopback(host) && !is_nowhere(host));
@@ -100,8 +101,8 @@ pub(super) fn sensible(seen: &Collected) -> Judged {
     Ok(faults)
 }
 
-/// Every proxy announces a loopback address, while storage nodes have others: as in containers whose ports
-/// are published on the machine that runs them.
+/// Returns true if every proxy announces a loopback address while storage nodes do not, as with containers
+/// whose ports are published on their host.
 fn is_for_clients_beside_it(seen: &Collected) -> bool {
     let Ok(state) = seen.state() else { return false };
     let stores = state.present_stores().map(|id| &state.stores[&id]);
@@ -110,7 +111,7 @@ fn is_for_clients_beside_it(seen: &Collected) -> bool {
     are_local && hosts.any(|host| !is_loopback(host))
 }
 
-/// Of live proxies.
+/// Returns the hosts that the live proxies announce.
 fn announced_hosts(state: &ClusterState) -> impl Iterator<Item = &str> {
     state.live_proxies().map(|(_, proxy)| proxy.announce_host.as_str())
 }

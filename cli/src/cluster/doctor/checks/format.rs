@@ -1,4 +1,4 @@
-//! Upgrades: who keeps the cluster in an older format than the new version writes.
+//! The doctor check for upgrades: finds the processes that keep the cluster on an older data format.
 
 use topology::ClusterState;
 

@@ -1,4 +1,4 @@
-//! Raft groups: leaders and replicas.
+//! Doctor checks of the Raft groups' leaders and replicas.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Entries that a replica may be behind before it is worth a word.
+/// The number of log entries that a replica may lag behind its leader without a warning.
 const LAG_MAX: u64 = 10_000;
 const NO_GROUP: Unknown = Unknown("there is no group yet");
 const WATCH: &str = "nothing: meta does it by itself, and `miraft cluster groups` shows how far it is";
@@ -35,7 +35,8 @@ fn is_served(seen: &Collected, group: GroupId) -> bool {
     leads && seen.health.as_ref().is_none_or(|health| health.is_served(group))
 }
 
-/// The first start: meta waits for storage nodes.
+/// Returns the error for a new cluster in which meta is still waiting for storage nodes before it creates
+/// groups.
 fn not_begun(state: &ClusterState) -> Fault {
     let here = names::count(state.present_stores().count(), "storage node");
     Fault::error(format!("there is no group yet that could keep keys; {here} so far"))
@@ -103,13 +104,13 @@ pub(super) fn replicas(seen: &Collected) -> Judged {
     Ok(faults)
 }
 
-/// Storage nodes that are to have replicas.
+/// Returns the number of storage nodes that may hold replicas: the members that are not being drained.
 fn staying(state: &ClusterState) -> usize {
     state.present_stores().filter(|store| !state.stores[store].draining).count()
 }
 
-/// Finds that there are fewer storage nodes than replicas are wanted. A cluster on one machine is left alone: more nodes
-/// there would not survive the machine either.
+/// Warns if there are fewer storage nodes than the replication factor. A cluster on one machine is exempt,
+/// because more nodes there would fail with the machine anyway.
 fn too_few_stores(state: &ClusterState) -> Option<Fault> {
     let (staying, wanted) = (staying(state), state.replication as usize);
     let is_local = |store: StoreId| {
@@ -140,7 +141,7 @@ fn too_few_replicas(seen: &Collected, state: &ClusterState, id: GroupId, group: 
     })
 }
 
-/// Replicas become voters one after the other.
+/// Warns if some of a group's replicas are still learners. Meta promotes them one at a time.
 fn too_few_voters(state: &ClusterState, health: &Health, id: GroupId, group: &Group) -> Option<Fault> {
     let leader = health.leader_of(id)?;
     let replicas: Vec<ReplicaId> = group.replicas.iter().map(|replica| replica.id).collect();
@@ -180,7 +181,8 @@ fn lag(leader: &ReplicaReport, report: &ReplicaReport) -> u64 {
     leader.last_index.saturating_sub(report.applied_index)
 }
 
-/// A group without a majority is told elsewhere.
+/// Warns about groups that have lost a replica with its storage node. Groups without a majority are left to
+/// the `groups-led` check.
 pub(super) fn stores(seen: &Collected) -> Judged {
     let state = seen.state()?;
     let mut faults = Vec::new();

@@ -1,4 +1,4 @@
-//! Disks and clocks.
+//! Doctor checks of free disk space and clock skew.
 
 use topology::{ClusterState, StoreId};
 
@@ -11,13 +11,13 @@ use crate::{
     cluster::names,
 };
 
-/// Less free space than this part of a disk is little, unless it is `DISK_FREE_BYTES_PLENTY` or more.
+/// A disk with less than this percentage free gets a warning, unless it has `DISK_FREE_BYTES_PLENTY` free.
 const DISK_FREE_PERCENT: u64 = 10;
 const DISK_FREE_BYTES_PLENTY: u64 = 20 << 30;
 
-/// Clocks may differ by less without a word.
+/// The clock skew in milliseconds from which the doctor warns.
 const SKEW_MS: u64 = 500;
-/// From here on storage nodes go by the clock of their majority.
+/// The clock skew in milliseconds from which storage nodes distrust their own clock and use the majority's.
 const SKEW_MAX_MS: u64 = 2_000;
 
 pub(super) fn disks(seen: &Collected) -> Judged {
@@ -26,7 +26,8 @@ pub(super) fn disks(seen: &Collected) -> Judged {
     Ok(stores.filter_map(|(&id, store)| full(state, health, id, store)).collect())
 }
 
-/// A leader whose disk is full lets another lead that has room: one that still leads has found none.
+/// Reports a storage node's full or nearly full disk. It is an error only if the node still leads a group,
+/// which means that no other replica had room to take over.
 fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth) -> Option<Fault> {
     let (free, total) = (store.disk_free_bytes, store.disk_total_bytes);
     let (name, reserve) = (names::store(state, id), storage_node::Options::default().disk_reserve_bytes);
@@ -50,7 +51,8 @@ fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth)
 pub(super) fn clocks(seen: &Collected) -> Judged {
     let (state, health) = (seen.state()?, seen.health()?);
     let stores: Vec<_> = health.stores.iter().filter(|(_, store)| store.is_heard()).collect();
-    // They are measured by the clock of meta's leader, which may be the wrong one.
+    // Skews are measured against meta's leader, whose own clock may be wrong, so subtract the skew that most
+    // nodes share.
     let common = common(&stores.iter().map(|(_, store)| store.clock_skew_ms).collect::<Vec<_>>());
     let is_corrected = stores.len() > 2;
     let mut faults = Vec::new();
@@ -76,7 +78,8 @@ pub(super) fn clocks(seen: &Collected) -> Judged {
     Ok(faults.into_iter().map(|fault| fault.next(next)).collect())
 }
 
-/// By what most storage nodes differ from meta's leader; 0 if they do not agree about it.
+/// Returns the clock skew against meta's leader that a majority of storage nodes share, or 0 if there is
+/// none.
 fn common(skews: &[i64]) -> i64 {
     let agreeing = |skew: &&i64| skews.iter().filter(|other| other.abs_diff(**skew) < SKEW_MS).count();
     let usual = skews.iter().filter(|skew| skew.unsigned_abs() >= SKEW_MS).max_by_key(agreeing);

@@ -1,4 +1,4 @@
-//! Meta's own Raft group.
+//! Doctor checks of meta's own Raft group: quorum, members and voters.
 
 use super::super::{
     collect::Collected,
@@ -9,9 +9,10 @@ use crate::{
     cluster::names,
 };
 
-/// Meta nodes that choose their numbers themselves choose none below that. They also join by themselves.
+/// The lowest id that a meta node picks for itself. Nodes with such ids also rejoin automatically.
 const CHOSEN_IDS_MIN: u64 = 100_000_000;
-/// Entries that a member may be behind: it needs a snapshot from about there.
+/// The number of log entries that a meta node may lag without a warning; beyond about this, it needs a
+/// snapshot.
 const LAG_MAX: u64 = 1_000;
 
 const STANDSTILL: &str = "the topology stands still: proxies that die are not replaced, nothing can be changed, \
@@ -47,7 +48,7 @@ pub(super) fn quorum(seen: &Collected) -> Judged {
     Ok(vec![Fault::error(what).because(STANDSTILL).next(next)])
 }
 
-/// Describes meta nodes that have not formed their group yet, and names those that do not answer.
+/// Returns the error for meta nodes that have not formed their group yet, naming the peers that do not reply.
 fn unformed(seen: &Collected, members: &Members) -> Fault {
     let is_missing =
         |address: &&String| !seen.metas.iter().any(|n| n.address == **address && n.answer.is_ok());
@@ -96,7 +97,7 @@ fn member_fault(seen: &Collected, members: &Members, member: &Member) -> Option<
     }
 }
 
-/// Says how to replace a meta node that does not answer.
+/// Returns advice on how to restart or replace a meta node that does not reply.
 fn replacement(member: &Member) -> String {
     let id = member.id;
     match id >= CHOSEN_IDS_MIN {
@@ -148,7 +149,7 @@ fn silent_voters<'a>(seen: &Collected, members: &'a Members) -> Vec<&'a Member> 
     members.voters().filter(|voter| !answers(&voter.address)).collect()
 }
 
-/// A member that does not answer.
+/// Describes a meta node that does not reply, with the connection error if known.
 fn describe(seen: &Collected, member: &Member) -> String {
     let asked = seen.metas.iter().find(|node| node.address == member.address);
     let why = asked.and_then(|node| node.answer.as_ref().err());

@@ -1,5 +1,5 @@
-//! The checks. Each is a pure function of what was collected; its tests make a cluster sick of
-//! exactly one thing.
+//! The list of doctor checks. Each is a pure function of the collected data, and its tests break exactly one
+//! thing in a healthy cluster.
 
 mod announce;
 mod format;
@@ -19,9 +19,9 @@ use super::{
 };
 
 struct Check {
-    /// Stable: tools may go by it.
+    /// The check's name in the JSON output. It is stable, because tools may depend on it.
     name: &'static str,
-    /// What is so when nothing is wrong.
+    /// The statement that is shown when the check passes.
     title: &'static str,
     judge: fn(&Collected) -> Judged,
 }
@@ -30,7 +30,7 @@ const fn check(name: &'static str, title: &'static str, judge: fn(&Collected) ->
     Check { name, title, judge }
 }
 
-/// In the order of what depends on what.
+/// All doctor checks, ordered so that causes come before their consequences.
 const CHECKS: &[Check] = &[
     check("meta-quorum", "meta has a quorum and a leader", meta::quorum),
     check("meta-members", "every meta node answers and keeps up", meta::members),

@@ -1,4 +1,4 @@
-//! Proxies: whether they are there, know each other, and have something to do.
+//! Doctor checks of proxies: that they are live, know each other, have a role, and have the current topology.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use super::super::{
 };
 use crate::cluster::{names, roles};
 
-/// A proxy that was heard so recently may be about to say that it has put the version in force.
+/// A proxy that is one topology version behind gets no warning if its last heartbeat is younger than this
+/// many milliseconds.
 const PATIENCE_MS: u64 = 1_000;
 
 pub(super) fn live(seen: &Collected) -> Judged {
@@ -24,7 +25,7 @@ pub(super) fn live(seen: &Collected) -> Judged {
     Ok(dead.map(|(id, proxy)| dead_fault(state, id, proxy, &roles[id].slots)).collect())
 }
 
-/// `slots`: for which nobody stands in.
+/// Returns the finding for a dead proxy; `slots` are its slots that no live proxy has taken over.
 fn dead_fault(state: &ClusterState, id: &ProxyId, proxy: &Proxy, slots: &SlotSet) -> Fault {
     let (address, next) = (names::address(proxy), forget(state, id, proxy));
     if slots.is_empty() {
@@ -54,7 +55,8 @@ fn forget(state: &ClusterState, id: &ProxyId, proxy: &Proxy) -> String {
     }
 }
 
-/// Another one for each of those that are dead, as far as they go, and who has the fewest slots first.
+/// Suggests a live proxy to take over from a dead one. Dead proxies get different successors where possible,
+/// those with the fewest slots first.
 fn successor<'a>(state: &'a ClusterState, dead: &ProxyId) -> Option<&'a Proxy> {
     let mut live: Vec<_> = state.live_proxies().collect();
     live.sort_by_key(|(id, _)| state.announced_slots(id).len());

@@ -1,4 +1,4 @@
-//! The made-up cluster of [`sample`](crate::cluster::sample), as the doctor collects it.
+//! The test cluster of [`sample`](crate::cluster::sample), in the form in which the doctor collects it.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::{
     cluster::{Seen, names, sample},
 };
 
-/// To make it sick.
+/// Returns the test cluster's state, for a test to modify.
 pub(super) fn state(seen: &mut Collected) -> &mut ClusterState {
     &mut seen.snapshot.as_mut().unwrap().state
 }
@@ -28,19 +28,19 @@ pub(super) fn store(seen: &mut Collected, id: u64) -> &mut StoreHealth {
     seen.health.as_mut().unwrap().stores.get_mut(&StoreId(id)).unwrap()
 }
 
-/// The storage node has died.
+/// Makes a storage node of the test cluster unreachable and stops its heartbeats.
 pub(super) fn kill(seen: &mut Collected, id: u64) {
     sample::silence(seen.health.as_mut(), id);
     seen.stores.insert(StoreId(id), Err("connection refused".to_owned()));
 }
 
-/// Another storage node, which holds nothing.
+/// Adds an empty storage node to the test cluster.
 pub(super) fn add_store(seen: &mut Collected, id: u64) {
     sample::add_store(seen.snapshot.as_mut().unwrap(), seen.health.as_mut(), id);
     seen.stores.insert(StoreId(id), Ok(()));
 }
 
-/// A storage node has been started with a new directory.
+/// Simulates restarting a storage node with a new, empty data directory.
 pub(super) fn replace_directory(seen: &mut Collected, id: u64) {
     sample::replace_directory(seen.snapshot.as_mut().unwrap(), seen.health.as_mut(), id);
 }
@@ -53,7 +53,8 @@ pub(super) fn healthy() -> Collected {
     Collected { metas, health, probes, stores, snapshot: Some(snapshot) }
 }
 
-/// One of three meta nodes answers; the proxies are known from elsewhere.
+/// Returns a test cluster in which only one of three meta nodes replies, and the proxies' addresses come from
+/// the local manifest.
 pub(super) fn without_quorum() -> Collected {
     let mut seen = healthy();
     seen.metas[0].answer.as_mut().unwrap().leader = None;
@@ -69,7 +70,7 @@ pub(super) fn without_quorum() -> Collected {
     Collected { snapshot: None, health: None, stores: BTreeMap::new(), ..seen }
 }
 
-/// Sick of many things.
+/// Returns a test cluster with many different faults at once.
 pub(super) fn sick() -> Collected {
     let mut seen = healthy();
     seen.metas[1].answer = Err("connection refused".to_owned());

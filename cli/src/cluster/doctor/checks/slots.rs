@@ -1,4 +1,5 @@
-//! Slots: who is announced as their master, and who has their keys.
+//! Doctor checks of slots: each has a master, is stored in only one group, and is not left migrating or
+//! importing.
 
 use topology::{Proxy, Slot, SlotSet};
 

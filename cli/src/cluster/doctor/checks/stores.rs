@@ -1,4 +1,4 @@
-//! Storage nodes: whether they are there, with the data that they had.
+//! Doctor checks of storage nodes: that they are up, and run with their own data directories.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,14 @@ pub(super) fn heard(seen: &Collected) -> Judged {
     Ok(members.filter_map(|(&id, store)| away(seen, state, id, store)).collect())
 }
 
-/// Those who may hold replicas.
+/// Returns the storage nodes that may hold replicas: those that are neither gone nor waiting for another's
+/// place.
 fn members(state: &ClusterState) -> impl Iterator<Item = (&StoreId, &StorageNode)> {
     state.stores.iter().filter(|(_, store)| !store.gone && store.waits_for.is_none())
 }
 
-/// Its node runs with another directory: [`waiting`] says so.
+/// Returns true if the store's node has been restarted with a different data directory, which [`waiting`]
+/// reports.
 fn is_awaited(state: &ClusterState, store: StoreId) -> bool {
     state.stores.values().any(|other| other.waits_for == Some(store))
 }
@@ -69,7 +71,7 @@ fn unreached(seen: &Collected, id: StoreId) -> Option<String> {
     Some(format!("cannot be reached from here ({why})"))
 }
 
-/// For a storage node with replicas that does not answer.
+/// Returns advice on how to bring back or replace a storage node that holds replicas and is down.
 fn way_back(seen: &Collected, state: &ClusterState, id: StoreId, name: &str) -> String {
     let health = seen.health.as_ref();
     let start = "start it again with its data directory";
@@ -87,7 +89,8 @@ fn way_back(seen: &Collected, state: &ClusterState, id: StoreId, name: &str) -> 
     }
 }
 
-/// Storage nodes that were started with another directory than the one with their data.
+/// Reports storage nodes that were started with a different data directory from the one that holds their
+/// replicas.
 pub(super) fn waiting(seen: &Collected) -> Judged {
     let state = seen.state()?;
     let waiting = state.stores.values().filter_map(|node| Some((node, node.waits_for?)));
@@ -136,7 +139,7 @@ pub(super) fn addresses(seen: &Collected) -> Judged {
     Ok(shared.map(fault).collect())
 }
 
-/// Storage nodes that are to be emptied, and cannot be.
+/// Warns about draining storage nodes whose replicas no other node can take.
 pub(super) fn draining(seen: &Collected) -> Judged {
     let (state, health) = (seen.state()?, seen.health.as_ref());
     let mut faults = Vec::new();

@@ -1,4 +1,5 @@
-//! What CLUSTER NODES of each proxy says, compared with what each says of itself.
+//! The doctor check that all proxies agree in CLUSTER NODES: each must show the others as they show
+//! themselves.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +14,12 @@ use crate::cluster::names;
 const WHY: &str = "clients learn the cluster from any one proxy, and redis-cli --cluster check compares them";
 const NEXT: &str = "run the doctor again: a change may be on its way; else look at the logs of both proxies";
 
-/// A proxy that answered, and what it shows.
+/// One proxy's replies to CLUSTER MYID and CLUSTER NODES.
 struct View<'a> {
     address: &'a str,
     my_id: &'a str,
     lines: &'a [NodeLine],
-    /// Those with the same number know each other.
+    /// The proxy's realm. Only proxies in the same realm are expected to list each other.
     realm: Option<u64>,
 }
 
@@ -72,7 +73,7 @@ fn about_itself(view: &View<'_>) -> Option<Fault> {
     Some(Fault::error(what).because(WHY).next(NEXT))
 }
 
-/// How one sees the others that it should know.
+/// Reports the proxies of its realm that `view` omits, or shows differently from how they show themselves.
 fn about_others(view: &View<'_>, all: &[View<'_>]) -> Vec<Fault> {
     let others = all.iter().filter(|other| other.my_id != view.my_id && other.realm == view.realm);
     let complaint = |other: &View<'_>| {
@@ -101,7 +102,7 @@ fn difference(seen: &NodeLine, own: &NodeLine) -> Option<String> {
     }
 }
 
-/// Nodes that meta calls dead, or does not know.
+/// Reports nodes that a proxy lists although meta considers them dead or does not know them.
 fn about_nobody(seen: &Collected, view: &View<'_>) -> Vec<Fault> {
     let Ok(state) = seen.state() else { return Vec::new() };
     let live: BTreeSet<&str> =
