@@ -1,7 +1,7 @@
-//! Strings as arrays of bits: bit 0 is the most significant one of the first byte.
+//! Bitmap operations on strings. Bit 0 is the most significant bit of the first byte.
 //!
-//! [`range`] says which bits a command means, [`field`] reads and writes integers of any width. What
-//! lies behind a string's end reads as zero bits. (Semantics: Redis `bitops.c`.)
+//! [`range`] resolves a command's arguments to a range of bits; [`field`] reads and writes integers of any
+//! width. Bits past the end of a string read as zero. The semantics are those of Redis's `bitops.c`.
 
 pub mod field;
 pub mod range;
@@ -9,18 +9,18 @@ pub mod range;
 pub use field::{FieldType, Overflow};
 pub use range::{BitRange, Unit};
 
-/// The bit at `offset`.
+/// Returns the bit at `offset`, or false past the end of the string.
 pub fn get(bytes: &[u8], offset: u64) -> bool {
     byte_of(offset).and_then(|at| bytes.get(at)).is_some_and(|byte| byte & mask(offset) != 0)
 }
 
-/// Sets or clears the bit at `offset`, which `bytes` must contain.
+/// Sets or clears the bit at `offset`, which must lie within `bytes`.
 pub fn set(bytes: &mut [u8], offset: u64, on: bool) {
     let byte = byte_of(offset).and_then(|at| bytes.get_mut(at)).expect("a bit of the string");
     *byte = if on { *byte | mask(offset) } else { *byte & !mask(offset) };
 }
 
-/// Length of the shortest string that has the bit at `offset`.
+/// Returns the length in bytes of the shortest string that contains the bit at `offset`.
 pub fn bytes_for(offset: u64) -> usize {
     byte_of(offset).map_or(usize::MAX, |at| at + 1)
 }
@@ -33,7 +33,7 @@ fn mask(offset: u64) -> u8 {
     0x80 >> (offset % 8)
 }
 
-/// Number of set bits in `range`, which lies within `bytes`.
+/// Counts the set bits in `range`, which must lie within `bytes`.
 pub fn count(bytes: &[u8], range: BitRange) -> u64 {
     let whole = &bytes[range.first_byte()..=range.last_byte()];
     let before = whole[0] & !range.first_mask();
@@ -41,17 +41,17 @@ pub fn count(bytes: &[u8], range: BitRange) -> u64 {
     count_all(whole) - u64::from(before.count_ones()) - u64::from(behind.count_ones())
 }
 
-/// Number of set bits.
+/// Counts the set bits in `bytes`.
 pub fn count_all(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let in_words: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
     in_words + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
-/// Position of the first bit in `range` (which lies within `bytes`) that equals `bit`.
+/// Returns the position of the first bit in `range` that equals `bit`. The range must lie within `bytes`.
 pub fn find(bytes: &[u8], range: BitRange, bit: bool) -> Option<u64> {
     let (first, last) = (range.first_byte(), range.last_byte());
-    // Looking for zeros is looking for ones in the complement.
+    // To find a zero bit, invert each byte and search for a one bit.
     let flip = if bit { 0 } else { 0xFF };
     let hit = |at: usize, mask: u8| match (bytes[at] ^ flip) & mask {
         0 => None,
@@ -66,25 +66,25 @@ pub fn find(bytes: &[u8], range: BitRange, bit: bool) -> Option<u64> {
         .or_else(|| hit(last, range.last_mask()))
 }
 
-/// Index of the first byte that is not `byte`.
+/// Returns the index of the first byte that differs from `byte`.
 fn first_other(bytes: &[u8], byte: u8) -> Option<usize> {
     let (words, _) = bytes.as_chunks::<8>();
     let skipped = words.iter().position(|word| *word != [byte; 8]).unwrap_or(words.len()) * 8;
     bytes[skipped..].iter().position(|&other| other != byte).map(|at| skipped + at)
 }
 
-/// What BITOP does with several strings.
+/// The bitwise operation that BITOP applies to its source strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     And,
     Or,
     Xor,
-    /// Of the first source alone.
+    /// Inverts the first source string, which is the only source.
     Not,
 }
 
-/// Combines `sources`, the shorter ones followed by zero bytes, into `out`, which is all zeros and as
-/// long as the longest of them.
+/// Applies a bitwise operation to `sources`, padding shorter ones with zero bytes. Writes the result to
+/// `out`, which must be zeroed and as long as the longest source.
 pub fn combine(operation: Operation, sources: &[&[u8]], out: &mut [u8]) {
     let Some((first, others)) = sources.split_first() else { return };
     out[..first.len()].copy_from_slice(first);
@@ -115,7 +115,7 @@ mod tests {
         bytes.iter().flat_map(|byte| (0..8).map(move |bit| byte >> (7 - bit) & 1 == 1)).collect()
     }
 
-    /// Mostly runs of equal bytes, which is where skipping goes wrong.
+    /// Generates bitmaps made mostly of runs of equal bytes, which exercise the code that skips whole words.
     fn bitmap() -> impl Strategy<Value = Vec<u8>> {
         let byte = prop_oneof![4 => Just(0u8), 4 => Just(0xFF), 1 => any::<u8>()];
         let run = (byte, 1..20usize).prop_map(|(byte, len)| vec![byte; len]);

@@ -1,4 +1,5 @@
-//! The invariants of [`crate::keyspace`], executed: for tests, here and in other crates.
+//! Checks the invariants of [`crate::keyspace`] on an in-memory store, for the tests of this and other
+//! crates.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,11 @@ use crate::mem::MemKv;
 use crate::record::{Record, Type};
 use crate::stream;
 
-/// Slot, database and id of a large collection.
+/// The slot, database and id that together identify a large collection.
 type Collection = (u16, u8, u64);
 
-/// Panics if head records, key counts, expiry index and parts of collections do not agree.
+/// Panics unless the head records, key counts, expiry index and collection parts are consistent with each
+/// other.
 pub fn check_invariants(kv: &MemKv) {
     let mut counts: BTreeMap<(u8, u16), u64> = BTreeMap::new();
     let (mut indexed, mut expiring) = (Vec::new(), Vec::new());
@@ -36,7 +38,7 @@ pub fn check_invariants(kv: &MemKv) {
             }
             if let Some((id, parts)) = check_collection(kv, stored, &record) {
                 let other = named.insert((head.slot.number(), head.db, id), parts);
-                assert!(other.is_none(), "two keys with the elements of one collection");
+                assert!(other.is_none(), "two keys share one collection id");
             }
         } else if let Some(part) = key::parse_part(stored) {
             *stored_parts.entry((part.slot.number(), part.db, part.id)).or_default() += 1;
@@ -47,17 +49,17 @@ pub fn check_invariants(kv: &MemKv) {
     }
     expiring.sort();
     assert_eq!(indexed, expiring);
-    assert_eq!(stored_parts, named, "parts of collections that no key has, or not as many as it tells");
+    assert_eq!(stored_parts, named, "the stored parts differ from those that the head records declare");
     assert_eq!(*kv.counts(), counts, "key counts by database and slot");
 }
 
-/// A document is stored as it would be written again, and can be read.
+/// Panics unless a stored JSON document can be parsed and serializes back to the same bytes.
 fn check_document(record: &Record) {
     let document = Document::read(&record.payload).expect("a readable document");
     assert_eq!(document.payload().expect("a document within bounds"), record.payload);
 }
 
-/// Id and number of parts of a large collection. Only a stream may be empty.
+/// Checks a collection, and returns its id and number of parts if it is large. Only a stream may be empty.
 fn check_collection(kv: &MemKv, stored: &Bytes, record: &Record) -> Option<(u64, u64)> {
     if record.kind == Type::List {
         let parts = list::check::check(&mut kv.clone(), record, stored);
@@ -82,7 +84,7 @@ fn check_collection(kv: &MemKv, stored: &Bytes, record: &Record) -> Option<(u64,
     None
 }
 
-/// Number of parts of the index of a large sorted set, which has the same elements.
+/// Checks that a large sorted set's index matches its elements, and returns the number of parts in the index.
 fn check_index(kv: &MemKv, stored: &Bytes, record: &Record) -> u64 {
     let head = key::parse_head(stored).expect("a head record");
     let set = SortedSet::of(record, head.db, head.key).expect("a readable head record");

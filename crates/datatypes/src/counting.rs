@@ -1,4 +1,5 @@
-//! A store in memory that counts what a command costs: for tests of this crate.
+//! An in-memory store that counts reads and writes, so that this crate's tests can check the cost of an
+//! operation.
 
 use bytes::Bytes;
 use topology::Slot;
@@ -9,9 +10,9 @@ use crate::mem::MemKv;
 #[derive(Default)]
 pub(crate) struct Counting {
     pub kv: MemKv,
-    /// Lookups and walks.
+    /// The number of point lookups and scans.
     pub reads: usize,
-    /// Pairs that were looked at.
+    /// The number of key-value pairs that lookups and scans have read.
     pub pairs: usize,
     pub writes: usize,
 }

@@ -1,8 +1,8 @@
-//! What happens to keys, in Redis's words.
+//! Keyspace notification events, with the names and classes that Redis uses.
 
 use topology::Classes;
 
-/// One thing that may happen to a key.
+/// A keyspace notification event: its name and its class in `notify-keyspace-events`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Event {
     pub class: Classes,
@@ -38,7 +38,7 @@ impl Event {
         Self { class: Classes::STREAM, name }
     }
 
-    /// Of a type that is a module in Redis.
+    /// Creates an event of the module class, for a type that Redis implements as a module (JSON).
     pub const fn module(name: &'static str) -> Self {
         Self { class: Classes::MODULE, name }
     }
@@ -47,11 +47,11 @@ impl Event {
 pub const DEL: Event = Event::generic("del");
 pub const EXPIRE: Event = Event::generic("expire");
 pub const PERSIST: Event = Event::generic("persist");
-/// The moment of its expiry has come.
+/// The event for a key that was deleted because it expired.
 pub const EXPIRED: Event = Event { class: Classes::EXPIRED, name: "expired" };
-/// That of fields of a hash.
+/// The event for hash fields that were deleted because they expired.
 pub const HASH_EXPIRED: Event = Event::hash("hexpired");
-/// There was no such key.
+/// The event for a key that was created.
 pub const NEW: Event = Event { class: Classes::NEW, name: "new" };
-/// A key was read that is not there.
+/// The event for a read of a key that does not exist.
 pub const KEYMISS: Event = Event { class: Classes::MISS, name: "keymiss" };

@@ -1,4 +1,4 @@
-//! Active expiry: the owner of a group removes what is due, found through the expiry index.
+//! Active expiry: finds expired keys and hash fields through the expiry index and deletes them.
 
 use std::ops::ControlFlow;
 
@@ -10,32 +10,34 @@ use crate::key::{self, ExpiryKey};
 use crate::kv::{EXPIRING, Kv, KvMut, StoreError};
 use crate::record::Record;
 
-/// Of a name or value that is long: the time to read so many bytes is that to remove another key.
+/// The number of bytes of long names and values whose reading costs as much as deleting one more key.
 const BYTES_PER_KEY: usize = 4 << 10;
-/// Bytes that a round writes, about, and one long name more: names of what is removed, and what is left of small
-/// hashes. All of it has to fit into an entry of a log.
+/// The approximate number of bytes that one round of active expiry may write, exceeded by at most one long
+/// name. Counts the names of deleted keys and fields, and rewritten small hashes. A round must fit in one log
+/// entry.
 pub(crate) const WRITTEN_BYTES_MAX: usize = 8 << 20;
 
-/// What a round of active expiry has done.
+/// The result of one round of active expiry.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Round {
-    /// Keys, and fields of hashes.
+    /// The number of keys and hash fields that were deleted.
     pub expired: usize,
-    /// It did as much as it may: more may be due.
+    /// True if the round stopped at its work limit, so more expired keys may remain.
     pub is_full: bool,
 }
 
-/// What one entry of the expiry index took.
+/// The cost of processing one entry of the expiry index.
 struct Work {
-    /// Keys and fields that are gone.
+    /// The number of keys and hash fields that were deleted.
     expired: usize,
-    /// Bytes of names and values that were read.
+    /// The number of bytes of names and values that were read.
     read: usize,
-    /// Bytes of names and small hashes that were written.
+    /// The number of bytes of names and small hashes that were written.
     written: usize,
 }
 
-/// Removes up to `limit` keys, and fields of hashes, that are due at `now_ms`; fewer where names or values are long.
+/// Deletes up to `limit` keys and hash fields that have expired at `now_ms`; fewer if names or values are
+/// long.
 pub fn active_expire(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Round, StoreError> {
     let (mut round, mut work, mut written) = (Round::default(), 0, 0);
     for entry in &due_entries(kv, now_ms, limit)? {
@@ -51,7 +53,7 @@ pub fn active_expire(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Ro
     Ok(round)
 }
 
-/// When something is due next; `None`: never, as things are.
+/// Returns the earliest time in the expiry index, or `None` if nothing is scheduled to expire.
 pub fn next_expiry(kv: &mut dyn Kv) -> Result<Option<u64>, StoreError> {
     let mut next = None;
     let range = key::expiry_due(u64::MAX);
@@ -78,7 +80,7 @@ fn due_entries(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Vec<Expi
     Ok(due)
 }
 
-/// Works one index entry off.
+/// Processes one expiry index entry: deletes the entry, and the expired key or hash fields that it points to.
 fn expire(kv: &mut dyn KvMut, entry: &ExpiryKey, now_ms: u64, limit: usize) -> Result<Work, StoreError> {
     let stored = kv.get(&entry.head)?;
     let name = entry.head.len();
@@ -178,12 +180,12 @@ mod tests {
         assert_eq!(rounds, [4, 4, 2, 0]);
     }
 
-    /// Four of them are as much as a round writes.
+    /// Returns a name so long that four such names fill the write limit of one expiry round.
     fn long_name(n: u8) -> Vec<u8> {
         [vec![b'x'; WRITTEN_BYTES_MAX / 4], vec![n]].concat()
     }
 
-    /// How much four rounds remove, and whether they are full.
+    /// Runs four rounds of active expiry. Returns for each how much it deleted and whether it hit its limit.
     fn rounds(kv: &mut MemKv) -> Vec<(usize, bool)> {
         let round = |_| active_expire(kv, 2000, usize::MAX).unwrap();
         (0..4).map(round).map(|round| (round.expired, round.is_full)).collect()

@@ -1,26 +1,26 @@
-//! Glob patterns as KEYS, SCAN and CONFIG GET understand them (semantics: Redis `util.c`,
-//! stringmatchlen).
+//! Matches the glob patterns of KEYS, SCAN and CONFIG GET, with the semantics of `stringmatchlen` in Redis's
+//! `util.c`.
 //!
-//! Iterative, remembering only the last `*`: memory is constant. As in Redis, a pattern does not match if
-//! it takes more than 1000 stars. Nor does it if it takes far more steps than anyone who means well needs:
-//! time would be pattern length times text length.
+//! The matcher is iterative and backtracks only to the last `*`, so it uses constant memory. As in Redis, a
+//! match fails after more than 1000 stars. A match also fails after far more steps than a legitimate pattern
+//! needs, because the worst case takes time proportional to pattern length times text length.
 
-/// Stars that a match may pass.
+/// The maximum number of `*` wildcards that one match may pass.
 const STARS_MAX: usize = 1000;
 
-/// How often a match may look at a byte of the pattern, for a text of `len` bytes: a thousand times for each,
-/// or sixteen where they are many.
+/// Returns the maximum number of pattern bytes that a match may examine for a text of `len` bytes: 1000 for
+/// each byte of a short text, down to 16 for each byte of a very long text.
 fn steps_max(len: usize) -> usize {
     let len = len + 1;
     (1000 * len).min(10_000_000.max(16 * len))
 }
 
-/// Whether the whole `text` matches `pattern`.
+/// Returns true if the entire `text` matches the glob `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_with(pattern, text, |a, b| a == b, |low, high, b| (low..=high).contains(&b))
 }
 
-/// [`matches`], without regard to the case of ASCII letters.
+/// Returns true if the entire `text` matches the glob `pattern`, ignoring ASCII case.
 pub fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {
     let lower = |b: u8| b.to_ascii_lowercase();
     matches_with(
@@ -41,7 +41,8 @@ fn matches_with(
     within: impl Fn(u8, u8, u8) -> bool + Copy,
 ) -> bool {
     let (mut p, mut t) = (0, 0);
-    // Where to go on after the last star: pattern behind it, and the text it has not swallowed.
+    // The backtracking point: the pattern position after the last star, and the first text byte that the star
+    // has not consumed.
     let mut retry: Option<(usize, usize)> = None;
     let mut stars = 0;
     let mut steps_left = steps_max(text.len());
@@ -81,8 +82,8 @@ fn matches_with(
     }
 }
 
-/// Whether the beginning of `pattern` (no star in front) matches the single byte `b`, and how many bytes that
-/// is. Of a class, `most` bytes are looked at.
+/// Matches the byte `b` against the first element of `pattern`, which is not a star. Returns whether it
+/// matched and the element's length in bytes. Examines at most `most` bytes of a character class.
 fn step(
     pattern: &[u8],
     b: u8,
@@ -102,8 +103,8 @@ fn step(
     }
 }
 
-/// Matches `b` against the class whose text follows `[`; answers how long it is, `]` included. A
-/// class that is not closed reaches to the end of the pattern.
+/// Matches `b` against a character class, given from after its `[`. Returns whether it matched and the length
+/// of the class including `]`. An unclosed class extends to the end of the pattern.
 fn class_match(
     class: &[u8],
     b: u8,
@@ -188,12 +189,12 @@ mod tests {
         assert!(!matches(&[&b"*"[..], &text[..1 << 19], b"b"].concat(), &text));
         let class = [&b"*["[..], &text[..]].concat();
         assert!((0..1000).all(|_| !matches(&class, b"channel")));
-        // Long texts alone are no harm.
+        // A long text alone does not exhaust the step limit.
         assert!(matches(&text, &text) && matches(&[&b"*"[..], &text[..]].concat(), &text));
         assert!(matches(b"*[a-z0-9]b", &[&text[..], b"b"].concat()));
     }
 
-    /// The plain recursive definition, for patterns without classes and escapes.
+    /// A simple recursive glob matcher used as the reference, for patterns without classes and escapes.
     fn model(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([], []) => true,

@@ -1,4 +1,4 @@
-//! Where things are stored in a group's map.
+//! The layout of keys in a group's key-value store.
 //!
 //! ```text
 //! head record    slot:u16be  db:u8  01  user-key            slot < 16384
@@ -6,34 +6,34 @@
 //! expiry index   FF 03  when_ms:u64be  slot:u16be  db:u8  user-key      (no value)
 //! ```
 //!
-//! A slot is one contiguous range, and so are the head records of one database in it, and so is all
-//! that one large collection has outside its head record. A collection is named by an id of its own
-//! and not by its key, so that RENAME moves the head record alone; see [`crate::collection`].
-//! `FF 01` and `FF 02` belong to the storage node.
+//! Each slot is one contiguous range of keys. So are the head records of one database in a slot, and the
+//! parts of one large collection. Parts are stored under a collection id and not under the user key, so that
+//! RENAME moves only the head record; see [`crate::collection`]. The prefixes `FF 01` and `FF 02` are
+//! reserved for the storage node.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use topology::{SLOT_COUNT, Slot, slot_of};
 
-/// A stored key on the stack, when it is only looked up.
+/// A buffer for a store key that stays on the stack if the key is short. Used for lookups.
 pub type KeyBuf = SmallVec<[u8; 96]>;
 
 const KIND_HEAD: u8 = 0x01;
 const KIND_PART: u8 = 0x10;
 const HEAD_PREFIX: usize = 4;
-/// Bytes before what names a part within its collection.
+/// The length in bytes of the key prefix that all parts of one collection share.
 pub const PART_PREFIX: usize = HEAD_PREFIX + 8;
 const EXPIRY_MARK: [u8; 2] = [0xFF, 0x03];
 const EXPIRY_PREFIX: usize = 2 + 8 + 3;
 
-/// A half-open range of stored keys.
+/// A half-open range of store keys: `from <= key < to`.
 #[derive(Debug, Clone, Copy)]
 pub struct Range<const N: usize> {
     pub from: [u8; N],
     pub to: [u8; N],
 }
 
-/// Key of the head record of `key`, for a lookup.
+/// Returns the store key of the head record of `key` in a stack buffer, for a lookup.
 #[inline]
 pub fn head_buf(db: u8, key: &[u8]) -> KeyBuf {
     let mut buf = KeyBuf::with_capacity(HEAD_PREFIX + key.len());
@@ -42,7 +42,7 @@ pub fn head_buf(db: u8, key: &[u8]) -> KeyBuf {
     buf
 }
 
-/// Key of the head record of `key`, for a write.
+/// Returns the store key of the head record of `key` in a heap buffer, for a write.
 #[inline]
 pub fn head(db: u8, key: &[u8]) -> Bytes {
     let mut buf = Vec::with_capacity(HEAD_PREFIX + key.len());
@@ -56,7 +56,7 @@ fn head_prefix(slot: u16, db: u8) -> [u8; HEAD_PREFIX] {
     [high, low, db, KIND_HEAD]
 }
 
-/// All head records of `db` in `slot`.
+/// Returns the range of store keys that contains all head records of `db` in `slot`.
 pub fn heads_of_slot(slot: Slot, db: u8) -> Range<HEAD_PREFIX> {
     let from = head_prefix(slot.number(), db);
     let mut to = from;
@@ -64,23 +64,23 @@ pub fn heads_of_slot(slot: Slot, db: u8) -> Range<HEAD_PREFIX> {
     Range { from, to }
 }
 
-/// Everything stored for `db` in `slot`.
+/// Returns the range of store keys that contains all head records and parts of `db` in `slot`.
 pub fn database_in_slot(slot: Slot, db: u8) -> Range<4> {
     let [high, low] = slot.number().to_be_bytes();
     Range { from: [high, low, db, 0x00], to: [high, low, db, 0xFF] }
 }
 
-/// Everything stored for the slots `first..end`, all databases.
+/// Returns the range of store keys that contains the slots `first..end` of all databases.
 pub fn slots(first: u16, end: u16) -> Range<2> {
     Range { from: first.to_be_bytes(), to: end.to_be_bytes() }
 }
 
-/// Everything stored for all slots, all databases.
+/// Returns the range of store keys that contains all slots of all databases.
 pub fn all_slots() -> Range<2> {
     slots(0, SLOT_COUNT)
 }
 
-/// A decoded head key.
+/// The decoded store key of a head record: slot, database and user key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeadKey<'a> {
     pub slot: Slot,
@@ -88,7 +88,7 @@ pub struct HeadKey<'a> {
     pub key: &'a [u8],
 }
 
-/// Decodes a stored key; `None` unless it is that of a head record.
+/// Decodes the store key of a head record. Returns `None` for any other store key.
 #[inline]
 pub fn parse_head(stored: &[u8]) -> Option<HeadKey<'_>> {
     let (prefix, key) = stored.split_at_checked(HEAD_PREFIX)?;
@@ -96,30 +96,30 @@ pub fn parse_head(stored: &[u8]) -> Option<HeadKey<'_>> {
     (prefix[3] == KIND_HEAD).then_some(HeadKey { slot, db: prefix[2], key })
 }
 
-/// Whether a range that begins at `from` holds head records of more than one key: it is that of a
-/// flush, not of a collection's parts.
+/// Returns true if a deleted range that starts at `from` can contain head records, which means that it comes
+/// from a flush and not from deleting the parts of a collection.
 pub fn spans_heads(from: &[u8]) -> bool {
     from.first().is_some_and(|&first| first != EXPIRY_MARK[0])
         && from.get(HEAD_PREFIX - 1).is_none_or(|&kind| kind <= KIND_HEAD)
 }
 
-/// The user key inside the stored key of a head record.
+/// Returns the user key contained in the store key of a head record.
 pub fn user_key(head: &Bytes) -> Bytes {
     head.slice(HEAD_PREFIX..)
 }
 
-/// The slot of a stored head.
+/// Returns the slot encoded in the store key of a head record.
 #[inline]
 pub fn slot_of_head(head: &[u8]) -> Slot {
     Slot::new(u16::from_be_bytes([head[0], head[1]])).expect("the key of a head record begins with its slot")
 }
 
-/// Slot and database of a stored head.
+/// Returns the prefix of a head record's store key that encodes the slot and the database.
 pub fn place(head: &[u8]) -> &[u8] {
     &head[..HEAD_PREFIX - 1]
 }
 
-/// The stored key of a head record or a part, as it is in another database.
+/// Returns the store key of a head record or part with its database number replaced by `db`.
 pub fn in_database(stored: &[u8], db: u8) -> Bytes {
     let mut moved = stored.to_vec();
     if let Some(at) = moved.get_mut(2) {
@@ -128,7 +128,8 @@ pub fn in_database(stored: &[u8], db: u8) -> Bytes {
     Bytes::from(moved)
 }
 
-/// Everything that collection `id`, in the slot and database of `head`, has outside its head record.
+/// Returns the range of store keys that contains all parts of collection `id` in the slot and database of
+/// `head`.
 pub fn parts(head: &[u8], id: u64) -> Range<PART_PREFIX> {
     let mut from = [0; PART_PREFIX];
     from[..HEAD_PREFIX].copy_from_slice(&head[..HEAD_PREFIX]);
@@ -145,17 +146,17 @@ pub fn parts(head: &[u8], id: u64) -> Range<PART_PREFIX> {
     Range { from, to }
 }
 
-/// A decoded key of a part of a large collection.
+/// The decoded store key of a part of a large collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartKey<'a> {
     pub slot: Slot,
     pub db: u8,
     pub id: u64,
-    /// What names the part within its collection.
+    /// The key suffix that identifies the part within its collection.
     pub part: &'a [u8],
 }
 
-/// Decodes a stored key; `None` unless it is that of a part of a large collection.
+/// Decodes the store key of a part of a large collection. Returns `None` for any other store key.
 pub fn parse_part(stored: &[u8]) -> Option<PartKey<'_>> {
     let (prefix, part) = stored.split_first_chunk::<PART_PREFIX>()?;
     let slot = Slot::new(u16::from_be_bytes([prefix[0], prefix[1]]))?;
@@ -163,7 +164,8 @@ pub fn parse_part(stored: &[u8]) -> Option<PartKey<'_>> {
     (prefix[3] == KIND_PART).then_some(PartKey { slot, db: prefix[2], id, part })
 }
 
-/// Key of the expiry index entry for the head record stored under `head`: see [`crate::Record::due`].
+/// Returns the key of the expiry index entry at `when_ms` for the head record stored under `head`. See
+/// [`crate::Record::due`].
 pub fn expiry(when_ms: u64, head: &[u8]) -> Bytes {
     let mut buf = Vec::with_capacity(EXPIRY_PREFIX + head.len() - HEAD_PREFIX);
     buf.extend_from_slice(&EXPIRY_MARK);
@@ -173,7 +175,7 @@ pub fn expiry(when_ms: u64, head: &[u8]) -> Bytes {
     Bytes::from(buf)
 }
 
-/// The part of the expiry index that is due at `now_ms`.
+/// Returns the key range of the expiry index entries whose time is at or before `now_ms`.
 pub fn expiry_due(now_ms: u64) -> Range<10> {
     let bound = |ms: u64| {
         let mut key = [0; 10];
@@ -184,12 +186,12 @@ pub fn expiry_due(now_ms: u64) -> Range<10> {
     Range { from: bound(0), to: bound(now_ms.saturating_add(1)) }
 }
 
-/// The whole expiry index.
+/// Returns the key range of the entire expiry index.
 pub fn expiry_all() -> Range<2> {
     Range { from: EXPIRY_MARK, to: [0xFF, 0x04] }
 }
 
-/// Slot and database that an entry of the expiry index is about.
+/// Returns the slot and database of the key that an expiry index entry points to.
 pub fn expiry_place(stored: &[u8]) -> Option<(Slot, u8)> {
     let &[high, low, db] = stored.get(EXPIRY_PREFIX - 3..EXPIRY_PREFIX)? else { return None };
     Some((Slot::new(u16::from_be_bytes([high, low]))?, db))
@@ -200,11 +202,11 @@ pub fn expiry_place(stored: &[u8]) -> Option<(Slot, u8)> {
 pub struct ExpiryKey {
     pub when_ms: u64,
     pub db: u8,
-    /// Key of the head record that it points to.
+    /// The store key of the head record that this index entry points to.
     pub head: Bytes,
 }
 
-/// Decodes a stored key; `None` unless it is that of an expiry index entry.
+/// Decodes the key of an expiry index entry. Returns `None` for any other store key.
 pub fn parse_expiry(stored: &[u8]) -> Option<ExpiryKey> {
     let (prefix, key) = stored.split_at_checked(EXPIRY_PREFIX)?;
     let when = prefix[2..10].try_into().ok().filter(|_| prefix[..2] == EXPIRY_MARK)?;

@@ -1,16 +1,15 @@
-//! Keys as commands see them: a lookup hides what has expired, a write keeps everything else that is
-//! stored about a key in step with its head record.
+//! Looks up and writes Redis keys. A lookup hides expired keys; a write keeps the key counts, the expiry
+//! index and the parts of a collection consistent with the key's head record.
 //!
-//! Invariants of a store written only through [`Keyspace`], [`crate::active_expire`] and
+//! Invariants of a store that is written only through [`Keyspace`], [`crate::active_expire`] and
 //! [`crate::slots`]:
-//! - the key count of a slot and database equals the number of its head records there, that of those that
-//!   expire the number of its records with an expiry;
-//! - each head record that expires, or of whose fields one does, has exactly one index entry, under
-//!   the moment at which it is [`Record::due`];
-//! - each index entry points to such a record, or is left of one that was [flushed](crate::slots::flush) with
-//!   many others;
-//! - each part belongs to the one head record in its slot and database that names its collection,
-//!   and that record tells how many there are.
+//! - The key count of a slot and database equals the number of head records there, and the count of expiring
+//!   keys equals the number of those records that have an expiry.
+//! - Each head record that expires, or has a field that expires, has exactly one entry in the expiry index,
+//!   at the time [`Record::due`].
+//! - Each index entry points to such a record, or is a leftover from a large [flush](crate::slots::flush).
+//! - Each part belongs to the one head record in its slot and database that carries its collection id, and
+//!   that record contains the number of elements.
 
 use bytes::Bytes;
 
@@ -24,7 +23,7 @@ use crate::random::Random;
 use crate::record::{self, Record, Type};
 use crate::stream::StreamEdit;
 
-/// One database at one moment, to read.
+/// Read-only access to the keys of one database, with expiry evaluated at a fixed time.
 pub struct Reader<'a> {
     kv: &'a mut dyn Kv,
     db: u8,
@@ -36,7 +35,8 @@ impl<'a> Reader<'a> {
         Self { kv, db, now_ms }
     }
 
-    /// The record of `key`, unless it is missing or has expired, which is announced. That uses the key.
+    /// Returns the record of `key`, or `None` if the key is missing or expired. Updates the key's access
+    /// time, counts a hit or miss, and emits a `keymiss` event on a miss.
     pub fn lookup(&mut self, key: &[u8]) -> Result<Option<Record>, StoreError> {
         let head = key::head_buf(self.db, key);
         self.kv.touch(&head, self.now_ms);
@@ -44,13 +44,15 @@ impl<'a> Reader<'a> {
         Ok(self.announced(key, found))
     }
 
-    /// Likewise for what is not its value: the key is not used.
+    /// Returns the record of `key` like [`Self::lookup`], but leaves the key's access time unchanged. Used by
+    /// commands that read only metadata.
     pub fn glance(&mut self, key: &[u8]) -> Result<Option<Record>, StoreError> {
         let found = self.peek(key)?;
         Ok(self.announced(key, found))
     }
 
-    /// Likewise, and announces nothing.
+    /// Returns the record of `key` unless it is missing or expired, without access time, statistics or
+    /// events.
     pub fn peek(&mut self, key: &[u8]) -> Result<Option<Record>, StoreError> {
         self.find(&key::head_buf(self.db, key))
     }
@@ -70,7 +72,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether anything of a stored record has not expired.
+/// Returns true if a stored key has not expired and, for a hash, at least one field has not expired.
 fn is_left(kv: &mut dyn Kv, record: &Record, head: &[u8], now_ms: u64) -> Result<bool, StoreError> {
     if record.due().is_none_or(|due| due > now_ms) {
         return Ok(true);
@@ -79,7 +81,7 @@ fn is_left(kv: &mut dyn Kv, record: &Record, head: &[u8], now_ms: u64) -> Result
     Ok(record.is_live(now_ms) && !is_spent(kv, record, head, now_ms)?)
 }
 
-/// One database at one moment, to read and write.
+/// Read and write access to the keys of one database, with expiry evaluated at a fixed time.
 pub struct Keyspace<'a> {
     pub(crate) kv: &'a mut dyn KvMut,
     db: u8,
@@ -87,28 +89,29 @@ pub struct Keyspace<'a> {
     random: Random,
 }
 
-/// A key that was looked up in order to write it. Valid until the key is next written.
+/// The result of looking up a key in order to write it. Valid until the key is next written.
 #[derive(Debug)]
 pub struct Entry {
     head: Bytes,
     db: u8,
-    /// As stored; kept when it has expired, because it still counts and is still indexed.
+    /// The stored record, even if it has expired: an expired key is still counted and still in the expiry
+    /// index.
     stored: Option<Record>,
     live: bool,
 }
 
 impl Entry {
-    /// The record, unless the key is missing or has expired.
+    /// Returns the key's record, or `None` if the key is missing or has expired.
     pub fn live(&self) -> Option<&Record> {
         self.stored.as_ref().filter(|_| self.live)
     }
 
-    /// Key of the head record.
+    /// Returns the store key of the head record.
     pub(crate) fn head(&self) -> &[u8] {
         &self.head
     }
 
-    /// Whether the record that is stored is of the large collection `id`.
+    /// Returns true if the stored record is that of the large collection `id`.
     pub(crate) fn is_of(&self, id: u64) -> bool {
         self.stored_id() == Some(id)
     }
@@ -123,17 +126,18 @@ impl Entry {
 }
 
 impl<'a> Keyspace<'a> {
-    /// Ids of collections are drawn from `seed`.
+    /// Opens database `db` at time `now_ms`. `seed` seeds the random ids of new large collections.
     pub fn new(kv: &'a mut dyn KvMut, db: u8, now_ms: u64, seed: u64) -> Self {
         Self { kv, db, now_ms, random: Random::new(seed) }
     }
 
-    /// Looks `key` up to write it: one read.
+    /// Looks up `key` in order to write it. Costs one read of the store.
     pub fn entry(&mut self, key: &[u8]) -> Result<Entry, StoreError> {
         self.entry_in(self.db, key)
     }
 
-    /// Looks `key` up to answer what it holds and to write it: that it is missing is announced.
+    /// Looks up `key` for a command that both returns and changes its value. Counts a hit or miss, and emits
+    /// a `keymiss` event if the key is missing.
     pub fn read_entry(&mut self, key: &[u8]) -> Result<Entry, StoreError> {
         let entry = self.entry(key)?;
         self.kv.looked_up(entry.live().is_some());
@@ -143,7 +147,7 @@ impl<'a> Keyspace<'a> {
         Ok(entry)
     }
 
-    /// Like [`Self::entry`], in another database.
+    /// Looks up `key` in database `db`, instead of the selected database, in order to write it.
     pub fn entry_in(&mut self, db: u8, key: &[u8]) -> Result<Entry, StoreError> {
         let head = key::head(db, key);
         self.kv.touch(&head, self.now_ms);
@@ -155,17 +159,18 @@ impl<'a> Keyspace<'a> {
         Ok(Entry { head, db, stored, live })
     }
 
-    /// Something happened to `key`.
+    /// Emits a keyspace event for `key` in the selected database.
     pub fn announce(&mut self, key: &[u8], event: Event) {
         self.announce_in(self.db, key, event);
     }
 
-    /// Something happened to `key` of another database.
+    /// Emits a keyspace event for `key` in database `db`.
     pub fn announce_in(&mut self, db: u8, key: &[u8], event: Event) {
         self.kv.announce(db, key, event);
     }
 
-    /// Something was taken out of the collection under `key`: the key is gone with its last element.
+    /// Emits `event` after elements were removed from the collection at `key`, followed by a `del` event if
+    /// removing the last element deleted the key.
     pub fn announce_taken(&mut self, key: &[u8], event: Event) -> Result<(), StoreError> {
         if self.kv.announces() {
             self.announce(key, event);
@@ -176,24 +181,25 @@ impl<'a> Keyspace<'a> {
         Ok(())
     }
 
-    /// The same view, to read from.
+    /// Returns the underlying store for reading.
     pub fn as_kv(&mut self) -> &mut dyn Kv {
         self.kv.as_kv()
     }
 
-    /// Replaces whatever is under the entry's key. A record that is already due removes the key.
+    /// Stores `record` under the entry's key, replacing any old value. If the record has already expired,
+    /// deletes the key instead.
     pub fn put(&mut self, entry: Entry, record: &Record) {
         let expiry = Expiry { key_ms: record.expiry_ms, due_ms: record.due() };
         self.put_encoded(entry, record.encode(), expiry, record.collection_id());
     }
 
-    /// [`Self::put`] of a string that is still borrowed.
+    /// Stores a string value from a borrowed slice under the entry's key, replacing any old value.
     pub fn put_string(&mut self, entry: Entry, value: &[u8], expiry_ms: Option<u64>) {
         self.put_encoded(entry, record::encode_string(value, expiry_ms), expiry_ms.into(), None);
     }
 
-    /// [`Self::put`] of a string of `len` bytes that was edited in place: `fill` writes over zeros.
-    /// Nothing is copied, so that a large string is written once.
+    /// Stores a string of `len` bytes that `fill` writes directly into a zeroed buffer, so that a large
+    /// edited string is not copied a second time.
     pub fn put_edited(
         &mut self,
         entry: Entry,
@@ -204,7 +210,7 @@ impl<'a> Keyspace<'a> {
         self.put_encoded(entry, record::encode_edited(expiry_ms, len, fill), expiry_ms.into(), None);
     }
 
-    /// Changes the expiry of a live key; one that is already due removes the key.
+    /// Sets or removes the expiry time of a live key. A time in the past deletes the key.
     pub fn set_expiry(&mut self, mut entry: Entry, expiry_ms: Option<u64>) {
         let Some(mut record) = entry.stored.take_if(|_| entry.live) else { return };
         let old_expiry = std::mem::replace(&mut record.expiry_ms, expiry_ms);
@@ -215,8 +221,8 @@ impl<'a> Keyspace<'a> {
         self.put_encoded(entry, encoded, expiry, id);
     }
 
-    /// Opens the collection under the entry's key, a new one of type `kind` if there is none. What is
-    /// there must be of that type.
+    /// Opens the hash or set at the entry's key for editing, or a new one of type `kind` if the key is
+    /// missing. The caller must have checked the type of an existing value.
     pub fn edit(
         &mut self,
         entry: Entry,
@@ -226,7 +232,7 @@ impl<'a> Keyspace<'a> {
         Edit::open(self, entry, kind, limits)
     }
 
-    /// A new collection that replaces whatever is under the entry's key when it is saved.
+    /// Starts a new, empty hash or set that replaces the value at the entry's key when it is saved.
     pub fn create(
         &mut self,
         entry: Entry,
@@ -237,7 +243,7 @@ impl<'a> Keyspace<'a> {
         Edit::create(self, entry, kind, limits, expiry_ms)
     }
 
-    /// [`Self::edit`] of a sorted set.
+    /// Opens the sorted set at the entry's key for editing, or a new one if the key is missing.
     pub fn edit_sorted(
         &mut self,
         entry: Entry,
@@ -246,7 +252,7 @@ impl<'a> Keyspace<'a> {
         SortedEdit::open(self, entry, limits)
     }
 
-    /// [`Self::create`] of a sorted set.
+    /// Starts a new, empty sorted set that replaces the value at the entry's key when it is saved.
     pub fn create_sorted(
         &mut self,
         entry: Entry,
@@ -256,12 +262,13 @@ impl<'a> Keyspace<'a> {
         SortedEdit::create(self, entry, limits, expiry_ms)
     }
 
-    /// Opens the list under the entry's key, a new one if there is none. What is there must be one.
+    /// Opens the list at the entry's key for editing, or a new one if the key is missing. The caller must
+    /// have checked that an existing value is a list.
     pub fn edit_list(&mut self, entry: Entry, limit: ListLimit) -> Result<ListEdit<'_, 'a>, StoreError> {
         ListEdit::open(self, entry, limit)
     }
 
-    /// A new list that replaces whatever is under the entry's key when it is saved.
+    /// Starts a new, empty list that replaces the value at the entry's key when it is saved.
     pub fn create_list(
         &mut self,
         entry: Entry,
@@ -271,12 +278,13 @@ impl<'a> Keyspace<'a> {
         ListEdit::create(self, entry, limit, expiry_ms)
     }
 
-    /// Opens the stream under the entry's key; `None` if the key is missing. What is there must be one.
+    /// Opens the stream at the entry's key for editing, or returns `None` if the key is missing. The caller
+    /// must have checked that an existing value is a stream.
     pub fn stream(&mut self, entry: Entry) -> Result<Option<StreamEdit<'_, 'a>>, StoreError> {
         StreamEdit::open(self, entry)
     }
 
-    /// A new stream that replaces whatever is under the entry's key when it is saved.
+    /// Starts a new, empty stream that replaces the value at the entry's key when it is saved.
     pub fn create_stream(
         &mut self,
         entry: Entry,
@@ -285,9 +293,9 @@ impl<'a> Keyspace<'a> {
         StreamEdit::create(self, entry, expiry_ms)
     }
 
-    /// Moves the live key of `source`, its expiry included, to the key of `target`, whatever is there.
+    /// Moves the value and expiry of the live key `source` to the key `target`, overwriting any value there.
     ///
-    /// Within a slot and database this is two writes, however large the value is.
+    /// Within one slot and database this takes two writes, regardless of the size of the value.
     pub fn rename(&mut self, source: Entry, target: Entry) -> Result<(), StoreError> {
         let Some(record) = source.live().cloned() else { return Ok(()) };
         if !same_place(&source, &target) {
@@ -301,7 +309,7 @@ impl<'a> Keyspace<'a> {
         Ok(())
     }
 
-    /// Copies the live value of `source`, its expiry included, to the key of `target`, whatever is there.
+    /// Copies the value and expiry of the live key `source` to the key `target`, overwriting any value there.
     pub fn copy(&mut self, source: &Entry, target: Entry) -> Result<(), StoreError> {
         let Some(record) = source.live() else { return Ok(()) };
         let copy = match Large::of(record, &source.head)? {
@@ -317,13 +325,13 @@ impl<'a> Keyspace<'a> {
         Ok(())
     }
 
-    /// Removes the key, if it is stored at all.
+    /// Deletes the key and all its parts, if the key is stored.
     pub fn remove(&mut self, entry: Entry) {
         self.drop_parts_unless(&entry, None);
         self.remove_head(entry);
     }
 
-    /// Removes the head record alone: its parts are gone, or belong to another key from now on.
+    /// Deletes only the head record of a key whose parts are already deleted or now belong to another key.
     pub(crate) fn remove_head(&mut self, entry: Entry) {
         if entry.stored.is_none() {
             return;
@@ -335,12 +343,12 @@ impl<'a> Keyspace<'a> {
         self.kv.delete(entry.head);
     }
 
-    /// A number that nobody can foresee.
+    /// Returns an unpredictable random number.
     pub(crate) fn random(&mut self) -> u64 {
         self.random.next_u64()
     }
 
-    /// An id that no collection in the slot and database of `head` has: nothing is stored under it.
+    /// Returns a random collection id under which nothing is stored in the slot and database of `head`.
     pub(crate) fn fresh_id(&mut self, head: &[u8]) -> Result<u64, StoreError> {
         loop {
             let id = self.random.next_u64();
@@ -370,14 +378,15 @@ impl<'a> Keyspace<'a> {
         self.kv.put(entry.head, encoded);
     }
 
-    /// The key is deleted and made anew, as Redis sees it, rather than changed.
+    /// Emits a `new` event if the entry's key exists, for commands that Redis implements by deleting the key
+    /// and creating it again.
     pub fn announce_replaced(&mut self, entry: &Entry) {
         if entry.live {
             self.announce_of(entry, event::NEW);
         }
     }
 
-    /// What is stored under the entry's key has expired, and is gone only now.
+    /// Emits an `expired` event if the entry's key had expired but was still stored until this write.
     fn announce_expired(&mut self, entry: &Entry) {
         if entry.stored.is_some() && !entry.live {
             self.announce_of(entry, event::EXPIRED);
@@ -390,7 +399,7 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Drops the parts of what is stored, unless they are those of the collection that replaces it.
+    /// Deletes the parts of the stored collection, unless the new value is the same collection (id `kept`).
     fn drop_parts_unless(&mut self, entry: &Entry, kept: Option<u64>) {
         if let Some(record) = &entry.stored
             && record.collection_id() != kept
@@ -421,7 +430,7 @@ impl<'a> Keyspace<'a> {
     }
 }
 
-/// When a key goes, and when it, or a field of it, is due.
+/// The expiry time of a key, and the earliest expiry time of the key or any of its fields.
 #[derive(Debug, Clone, Copy)]
 struct Expiry {
     key_ms: Option<u64>,
@@ -434,7 +443,7 @@ impl From<Option<u64>> for Expiry {
     }
 }
 
-/// Whether ids of collections mean the same for both keys.
+/// Returns true if both keys are in the same slot and database, and so share one space of collection ids.
 fn same_place(a: &Entry, b: &Entry) -> bool {
     key::place(&a.head) == key::place(&b.head)
 }

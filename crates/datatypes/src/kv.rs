@@ -1,10 +1,10 @@
-//! The storage seam of the evaluator: an ordered map of bytes, as one command sees it.
+//! The storage interface that commands run against: an ordered map from byte keys to byte values.
 //!
-//! Implemented by the in-memory store of the tests and by the storage node's view of committed
-//! state plus writes in flight. A command that returns an error leaves no trace: the owner of the
-//! view discards what it wrote.
+//! The in-memory store of the tests implements the interface, and so does the storage node's view of
+//! committed state plus uncommitted writes. If a command returns an error, the owner of the view discards the
+//! command's writes.
 //!
-//! Nothing here knows groups or Raft; a view may later span several groups.
+//! The interface knows nothing of groups or Raft, so a view could span several groups.
 
 use std::ops::ControlFlow;
 
@@ -13,147 +13,153 @@ use topology::{Slot, SlotSet};
 
 use crate::event::Event;
 
-/// Databases that SELECT offers.
+/// The number of databases that a client can SELECT.
 pub const DATABASES: u8 = 16;
 
-/// Set in the number of a database: where the shards of its namespaces are, unseen by whatever is about
-/// all of its keys.
+/// A flag in a database number that selects the hidden database which stores the shards of the namespaces.
+/// Commands over all keys of a database (KEYS, SCAN, DBSIZE) do not see that hidden database.
 pub const SHARDS: u8 = 0x80;
 
-/// Set in the number of a database: those of its keys that expire are counted there.
+/// A flag in a database number that selects the count of keys with an expiry instead of the count of all
+/// keys.
 pub const EXPIRING: u8 = 0x40;
 
-/// Every database, each with that of its shards.
+/// Returns the number of every database, each followed by the number of its hidden shard database.
 pub fn databases() -> impl Iterator<Item = u8> {
     (0..DATABASES).flat_map(|db| [db, db | SHARDS])
 }
 
-/// The store could not answer; the command fails and changes nothing.
+/// A read from the store failed or returned corrupt data. The command fails and changes nothing.
 #[derive(Debug, thiserror::Error)]
 #[error("storage error: {0}")]
 pub struct StoreError(pub String);
 
-/// Called for each pair of a scan, in key order.
+/// The callback of a scan, called with the key and value of each pair. Returns `Break` to stop the scan.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// Read access.
+/// Read access to an ordered key-value store.
 pub trait Kv {
-    /// The value stored under `key`.
+    /// Returns the value stored under `key`.
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Visits the pairs with `from <= key < to` in key order until `visit` breaks.
+    /// Visits the key-value pairs with `from <= key < to` in ascending key order until `visit` breaks.
     fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError>;
 
-    /// Likewise in descending order.
+    /// Visits the key-value pairs with `from <= key < to` in descending key order until `visit` breaks.
     fn scan_back(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError>;
 
-    /// A scan within `from <= key < to` is about to come, one of many: what is there may be worth keeping
-    /// at hand.
+    /// Hints that many scans within `from <= key < to` will follow, so the store may want to cache that
+    /// range.
     fn expect_walk(&mut self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
         let _ = (from, to);
         Ok(())
     }
 
-    /// Exact number of keys in database `db`, expired ones that are not yet deleted included; with
-    /// [`EXPIRING`], of those that expire.
+    /// Returns the exact number of keys in database `db`, including expired keys that are not yet deleted.
+    /// With the [`EXPIRING`] flag, counts only keys that have an expiry.
     fn key_count(&self, db: u8) -> u64;
 
-    /// Likewise of each slot, at the place of its number; `None`: the slots of this store are yet to be counted.
+    /// Returns the number of keys of database `db` in each slot, indexed by slot number, or `None` if the
+    /// store has not counted its slots yet.
     fn key_counts(&self, db: u8) -> Option<Vec<u32>>;
 
-    /// The slots that a command about a whole database concerns.
+    /// Returns the slots that a database-wide command (such as KEYS or FLUSHDB) applies to.
     fn scope(&self) -> SlotSet {
         SlotSet::all()
     }
 
-    /// Something happened to a key. It is told to clients when the command's writes are committed, if
-    /// they want to know.
+    /// Records a keyspace event. Subscribed clients are notified once the command's writes are committed.
     fn announce(&mut self, db: u8, key: &[u8], event: Event) {
         let _ = (db, key, event);
     }
 
-    /// The key of the head record `head` is used now.
+    /// Records `now_ms` as the last access time of the key whose head record is stored under `head`.
     fn touch(&mut self, head: &[u8], now_ms: u64) {
         let _ = (head, now_ms);
     }
 
-    /// A key was looked up to read it, and was there or not.
+    /// Counts a read lookup of a key as a keyspace hit (`found`) or miss.
     fn looked_up(&mut self, found: bool) {
         let _ = found;
     }
 
-    /// Something of a record that was read has expired, and is stored until its deletion is written.
+    /// Reports that a read met an expired key or field, which stays in the store until its deletion is
+    /// written.
     fn lapsed(&mut self) {}
 
-    /// For how long that key has not been used, as far as is known.
+    /// Returns the milliseconds since the last known access to the key whose head record is stored under
+    /// `head`.
     fn idle_ms(&self, head: &[u8], now_ms: u64) -> u64 {
         let _ = (head, now_ms);
         0
     }
 
-    /// An iteration over the keys goes on at `key`, and will ask for it by a number that follows from it.
+    /// Remembers that a SCAN resumes at `key`. The next SCAN call looks the key up by `number`, derived from
+    /// the key.
     fn bookmark(&mut self, number: u64, key: &[u8]) {
         let _ = (number, key);
     }
 
-    /// That key, unless it is forgotten.
+    /// Returns the key at which a SCAN resumes, saved under `number`, unless the bookmark was evicted.
     fn bookmarked(&self, number: u64) -> Option<Bytes> {
         let _ = number;
         None
     }
 
-    /// Whether anybody wants to know of events.
+    /// Returns true if keyspace events are being collected, so that callers can skip work needed only for
+    /// events.
     fn announces(&self) -> bool {
         false
     }
 }
 
-/// Read and write access. Writes are visible to later reads of the same view.
+/// Read and write access to an ordered key-value store. Later reads of the same view see the writes.
 pub trait KvMut: Kv {
     /// Stores `value` under `key`.
     fn put(&mut self, key: Bytes, value: Bytes);
 
-    /// Removes `key`; removing what is not there is no error.
+    /// Deletes `key`. Deleting a missing key is not an error.
     fn delete(&mut self, key: Bytes);
 
-    /// Removes every pair with `from <= key < to`.
+    /// Deletes every key-value pair with `from <= key < to`.
     fn delete_range(&mut self, from: Bytes, to: Bytes);
 
-    /// What belongs to the key of the head record `head` changed, and the record did not: clients that
-    /// watch the key want to know. (A write of the record itself speaks for itself.)
+    /// Tells clients that WATCH a key that the key changed although its head record, stored under `head`, was
+    /// not rewritten. A write of the head record itself needs no such call.
     fn modified(&mut self, head: &[u8]) {
         let _ = head;
     }
 
-    /// Adjusts the number of keys of `db` in `slot`; with [`EXPIRING`], of those that expire.
+    /// Adds `delta` to the key count of `db` in `slot`. With the [`EXPIRING`] flag, changes the count of keys
+    /// that have an expiry.
     fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64);
 
-    /// Notes that no key of `db` is left in the slots `first..=last`, where there were `removed`; with [`EXPIRING`],
-    /// none that expires.
+    /// Sets the key count of `db` to zero in the slots `first..=last`, which held `removed` keys in total.
+    /// With the [`EXPIRING`] flag, clears the count of keys that have an expiry.
     fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64);
 
-    /// The same view, for code that only reads.
+    /// Returns this view as a read-only store.
     fn as_kv(&mut self) -> &mut dyn Kv;
 }
 
-/// A view whose latest writes can be taken back while earlier ones stay: what a command of a script
-/// needs, which fails without a trace of its own. Marks nest; each is kept or rolled back once, the
-/// latest first.
+/// A store with nested savepoints, so that a command inside a script can fail and be undone while the
+/// script's earlier writes stay. Each savepoint is kept or rolled back exactly once, the most recent first.
 pub trait Savepoints: KvMut {
-    /// Marks this moment.
+    /// Creates a savepoint at the current state.
     fn mark(&mut self);
 
-    /// Forgets the latest mark; what was written since stays.
+    /// Releases the most recent savepoint and keeps the writes made since then.
     fn keep(&mut self);
 
-    /// Takes back what was written since the latest mark, and forgets it.
+    /// Undoes the writes made since the most recent savepoint, and releases the savepoint.
     fn roll_back(&mut self);
 
-    /// More was written since the latest mark than can be: some of it is missing, and it must be rolled back.
+    /// Returns true if the writes since the most recent savepoint exceeded the size limit. Some of the writes
+    /// were then dropped, and the caller must roll back.
     fn is_overfull(&self) -> bool {
         false
     }
 
-    /// The same view, for code that does not care for marks.
+    /// Returns this view as a plain writable store, without savepoints.
     fn as_kv_mut(&mut self) -> &mut dyn KvMut;
 }

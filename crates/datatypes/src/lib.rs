@@ -1,14 +1,17 @@
-//! Redis data types over an ordered map of bytes: key layout, value records, expiry.
+//! Implements Redis's data types on top of an ordered key-value store: key layout, value records and expiry.
 //!
-//! Layers, lowest first: [`kv`] is the map a command sees; [`key`] and [`record`] are the layouts
-//! of what is stored in it; [`keyspace`] keeps what must agree (the head record, the parts of a large
-//! collection, the key count and the expiry index) in step; [`collection`] is what hashes and sets are
-//! made of, [`list`] what lists are, [`stream`] what streams are; [`number`] reads and writes numbers as
-//! Redis does; [`bits`] and [`hyperloglog`] are what a string can be besides text; [`json`] are documents;
-//! [`geo`] makes scores of places; [`rdb`] is the form in which values
-//! travel between servers.
+//! The layers, lowest first:
+//! - [`kv`] is the interface of the store that a command reads and writes.
+//! - [`key`] and [`record`] define the layout of stored keys and values.
+//! - [`keyspace`] keeps a key's head record, its parts, the key counts and the expiry index consistent.
+//! - [`collection`] implements hashes, sets and sorted sets; [`list`], [`stream`] and [`json`] implement the
+//!   other types.
+//! - [`bits`] and [`hyperloglog`] interpret strings, [`geo`] encodes coordinates as scores, and [`number`]
+//!   parses and formats numbers as Redis does.
+//! - [`rdb`] is the serialization format of DUMP and RESTORE.
 //!
-//! Deliberately absent: the wall clock, entropy, Raft, slots' owners. Time and seeds are parameters.
+//! The crate deliberately knows no wall clock, entropy, Raft or slot ownership. Callers pass in the time and
+//! random seeds.
 
 pub mod bits;
 pub mod check;

@@ -1,4 +1,4 @@
-//! How long keys that expire have left, estimated from a few of them.
+//! Estimates the average remaining time to live of expiring keys from a small sample.
 
 use std::ops::ControlFlow;
 
@@ -8,19 +8,20 @@ use crate::key;
 use crate::kv::{EXPIRING, Kv, StoreError};
 use crate::record;
 
-/// Keys of a database that are looked at.
+/// The number of expiring keys that are sampled in a database.
 const SAMPLES: u64 = 16;
-/// Keys that are passed, at most, in search of each.
+/// The maximum number of keys that are scanned to find one sample.
 const PASSED_MAX: usize = 16;
 
-/// What the keys seen have left.
+/// The number of sampled keys and the sum of their remaining times to live.
 #[derive(Default)]
 struct Seen {
     keys: u128,
     left_ms: u128,
 }
 
-/// About how long the keys of `db` in `slots` that expire have left, in ms; 0 where the store has not counted them.
+/// Estimates the mean remaining time to live, in milliseconds, of the expiring keys of `db` in `slots`.
+/// Returns 0 if the store has no key counts for its slots.
 pub fn mean_ttl_ms(kv: &mut dyn Kv, slots: &SlotSet, db: u8, now_ms: u64) -> Result<u64, StoreError> {
     if kv.key_count(db | EXPIRING) == 0 {
         return Ok(0);
@@ -30,7 +31,7 @@ pub fn mean_ttl_ms(kv: &mut dyn Kv, slots: &SlotSet, db: u8, now_ms: u64) -> Res
     let total: u64 = slots.iter().map(count_of).sum();
     let (mut passed, mut taken, mut seen) = (0, 0, Seen::default());
     for slot in slots.iter().filter(|&slot| count_of(slot) > 0) {
-        // Samples are spread evenly over the keys in the order of their slots.
+        // Spread the samples evenly over all expiring keys, taken in slot order.
         passed += count_of(slot);
         let due = passed * total.min(SAMPLES) / total;
         if due > taken {
@@ -41,7 +42,7 @@ pub fn mean_ttl_ms(kv: &mut dyn Kv, slots: &SlotSet, db: u8, now_ms: u64) -> Res
     Ok((seen.left_ms / seen.keys.max(1)) as u64)
 }
 
-/// Looks at so many keys of a slot that expire.
+/// Samples up to `wanted` expiring keys of a slot and adds their remaining times to live to `seen`.
 fn look(
     kv: &mut dyn Kv,
     slot: Slot,

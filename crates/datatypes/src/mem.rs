@@ -1,4 +1,4 @@
-//! The map in memory: for tests, here and in other crates, and for benchmarks.
+//! An in-memory key-value store for benchmarks and for the tests of this and other crates.
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
@@ -9,25 +9,25 @@ use crate::event::Event;
 use crate::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
-/// A database and the number of a slot.
+/// A database number and a slot number.
 type Place = (u8, u16);
 
-/// A sorted map with the means to undo a failed command.
+/// An in-memory sorted map that can undo the writes of a failed command.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct MemKv {
     map: BTreeMap<Bytes, Bytes>,
-    /// Numbers of keys, where there are any.
+    /// The key count of each database and slot. Counts of zero are omitted.
     counts: BTreeMap<Place, u64>,
     undo: Option<Undo>,
-    /// Of a transaction; what was not kept yet, the latest last.
+    /// The open savepoints of the current transaction, oldest first.
     marks: Vec<Mark>,
-    /// Kept while somebody wants to know.
+    /// The collected keyspace events, or `None` while events are not being collected.
     announced: Option<Vec<Announced>>,
-    /// See [`Kv::scope`]; `None`: all slots.
+    /// The slots that database-wide commands apply to; `None` means all slots.
     pub scope: Option<SlotSet>,
 }
 
-/// What happened to a key.
+/// A keyspace event together with the database and key that it concerns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Announced {
     pub db: u8,
@@ -35,14 +35,15 @@ pub struct Announced {
     pub event: Event,
 }
 
-/// What to put back: the oldest value of each change last.
+/// The undo log of a transaction: the previous values and key counts, in the order in which they were
+/// changed.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Undo {
     changes: Vec<(Bytes, Option<Bytes>)>,
     counts: Vec<(Place, u64)>,
 }
 
-/// A moment of a transaction: how much there was to put back.
+/// A savepoint: the lengths that the undo log had when the savepoint was created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Mark {
     changes: usize,
@@ -54,7 +55,7 @@ impl MemKv {
         self.map.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to.max(from))))
     }
 
-    /// Runs `work`; when it fails, everything it wrote is undone.
+    /// Runs `work` as a transaction: if `work` fails, its writes and events are undone.
     pub fn transact<T, E>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E> {
         self.undo = Some(Undo::default());
         let announced = self.announced.as_ref().map_or(0, Vec::len);
@@ -68,17 +69,17 @@ impl MemKv {
         result
     }
 
-    /// Events are kept from here on.
+    /// Starts collecting keyspace events.
     pub fn listen(&mut self) {
         self.announced.get_or_insert_default();
     }
 
-    /// The events since the last call.
+    /// Returns and clears the keyspace events collected since the last call.
     pub fn take_announced(&mut self) -> Vec<Announced> {
         self.announced.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Number of stored pairs, of any kind.
+    /// Returns the number of stored key-value pairs of all kinds.
     pub fn len(&self) -> usize {
         self.map.len()
     }
@@ -87,7 +88,7 @@ impl MemKv {
         self.map.is_empty()
     }
 
-    /// All pairs in key order.
+    /// Returns all stored key-value pairs in key order.
     pub fn pairs(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.map.iter()
     }
@@ -108,7 +109,7 @@ impl MemKv {
         }
     }
 
-    /// Sets the number of keys at a place; answers the one before.
+    /// Sets the key count of a database and slot, and returns the previous count.
     fn set_count(&mut self, place: Place, count: u64) -> u64 {
         let before = if count == 0 { self.counts.remove(&place) } else { self.counts.insert(place, count) };
         before.unwrap_or_default()
@@ -210,20 +211,20 @@ impl KvMut for MemKv {
     }
 }
 
-/// Within [`MemKv::transact`] only.
+/// Savepoints work only inside [`MemKv::transact`].
 impl Savepoints for MemKv {
     fn mark(&mut self) {
-        let undo = self.undo.as_ref().expect("marks are set in a transaction");
+        let undo = self.undo.as_ref().expect("savepoints are used only inside a transaction");
         self.marks.push(Mark { changes: undo.changes.len(), counts: undo.counts.len() });
     }
 
     fn keep(&mut self) {
-        self.marks.pop().expect("a mark was set");
+        self.marks.pop().expect("a savepoint exists");
     }
 
     fn roll_back(&mut self) {
-        let mark = self.marks.pop().expect("a mark was set");
-        let undo = self.undo.as_mut().expect("marks are set in a transaction");
+        let mark = self.marks.pop().expect("a savepoint exists");
+        let undo = self.undo.as_mut().expect("savepoints are used only inside a transaction");
         let (changes, counts) = (undo.changes.split_off(mark.changes), undo.counts.split_off(mark.counts));
         self.undo(Undo { changes, counts });
     }

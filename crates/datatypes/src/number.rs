@@ -1,4 +1,4 @@
-//! Numbers as Redis reads and writes them.
+//! Parses and formats numbers exactly as Redis does.
 
 mod big;
 mod double;

@@ -1,6 +1,6 @@
-//! Pseudo-random numbers from a seed, so that what the evaluator decides follows from its inputs.
+//! A seeded pseudo-random number generator, so that the result of a command depends only on its inputs.
 
-/// SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
+/// The SplitMix64 generator (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
@@ -16,7 +16,7 @@ impl Random {
         z ^ z >> 31
     }
 
-    /// A number below `bound`, each (nearly) equally likely; 0 if `bound` is 0.
+    /// Returns a nearly uniform random number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }

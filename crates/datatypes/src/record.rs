@@ -1,21 +1,22 @@
-//! The head record: what is stored under a key.
+//! Encodes and decodes head records. A head record is the value stored for a Redis key: type, expiry and
+//! payload.
 //!
 //! ```text
 //! record  := tag  [expiry_ms:u64be if tag & 80]  payload
 //! tag     := bits 0–3 type, bits 4–5 form of a string, bit 6 large, bit 7 has expiry
-//! payload := a string's bytes, a document's text, or a small collection whole
-//!          | if tag & 40: id:u64be  and what else its type keeps about a large collection
+//! payload := a string's bytes, a document's text, or an entire small collection
+//!          | if tag & 40: id:u64be  and the type-specific metadata of a large collection
 //! ```
 //!
-//! The id names the parts of a large collection; what small and large ones look like is in
-//! [`crate::collection`].
+//! The parts of a large collection are stored under its id. [`crate::collection`] describes the payloads of
+//! small and large collections.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::collection::field_due;
 use crate::kv::StoreError;
 
-/// Type of a value.
+/// The Redis data type of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Type {
@@ -32,7 +33,7 @@ impl Type {
     pub const ALL: [Self; 7] =
         [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream, Self::Json];
 
-    /// The name that TYPE answers.
+    /// Returns the name of the type as the TYPE command replies it.
     pub fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -50,16 +51,17 @@ impl Type {
     }
 }
 
-/// How Redis would hold a string, as far as its bytes do not tell.
+/// A hint for the OBJECT ENCODING of a string, for cases where its bytes alone do not determine the encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum StringForm {
-    /// An integer if it looks like one, else embedded or raw by its length.
+    /// The encoding is `int` if the string is an integer, otherwise `embstr` or `raw` depending on its
+    /// length.
     #[default]
     Natural = 0,
-    /// Never an integer: result of a float computation.
+    /// The string is the result of a float computation, and is never encoded as `int`.
     Text = 1,
-    /// Was edited in place: raw whatever its length.
+    /// The string was edited in place, and is encoded as `raw` regardless of its length.
     Raw = 2,
 }
 
@@ -71,11 +73,11 @@ const EXPIRES: u8 = 0x80;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     pub kind: Type,
-    /// Meaningful for strings only.
+    /// The encoding hint of a string. Other types ignore this field.
     pub form: StringForm,
-    /// Group time from which on the key is gone.
+    /// The group time, in Unix milliseconds, at which the key expires.
     pub expiry_ms: Option<u64>,
-    /// A collection whose elements are stored as parts, not in the payload.
+    /// True for a collection whose elements are stored as separate parts instead of in the payload.
     pub large: bool,
     pub payload: Bytes,
 }
@@ -90,13 +92,14 @@ impl Record {
         self.expiry_ms.is_none_or(|when| now_ms < when)
     }
 
-    /// When the key or a field of it may expire: under this moment it is in the expiry index.
+    /// Returns the earliest time at which the key or one of its fields may expire. The expiry index lists the
+    /// key under this time.
     #[inline]
     pub fn due(&self) -> Option<u64> {
         [self.expiry_ms, field_due(self)].into_iter().flatten().min()
     }
 
-    /// What names the parts of a large collection; `None` for everything else.
+    /// Returns the id under which a large collection's parts are stored, or `None` for any other value.
     #[inline]
     pub fn collection_id(&self) -> Option<u64> {
         self.payload.first_chunk().filter(|_| self.large).map(|id| u64::from_be_bytes(*id))
@@ -106,7 +109,7 @@ impl Record {
         encode(self, &self.payload)
     }
 
-    /// Decodes a stored record; the payload shares its memory.
+    /// Decodes a stored head record. The payload shares memory with `stored`.
     #[inline]
     pub fn decode(stored: Bytes) -> Result<Self, StoreError> {
         let mut rest = stored;
@@ -130,7 +133,7 @@ impl Record {
     }
 }
 
-/// Type and expiry of a stored record, without touching its payload.
+/// Returns the type and expiry time of an encoded head record without reading its payload.
 pub fn peek(stored: &[u8]) -> Result<(Type, Option<u64>), StoreError> {
     let (&tag, rest) = stored.split_first().ok_or_else(corrupt)?;
     let kind = Type::from_tag(tag).ok_or_else(corrupt)?;
@@ -141,7 +144,7 @@ pub fn peek(stored: &[u8]) -> Result<(Type, Option<u64>), StoreError> {
     Ok((kind, expiry_ms))
 }
 
-/// [`Record::due`] of a stored record, without copying long values.
+/// Returns the earliest expiry time ([`Record::due`]) of an encoded head record, without copying long values.
 pub fn peek_due(stored: &[u8]) -> Result<Option<u64>, StoreError> {
     match peek(stored)? {
         (Type::Hash, _) => Ok(Record::decode(Bytes::copy_from_slice(stored))?.due()),
@@ -149,16 +152,16 @@ pub fn peek_due(stored: &[u8]) -> Result<Option<u64>, StoreError> {
     }
 }
 
-/// The record of a string as it is stored, straight from borrowed bytes.
+/// Encodes the head record of a string directly from a borrowed value.
 pub fn encode_string(value: &[u8], expiry_ms: Option<u64>) -> Bytes {
     let head = Record { expiry_ms, ..Record::string(Bytes::new()) };
     encode(&head, value)
 }
 
-/// The record of a string of `len` bytes that was edited in place: `fill` writes over zeros.
+/// Encodes the head record of an edited string of `len` bytes, which `fill` writes into a zeroed buffer.
 pub fn encode_edited(expiry_ms: Option<u64>, len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
     let head = encode(&Record { form: StringForm::Raw, expiry_ms, ..Record::string(Bytes::new()) }, &[]);
-    // Asked for as zeros, memory costs nothing until it is written to.
+    // A zeroed allocation uses no physical memory until it is written to.
     let mut out = BytesMut::zeroed(head.len() + len);
     let (start, payload) = out.split_at_mut(head.len());
     start.copy_from_slice(&head);

@@ -1,4 +1,4 @@
-//! How much is stored about a key, for MEMORY USAGE.
+//! Estimates how many bytes a key occupies in the store, for MEMORY USAGE.
 
 use std::ops::ControlFlow;
 
@@ -7,12 +7,12 @@ use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::record::{Record, Type};
 
-/// What a key takes besides: in the memory of a node while it is new, and in indexes and filters later.
+/// The assumed overhead of each key: first in the node's memory, later in the store's indexes and filters.
 const KEY_OVERHEAD_BYTES: usize = 48;
 
-/// Bytes of keys and values in the store: the head record, its entry in the expiry index, and the
-/// parts of a large collection. Of those `samples` are measured, and the others are taken to be like them; the parts
-/// of a list, of which each has many elements, are measured all.
+/// Estimates the stored bytes of a key: its head record, its expiry index entry, and the parts of a large
+/// collection. Measures `samples` parts and extrapolates, except for a list, whose parts each contain many
+/// elements and are all measured.
 pub fn stored_bytes(
     kv: &mut dyn Kv,
     record: &Record,
@@ -27,7 +27,7 @@ pub fn stored_bytes(
     let range = key::parts(&head, large.id());
     let parts = match record.kind {
         Type::List => measure(kv, &range.from, &range.to, u64::MAX, large.len())?,
-        // Each element has an entry in the index.
+        // Each member of a sorted set also has an entry in the score index.
         Type::SortedSet => {
             let index = [&range.from[..], &OTHER_PARTS].concat();
             let elements = measure(kv, &range.from, &index, samples, large.len())?;
@@ -38,7 +38,7 @@ pub fn stored_bytes(
     Ok(own.saturating_add(parts))
 }
 
-/// Bytes of about `len` pairs, by the first `samples` of them.
+/// Estimates the total bytes of about `len` pairs in a key range by measuring the first `samples` pairs.
 fn measure(kv: &mut dyn Kv, from: &[u8], to: &[u8], samples: u64, len: u64) -> Result<u64, StoreError> {
     let (mut seen, mut bytes) = (0u64, 0u64);
     kv.scan(from, to, &mut |stored, value| {

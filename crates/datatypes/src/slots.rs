@@ -1,4 +1,4 @@
-//! Walks over the keys of whole slots, their numbers, and their removal.
+//! Scans, counts and deletes the keys of entire slots.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -11,10 +11,10 @@ use crate::kv::{EXPIRING, Kv, KvMut, SHARDS, StoreError, databases};
 use crate::record::{self, Type};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
-/// Called for each live key of a slot, in key order.
+/// The callback of a key scan, called with the name and type of each live key of a slot, in key order.
 pub type VisitKey<'a> = dyn FnMut(&[u8], Type) -> ControlFlow<()> + 'a;
 
-/// Visits the keys of `db` in `slot` that are live at `now_ms`.
+/// Visits the keys of `db` in `slot` that have not expired at `now_ms`.
 pub fn keys_of_slot(
     kv: &mut dyn Kv,
     slot: Slot,
@@ -25,7 +25,7 @@ pub fn keys_of_slot(
     keys_of_slot_from(kv, slot, db, b"", now_ms, visit)
 }
 
-/// Likewise, from the key `first` on.
+/// Visits the keys of `db` in `slot` that have not expired at `now_ms`, starting at the key `first`.
 pub fn keys_of_slot_from(
     kv: &mut dyn Kv,
     slot: Slot,
@@ -52,7 +52,7 @@ pub fn keys_of_slot_from(
     failed.map_or(Ok(()), Err)
 }
 
-/// The first key of `db` in `slot` that is `from` or behind it, expired or not.
+/// Returns the first key of `db` in `slot` that is greater than or equal to `from`, even if it has expired.
 pub fn first_key_from(kv: &mut dyn Kv, slot: Slot, db: u8, from: &[u8]) -> Result<Option<Bytes>, StoreError> {
     let range = key::heads_of_slot(slot, db);
     let mut first = None;
@@ -60,7 +60,7 @@ pub fn first_key_from(kv: &mut dyn Kv, slot: Slot, db: u8, from: &[u8]) -> Resul
     Ok(first)
 }
 
-/// The last key of `db` in `slot` that begins with `prefix`, expired or not.
+/// Returns the last key of `db` in `slot` that starts with `prefix`, even if it has expired.
 pub fn last_key_with(
     kv: &mut dyn Kv,
     slot: Slot,
@@ -84,13 +84,14 @@ fn keep_key(kept: &mut Option<Bytes>) -> impl FnMut(&[u8], &[u8]) -> ControlFlow
     }
 }
 
-/// Exact number of keys of `db` in `slots`, expired ones that are not yet deleted included; with [`EXPIRING`], of
-/// those that expire. Costs no walk over keys where the store has counted them.
+/// Returns the exact number of keys of `db` in `slots`, including expired keys that are not yet deleted. With
+/// the [`EXPIRING`] flag, counts only keys that have an expiry. Scans the keys only if the store has no slot
+/// counts.
 pub fn key_count(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<u64, StoreError> {
     Ok(key_counts(kv, slots, db)?.into_iter().sum())
 }
 
-/// Likewise for each range of `slots`.
+/// Returns the number of keys of `db` in each contiguous range of `slots`.
 fn key_counts(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<Vec<u64>, StoreError> {
     let total = kv.key_count(db);
     if total == 0 {
@@ -126,8 +127,8 @@ fn walk_to_count(kv: &mut dyn Kv, (first, last): (u16, u16), db: u8) -> Result<u
     failed.map_or(Ok(count), Err)
 }
 
-/// The first slot in `from..end` with a key of `db`, expired or not. Skips what other databases
-/// hold without reading it.
+/// Returns the first slot in `from..end` that has a key of `db`, expired or not. Skips the data of other
+/// databases without reading it.
 pub fn next_used_slot(kv: &mut dyn Kv, from: u16, end: u16, db: u8) -> Result<Option<Slot>, StoreError> {
     let end = end.min(SLOT_COUNT);
     let mut next = from;
@@ -149,7 +150,7 @@ pub fn next_used_slot(kv: &mut dyn Kv, from: u16, end: u16, db: u8) -> Result<Op
     Ok(None)
 }
 
-/// Likewise, of `slots` alone.
+/// Returns the first slot in `from..end` that is in `slots` and has a key of `db`, expired or not.
 pub fn next_used_slot_of(
     kv: &mut dyn Kv,
     slots: &SlotSet,
@@ -169,7 +170,7 @@ pub fn next_used_slot_of(
     Ok(None)
 }
 
-/// Removes every key and every namespace of `db` in `slots`; other databases keep theirs.
+/// Deletes all keys and namespace shards of `db` in `slots`. Other databases are not changed.
 pub fn flush_database(kv: &mut dyn KvMut, slots: &SlotSet, db: u8) -> Result<(), StoreError> {
     if [db, db | SHARDS].iter().all(|&db| kv.key_count(db) == 0) {
         return Ok(());
@@ -177,13 +178,14 @@ pub fn flush_database(kv: &mut dyn KvMut, slots: &SlotSet, db: u8) -> Result<(),
     flush(kv, slots, &[db, db | SHARDS])
 }
 
-/// Removes every key of every database in `slots`.
+/// Deletes all keys of all databases in `slots`.
 pub fn flush_all(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), StoreError> {
     flush(kv, slots, &databases().collect::<Vec<_>>())
 }
 
-/// Removes the keys of some databases in `slots`. Where that is all that the store has, these are two range deletes;
-/// else one for each range of slots, or for each slot if it has keys of other databases.
+/// Deletes all keys of the databases `flushed` in `slots`. If that empties the store, it takes two range
+/// deletes. Otherwise it takes one for each range of slots, or one for each slot if other databases have keys
+/// in the range.
 pub fn flush(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), StoreError> {
     let (mut emptied, mut used, mut removed) = (Vec::new(), BTreeSet::new(), 0);
     for &db in flushed {
@@ -237,8 +239,9 @@ fn remove_pairs(kv: &mut dyn KvMut, ranges: BTreeSet<(u16, u16)>, flushed: &[u8]
     Ok(())
 }
 
-/// Entries of the expiry index that a flush looks at. It is ordered by time, so those of the keys that go are among
-/// all others. What it does not come to leads nowhere, and goes when it is due, or when nothing is left at all.
+/// The maximum number of expiry index entries that a flush examines. The index is ordered by time, so entries
+/// of flushed keys are mixed with all others. Entries beyond this limit are left dangling; they are deleted
+/// when their time comes or when the entire store is flushed.
 const INDEX_ENTRIES_MAX: usize = 10_000;
 
 fn remove_from_index(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), StoreError> {
@@ -321,7 +324,7 @@ mod tests {
         assert_eq!([0, 1, 2].map(|db| kv.key_count(db | EXPIRING)), [0, 0, 0]);
     }
 
-    /// Of three masters: the second one has two ranges.
+    /// Returns the slots of three masters. The second master has two ranges.
     fn shares() -> [SlotSet; 3] {
         let part = |ranges: &[(u16, u16)]| {
             SlotSet::from_slots(ranges.iter().flat_map(|&(a, b)| (a..=b).filter_map(Slot::new)))
@@ -357,7 +360,7 @@ mod tests {
         }
     }
 
-    /// A store that has not counted its slots.
+    /// A store that has no key counts for individual slots.
     struct Uncounted(MemKv);
 
     impl Kv for Uncounted {

@@ -1,5 +1,5 @@
-//! SWAPDB: two databases change places. The database is part of every stored key, so this rewrites
-//! all of both; a limit keeps it from becoming an entry of the log that nobody can take.
+//! Implements SWAPDB. The database number is part of every store key, so a swap rewrites all data of both
+//! databases. A size limit keeps the resulting Raft log entry from becoming too large.
 
 use std::ops::ControlFlow;
 
@@ -11,11 +11,12 @@ use crate::record::{self, Record};
 use crate::slots::next_used_slot;
 use topology::{SLOT_COUNT, Slot};
 
-/// Stored pairs, and their bytes, that are moved at most.
+/// The maximum number of key-value pairs that SWAPDB moves out of one database; the next constant limits
+/// their bytes.
 pub const SWAP_PAIRS_MAX: usize = 100_000;
 pub const SWAP_BYTES_MAX: usize = 64 << 20;
 
-/// All that one database holds.
+/// A copy in memory of all key-value pairs and key counts of one database.
 #[derive(Default)]
 struct Contents {
     slots: Vec<Counted>,
@@ -23,7 +24,7 @@ struct Contents {
     bytes: usize,
 }
 
-/// A slot with keys: how many there are, and how many of them expire.
+/// The key counts of one non-empty slot: all keys, and keys that have an expiry.
 struct Counted {
     slot: Slot,
     keys: u64,
@@ -31,7 +32,7 @@ struct Counted {
 }
 
 impl Contents {
-    /// `None` if it is too much.
+    /// Reads all data of `db` into memory. Returns `None` if the data exceeds the limits of SWAPDB.
     fn read(kv: &mut dyn Kv, db: u8) -> Result<Option<Self>, StoreError> {
         let mut contents = Self::default();
         let mut from = 0;
@@ -98,7 +99,8 @@ impl Contents {
     }
 }
 
-/// When a head record is in the expiry index.
+/// Returns the time under which a stored pair is listed in the expiry index, if it is an expiring head
+/// record.
 fn due(stored: &[u8], value: &Bytes) -> Result<Option<u64>, StoreError> {
     match key::parse_head(stored) {
         Some(_) => Ok(Record::decode(value.clone())?.due()),
@@ -106,7 +108,7 @@ fn due(stored: &[u8], value: &Bytes) -> Result<Option<u64>, StoreError> {
     }
 }
 
-/// Exchanges the keys of two databases. `false`, and nothing is changed: they hold too much.
+/// Swaps the keys of two databases. Returns false and changes nothing if either database is too large.
 pub fn swap_databases(kv: &mut dyn KvMut, a: u8, b: u8) -> Result<bool, StoreError> {
     if a == b {
         return Ok(true);

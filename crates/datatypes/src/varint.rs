@@ -1,8 +1,8 @@
-//! Numbers as LEB128, so that small ones are short: seven bits in each byte, the lowest first.
+//! Encodes and decodes variable-length integers (LEB128): seven bits in each byte, least significant first.
 
 use bytes::BufMut;
 
-/// Appends a number.
+/// Appends `number` to `out` as a variable-length integer.
 #[inline]
 pub fn put(out: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
@@ -12,10 +12,11 @@ pub fn put(out: &mut impl BufMut, mut number: u64) {
     out.put_u8(number as u8);
 }
 
-/// Takes a number off the front of `rest`; `None`: it is cut off, or too large.
+/// Decodes a variable-length integer from the front of `rest` and advances `rest`. Returns `None` if the
+/// integer is truncated or overflows 64 bits.
 #[inline]
 pub fn take(rest: &mut &[u8]) -> Option<u64> {
-    // Nearly all are short, and this is called for each argument and element.
+    // Fast path: nearly all numbers fit in one byte, and this runs for every argument and element.
     let (&byte, behind) = rest.split_first()?;
     if byte < 0x80 {
         *rest = behind;

@@ -1,35 +1,35 @@
-//! Integers of 1 to 64 bits anywhere in a string, most significant bit first: BITFIELD.
+//! Reads and writes the integers of BITFIELD: 1 to 64 bits at any bit offset, most significant bit first.
 
-/// Bytes that a field can touch: 64 bits that do not begin with a byte.
+/// The maximum number of bytes that a field can span: 64 bits that are not aligned to a byte.
 const WINDOW_BYTES: usize = 9;
 
-/// Sign and width of a field.
+/// The signedness and width of a BITFIELD integer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FieldType {
     pub signed: bool,
-    /// 1 to 64, or to 63 if unsigned.
+    /// The width in bits: 1 to 64 if signed, 1 to 63 if unsigned.
     pub bits: u32,
 }
 
-/// What happens to a value that does not fit into its field.
+/// The BITFIELD policy for a value that does not fit in its field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Overflow {
-    /// The lowest bits are kept.
+    /// Keeps the lowest bits of a value that overflows.
     #[default]
     Wrap,
-    /// The closest limit is taken.
+    /// Clamps a value that overflows to the field's minimum or maximum.
     Saturate,
-    /// Nothing is written.
+    /// Leaves the field unchanged if the value overflows.
     Fail,
 }
 
 impl FieldType {
-    /// Last bit of a field at `offset`.
+    /// Returns the offset of the last bit of a field that starts at bit `offset`.
     pub fn last_bit(self, offset: u64) -> u64 {
         offset + u64::from(self.bits) - 1
     }
 
-    /// The value at bit `offset`; behind the end there are zeros.
+    /// Reads the field that starts at bit `offset`. Bits past the end of the string read as zero.
     pub fn get(self, bytes: &[u8], offset: u64) -> i64 {
         let (at, skipped) = place(offset);
         let window = bytes.get(at..).map_or(0, window);
@@ -37,7 +37,8 @@ impl FieldType {
         self.extend(raw)
     }
 
-    /// Writes the lowest bits of `value` at bit `offset`; `bytes` must have room.
+    /// Writes the lowest bits of `value` to the field at bit `offset`. `bytes` must be long enough for the
+    /// field.
     pub fn set(self, bytes: &mut [u8], offset: u64, value: i64) {
         let (at, skipped) = place(offset);
         let shift = u128::BITS - skipped - self.bits;
@@ -49,11 +50,11 @@ impl FieldType {
         room[..len].copy_from_slice(&changed.to_be_bytes()[..len]);
     }
 
-    /// `value + amount` as this field can hold it, and whether it had to be changed for that; under
-    /// [`Overflow::Fail`] `None` if so.
+    /// Returns `value + amount`, wrapped or saturated to fit the field, or `None` on overflow with
+    /// [`Overflow::Fail`].
     ///
-    /// `value` need not fit, then `amount` must be 0. Comparisons wrap as those of Redis do
-    /// (`checkSignedBitfieldOverflow`), so that far out a value may saturate at the other end.
+    /// `value` itself may be out of range only if `amount` is 0. The comparisons wrap like those in Redis's
+    /// `checkSignedBitfieldOverflow`, so an extreme value may saturate at the opposite limit.
     pub fn add(self, value: i64, amount: i64, overflow: Overflow) -> Option<i64> {
         let Some(limit) = self.limit_passed(value, amount) else {
             return Some(value.wrapping_add(amount));
@@ -85,7 +86,7 @@ impl FieldType {
 
     fn unsigned_limit(self, value: i64, amount: i64) -> Option<i64> {
         let max = i64::MAX >> (63 - self.bits);
-        // A negative value stands for one beyond all limits.
+        // A negative `value` is really an unsigned number above `i64::MAX`, which exceeds every limit.
         if value < 0 || value > max || amount > 0 && amount > max - value {
             Some(max)
         } else if amount < 0 && amount < -value {
@@ -95,7 +96,7 @@ impl FieldType {
         }
     }
 
-    /// The lowest bits of `raw` as a number.
+    /// Truncates `raw` to the field's width and sign-extends it if the field is signed.
     fn extend(self, raw: u64) -> i64 {
         let unused = 64 - self.bits;
         let high = raw << unused;
@@ -103,12 +104,12 @@ impl FieldType {
     }
 }
 
-/// First byte of a field, and how many bits of it lie before the field.
+/// Splits a bit offset into the index of its byte and the bit position within that byte.
 fn place(offset: u64) -> (usize, u32) {
     (usize::try_from(offset / 8).unwrap_or(usize::MAX), (offset % 8) as u32)
 }
 
-/// The first bytes, at the top of a number.
+/// Loads the first nine bytes into the most significant end of a 128-bit integer, padded with zeros.
 fn window(bytes: &[u8]) -> u128 {
     let mut window = [0; 16];
     let len = bytes.len().min(WINDOW_BYTES);
@@ -159,7 +160,7 @@ mod tests {
             let add = |overflow| kind.add(value, amount, overflow).map(i128::from);
             prop_assert_eq!(add(Overflow::Wrap), Some((sum - min).rem_euclid(max - min + 1) + min));
             prop_assert_eq!(add(Overflow::Fail), (min..=max).contains(&sum).then_some(sum));
-            // Far beyond the limits of a narrow field Redis may mistake the end.
+            // Skip huge increments of a narrow field: there Redis may saturate at the wrong limit.
             if amount.unsigned_abs() < 1 << 62 || kind.bits == 64 {
                 prop_assert_eq!(add(Overflow::Saturate), Some(sum.clamp(min, max)));
             }

@@ -1,6 +1,6 @@
-//! Ranges of bits, as BITCOUNT and BITPOS take them.
+//! Resolves the start and end arguments of BITCOUNT and BITPOS to a range of bits.
 
-/// In what a range is told.
+/// The unit of the start and end arguments of a range: bytes or bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Unit {
     #[default]
@@ -8,7 +8,7 @@ pub enum Unit {
     Bit,
 }
 
-/// Bits from `first` to `last`, both included.
+/// An inclusive range of bit offsets, from `first` to `last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BitRange {
     pub first: u64,
@@ -16,13 +16,13 @@ pub struct BitRange {
 }
 
 impl BitRange {
-    /// All bits of a string of `len` bytes; `None` if it is empty.
+    /// Returns the range of all bits of a string of `len` bytes, or `None` if the string is empty.
     pub fn whole(len: usize) -> Option<Self> {
         Self::of(0, -1, Unit::Byte, len)
     }
 
-    /// What `start` and `end` mean for a string of `len` bytes: negative ones count from the end,
-    /// and both are moved inside the string. `None`: nothing.
+    /// Resolves `start` and `end` for a string of `len` bytes: negative indexes count from the end, and both
+    /// are clamped to the string. Returns `None` if the range is empty.
     pub fn of(start: i64, end: i64, unit: Unit, len: usize) -> Option<Self> {
         let bytes = i64::try_from(len).unwrap_or(i64::MAX / 8);
         let total = if unit == Unit::Bit { bytes * 8 } else { bytes };
@@ -46,12 +46,12 @@ impl BitRange {
         (self.last / 8) as usize
     }
 
-    /// The bits of the first byte from `first` on.
+    /// Returns a mask of the bits in the range's first byte that are at or after the start of the range.
     pub(super) fn first_mask(self) -> u8 {
         0xFF >> (self.first % 8)
     }
 
-    /// The bits of the last byte up to `last`.
+    /// Returns a mask of the bits in the range's last byte that are at or before the end of the range.
     pub(super) fn last_mask(self) -> u8 {
         0xFF << (7 - self.last % 8)
     }

@@ -1,4 +1,4 @@
-//! Fields of hashes that expire, each by itself.
+//! Implements the expiry of individual hash fields.
 //!
 //! ```text
 //! small   payload := 02  due:u64be  (length name  length value  expiry_ms:LEB128)*     0: does not expire
@@ -7,15 +7,15 @@
 //!                  | … id:u64be  FFFFFFFF 02  expiry_ms:u64be  name              (no value)
 //! ```
 //!
-//! The parts without values tell which field expires next, so that nobody needs to look at the others.
-//! `due` is not later than any field's expiry, FF… if none has one: a key is in the expiry index
-//! under `due`, unless it expires as a whole before. It may be earlier, because it is not brought
-//! up to date when a field loses its expiry; whoever expires what is due does that. `expiring` is the number of
-//! fields with an expiry.
+//! The parts without a value form an index of the fields by expiry time, so that finding expired fields needs
+//! no scan of the others. `due` is a lower bound of all field expiry times, or FF… if no field has one. The
+//! key is in the global expiry index under `due`, unless the key itself expires earlier. `due` is not raised
+//! when a field loses its expiry; active expiry corrects it. `expiring` is the number of fields that have an
+//! expiry.
 //!
-//! Who reads a hash at a moment sees no field that has expired, and no hash all of whose fields have. Millions
-//! may expire in one moment, and stay until it is their turn to be removed: only who asks for the number of
-//! fields counts them.
+//! Reads hide expired fields, and hide a hash whose fields have all expired. Millions of fields may expire at
+//! once and stay stored until active expiry reaches them, so only commands that need the number of fields
+//! count the expired ones.
 
 use std::ops::ControlFlow;
 
@@ -28,15 +28,17 @@ use crate::key::{KeyBuf, PART_PREFIX};
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{Record, Type, corrupt};
 
-/// What names these among the other parts of a collection.
+/// The key byte that distinguishes the field expiry index from a collection's other non-element parts.
 const KIND: u8 = 0x02;
 const PREFIX: usize = PART_PREFIX + OTHER_PARTS.len() + 1;
-/// Of a hash whose fields do not expire now, though some had an expiry.
+/// The earliest expiry time stored for a hash in which no field has an expiry any more.
 pub(super) const NEVER: u64 = u64::MAX;
-/// Fields that are counted at first on either side of a moment.
+/// The initial limit when counting expired and unexpired fields. The limit grows until one of the counts is
+/// below it.
 const COUNTED_FIRST: usize = 256;
 
-/// What the head record of a large hash tells about fields that expire.
+/// The field expiry metadata in the head record of a large hash: the earliest expiry time and the number of
+/// fields that have one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expiring {
     due_ms: u64,
@@ -46,10 +48,11 @@ pub struct Expiring {
 impl Expiring {
     const NONE: Self = Self { due_ms: NEVER, fields: 0 };
 
-    /// Out of what the payload has behind id and length.
+    /// Decodes the field expiry metadata from the bytes that follow the id and length in the head record.
     pub(super) fn read(rest: &[u8]) -> Option<Self> {
         let (due, rest) = rest.split_first_chunk()?;
-        // Without their number they do not count as the last ones.
+        // If the count is missing, use 0, so that the hash is never assumed to consist only of expiring
+        // fields.
         let fields = rest.first_chunk().map_or(0, |fields| u64::from_be_bytes(*fields));
         Some(Self { due_ms: u64::from_be_bytes(*due), fields })
     }
@@ -60,7 +63,7 @@ impl Expiring {
     }
 }
 
-/// When a field of the hash may expire next.
+/// Returns the earliest time at which a field of the hash `record` may expire.
 pub fn field_due(record: &Record) -> Option<u64> {
     if record.kind != Type::Hash {
         return None;
@@ -72,7 +75,7 @@ pub fn field_due(record: &Record) -> Option<u64> {
     due.filter(|&due| due != NEVER)
 }
 
-/// Whether all fields of the hash stored under `head` have expired.
+/// Returns true if all fields of the hash stored under `head` have expired.
 pub fn is_spent(kv: &mut dyn Kv, record: &Record, head: &[u8], now_ms: u64) -> Result<bool, StoreError> {
     if field_due(record).is_none_or(|due| due > now_ms) {
         return Ok(false);
@@ -89,9 +92,9 @@ pub fn is_spent(kv: &mut dyn Kv, record: &Record, head: &[u8], now_ms: u64) -> R
     Ok(true)
 }
 
-/// Removes fields that are due from a hash, `limit` at most of a large one unless all are; fewer where names are
-/// long. Answers the record that is left, `None` if no field is, how many fields are gone, and how many bytes of
-/// names had to be written for that.
+/// Deletes expired fields from a hash. In a large hash deletes at most `limit` fields (fewer if names are
+/// long), unless all have expired. Returns the updated record (`None` if no field is left), the number of
+/// deleted fields, and the bytes of field names that were written.
 pub fn expire_fields(
     kv: &mut dyn KvMut,
     record: &Record,
@@ -117,8 +120,8 @@ pub fn expire_fields(
     Ok(((left > 0).then(|| Record { payload, ..record.clone() }), removed, names))
 }
 
-/// Panics if the parts that tell what expires do not agree with the elements of a large hash: for
-/// tests. Answers how many there are.
+/// Panics unless the field expiry index of a large hash matches its fields. Returns the number of index
+/// entries. Only tests call this function.
 pub fn check(kv: &mut dyn Kv, record: &Record, head: &[u8]) -> u64 {
     let large = Large::of(record, head).expect("a readable head record");
     let Some(large) = large else { return 0 };
@@ -132,15 +135,19 @@ pub fn check(kv: &mut dyn Kv, record: &Record, head: &[u8]) -> u64 {
         .expect("readable parts");
     expected.sort();
     let stored = large.due_fields(kv, NEVER, usize::MAX, usize::MAX).expect("readable parts");
-    assert_eq!(stored, expected, "what expires and what is told about it");
-    assert_eq!(stored.len() as u64, expiring.fields, "how many fields expire");
+    assert_eq!(stored, expected, "the field expiry index differs from the fields");
+    assert_eq!(stored.len() as u64, expiring.fields, "the count of expiring fields is wrong");
     let first = stored.first().map_or(NEVER, |(when, _)| *when);
-    assert!(field_due(record).unwrap_or(NEVER) <= first, "a field expires before it is told to");
+    assert!(
+        field_due(record).unwrap_or(NEVER) <= first,
+        "a field expires before the recorded earliest expiry"
+    );
     stored.len() as u64
 }
 
 impl Large {
-    /// Keeps in step what tells when the field called `name` expires.
+    /// Updates the field expiry index and its metadata when the expiry time of field `name` changes from
+    /// `old` to `new`.
     pub(super) fn reindex(&mut self, kv: &mut dyn KvMut, name: &[u8], old: Option<u64>, new: Option<u64>) {
         if old == new {
             return;
@@ -156,13 +163,13 @@ impl Large {
         self.expiring = Some(Expiring { due_ms: due_ms.min(new.unwrap_or(NEVER)), fields });
     }
 
-    /// Whether all fields have expired.
+    /// Returns true if all fields of this hash have expired at `now_ms`.
     fn is_spent(&self, kv: &mut dyn Kv, now_ms: u64) -> Result<bool, StoreError> {
         let all_expire = self.expiring.is_some_and(|expiring| expiring.fields >= self.len());
         Ok(all_expire && self.count_between(kv, now_ms.saturating_add(1), NEVER, 1)? == 0)
     }
 
-    /// Number of fields that have expired and are still stored.
+    /// Returns the number of fields that have expired at `now_ms` and are still stored.
     pub(super) fn count_due(&self, kv: &mut dyn Kv, now_ms: u64) -> Result<u64, StoreError> {
         let Some(expiring) = self.expiring.filter(|expiring| expiring.due_ms <= now_ms) else { return Ok(0) };
         let mut most = COUNTED_FIRST;
@@ -179,7 +186,7 @@ impl Large {
         }
     }
 
-    /// Number of fields that expire from one moment up to another, `most` at most.
+    /// Counts the fields whose expiry time is in `from_ms..=until_ms`, stopping at `most`.
     fn count_between(
         &self,
         kv: &mut dyn Kv,
@@ -195,7 +202,7 @@ impl Large {
         Ok(count)
     }
 
-    /// Removes up to `limit` fields that are due. Answers how many, and the bytes of their names.
+    /// Deletes up to `limit` expired fields. Returns their number and the total bytes of their names.
     fn expire_due(
         &mut self,
         kv: &mut dyn KvMut,
@@ -213,7 +220,8 @@ impl Large {
         Ok((due.len(), due.iter().map(|(_, name)| name.len()).sum()))
     }
 
-    /// The first `limit` fields that have an expiry up to `until_ms`; fewer if their names have `bytes` by then.
+    /// Returns up to `limit` fields that expire at or before `until_ms`, earliest first. Stops early once
+    /// their names total `bytes` bytes.
     fn due_fields(
         &self,
         kv: &mut dyn Kv,

@@ -1,4 +1,4 @@
-//! Changing a collection, small or large.
+//! Edits a hash or set in either the small or the large encoding.
 
 use bytes::Bytes;
 
@@ -10,8 +10,8 @@ use crate::kv::StoreError;
 use crate::number::parse_i64;
 use crate::record::{Record, Type};
 
-/// A collection that is being changed. Nothing is changed for good before [`Self::save`].
-#[must_use = "what was changed must be saved"]
+/// An open edit of a hash or set. The changes are complete only after [`Self::save`].
+#[must_use = "call `save` to store the changes"]
 pub struct Edit<'a, 'kv> {
     keyspace: &'a mut Keyspace<'kv>,
     entry: Entry,
@@ -19,9 +19,10 @@ pub struct Edit<'a, 'kv> {
     expiry_ms: Option<u64>,
     limits: SmallLimits,
     body: Body,
-    /// The head record is not what is stored.
+    /// True if the head record must be rewritten.
     changed: bool,
-    /// An element was written.
+    /// True if a field of a large hash was written, which watchers must learn of even if the head record is
+    /// unchanged.
     touched: bool,
 }
 
@@ -31,7 +32,8 @@ enum Body {
 }
 
 impl Body {
-    /// As it is at a moment; whether fields that have expired went.
+    /// Hides or deletes the fields that have expired at `now_ms`. The returned flag is true if any were
+    /// deleted.
     fn at(self, now_ms: u64) -> Result<(Self, bool), StoreError> {
         match self {
             Self::Small(mut small) if small.due().is_some_and(|due| due <= now_ms) => {
@@ -85,7 +87,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         self.len() == 0
     }
 
-    /// Whether this is a set of integers, kept as such.
+    /// Returns true if this collection is a set in the integer encoding.
     pub fn is_of_integers(&self) -> bool {
         matches!(&self.body, Body::Small(small) if small.is_of_integers())
     }
@@ -94,7 +96,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         Ok(self.field(name)?.map(|(value, _)| value))
     }
 
-    /// The value of the field called `name`, and when it expires.
+    /// Returns the value and expiry time of the field `name`.
     pub fn field(&mut self, name: &[u8]) -> Result<Option<(Bytes, Option<u64>)>, StoreError> {
         match &self.body {
             Body::Small(small) => {
@@ -105,13 +107,13 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         }
     }
 
-    /// Sets an element; whether it is new. A small collection grows large when a limit is passed. A
-    /// field does not expire any more.
+    /// Sets an element and clears its expiry. Returns true if the element is new. Converts a small collection
+    /// to a large one if a limit is exceeded.
     pub fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool, StoreError> {
         self.put_expiring(name, value, None)
     }
 
-    /// [`Self::put`] of a field that may expire.
+    /// Sets a field with an optional expiry time. Returns true if the field is new.
     pub fn put_expiring(
         &mut self,
         name: &[u8],
@@ -130,7 +132,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
             Body::Large(large) => {
                 let expiring = large.expiring;
                 let is_new = large.put_expiring(self.keyspace.kv, name, value, expiry_ms)?;
-                // A member that was there has no value to change.
+                // Adding an existing member to a set changes nothing, because members have no value.
                 self.touched |= self.kind != Type::Set;
                 self.changed |= is_new || large.expiring != expiring;
                 is_new
@@ -142,8 +144,8 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         Ok(is_new)
     }
 
-    /// Adds a member to a set; whether it is new. A set of integers holds up to `integers_max` of them
-    /// in order, and is like any other once another member comes.
+    /// Adds a member to a set and returns true if it is new. A set in the integer encoding keeps up to
+    /// `integers_max` members sorted, and switches to the general encoding at the first non-integer member.
     pub fn add(&mut self, member: &[u8], integers_max: u64) -> Result<bool, StoreError> {
         let Body::Small(small) = &mut self.body else { return self.put(member, b"") };
         if !small.is_of_integers() {
@@ -161,14 +163,15 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         Ok(is_new)
     }
 
-    /// Holds the members of a set in order of insertion from now on, also if they are integers.
+    /// Switches a small set from the integer encoding to the general one, which keeps members in insertion
+    /// order.
     pub fn forget_integers(&mut self) {
         if let Body::Small(small) = &mut self.body {
             small.forget_integers();
         }
     }
 
-    /// Whether the element was there.
+    /// Deletes the element `name`. Returns true if the element existed.
     pub fn remove(&mut self, name: &[u8]) -> Result<bool, StoreError> {
         let removed = match &mut self.body {
             Body::Small(small) => small.remove(name)?,
@@ -183,7 +186,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         Ok(removed)
     }
 
-    /// Makes the collection large, if it is not: its elements become parts under a fresh id.
+    /// Converts a small collection to a large one by writing its elements as parts under a new id.
     pub fn grow(&mut self) -> Result<(), StoreError> {
         let Body::Small(small) = &self.body else { return Ok(()) };
         let id = self.keyspace.fresh_id(self.entry.head())?;
@@ -197,13 +200,13 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         Ok(())
     }
 
-    /// [`Self::save`] of a new collection that replaces what was there even if it has no elements.
+    /// Saves a newly created collection over the key's old value. An empty collection deletes the key.
     pub fn replace(mut self) {
         self.changed = true;
         self.save();
     }
 
-    /// Writes the head record if it changed; a collection without elements is no key.
+    /// Writes the head record if it changed. Deletes the key if the collection is empty.
     pub fn save(self) {
         if !self.changed {
             if self.touched {
@@ -221,17 +224,17 @@ impl<'a, 'kv> Edit<'a, 'kv> {
     }
 }
 
-/// What a change has left of a collection.
+/// The contents of a collection at the end of an edit, which decide how its head record is written.
 pub(super) enum Left {
     Nothing,
-    /// No element of a large collection: its parts were removed one by one.
+    /// A large collection, with this id, whose elements were all deleted one by one.
     NoneOf(u64),
-    /// The payload of the head record.
+    /// A small collection, with the payload of its head record.
     Small(Bytes),
     Large(Bytes),
 }
 
-/// Writes the head record of a collection; one without elements is no key.
+/// Writes the head record of an edited collection, or deletes the key if the collection is empty.
 pub(super) fn save(
     keyspace: &mut Keyspace<'_>,
     entry: Entry,
@@ -241,7 +244,7 @@ pub(super) fn save(
 ) {
     let (large, payload) = match left {
         Left::NoneOf(id) if entry.is_of(id) => return keyspace.remove_head(entry),
-        // Parts of a predecessor may be left.
+        // The key may still have the parts of the value that this collection replaces.
         Left::Nothing | Left::NoneOf(_) => return keyspace.remove(entry),
         Left::Small(payload) => (false, payload),
         Left::Large(payload) => (true, payload),
@@ -249,7 +252,7 @@ pub(super) fn save(
     keyspace.put(entry, &Record { kind, expiry_ms, large, ..Record::string(payload) });
 }
 
-/// A set is one of integers until another member comes.
+/// Returns an empty small collection of type `kind`. A set starts in the integer encoding.
 fn empty(kind: Type) -> Small {
     if kind == Type::Set { Small::of_integers() } else { Small::new() }
 }

@@ -1,4 +1,4 @@
-//! Reading a collection, small or large.
+//! Reads a hash or set in either the small or the large encoding.
 
 use std::ops::ControlFlow;
 
@@ -10,17 +10,17 @@ use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::record::Record;
 
-/// Called for each element: name and value.
+/// The callback of a scan over a collection, called with the name and value of each element.
 pub type VisitElement<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// A field and its value, or a member.
+/// A hash field with its value, or a set member with an empty value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Element {
     pub name: Bytes,
     pub value: Bytes,
 }
 
-/// A field of a hash, and when it expires.
+/// A hash field with its value and optional expiry time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Field {
     pub name: Bytes,
@@ -28,28 +28,28 @@ pub struct Field {
     pub expiry_ms: Option<u64>,
 }
 
-/// The elements under a key at one moment.
+/// A read-only handle to the elements of the collection at one key.
 #[derive(Debug, Clone, Default)]
 pub enum Elements {
-    /// The key is missing.
+    /// The key does not exist, so there are no elements.
     #[default]
     None,
-    /// Payload of the head record.
+    /// A small collection, with the payload of its head record.
     Small(Bytes),
     Large(Large),
 }
 
-/// Some elements of an iteration, and where it goes on.
+/// One page of an HSCAN-style iteration: some elements, and the cursor for the next page.
 #[derive(Debug, Default)]
 pub struct Page {
     pub elements: Vec<Element>,
-    /// `None`: these were the last ones.
+    /// The position at which the next page starts, or `None` if this page is the last.
     pub next: Option<u32>,
 }
 
 impl Elements {
-    /// Those of `record`, stored under `key` in database `db`; what has expired included, until it is
-    /// looked at as it is [`Self::at`] a moment.
+    /// Opens the elements of `record`, which is stored at `key` in database `db`. Expired fields are included
+    /// until [`Self::at`] is called.
     pub fn of(record: &Record, db: u8, key: &[u8]) -> Result<Self, StoreError> {
         if !record.large {
             return Ok(Self::Small(record.payload.clone()));
@@ -57,7 +57,7 @@ impl Elements {
         Ok(Large::of(record, &key::head_buf(db, key))?.map_or(Self::None, Self::Large))
     }
 
-    /// As they are at a moment: fields that have expired are not seen. There must be others.
+    /// Hides the fields that have expired at `now_ms`. At least one field must still be live.
     pub fn at(self, now_ms: u64) -> Result<Self, StoreError> {
         match self {
             Self::Small(payload) if small::due(&payload).is_some_and(|due| due <= now_ms) => {
@@ -70,7 +70,8 @@ impl Elements {
         }
     }
 
-    /// [`Self::len`] leaves out what is not seen. That may take long where much has expired just now.
+    /// Counts expired fields so that [`Self::len`] excludes them. Can be slow just after many fields have
+    /// expired.
     pub fn counted(self, kv: &mut dyn Kv) -> Result<Self, StoreError> {
         match self {
             Self::Large(large) => Ok(Self::Large(large.counted(kv)?)),
@@ -90,7 +91,7 @@ impl Elements {
         Ok(self.len()? == 0)
     }
 
-    /// The value of the element called `name`.
+    /// Returns the value of the element `name`.
     pub fn get(&self, kv: &mut dyn Kv, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self {
             Self::None => Ok(None),
@@ -102,7 +103,7 @@ impl Elements {
         }
     }
 
-    /// The value of the field called `name`, and when it expires.
+    /// Returns the value and expiry time of the field `name`.
     pub fn field(&self, kv: &mut dyn Kv, name: &[u8]) -> Result<Option<(Bytes, Option<u64>)>, StoreError> {
         match self {
             Self::None => Ok(None),
@@ -114,7 +115,7 @@ impl Elements {
         }
     }
 
-    /// All fields, in the order of [`Self::each`].
+    /// Returns all fields with their expiry times, in the order of [`Self::each`].
     pub fn fields(&self, kv: &mut dyn Kv) -> Result<Vec<Field>, StoreError> {
         let mut fields = Vec::new();
         let mut add = |name: &[u8], value: &[u8], expiry_ms| {
@@ -137,7 +138,8 @@ impl Elements {
         Ok(fields)
     }
 
-    /// Visits all elements: in order of insertion if small, in no particular order if large.
+    /// Visits all elements: in insertion order if the collection is small, in pseudo-random order if it is
+    /// large.
     pub fn each(&self, kv: &mut dyn Kv, visit: &mut VisitElement<'_>) -> Result<(), StoreError> {
         match self {
             Self::None => Ok(()),
@@ -163,15 +165,15 @@ impl Elements {
         Ok(all)
     }
 
-    /// At least `count` elements from a position on, fewer only at the end; all that are left if
-    /// the collection is small. Who asks on from `next` until there is none gets each element that
-    /// is there all the time, whatever happens to others.
+    /// Returns a page of at least `count` elements starting at the position `from`; only the last page may
+    /// have fewer. A small collection is returned in one page. A caller that follows `next` to the end sees
+    /// every element that existed during the entire iteration.
     pub fn page(&self, kv: &mut dyn Kv, from: u64, count: usize) -> Result<Page, StoreError> {
         let Self::Large(large) = self else {
             return Ok(Page { elements: self.all(kv)?, next: None });
         };
         let mut page = Page::default();
-        // Past every position, nothing is left.
+        // A cursor beyond the largest position has no elements left.
         let Ok(from) = u32::try_from(from) else { return Ok(page) };
         let mut last = from;
         large.scan(kv, from, &mut |position, name, value| {

@@ -1,4 +1,4 @@
-//! The parts of a large collection.
+//! Reads and writes the elements of a large collection, each of which is a separate key-value pair (a part).
 
 use std::ops::ControlFlow;
 
@@ -10,18 +10,18 @@ use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{Record, Type, corrupt};
 
 const FORM_PLAIN: u8 = 0;
-/// Of a field that expires: when is before its value.
+/// The format byte of a stored field that expires. The expiry time precedes the value.
 const FORM_EXPIRING: u8 = 1;
 const POSITION_BYTES: usize = 4;
-/// Where a part that is no element begins: behind the last position.
+/// The key prefix, within a collection, of parts that are not elements. Sorts after every element's position.
 pub(crate) const OTHER_PARTS: [u8; POSITION_BYTES] = [0xFF; POSITION_BYTES];
-/// Parts copied at a time.
+/// The number of parts that COPY reads in one scan.
 const COPY_CHUNK: usize = 512;
 
-/// Called for each element: position, name and value.
+/// The callback of a scan over a large collection, called with the position, name and value of each element.
 pub type VisitPart<'a> = dyn FnMut(u32, &[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// An element as it is stored.
+/// One stored element of a large collection, borrowed from the store.
 #[derive(Debug, Clone, Copy)]
 pub struct Part<'a> {
     pub position: u32,
@@ -30,30 +30,31 @@ pub struct Part<'a> {
     pub expiry_ms: Option<u64>,
 }
 
-/// A large collection: what its head record tells, and where its parts are.
+/// A handle to a large collection: the metadata from its head record and the key range of its parts.
 #[derive(Debug, Clone)]
 pub struct Large {
     id: u64,
     len: u64,
-    /// For hashes that have had fields with an expiry; see [`super::due`].
+    /// The field expiry metadata of a hash in which a field has ever had an expiry; see [`super::due`].
     pub(super) expiring: Option<Expiring>,
-    /// What the type keeps behind the length.
+    /// The type-specific bytes that follow the length in the head record.
     rest: Bytes,
     pub(super) range: Range<PART_PREFIX>,
-    /// The moment at which it is looked at: what has expired by then is not seen.
+    /// The time at which the collection is read. Fields that have expired by then are hidden.
     now_ms: u64,
-    /// Elements that are stored but not seen, if they were counted.
+    /// The number of expired fields that are still stored, or 0 if they have not been counted.
     unseen: u64,
 }
 
 impl Large {
-    /// A new one without elements, in the slot and database of `head`.
+    /// Creates a handle to a new, empty collection `id` in the slot and database of `head`.
     pub fn new(head: &[u8], id: u64) -> Self {
         let range = key::parts(head, id);
         Self { id, len: 0, expiring: None, rest: Bytes::new(), range, now_ms: 0, unseen: 0 }
     }
 
-    /// That of a record stored under `head`; `None` if the record is not of a large collection.
+    /// Decodes the handle from `record`, stored under `head`. Returns `None` unless the record is a large
+    /// collection.
     pub fn of(record: &Record, head: &[u8]) -> Result<Option<Self>, StoreError> {
         let Some(id) = record.collection_id() else { return Ok(None) };
         let (fields, _) = record.payload.split_first_chunk::<16>().ok_or_else(corrupt)?;
@@ -64,18 +65,18 @@ impl Large {
         Ok(Some(Self { id, len, expiring, rest, range: key::parts(head, id), now_ms: 0, unseen: 0 }))
     }
 
-    /// As it is at a moment.
+    /// Returns a handle that hides the fields which have expired at `now_ms`.
     pub fn at(self, now_ms: u64) -> Self {
         Self { now_ms, ..self }
     }
 
-    /// Knows how many elements are seen.
+    /// Counts the expired fields that are still stored, so that the visible length excludes them.
     pub fn counted(self, kv: &mut dyn Kv) -> Result<Self, StoreError> {
         let unseen = self.count_due(kv, self.now_ms)?;
         Ok(Self { unseen, ..self })
     }
 
-    /// Payload of the head record.
+    /// Encodes the collection's metadata as the payload of its head record.
     pub fn payload(&self) -> Bytes {
         let mut payload = BytesMut::with_capacity(32 + self.rest.len());
         payload.put_u64(self.id);
@@ -85,7 +86,7 @@ impl Large {
         payload.freeze()
     }
 
-    /// What the type keeps behind the length.
+    /// Returns the type-specific bytes that follow the length in the head record.
     pub fn rest(&self) -> &[u8] {
         &self.rest
     }
@@ -102,7 +103,7 @@ impl Large {
         self.len
     }
 
-    /// How many elements are seen, if that was [`Self::counted`]; all otherwise.
+    /// Returns the number of elements. Excludes expired fields only if [`Self::counted`] was called first.
     pub fn seen_len(&self) -> u64 {
         self.len.saturating_sub(self.unseen)
     }
@@ -115,7 +116,7 @@ impl Large {
         Ok(self.field(kv, name)?.map(|(value, _)| value))
     }
 
-    /// The value of an element and when it expires.
+    /// Returns the value and expiry time of the element `name`, unless the element is missing or expired.
     pub fn field(&self, kv: &mut dyn Kv, name: &[u8]) -> Result<Option<(Bytes, Option<u64>)>, StoreError> {
         let stored = kv.get(&self.part(name))?.map(decode).transpose()?;
         Ok(stored.filter(|(_, expiry_ms)| self.sees(*expiry_ms)))
@@ -125,12 +126,12 @@ impl Large {
         expiry_ms.is_none_or(|when| when > self.now_ms)
     }
 
-    /// Stores an element; whether it is new.
+    /// Stores an element without expiry. Returns true if the element is new.
     pub fn put(&mut self, kv: &mut dyn KvMut, name: &[u8], value: &[u8]) -> Result<bool, StoreError> {
         self.put_expiring(kv, name, value, None)
     }
 
-    /// Stores an element that may expire; whether it is new.
+    /// Stores an element with an optional expiry time. Returns true if the element is new.
     pub fn put_expiring(
         &mut self,
         kv: &mut dyn KvMut,
@@ -146,12 +147,12 @@ impl Large {
         Ok(old.is_none_or(|expiry_ms| !self.sees(expiry_ms)))
     }
 
-    /// Stores an element of which is known that it is new.
+    /// Stores an element that the caller knows to be new, without reading the store.
     pub fn put_new(&mut self, kv: &mut dyn KvMut, name: &[u8], value: &[u8]) {
         self.put_new_expiring(kv, name, value, None);
     }
 
-    /// Likewise, a field that may expire.
+    /// Stores a field that the caller knows to be new, with an optional expiry time.
     pub fn put_new_expiring(
         &mut self,
         kv: &mut dyn KvMut,
@@ -164,18 +165,18 @@ impl Large {
         self.len += 1;
     }
 
-    /// Stores an element of which is known that it is there.
+    /// Overwrites the value of an element that the caller knows to exist.
     pub fn replace(&self, kv: &mut dyn KvMut, name: &[u8], value: &[u8]) {
         self.put_part(kv, &self.part(name), value, None);
     }
 
-    /// Removes an element of which is known that it is there.
+    /// Deletes an element that the caller knows to exist, without reading the store.
     pub fn remove_known(&mut self, kv: &mut dyn KvMut, name: &[u8]) {
         kv.delete(Bytes::copy_from_slice(&self.part(name)));
         self.len = self.len.saturating_sub(1);
     }
 
-    /// Whether the element was there.
+    /// Deletes the element `name`. Returns true if the element existed and had not expired.
     pub fn remove(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<bool, StoreError> {
         let part = self.part(name);
         let Some((_, expiry_ms)) = kv.get(&part)?.map(decode).transpose()? else { return Ok(false) };
@@ -185,12 +186,12 @@ impl Large {
         Ok(self.sees(expiry_ms))
     }
 
-    /// Visits the elements from a position on, in order of their positions.
+    /// Visits the live elements in order of position, starting at the position `from`.
     pub fn scan(&self, kv: &mut dyn Kv, from: u32, visit: &mut VisitPart<'_>) -> Result<(), StoreError> {
         self.scan_parts(kv, from, &mut |part| visit(part.position, part.name, part.value))
     }
 
-    /// Likewise, with their expiry.
+    /// Visits the live elements and their expiry times in order of position, starting at the position `from`.
     pub fn scan_parts(
         &self,
         kv: &mut dyn Kv,
@@ -213,7 +214,7 @@ impl Large {
         if failed { Err(corrupt()) } else { Ok(()) }
     }
 
-    /// Copies all parts, whatever they are, to those of collection `id` in the place of `head`.
+    /// Copies all parts of this collection to a new collection `id` in the slot and database of `head`.
     pub fn copy_parts(&self, kv: &mut dyn KvMut, head: &[u8], id: u64) -> Result<Self, StoreError> {
         let copy = Self { id, range: key::parts(head, id), ..self.clone() };
         let mut from = self.range.from.to_vec();
@@ -224,7 +225,7 @@ impl Large {
                 if chunk.len() < COPY_CHUNK { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
             let Some((last, _)) = chunk.last() else { return Ok(copy) };
-            // The key that follows.
+            // Resume the scan at the smallest key after the last copied one.
             from.clear();
             from.extend_from_slice(last);
             from.push(0);
@@ -234,7 +235,7 @@ impl Large {
         }
     }
 
-    /// Whether nothing is stored under `id` in the place of `head`.
+    /// Returns true if no part is stored under the collection `id` in the slot and database of `head`.
     pub fn is_vacant(kv: &mut dyn Kv, head: &[u8], id: u64) -> Result<bool, StoreError> {
         let range = key::parts(head, id);
         let mut vacant = true;
@@ -245,7 +246,7 @@ impl Large {
         Ok(vacant)
     }
 
-    /// Deletes everything stored under `id` in the place of `head`: one range.
+    /// Deletes all parts of the collection `id` in the slot and database of `head`, with one range delete.
     pub fn drop_id(kv: &mut dyn KvMut, head: &[u8], id: u64) {
         let range = key::parts(head, id);
         kv.delete_range(Bytes::copy_from_slice(&range.from), Bytes::copy_from_slice(&range.to));
@@ -268,22 +269,22 @@ impl Large {
     }
 }
 
-/// Drops the parts of the record stored under `head`, if it has any.
+/// Deletes the parts of the record stored under `head`, if the record is a large collection.
 pub fn drop_parts(kv: &mut dyn KvMut, head: &[u8], record: &Record) {
     if let Some(id) = record.collection_id() {
         Large::drop_id(kv, head, id);
     }
 }
 
-/// Where an element lies among those of its large collection: the upper half of a hash. Part of what
-/// is stored and of what cursors mean, so it never changes. What is behind the last position is no
-/// element.
+/// Returns the position that orders an element within a large collection: the upper 32 bits of a hash of its
+/// name. Positions are stored on disk and used as cursors, so this function must never change. `u32::MAX` is
+/// reserved for parts that are not elements.
 pub fn position(name: &[u8]) -> u32 {
     let upper = (mixed(0xcbf2_9ce4_8422_2325, name) >> 32) as u32;
     upper.min(u32::MAX - 1)
 }
 
-/// A hash: FNV-1a from a seed on, mixed (the finalizer of MurmurHash3).
+/// Hashes `bytes` with FNV-1a, starting from `seed`, and mixes the result with the MurmurHash3 finalizer.
 pub(super) fn mixed(seed: u64, bytes: &[u8]) -> u64 {
     let hash = bytes.iter().fold(seed, |hash, &b| (hash ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     let hash = (hash ^ hash >> 33).wrapping_mul(0xff51_afd7_ed55_8ccd);

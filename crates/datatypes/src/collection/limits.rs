@@ -1,41 +1,41 @@
-//! Up to where collections stay small.
+//! The size limits up to which collections use their compact encoding.
 
 use crate::hyperloglog::SPARSE_BYTES_MAX;
 use crate::list::ListLimit;
 use crate::stream::StreamLimits;
 
-/// Limits of a collection that lives in its head record.
+/// The size limits up to which a collection is stored inside its head record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SmallLimits {
-    /// Elements.
+    /// The maximum number of elements in the compact encoding.
     pub entries: u64,
-    /// Bytes of a name or a value.
+    /// The maximum length, in bytes, of a name or value in the compact encoding.
     pub value_bytes: usize,
 }
 
 impl SmallLimits {
-    /// Whether a name or value of `bytes` is too long for a small collection.
+    /// Returns true if a name or value of `bytes` bytes is too long for the compact encoding.
     pub fn is_long(&self, bytes: usize) -> bool {
         bytes > self.value_bytes
     }
 }
 
-/// Limits of all types; the defaults are Redis 7.2's.
+/// The encoding limits of all data types. The defaults are those of Redis 7.2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// hash-max-listpack-entries, hash-max-listpack-value
+    /// The Redis settings `hash-max-listpack-entries` and `hash-max-listpack-value`.
     pub hash: SmallLimits,
-    /// set-max-listpack-entries, set-max-listpack-value
+    /// The Redis settings `set-max-listpack-entries` and `set-max-listpack-value`.
     pub set: SmallLimits,
-    /// set-max-intset-entries
+    /// The Redis setting `set-max-intset-entries`.
     pub set_integers: u64,
-    /// zset-max-listpack-entries, zset-max-listpack-value
+    /// The Redis settings `zset-max-listpack-entries` and `zset-max-listpack-value`.
     pub sorted_set: SmallLimits,
-    /// list-max-listpack-size
+    /// The Redis setting `list-max-listpack-size`.
     pub list: ListLimit,
-    /// stream-node-max-entries, stream-node-max-bytes
+    /// The Redis settings `stream-node-max-entries` and `stream-node-max-bytes`.
     pub stream: StreamLimits,
-    /// hll-sparse-max-bytes
+    /// The Redis setting `hll-sparse-max-bytes`.
     pub sparse_log_bytes: usize,
 }
 

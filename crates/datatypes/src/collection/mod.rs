@@ -1,8 +1,8 @@
-//! Collections of named elements: what hashes and sets are made of.
+//! Stores collections of named elements, the basis of hashes, sets and sorted sets.
 //!
-//! An element has a name, unique in its collection (a field, a member), and a value (of a field; of
-//! a member it is empty). A collection is **small** until it passes a limit of Redis's listpack
-//! encoding, then **large**; it becomes small again only by being created anew.
+//! An element has a unique name (a field or member) and a value (empty for a set member). A collection is
+//! **small** until it exceeds a limit of Redis's listpack encoding, and then **large**. A large collection
+//! becomes small again only if it is recreated.
 //!
 //! ```text
 //! small   payload of the head record := form:u8  element*
@@ -10,25 +10,25 @@
 //!         element := length name  length value                            length := LEB128, u32
 //! large   payload of the head record := id:u64be  len:u64be
 //!         part    := … id:u64be  position:u32be  name  →  form:u8 (00)  value
-//!                  | … id:u64be  FFFFFFFF  kind:u8  …     what else its type keeps
+//!                  | … id:u64be  FFFFFFFF  kind:u8  …     type-specific parts
 //! ```
 //!
-//! A small collection costs one read and one write, whatever is done to it. Of a large one, an
-//! element is one part; the head record is written only when the number of elements changes.
-//! Fields of hashes may expire, each by itself: [`due`].
+//! Any operation on a small collection costs one read and one write. In a large collection each element is
+//! one part, and the head record is written only when the number of elements changes. Hash fields can expire
+//! individually; see [`due`].
 //!
-//! `position` is a hash of the name ([`position`]), so the parts of a collection lie in an order that
-//! looks random and that nothing but the name decides. HSCAN's cursor is such a position: what comes
-//! and goes meanwhile moves nothing else. And a random position is a random element, nearly.
+//! `position` is a hash of the name ([`position`]), so the parts are in a pseudo-random order that depends
+//! only on their names. The cursor of HSCAN is a position, so concurrent inserts and deletes do not shift
+//! other elements. A random position gives a nearly uniform random element.
 //!
-//! `id` is drawn at random when a collection becomes large, until one is found under which nothing
-//! is stored in that slot and database. So a key that is created anew never sees former elements,
-//! and the parts need not know their key: RENAME moves the head record alone, and DEL deletes the
-//! head record and the range of the id. (A type that can be large *and* empty must keep a part, or
-//! its id could be drawn again.)
+//! When a collection becomes large, `id` is drawn at random until nothing is stored under it in that slot and
+//! database. A recreated key therefore never sees old elements, and parts do not contain their key: RENAME
+//! moves only the head record, and DEL deletes the head record and one key range. A type that can be both
+//! large and empty must keep at least one part, or its id could be drawn again.
 //!
-//! Other types ([`sorted`]) add their own parts under `id` ([`ranked`], an index), and their own fields behind the
-//! length in the head record; [`drop_parts`] and RENAME need not know them, COPY copies them.
+//! Other types ([`sorted`]) add their own parts under `id` (the index [`ranked`]) and their own fields after
+//! the length in the head record. [`drop_parts`] and RENAME need not know about those additions, and COPY
+//! copies them.
 
 mod due;
 mod edit;

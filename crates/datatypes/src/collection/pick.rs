@@ -1,4 +1,4 @@
-//! Random elements, each equally likely.
+//! Selects uniformly random elements of a collection.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -8,16 +8,18 @@ use super::large::Large;
 use crate::kv::{Kv, StoreError};
 use crate::random::Random;
 
-/// Up to this size, a random element is found by counting.
+/// The collection size up to which a random element is found by scanning to a random index.
 const COUNTED_MAX: u64 = 128;
-/// Elements that a window has on average, and the most it may have to be taken.
+/// The average number of elements in a sampling window. Windows with more than three times as many are
+/// rejected.
 const WINDOW_AVERAGE: u64 = 8;
 const WINDOW_MAX: u64 = 3 * WINDOW_AVERAGE;
-/// Windows tried before the elements are counted after all: names may be chosen to share a position.
+/// The number of windows to try before falling back to a scan. A client could choose names that all share a
+/// position.
 const WINDOWS_MAX: usize = 64;
 
 impl Elements {
-    /// A random element; `None` if there are none.
+    /// Returns a uniformly random element, or `None` if the collection is empty.
     pub fn pick(&self, kv: &mut dyn Kv, random: &mut Random) -> Result<Option<Element>, StoreError> {
         let len = self.len()?;
         if let Self::Large(large) = self
@@ -32,7 +34,7 @@ impl Elements {
         self.nth(kv, random.below(len))
     }
 
-    /// `count` random elements, the same one more than once perhaps; none if there are none.
+    /// Returns `count` random elements, possibly with repeats, or none if the collection is empty.
     pub fn picks(
         &self,
         kv: &mut dyn Kv,
@@ -53,7 +55,8 @@ impl Elements {
         Ok(picked)
     }
 
-    /// `count` different random elements in random order, or all of them if there are no more.
+    /// Returns `count` distinct random elements in random order, or all elements if there are at most
+    /// `count`.
     pub fn sample(
         &self,
         kv: &mut dyn Kv,
@@ -102,9 +105,9 @@ fn cheaper_to_read_all(len: u64, count: usize) -> bool {
     len <= COUNTED_MAX || (count as u64).saturating_mul(WINDOW_MAX) >= len
 }
 
-/// A random element of a random window of positions, taken with a chance that grows with the number
-/// of elements in the window: so each element of the collection is equally likely (Olken, "Random
-/// sampling from databases", 1993: acceptance/rejection). `None` if the window is not taken.
+/// Picks a random element from a random window of positions, or returns `None` if the window is rejected. The
+/// chance of acceptance is proportional to the number of elements in the window, which makes all elements
+/// equally likely (acceptance/rejection sampling; Olken, "Random sampling from databases", 1993).
 fn pick_in_window(
     large: &Large,
     kv: &mut dyn Kv,

@@ -1,4 +1,4 @@
-//! The elements of a small collection, one behind the other.
+//! Reads and edits the payload of a small collection, which stores its elements back to back.
 
 use bytes::Bytes;
 
@@ -9,17 +9,18 @@ use crate::record::corrupt;
 use crate::varint;
 
 const FORM_PLAIN: u8 = 0;
-/// All names are integers, in ascending order, without values.
+/// The payload format of a set whose members are all integers, stored in ascending order.
 const FORM_INTEGERS: u8 = 1;
-/// Fields may expire: see [`super::due`].
+/// The payload format of a hash whose fields may have expiry times; see [`super::due`].
 const FORM_EXPIRING: u8 = 2;
-/// Form, and when the next field may expire.
+/// The header size of a small hash with field expiry: the format byte and the earliest expiry time.
 const EXPIRING_HEADER: usize = 1 + 8;
 
-/// For what is added to a payload: a short element, or the lengths and the expiry of any.
+/// The spare buffer capacity, in bytes, reserved for an edit: enough for a short element, or for the lengths
+/// and expiry time of any element.
 const ROOM: usize = 32;
 
-/// An element, and where it lies among its neighbours.
+/// An element of a small collection, with its start and end offsets in the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Found<'a> {
     pub name: &'a [u8],
@@ -29,11 +30,11 @@ pub struct Found<'a> {
     pub end: usize,
 }
 
-/// Walks over a payload.
+/// A cursor over the elements in the payload of a small collection.
 #[derive(Debug, Clone, Copy)]
 pub struct Walk<'a> {
     payload: &'a [u8],
-    /// What is still to come.
+    /// The part of the payload that has not been read yet.
     rest: &'a [u8],
 }
 
@@ -96,7 +97,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// A payload that is being changed.
+/// An editable copy of the payload of a small collection.
 #[derive(Debug, Clone)]
 pub struct Small {
     payload: Vec<u8>,
@@ -108,7 +109,7 @@ impl Small {
         Self::of_form(FORM_PLAIN)
     }
 
-    /// Of integers until another name comes.
+    /// Creates an empty set that uses the integer encoding until a non-integer member is added.
     pub fn of_integers() -> Self {
         Self::of_form(FORM_INTEGERS)
     }
@@ -119,7 +120,7 @@ impl Small {
         Self { payload, len: 0 }
     }
 
-    /// When the next field may expire.
+    /// Returns the earliest time at which a field of this hash may expire.
     pub fn due(&self) -> Option<u64> {
         due(&self.payload)
     }
@@ -152,7 +153,8 @@ impl Small {
         Walk { payload: &self.payload, rest: &self.payload[header..] }
     }
 
-    /// Replaces the element, which may expire, in its place, or appends it. Whether it is new.
+    /// Replaces an element in place or appends it, with an optional expiry time. Returns true if the element
+    /// is new.
     pub fn put(&mut self, name: &[u8], value: &[u8], expiry_ms: Option<u64>) -> Result<bool, StoreError> {
         if let Some(when) = expiry_ms {
             self.make_expiring()?;
@@ -174,7 +176,7 @@ impl Small {
         }
     }
 
-    /// Removes the fields that have expired; how many they were.
+    /// Deletes the fields that have expired at `now_ms` and returns their number.
     pub fn purge(&mut self, now_ms: u64) -> Result<usize, StoreError> {
         let (mut kept, mut next, mut removed) = (Vec::new(), NEVER, 0);
         let mut walk = self.walk();
@@ -195,7 +197,7 @@ impl Small {
         Ok(removed as usize)
     }
 
-    /// Gives each element room for an expiry.
+    /// Converts the payload to the format in which every element has an expiry time.
     fn make_expiring(&mut self) -> Result<(), StoreError> {
         if is_expiring(&self.payload) {
             return Ok(());
@@ -215,7 +217,8 @@ impl Small {
         self.payload[1..EXPIRING_HEADER].copy_from_slice(&due.to_be_bytes());
     }
 
-    /// Adds a number, written as `name`, to one of integers. Whether it is new.
+    /// Inserts `number`, whose decimal string is `name`, into an integer set. Returns true if the member is
+    /// new.
     pub fn put_integer(&mut self, number: i64, name: &[u8]) -> Result<bool, StoreError> {
         if self.walk().find(name)?.is_some() {
             return Ok(false);
@@ -224,7 +227,8 @@ impl Small {
         Ok(true)
     }
 
-    /// Puts a new element behind those that lie before it.
+    /// Inserts a new element in sorted position: before the first element for which `is_before` returns
+    /// false.
     pub fn insert(
         &mut self,
         name: &[u8],
@@ -246,7 +250,7 @@ impl Small {
         Ok(())
     }
 
-    /// Whether the element was there.
+    /// Deletes the element `name`. Returns true if the element existed.
     pub fn remove(&mut self, name: &[u8]) -> Result<bool, StoreError> {
         let Some(range) = self.walk().find(name)?.map(|found| found.start..found.end) else {
             return Ok(false);
@@ -257,23 +261,23 @@ impl Small {
     }
 }
 
-/// Whether the payload of a small collection is of integers.
+/// Returns true if the payload of a small set uses the integer encoding.
 pub fn is_of_integers(payload: &[u8]) -> bool {
     payload.first() == Some(&FORM_INTEGERS)
 }
 
-/// Whether fields in the payload of a small hash may expire.
+/// Returns true if the payload of a small hash uses the format with field expiry times.
 pub fn is_expiring(payload: &[u8]) -> bool {
     payload.first() == Some(&FORM_EXPIRING)
 }
 
-/// When the next field in the payload of a small hash may expire.
+/// Returns the earliest time at which a field in the payload of a small hash may expire.
 pub fn due(payload: &[u8]) -> Option<u64> {
     let due = payload.get(1..).and_then(<[u8]>::first_chunk).filter(|_| is_expiring(payload))?;
     Some(u64::from_be_bytes(*due))
 }
 
-/// `expiry_ms` where fields may expire.
+/// Appends an encoded element. `expiry_ms` must be `Some` exactly if the payload's format has expiry times.
 fn put_element(out: &mut Vec<u8>, name: &[u8], value: &[u8], expiry_ms: Option<u64>) {
     put_bytes(out, name);
     put_bytes(out, value);
@@ -282,7 +286,7 @@ fn put_element(out: &mut Vec<u8>, name: &[u8], value: &[u8], expiry_ms: Option<u
     }
 }
 
-/// Names and values are arguments of a command, which is shorter than 4 GiB.
+/// Appends a length-prefixed string. The length fits in 32 bits because a command is shorter than 4 GiB.
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     varint::put(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

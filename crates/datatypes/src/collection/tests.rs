@@ -1,4 +1,4 @@
-//! Collections against a model: an ordered map, and nothing that is kept on the side.
+//! Tests hashes against a simple model, an ordered map, and checks that the store contains nothing else.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::slots;
 use topology::SlotSet;
 
 const LIMITS: SmallLimits = SmallLimits { entries: 3, value_bytes: 4 };
-/// Two in one slot, one in another.
+/// The test keys: two in the same slot and one in another slot.
 const KEYS: [&str; 3] = ["{a}1", "{a}2", "{b}1"];
 
 type Place = (u8, usize);
@@ -35,7 +35,7 @@ enum Value {
 enum Step {
     Put(Place, Vec<(u8, String)>),
     Remove(Place, Vec<u8>),
-    /// Fields that are there expire so many milliseconds later, or never.
+    /// Sets existing fields to expire after the given milliseconds, or clears their expiry.
     ExpireFields(Place, Vec<u8>, Option<u64>),
     SetString(Place),
     Delete(Place),
@@ -77,7 +77,7 @@ struct World {
 
 impl World {
     fn keyspace(&mut self, db: u8) -> Keyspace<'_> {
-        // Few seeds, so that ids collide.
+        // Cycle through only three seeds, so that collection ids collide.
         self.seed = (self.seed + 1) % 3;
         Keyspace::new(&mut self.kv, db, self.now_ms, self.seed)
     }
@@ -426,7 +426,7 @@ fn fields_that_expire_together_are_in_nobodys_way() {
     assert!(kv.pairs < 300, "{} pairs", kv.pairs);
     assert_eq!(crate::active_expire(&mut kv, 100, 1000).unwrap().expired, 1000);
     check_invariants(&kv.kv);
-    // The last ones go at once.
+    // Once all remaining fields have expired, they are deleted at once, regardless of the limit.
     let mut keyspace = Keyspace::new(&mut kv, 0, 100, 3);
     let entry = keyspace.entry(b"k").unwrap();
     let mut edit = keyspace.edit(entry, Type::Hash, LIMITS).unwrap();
@@ -463,7 +463,7 @@ fn every_element_is_picked_as_often_as_another() {
     }
     assert_eq!(times.len(), 300);
     let chi_squared: f64 = times.values().map(|&n| (f64::from(n) - 100.0).powi(2) / 100.0).sum();
-    // 299 degrees of freedom: mean 299, deviation 24.5.
+    // The chi-squared distribution with 299 degrees of freedom has mean 299 and standard deviation 24.5.
     assert!(chi_squared < 299.0 + 5.0 * 24.5, "{chi_squared}");
 }
 
@@ -485,7 +485,7 @@ fn samples_are_different_elements_and_picks_may_repeat() {
     assert_eq!(Elements::None.pick(&mut kv, &mut Random::new(1)).unwrap(), None);
 }
 
-/// Stored, and part of cursors that clients hold: other values would be a change of the format.
+/// Positions are stored on disk and appear in clients' cursors, so changing them would break the format.
 #[test]
 fn positions_never_change() {
     assert_eq!([&b""[..], b"a", b"field"].map(position), POSITIONS);

@@ -1,13 +1,14 @@
-//! Circles and boxes, and the cells that cover them.
+//! Search areas (circles and boxes), and the grid cells that cover them.
 
 use super::cell::{Area, Cell, Point};
 use super::distance::{EARTH_RADIUS_M, distance_m, latitude_distance_m, to_degrees, to_radians};
 
-/// Half of the earth's circumference on the map.
+/// Half of the earth's circumference in the Mercator projection, in metres.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
 const STEP_MAX: u8 = 26;
 
-/// What is searched, around a place. Lengths are in a unit of the client's.
+/// The shape of a geo search around a centre point. Lengths are in the client's unit, which is `unit_m`
+/// metres.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Shape {
     Circle { radius: f64, unit_m: f64 },
@@ -15,12 +16,13 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// The distance of a place from the middle in metres, if it is inside.
+    /// Returns the distance in metres from the centre to `point`, or `None` if the point is outside the
+    /// shape.
     pub fn distance_inside_m(self, middle: Point, point: Point) -> Option<f64> {
         match self {
             Self::Circle { radius, unit_m } => {
                 let distance = distance_m(middle, point);
-                // NaN counts as near, as in Redis.
+                // A distance of NaN counts as inside, as in Redis.
                 if distance > radius * unit_m { None } else { Some(distance) }
             }
             Self::Box { width, height, unit_m } => {
@@ -33,7 +35,7 @@ impl Shape {
         }
     }
 
-    /// The distance from the middle to the farthest point.
+    /// Returns the distance in metres from the centre of the shape to its farthest point.
     fn reach_m(self) -> f64 {
         match self {
             Self::Circle { radius, unit_m } => radius * unit_m,
@@ -44,14 +46,14 @@ impl Shape {
         }
     }
 
-    /// Least and greatest degrees: longitudes, latitudes.
+    /// Returns the bounding box of the shape, in degrees of longitude and latitude.
     fn bounds(self, middle: Point) -> Bounds {
         let (width, height) = match self {
             Self::Circle { radius, unit_m } => (unit_m * radius, unit_m * radius),
             Self::Box { width, height, unit_m } => (unit_m * (width / 2.0), unit_m * (height / 2.0)),
         };
         let up = to_degrees(height / EARTH_RADIUS_M);
-        // Meridians are nearer to one another towards the pole.
+        // Use the latitude nearest to the pole, where the same width spans the most degrees of longitude.
         let pole = if middle.latitude < 0.0 { middle.latitude - up } else { middle.latitude + up };
         let across = to_degrees(width / EARTH_RADIUS_M / to_radians(pole).cos());
         Bounds {
@@ -70,8 +72,8 @@ struct Bounds {
     north: f64,
 }
 
-/// The cells that cover a shape: the one around its middle, and those of its neighbours that are needed,
-/// in Redis's order.
+/// Returns the grid cells that cover a shape, in Redis's order: the cell of the centre, then the neighbouring
+/// cells that the shape reaches.
 pub fn cells_around(shape: Shape, middle: Point) -> Vec<Cell> {
     let bounds = shape.bounds(middle);
     let mut step = step_for(shape.reach_m(), middle.latitude);
@@ -86,7 +88,7 @@ pub fn cells_around(shape: Shape, middle: Point) -> Vec<Cell> {
             continue;
         }
         let neighbour = cell.neighbour(east, north);
-        // On a coarse grid, those on both sides are the same.
+        // On a coarse grid, the neighbours on opposite sides can be the same cell.
         if cells.len() == 1 || cells.last() != Some(&neighbour) {
             cells.push(neighbour);
         }
@@ -94,13 +96,14 @@ pub fn cells_around(shape: Shape, middle: Point) -> Vec<Cell> {
     cells
 }
 
-/// The finest grid on which a cell and its neighbours likely cover what is so far away.
+/// Returns the finest grid step at which a cell and its neighbours probably cover a radius of `reach_m`
+/// metres.
 fn step_for(reach_m: f64, latitude: f64) -> u8 {
     if reach_m == 0.0 {
         return STEP_MAX;
     }
     let (mut step, mut reach_m) = (1, reach_m);
-    // A step that is too fine is cut anyway.
+    // Bound the loop: a step that is too fine is clamped below anyway.
     while reach_m < MERCATOR_MAX_M && step < 2 * i32::from(STEP_MAX) {
         reach_m *= 2.0;
         step += 1;
@@ -123,7 +126,8 @@ fn neighbours_suffice(cell: Cell, bounds: &Bounds) -> bool {
         && area(-1, 0).longitude.min <= bounds.west
 }
 
-/// Whether the shape leaves the cell towards a neighbour.
+/// Returns true if the shape's bounding box extends from the centre cell into the neighbour in the given
+/// direction.
 fn is_needed(area: &Area, bounds: &Bounds, east: i8, north: i8) -> bool {
     let inside = [
         (north < 0, area.latitude.min < bounds.south),

@@ -1,18 +1,18 @@
-//! Cells of a grid over the earth, finer with each step.
+//! Maps coordinates to the cells of a geohash grid. Each step doubles the number of rows and columns.
 //!
-//! A cell's number interleaves the bits of its column (longitude, the higher ones) and its row
-//! (latitude), so the cells within a coarser one follow one another.
+//! A cell's number interleaves the bits of its column (longitude, the higher bit of each pair) and its row
+//! (latitude), so the cells inside a coarser cell have consecutive numbers.
 
-/// Steps of the finest cells: 52 bits, all of which a double holds.
+/// The step of the finest grid. Its cell numbers have 52 bits, which a double represents exactly.
 const STEP_MAX: u8 = 26;
-/// Bits of the columns.
+/// A mask of the bits of a cell number that encode the column (longitude).
 const COLUMNS: u64 = 0xaaaa_aaaa_aaaa_aaaa;
 const ROWS: u64 = 0x5555_5555_5555_5555;
 const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-/// Letters of a geohash; there are no bits left for the last one.
+/// The length of a geohash string. The 52 bits fill ten letters, so the last letter is always `0`.
 const GEOHASH_LETTERS: usize = 11;
 
-/// From the least to the greatest degree.
+/// An interval of longitude or latitude, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Extent {
     pub min: f64,
@@ -24,12 +24,13 @@ impl Extent {
         (self.min..=self.max).contains(&degrees)
     }
 
-    /// Where a degree lies when the extent is cut in `2^step` parts.
+    /// Divides the interval into `2^step` equal parts and returns the index of the part that contains
+    /// `degrees`.
     fn part(self, degrees: f64, step: u8) -> u32 {
         ((degrees - self.min) / (self.max - self.min) * (1u64 << step) as f64) as u32
     }
 
-    /// The extent of a part.
+    /// Divides the interval into `2^step` equal parts and returns the part with the index `part`.
     fn of_part(self, part: u32, step: u8) -> Self {
         let scale = self.max - self.min;
         let at = |part: u32| self.min + (f64::from(part) / (1u64 << step) as f64) * scale;
@@ -42,10 +43,10 @@ impl Extent {
 }
 
 pub(super) const LONGITUDES: Extent = Extent { min: -180.0, max: 180.0 };
-/// Those of the Mercator projection: the poles are not on it.
+/// The valid latitudes, which are those of the Mercator projection and exclude the poles.
 pub(super) const LATITUDES: Extent = Extent { min: -85.051_128_78, max: 85.051_128_78 };
 
-/// A place, in degrees.
+/// A position on earth: longitude and latitude in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Point {
     pub longitude: f64,
@@ -53,24 +54,24 @@ pub struct Point {
 }
 
 impl Point {
-    /// Whether the place is on the map.
+    /// Returns true if the longitude and latitude are within the ranges that Redis accepts.
     pub fn is_valid(self) -> bool {
         LONGITUDES.contains(self.longitude) && LATITUDES.contains(self.latitude)
     }
 
-    /// The place that a score stands for: the middle of its cell.
+    /// Decodes a sorted set score into coordinates: the centre of the grid cell that the score identifies.
     pub fn of_score(score: f64) -> Self {
         let area = Cell { bits: score as u64, step: STEP_MAX }.area();
         Self { longitude: area.longitude.middle(LONGITUDES), latitude: area.latitude.middle(LATITUDES) }
     }
 }
 
-/// The score of a place on the map.
+/// Encodes valid coordinates as a sorted set score, a 52-bit geohash.
 pub fn score_of(point: Point) -> f64 {
     Cell::at(point, STEP_MAX).least_score() as f64
 }
 
-/// The geohash of a place as other systems know it: with latitudes up to the poles.
+/// Returns the standard geohash string of a point, which uses latitudes from -90 to 90 degrees.
 pub fn geohash(point: Point) -> [u8; GEOHASH_LETTERS] {
     let bits = Cell::within(point, STEP_MAX, Extent { min: -90.0, max: 90.0 }).bits;
     let mut letters = [LETTERS[0]; GEOHASH_LETTERS];
@@ -80,14 +81,14 @@ pub fn geohash(point: Point) -> [u8; GEOHASH_LETTERS] {
     letters
 }
 
-/// A cell of the grid with `2^step` rows and columns.
+/// One cell of a geohash grid that has `2^step` rows and columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cell {
     bits: u64,
     step: u8,
 }
 
-/// What a cell covers.
+/// The longitude and latitude intervals that a grid cell covers.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Area {
     pub longitude: Extent,
@@ -95,7 +96,7 @@ pub struct Area {
 }
 
 impl Cell {
-    /// The cell around a place.
+    /// Returns the cell that contains `point` on the grid of the given step.
     pub(super) fn at(point: Point, step: u8) -> Self {
         Self::within(point, step, LATITUDES)
     }
@@ -113,7 +114,7 @@ impl Cell {
         }
     }
 
-    /// The scores of places in the cell: from the first up to the second, which is not.
+    /// Returns the half-open range of scores of all points in this cell.
     pub fn scores(self) -> (f64, f64) {
         let next = Self { bits: self.bits.wrapping_add(1), ..self };
         (self.least_score() as f64, next.least_score() as f64)
@@ -123,7 +124,7 @@ impl Cell {
         self.bits << (2 * (STEP_MAX - self.step))
     }
 
-    /// The cell some columns to the east and rows to the north, around the map: -1, 0 or 1 of each.
+    /// Returns the cell `east` columns and `north` rows away (each -1, 0 or 1), wrapping around the map.
     pub(super) fn neighbour(self, east: i8, north: i8) -> Self {
         let unused = 64 - 2 * u32::from(self.step);
         let column = moved(self.bits & COLUMNS, COLUMNS >> unused, ROWS >> unused, east);
@@ -132,8 +133,9 @@ impl Cell {
     }
 }
 
-/// Counts on the bits of `used`, between which lie those of `gaps`. As in Redis, what does not move
-/// may lie beyond the last column or row, where the greatest degree is.
+/// Increments or decrements the coordinate stored in the interleaved bits `used`; `gaps` masks the bits
+/// between. As in Redis, an unmoved coordinate is not masked, so at the maximum degree it may lie beyond the
+/// last column or row.
 fn moved(bits: u64, used: u64, gaps: u64, by: i8) -> u64 {
     match by {
         0 => bits,
@@ -142,7 +144,7 @@ fn moved(bits: u64, used: u64, gaps: u64, by: i8) -> u64 {
     }
 }
 
-/// Each bit at twice its place.
+/// Moves bit `i` of `number` to bit `2 * i`, for interleaving.
 fn spread(number: u32) -> u64 {
     let mut bits = u64::from(number);
     for (shift, mask) in [
@@ -157,7 +159,7 @@ fn spread(number: u32) -> u64 {
     bits
 }
 
-/// The reverse of [`spread`].
+/// Moves bit `2 * i` of `bits` to bit `i`, which reverses [`spread`].
 fn gathered(bits: u64) -> u32 {
     let mut bits = bits & ROWS;
     for (shift, mask) in [

@@ -1,8 +1,9 @@
-//! Places on earth as scores of sorted sets: geohashes of 52 bits (semantics: Redis's `geohash.c` and
-//! `geohash_helper.c`, to the last bit of each result).
+//! Encodes coordinates as sorted set scores (52-bit geohashes). Results are bit-identical to those of Redis's
+//! `geohash.c` and `geohash_helper.c`.
 //!
-//! [`cell`] maps between places and cells of a grid, whose number is a score; [`distance`] measures;
-//! [`area`] finds the cells that cover a circle or a box. What is in them is asked of the sorted set.
+//! [`cell`] maps between coordinates and grid cells, whose numbers are the scores. [`distance`] computes
+//! distances. [`area`] finds the cells that cover a circle or box; the caller reads their members from the
+//! sorted set.
 
 pub mod area;
 pub mod cell;

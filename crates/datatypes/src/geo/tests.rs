@@ -1,4 +1,4 @@
-//! Places and cells.
+//! Tests of geohash scores, distances and search cells.
 
 use proptest::prelude::*;
 
@@ -28,7 +28,8 @@ proptest! {
         prop_assert!(distance_m(point, stored) < 1.0);
     }
 
-    /// Within a few thousand kilometres and away from the edges of the map.
+    /// Checks that exactly one search cell contains each point of a circle, for radii up to 2000 km away from
+    /// the map's edges.
     #[test]
     fn what_is_inside_a_circle_is_in_one_of_its_cells(
         longitude in -100.0..100.0, latitude in -60.0..60.0, km in 0.001..2000.0, angle in 0.0..6.3, part in 0.0..0.99,

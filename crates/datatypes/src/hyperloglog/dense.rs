@@ -1,4 +1,4 @@
-//! Registers one after the other, six bits each, least significant bits first.
+//! The dense HyperLogLog encoding: an array of 6-bit registers, least significant bits first.
 //!
 //! ```text
 //! byte 0    byte 1    byte 2
@@ -11,7 +11,7 @@ const BITS: usize = 6;
 const MASK: u16 = (1 << BITS) - 1;
 pub(super) const BYTES: usize = REGISTERS * BITS / 8;
 
-/// All registers in order.
+/// Returns the values of all dense registers in order.
 pub(super) fn values(registers: &[u8]) -> impl Iterator<Item = u8> {
     registers.as_chunks::<3>().0.iter().flat_map(|&[a, b, c]| {
         let four = u32::from_le_bytes([a, b, c, 0]);
@@ -27,10 +27,10 @@ pub(super) fn encode(registers: &Registers) -> impl Iterator<Item = u8> {
     })
 }
 
-/// Sets the register at `index` to `count` if it is lower; whether it was.
+/// Raises the register at `index` to `count` if it is lower. Returns true if the register changed.
 pub(super) fn raise(registers: &mut [u8], index: usize, count: u8) -> bool {
     let (at, shift) = (index * BITS / 8, index * BITS % 8);
-    // The last register ends with the last byte.
+    // The last register ends in the last byte, so a following byte may not exist.
     let pair = [registers[at], registers.get(at + 1).copied().unwrap_or(0)];
     let old = u16::from_le_bytes(pair);
     if u16::from(count) <= old >> shift & MASK {

@@ -1,19 +1,19 @@
-//! From registers to a cardinality.
+//! Estimates the cardinality of a HyperLogLog from its registers.
 //!
-//! The estimator is the one of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
-//! sketches" (arXiv:1702.01284), algorithm 6, with the constants and the order of operations of Redis
-//! `hllCount`, so that the results are equal to the last digit.
+//! The estimator is algorithm 6 of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
+//! sketches" (arXiv:1702.01284). The constants and the order of operations are those of Redis's `hllCount`,
+//! so the results are identical.
 
 use super::{INDEX_BITS, REGISTERS};
 
-/// Highest count that a hash can produce, less one.
+/// The number of hash bits left after the register index, which is the largest register value minus one.
 const RUN_MAX: usize = (u64::BITS - INDEX_BITS) as usize;
-/// 1 / (2 ln 2)
+/// The estimator's constant alpha for infinitely many registers: 1 / (2 ln 2).
 const ALPHA_INFINITY: f64 = 0.721_347_520_444_481_7;
-/// What C's conversion gives for a number that is too large, on the machines Redis runs on.
+/// The result of C's conversion of an out-of-range double to an integer, on the machines that Redis runs on.
 const TOO_LARGE: u64 = 1 << 63;
 
-/// How many registers have each value.
+/// The number of HyperLogLog registers that hold each possible value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Histogram {
     registers: [u32; 64],
@@ -34,7 +34,7 @@ impl FromIterator<u8> for Histogram {
 }
 
 impl Histogram {
-    /// Counts `registers` registers that hold `value`, which has six bits.
+    /// Adds `registers` registers with the 6-bit `value` to the histogram.
     pub fn add(&mut self, value: u8, registers: usize) {
         self.registers[usize::from(value % 64)] += registers as u32;
     }
@@ -53,7 +53,7 @@ impl Histogram {
     }
 }
 
-/// The paper's sigma: x + Σ x^(2^k) 2^(k-1).
+/// Computes the function sigma of Ertl's estimator: x + Σ x^(2^k) 2^(k-1).
 fn sigma(x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
@@ -70,7 +70,7 @@ fn sigma(x: f64) -> f64 {
     }
 }
 
-/// The paper's tau: (1 - x - Σ (1 - x^(2^-k))² 2^-k) / 3.
+/// Computes the function tau of Ertl's estimator: (1 - x - Σ (1 - x^(2^-k))² 2^-k) / 3.
 fn tau(x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;

@@ -1,4 +1,4 @@
-//! The hash of elements: MurmurHash64A by Austin Appleby (MurmurHash2, 64 bits), with Redis's seed.
+//! Hashes HyperLogLog elements with Austin Appleby's MurmurHash64A (64-bit MurmurHash2) and Redis's seed.
 
 use super::{INDEX_BITS, REGISTERS};
 
@@ -24,12 +24,12 @@ pub(super) fn murmur64a(bytes: &[u8]) -> u64 {
     hash ^ hash >> SHIFT
 }
 
-/// The register that a hash falls to.
+/// Returns the index of the register that a hash belongs to.
 pub(super) fn position(hash: u64) -> usize {
     hash as usize % REGISTERS
 }
 
-/// Number of zeros that the rest of the hash ends with, plus one: 1 to 51.
+/// Returns the number of trailing zeros in the hash bits above the register index, plus one: 1 to 51.
 pub(super) fn run_of_zeros(hash: u64) -> u8 {
     let rest = hash >> INDEX_BITS | 1 << (u64::BITS - INDEX_BITS);
     rest.trailing_zeros() as u8 + 1

@@ -1,5 +1,5 @@
-//! HyperLogLog in Redis's own representation: a string that estimates how many different elements
-//! were added to it (Redis `hyperloglog.c`).
+//! Implements HyperLogLog in Redis's own representation (`hyperloglog.c`): a string that estimates how many
+//! distinct elements were added to it.
 //!
 //! ```text
 //! value    := "HYLL"  encoding:u8  3 × 0  cached:u64le  registers
@@ -7,12 +7,12 @@
 //! cached   := the estimate; bit 63: out of date
 //! ```
 //!
-//! Each of 16384 registers holds the longest run of zeros (plus one) seen in the hashes that fall to
-//! it. A value starts sparse; it becomes dense when a register passes 32 or when it would grow beyond
-//! a size that the caller names, and stays so. Every change is made as Redis makes it, so that the
-//! bytes are those of a real server.
+//! Each of the 16384 registers holds the longest run of zeros, plus one, seen in the hashes that map to it. A
+//! value starts sparse, and becomes dense for good when a register exceeds 32 or the value would exceed the
+//! caller's size limit. Every change is made exactly as in Redis, so the bytes are identical to a real
+//! server's.
 //!
-//! Values come from clients (SET, RESTORE): whatever is in them, nothing here panics.
+//! Clients can store arbitrary values (SET, RESTORE), so no input may cause a panic.
 
 mod dense;
 mod estimate;
@@ -24,45 +24,46 @@ use estimate::Histogram;
 use hash::{position, run_of_zeros};
 pub use self_test::{Fault, self_test};
 
-/// Number of registers.
+/// The number of registers in a HyperLogLog.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
-/// Size beyond which a sparse value becomes dense: Redis's default of hll-sparse-max-bytes.
+/// The size in bytes above which a sparse HyperLogLog becomes dense: Redis's default for
+/// `hll-sparse-max-bytes`.
 pub const SPARSE_BYTES_MAX: usize = 3000;
 
-/// Bits of a hash that name its register.
+/// The number of hash bits that select the register.
 const INDEX_BITS: u32 = 14;
 const MAGIC: &[u8; 4] = b"HYLL";
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// Where the encoding is told.
+/// The offset of the encoding byte in the HyperLogLog header.
 const ENCODING_AT: usize = 4;
-/// Where the cached estimate begins.
+/// The offset of the cached estimate in the HyperLogLog header.
 const CACHED_AT: usize = 8;
 const HEADER_BYTES: usize = 16;
 const OUT_OF_DATE: u64 = 1 << 63;
 
-/// Why a string cannot serve as HyperLogLog.
+/// The reason why a string is not a usable HyperLogLog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HllError {
-    /// It has no header, or the wrong size.
+    /// The string has no valid HyperLogLog header, or has the wrong size.
     #[error("not a HyperLogLog")]
     Invalid,
-    /// It looks like one, but its registers do not add up.
+    /// The header is valid, but the sparse opcodes do not describe exactly the expected registers.
     #[error("a corrupted HyperLogLog")]
     Corrupt,
 }
 
-/// The maximum of several HyperLogLogs, register by register.
+/// An unpacked array of HyperLogLog registers, one byte each, used to merge several HyperLogLogs.
 pub type Registers = [u8; REGISTERS];
 
-/// A HyperLogLog to read.
+/// A read-only view of a HyperLogLog string.
 #[derive(Debug, Clone, Copy)]
 pub struct Sketch<'a> {
     value: &'a [u8],
 }
 
 impl<'a> Sketch<'a> {
-    /// Checks the header, not the registers.
+    /// Wraps a string as a HyperLogLog after validating its header. Does not validate the registers.
     pub fn parse(value: &'a [u8]) -> Result<Self, HllError> {
         let encoding = value.get(ENCODING_AT);
         let right_size = match encoding {
@@ -77,18 +78,18 @@ impl<'a> Sketch<'a> {
         self.value[ENCODING_AT] == DENSE
     }
 
-    /// What a sparse value consists of, in words.
+    /// Returns the opcodes of a sparse HyperLogLog as text for PFDEBUG DECODE, or `None` if it is dense.
     pub fn describe(self) -> Option<String> {
         (!self.is_dense()).then(|| sparse::describe(&self.value[HEADER_BYTES..]))
     }
 
-    /// The estimate as of the last change, if it was kept.
+    /// Returns the cardinality estimate cached in the header, or `None` if the cache is stale.
     pub fn cached(self) -> Option<u64> {
         let cached = self.value[CACHED_AT..].first_chunk().map_or(OUT_OF_DATE, |le| u64::from_le_bytes(*le));
         (cached & OUT_OF_DATE == 0).then_some(cached)
     }
 
-    /// Estimates anew.
+    /// Computes the cardinality estimate from the registers, ignoring the cached estimate.
     pub fn estimate(self) -> Result<u64, HllError> {
         let registers = &self.value[HEADER_BYTES..];
         let histogram: Histogram = match self.is_dense() {
@@ -98,7 +99,7 @@ impl<'a> Sketch<'a> {
         Ok(histogram.estimate())
     }
 
-    /// Raises each of `registers` that is lower here.
+    /// Merges this HyperLogLog into `registers` by taking the maximum of each register.
     pub fn merge_into(self, registers: &mut Registers) -> Result<(), HllError> {
         let own = &self.value[HEADER_BYTES..];
         match self.is_dense() {
@@ -114,25 +115,25 @@ impl<'a> Sketch<'a> {
         Ok(registers)
     }
 
-    /// A copy to change.
+    /// Returns an editable copy of this HyperLogLog.
     pub fn edit(self) -> HyperLogLog {
         HyperLogLog { value: self.value.to_vec() }
     }
 }
 
-/// Estimates the number of elements in a union.
+/// Estimates the cardinality from unpacked registers, such as the union of several HyperLogLogs.
 pub fn estimate(registers: &Registers) -> u64 {
     registers.iter().copied().collect::<Histogram>().estimate()
 }
 
-/// A HyperLogLog to change. Its value always passes [`Sketch::parse`].
+/// An owned, editable HyperLogLog. Its bytes always pass [`Sketch::parse`].
 #[derive(Debug, Clone)]
 pub struct HyperLogLog {
     value: Vec<u8>,
 }
 
 impl Default for HyperLogLog {
-    /// Without elements: sparse, one opcode.
+    /// Creates an empty HyperLogLog: sparse, with a single opcode.
     fn default() -> Self {
         let mut value = vec![0; HEADER_BYTES];
         value[..MAGIC.len()].copy_from_slice(MAGIC);
@@ -151,13 +152,13 @@ impl HyperLogLog {
         Sketch { value: &self.value }
     }
 
-    /// Adds an element; whether that changed a register.
+    /// Adds an element to the HyperLogLog. Returns true if a register changed.
     pub fn add(&mut self, element: &[u8], sparse_bytes_max: usize) -> Result<bool, HllError> {
         let hash = hash::murmur64a(element);
         self.raise(position(hash), run_of_zeros(hash), sparse_bytes_max)
     }
 
-    /// Raises the registers that are lower than those of `registers`.
+    /// Merges `registers` into this HyperLogLog by taking the maximum of each register.
     pub fn merge(&mut self, registers: &Registers, sparse_bytes_max: usize) -> Result<(), HllError> {
         for (index, &count) in registers.iter().enumerate().filter(|&(_, &count)| count > 0) {
             self.raise(index, count, sparse_bytes_max)?;
@@ -165,7 +166,7 @@ impl HyperLogLog {
         Ok(())
     }
 
-    /// Sets the register at `index` to `count` if it is lower; whether it was.
+    /// Raises the register at `index` to `count` if it is lower. Returns true if the register changed.
     fn raise(&mut self, index: usize, count: u8, sparse_bytes_max: usize) -> Result<bool, HllError> {
         if self.sketch().is_dense() {
             return Ok(dense::raise(&mut self.value[HEADER_BYTES..], index, count));
@@ -181,7 +182,7 @@ impl HyperLogLog {
         }
     }
 
-    /// Changes the encoding to dense, if it is not.
+    /// Converts the HyperLogLog to the dense encoding, unless it is already dense.
     pub fn make_dense(&mut self) -> Result<(), HllError> {
         if self.sketch().is_dense() {
             return Ok(());
@@ -193,12 +194,12 @@ impl HyperLogLog {
         Ok(())
     }
 
-    /// Keeps an estimate for whoever asks next.
+    /// Stores `estimate` in the header as the cached cardinality.
     pub fn cache(&mut self, estimate: u64) {
         self.value[CACHED_AT..HEADER_BYTES].copy_from_slice(&estimate.to_le_bytes());
     }
 
-    /// Marks the kept estimate as out of date; its other bits stay, as in Redis.
+    /// Marks the cached cardinality as stale. The other bits of the cache stay unchanged, as in Redis.
     pub fn forget_estimate(&mut self) {
         self.value[HEADER_BYTES - 1] |= 0x80;
     }

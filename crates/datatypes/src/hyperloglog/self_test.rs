@@ -1,10 +1,10 @@
-//! What PFSELFTEST looks at.
+//! The HyperLogLog consistency checks that PFSELFTEST runs.
 
 use super::{HllError, HyperLogLog, REGISTERS, SPARSE_BYTES_MAX, estimate};
 
 const ELEMENTS: u64 = 20_000;
 
-/// Why HyperLogLogs are not what they should be.
+/// A failure found by the HyperLogLog self-test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     #[error("{count} elements were counted as {estimate}")]
@@ -15,7 +15,8 @@ pub enum Fault {
     Value(#[from] HllError),
 }
 
-/// Counts more and more elements, in both encodings.
+/// Adds 20,000 elements to a sparse and a dense HyperLogLog, checking that both agree and estimate
+/// accurately.
 pub fn self_test() -> Result<(), Fault> {
     let (mut compact, mut dense) = (HyperLogLog::default(), HyperLogLog::default());
     dense.make_dense()?;
@@ -40,7 +41,7 @@ fn check(count: u64, compact: &HyperLogLog, dense: &HyperLogLog) -> Result<(), F
     if is_near(estimate, count) { Ok(()) } else { Err(Fault::Estimate { count, estimate }) }
 }
 
-/// Whether an estimate is within six standard errors (of 1.04 / sqrt(m)) of the true count.
+/// Returns true if `estimate` is within six standard errors (each 1.04 / sqrt(m)) of the true `count`.
 pub(super) fn is_near(estimate: u64, count: u64) -> bool {
     let error = 1.04 / (REGISTERS as f64).sqrt();
     estimate.abs_diff(count) as f64 <= (6.0 * error * count as f64).ceil()

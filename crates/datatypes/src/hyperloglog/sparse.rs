@@ -1,4 +1,4 @@
-//! Registers as runs, while most of them are 0.
+//! The sparse HyperLogLog encoding: run-length coded registers, used while most registers are 0.
 //!
 //! ```text
 //! ZERO  := 00nnnnnn             n + 1 registers are 0
@@ -6,8 +6,8 @@
 //! VAL   := 1vvvvvnn             n + 1 registers are v + 1
 //! ```
 //!
-//! The same registers can be written in several ways. Which one results depends on the order of
-//! changes, and is told by [`raise`]: it follows `hllSparseSet` of Redis step by step.
+//! The same registers have several possible encodings, depending on the order of updates. To produce the same
+//! bytes as Redis, [`raise`] follows Redis's `hllSparseSet` step by step.
 
 use super::estimate::Histogram;
 use super::{HllError, REGISTERS, Registers};
@@ -19,28 +19,28 @@ const VAL: u8 = 0x80;
 const ZERO_RUN_MAX: usize = 64;
 const VAL_RUN_MAX: usize = 4;
 const VAL_MAX: u8 = 32;
-/// Opcodes that are looked at for a merge after a change, from the one before it on.
+/// The number of opcodes that are checked for merging after an update, starting at the one before the update.
 const MERGE_SCAN: usize = 5;
 
-/// Longest opcodes for all registers: two bytes for each. What is longer is damaged.
+/// The maximum size of valid sparse opcodes: two bytes for each register. A longer value is corrupt.
 const BYTES_MAX: usize = 2 * REGISTERS;
 
-/// XZERO over all registers.
+/// The opcodes of an empty HyperLogLog: one XZERO that covers all registers.
 pub(super) const EMPTY: [u8; 2] = [XZERO | ((REGISTERS - 1) >> 8) as u8, (REGISTERS - 1) as u8];
 
-/// One opcode.
+/// A decoded sparse opcode: a run of registers that have the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Run {
-    /// Number of registers, at least 1.
+    /// The number of registers in the run; at least 1.
     len: usize,
     value: u8,
-    /// Size of the opcode.
+    /// The size of the opcode in bytes.
     bytes: usize,
 }
 
 impl Run {
-    /// The opcode that begins at `at`. The second byte of an XZERO that is cut off counts as 0: in
-    /// Redis a zero byte follows every string.
+    /// Decodes the opcode at offset `at`. The missing second byte of a truncated XZERO reads as 0, because a
+    /// zero byte follows every string in Redis.
     fn at(opcodes: &[u8], at: usize) -> Option<Self> {
         let first = *opcodes.get(at)?;
         Some(match first & KIND_MASK {
@@ -67,7 +67,7 @@ fn runs(opcodes: &[u8]) -> impl Iterator<Item = Run> {
     })
 }
 
-/// The opcodes as `PFDEBUG DECODE` writes them, as many as there are registers.
+/// Formats sparse opcodes as `PFDEBUG DECODE` does. Stops after as many opcodes as there are registers.
 pub(super) fn describe(opcodes: &[u8]) -> String {
     let words = runs(opcodes).take(REGISTERS).map(|run| match run {
         Run { len, value: 0, bytes: 1 } => format!("z:{len}"),
@@ -102,19 +102,20 @@ pub(super) fn merge_into(opcodes: &[u8], registers: &mut Registers) -> Result<()
     if rest.is_empty() { Ok(()) } else { Err(HllError::Corrupt) }
 }
 
-/// What became of an attempt to raise a register.
+/// The outcome of an attempt to raise a register in the sparse encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Raised {
-    /// It is as high already.
+    /// The register already has at least the new value.
     No,
     Yes,
-    /// There is no opcode for such a count, or no room: the value must become dense.
+    /// The count is too large for a sparse opcode, or the size limit is reached. The HyperLogLog must become
+    /// dense.
     Impossible,
 }
 
-/// Sets the register at `index` to `count` if it is lower. The opcodes begin at `start` of `value`,
-/// and must not grow beyond `room` bytes. A register of an XZERO that is cut off cannot be raised: what
-/// Redis would read behind the end afterwards is left over from what it wrote there.
+/// Raises the register at `index` to `count` if it is lower. The opcodes start at offset `start` of `value`
+/// and must not grow beyond `room` bytes. Raising a register in a truncated XZERO fails, because Redis's
+/// result would depend on leftover memory past the end of the string.
 pub(super) fn raise(
     value: &mut Vec<u8>,
     start: usize,
@@ -126,7 +127,7 @@ pub(super) fn raise(
         return Ok(Raised::Impossible);
     }
     let opcodes = &value[start..];
-    // Each change would move all that follows.
+    // Reject an oversized value: every update would have to shift all the bytes after it.
     if opcodes.len() > BYTES_MAX {
         return Err(HllError::Corrupt);
     }
@@ -148,12 +149,12 @@ pub(super) fn raise(
     Ok(Raised::Yes)
 }
 
-/// The opcode that covers a register.
+/// The location of the sparse opcode that covers a given register.
 struct Found {
     at: usize,
-    /// Where the opcode before it is; 0 if it is the first.
+    /// The offset of the preceding opcode, or 0 if this opcode is the first.
     previous: usize,
-    /// The first register that it covers.
+    /// The index of the first register that the opcode covers.
     first: usize,
     run: Run,
 }
@@ -171,7 +172,7 @@ fn find(opcodes: &[u8], index: usize) -> Option<Found> {
     }
 }
 
-/// Opcodes that replace one: at most XZERO VAL XZERO.
+/// A buffer for the opcodes that replace one split opcode: at most XZERO, VAL, XZERO.
 #[derive(Default)]
 struct Split {
     buffer: [u8; 5],
@@ -184,7 +185,7 @@ impl Split {
         self.len += 1;
     }
 
-    /// A run of `len` registers, none if 0.
+    /// Appends the opcode for a run of `len` registers that hold `value`. Appends nothing if `len` is 0.
     fn push_run(&mut self, value: u8, len: usize) {
         match (len, value) {
             (0, _) => {}
@@ -211,7 +212,7 @@ fn val(value: u8, len: usize) -> u8 {
     VAL | (value - 1) << 2 | (len - 1) as u8
 }
 
-/// What was one run, with `count` at `index`.
+/// Returns the opcodes that replace the run `found` when its register `index` is set to `count`.
 fn split(found: &Found, index: usize, count: u8) -> Split {
     let before = index - found.first;
     let mut split = Split::default();
@@ -221,7 +222,7 @@ fn split(found: &Found, index: usize, count: u8) -> Split {
     split
 }
 
-/// Joins equal VALs side by side, a few opcodes far from `from` on.
+/// Merges adjacent VAL opcodes that have the same value, checking a few opcodes starting at offset `from`.
 fn merge_neighbours(value: &mut Vec<u8>, from: usize) {
     let mut at = from;
     for _ in 0..MERGE_SCAN {

@@ -1,4 +1,4 @@
-//! The encodings, against one another and against random bytes.
+//! Tests the sparse and dense HyperLogLog encodings against each other and with random bytes.
 
 use proptest::prelude::*;
 
@@ -18,7 +18,7 @@ fn registers(log: &HyperLogLog) -> Registers {
 
 #[test]
 fn hashes_are_those_of_redis() {
-    // From a real server: the only register that PFADD of one element changes.
+    // The expected values come from a real Redis: the one register that PFADD of each element changes.
     for (element, index, count) in [("a", 12_711, 2), ("b", 15_780, 1), ("hello world", 9399, 4)] {
         let hash = hash::murmur64a(element.as_bytes());
         assert_eq!((position(hash), run_of_zeros(hash)), (index, count), "{element}");
@@ -112,7 +112,7 @@ fn what_is_no_hyperloglog_is_refused() {
     let headless = Sketch::parse(&empty[..16]).unwrap();
     assert_eq!(headless.estimate(), Err(HllError::Corrupt));
     assert_eq!(headless.edit().add(b"x", SPARSE_BYTES_MAX), Err(HllError::Corrupt));
-    // One register too many, and one behind the last.
+    // Both values describe one register too many: a zero in the first case, a non-zero in the second.
     for tail in [&[0x7F, 0xFF, 0x00][..], &[0x7F, 0xFF, 0x80]] {
         let value = [&empty[..16], tail].concat();
         let sketch = Sketch::parse(&value).unwrap();
@@ -123,7 +123,7 @@ fn what_is_no_hyperloglog_is_refused() {
 
 #[test]
 fn a_cut_opcode_is_read_but_not_changed() {
-    // One register, and 16,129 or more.
+    // A VAL for one register, followed by a truncated XZERO that reads as 16,129 registers.
     let value = [&HyperLogLog::default().value[..HEADER_BYTES], &[0x80, 0x7F]].concat();
     let mut log = Sketch::parse(&value).unwrap().edit();
     assert_eq!(log.sketch().describe().unwrap(), "v:1,1 Z:16129");
@@ -143,7 +143,7 @@ fn more_opcodes_than_registers_are_damage() {
 }
 
 fn raises() -> impl Strategy<Value = Vec<(usize, u8)>> {
-    // Close together, so that runs are split and joined.
+    // Most indexes are close together, so that runs get split and merged.
     let index = prop_oneof![3 => 0..40usize, 1 => 0..REGISTERS, 1 => Just(REGISTERS - 1)];
     prop::collection::vec((index, 1..=4u8), 1..200)
 }

@@ -1,4 +1,4 @@
-//! Paths into queries, by recursive descent. Blanks may stand between any two words.
+//! Compiles a JSONPath into a query by recursive descent. Spaces are allowed between any two tokens.
 //!
 //! ```text
 //! query    := "$" steps
@@ -31,9 +31,9 @@ pub(super) fn compile(path: &str) -> Result<Query, JsonError> {
 struct Parser<'a> {
     text: &'a str,
     at: usize,
-    /// Of conditions.
+    /// The current nesting depth of filter expressions.
     depth: usize,
-    /// Regular expressions so far.
+    /// The number of regular expressions parsed so far.
     patterns: usize,
 }
 
@@ -78,7 +78,7 @@ impl<'a> Parser<'a> {
         Ok(Selector::Names(vec![self.take(len).into()]))
     }
 
-    /// Behind the opening one.
+    /// Parses a bracketed selector, starting after the opening `[`.
     fn brackets(&mut self) -> Parsed<Selector> {
         self.blanks();
         let select = match self.peek() {
@@ -152,7 +152,7 @@ impl<'a> Parser<'a> {
         Ok(Selector::Indices(indices))
     }
 
-    /// From the first colon on.
+    /// Parses the rest of an array slice, starting at its first colon.
     fn range(&mut self, start: Option<i64>) -> Parsed<Selector> {
         self.expect(":", "':'")?;
         self.blanks();
@@ -183,7 +183,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Length of the integer that begins here; one without digits is none.
+    /// Returns the length in bytes of the integer at the current position, or 0 if there is none.
     fn integer_len(&self) -> usize {
         let rest = self.rest().as_bytes();
         let sign = usize::from(rest.first() == Some(&b'-'));
@@ -280,7 +280,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// Goes over `word`, and blanks before it, if it comes next.
+    /// Consumes `word` and any spaces before it, if `word` comes next. Returns true if it did.
     fn eat(&mut self, word: &str) -> bool {
         let blanks = self.rest().bytes().take_while(|&byte| byte == b' ').count();
         let found = self.rest()[blanks..].starts_with(word);
@@ -317,7 +317,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// What may stand in a name without quotes.
+/// Returns true if `byte` is allowed in an unquoted field name.
 fn in_name(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_`~+#%$^/:".contains(&byte)
 }
@@ -326,7 +326,8 @@ fn digits(text: &[u8]) -> usize {
     text.iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 
-/// A pattern that is written in the path is compiled once.
+/// Converts the right side of `=~` to a pattern. A string literal is compiled to a regular expression once,
+/// here.
 fn pattern(term: Term) -> Pattern {
     match term {
         Term::Literal(Json::String(text)) => Pattern::Fixed(Expression::compile(&text)),

@@ -1,4 +1,4 @@
-//! A document as it is stored.
+//! Loads a JSON document from its head record, queries it, and serializes it for storage.
 
 use std::cell::RefCell;
 
@@ -11,13 +11,13 @@ use super::{DEPTH_MAX, Held, Json, JsonError, Path, memory};
 use crate::kv::StoreError;
 use crate::record::{Record, Type};
 
-/// A document, read from its record or about to become one.
+/// A parsed JSON document, loaded from a head record or about to be stored in one.
 #[derive(Debug)]
 pub struct Document {
     pub root: Json,
-    /// Length of its text when it was read; bounds what paths may cost.
+    /// The length in bytes of the stored text, which determines the work limit of path queries.
     bytes: usize,
-    /// For further paths, and what is done to the values that they lead to.
+    /// The work budget that is left for this command's path queries and for processing their matches.
     budget: RefCell<Budget>,
 }
 
@@ -26,7 +26,7 @@ impl Document {
         Self::of(root, 0)
     }
 
-    /// Reads the payload of a record, which [`Self::payload`] made.
+    /// Parses the payload of a stored record, as written by [`Self::payload`].
     pub fn read(payload: &[u8]) -> Result<Self, StoreError> {
         let root = Json::read(payload).map_err(|_| StoreError("corrupt JSON document".to_owned()))?;
         Ok(Self::of(root, payload.len()))
@@ -36,7 +36,7 @@ impl Document {
         Self { root, bytes, budget: RefCell::new(Budget::for_document(bytes)) }
     }
 
-    /// The text to store.
+    /// Serializes the document as compact text for storage. Fails if the document is too deep or too large.
     pub fn payload(&self) -> Result<Bytes, JsonError> {
         if self.root.depth() > DEPTH_MAX {
             return Err(JsonError::TooDeep);
@@ -46,18 +46,18 @@ impl Document {
         Ok(Bytes::from(text))
     }
 
-    /// The record to store.
+    /// Serializes the document as a head record with the given expiry time.
     pub fn record(&self, expiry_ms: Option<u64>) -> Result<Record, JsonError> {
         Ok(Record { kind: Type::Json, expiry_ms, ..Record::string(self.payload()?) })
     }
 
-    /// Counts work on a value that a path may have found again and again. To go over it costs no more than
-    /// to go over the document.
+    /// Charges the work of processing one matched value, which a path may have matched many times. The charge
+    /// is capped at the size of the document.
     pub fn spend(&self, work: usize) -> Result<(), JsonError> {
         self.budget.borrow_mut().spend(work.min(self.bytes))
     }
 
-    /// The values that `path` leads to.
+    /// Returns all values that `path` matches.
     pub fn values(&self, path: &Path<'_>) -> Result<Vec<&Json>, JsonError> {
         let mut values = Vec::new();
         self.select(&path.compile()?.steps, &mut |value, _| {
@@ -67,13 +67,14 @@ impl Document {
         Ok(values)
     }
 
-    /// The first value that `path` leads to.
+    /// Returns the first value that `path` matches, or an error if there is no match.
     pub fn first(&self, path: &Path<'_>) -> Result<&Json, JsonError> {
         let first = self.values(path)?.first().copied();
         first.ok_or_else(|| JsonError::NoPath(path.text().to_owned()))
     }
 
-    /// The places that `path` leads to; `None` for those whose values are not `wanted`.
+    /// Returns the location of each value that `path` matches, with `None` for values that fail the test
+    /// `wanted`.
     pub fn places(
         &self,
         path: &Path<'_>,
@@ -82,7 +83,8 @@ impl Document {
         self.places_of(&path.compile()?.steps, wanted, &mut Held::default())
     }
 
-    /// [`Self::places`] of a path that is compiled, or the first steps of one.
+    /// Returns the locations that compiled path steps match, with `None` for values that fail the test
+    /// `wanted`.
     pub(super) fn places_of(
         &self,
         steps: &[Step],

@@ -1,16 +1,16 @@
-//! Changes of one value.
+//! Edits a single JSON value: arithmetic, merge patches, and array operations.
 
 use super::{Json, JsonError};
 
-/// What JSON.NUMINCRBY and JSON.NUMMULTBY do.
+/// The arithmetic operation of JSON.NUMINCRBY or JSON.NUMMULTBY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arithmetic {
     Add,
     Multiply,
 }
 
-/// The result for two numbers: an integer of two integers, which wraps around as in RedisJSON; else a
-/// float, which must be finite.
+/// Adds or multiplies two JSON numbers. Two integers give an integer that wraps on overflow, as in RedisJSON.
+/// Otherwise the result is a float, which must be finite.
 pub fn arithmetic(operation: Arithmetic, left: &Json, right: &Json) -> Result<Json, JsonError> {
     if let (Json::Int(left), Json::Int(right)) = (left, right) {
         return Ok(Json::Int(match operation {
@@ -26,8 +26,8 @@ pub fn arithmetic(operation: Arithmetic, left: &Json, right: &Json) -> Result<Js
     if result.is_finite() { Ok(Json::Float(result)) } else { Err(JsonError::NotFinite) }
 }
 
-/// JSON merge patch (RFC 7396): objects are merged field by field, null removes a field, anything else
-/// replaces what was there.
+/// Applies a JSON merge patch (RFC 7396): objects are merged field by field, null deletes a field, and any
+/// other value replaces the old one.
 pub fn merge(value: &mut Json, patch: Json) {
     let Json::Object(patch) = patch else {
         *value = patch;
@@ -46,7 +46,7 @@ pub fn merge(value: &mut Json, patch: Json) {
     }
 }
 
-/// Inserts before an index; negative ones count from the end.
+/// Inserts `added` into an array before `index`. A negative index counts from the end.
 pub fn insert(items: &mut Vec<Json>, index: i64, added: &[Json]) -> Result<(), JsonError> {
     let len = items.len() as i64;
     let at = if index < 0 { len + index } else { index };
@@ -55,7 +55,7 @@ pub fn insert(items: &mut Vec<Json>, index: i64, added: &[Json]) -> Result<(), J
     Ok(())
 }
 
-/// Takes the element at an index, or the one nearest to it.
+/// Removes and returns the array element at `index`, which is clamped to the array's bounds.
 pub fn pop(items: &mut Vec<Json>, index: i64) -> Option<Json> {
     if items.is_empty() {
         return None;
@@ -63,7 +63,7 @@ pub fn pop(items: &mut Vec<Json>, index: i64) -> Option<Json> {
     Some(items.remove(nearest(index, items.len())))
 }
 
-/// Keeps the elements from `start` to `stop`, that one included.
+/// Trims an array to the elements in the inclusive index range from `start` to `stop`.
 pub fn trim(items: &mut Vec<Json>, start: i64, stop: i64) {
     let len = items.len();
     if len == 0 {
@@ -80,8 +80,9 @@ pub fn trim(items: &mut Vec<Json>, start: i64, stop: i64) {
     items.shrink_to_fit();
 }
 
-/// The index of the first element that equals `wanted`, type of number included, from `start` to
-/// before `stop`; a `stop` of 0 is the end. A `start` beyond the last element is the last element.
+/// Returns the index of the first element in `start..stop` that equals `wanted`; an integer never equals a
+/// float. A `stop` of 0 means the end of the array, and a `start` past the end is clamped to the last
+/// element.
 pub fn first_index(items: &[Json], wanted: &Json, start: i64, stop: i64) -> Option<usize> {
     if items.is_empty() {
         return None;
@@ -96,7 +97,7 @@ pub fn first_index(items: &[Json], wanted: &Json, start: i64, stop: i64) -> Opti
     items.get(start..stop)?.iter().position(|item| item == wanted).map(|at| start + at)
 }
 
-/// Whether JSON.CLEAR would change the value.
+/// Returns true if JSON.CLEAR would change the value: a non-empty container or a non-zero number.
 pub fn is_clearable(value: &Json) -> bool {
     match value {
         Json::Array(_) | Json::Object(_) => !value.is_empty(),
@@ -104,7 +105,7 @@ pub fn is_clearable(value: &Json) -> bool {
     }
 }
 
-/// Empties a container, makes a number 0.
+/// Empties an array or object, or sets a number to 0.
 pub fn clear(value: &mut Json) {
     match value {
         Json::Array(items) => items.clear(),
@@ -113,7 +114,7 @@ pub fn clear(value: &mut Json) {
     }
 }
 
-/// The index in an array of `len`, which is not empty, that is nearest to `index`.
+/// Resolves a possibly negative `index` and clamps it to a non-empty array of `len` elements.
 fn nearest(index: i64, len: usize) -> usize {
     match usize::try_from(index) {
         Ok(at) => at.min(len - 1),

@@ -1,38 +1,40 @@
-//! Why a command on documents is refused. What clients are told is decided in `commands`.
+//! The errors of JSON commands. The `commands` crate maps them to the error replies that clients see.
 
-/// Why a command on documents is refused.
+/// The reason why a JSON command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JsonError {
-    /// What is under the key is no document.
+    /// The key holds a value that is not a JSON document.
     NotJson,
-    /// There is nothing under the key.
+    /// The key does not exist.
     NoKey,
     NotUtf8,
-    /// Not JSON: what serde_json says.
+    /// The text is not valid JSON. Contains the message of serde_json.
     Syntax(String),
-    /// Likewise, of an argument that a command needs only when it found something to change.
+    /// An operand that is parsed only once the path has matched is not valid JSON. Contains the message of
+    /// serde_json.
     BadOperand(String),
     Path(PathError),
-    /// The path, which leads nowhere.
+    /// The path matches nothing. Contains the path.
     NoPath(String),
-    /// The path, which leads nowhere or to something of another type, and what that would be.
+    /// The path matches nothing, or a value of the wrong type. Contains the path and the description of the
+    /// type mismatch.
     NoPathOr(String, &'static str),
-    /// What was found is there no more.
+    /// A location that the path matched no longer exists, because of an earlier edit in the same command.
     PathGone,
     WrongType {
         expected: &'static str,
         found: String,
     },
     NotInteger,
-    /// The operand of an arithmetic command is JSON, but no number.
+    /// The operand of an arithmetic command is valid JSON but not a number.
     NotNumber,
-    /// The result of an arithmetic command is not finite.
+    /// The result of an arithmetic command is infinite or NaN.
     NotFinite,
-    /// There is no document yet, and the path is not the root.
+    /// The key does not exist, and a new document can be created only at the root path.
     NotAtRoot,
-    /// A path that could match several places cannot add one.
+    /// The command would have to create a value, but the path could match several locations.
     NotStatic,
-    /// A path without a last name cannot add one.
+    /// The command would have to create a value, but the path does not end with a field name.
     NoName,
     IndexOutOfRange,
     InsertOutOfBounds,
@@ -42,18 +44,18 @@ pub enum JsonError {
     FormatNeedsPath,
     TooDeep,
     TooLarge,
-    /// The command would hold too much at once.
+    /// The command would exceed its memory limit.
     TooMuchMemory,
-    /// The path would visit, or find, more of the document than a command may.
+    /// The path would visit or match more values than a command is allowed to.
     TooMuchWork,
 }
 
-/// A path that cannot be compiled.
+/// A syntax error in a JSONPath.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathError {
     pub path: String,
-    /// Where, in bytes.
+    /// The byte offset of the error in the path.
     pub at: usize,
-    /// What could have stood there.
+    /// A description of the tokens that were expected at the offset of the error.
     pub expected: &'static str,
 }

@@ -1,8 +1,8 @@
-//! Regular expressions that cannot search for hours.
+//! Regular expressions for JSONPath filters, with a bound on their running time.
 //!
-//! An automaton, built while it runs, goes over a text once. It gives up where it would have to be built anew
-//! again and again, and at word boundaries beside letters that are not ASCII. What answers then may go over
-//! all states of the expression at each byte: that is counted.
+//! A lazy DFA searches the text in one pass. The DFA gives up if its cache has to be rebuilt too often, and
+//! at word boundaries next to non-ASCII letters. The fallback engine may visit every state of the expression
+//! at each byte, so that cost is charged to the command's budget.
 
 use std::cell::{OnceCell, RefCell};
 
@@ -14,10 +14,10 @@ use regex_automata::nfa::thompson;
 use super::JsonError;
 use super::select::Budget;
 
-/// Most memory of an expression, and of what is known of its automaton.
+/// The maximum memory, in bytes, of a compiled regular expression, and separately of its DFA cache.
 const BYTES_MAX: usize = 256 * 1024;
 
-/// To build a state of the automaton may take as long as to go over so many bytes.
+/// The minimum number of bytes that the DFA must search for each state it builds; otherwise it gives up.
 const BYTES_PER_STATE_MIN: usize = 1000;
 
 #[derive(Debug)]
@@ -25,12 +25,12 @@ pub(super) struct Expression {
     pattern: Box<str>,
     automaton: DFA,
     cache: RefCell<Cache>,
-    /// For what the automaton gives up.
+    /// The slower fallback engine, compiled the first time that the lazy DFA gives up.
     thorough: OnceCell<Option<Regex>>,
 }
 
 impl Expression {
-    /// `None`: the pattern is no expression, or one that takes too much memory.
+    /// Compiles a regular expression. Returns `None` if the pattern is invalid or needs too much memory.
     pub fn compile(pattern: &str) -> Option<Box<Self>> {
         let config = DFA::config()
             .unicode_word_boundary(true)
@@ -44,7 +44,7 @@ impl Expression {
         Some(Box::new(Self { pattern: pattern.into(), automaton, cache, thorough: OnceCell::new() }))
     }
 
-    /// Whether it matches any part of `text`.
+    /// Returns true if the regular expression matches anywhere in `text`.
     pub fn is_match(&self, text: &str, budget: &mut Budget) -> Result<bool, JsonError> {
         let input = Input::new(text).earliest(true);
         let searched = self.automaton.try_search_fwd(&mut self.cache.borrow_mut(), &input);

@@ -1,7 +1,7 @@
-//! Whether the conditions of a path hold.
+//! Evaluates the filter expressions of a JSONPath.
 //!
-//! A comparison holds if it does for any of the values on its sides; so it fails if there is none.
-//! `!=` is the opposite of `==`.
+//! Each side of a comparison is a list of values. The comparison is true if it is true for any pair, so it is
+//! false if a side is empty. `!=` is the negation of `==`.
 
 use std::cmp::Ordering;
 
@@ -10,12 +10,13 @@ use super::query::{Filter, Operator, Pattern, Term};
 use super::select::{Budget, values_from};
 use super::{Json, JsonError};
 
-/// What compiling a regular expression counts as.
+/// The work units charged for compiling a regular expression.
 const REGEX_WORK: usize = 5_000;
-/// Bytes that a regular expression goes over for as much work as visiting a value.
+/// The number of bytes that a regular expression may search for one work unit, the cost of visiting one
+/// value.
 const REGEX_BYTES_PER_WORK: usize = 32;
 
-/// Whether the condition holds for `value`, which is in the document `root`.
+/// Returns true if `value`, which is part of the document `root`, satisfies `filter`.
 pub(super) fn holds(
     filter: &Filter,
     value: &Json,
@@ -45,7 +46,7 @@ pub(super) fn holds(
     }
 }
 
-/// Whether any of the conditions is `wanted`.
+/// Returns true if any of `filters` evaluates to `wanted`.
 fn any_holds(
     filters: &[Filter],
     wanted: bool,
@@ -104,7 +105,7 @@ fn compare(
     Ok(opposite)
 }
 
-/// Scalars of one type have an order.
+/// Compares two JSON scalars of the same type. Returns `None` for other pairs of values.
 fn order(a: &Json, b: &Json) -> Option<Ordering> {
     match (a, b) {
         (Json::Int(a), Json::Int(b)) => Some(a.cmp(b)),
@@ -116,7 +117,8 @@ fn order(a: &Json, b: &Json) -> Option<Ordering> {
     }
 }
 
-/// How many bytes of text may have to be compared.
+/// Returns the maximum number of bytes that comparing two strings examines, or 0 unless both values are
+/// strings.
 fn shared_text(a: &Json, b: &Json) -> usize {
     match (a, b) {
         (Json::String(a), Json::String(b)) => a.len().min(b.len()),
@@ -124,7 +126,7 @@ fn shared_text(a: &Json, b: &Json) -> usize {
     }
 }
 
-/// Whether two values are the same, however their numbers are written.
+/// Returns true if two JSON values are deeply equal, comparing integers and floats by numeric value.
 fn alike(a: &Json, b: &Json, budget: &mut Budget) -> Result<bool, JsonError> {
     budget.spend_on_text(shared_text(a, b))?;
     match (a, b) {

@@ -1,20 +1,20 @@
-//! Places in a document.
+//! Locations of values inside a JSON document, and the order in which to edit them.
 
 use std::cmp::Ordering;
 
 use super::Json;
 
-/// One step of the way to a place.
+/// One step of a location in a JSON document: an object field name or an array index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
     Name(Box<str>),
     Index(usize),
 }
 
-/// The way to a place; empty: the root.
+/// The steps from the root of a document to one value. The empty location is the root.
 pub type Location = Vec<Part>;
 
-/// A [`Part`] of a document that is being read.
+/// A borrowed [`Part`]: a field name or array index, recorded while a query traverses the document.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Crumb<'j> {
     Name(&'j str),
@@ -31,7 +31,7 @@ impl From<Crumb<'_>> for Part {
 }
 
 impl Json {
-    /// The value at a place that may be there no more.
+    /// Returns the value at the location `place`, or `None` if the location no longer exists.
     pub fn at_mut(&mut self, place: &[Part]) -> Option<&mut Json> {
         place.iter().try_fold(self, |value, part| match (value, part) {
             (Json::Object(fields), Part::Name(name)) => fields.get_mut(name),
@@ -40,13 +40,14 @@ impl Json {
         })
     }
 
-    /// Removes the values at places that come from [`outermost`], and answers how many there were; the root
-    /// stays. The last field of an object takes the place of one that is removed, as in RedisJSON.
+    /// Deletes the values at `places`, which must come from [`outermost`], and returns their number. Never
+    /// deletes the root. As in RedisJSON, an object's last field moves into the position of a deleted field.
     pub fn remove(&mut self, places: &[Location]) -> usize {
         self.remove_from(places, 0)
     }
 
-    /// Of the places, so many first parts lead here.
+    /// Deletes the values at `places` below this value. The first `depth` steps of each location lead to this
+    /// value.
     fn remove_from(&mut self, places: &[Location], depth: usize) -> usize {
         let mut removed = 0;
         let mut elements = Vec::new();
@@ -71,7 +72,8 @@ impl Json {
     }
 }
 
-/// Removes elements at once, for each that goes alone moves all behind it. `indices`: the last first.
+/// Deletes several array elements in one pass, to avoid shifting the tail for each. `indices` must be
+/// descending.
 fn remove_elements(items: &mut Vec<Json>, mut indices: Vec<usize>) -> usize {
     let (before, mut at) = (items.len(), 0);
     items.retain(|_| {
@@ -82,8 +84,8 @@ fn remove_elements(items: &mut Vec<Json>, mut indices: Vec<usize>) -> usize {
     before - items.len()
 }
 
-/// An order in which places can be changed one after the other, so that no change moves a place that
-/// is still to come: what is inside comes before what it is in, and later elements before earlier ones.
+/// Orders locations so that editing them in sequence never invalidates a later one: children before their
+/// parents, and higher array indexes before lower ones.
 pub fn deepest_first(a: &Location, b: &Location) -> Ordering {
     let mut by_part = a.iter().zip(b).map(|(a, b)| match (a, b) {
         (Part::Name(a), Part::Name(b)) => a.cmp(b),
@@ -94,11 +96,11 @@ pub fn deepest_first(a: &Location, b: &Location) -> Ordering {
     by_part.find(|order| order.is_ne()).unwrap_or(b.len().cmp(&a.len()))
 }
 
-/// The places without those inside others, deepest first.
+/// Drops the locations that are nested inside other locations, and sorts the rest with [`deepest_first`].
 pub fn outermost(mut places: Vec<Location>) -> Vec<Location> {
     places.sort_by(deepest_first);
     let mut kept: Vec<Location> = Vec::new();
-    // From behind, each place comes right before what is inside it.
+    // In reverse order, each location comes directly before the locations nested inside it.
     for place in places.into_iter().rev() {
         if kept.last().is_none_or(|outer| !place.starts_with(outer)) {
             kept.push(place);

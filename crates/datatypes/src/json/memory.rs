@@ -1,22 +1,23 @@
-//! What documents take in memory, which may be fifty times their text.
+//! Limits the memory that parsed JSON documents use, which can be fifty times the size of their text.
 
 use super::JsonError;
 use super::location::{Crumb, Location, Part};
 
-/// Most memory for the documents, values and places of a command.
+/// The maximum memory, in bytes, for the documents, values and locations of one command.
 const BYTES_MAX: usize = 1 << 30;
-/// Values with shorter texts never take so much.
+/// The text length below which a value cannot reach the memory limit, so that its memory need not be
+/// estimated.
 const TEXT_BYTES_MIN: usize = BYTES_MAX / 100;
 
-/// What an object takes beside its fields, about.
+/// The approximate memory overhead of a JSON object in bytes, excluding its fields.
 const OBJECT_BYTES: usize = 250;
 const FIELD_BYTES: usize = 64;
 const ELEMENT_BYTES: usize = 24;
 
-/// How often a place is there until it is written to, about.
+/// The approximate number of copies of a location that exist before the write to that location is done.
 const LOCATION_COPIES: usize = 4;
 
-/// About how much memory the value takes that `text` is.
+/// Estimates the memory, in bytes, that the JSON `text` will use once it is parsed.
 pub fn held_bytes(text: &[u8]) -> usize {
     let (mut bytes, mut in_string, mut escaped) = (text.len(), false, false);
     for byte in text {
@@ -34,12 +35,12 @@ pub fn held_bytes(text: &[u8]) -> usize {
     bytes
 }
 
-/// Refuses the text of a value that alone would take too much.
+/// Returns an error if parsing the JSON `text` would by itself exceed the memory limit.
 pub(super) fn check(text: &[u8]) -> Result<(), JsonError> {
     if text.len() < TEXT_BYTES_MIN { Ok(()) } else { Held::default().add(held_bytes(text)) }
 }
 
-/// What a command holds in memory for documents, up to a bound.
+/// A counter of the memory that one command uses for JSON values, which fails above a fixed limit.
 #[derive(Debug, Default)]
 pub struct Held {
     bytes: usize,
@@ -51,7 +52,7 @@ impl Held {
         if self.bytes <= BYTES_MAX { Ok(()) } else { Err(JsonError::TooMuchMemory) }
     }
 
-    /// The place at the end of a way.
+    /// Converts a borrowed traversal path into an owned location, and charges its memory.
     pub(super) fn location(&mut self, trail: &[Crumb<'_>]) -> Result<Location, JsonError> {
         let part = |crumb: &Crumb<'_>| match crumb {
             Crumb::Name(name) => size_of::<Part>() + name.len(),

@@ -1,31 +1,30 @@
-//! JSON documents: values, paths into them, and what commands change about them.
+//! Implements JSON documents: values, paths into them, and the edits that commands make.
 //!
 //! ```text
 //! value      a JSON value in memory; objects keep their order
-//! parse      text → value (serde_json reads)
-//! write      value → text, compact or laid out
-//! path       a path as clients write it: JSONPath, or the older form of RedisJSON 1
-//! query      a compiled path; compile makes it
-//! filter     the conditions inside a path; expression, the regular expressions in them
-//! select     what a query finds, and where
-//! location   a place in a document; update decides which places a write is for
-//! memory     what all that takes while a command is executed
-//! edit       changes of one value
-//! document   a document as it is stored
+//! parse      text → value (with serde_json)
+//! write      value → text, compact or indented
+//! path       a path as clients write it: JSONPath, or the legacy syntax of RedisJSON 1
+//! query      a compiled path, produced by compile
+//! filter     evaluates filters; expression runs their regular expressions
+//! select     evaluates a query to values and their locations
+//! location   the location of a value; update finds the locations that a write changes
+//! memory     limits the memory that a command uses
+//! edit       edits of a single value
+//! document   loads and stores a document
 //! ```
 //!
-//! A document is stored whole in its head record, as compact JSON text.
+//! An entire document is stored in its head record, as compact JSON text.
 //!
-//! Bounds: a document nests at most [`DEPTH_MAX`] deep, so everything here may recurse over it, and is
-//! at most [`DOCUMENT_BYTES_MAX`] long. What a command holds in memory is counted ([`Held`]). A query does
-//! a bounded amount of work for a document of a given size ([`select`]). Paths nest at most
-//! [`query::FILTER_DEPTH_MAX`] conditions deep.
+//! Resources are bounded. A document nests at most [`DEPTH_MAX`] levels, so recursion over it is safe, and
+//! has at most [`DOCUMENT_BYTES_MAX`] bytes. The memory that a command uses is counted ([`Held`]). The work
+//! of a query is limited by the size of the document ([`select`]). Filters in a path nest at most
+//! [`query::FILTER_DEPTH_MAX`] levels.
 //!
-//! The paths are those of RedisJSON rather than RFC 9535: names without quotes may hold `-`, `$` and
-//! the like, a dot may stand before a bracket, conditions compare lists of values if any of them
-//! matches, `=~` is a regular expression. Where both have a construct they mean the same, with one
-//! exception: an index before the start of an array is its start. A test compares with an
-//! implementation of the RFC.
+//! Paths follow RedisJSON rather than RFC 9535: unquoted names may contain `-`, `$` and similar characters, a
+//! dot may precede a bracket, a comparison of lists of values is true if any pair matches, and `=~` matches a
+//! regular expression. Constructs that both have mean the same, except that an index before the start of an
+//! array selects the first element. A test compares the results with an implementation of the RFC.
 
 mod compile;
 mod document;
@@ -55,8 +54,8 @@ pub use update::{Condition, Target, apply, places, targets};
 pub use value::{Fields, Json};
 pub use write::{Layout, Writer};
 
-/// Deepest nesting of arrays and objects, as deep as serde_json reads.
+/// The maximum nesting depth of arrays and objects, which is the most that serde_json parses.
 pub const DEPTH_MAX: usize = 127;
 
-/// Longest document, as text: what a string may have too.
+/// The maximum size of a JSON document as text, in bytes. Equal to the size limit of a string.
 pub const DOCUMENT_BYTES_MAX: usize = 512 * 1024 * 1024;

@@ -1,4 +1,4 @@
-//! Reading JSON text.
+//! Parses JSON text into values.
 
 use std::fmt;
 
@@ -7,13 +7,14 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use super::{Fields, Json, JsonError, memory};
 
 impl Json {
-    /// Reads a text that holds one value. serde_json refuses what nests deeper than [`super::DEPTH_MAX`].
+    /// Parses a text that contains one JSON value. Rejects values that need too much memory or nest deeper
+    /// than [`super::DEPTH_MAX`].
     pub fn parse(text: &[u8]) -> Result<Self, JsonError> {
         memory::check(text)?;
         Self::read(text)
     }
 
-    /// Likewise, of a text that was checked when it was stored.
+    /// Parses JSON text without the memory check, for text that was checked when it was stored.
     pub(super) fn read(text: &[u8]) -> Result<Self, JsonError> {
         let text = std::str::from_utf8(text).map_err(|_| JsonError::NotUtf8)?;
         serde_json::from_str(text).map_err(|error| JsonError::Syntax(error.to_string()))

@@ -1,20 +1,20 @@
-//! Paths as clients write them.
+//! The path argument of a JSON command, in JSONPath or legacy syntax.
 
 use super::JsonError;
 use super::compile::compile;
 use super::query::Query;
 
-/// A path. One that begins with `$.` or `$[`, or is `$`, is JSONPath; everything else is in the older
-/// form, whose replies are about one value.
+/// A path into a JSON document. A path that is `$` or starts with `$.` or `$[` is JSONPath. Any other path
+/// uses the legacy syntax, for which commands reply with a single value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Path<'a> {
     original: &'a str,
-    /// The same in JSONPath, if it was in the older form.
+    /// The JSONPath translation of a legacy path; `None` if the original is already JSONPath.
     translated: Option<String>,
 }
 
 impl<'a> Path<'a> {
-    /// What a command without a path is about.
+    /// The default path of a command that has no path argument: the root, in legacy syntax.
     pub const ROOT: &'static [u8] = b".";
 
     pub fn new(text: &'a [u8]) -> Result<Self, JsonError> {
@@ -36,12 +36,12 @@ impl<'a> Path<'a> {
         self.text() == "$"
     }
 
-    /// In JSONPath.
+    /// Returns the path in JSONPath syntax.
     pub fn text(&self) -> &str {
         self.translated.as_deref().unwrap_or(self.original)
     }
 
-    /// As it came.
+    /// Returns the path exactly as the client sent it.
     pub fn original(&self) -> &'a str {
         self.original
     }

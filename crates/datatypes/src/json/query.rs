@@ -1,12 +1,14 @@
-//! A compiled path.
+//! The syntax tree of a compiled JSONPath.
 
 use super::expression::Expression;
 use super::{Json, JsonError};
 
-/// Deepest nesting of conditions in a path: parentheses, and conditions in the paths of conditions.
+/// The maximum nesting depth of filters in a path, counting parentheses and filters inside the paths of
+/// filters.
 pub const FILTER_DEPTH_MAX: usize = 32;
 
-/// Regular expressions in a path: to compile one may take a millisecond and some hundred kilobytes.
+/// The maximum number of regular expressions in a path. Compiling one can take a millisecond and hundreds of
+/// kilobytes.
 pub const PATTERNS_MAX: usize = 32;
 
 #[derive(Debug)]
@@ -14,10 +16,10 @@ pub(super) struct Query {
     pub steps: Vec<Step>,
 }
 
-/// One step of a path.
+/// One step of a compiled JSONPath: a selector, optionally applied recursively.
 #[derive(Debug)]
 pub(super) struct Step {
-    /// `..`: from the value and everything below it.
+    /// True for `..`, which applies the selector to the value and all its descendants.
     pub descend: bool,
     pub select: Selector,
 }
@@ -26,7 +28,7 @@ pub(super) struct Step {
 pub(super) enum Selector {
     All,
     Names(Vec<Box<str>>),
-    /// Negative ones count from the end.
+    /// Selects array elements by index. Negative indexes count from the end.
     Indices(Vec<i64>),
     Range {
         start: Option<i64>,
@@ -40,7 +42,7 @@ pub(super) enum Selector {
 pub(super) enum Filter {
     Any(Vec<Filter>),
     All(Vec<Filter>),
-    /// There is such a value.
+    /// A filter that is true if the term matches at least one value.
     Exists(Term),
     Compare(Term, Operator, Term),
     Matches(Term, Pattern),
@@ -56,25 +58,26 @@ pub(super) enum Operator {
     NotEqual,
 }
 
-/// What a condition is about: none, one or several values.
+/// An operand of a filter, which evaluates to any number of values.
 #[derive(Debug)]
 pub(super) enum Term {
     Literal(Json),
-    /// From the value that is tested.
+    /// A path that starts at the value being tested (`@`).
     Here(Vec<Step>),
-    /// From the root of the document.
+    /// A path that starts at the root of the document (`$`).
     Root(Vec<Step>),
 }
 
 #[derive(Debug)]
 pub(super) enum Pattern {
-    /// `None`: not a regular expression, so nothing matches.
+    /// A literal pattern, compiled in advance. `None` if it is not a valid regular expression, and so matches
+    /// nothing.
     Fixed(Option<Box<Expression>>),
-    /// The value that a term finds.
+    /// A pattern that is read from the document by evaluating a term.
     Found(Term),
 }
 
-/// The last step of a path that leads to at most one place.
+/// The last step of a path that matches at most one location: a field name or an array index.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Last<'a> {
     Name(&'a str),
@@ -82,7 +85,8 @@ pub(super) enum Last<'a> {
 }
 
 impl Query {
-    /// The steps up to the last and the last, for a path that may be created.
+    /// Splits a path into its parent steps and its last step, to create a value there. Fails if the path is
+    /// the root or could match several locations.
     pub fn split_last(&self) -> Result<(&[Step], Last<'_>), JsonError> {
         if !self.steps.iter().all(Step::is_static) {
             return Err(JsonError::NotStatic);
@@ -96,7 +100,7 @@ impl Query {
 }
 
 impl Step {
-    /// Leads to at most one place.
+    /// Returns true if this step matches at most one location.
     fn is_static(&self) -> bool {
         let single = match &self.select {
             Selector::Names(names) => names.len() == 1,

@@ -1,55 +1,58 @@
-//! What a query finds.
+//! Evaluates a compiled JSONPath against a document.
 //!
-//! Values come in the order of the document, each step from left to right; one that several ways
-//! lead to comes several times. The work is counted, and limited by the length of the document, so
-//! that no path costs more than a few passes over it.
+//! Matches are reported in document order, with the selectors of each step applied left to right. A value
+//! that is reached in several ways is reported several times. The work is counted and limited by the size of
+//! the document, so no path costs more than a few passes over the document.
 
 use super::filter;
 use super::location::Crumb;
 use super::query::{Selector, Step};
 use super::{Json, JsonError};
 
-/// Work that is allowed on any document, however short.
+/// The work units that one path may use regardless of the size of the document.
 const WORK_MIN: u64 = 1_000_000;
-/// Work that is allowed for each byte of a document.
+/// The additional work units that one path may use for each byte of the document.
 const WORK_PER_BYTE: u64 = 16;
 
-/// Bytes of text that are compared, or hashed, for as much work as visiting a value.
+/// The number of bytes of text that can be compared or hashed for one work unit, the cost of visiting one
+/// value.
 const TEXT_BYTES_PER_WORK: usize = 64;
 
-/// Values that may be found in any document, however short; in a longer one as many more as it has bytes.
+/// The number of matches that one path may return for any document. Each byte of the document allows one
+/// more.
 const FOUND_MIN: usize = 100_000;
 
-/// How many values a path may find in a document of `bytes`, one that is found often counted as often.
+/// Returns the maximum number of matches, including duplicates, of one path in a document of `bytes` bytes.
 pub(super) fn found_max(bytes: usize) -> usize {
     FOUND_MIN + bytes
 }
 
-/// As much work as one path may do is allowed so many times to all paths of a command.
+/// The work limit of all paths in one command, as a multiple of the limit of one path.
 const PATHS_MAX: u64 = 32;
 
-/// States of regular expressions that may be gone over: that takes some seconds.
+/// The number of state visits that a command's regular expressions may make, which takes a few seconds.
 const STATES_MAX: u64 = 1_000_000_000;
 
-/// The work that is left.
+/// The work units and regular expression state visits that a command may still use.
 #[derive(Debug)]
 pub(super) struct Budget {
     work: u64,
     states: u64,
 }
 
-/// For one path into a document of `bytes`.
+/// Returns the work limit of one path in a document of `bytes` bytes.
 fn work_max(bytes: usize) -> u64 {
     WORK_MIN + WORK_PER_BYTE * bytes as u64
 }
 
 impl Budget {
-    /// For all paths of a command into a document of `bytes`.
+    /// Creates the budget that all paths of one command share on a document of `bytes` bytes.
     pub fn for_document(bytes: usize) -> Self {
         Self { work: PATHS_MAX * work_max(bytes), states: STATES_MAX }
     }
 
-    /// Lets one path work on a document of `bytes`.
+    /// Runs `work` with one path's share of the budget for a document of `bytes` bytes, and deducts what it
+    /// used.
     pub fn share<T>(
         &mut self,
         bytes: usize,
@@ -73,16 +76,16 @@ impl Budget {
         Ok(())
     }
 
-    /// Visits a value, and goes over so many bytes of text for it.
+    /// Charges the work of visiting one value and processing `bytes` bytes of text.
     pub fn spend_on_text(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.spend(1 + bytes / TEXT_BYTES_PER_WORK)
     }
 }
 
-/// Called for each value that is found, with the way to it.
+/// The callback of a query, called with each matched value and the steps from the root to that value.
 pub(super) type Found<'s, 'j> = dyn FnMut(&'j Json, &[Crumb<'j>]) -> Result<(), JsonError> + 's;
 
-/// Tells `found` everything that `steps` lead to from the root of a document.
+/// Calls `found` for every value that `steps` match, starting from the root of a document.
 pub(super) fn select<'j>(
     steps: &[Step],
     root: &'j Json,
@@ -92,7 +95,7 @@ pub(super) fn select<'j>(
     Walk { root, budget, trail: Vec::new(), found }.go(steps, root)
 }
 
-/// The values that `steps` lead to from `start`, which is in the document `root`.
+/// Returns the values that `steps` match, starting from the value `start` inside the document `root`.
 pub(super) fn values_from<'j>(
     steps: &[Step],
     start: &'j Json,
@@ -171,7 +174,7 @@ impl<'j> Walk<'_, '_, 'j> {
     }
 }
 
-/// The elements of an array, or the fields of an object.
+/// Visits each element of an array or each field of an object. Does nothing for a scalar.
 fn for_each<'j>(
     value: &'j Json,
     visit: &mut dyn FnMut(Crumb<'j>, &'j Json) -> Result<(), JsonError>,
@@ -185,7 +188,7 @@ fn for_each<'j>(
     }
 }
 
-/// The place of an index in an array of `len`; beyond its start is its start, beyond its end is none.
+/// Resolves a possibly negative array index and clamps it to `0..=len`.
 fn from_start(index: i64, len: usize) -> usize {
     match usize::try_from(index) {
         Ok(at) => at.min(len),

@@ -1,5 +1,5 @@
-//! Values and paths: expected results, round trips, an implementation of RFC 9535 to compare with, and
-//! input that nobody means well with.
+//! Tests of JSON values and paths: expected results, round trips, a comparison with an implementation of RFC
+//! 9535, and hostile input.
 
 use proptest::prelude::*;
 
@@ -20,7 +20,7 @@ fn path(text: &str) -> Path<'_> {
     Path::new(text.as_bytes()).unwrap()
 }
 
-/// What a path finds in a document, as one array.
+/// Evaluates `query` on `document` and returns the matches as the text of a JSON array, or the error.
 fn find(document: &str, query: &str) -> String {
     let document = Document::read(document.as_bytes()).unwrap();
     match document.values(&path(query)) {
@@ -131,7 +131,7 @@ fn paths_find_what_they_say() {
         ("$.x-y.p[?(@>1)]", "[2,3]"),
         ("$.x-y[?(@==$.x-y.p)]", "[[1,2,3]]"),
         ("$.p[?(@>1)]", "[]"),
-        // The older form.
+        // The remaining paths use the legacy syntax.
         ("p", "[10]"),
         (".x-y.p", "[[1,2,3]]"),
         ("['p']", "[10]"),
@@ -191,7 +191,7 @@ fn the_work_of_a_path_is_bounded() {
     assert_eq!(find(&nested, "$..*..*..*..*..*..*"), format!("{:?}", JsonError::TooMuchWork));
     let many = format!("[{}]", vec!["1"; 3000].join(","));
     assert_eq!(find(&many, "$[?(@ == $[?(@ > $[*])])]"), format!("{:?}", JsonError::TooMuchWork));
-    // Also that on long texts.
+    // Comparing or hashing long strings counts towards the work limit too.
     let long = "x".repeat(1_000_000);
     let often = format!("$[?(@ < $[{}0])]", "0,".repeat(20_000));
     assert_eq!(find(&format!("[\"{long}\"]"), &often), format!("{:?}", JsonError::TooMuchWork));
@@ -201,7 +201,7 @@ fn the_work_of_a_path_is_bounded() {
 
 #[test]
 fn regular_expressions_do_not_search_for_ever() {
-    // Any part of this text may be followed by either letter: no automaton is small enough.
+    // On random text of `a` and `b`, the pattern below needs more DFA states than the cache can hold.
     let mut seed = 1u32;
     let mut letter = || {
         seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -211,7 +211,7 @@ fn regular_expressions_do_not_search_for_ever() {
     let found = find(&format!("[\"{long}\"]"), "$[?(@ =~ 'a[ab]{1000}c')]");
     assert_eq!(found, format!("{:?}", JsonError::TooMuchWork));
     assert_eq!(find(r#"["aaac","aac"]"#, "$[?(@ =~ 'a[ab]{2}c')]"), r#"["aaac"]"#);
-    // Whether a letter that is not ASCII begins a word.
+    // A word boundary next to a non-ASCII letter, which needs the fallback engine.
     assert_eq!(find(r#"["né à","nà"]"#, r"$[?(@ =~ '\\bà')]"), r#"["né à"]"#);
 }
 
@@ -255,7 +255,7 @@ fn what_is_removed_leaves_the_rest_in_order() {
     }
 }
 
-/// One after the other this would take hours.
+/// Deletes two million array elements, which would take hours if each deletion shifted the rest.
 #[test]
 fn many_elements_are_removed_at_once() {
     let mut document = Document::read(format!("[{}0]", "1,0,".repeat(2_000_000)).as_bytes()).unwrap();
@@ -276,7 +276,7 @@ fn writes_are_for_the_outermost_places() {
 fn memory_is_counted_for_a_value_and_for_a_command() {
     let objects = format!("[{}0]", "{\"\":0},".repeat(3_200_000));
     assert_eq!(Json::parse(objects.as_bytes()), Err(JsonError::TooMuchMemory));
-    // In a string they are nothing but text.
+    // Braces and commas inside a string do not count as objects or elements.
     assert!(Json::parse(format!("\"{}\"", "{,".repeat(10_000_000)).as_bytes()).is_ok());
     let document = Document::new(json("[1,2,3]"));
     let mut held = Held::default();
@@ -324,7 +324,8 @@ fn any_json() -> impl Strategy<Value = Json> {
     })
 }
 
-/// Steps that mean the same here and in RFC 9535, except that order is not promised there.
+/// Generates path steps that mean the same here and in RFC 9535, except that the RFC does not specify the
+/// order.
 fn step() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec![
         ".a",
@@ -356,7 +357,7 @@ fn step() -> impl Strategy<Value = &'static str> {
     ])
 }
 
-/// Values by what they are, not by how their numbers are written.
+/// Serializes values and sorts the texts, so that two lists of matches can be compared regardless of order.
 fn sorted<'v>(values: impl IntoIterator<Item = &'v serde_json::Value>) -> Vec<String> {
     let mut texts: Vec<String> = values.into_iter().map(ToString::to_string).collect();
     texts.sort();
@@ -380,7 +381,8 @@ proptest! {
         let found = document.values(&path(&query)).unwrap();
         let ours: Vec<serde_json::Value> =
             found.into_iter().map(|value| serde_json::from_str(&text(value)).unwrap()).collect();
-        // Here an index before the start is the start.
+        // Skip negative indexes: unlike the RFC, we clamp an index before the start of an array to the first
+        // element.
         if !query.contains('-') {
             prop_assert_eq!(sorted(&ours), sorted(theirs.query(&other).all()), "{}", query);
         }

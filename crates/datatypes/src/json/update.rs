@@ -1,30 +1,32 @@
-//! Which places JSON.SET, JSON.MERGE and JSON.MSET write to, and writing there.
+//! Finds the locations that JSON.SET, JSON.MERGE and JSON.MSET write to, and performs the writes.
 
 use super::location::{Location, Part, outermost};
 use super::query::Last;
 use super::{Document, Held, Json, JsonError, Path, held_bytes, merge};
 
-/// What must be true of a place to be written.
+/// The NX or XX condition of JSON.SET.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Condition {
     #[default]
     None,
-    /// NX
+    /// The NX option: write only if the path does not exist.
     Missing,
-    /// XX
+    /// The XX option: write only if the path exists.
     Present,
 }
 
-/// A place to write to.
+/// A location in a document that a command writes to: an existing value or a new object field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// What is there is replaced.
+    /// Replaces the existing value at this location.
     Value(Location),
-    /// A field of the object at a place is added, if there is such an object without such a field.
+    /// Adds the named field to the object at this location, provided that it is an object and lacks the
+    /// field.
     Field(Location, Box<str>),
 }
 
-/// The places that a value at `path` is written to. They may be none: nothing is to be done.
+/// Returns the targets that setting a value at `path` writes to. An empty result means that nothing is
+/// written.
 pub fn targets(
     document: &Document,
     path: &Path<'_>,
@@ -54,8 +56,7 @@ pub fn targets(
     }
 }
 
-/// The places that a merge patch at `path` is for, in the order of the document: also those inside
-/// others.
+/// Returns the targets of a merge patch at `path` in document order, including targets nested inside others.
 pub fn places(document: &Document, path: &Path<'_>, held: &mut Held) -> Result<Vec<Target>, JsonError> {
     let found = document.places_of(&path.compile()?.steps, |_| true, held)?;
     if found.is_empty() {
@@ -64,8 +65,8 @@ pub fn places(document: &Document, path: &Path<'_>, held: &mut Held) -> Result<V
     Ok(found.into_iter().flatten().map(Target::Value).collect())
 }
 
-/// Writes `value` to the targets: with `patch`, merges it into what is there. Whether anything
-/// was written.
+/// Writes `value` to each target; if `patch` is true, merges it into existing values. Returns true if
+/// anything was written.
 pub fn apply(
     document: &mut Document,
     targets: &[Target],

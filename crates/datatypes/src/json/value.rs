@@ -1,19 +1,19 @@
-//! A JSON value in memory.
+//! The in-memory representation of a JSON value.
 
 use indexmap::IndexMap;
 
-/// The fields of an object, in order of insertion.
+/// The fields of a JSON object, in insertion order.
 pub type Fields = IndexMap<Box<str>, Json>;
 
-/// A JSON value. Integers and other numbers are told apart, as they were written.
+/// A JSON value. Integers and floats are kept distinct, according to how they were written.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Json {
     Null,
     Bool(bool),
     Int(i64),
-    /// An integer above `i64::MAX`.
+    /// An integer greater than `i64::MAX`.
     Big(u64),
-    /// Finite.
+    /// A finite floating-point number.
     Float(f64),
     String(String),
     Array(Vec<Json>),
@@ -21,7 +21,7 @@ pub enum Json {
 }
 
 impl Json {
-    /// What JSON.TYPE calls it.
+    /// Returns the name of the value's type as JSON.TYPE replies it.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -54,7 +54,7 @@ impl Json {
         matches!(self, Self::Object(_))
     }
 
-    /// A number, as near as a float comes.
+    /// Returns a numeric value as the nearest `f64`, or `None` if the value is not a number.
     pub fn number(&self) -> Option<f64> {
         match *self {
             Self::Int(number) => Some(number as f64),
@@ -64,7 +64,7 @@ impl Json {
         }
     }
 
-    /// Whether it is an array or an object without elements.
+    /// Returns true if the value is an empty array or an empty object.
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Array(items) => items.is_empty(),
@@ -73,7 +73,7 @@ impl Json {
         }
     }
 
-    /// How deep arrays and objects nest; 0 of a scalar.
+    /// Returns the nesting depth of arrays and objects in the value; 0 for a scalar.
     pub fn depth(&self) -> usize {
         match self {
             Self::Array(items) => 1 + items.iter().map(Self::depth).max().unwrap_or_default(),
@@ -82,8 +82,8 @@ impl Json {
         }
     }
 
-    /// About how many bytes a reply takes in memory that tells the value part by part; counted up to
-    /// `most`.
+    /// Estimates the memory, in bytes, of a reply that represents this value as nested RESP elements. Stops
+    /// counting once the estimate exceeds `most`.
     pub fn reply_bytes(&self, most: usize) -> usize {
         const PART: usize = 64;
         let mut bytes = PART;
@@ -110,12 +110,14 @@ impl Json {
         bytes
     }
 
-    /// How much memory RedisJSON takes for a value like this that was read as a whole.
+    /// Returns the memory, in bytes, that RedisJSON would use for this value if it had been parsed in one
+    /// piece.
     pub fn memory_bytes(&self) -> usize {
         WORD_BYTES + self.allocated_bytes()
     }
 
-    /// Without the word that holds the value, or where it is.
+    /// Returns the heap bytes that RedisJSON would allocate for this value, excluding the word that holds or
+    /// points to it.
     fn allocated_bytes(&self) -> usize {
         let room = |len: usize| len.next_power_of_two().max(ROOM_MIN);
         match self {
@@ -140,5 +142,5 @@ impl Json {
 }
 
 const WORD_BYTES: usize = 8;
-/// Elements that a container which is not empty has room for at least; it doubles.
+/// The minimum capacity of a non-empty array or object in RedisJSON. The capacity grows by doubling.
 const ROOM_MIN: usize = 4;

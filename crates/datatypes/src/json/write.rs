@@ -1,19 +1,19 @@
-//! Writing JSON text, as RedisJSON lays it out.
+//! Serializes JSON values to text, formatted as RedisJSON does.
 
 use super::{DOCUMENT_BYTES_MAX, Json, JsonError};
 
-/// What is put between the parts of a text; nothing by default.
+/// The formatting options of JSON.GET: the strings inserted between tokens. All are empty by default.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Layout<'a> {
-    /// Before each element, once for each level.
+    /// The indentation written before each element, once for each nesting level.
     pub indent: &'a [u8],
-    /// Before each element and behind the last.
+    /// The line break written before each element and after the last element of a container.
     pub newline: &'a [u8],
-    /// Behind a colon.
+    /// The string written after the colon of an object field.
     pub space: &'a [u8],
 }
 
-/// A text that is being written. It refuses to become longer than a document may be.
+/// A JSON text serializer. Fails if the output would exceed the maximum size of a document.
 #[derive(Debug, Default)]
 pub struct Writer<'a> {
     out: Vec<u8>,
@@ -22,7 +22,7 @@ pub struct Writer<'a> {
 }
 
 impl Json {
-    /// The value as compact text.
+    /// Serializes the value as compact JSON text.
     pub fn to_text(&self) -> Result<Vec<u8>, JsonError> {
         let mut writer = Writer::default();
         writer.value(self)?;
@@ -66,7 +66,7 @@ impl<'a> Writer<'a> {
         self.close(b"]", first)
     }
 
-    /// An object whose values `put` writes.
+    /// Writes a JSON object with the given field names, calling `put` to write each value.
     pub fn object<'n, T>(
         &mut self,
         fields: impl IntoIterator<Item = (&'n str, T)>,
@@ -110,7 +110,7 @@ impl<'a> Writer<'a> {
     }
 
     fn text(&mut self, text: &str) -> Result<(), JsonError> {
-        serde_json::to_writer(&mut self.out, text).expect("memory takes every text");
+        serde_json::to_writer(&mut self.out, text).expect("writing to a Vec cannot fail");
         self.put(b"")
     }
 

@@ -1,4 +1,4 @@
-//! What is done to the elements of a list: at its ends, and in between.
+//! Pushes, pops, inserts and deletes list elements, moving blocks between the ends and the tree as needed.
 
 use super::pack::{ENTRY_BYTES_MAX, Pack};
 use super::tree::{LEAF_BYTES, Tree};
@@ -6,7 +6,7 @@ use super::whole::{Place, Rest};
 use super::{End, List};
 use crate::kv::{Kv, KvMut, StoreError};
 
-/// Entries that an end of a large list holds.
+/// The maximum size, in bytes of entries, of the front or back block of a large list.
 const END_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
 
 impl List {
@@ -28,7 +28,7 @@ impl List {
         Ok(())
     }
 
-    /// Removes up to `count` elements from an end, without reading more than the last block of them.
+    /// Deletes up to `count` elements from one end. Leaves that are deleted entirely are not read.
     pub(super) fn drop(&mut self, kv: &mut dyn KvMut, end: End, count: u64) -> Result<(), StoreError> {
         let mut left = count;
         while left > 0 && !self.is_empty() {
@@ -49,7 +49,7 @@ impl List {
         self.splice(kv, index, 1, element)
     }
 
-    /// Inserts an element before the one at `index`.
+    /// Inserts an element before the element at `index`.
     pub(super) fn insert(
         &mut self,
         kv: &mut dyn KvMut,
@@ -63,7 +63,7 @@ impl List {
         }
     }
 
-    /// Removes the elements at `indices`, which ascend.
+    /// Deletes the elements at `indices`, which must be in ascending order.
     pub(super) fn remove(&mut self, kv: &mut dyn KvMut, indices: &[u64]) -> Result<(), StoreError> {
         let mut left = indices;
         while let Some(&last) = left.last() {
@@ -77,7 +77,7 @@ impl List {
         Ok(())
     }
 
-    /// Makes the list large, if it is not: its elements move to blocks, under the id.
+    /// Converts a small list to a large one by moving its elements into leaves under the collection `id`.
     pub(super) fn grow(&mut self, kv: &mut dyn KvMut, head: &[u8], id: u64) -> Result<(), StoreError> {
         let mut blocks = std::mem::take(&mut self.front).split(LEAF_BYTES)?;
         let back = blocks.pop().unwrap_or_default();
@@ -89,7 +89,7 @@ impl List {
         self.make_room(kv, End::Back, 0)
     }
 
-    /// Makes the list small; its parts are left to the caller.
+    /// Converts a large list to a small one. The caller must delete the old parts.
     pub(super) fn shrink(&mut self, kv: &mut dyn Kv) -> Result<(), StoreError> {
         let mut all = Pack::new();
         self.blocks(kv)?.iter().for_each(|block| all.append(block));
@@ -97,7 +97,7 @@ impl List {
         Ok(())
     }
 
-    /// Writes what is not in the head record.
+    /// Writes the changed tree nodes of a large list. The caller writes the head record.
     pub(super) fn save(&mut self, kv: &mut dyn KvMut) {
         if let Some(rest) = &mut self.rest {
             rest.tree.save(kv);
@@ -111,7 +111,8 @@ impl List {
         }
     }
 
-    /// Moves elements from an end to the tree until `bytes` more fit there, or none are left.
+    /// Moves elements from an end block into the tree until `bytes` more fit in the block or the block is
+    /// empty.
     fn make_room(&mut self, kv: &mut dyn KvMut, end: End, bytes: usize) -> Result<(), StoreError> {
         while self.end(end).entries_bytes() + bytes > END_BYTES_MAX && !self.end(end).is_empty() {
             let block = self.end(end);
@@ -130,8 +131,9 @@ impl List {
         Ok(())
     }
 
-    /// Fills an end that is empty from the tree, or from the other end. Removes leaves of up to
-    /// `unwanted` elements instead, and tells how many elements that were.
+    /// Refills an empty end block from the nearest leaf, or from the other end if there is no leaf. If that
+    /// leaf has at most `unwanted` elements, deletes the leaf instead. Returns the number of deleted
+    /// elements.
     fn refill(&mut self, kv: &mut dyn KvMut, end: End, unwanted: u64) -> Result<u64, StoreError> {
         let Some(rest) = &mut self.rest else { return Ok(0) };
         let Some(leaf) = rest.tree.edge(kv.as_kv(), end)? else {

@@ -1,4 +1,4 @@
-//! The invariants of a stored list, executed: for tests.
+//! Checks the invariants of a stored list, for tests.
 
 use super::List;
 use super::node::{Child, Weight, sum};
@@ -6,11 +6,11 @@ use super::tree::Tree;
 use crate::kv::Kv;
 use crate::record::Record;
 
-/// Panics if what a head record tells is not what is stored. Answers the number of parts.
+/// Panics unless a list's head record matches its stored nodes and leaves. Returns the number of parts.
 pub fn check(kv: &mut dyn Kv, record: &Record, head: &[u8]) -> u64 {
     let mut list = List::decode(record, head).expect("a readable list");
     let len = list.len();
-    assert!(len > 0, "an empty list is no key");
+    assert!(len > 0, "an empty list is stored");
     let mut elements = 0;
     list.each(kv, 0, super::End::Front, &mut |index, _| {
         assert_eq!(index, elements);
@@ -23,7 +23,7 @@ pub fn check(kv: &mut dyn Kv, record: &Record, head: &[u8]) -> u64 {
     let (height, weight) = (tree.height(), tree.weight());
     let root = tree.root(kv).expect("a root").clone();
     assert_eq!(sum(&root), weight);
-    assert!(height == 1 || root.len() > 1, "a root with one child is too many");
+    assert!(height == 1 || root.len() > 1, "a root above other nodes has only one child");
     1 + root.iter().map(|&child| check_below(kv, tree, height, child)).sum::<u64>()
 }
 

@@ -1,4 +1,4 @@
-//! Changing a list.
+//! Edits a list and writes the result to the keyspace.
 
 use bytes::Bytes;
 
@@ -8,8 +8,8 @@ use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
 use crate::record::{Record, Type};
 
-/// A list that is being changed. Nothing is changed for good before [`Self::save`].
-#[must_use = "what was changed must be saved"]
+/// An open edit of a list. The changes are complete only after [`Self::save`].
+#[must_use = "call `save` to store the changes"]
 pub struct ListEdit<'a, 'kv> {
     keyspace: &'a mut Keyspace<'kv>,
     entry: Entry,
@@ -17,9 +17,9 @@ pub struct ListEdit<'a, 'kv> {
     limit: ListLimit,
     list: List,
     changed: bool,
-    /// Something was removed or replaced.
+    /// True if an element was deleted or replaced, so the list may now fit the small encoding.
     reduced: bool,
-    /// The id under which it became large here.
+    /// The collection id that the list received if it became large during this edit.
     grown: Option<u64>,
 }
 
@@ -55,17 +55,18 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         self.list.is_empty()
     }
 
-    /// See [`List::each`].
+    /// Visits the elements starting at index `from`, in the given direction; see [`List::each`].
     pub fn each(&mut self, from: u64, direction: End, visit: &mut VisitItem<'_>) -> Result<(), StoreError> {
         self.list.each(self.keyspace.as_kv(), from, direction, visit)
     }
 
-    /// Adds elements at an end, one after the other.
+    /// Pushes `elements` onto one end of the list, one after the other.
     pub fn push(&mut self, end: End, elements: &[&[u8]]) -> Result<(), StoreError> {
         self.expect(elements)?;
         for element in elements {
             self.list.push(self.keyspace.kv, end, element)?;
-            // Very many of very few bytes take more than was expected.
+            // The size estimate ignores the overhead of each entry, so many tiny elements can far exceed the
+            // limit.
             if self.list.id().is_none() && self.limit.is_far_below(self.list.bytes()) {
                 self.grow()?;
             }
@@ -74,7 +75,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         Ok(())
     }
 
-    /// Fills a new list.
+    /// Appends `elements` to a newly created list.
     pub fn fill(&mut self, elements: &[Bytes]) -> Result<(), StoreError> {
         self.changed |= !elements.is_empty();
         let mut filled = elements.iter();
@@ -93,12 +94,12 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         Ok(())
     }
 
-    /// Takes the element at an end.
+    /// Removes and returns the element at one end of the list.
     pub fn pop(&mut self, end: End) -> Result<Option<Bytes>, StoreError> {
         Ok(self.pop_many(end, 1)?.pop())
     }
 
-    /// Takes up to `count` elements from an end, the outermost first.
+    /// Removes and returns up to `count` elements from one end of the list, outermost first.
     pub fn pop_many(&mut self, end: End, count: u64) -> Result<Vec<Bytes>, StoreError> {
         let from = if end == End::Front { 0 } else { self.len().saturating_sub(1) };
         let taken = self.list.range(self.keyspace.as_kv(), from, end, count)?;
@@ -106,19 +107,19 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         Ok(taken)
     }
 
-    /// Removes up to `count` elements from an end.
+    /// Deletes up to `count` elements from one end of the list without returning them.
     pub fn drop(&mut self, end: End, count: u64) -> Result<(), StoreError> {
         self.changed |= count > 0;
         self.reduced |= count > 0;
         if count >= self.len() {
-            // What is stored goes as a whole.
+            // The list becomes empty. Saving it deletes all stored parts at once.
             self.list = List::default();
             return Ok(());
         }
         self.list.drop(self.keyspace.kv, end, count)
     }
 
-    /// Replaces the element at `index`; whether there is one.
+    /// Replaces the element at `index`. Returns false if the index is out of range.
     pub fn set(&mut self, index: u64, element: &[u8]) -> Result<bool, StoreError> {
         if index >= self.len() {
             return Ok(false);
@@ -130,7 +131,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         Ok(true)
     }
 
-    /// Inserts an element before the one at `index`, behind the last one if there are not as many.
+    /// Inserts an element before the element at `index`, or at the back if `index` is past the end.
     pub fn insert(&mut self, index: u64, element: &[u8]) -> Result<(), StoreError> {
         self.expect(&[element])?;
         self.list.insert(self.keyspace.kv, index, element)?;
@@ -138,7 +139,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         Ok(())
     }
 
-    /// Removes the elements at `indices`, which ascend.
+    /// Deletes the elements at `indices`, which must be in ascending order.
     pub fn remove(&mut self, indices: &[u64]) -> Result<(), StoreError> {
         self.list.remove(self.keyspace.kv, indices)?;
         self.changed |= !indices.is_empty();
@@ -146,12 +147,12 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         Ok(())
     }
 
-    /// Counts as a change, for those who watch, though the elements stay as they are.
+    /// Marks a non-empty list as changed without changing its elements, so that WATCH sees a modification.
     pub fn touch(&mut self) {
         self.changed |= !self.is_empty();
     }
 
-    /// Writes the head record if something changed; a list without elements is no key.
+    /// Writes the head record if the list changed. Deletes the key if the list is empty.
     pub fn save(mut self) -> Result<(), StoreError> {
         if !self.changed {
             return Ok(());
@@ -174,8 +175,8 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         Ok(())
     }
 
-    /// Makes the list large if the limit does not hold `elements` besides what is there. Counted as
-    /// Redis does: what it would take to hold them is not known before, so their bytes alone.
+    /// Converts the list to a large one if adding `elements` would exceed the limit. Like Redis, counts only
+    /// the bytes of the new elements, because their encoded size is not known yet.
     fn expect(&mut self, elements: &[&[u8]]) -> Result<(), StoreError> {
         let bytes: u64 = elements.iter().map(|element| element.len() as u64).sum();
         let holds = self.limit.holds(self.list.bytes() + bytes, self.len() + elements.len() as u64);

@@ -1,19 +1,20 @@
-//! Up to where lists stay small.
+//! The size limit up to which a list uses the small encoding.
 
-/// list-max-listpack-size.
+/// The limit of a small list, as configured by Redis's `list-max-listpack-size`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListLimit {
-    /// Bytes of the listpack.
+    /// Limits the size of the listpack in bytes.
     Bytes(u64),
-    /// Elements, as long as they are no more than [`SAFE_BYTES`].
+    /// Limits the number of elements. The listpack must also fit in [`SAFE_BYTES`].
     Elements(u64),
 }
 
-/// Bytes up to which a limit of elements goes.
+/// The maximum size in bytes of a small list when the limit is given as a number of elements.
 const SAFE_BYTES: u64 = 8192;
 
 impl ListLimit {
-    /// As the option tells it: -1 to -5 are sizes, others numbers of elements.
+    /// Converts a value of `list-max-listpack-size`: -1 to -5 select a size in bytes, and other values count
+    /// elements.
     pub fn of_option(number: i64) -> Self {
         match number {
             ..=-5 => Self::Bytes(65536),
@@ -25,7 +26,7 @@ impl ListLimit {
         }
     }
 
-    /// Whether a listpack of that size may be small.
+    /// Returns true if a list with this size and number of elements fits the small encoding.
     pub fn holds(self, bytes: u64, elements: u64) -> bool {
         match self {
             Self::Bytes(limit) => bytes <= limit,
@@ -33,8 +34,8 @@ impl ListLimit {
         }
     }
 
-    /// Whether a listpack is so much larger that it must not stay small: it is copied with each change, and
-    /// cannot tell more than 65534 elements.
+    /// Returns true if a listpack of `bytes` exceeds the limit so far that it must be converted at once:
+    /// every edit copies the listpack, and its header cannot count more than 65534 elements.
     pub fn is_far_below(self, bytes: u64) -> bool {
         let limit = match self {
             Self::Bytes(limit) => limit,
@@ -43,7 +44,7 @@ impl ListLimit {
         bytes > (2 * limit).min(65536)
     }
 
-    /// Whether half the limit would hold it, so that a large list becomes small.
+    /// Returns true if a list fits in half the limit, which is when a large list becomes small again.
     pub fn half_holds(self, bytes: u64, elements: u64) -> bool {
         match self {
             Self::Bytes(limit) => bytes <= limit / 2,

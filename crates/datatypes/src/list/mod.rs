@@ -1,8 +1,8 @@
-//! Lists.
+//! Stores Redis lists.
 //!
-//! A list is **small** up to Redis's limit (`list-max-listpack-size`), then **large**. Elements lie in
-//! blocks, which are listpacks as Redis has them ([`pack`]), so that its limits are counted as it
-//! counts them and DUMP writes blocks as they are.
+//! A list is **small** up to Redis's limit `list-max-listpack-size`, and **large** beyond it. Elements are
+//! stored in blocks, which are Redis listpacks ([`pack`]), so that sizes are counted as Redis counts them and
+//! DUMP can write the blocks unchanged.
 //!
 //! ```text
 //! small   payload of the head record := form:u8 (00)  listpack
@@ -12,13 +12,12 @@
 //!         node    … id:u64be  number:u64be  →  form:u8 (01)  (child  elements  bytes)*     LEB128
 //! ```
 //!
-//! The elements of a large list are those of its front, of the leaves of a tree ([`tree`]) from left
-//! to right, and of its back. What is pushed and popped stays in the head record: one read and one
-//! write. Only when an end is full does most of it become a leaf, and only when it is empty does it
-//! take the next leaf in. Everything else finds its leaf through the tree, in logarithmic time, and
-//! changes that leaf and the nodes above it.
+//! A large list consists of a front block, the leaves of a tree ([`tree`]) from left to right, and a back
+//! block. Both end blocks are in the head record, so a push or pop costs one read and one write. When an end
+//! block is full, most of it becomes a leaf; when it is empty, it takes in the next leaf. Other operations
+//! find their leaf through the tree in logarithmic time, and rewrite that leaf and its ancestors.
 //!
-//! As in Redis, a large list becomes small again when half the limit would hold it.
+//! As in Redis, a large list becomes small again when it fits in half the limit.
 
 mod change;
 pub(crate) mod check;
@@ -36,7 +35,7 @@ pub use limit::ListLimit;
 pub use pack::{Item, Needle};
 pub use whole::{List, VisitItem};
 
-/// An end of a list, or the direction in which one begins there.
+/// One end of a list. As a direction, it means moving from that end towards the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Front,

@@ -1,4 +1,4 @@
-//! Nodes of the tree of a large list, and how they are stored.
+//! The inner nodes of a large list's tree, and their encoding.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,19 +8,19 @@ use crate::kv::StoreError;
 use crate::record::corrupt;
 use crate::varint;
 
-/// Few in tests of this crate, so that trees are high.
+/// The maximum number of children of a tree node. Small in this crate's tests, so that trees get tall.
 const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-/// The byte before a leaf.
+/// The first byte of a stored leaf.
 pub const FORM_LEAF: u8 = 0;
-/// The byte before a node.
+/// The first byte of a stored inner node.
 pub const FORM_NODE: u8 = 1;
 
-/// What is below a node.
+/// The number of elements and bytes in a subtree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Weight {
     pub elements: u64,
-    /// Of the entries of their listpacks.
+    /// The total size in bytes of the listpack entries in the subtree.
     pub bytes: u64,
 }
 
@@ -29,7 +29,7 @@ impl Weight {
         Self { elements: pack.len(), bytes: pack.entries_bytes() as u64 }
     }
 
-    /// Sums that cannot be are damage, and found where it is read.
+    /// Adds two weights, saturating. An overflow can only come from corrupt data, which later reads detect.
     pub fn plus(self, other: Self) -> Self {
         Self {
             elements: self.elements.saturating_add(other.elements),
@@ -57,8 +57,8 @@ pub fn sum(node: &Node) -> Weight {
     node.iter().fold(Weight::default(), |sum, child| sum.plus(child.weight))
 }
 
-/// Takes from a node with too many children those of a new one to its right. Nodes that grow at an
-/// end, as most do, stay full.
+/// Splits a node that has too many children and returns the new right sibling. If the node grows at one end,
+/// as most do, the half away from that end stays full.
 pub fn overflow(node: &mut Node, grows: Option<End>) -> Option<Node> {
     let at = match grows {
         Some(End::Back) => CHILDREN_MAX,
@@ -68,7 +68,7 @@ pub fn overflow(node: &mut Node, grows: Option<End>) -> Option<Node> {
     (node.len() > CHILDREN_MAX).then(|| node.split_off(at))
 }
 
-/// `form:u8 (01)  (number  elements  bytes)*`, LEB128.
+/// Encodes a tree node as `form:u8 (01)  (number  elements  bytes)*`, with the numbers in LEB128.
 pub fn encode(node: &Node) -> Bytes {
     let mut out = BytesMut::with_capacity(1 + 8 * node.len());
     out.put_u8(FORM_NODE);
@@ -80,7 +80,7 @@ pub fn encode(node: &Node) -> Bytes {
     out.freeze()
 }
 
-/// What lies behind the form.
+/// Decodes a tree node from the bytes that follow its format byte.
 pub fn decode(mut stored: &[u8]) -> Result<Node, StoreError> {
     let mut node = Node::new();
     while !stored.is_empty() {

@@ -1,4 +1,4 @@
-//! A run of elements in one block: a listpack, as Redis holds them and dumps them.
+//! Reads and edits one block of list elements, stored as a Redis listpack.
 
 use std::ops::Range;
 
@@ -10,12 +10,12 @@ use crate::rdb::RdbError;
 use crate::rdb::listpack::{self, END, HEADER_BYTES};
 use crate::record::corrupt;
 
-/// What a listpack has besides its entries.
+/// The size in bytes of a listpack's header and end marker.
 const FRAME_BYTES: usize = HEADER_BYTES + 1;
-/// More than any entry takes besides the bytes of its element.
+/// An upper bound, in bytes, of the overhead that a listpack entry adds to its element.
 pub(super) const ENTRY_BYTES_MAX: usize = 10;
 
-/// A listpack, as it was read or as it was changed.
+/// A block of list elements encoded as a listpack, either shared with the store or owned after an edit.
 #[derive(Debug, Clone)]
 pub struct Pack(Block);
 
@@ -25,11 +25,11 @@ enum Block {
     Own(BytesMut),
 }
 
-/// An element of a list, where it is.
+/// A list element borrowed from its block.
 #[derive(Debug, Clone, Copy)]
 pub struct Item<'a> {
     item: listpack::Item<'a>,
-    /// What it is part of, if that can be shared.
+    /// The buffer that contains the element, if that buffer can be shared without copying.
     block: Option<&'a Bytes>,
 }
 
@@ -50,7 +50,7 @@ impl Item<'_> {
     }
 }
 
-/// What elements are compared with.
+/// A value to search for in a list, parsed once so that it compares quickly with string and integer entries.
 #[derive(Debug, Clone, Copy)]
 pub struct Needle<'a> {
     text: &'a [u8],
@@ -85,13 +85,13 @@ impl Pack {
         Self(Block::Own(listpack::write(elements)))
     }
 
-    /// One that was stored.
+    /// Wraps a stored listpack after checking its header and end marker.
     pub fn decode(stored: Bytes) -> Result<Self, StoreError> {
         let (header, _) = stored.split_first_chunk::<HEADER_BYTES>().ok_or_else(corrupt)?;
         let [b0, b1, b2, b3, c0, c1] = *header;
         let framed = stored.len() >= FRAME_BYTES && stored.ends_with(&[END]);
         let whole = u32::from_le_bytes([b0, b1, b2, b3]) as usize == stored.len();
-        // Blocks are far too small for a number of elements that the header cannot tell.
+        // A count of 65535 means "unknown" in a listpack, but our blocks never have that many elements.
         if !framed || !whole || u16::from_le_bytes([c0, c1]) == u16::MAX {
             return Err(corrupt());
         }
@@ -112,7 +112,7 @@ impl Pack {
         }
     }
 
-    /// Number of elements.
+    /// Returns the number of elements in the block.
     pub fn len(&self) -> u64 {
         let header = self.as_slice();
         u64::from(u16::from_le_bytes([header[4], header[5]]))
@@ -122,12 +122,12 @@ impl Pack {
         self.len() == 0
     }
 
-    /// Size of the entries.
+    /// Returns the size in bytes of the block's entries, without the header and end marker.
     pub fn entries_bytes(&self) -> usize {
         self.as_slice().len() - FRAME_BYTES
     }
 
-    /// Size of a listpack with `entries_bytes` of entries.
+    /// Returns the total size in bytes of a listpack whose entries take `entries_bytes`.
     pub fn bytes_of(entries_bytes: u64) -> u64 {
         entries_bytes + FRAME_BYTES as u64
     }
@@ -175,7 +175,7 @@ impl Pack {
         self.finish(out, count);
     }
 
-    /// Puts `element`, if any, in the place of the elements of `indices`.
+    /// Replaces the elements in the range `indices` with `element`, or deletes them if `element` is `None`.
     pub fn splice(&mut self, indices: Range<u64>, element: Option<&[u8]>) -> Result<(), StoreError> {
         let (start, end) = (self.offset(indices.start)?, self.offset(indices.end)?);
         let entries = self.entries();
@@ -190,7 +190,7 @@ impl Pack {
         Ok(())
     }
 
-    /// Removes the elements at `indices`, which ascend.
+    /// Deletes the elements at `indices`, which must be in ascending order.
     pub fn remove(&mut self, indices: impl Iterator<Item = u64>) -> Result<(), StoreError> {
         let mut indices = indices.peekable();
         let mut out = self.begin(0);
@@ -210,7 +210,7 @@ impl Pack {
         Ok(())
     }
 
-    /// Those of `other` behind these.
+    /// Appends the elements of the block `other` to this block.
     pub fn append(&mut self, other: &Self) {
         let mut out = self.begin(other.entries_bytes());
         out.put_slice(self.entries());
@@ -218,7 +218,7 @@ impl Pack {
         self.finish(out, self.len() + other.len());
     }
 
-    /// The first `count` elements, and the others.
+    /// Splits the block in two: the first `count` elements, and the rest.
     pub fn cut(&self, count: u64) -> Result<(Self, Self), StoreError> {
         let at = self.offset(count)?;
         let piece = |entries: &[u8], count| {
@@ -232,7 +232,8 @@ impl Pack {
         Ok((piece(first, count), piece(others, self.len() - count)))
     }
 
-    /// In pieces of about equal size with at most `bytes_max` of entries each, or of one element.
+    /// Splits the block into blocks of about equal size, each with at most `bytes_max` bytes of entries or
+    /// one element.
     pub fn split(&self, bytes_max: usize) -> Result<Vec<Self>, StoreError> {
         let pieces = self.entries_bytes().div_ceil(bytes_max).max(1);
         let enough = self.entries_bytes().div_ceil(pieces);
@@ -248,7 +249,7 @@ impl Pack {
         Ok(split)
     }
 
-    /// How many elements from the front take up to `bytes`; at least one.
+    /// Returns how many elements at the front of the block fit in `bytes` bytes, but at least one.
     pub fn count_within(&self, bytes: usize) -> Result<u64, StoreError> {
         let (mut walk, mut count) = (self.walk(), 0);
         while walk.next()?.is_some() {
@@ -260,7 +261,7 @@ impl Pack {
         Ok(count)
     }
 
-    /// Likewise, from the back.
+    /// Returns how many elements at the back of the block fit in `bytes` bytes, but at least one.
     pub fn count_within_back(&self, bytes: usize) -> Result<u64, StoreError> {
         let (mut walk, mut count) = (self.walk(), 0);
         while walk.next_back()?.is_some() {
@@ -277,7 +278,7 @@ impl Pack {
         &bytes[HEADER_BYTES..bytes.len() - 1]
     }
 
-    /// Where the element at `index` begins among the entries.
+    /// Returns the byte offset of the element at `index`, relative to the first entry.
     fn offset(&self, index: u64) -> Result<usize, StoreError> {
         let mut walk = self.walk();
         for _ in 0..index {
@@ -286,7 +287,7 @@ impl Pack {
         Ok(self.entries_bytes() - walk.entries.len())
     }
 
-    /// What is to become these and `more` bytes of an element.
+    /// Allocates a buffer with a blank header and room for this block plus a new element of `more` bytes.
     fn begin(&self, more: usize) -> BytesMut {
         let mut out = BytesMut::with_capacity(self.as_slice().len() + more + ENTRY_BYTES_MAX);
         out.put_bytes(0, HEADER_BYTES);
@@ -299,7 +300,7 @@ impl Pack {
     }
 }
 
-/// Walks over the elements, from both ends.
+/// A double-ended cursor over the elements of a block.
 #[derive(Debug, Clone, Copy)]
 pub struct Walk<'a> {
     entries: &'a [u8],
@@ -331,7 +332,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// A listpack of ours is not one.
+/// Converts the decoding error of a stored listpack into a corruption error of the store.
 fn stored(_: RdbError) -> StoreError {
     corrupt()
 }

@@ -1,4 +1,4 @@
-//! Lists against a model, a vector, with blocks and nodes so small that trees are high.
+//! Tests lists against a simple model, a vector. Blocks and nodes are tiny in tests, so that trees get tall.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use crate::kv::{Kv, KvMut};
 use crate::mem::MemKv;
 use crate::record::{Record, Type};
 
-/// In one slot.
+/// The two test keys, which are in the same slot.
 const KEYS: [&str; 2] = ["{a}1", "{a}2"];
-/// Numbers, texts, and some that have a block of their own.
+/// The test elements: integers, strings, and strings long enough to fill a block on their own.
 const ELEMENTS: [&str; 8] = [
     "a",
     "b",
@@ -36,9 +36,9 @@ enum Step {
     Drop(usize, End, u64),
     Set(usize, u64, usize),
     Insert(usize, u64, usize),
-    /// Every one that equals an element.
+    /// Deletes every list element that equals the given test element.
     Remove(usize, usize),
-    /// A part of the list, as fractions of 16.
+    /// Deletes the list elements at the given indexes.
     RemoveSome(usize, Vec<u64>),
     Fill(usize, Vec<usize>),
     Copy(usize),
@@ -79,7 +79,7 @@ impl World {
     }
 
     fn keyspace(&mut self) -> Keyspace<'_> {
-        // Few seeds, so that ids collide.
+        // Cycle through only three seeds, so that collection ids collide.
         self.seed = (self.seed + 1) % 3;
         Keyspace::new(&mut self.kv, 0, 1, self.seed)
     }
@@ -209,7 +209,8 @@ impl World {
                 assert_eq!(list.get(&mut self.kv, at).unwrap().unwrap(), expected[at as usize]);
             }
             assert_eq!(list.get(&mut self.kv, list.len()).unwrap(), None);
-            // What listpacks add is counted with the next change only, as by Redis.
+            // Compare only element bytes: as in Redis, the listpack overhead is not counted until the next
+            // change.
             let bytes: usize = expected.iter().map(|element| element.len()).sum();
             let holds = self.limit.holds(bytes as u64, list.len());
             assert!(record.large || holds, "a small list that is too large");
@@ -296,7 +297,7 @@ proptest! {
 }
 
 impl Pack {
-    /// All elements, the last one first.
+    /// Returns all elements of the block in reverse order.
     fn walk_back(&self) -> Vec<Bytes> {
         let (mut walk, mut elements) = (self.walk(), Vec::new());
         while let Some(item) = walk.next_back().unwrap() {
@@ -306,7 +307,7 @@ impl Pack {
     }
 }
 
-/// Whatever is stored: everything that can be done answers, or fails.
+/// Runs every list operation on a possibly corrupt list. Each may succeed or fail, but must not panic.
 fn attack(kv: &mut MemKv, record: &Record) {
     let Ok(mut list) = List::of(record, 0, KEYS[0].as_bytes()) else { return };
     let _ = (list.range(kv, 0, End::Front, 500), list.range(kv, list.len() / 2, End::Back, 500));
@@ -334,7 +335,7 @@ fn numbers_equal_their_texts_and_nothing_else() {
     }
 }
 
-/// Reads and writes of an edit.
+/// Runs one list edit and returns the number of store reads and writes that it made.
 fn cost(kv: &mut Counting, work: impl FnOnce(&mut ListEdit<'_, '_>)) -> (usize, usize) {
     (kv.reads, kv.writes) = (0, 0);
     let mut keyspace = Keyspace::new(kv, 0, 1, 2);
@@ -353,7 +354,7 @@ fn the_ends_of_a_large_list_cost_little_and_its_middle_logarithmically() {
         let element = number.to_string();
         total += cost(&mut kv, |list| list.push(End::Back, &[element.as_bytes()]).unwrap()).1;
     }
-    // A leaf and the nodes above it now and then: here each eight elements, with four children a node.
+    // Most pushes write only the head record. About every eighth also writes a leaf and its ancestor nodes.
     assert!(total < 5000 * 2, "{total}");
     let height = 8;
     for at in [0, 1, 17, 2500, 4998, 4999] {
@@ -372,7 +373,7 @@ fn the_ends_of_a_large_list_cost_little_and_its_middle_logarithmically() {
     check_invariants(&kv.kv);
 }
 
-/// A stack that goes to and fro where a block ends does not move that block each time.
+/// Alternating pushes and pops at a block boundary must not move a block in and out of the tree each time.
 #[test]
 fn to_and_fro_costs_one_write() {
     let mut kv = Counting::default();

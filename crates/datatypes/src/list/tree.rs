@@ -1,10 +1,9 @@
-//! The leaves of a large list, and the nodes above them that find the leaf of an index.
+//! The tree that stores the middle of a large list and finds the leaf for an index.
 //!
-//! A counted B+ tree over stored pairs: each node tells for each of its children how many elements
-//! and bytes are below it. Nodes are read when they are needed, kept, and written once, when the
-//! tree is saved; leaves are written at once. A node splits when it has too many children and goes
-//! with its last one. The root is always stored, under the same number: as long as the list is
-//! large there is something under its id.
+//! The tree is a counted B+ tree: each node records the number of elements and bytes under each child. Nodes
+//! are read on demand, cached, and written once when the tree is saved; leaves are written immediately. A
+//! node splits when it has too many children, and is deleted with its last child. The root is always stored,
+//! under a fixed number, so a large list always has at least one part under its id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,24 +18,24 @@ use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::corrupt;
 
 const ROOT: u64 = 0;
-/// Of a tree of 2^64 leaves, however it came about; more is damage.
+/// The maximum height of a valid tree, enough for 2^64 leaves. A greater stored height means corruption.
 const HEIGHT_MAX: u8 = 64;
-/// Entries of a leaf that is made.
+/// The target size of a new leaf, in bytes of entries.
 pub(super) const LEAF_BYTES: usize = if cfg!(test) { 32 } else { 1024 };
-/// Entries from which on a leaf is split.
+/// The size, in bytes of entries, above which a leaf is split.
 const LEAF_BYTES_MAX: usize = 2 * LEAF_BYTES;
-/// Entries up to which a leaf that shrinks is merged with its neighbour.
+/// The size, in bytes of entries, at or below which a shrinking leaf is merged with a neighbour.
 const LEAF_BYTES_FEW: usize = LEAF_BYTES / 4;
 
-/// Numbers of nodes from the root down, and which of their children is meant.
+/// The path from the root to a leaf: the number of each node, and the index of the child taken there.
 type Path = SmallVec<[(u64, usize); 4]>;
 
-/// A leaf and where it is. Valid until the tree is changed.
+/// A reference to a leaf and its position in the tree. Valid until the tree is changed.
 #[derive(Debug, Clone)]
 pub struct Leaf {
     path: Path,
     child: Child,
-    /// Index of its first element among those of the tree.
+    /// The index of the leaf's first element, counted from the first element in the tree.
     pub start: u64,
 }
 
@@ -49,18 +48,18 @@ impl Leaf {
 #[derive(Debug, Clone)]
 pub struct Tree {
     range: Range<PART_PREFIX>,
-    /// Levels of nodes above the leaves.
+    /// The number of levels of inner nodes above the leaves.
     height: u8,
-    /// The next number for a node or leaf.
+    /// The next unused number for a new node or leaf.
     next: u64,
     weight: Weight,
     nodes: BTreeMap<u64, Node>,
-    /// Nodes that are not as stored.
+    /// The numbers of the cached nodes that were modified and not yet written.
     changed: BTreeSet<u64>,
 }
 
 impl Tree {
-    /// A new one without leaves: the parts of collection `id` in the place of `head`.
+    /// Creates an empty tree for the collection `id` in the slot and database of `head`.
     pub fn new(head: &[u8], id: u64) -> Self {
         Self {
             range: key::parts(head, id),
@@ -72,7 +71,7 @@ impl Tree {
         }
     }
 
-    /// The one that a head record tells of.
+    /// Opens a stored tree from the metadata in the list's head record.
     pub fn open(head: &[u8], id: u64, height: u8, next: u64, weight: Weight) -> Result<Self, StoreError> {
         if !(1..=HEIGHT_MAX).contains(&height) {
             return Err(corrupt());
@@ -93,7 +92,7 @@ impl Tree {
         self.weight
     }
 
-    /// The leaf with the element at `index` of the tree.
+    /// Returns the leaf that contains the element at `index`, counted from the first element in the tree.
     pub fn leaf(&mut self, kv: &mut dyn Kv, index: u64) -> Result<Leaf, StoreError> {
         let (mut path, mut start) = (Path::new(), 0u64);
         let mut child = Child { number: ROOT, weight: self.weight };
@@ -116,7 +115,7 @@ impl Tree {
         Ok(Leaf { path, child, start })
     }
 
-    /// The leaf at an end; `None` if there are none.
+    /// Returns the first or last leaf, or `None` if the tree is empty.
     pub fn edge(&mut self, kv: &mut dyn Kv, end: End) -> Result<Option<Leaf>, StoreError> {
         let Some(last) = self.weight.elements.checked_sub(1) else { return Ok(None) };
         self.leaf(kv, if end == End::Front { 0 } else { last }).map(Some)
@@ -126,7 +125,7 @@ impl Tree {
         self.read_leaf(kv, leaf.child.number)
     }
 
-    /// Adds a leaf at an end.
+    /// Adds `pack` as a new leaf at one end of the tree.
     pub fn push(&mut self, kv: &mut dyn KvMut, end: End, pack: &Pack) -> Result<(), StoreError> {
         let mut path = match self.edge(kv.as_kv(), end)? {
             Some(leaf) => leaf.path,
@@ -141,15 +140,15 @@ impl Tree {
         self.splice(kv, &path, 0, &[child])
     }
 
-    /// Removes a leaf.
+    /// Deletes a leaf from the tree and from the store.
     pub fn remove(&mut self, kv: &mut dyn KvMut, leaf: &Leaf) -> Result<(), StoreError> {
         kv.delete(self.key(leaf.child.number));
         self.weight = self.weight.minus(leaf.child.weight);
         self.splice(kv, &leaf.path, 1, &[])
     }
 
-    /// Writes a leaf that was changed: it goes with its last element, splits if it has grown too
-    /// large, and is merged with a neighbour if it has shrunk.
+    /// Writes a modified leaf. Deletes the leaf if it is empty, splits it if it is too large, and merges it
+    /// with a neighbour if it has become small.
     pub fn write(&mut self, kv: &mut dyn KvMut, leaf: &Leaf, pack: Pack) -> Result<(), StoreError> {
         if pack.is_empty() {
             return self.remove(kv, leaf);
@@ -169,7 +168,7 @@ impl Tree {
         self.replace(kv, &[leaf], &pack)
     }
 
-    /// Writes the nodes that were changed.
+    /// Writes the modified inner nodes to the store.
     pub fn save(&mut self, kv: &mut dyn KvMut) {
         for number in std::mem::take(&mut self.changed) {
             if let Some(node) = self.nodes.get(&number) {
@@ -178,7 +177,8 @@ impl Tree {
         }
     }
 
-    /// Puts `pack` in the place of neighbours under one node.
+    /// Replaces adjacent leaves of one parent node with the elements of `pack`, splitting `pack` if it is too
+    /// large.
     fn replace(&mut self, kv: &mut dyn KvMut, leaves: &[&Leaf], pack: &Pack) -> Result<(), StoreError> {
         let Some((first, others)) = leaves.split_first() else { return Ok(()) };
         self.weight = self.weight.minus(first.child.weight);
@@ -194,7 +194,7 @@ impl Tree {
         self.splice(kv, &first.path, leaves.len(), &children)
     }
 
-    /// A leaf under the same node, and whether it follows.
+    /// Returns an adjacent leaf with the same parent, and true if that neighbour comes after `leaf`.
     fn neighbour(&mut self, kv: &mut dyn Kv, leaf: &Leaf) -> Result<Option<(Leaf, bool)>, StoreError> {
         let Some(&(number, slot)) = leaf.path.last() else { return Ok(None) };
         let node = self.node(kv, number)?;
@@ -223,7 +223,8 @@ impl Tree {
         Child { number, weight }
     }
 
-    /// Puts leaves in the place of `removed` ones at the end of `path`, and tells it upwards.
+    /// Replaces `removed` children at the end of `path` with `leaves`, and propagates weights and splits up
+    /// to the root.
     fn splice(
         &mut self,
         kv: &mut dyn KvMut,
@@ -257,7 +258,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Lets the tree grow by a level if the root has split, and shrink while it has one child.
+    /// Adds a level to the tree if the root has split, and removes levels while the root has only one child.
     fn settle_root(&mut self, kv: &mut dyn KvMut, right: Option<Node>) -> Result<(), StoreError> {
         if let Some(right) = right {
             let left = std::mem::take(self.node(kv.as_kv(), ROOT)?);
@@ -308,7 +309,7 @@ impl Tree {
         Bytes::from([&self.range.from[..], &number.to_be_bytes()].concat())
     }
 
-    /// What is stored under a number, and its form.
+    /// Reads the node or leaf `number`. Returns its format byte and the remaining bytes.
     fn stored(&self, kv: &mut dyn Kv, number: u64) -> Result<(u8, Bytes), StoreError> {
         let mut key = KeyBuf::from_slice(&self.range.from);
         key.extend_from_slice(&number.to_be_bytes());

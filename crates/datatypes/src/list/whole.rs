@@ -1,4 +1,4 @@
-//! A list as a whole: where its elements are.
+//! Decodes the head record of a list, and locates and reads its elements.
 
 use std::ops::ControlFlow;
 
@@ -12,20 +12,20 @@ use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::record::{Record, corrupt};
 
-/// The only form of a small list so far.
+/// The format byte of a small list. Only this format exists so far.
 const FORM_LISTPACK: u8 = 0;
-/// Called for each element: its index, and the element.
+/// The callback of a list scan, called with the index and value of each element.
 pub type VisitItem<'a> = dyn FnMut(u64, &Item<'_>) -> ControlFlow<()> + 'a;
 
-/// The elements under a key at one moment.
+/// A handle to the list stored at one key.
 #[derive(Debug, Clone, Default)]
 pub struct List {
-    /// All elements, if it is small.
+    /// The front block of a large list, or all elements of a small list.
     pub(super) front: Pack,
     pub(super) rest: Option<Rest>,
 }
 
-/// What a large list has behind its front.
+/// The components that only a large list has: its collection id, its tree of leaves, and its back block.
 #[derive(Debug, Clone)]
 pub(super) struct Rest {
     pub id: u64,
@@ -33,7 +33,7 @@ pub(super) struct Rest {
     pub back: Pack,
 }
 
-/// Where an element is.
+/// The block that contains a list element: the front block, a leaf, or the back block.
 pub(super) enum Place {
     Front,
     Leaf(Leaf),
@@ -41,12 +41,12 @@ pub(super) enum Place {
 }
 
 impl List {
-    /// That of `record`, stored under `key` in database `db`.
+    /// Opens the list in `record`, which is stored at `key` in database `db`.
     pub fn of(record: &Record, db: u8, key: &[u8]) -> Result<Self, StoreError> {
         Self::decode(record, &key::head_buf(db, key))
     }
 
-    /// That of `record`, stored under `head`.
+    /// Opens the list in `record`, whose store key is `head`.
     pub(crate) fn decode(record: &Record, head: &[u8]) -> Result<Self, StoreError> {
         let mut payload = record.payload.clone();
         if !record.large {
@@ -70,7 +70,7 @@ impl List {
         Ok(Self { front, rest: Some(Rest { id, tree, back }) })
     }
 
-    /// Payload of the head record.
+    /// Encodes the list as the payload of its head record.
     pub(super) fn payload(&self) -> Bytes {
         let front = self.front.as_slice();
         let Some(Rest { id, tree, back }) = &self.rest else {
@@ -88,7 +88,7 @@ impl List {
         payload.freeze()
     }
 
-    /// What names the parts of a large list.
+    /// Returns the id under which a large list's parts are stored, or `None` for a small list.
     pub(super) fn id(&self) -> Option<u64> {
         self.rest.as_ref().map(|rest| rest.id)
     }
@@ -102,7 +102,7 @@ impl List {
         self.len() == 0
     }
 
-    /// Size of the listpack that would hold all elements.
+    /// Returns the size in bytes that the list would have as a single listpack.
     pub fn bytes(&self) -> u64 {
         let behind = |rest: &Rest| rest.tree.weight().bytes.saturating_add(rest.back.entries_bytes() as u64);
         Pack::bytes_of(
@@ -110,7 +110,7 @@ impl List {
         )
     }
 
-    /// The element at an index; `None` if there are not as many.
+    /// Returns the element at `index`, or `None` if the index is out of range.
     pub fn get(&mut self, kv: &mut dyn Kv, index: u64) -> Result<Option<Bytes>, StoreError> {
         if index >= self.len() {
             return Ok(None);
@@ -119,8 +119,8 @@ impl List {
         self.block(kv, &place)?.get(index - start).map(Some)
     }
 
-    /// Visits the elements from the one at `from` on: towards the back if `direction` begins at the
-    /// front, and the other way round.
+    /// Visits the elements starting at index `from`: towards the back if `direction` is `Front`, and towards
+    /// the front if it is `Back`.
     pub fn each(
         &mut self,
         kv: &mut dyn Kv,
@@ -143,7 +143,7 @@ impl List {
         Ok(())
     }
 
-    /// Up to `count` elements from the one at `from` on, in that direction.
+    /// Returns up to `count` elements starting at index `from`, in the given direction.
     pub fn range(
         &mut self,
         kv: &mut dyn Kv,
@@ -161,7 +161,7 @@ impl List {
         Ok(found)
     }
 
-    /// All blocks that are not empty, in order.
+    /// Returns the listpacks of all non-empty blocks of the list, in order.
     pub fn listpacks(&mut self, kv: &mut dyn Kv) -> Result<Vec<Bytes>, StoreError> {
         let blocks = self.blocks(kv)?;
         Ok(blocks.iter().map(Pack::to_bytes).collect())
@@ -171,7 +171,7 @@ impl List {
         self.rest.as_mut().map(|rest| &mut rest.tree)
     }
 
-    /// Where the element at an index is, and the index of the first one there.
+    /// Returns the block that contains the element at `index`, and the index of that block's first element.
     pub(super) fn locate(&mut self, kv: &mut dyn Kv, index: u64) -> Result<(Place, u64), StoreError> {
         let (front, len) = (self.front.len(), self.len());
         let Some(rest) = self.rest.as_mut().filter(|_| index >= front) else {

@@ -1,8 +1,8 @@
-//! Just enough arithmetic on big natural numbers to convert between decimal and binary exactly.
+//! Minimal big-integer arithmetic, enough to convert exactly between decimal and binary floating point.
 
 use std::cmp::Ordering;
 
-/// A natural number, 32-bit limbs, least significant first, no leading zero limb.
+/// An unsigned big integer with 32-bit limbs, least significant first, without leading zero limbs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Big {
     limbs: Vec<u32>,
@@ -19,7 +19,7 @@ impl Big {
         self.limbs.is_empty()
     }
 
-    /// Number of bits up to the highest set one.
+    /// Returns the bit length of the number: the position of its highest set bit, plus one.
     pub fn bits(&self) -> u32 {
         match self.limbs.last() {
             Some(top) => self.limbs.len() as u32 * 32 - top.leading_zeros(),
@@ -27,7 +27,7 @@ impl Big {
         }
     }
 
-    /// `self * factor + summand`
+    /// Sets this number to `self * factor + summand`.
     pub fn mul_add(&mut self, factor: u32, summand: u32) {
         let mut carry = u64::from(summand);
         for limb in &mut self.limbs {
@@ -59,7 +59,7 @@ impl Big {
         self.limbs.splice(0..0, zeros);
     }
 
-    /// Divides by `divisor`; answers the remainder.
+    /// Divides this number by `divisor` in place and returns the remainder.
     pub fn div_small(&mut self, divisor: u32) -> u32 {
         let mut rest = 0u64;
         for limb in self.limbs.iter_mut().rev() {
@@ -71,8 +71,8 @@ impl Big {
         rest as u32
     }
 
-    /// The `count` (at most 128) bits from the highest set one down, and whether any lower bit is
-    /// set. The number must have at least `count` bits.
+    /// Returns the `count` most significant bits (at most 128), and whether any lower bit is set. The number
+    /// must have at least `count` bits.
     pub fn top_bits(&self, count: u32) -> (u128, bool) {
         let skip = self.bits() - count;
         let mut top = 0u128;
@@ -84,7 +84,7 @@ impl Big {
         (top, sticky)
     }
 
-    /// The quotient `self / divisor`, which must be below 2^128, and whether a rest is left.
+    /// Returns the quotient `self / divisor`, which must be below 2^128, and true if there is a remainder.
     pub fn div_wide(mut self, divisor: &Self) -> (u128, bool) {
         let mut quotient = 0u128;
         let steps = (self.bits() + 1).saturating_sub(divisor.bits());
@@ -121,7 +121,7 @@ impl Big {
         lengths.then_with(|| self.limbs.iter().rev().cmp(other.limbs.iter().rev()))
     }
 
-    /// `other` must not be greater.
+    /// Subtracts `other` in place. `other` must not be greater than this number.
     fn subtract(&mut self, other: &Self) {
         let mut borrow = 0i64;
         for (index, limb) in self.limbs.iter_mut().enumerate() {

@@ -1,19 +1,20 @@
-//! Doubles (semantics: C's `strtod` and Redis's `util.c`, string2d).
+//! Parses and formats doubles, with the semantics of C's `strtod` and of `string2d` in Redis's `util.c`.
 
-/// Reads a number that is the whole text: decimal or hexadecimal, `inf` or `infinity`. `None` for
-/// anything else, NaN, and what overflows or underflows.
+/// Parses the entire `text` as a double: decimal, hexadecimal, `inf` or `infinity`. Returns `None` for other
+/// text, for NaN, and on overflow or underflow.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     whole(text).filter(|&value| is_in_range(value, text))
 }
 
-/// Reads what C's `strtod` makes of a text that it must read to its end, or up to a zero byte: blanks
-/// may come first, nothing is 0, and what is too large is infinite.
+/// Parses a double like C's `strtod`, which must consume the text up to its end or a zero byte. Leading
+/// whitespace is allowed, an empty text is 0, and an overflow gives infinity.
 pub fn parse_f64_like_c(text: &[u8]) -> Option<f64> {
     let text = as_c_sees(text);
     if text.is_empty() { Some(0.0) } else { whole(without_blanks(text)) }
 }
 
-/// Likewise, but `None` for what `strtod` says is out of range: what overflows or underflows.
+/// Parses a double like [`parse_f64_like_c`], but returns `None` where `strtod` reports an overflow or
+/// underflow.
 pub fn parse_f64_in_range(text: &[u8]) -> Option<f64> {
     let number = without_blanks(as_c_sees(text));
     parse_f64_like_c(text).filter(|&value| is_in_range(value, number) && !value.is_subnormal())
@@ -34,7 +35,7 @@ fn is_in_range(value: f64, text: &[u8]) -> bool {
     !overflows && !underflows
 }
 
-/// Prints a number with 17 significant digits, as C's `%.17Lg` does.
+/// Formats a double with 17 significant digits, like C's `%.17Lg`.
 pub fn print_f64_long(value: f64) -> String {
     if !value.is_finite() || value == 0.0 {
         let sign = if value.is_sign_negative() { "-" } else { "" };
@@ -63,14 +64,14 @@ fn whole(text: &[u8]) -> Option<f64> {
     };
     let value = match rest {
         [b'0', b'x' | b'X', digits @ ..] => hexadecimal(digits)?,
-        // What Rust reads too, but for a second sign and NaN.
+        // Rust's parser accepts the same syntax. The check of the first byte rejects a second sign and NaN.
         [b'0'..=b'9' | b'.' | b'i' | b'I', ..] => std::str::from_utf8(rest).ok()?.parse::<f64>().ok()?,
         _ => return None,
     };
     Some(if negative { -value } else { value })
 }
 
-/// Whether a digit before the exponent is not 0.
+/// Returns true if the number in `text` has a non-zero digit before its exponent.
 fn has_size(text: &[u8]) -> bool {
     let unsigned = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
     let (digits, mark) = match unsigned {
@@ -81,14 +82,14 @@ fn has_size(text: &[u8]) -> bool {
     mantissa.into_iter().any(|byte| byte.is_ascii_hexdigit() && *byte != b'0')
 }
 
-/// Reads `digits[.digits][p[sign]digits]`, the exponent being one of two.
+/// Parses a hexadecimal float of the form `digits[.digits][p[sign]digits]`, whose exponent is a power of two.
 fn hexadecimal(text: &[u8]) -> Option<f64> {
     let mark = text.iter().position(|byte| byte.eq_ignore_ascii_case(&b'p'));
     let (digits, mut exponent) = match mark {
         Some(at) => (&text[..at], power(&text[at + 1..])?),
         None => (text, 0),
     };
-    // The lowest bit also stands for all that is below it.
+    // The lowest mantissa bit is sticky: it is set if any digit that did not fit was non-zero.
     let (mut mantissa, mut seen, mut behind_point) = (0u64, false, false);
     for &byte in digits {
         if byte == b'.' && !behind_point {
@@ -108,7 +109,7 @@ fn hexadecimal(text: &[u8]) -> Option<f64> {
     seen.then(|| scaled(mantissa as f64, exponent))
 }
 
-/// Reads the exponent of a hexadecimal number, clamped to what can matter.
+/// Parses the exponent of a hexadecimal float, clamped far beyond the range of a double.
 fn power(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -121,7 +122,7 @@ fn power(text: &[u8]) -> Option<i64> {
     Some(if negative { -size } else { size })
 }
 
-/// `value · 2^exponent`
+/// Returns `value · 2^exponent`.
 fn scaled(value: f64, exponent: i64) -> f64 {
     let mut left = exponent.clamp(-4000, 4000) as i32;
     let mut value = value;

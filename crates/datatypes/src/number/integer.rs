@@ -1,7 +1,7 @@
-//! Integers (semantics: Redis `util.c`, string2ll).
+//! Parses integers with the semantics of `string2ll` in Redis's `util.c`.
 
-/// Reads a canonical decimal integer: no sign `+`, no leading zeros, no blanks, no `-0`; the very
-/// text that writing the number gives back.
+/// Parses a canonical decimal integer, exactly the text that formatting the number produces: no `+`, leading
+/// zeros, whitespace or `-0`.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),

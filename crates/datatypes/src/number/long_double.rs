@@ -1,24 +1,25 @@
-//! x86's 80-bit `long double`, in which Redis computes INCRBYFLOAT and HINCRBYFLOAT, done in
-//! integers so that every machine gets the same digits.
+//! Emulates the 80-bit x86 `long double`, which Redis uses for INCRBYFLOAT and HINCRBYFLOAT. The emulation
+//! uses integer arithmetic, so that every machine produces the same digits.
 //!
-//! A finite number is `±mantissa · 2^exponent` with bit 63 of the mantissa set, or zero. Reading,
-//! adding and writing round to nearest, ties to even. Numbers below the normal range keep their
-//! full precision here; they print as zero anyway.
+//! A finite number is zero or `±mantissa · 2^exponent` with bit 63 of the mantissa set. Parsing, addition and
+//! formatting round to nearest, ties to even. Subnormal numbers keep their full precision here; they are
+//! formatted as zero anyway.
 
 use std::cmp::Ordering;
 
 use super::big::Big;
 
-/// Longest text that Redis reads as a long double.
+/// The text length, in bytes, at which Redis refuses to parse a long double.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
-/// Decimal places that are written.
+/// The number of decimal places with which a long double is formatted.
 const PLACES: usize = 17;
-/// Largest exponent of a 64-bit integer mantissa: 2^16384 is infinite.
+/// The largest exponent of a finite number with a 64-bit integer mantissa; 2^16384 is infinite.
 const EXPONENT_MAX: i32 = 16383 - 63;
-/// Below this, a number is smaller than the smallest denormal one.
+/// The smallest exponent that is accepted. Below it, a number is smaller than the smallest subnormal long
+/// double.
 const EXPONENT_MIN: i32 = -16445 - 63;
 
-/// A number that is not NaN.
+/// An emulated 80-bit floating-point number. The value is never NaN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LongDouble {
     negative: bool,
@@ -33,8 +34,8 @@ enum Size {
 }
 
 impl LongDouble {
-    /// Reads a decimal or hexadecimal number, `inf` or `infinity`, as C's `strtold` does, but only if
-    /// it is the whole text. `None` for anything else, NaN, and what overflows or underflows.
+    /// Parses the entire `text` like C's `strtold`: decimal, hexadecimal, `inf` or `infinity`. Returns `None`
+    /// for other text, for NaN, and on overflow or underflow.
     pub fn parse(text: &[u8]) -> Option<Self> {
         if text.is_empty() || text.len() >= TEXT_BYTES_MAX {
             return None;
@@ -58,7 +59,7 @@ impl LongDouble {
         self.size != Size::Infinite
     }
 
-    /// The sum; `None` if it is NaN or infinite.
+    /// Returns the sum of two numbers, or `None` if the sum is NaN or infinite.
     pub fn checked_add(self, other: Self) -> Option<Self> {
         let sum = match (self.size, other.size) {
             (Size::Infinite, _) | (_, Size::Infinite) => return None,
@@ -77,7 +78,7 @@ impl LongDouble {
         else {
             unreachable!("called for finite numbers only");
         };
-        // Three guard bits would do; there is room for 62.
+        // Add 62 guard bits below the mantissa. Three would be enough for correct rounding.
         let wide = u128::from(m) << 62;
         let distance = e.abs_diff(f);
         let shifted = if distance < 128 { u128::from(n) << 62 >> distance } else { 0 };
@@ -102,7 +103,7 @@ impl LongDouble {
         }
     }
 
-    /// Writes as Redis does for people: 17 decimal places at most, trailing zeros cut.
+    /// Formats the number in Redis's human-readable form: at most 17 decimal places, without trailing zeros.
     pub fn to_text(self) -> String {
         let digits = match self.size {
             Size::Zero => "0".to_owned(),
@@ -113,7 +114,7 @@ impl LongDouble {
     }
 }
 
-/// Splits `digits[mark[sign]digits]`; the exponent is clamped to what can matter.
+/// Splits `digits[mark[sign]digits]` into the mantissa text and the exponent, which is clamped to ±40,000.
 fn split_exponent(text: &[u8], mark: u8) -> Option<(&[u8], i32)> {
     let Some(at) = text.iter().position(|b| b.eq_ignore_ascii_case(&mark)) else { return Some((text, 0)) };
     let (negative, digits) = match &text[at + 1..] {
@@ -128,7 +129,7 @@ fn split_exponent(text: &[u8], mark: u8) -> Option<(&[u8], i32)> {
     Some((&text[..at], if negative { -size } else { size }))
 }
 
-/// Reads `digits[.digits]` as an integer, and how many of the digits are behind the point.
+/// Parses `digits[.digits]` as one big integer. Also returns the number of digits after the point.
 fn read_digits(text: &[u8], radix: u32) -> Option<(Big, i32)> {
     let mut number = Big::new(0);
     let (mut digits, mut places) = (0, None);
@@ -143,7 +144,7 @@ fn read_digits(text: &[u8], radix: u32) -> Option<(Big, i32)> {
     (digits > 0).then(|| (number, places.map_or(0, |whole| digits - whole)))
 }
 
-/// Reads `digits[.digits][e[sign]digits]`.
+/// Parses an unsigned decimal float of the form `digits[.digits][e[sign]digits]`.
 fn from_decimal(text: &[u8]) -> Option<Size> {
     let (mantissa, exponent) = split_exponent(text, b'e')?;
     let (number, places) = read_digits(mantissa, 10)?;
@@ -158,7 +159,7 @@ fn from_decimal(text: &[u8]) -> Option<Size> {
     in_range(if scale >= 0 { scaled_up(number, scale) } else { scaled_down(number, -scale) })
 }
 
-/// Reads `digits[.digits][p[sign]digits]`, the exponent being one of two.
+/// Parses a hexadecimal float of the form `digits[.digits][p[sign]digits]`, whose exponent is a power of two.
 fn from_hexadecimal(text: &[u8]) -> Option<Size> {
     let (mantissa, exponent) = split_exponent(text, b'p')?;
     let (number, places) = read_digits(mantissa, 16)?;
@@ -177,7 +178,7 @@ fn scaled_up(mut number: Big, power: i32) -> Size {
     rounded(number, 0)
 }
 
-/// `number · 2^exponent`
+/// Rounds `number · 2^exponent` to a 64-bit mantissa.
 fn rounded(mut number: Big, exponent: i32) -> Size {
     let lift = 66u32.saturating_sub(number.bits());
     number.shl(lift);
@@ -188,7 +189,7 @@ fn rounded(mut number: Big, exponent: i32) -> Size {
 fn scaled_down(mut number: Big, power: i32) -> Size {
     let mut divisor = Big::new(1);
     divisor.mul_pow10(power.unsigned_abs());
-    // The quotient then has 66 or 67 bits.
+    // Scale the dividend and divisor so that the quotient has 66 or 67 bits.
     let lift = (divisor.bits() + 66).saturating_sub(number.bits());
     number.shl(lift);
     let drop = number.bits().saturating_sub(divisor.bits() + 66);
@@ -197,7 +198,8 @@ fn scaled_down(mut number: Big, power: i32) -> Size {
     round(quotient, drop as i32 - lift as i32, sticky)
 }
 
-/// Rounds `wide · 2^exponent` (plus something smaller if `sticky`) to 64 bits.
+/// Rounds `wide · 2^exponent` to a 64-bit mantissa. `sticky` means that non-zero lower bits were already
+/// dropped.
 fn round(wide: u128, exponent: i32, sticky: bool) -> Size {
     let bits = (128 - wide.leading_zeros()) as i32;
     let drop = bits - 64;
@@ -220,7 +222,7 @@ fn shift_to_64(wide: u128, drop: i32) -> u64 {
     if drop > 0 { (wide >> drop) as u64 } else { (wide as u64) << -drop }
 }
 
-/// `%.17f` without trailing zeros.
+/// Formats `mantissa · 2^exponent` like C's `%.17f`, without trailing zeros.
 fn fixed(mantissa: u64, exponent: i32) -> String {
     if exponent >= 0 {
         let mut number = Big::new(mantissa);

@@ -1,4 +1,4 @@
-//! The invariants of a stream's parts, executed.
+//! Checks the invariants of a stored stream, for tests.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::key;
 use crate::mem::MemKv;
 use crate::record::Record;
 
-/// Panics if the record stored under `head` and its parts do not agree; answers how many parts there are.
+/// Panics unless a stream's head record, stored under `head`, matches its parts. Returns the number of parts.
 pub(crate) fn check(kv: &MemKv, head: &[u8], record: &Record) -> u64 {
     let state = State::decode(&record.payload).expect("a readable stream");
     let prefix = record.collection_id().map(|id| key::parts(head, id).from).expect("the id of a stream");
@@ -44,7 +44,7 @@ fn check_entries(state: &State, parts: &BTreeMap<PartName, &[u8]>) {
     let entries: Vec<StreamId> = parts.keys().filter_map(entry).collect();
     assert_eq!(entries.len() as u64, state.len, "length of a stream");
     assert_eq!(entries.first().copied().unwrap_or_default(), state.first, "the first entry");
-    assert!(entries.last().is_none_or(|&last| last <= state.last), "an entry behind the last id");
+    assert!(entries.last().is_none_or(|&last| last <= state.last), "an entry is after the last id");
     let leaf = |(name, value): (&PartName, &&[u8])| match name {
         PartName::Leaf(first) => {
             Some(Leaf::decode(*first, &mut Source::new(value)).expect("a readable leaf"))
@@ -84,7 +84,10 @@ fn check_group(group: &Group, parts: &BTreeMap<PartName, &[u8]>) {
     assert_eq!(pending, indexed, "pending entries and their index");
     assert_eq!(pending.len() as u64, group.pending, "pending entries of a group");
     assert_eq!(consumers.len() as u64, group.consumers, "consumers of a group");
-    assert!(pending.values().all(|name| consumers.contains_key(name)), "pending for nobody");
+    assert!(
+        pending.values().all(|name| consumers.contains_key(name)),
+        "a pending entry has an unknown consumer"
+    );
     for (name, count) in consumers {
         assert_eq!(pending.values().filter(|owner| **owner == name).count() as u64, count);
     }

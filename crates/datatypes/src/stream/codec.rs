@@ -1,4 +1,4 @@
-//! Numbers, ids and texts in what is stored: LEB128, so that small ones are short.
+//! Encodes and decodes the numbers, ids and strings in a stream's stored values, using LEB128 integers.
 
 use crate::kv::StoreError;
 use crate::record::corrupt;
@@ -8,7 +8,7 @@ use super::id::StreamId;
 
 pub(super) use crate::varint::put as put_u64;
 
-/// Zigzag: near to 0, short, whatever the sign.
+/// Appends a signed integer in zigzag encoding, so that small magnitudes are short for either sign.
 pub(super) fn put_i64(out: &mut Vec<u8>, number: i64) {
     put_u64(out, (number << 1 ^ number >> 63).cast_unsigned());
 }
@@ -23,7 +23,8 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Reads what was put, in its order.
+/// A cursor that decodes numbers, ids and strings from a stored value, in the order in which they were
+/// written.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Source<'a> {
     bytes: &'a [u8],
@@ -55,7 +56,7 @@ impl<'a> Source<'a> {
         Ok(StreamId { ms: self.u64()?, seq: self.u64()? })
     }
 
-    /// Where the next text lies.
+    /// Skips the next length-prefixed string and returns its byte range.
     pub fn span(&mut self) -> Result<std::ops::Range<usize>, StoreError> {
         let len = usize::try_from(self.u64()?).map_err(|_| corrupt())?;
         let end = self.at.checked_add(len).filter(|&end| end <= self.bytes.len()).ok_or_else(corrupt)?;
@@ -67,7 +68,7 @@ impl<'a> Source<'a> {
         Ok(&self.bytes[span])
     }
 
-    /// Everything must have been read.
+    /// Returns a corruption error if any bytes are left unread.
     pub fn end(self) -> Result<(), StoreError> {
         if self.is_empty() { Ok(()) } else { Err(corrupt()) }
     }

@@ -1,4 +1,4 @@
-//! A group that is being changed: deliveries and acknowledgements.
+//! Edits a consumer group: its consumers, deliveries and acknowledgements.
 
 use std::collections::BTreeMap;
 
@@ -11,27 +11,28 @@ use super::parts::owned;
 use super::pending::Pending;
 use crate::kv::{KvMut, StoreError};
 
-/// What is pending is written at once; the group and its consumers by [`Self::save`], each once.
-#[must_use = "what was changed must be saved"]
+/// An open edit of a consumer group. Pending entries are written immediately; the group and its consumers are
+/// written once, by [`Self::save`].
+#[must_use = "call `save` to store the changes"]
 pub struct GroupEdit {
     stream: Stream,
     name: Bytes,
     group: Group,
     stored: Group,
     consumers: BTreeMap<Bytes, Loaded>,
-    /// A consumer came or went, or a delivery changed.
+    /// True if a consumer was created or deleted, or a pending entry changed.
     touched: bool,
 }
 
-/// A consumer that was looked at.
+/// A consumer that this edit has loaded or created.
 struct Loaded {
     consumer: Consumer,
-    /// As stored, if it is.
+    /// The consumer's state in the store, or `None` if the consumer is new.
     stored: Option<Consumer>,
 }
 
 impl GroupEdit {
-    /// The group of `stream` called `name`, if there is one.
+    /// Opens the consumer group `name` of `stream` for editing. Returns `None` if the group does not exist.
     pub fn open(stream: &Stream, kv: &mut dyn KvMut, name: &[u8]) -> Result<Option<Self>, StoreError> {
         let Some(group) = stream.group(kv.as_kv(), name)? else { return Ok(None) };
         let name = Bytes::copy_from_slice(name);
@@ -43,22 +44,24 @@ impl GroupEdit {
         &self.group
     }
 
-    /// Sets up to where the group has read.
+    /// Sets the group's last delivered id and its entries-read counter.
     pub fn set_last(&mut self, last: StreamId, entries_read: Option<u64>) {
         (self.group.last, self.group.entries_read) = (last, entries_read);
     }
 
-    /// Raises the last id that was delivered, and nothing else.
+    /// Raises the group's last delivered id to `last` if it is lower. Leaves the entries-read counter
+    /// unchanged.
     pub fn raise_last(&mut self, last: StreamId) {
         self.group.last = self.group.last.max(last);
     }
 
-    /// Notes that the entry `id` is delivered: the next one, or an earlier one again.
+    /// Advances the group's read position past the delivered entry `id`. Does nothing for an entry delivered
+    /// before.
     pub fn advance(&mut self, id: StreamId) {
         self.group.advance(&self.stream.state, id);
     }
 
-    /// The consumer called `name`, if there is one.
+    /// Returns the consumer `name` for modification, loading it if needed, or `None` if it does not exist.
     pub fn consumer(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<Option<&mut Consumer>, StoreError> {
         if !self.consumers.contains_key(name) {
             let Some(consumer) = self.stream.consumer(kv.as_kv(), &self.group, name)? else {
@@ -70,7 +73,7 @@ impl GroupEdit {
         Ok(self.consumers.get_mut(name).map(|loaded| &mut loaded.consumer))
     }
 
-    /// Whether the consumer is new.
+    /// Creates the consumer `name` unless it exists. Returns true if the consumer was created.
     pub fn create_consumer(
         &mut self,
         kv: &mut dyn KvMut,
@@ -87,7 +90,7 @@ impl GroupEdit {
         Ok(true)
     }
 
-    /// Notes that a consumer asks for something. Whether it is new.
+    /// Sets a consumer's seen time to now, creating the consumer if needed. Returns true if it was created.
     pub fn see_consumer(&mut self, kv: &mut dyn KvMut, name: &[u8], now_ms: u64) -> Result<bool, StoreError> {
         let is_new = self.create_consumer(kv, name, now_ms)?;
         if let Some(consumer) = self.consumer(kv, name)? {
@@ -96,7 +99,7 @@ impl GroupEdit {
         Ok(is_new)
     }
 
-    /// Notes that a consumer gets something.
+    /// Sets a consumer's active time to now, because the consumer has received an entry.
     pub fn activate(&mut self, kv: &mut dyn KvMut, name: &[u8], now_ms: u64) -> Result<(), StoreError> {
         if let Some(consumer) = self.consumer(kv, name)? {
             consumer.active_ms = Some(now_ms.cast_signed());
@@ -104,7 +107,7 @@ impl GroupEdit {
         Ok(())
     }
 
-    /// The entry `id` is with a consumer from now on, whoever had it.
+    /// Makes the entry `id` pending for the consumer in `delivery`, taking it from any previous consumer.
     pub fn deliver(
         &mut self,
         kv: &mut dyn KvMut,
@@ -127,13 +130,13 @@ impl GroupEdit {
         Ok(())
     }
 
-    /// Changes a delivery that stays with its consumer.
+    /// Overwrites the delivery time and count of a pending entry whose consumer does not change.
     pub fn update(&mut self, kv: &mut dyn KvMut, id: StreamId, delivery: &Pending) {
         self.touched = true;
         kv.put(owned(&self.stream.parts.pending(self.group.number, id)), delivery.encode());
     }
 
-    /// Whether the entry `id` was pending; it no longer is.
+    /// Removes the entry `id` from the group's pending entries. Returns true if the entry was pending.
     pub fn release(&mut self, kv: &mut dyn KvMut, id: StreamId) -> Result<bool, StoreError> {
         let Some(former) = self.stream.pending(kv.as_kv(), &self.group, id)? else { return Ok(false) };
         kv.delete(owned(&self.stream.parts.pending(self.group.number, id)));
@@ -151,7 +154,7 @@ impl GroupEdit {
         Ok(())
     }
 
-    /// Deletes a consumer and what is pending for it; answers how much that was.
+    /// Deletes a consumer and its pending entries. Returns the number of pending entries that it had.
     pub fn delete_consumer(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<u64, StoreError> {
         let Some(pending) = self.consumer(kv, name)?.map(|consumer| consumer.pending) else { return Ok(0) };
         let all = (StreamId::MIN, StreamId::MAX);
@@ -165,7 +168,8 @@ impl GroupEdit {
         Ok(pending)
     }
 
-    /// Whether the group is another one now; times at which consumers came do not count.
+    /// Writes the modified consumers and the group. Returns true if anything changed other than the
+    /// consumers' seen and active times.
     pub fn save(self, kv: &mut dyn KvMut) -> bool {
         for (name, Loaded { consumer, stored }) in &self.consumers {
             if *stored != Some(*consumer) {

@@ -1,4 +1,4 @@
-//! A stream that is being changed.
+//! Edits a stream and writes its head record to the keyspace.
 
 use bytes::Bytes;
 
@@ -9,19 +9,19 @@ use crate::keyspace::{Entry, Keyspace};
 use crate::kv::{KvMut, StoreError};
 use crate::record::{Record, Type};
 
-/// What is changed of a stream's head record is written by [`Self::save`]; parts are written at once.
-#[must_use = "what was changed must be saved"]
+/// An open edit of a stream. Parts are written immediately; the head record is written by [`Self::save`].
+#[must_use = "call `save` to store the changes"]
 pub struct StreamEdit<'a, 'kv> {
     keyspace: &'a mut Keyspace<'kv>,
     entry: Entry,
     expiry_ms: Option<u64>,
     stream: Stream,
-    /// As stored; `None` for a new stream.
+    /// The metadata in the stored head record, or `None` for a new stream.
     stored: Option<State>,
 }
 
 impl<'a, 'kv> StreamEdit<'a, 'kv> {
-    /// The stream under the entry's key; `None` if the key is missing.
+    /// Opens the stream at the entry's key for editing. Returns `None` if the key is missing.
     pub(crate) fn open(keyspace: &'a mut Keyspace<'kv>, entry: Entry) -> Result<Option<Self>, StoreError> {
         let Some(record) = entry.live() else { return Ok(None) };
         let expiry_ms = record.expiry_ms;
@@ -29,7 +29,7 @@ impl<'a, 'kv> StreamEdit<'a, 'kv> {
         Ok(Some(Self { keyspace, entry, expiry_ms, stream, stored: Some(stream.state) }))
     }
 
-    /// An empty one that replaces whatever is under the entry's key.
+    /// Creates an empty stream that replaces the value at the entry's key when it is saved.
     pub(crate) fn create(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
@@ -42,12 +42,12 @@ impl<'a, 'kv> StreamEdit<'a, 'kv> {
         Ok(Self { keyspace, entry, expiry_ms, stream, stored: None })
     }
 
-    /// The stream, and where it is stored.
+    /// Returns the stream and its store as two separate mutable borrows.
     pub fn split(&mut self) -> (&mut Stream, &mut dyn KvMut) {
         (&mut self.stream, self.keyspace.kv)
     }
 
-    /// Writes the head record if it changed.
+    /// Writes the stream's head record if its metadata changed.
     pub fn save(self) {
         if self.stored == Some(self.stream.state) {
             return;

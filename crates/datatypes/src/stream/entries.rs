@@ -1,4 +1,4 @@
-//! Entries: adding, deleting, reading.
+//! Adds, deletes and reads stream entries.
 
 use std::ops::ControlFlow;
 
@@ -12,10 +12,10 @@ use super::parts::{first_id, owned, scan_ids};
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::corrupt;
 
-/// The only form of an entry so far.
+/// The format byte of a stored stream entry. Only this format exists so far.
 const FORM_PLAIN: u8 = 0;
 
-/// An entry, its texts names and values by turns.
+/// A stream entry: its id, and its field names and values, alternating.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamEntry {
     pub id: StreamId,
@@ -46,8 +46,8 @@ fn encode<T: AsRef<[u8]>>(fields: &[T]) -> Bytes {
 }
 
 impl Stream {
-    /// Adds an entry behind all others: `id` is greater than the last one. `fields` are names and
-    /// values by turns.
+    /// Appends an entry to the stream. `id` must be greater than the last id; `fields` alternates names and
+    /// values.
     pub fn append(&mut self, kv: &mut dyn KvMut, id: StreamId, fields: &[&[u8]], limits: StreamLimits) {
         self.put_entry(kv, id, fields);
         self.add_to_leaf(kv, id, fields, limits);
@@ -63,7 +63,7 @@ impl Stream {
         kv.put(owned(&self.parts.entry(id)), encode(fields));
     }
 
-    /// Whether the entry was there.
+    /// Deletes the stream entry `id`. Returns true if the entry existed.
     pub fn delete(&mut self, kv: &mut dyn KvMut, id: StreamId) -> Result<bool, StoreError> {
         if !self.has(kv.as_kv(), id)? {
             return Ok(false);
@@ -80,7 +80,7 @@ impl Stream {
         Ok(true)
     }
 
-    /// Finds the first entry, of which is known that it is after `id`.
+    /// Updates the stream's first-entry id after a deletion. The new first entry must come after `id`.
     pub(super) fn find_first(&mut self, kv: &mut dyn Kv, id: StreamId) -> Result<(), StoreError> {
         self.state.first = match self.state.len {
             0 => StreamId::MIN,
@@ -89,7 +89,7 @@ impl Stream {
         Ok(())
     }
 
-    /// The id of the first entry after `id`.
+    /// Returns the id of the first entry after `id`.
     pub fn id_after(&self, kv: &mut dyn Kv, id: StreamId) -> Result<Option<StreamId>, StoreError> {
         first_id(kv, &self.parts.entries_after(id), &self.parts.entries_after(StreamId::MAX))
     }
@@ -102,7 +102,7 @@ impl Stream {
         kv.get(&self.parts.entry(id))?.map(|value| StreamEntry::decode(id, value)).transpose()
     }
 
-    /// The first `most` entries from `start` to `end`, both included.
+    /// Returns the first `most` entries with ids in `start..=end`.
     pub fn range(
         &self,
         kv: &mut dyn Kv,
@@ -111,7 +111,7 @@ impl Stream {
         most: usize,
     ) -> Result<Vec<StreamEntry>, StoreError> {
         let mut found = Vec::new();
-        // What is before the first entry has been deleted; no need to walk through what is left of it.
+        // Start at the first entry, so that the scan skips the tombstones of trimmed entries.
         let start = start.max(self.state.first);
         if start > end || most == 0 || self.state.len == 0 {
             return Ok(found);
@@ -123,7 +123,7 @@ impl Stream {
         Ok(found)
     }
 
-    /// The last `most` entries from `start` to `end`, both included, the last one first: leaf by leaf.
+    /// Returns the last `most` entries with ids in `start..=end`, newest first. Reads one leaf at a time.
     pub fn range_back(
         &self,
         kv: &mut dyn Kv,
@@ -142,7 +142,7 @@ impl Stream {
         Ok(found)
     }
 
-    /// The id of the last entry there is.
+    /// Returns the id of the newest entry that still exists.
     pub fn last_entry_id(&self, kv: &mut dyn Kv) -> Result<Option<StreamId>, StoreError> {
         Ok(self.range_back(kv, StreamId::MIN, StreamId::MAX, 1)?.first().map(|entry| entry.id))
     }

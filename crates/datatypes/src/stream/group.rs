@@ -1,4 +1,4 @@
-//! Groups and consumers as they are stored, and how far a group has read.
+//! Stores consumer groups and their consumers, and tracks how far each group has read.
 
 use std::ops::ControlFlow;
 
@@ -11,25 +11,25 @@ use super::parts::{owned, scan};
 use super::state::State;
 use crate::kv::{Kv, KvMut, StoreError};
 
-/// A group of consumers.
+/// The stored state of a stream's consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Group {
-    /// Names its parts.
+    /// The number under which the group's consumers and pending entries are stored.
     pub(super) number: u64,
-    /// last-delivered-id
+    /// The id of the last entry delivered to the group (Redis's `last-delivered-id`).
     pub last: StreamId,
-    /// How many entries were added up to the last one delivered, as far as known.
+    /// The number of entries ever added up to the last delivered one, or `None` if unknown.
     pub entries_read: Option<u64>,
     pub consumers: u64,
     pub pending: u64,
 }
 
-/// A consumer of a group. Times are Unix milliseconds.
+/// The stored state of a consumer in a consumer group. Times are Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Consumer {
-    /// When it last tried to read or claim.
+    /// The time of the consumer's last attempt to read or claim entries.
     pub seen_ms: i64,
-    /// When it last got something; `None`: never.
+    /// The time at which the consumer last received an entry, or `None` if it never has.
     pub active_ms: Option<i64>,
     pub pending: u64,
 }
@@ -55,7 +55,8 @@ impl Group {
         Ok(Self { number, last, entries_read: known.then_some(read), consumers, pending })
     }
 
-    /// How many entries of the stream are yet to be delivered, as far as that can be told.
+    /// Returns the number of entries not yet delivered to the group, or `None` if the metadata cannot
+    /// determine it.
     pub fn lag(&self, stream: &State) -> Option<i64> {
         if stream.added == 0 {
             return Some(0);
@@ -65,7 +66,7 @@ impl Group {
         Some(stream.added.wrapping_sub(read).cast_signed())
     }
 
-    /// Notes that the entry `id`, if later than what was delivered so far, is delivered.
+    /// Advances the last delivered id and the entries-read counter to the entry `id`, if that entry is newer.
     pub(super) fn advance(&mut self, stream: &State, id: StreamId) {
         if id <= self.last {
             return;
@@ -107,7 +108,7 @@ impl Stream {
         kv.get(&self.parts.group(name))?.map(|value| Group::decode(&value)).transpose()
     }
 
-    /// All groups, in the order of their names.
+    /// Returns all consumer groups of the stream, ordered by name.
     pub fn groups(&self, kv: &mut dyn Kv) -> Result<Vec<(Bytes, Group)>, StoreError> {
         let mut found = Vec::new();
         if self.state.groups == 0 {
@@ -130,7 +131,7 @@ impl Stream {
         kv.get(&self.parts.consumer(group.number, name))?.map(|value| Consumer::decode(&value)).transpose()
     }
 
-    /// All consumers of a group, in the order of their names.
+    /// Returns all consumers of a group, ordered by name.
     pub fn consumers(&self, kv: &mut dyn Kv, group: &Group) -> Result<Vec<(Bytes, Consumer)>, StoreError> {
         let mut found = Vec::new();
         let (from, to) = (self.parts.consumer(group.number, b""), self.parts.consumers_end(group.number));
@@ -141,7 +142,7 @@ impl Stream {
         Ok(found)
     }
 
-    /// Whether the name was free for a new group.
+    /// Creates a consumer group. Returns false if a group with that name already exists.
     pub fn create_group(
         &mut self,
         kv: &mut dyn KvMut,
@@ -159,7 +160,7 @@ impl Stream {
         Ok(true)
     }
 
-    /// Whether there was such a group.
+    /// Deletes a consumer group with its consumers and pending entries. Returns true if the group existed.
     pub fn destroy_group(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<bool, StoreError> {
         let Some(group) = self.group(kv.as_kv(), name)? else { return Ok(false) };
         kv.delete(owned(&self.parts.group(name)));

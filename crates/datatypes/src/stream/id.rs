@@ -1,26 +1,26 @@
-//! Ids of entries: a moment and a number within it.
+//! Stream entry ids: a time in milliseconds and a sequence number within that millisecond.
 
 use std::fmt;
 
 use crate::number::parse_i64;
 
-/// Longest id that is read.
+/// The maximum length, in bytes, of a stream id that is parsed.
 const TEXT_BYTES_MAX: usize = 127;
 pub(super) const ID_BYTES: usize = 16;
 
-/// `ms-seq`; entries are in the order of their ids.
+/// The id of a stream entry, written `ms-seq`. Entries are ordered by id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct StreamId {
     pub ms: u64,
     pub seq: u64,
 }
 
-/// The id that a client wants for an entry.
+/// The id argument of XADD: fully generated, generated within a millisecond, or explicit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NewId {
-    /// `*`
+    /// The argument `*`: the server generates the entire id.
     Auto,
-    /// `ms-*`
+    /// The argument `ms-*`: the server generates the sequence number for the given milliseconds.
     Within(u64),
     Given(StreamId),
 }
@@ -37,7 +37,7 @@ impl StreamId {
         self.number().checked_sub(1).map(Self::of_number)
     }
 
-    /// Big-endian: in the order of ids.
+    /// Encodes the id as big-endian bytes, which sort in the same order as the ids.
     pub fn to_bytes(self) -> [u8; ID_BYTES] {
         self.number().to_be_bytes()
     }
@@ -46,12 +46,12 @@ impl StreamId {
         Self::of_number(u128::from_be_bytes(bytes))
     }
 
-    /// In the opposite order: the greatest id has the least complement.
+    /// Inverts all bits of the id, which reverses the sort order.
     pub(super) fn complement(self) -> Self {
         Self { ms: !self.ms, seq: !self.seq }
     }
 
-    /// Half the way to a later id, rounded up.
+    /// Returns the id midway between this id and the greater id `to`, rounded up.
     pub(super) fn halfway(self, to: Self) -> Self {
         let distance = to.number().saturating_sub(self.number());
         Self::of_number(self.number() + distance.div_ceil(2))
@@ -65,14 +65,15 @@ impl StreamId {
         Self { ms: (number >> 64) as u64, seq: number as u64 }
     }
 
-    /// Reads `ms-seq`, or `ms` alone with `missing_seq`.
+    /// Parses `ms-seq`, or `ms` alone, in which case the sequence number is `missing_seq`.
     pub fn parse(text: &[u8], missing_seq: u64) -> Option<Self> {
         let (ms, seq) = split(text)?;
         let seq = seq.map_or(Some(missing_seq), parse_u64)?;
         Some(Self { ms: parse_u64(ms)?, seq })
     }
 
-    /// Like [`Self::parse`]; also `-` and `+`, the least and the greatest id.
+    /// Parses the end of an id range: an id as in [`Self::parse`], `-` for the smallest id, or `+` for the
+    /// largest.
     pub fn parse_bound(text: &[u8], missing_seq: u64) -> Option<Self> {
         match terminated(text) {
             _ if text.len() > TEXT_BYTES_MAX => None,
@@ -94,7 +95,8 @@ impl NewId {
         }
     }
 
-    /// The id of an entry that follows `last`; `None` if it would not be greater.
+    /// Returns the id for a new entry after the id `last`, or `None` if that id would not be greater than
+    /// `last`.
     pub fn after(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         let id = match self {
             Self::Auto if now_ms > last.ms => StreamId { ms: now_ms, seq: 0 },
@@ -113,7 +115,7 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// What is before the first `-`, and behind it if there is one.
+/// Splits the text of an id at the first `-` into the milliseconds and the optional sequence number.
 fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
     if text.len() > TEXT_BYTES_MAX {
         return None;
@@ -125,14 +127,14 @@ fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
     }
 }
 
-/// Redis reads ids as C strings: up to the first zero byte.
+/// Truncates `text` at the first zero byte, because Redis parses ids as C strings.
 fn terminated(text: &[u8]) -> &[u8] {
     let end = text.iter().position(|&b| b == 0).unwrap_or(text.len());
     &text[..end]
 }
 
-/// Reads an unsigned number as Redis does (`util.c`, string2ull): what is not canonical goes through
-/// C's `strtoull`, which takes blanks, signs and leading zeros.
+/// Parses an unsigned integer like `string2ull` in Redis's `util.c`, which falls back to C's `strtoull` and
+/// so accepts leading whitespace, signs and leading zeros.
 fn parse_u64(text: &[u8]) -> Option<u64> {
     if let Some(number) = parse_i64(text) {
         return u64::try_from(number).ok();

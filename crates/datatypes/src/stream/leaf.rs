@@ -1,6 +1,7 @@
-//! Leaves: runs of entries, about as Redis's radix tree holds them.
+//! Groups stream entries into leaves, which approximate the nodes of Redis's radix tree.
 //!
-//! Entries are stored one by one. Leaves say where to go on backwards, and what `~` may trim at once.
+//! Each entry is stored separately. Leaves only provide the boundaries for reading backwards and for
+//! approximate trimming (`~`).
 
 use std::ops::ControlFlow;
 
@@ -15,33 +16,33 @@ use super::trim::SINGLY_MAX;
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::corrupt;
 
-/// About what Redis's listpack of a leaf takes for itself, for each entry, and for each text.
+/// The approximate listpack overheads in Redis, in bytes: of a leaf, of each entry, and of each string.
 const LEAF_BYTES: u64 = 16;
 const ENTRY_BYTES: u64 = 8;
 const TEXT_BYTES: u64 = 2;
 
-/// Entries that follow one another: `first <= id <= last`, no entry of another leaf between.
+/// The metadata of a run of consecutive stream entries: all entries with `first <= id <= last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leaf {
-    /// The first one that was added, which may be deleted.
+    /// The id of the first entry added to the leaf. That entry may since have been deleted.
     pub first: StreamId,
-    /// The last one that was added.
+    /// The id of the last entry added to the leaf.
     pub last: StreamId,
-    /// Those that are there: at least one.
+    /// The number of entries in the leaf that have not been deleted; at least one.
     pub live: u64,
-    /// Those that were added.
+    /// The number of entries ever added to the leaf.
     pub added: u64,
-    /// About what Redis would need for them.
+    /// The approximate size in bytes that the leaf would have in Redis.
     pub bytes: u64,
 }
 
 impl Leaf {
-    /// Without entries yet.
+    /// Creates an empty leaf that starts at `id`.
     pub(super) fn starting(id: StreamId) -> Self {
         Self { first: id, last: id, live: 0, added: 0, bytes: 0 }
     }
 
-    /// Takes in an entry; `fields` are names and values by turns.
+    /// Counts a new entry in the leaf's metadata. `fields` alternates names and values.
     pub(super) fn add<T: AsRef<[u8]>>(&mut self, id: StreamId, fields: &[T]) {
         let size = |text: &T| text.as_ref().len() as u64 + TEXT_BYTES;
         if self.added == 0 {
@@ -53,14 +54,15 @@ impl Leaf {
         self.added += 1;
     }
 
-    /// Whether an entry with texts of `bytes` belongs into the next leaf.
+    /// Returns true if an entry with `bytes` bytes of fields does not fit in this leaf and must start a new
+    /// one.
     fn is_full(&self, bytes: u64, limits: StreamLimits) -> bool {
         let by_count = limits.node_entries > 0 && self.added >= limits.node_entries;
         let by_size = limits.node_bytes > 0 && self.bytes + bytes >= limits.node_bytes;
         by_count || by_size
     }
 
-    /// All but the first id, which is the name.
+    /// Encodes the leaf's metadata except for its first id, which is stored in the key.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_id(out, self.last);
         for number in [self.live, self.added, self.bytes] {
@@ -74,7 +76,7 @@ impl Leaf {
     }
 }
 
-/// The leaf of a part.
+/// Decodes a leaf from the key and value of its stored part.
 fn decode_stored(stored: &[u8], value: &[u8]) -> Result<Leaf, StoreError> {
     let name = stored.last_chunk::<ID_BYTES>().ok_or_else(corrupt)?;
     let mut source = Source::new(value);
@@ -84,7 +86,7 @@ fn decode_stored(stored: &[u8], value: &[u8]) -> Result<Leaf, StoreError> {
 }
 
 impl Stream {
-    /// The last leaf that starts at or before `id`.
+    /// Returns the last leaf that starts at or before `id`.
     pub(super) fn leaf_before(&self, kv: &mut dyn Kv, id: StreamId) -> Result<Option<Leaf>, StoreError> {
         if let Some(tail) = self.state.tail.filter(|tail| tail.first <= id) {
             return Ok(Some(tail));
@@ -101,7 +103,7 @@ impl Stream {
         Ok(found)
     }
 
-    /// Visits all leaves but the last one, the first one first.
+    /// Visits all leaves except the tail, oldest first.
     pub(super) fn each_closed_leaf(
         &self,
         kv: &mut dyn Kv,
@@ -122,7 +124,7 @@ impl Stream {
         result
     }
 
-    /// Forgets the first leaves, whose entries are gone.
+    /// Deletes the metadata of the oldest leaves, given by their first ids. The caller deletes their entries.
     pub(super) fn forget_first(&mut self, kv: &mut dyn KvMut, firsts: &[StreamId]) {
         let count = firsts.len() as u64;
         match firsts.last() {
@@ -134,12 +136,12 @@ impl Stream {
         self.state.closed = self.state.closed.saturating_sub(count);
     }
 
-    /// The leaf of the first entry.
+    /// Returns the leaf that contains the first entry of the stream.
     pub(super) fn first_leaf(&self, kv: &mut dyn Kv) -> Result<Option<Leaf>, StoreError> {
         if self.state.len == 0 { Ok(None) } else { self.leaf_before(kv, self.state.first) }
     }
 
-    /// Takes an entry, the last one, into a leaf.
+    /// Counts a newly appended entry in the tail leaf, starting a new tail if the current one is full.
     pub(super) fn add_to_leaf(
         &mut self,
         kv: &mut dyn KvMut,
@@ -159,7 +161,7 @@ impl Stream {
         self.state.tail = Some(tail);
     }
 
-    /// Makes `leaf` the last one; the tail until now becomes a part.
+    /// Makes `leaf` the new tail, and stores the previous tail as a part.
     pub(super) fn push_leaf(&mut self, kv: &mut dyn KvMut, leaf: Leaf) {
         self.close(kv, self.state.tail);
         self.state.tail = Some(leaf);
@@ -172,7 +174,7 @@ impl Stream {
         }
     }
 
-    /// Keeps a leaf of which entries were deleted; one without entries is none.
+    /// Saves a leaf after entries were deleted from it, or drops the leaf if it is empty.
     pub(super) fn keep_leaf(&mut self, kv: &mut dyn KvMut, leaf: Leaf) -> Result<(), StoreError> {
         if leaf.live == 0 {
             return self.drop_leaf(kv, leaf);
@@ -185,7 +187,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Forgets a leaf whose entries are gone. Without the tail, the leaf before it is the tail.
+    /// Deletes the metadata of an emptied leaf. If the leaf was the tail, the previous leaf becomes the tail.
     pub(super) fn drop_leaf(&mut self, kv: &mut dyn KvMut, leaf: Leaf) -> Result<(), StoreError> {
         if self.is_tail(leaf) {
             self.state.tail = None;

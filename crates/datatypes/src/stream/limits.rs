@@ -1,15 +1,15 @@
-//! How many entries a leaf takes.
+//! The size limits of a stream leaf.
 
-/// Limits of a leaf, Redis's node.
+/// The size limits of a stream leaf, which corresponds to a node of Redis's radix tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StreamLimits {
-    /// stream-node-max-entries; 0: any number.
+    /// The Redis setting `stream-node-max-entries`. 0 means no limit.
     pub node_entries: u64,
-    /// stream-node-max-bytes; 0: any size.
+    /// The Redis setting `stream-node-max-bytes`. 0 means no limit.
     pub node_bytes: u64,
 }
 
 impl StreamLimits {
-    /// Redis's.
+    /// The default leaf limits of Redis.
     pub const DEFAULT: Self = Self { node_entries: 100, node_bytes: 4096 };
 }

@@ -1,4 +1,4 @@
-//! Streams: entries in the order of their ids, and groups of consumers that read them.
+//! Stores Redis streams: entries ordered by id, and the consumer groups that read them.
 //!
 //! ```text
 //! head record    payload := id:u64be  len:u64be  state            always large; see [`state`]
@@ -12,13 +12,12 @@
 //!   04 group:u64be 03 length:u32be consumer entry:16  →           pending, by consumer
 //! ```
 //!
-//! Ids in keys are big-endian, `ms seq`; `!` inverts the bits, so that a walk forwards from an id finds
-//! its leaf first. Numbers, ids and texts in values are LEB128. A group's number names its parts, so that
-//! its name is stored once and XGROUP DESTROY deletes one range.
+//! Ids in keys are big-endian, `ms` then `seq`. `!` inverts the bits, so that a forward scan from an id finds
+//! the leaf that contains the id first. Numbers, ids and string lengths in values are LEB128. A consumer
+//! group's parts are keyed by its number, so its name is stored once and XGROUP DESTROY deletes one range.
 //!
-//! XADD writes the entry and the head record; once in a leaf it writes the leaf that is full. Commands
-//! of groups write what they change of the group, of the consumer and of what is pending, and not the head record.
-//! See ADR 14.
+//! XADD writes the entry and the head record, and also the previous leaf when that leaf is full. Consumer
+//! group commands write the changed group, consumer and pending entries, but not the head record. See ADR 14.
 
 mod check;
 mod codec;
@@ -55,7 +54,7 @@ use crate::kv::StoreError;
 use crate::record::{Record, Type};
 use parts::Parts;
 
-/// A stream: what its head record tells, and where its parts are.
+/// A handle to a stream: the metadata from its head record and the key prefix of its parts.
 #[derive(Debug, Clone, Copy)]
 pub struct Stream {
     state: State,
@@ -64,7 +63,8 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// That of `record`, stored under `key` in database `db`; `None` if it is of another type.
+    /// Opens the stream in `record`, stored at `key` in database `db`. Returns `None` if the record is not a
+    /// stream.
     pub fn of(record: &Record, db: u8, key: &[u8]) -> Result<Option<Self>, StoreError> {
         Self::under(record, &key::head_buf(db, key))
     }
@@ -80,7 +80,8 @@ impl Stream {
         &self.state
     }
 
-    /// XSETID: sets the last id, and what else is given. The last id is not less than that of an entry.
+    /// Implements XSETID: sets the last id and, if given, the entries-added counter and the maximum deleted
+    /// id. `last` must not be less than the id of any entry.
     pub fn set_ids(&mut self, last: StreamId, added: Option<u64>, max_deleted: Option<StreamId>) {
         self.state.last = last;
         self.state.added = added.unwrap_or(self.state.added);

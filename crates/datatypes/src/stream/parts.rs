@@ -1,4 +1,4 @@
-//! Keys of a stream's parts, and walks over them.
+//! Builds and scans the store keys of a stream's parts.
 
 use std::ops::ControlFlow;
 
@@ -19,19 +19,19 @@ const CONSUMER: u8 = 0x01;
 const PENDING: u8 = 0x02;
 const PENDING_OF: u8 = 0x03;
 
-/// Called for each part: what its key ends with, and its value.
+/// The callback of a scan over stream parts, called with the key suffix and value of each part.
 pub(super) type VisitPart<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError> + 'a;
 
-/// Called for each part whose key ends with an id: that, and the part's value.
+/// The callback of a scan over parts whose keys end with a stream id, called with that id and the value.
 pub(super) type VisitId<'a> = dyn FnMut(StreamId, &[u8]) -> Result<ControlFlow<()>, StoreError> + 'a;
 
-/// What all keys of a stream's parts begin with.
+/// A builder of the store keys of one stream's parts, which holds their common prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Parts {
     prefix: [u8; PART_PREFIX],
 }
 
-/// A decoded key, for the checks of the tests.
+/// The decoded key of a stream part, used by the invariant checks of the tests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PartName {
     Anchor,
@@ -44,7 +44,7 @@ pub(super) enum PartName {
 }
 
 impl Parts {
-    /// Of collection `id` in the slot and database of `head`.
+    /// Creates the key builder for the stream with collection `id` in the slot and database of `head`.
     pub fn new(head: &[u8], id: u64) -> Self {
         Self { prefix: key::parts(head, id).from }
     }
@@ -63,12 +63,13 @@ impl Parts {
         self.key(&[&[ENTRY], &id.to_bytes()])
     }
 
-    /// Where the entries after `id` start.
+    /// Returns the store key at which the entries with ids greater than `id` start.
     pub fn entries_after(&self, id: StreamId) -> KeyBuf {
         id.next().map_or_else(|| self.key(&[&[ENTRY + 1]]), |next| self.entry(next))
     }
 
-    /// The last leaf has the least key.
+    /// Returns the store key of the leaf that starts at `first`. Leaves sort in reverse: the newest has the
+    /// smallest key.
     pub fn leaf(&self, first: StreamId) -> KeyBuf {
         self.key(&[&[LEAF], &first.complement().to_bytes()])
     }
@@ -85,7 +86,7 @@ impl Parts {
         self.key(&[&[GROUP + 1]])
     }
 
-    /// All that belongs to the group with this number.
+    /// Returns the key range that contains the consumers and pending entries of the consumer group `number`.
     pub fn all_of_group(&self, number: u64) -> (KeyBuf, KeyBuf) {
         let (from, to) = ([CONSUMER], [PENDING_OF + 1]);
         (self.in_group(number, &[&from]), self.in_group(number, &[&to]))
@@ -109,29 +110,30 @@ impl Parts {
         self.in_group(group, &[&[PENDING], &id.to_bytes()])
     }
 
-    /// Where the pending entries after `id` start.
+    /// Returns the store key at which a group's pending entries with ids greater than `id` start.
     pub fn pending_after(&self, group: u64, id: StreamId) -> KeyBuf {
         let end = || self.in_group(group, &[&[PENDING + 1]]);
         id.next().map_or_else(end, |next| self.pending(group, next))
     }
 
-    /// Names are shorter than 4 GiB: they are arguments of a command.
+    /// Returns the key of a pending entry in the index by consumer. The name's length fits in 32 bits because
+    /// a command is shorter than 4 GiB.
     pub fn pending_of(&self, group: u64, consumer: &[u8], id: StreamId) -> KeyBuf {
         let len = (consumer.len() as u32).to_be_bytes();
         self.in_group(group, &[&[PENDING_OF], &len, consumer, &id.to_bytes()])
     }
 
-    /// Where the pending entries of `consumer` after `id` start.
+    /// Returns the store key at which the pending entries of `consumer` with ids greater than `id` start.
     pub fn pending_of_after(&self, group: u64, consumer: &[u8], id: StreamId) -> KeyBuf {
         let mut key = self.pending_of(group, consumer, id);
-        // Longer than any key of this consumer that is not after it.
+        // Appending a zero byte gives the smallest key after that of `id`.
         key.push(0);
         key
     }
 }
 
 impl PartName {
-    /// What follows the collection's id.
+    /// Decodes the part of a store key that follows the collection id.
     pub fn parse(part: &[u8]) -> Option<Self> {
         let (&kind, rest) = part.split_first()?;
         match kind {
@@ -162,7 +164,7 @@ impl PartName {
     }
 }
 
-/// Visits the parts with `from <= key < to`; each is shown without the first `known` bytes of its key.
+/// Visits the parts with `from <= key < to`, passing each key without its first `known` bytes.
 pub(super) fn scan(
     kv: &mut dyn Kv,
     from: &[u8],
@@ -181,7 +183,7 @@ pub(super) fn scan(
     result
 }
 
-/// Like [`scan`], for keys that end with an id.
+/// Visits the parts with `from <= key < to`, passing the stream id at the end of each key.
 pub(super) fn scan_ids(
     kv: &mut dyn Kv,
     from: &[u8],
@@ -194,7 +196,7 @@ pub(super) fn scan_ids(
     })
 }
 
-/// The first id of [`scan_ids`].
+/// Returns the stream id at the end of the first key in `from <= key < to`.
 pub(super) fn first_id(kv: &mut dyn Kv, from: &[u8], to: &[u8]) -> Result<Option<StreamId>, StoreError> {
     let mut found = None;
     scan_ids(kv, from, to, &mut |id, _| {

@@ -1,4 +1,4 @@
-//! Pending entries: delivered to a consumer and not acknowledged yet.
+//! Reads a consumer group's pending entries: those delivered to a consumer and not yet acknowledged.
 
 use std::ops::ControlFlow;
 
@@ -11,21 +11,21 @@ use super::id::StreamId;
 use super::parts::scan_ids;
 use crate::kv::{Kv, StoreError};
 
-/// Pending entries that are read to see whether one is the last.
+/// The number of pending entry ids that are read in one scan.
 const PROBE: usize = 64;
 
-/// The delivery of an entry.
+/// The delivery state of a pending stream entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
-    /// When, in Unix milliseconds.
+    /// The time of the last delivery, in Unix milliseconds.
     pub delivered_ms: i64,
-    /// How often.
+    /// The number of times that the entry has been delivered.
     pub deliveries: u64,
-    /// To whom.
+    /// The name of the consumer that owns the pending entry.
     pub consumer: Bytes,
 }
 
-/// Called for each pending entry, in the order of ids.
+/// The callback of a scan over pending entries, called with each id and delivery state in id order.
 pub type VisitPending<'a> = dyn FnMut(StreamId, Pending) -> ControlFlow<()> + 'a;
 
 impl Pending {
@@ -45,7 +45,7 @@ impl Pending {
         Ok(Self { delivered_ms, deliveries, consumer })
     }
 
-    /// For how long it has been with its consumer.
+    /// Returns the milliseconds since the entry was last delivered.
     pub fn idle_ms(&self, now_ms: u64) -> i64 {
         now_ms.cast_signed().saturating_sub(self.delivered_ms)
     }
@@ -61,7 +61,7 @@ impl Stream {
         kv.get(&self.parts.pending(group.number, id))?.map(|value| Pending::decode(&value)).transpose()
     }
 
-    /// Visits what is pending in a group from `start` to `end`, both included.
+    /// Visits the pending entries of a group with ids in `start..=end`.
     pub fn each_pending(
         &self,
         kv: &mut dyn Kv,
@@ -75,7 +75,7 @@ impl Stream {
         scan_ids(kv, &from, &to, &mut |id, value| Ok(visit(id, Pending::decode(value)?)))
     }
 
-    /// The first `most` ids that are pending in a group from `start` on.
+    /// Returns the first `most` pending ids of a group that are at or after `start`.
     pub fn pending_ids(
         &self,
         kv: &mut dyn Kv,
@@ -87,7 +87,7 @@ impl Stream {
         first_ids(kv, &from, &self.parts.pending_after(group.number, StreamId::MAX), most)
     }
 
-    /// The first `most` ids that are pending for a consumer from `start` to `end`.
+    /// Returns the first `most` pending ids of a consumer in `start..=end`.
     pub fn pending_ids_of(
         &self,
         kv: &mut dyn Kv,
@@ -100,7 +100,7 @@ impl Stream {
         first_ids(kv, &from, &self.parts.pending_of_after(group.number, consumer, end), most)
     }
 
-    /// Visits what is pending for a consumer from `start` to `end`, both included.
+    /// Visits the pending entries of a consumer with ids in `start..=end`.
     pub fn each_pending_of(
         &self,
         kv: &mut dyn Kv,
@@ -124,8 +124,8 @@ impl Stream {
         Ok(())
     }
 
-    /// The last id that is pending in a group. Walking back costs more (ADR 14): what may lie
-    /// behind the last one known is halved, as in a sorted list.
+    /// Returns the largest pending id of a group. Uses a binary search with forward scans, because a backward
+    /// scan costs more (ADR 14).
     pub fn last_pending(&self, kv: &mut dyn Kv, group: &Group) -> Result<Option<StreamId>, StoreError> {
         let (mut last, mut from, mut limit) = (None, StreamId::MIN, StreamId::MAX);
         let mut likely = Some(self.state.last);
@@ -133,7 +133,7 @@ impl Stream {
             let found = self.pending_ids(kv, group, from, PROBE)?;
             match found.last() {
                 Some(&id) => last = Some(id),
-                // Nothing from there on.
+                // No entry is pending at or after `from`, so lower the upper bound.
                 None => limit = from,
             }
             let whole = (1..PROBE).contains(&found.len());

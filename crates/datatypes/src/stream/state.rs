@@ -1,4 +1,4 @@
-//! What the head record tells about a stream.
+//! The stream metadata that is stored in the head record.
 
 use bytes::Bytes;
 
@@ -8,31 +8,31 @@ use super::leaf::Leaf;
 use crate::kv::StoreError;
 use crate::record::corrupt;
 
-/// Counters and ids of a stream, in Redis's words.
+/// The counters and ids of a stream, which correspond to the fields of XINFO STREAM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct State {
-    /// Entries there are.
+    /// The number of entries in the stream.
     pub len: u64,
-    /// last-generated-id
+    /// The id of the last added entry (Redis's `last-generated-id`).
     pub last: StreamId,
-    /// recorded-first-entry-id: that of the first entry, 0-0 if there is none.
+    /// The id of the first entry, or 0-0 if the stream is empty (Redis's `recorded-first-entry-id`).
     pub first: StreamId,
-    /// max-deleted-entry-id
+    /// The largest id that XDEL has deleted (Redis's `max-deleted-entry-id`).
     pub max_deleted: StreamId,
-    /// entries-added
+    /// The number of entries ever added (Redis's `entries-added`).
     pub added: u64,
     pub groups: u64,
-    /// Number of the next group.
+    /// The number that the next new consumer group receives.
     pub(super) next_group: u64,
-    /// Leaves that are stored as parts.
+    /// The number of closed leaves, which are stored as parts: all leaves except the tail.
     pub(super) closed: u64,
-    /// The last leaf, to which entries are added. There is one if there are entries.
+    /// The last leaf, which receives new entries. Present exactly if the stream has entries.
     pub(super) tail: Option<Leaf>,
 }
 
 impl State {
-    /// Payload of the head record of collection `id`: `id:u64be len:u64be` as of any large
-    /// collection, then the other fields in their order.
+    /// Encodes the payload of the stream's head record: `id:u64be len:u64be` as in any large collection, then
+    /// the other fields in order.
     pub(super) fn payload(&self, id: u64) -> Bytes {
         let mut out = Vec::with_capacity(80);
         out.extend_from_slice(&id.to_be_bytes());
@@ -65,18 +65,20 @@ impl State {
         Ok(Self { len, last, first, max_deleted, added, groups, next_group, closed, tail })
     }
 
-    /// Leaves there are; Redis's radix-tree-keys.
+    /// Returns the number of leaves, which XINFO STREAM reports as `radix-tree-keys`.
     pub fn leaves(&self) -> u64 {
         self.closed + u64::from(self.tail.is_some())
     }
 
-    /// Whether an entry was deleted from the middle, at or after `from`.
+    /// Returns true if an entry with an id at or after `from` may have been deleted from the middle of the
+    /// stream.
     pub fn has_gap_after(&self, from: StreamId) -> bool {
         let none = self.len == 0 || self.max_deleted == StreamId::MIN || self.first > self.max_deleted;
         !none && from <= self.max_deleted
     }
 
-    /// How many entries were added up to `id`, if that can be told without counting.
+    /// Returns the number of entries ever added up to and including `id`, or `None` if the metadata cannot
+    /// determine it.
     pub fn added_until(&self, id: StreamId) -> Option<u64> {
         let whole = self.max_deleted == StreamId::MIN || self.max_deleted < self.first;
         match () {

@@ -1,4 +1,4 @@
-//! Streams against a model: an ordered map of entries, and who has which of them.
+//! Tests streams against a simple model: an ordered map of entries, and the consumer of each pending entry.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ fn open(kv: &mut MemKv) -> Option<Stream> {
     Stream::of(&record, 0, KEY).unwrap()
 }
 
-/// What a stream must be.
+/// The expected contents of the stream under test.
 #[derive(Default)]
 struct Model {
     entries: BTreeMap<StreamId, Vec<Bytes>>,

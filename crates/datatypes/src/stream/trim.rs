@@ -1,4 +1,4 @@
-//! Trimming: deleting the first entries.
+//! Trims a stream by deleting its oldest entries (XTRIM).
 
 use std::ops::ControlFlow;
 
@@ -8,31 +8,32 @@ use super::leaf::Leaf;
 use super::parts::{owned, scan_ids};
 use crate::kv::{KvMut, StoreError};
 
-/// Up to so many entries are deleted one by one: a deleted range costs those who read near it.
+/// The maximum number of entries that are deleted one by one. More take a range delete, which slows down
+/// nearby reads.
 pub(super) const SINGLY_MAX: u64 = 16;
-/// Leaves that are looked for one by one.
+/// The number of leaves that a trim looks up one by one before it switches to a single scan.
 const LEAVES_SINGLY_MAX: u64 = 4;
 
-/// Down to what a stream is trimmed.
+/// The threshold of a trim: a maximum length or a minimum id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bound {
-    /// MAXLEN: entries that stay.
+    /// The MAXLEN threshold: the number of entries to keep.
     Len(u64),
-    /// MINID: the least id that stays.
+    /// The MINID threshold: the smallest id to keep.
     Id(StreamId),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trim {
     pub bound: Bound,
-    /// Only whole leaves are deleted.
+    /// True for the `~` option, which deletes only entire leaves.
     pub approximate: bool,
-    /// Entries that are deleted at most; 0: any number.
+    /// The maximum number of entries to delete. 0 means no limit.
     pub limit: u64,
 }
 
 impl Stream {
-    /// Deletes the first entries; answers how many.
+    /// Deletes the oldest entries according to `trim`, and returns the number of deleted entries.
     pub fn trim(&mut self, kv: &mut dyn KvMut, trim: Trim) -> Result<u64, StoreError> {
         let before = self.state;
         let (mut gone_until, mut leaves) = (None, 0);
@@ -66,8 +67,9 @@ impl Stream {
         Ok(deleted)
     }
 
-    /// Drops the first leaves of which nothing stays, in one walk: there may be a hundred thousand. `deleted`
-    /// entries are gone already. Answers the last id of them.
+    /// Drops the oldest leaves that the trim removes entirely, in one scan, because there may be a hundred
+    /// thousand. `deleted` counts the entries that this trim has already removed. Returns the last id of the
+    /// dropped leaves.
     fn drop_leaves(
         &mut self,
         kv: &mut dyn KvMut,
@@ -103,7 +105,7 @@ impl Stream {
         }
     }
 
-    /// Whether nothing of the first leaf stays.
+    /// Returns true if trimming to `bound` removes every entry of `leaf`, the oldest leaf.
     fn is_beyond(&self, leaf: Leaf, bound: Bound) -> bool {
         match bound {
             Bound::Len(most) => self.state.len - leaf.live >= most,
@@ -111,7 +113,8 @@ impl Stream {
         }
     }
 
-    /// Counts off entries of the first leaf; the last one of them.
+    /// Trims part of the oldest leaf by updating the counts; the caller deletes the entries. Returns the last
+    /// trimmed id.
     fn trim_within(
         &mut self,
         kv: &mut dyn KvMut,
@@ -139,7 +142,7 @@ impl Stream {
         Ok(last)
     }
 
-    /// Deletes the `count` entries there are from `first` to `last`.
+    /// Deletes the stored entries with ids in `first..=last`. `count` is their number.
     fn delete_until(
         &self,
         kv: &mut dyn KvMut,

@@ -1,4 +1,4 @@
-//! A whole stream in memory: what DUMP writes and RESTORE reads.
+//! An entire stream as a value in memory, which DUMP serializes and RESTORE stores.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -19,7 +19,7 @@ use crate::record::corrupt;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamValue {
-    /// In the order of their entries.
+    /// The leaves of the stream, in ascending order of entry ids.
     pub leaves: Vec<LeafValue>,
     pub last: StreamId,
     pub max_deleted: StreamId,
@@ -27,7 +27,7 @@ pub struct StreamValue {
     pub groups: Vec<GroupValue>,
 }
 
-/// Entries that follow one another; see [`Leaf`].
+/// A run of consecutive stream entries, held in memory; see [`Leaf`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafValue {
     pub first: StreamId,
@@ -49,12 +49,14 @@ pub struct ConsumerValue {
     pub name: Bytes,
     pub seen_ms: i64,
     pub active_ms: Option<i64>,
-    /// When and how often each entry was delivered, in the order of ids.
+    /// The consumer's pending entries in id order: id, delivery time in Unix milliseconds, and delivery
+    /// count.
     pub pending: Vec<(StreamId, i64, u64)>,
 }
 
 impl StreamValue {
-    /// What a head record would tell about it, but for groups and leaves.
+    /// Computes the head record metadata of this stream, except for the fields that describe groups and
+    /// leaves.
     pub fn state(&self) -> State {
         let first = self.leaves.iter().find_map(|leaf| leaf.entries.first());
         State {
@@ -69,7 +71,7 @@ impl StreamValue {
 }
 
 impl Stream {
-    /// All of it.
+    /// Reads the entire stream into memory, including its consumer groups.
     pub fn value(&self, kv: &mut dyn Kv) -> Result<StreamValue, StoreError> {
         let state = &self.state;
         let mut groups = Vec::new();
@@ -153,7 +155,7 @@ impl Stream {
 }
 
 impl StreamEdit<'_, '_> {
-    /// Puts a value into a stream that is new.
+    /// Writes the entries and consumer groups of `value` into a newly created stream.
     pub fn fill(&mut self, value: &StreamValue) {
         let (stream, kv) = self.split();
         stream.fill(kv, value);

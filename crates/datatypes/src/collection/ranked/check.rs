@@ -1,4 +1,4 @@
-//! The invariants of the index, executed: for tests.
+//! Checks the invariants of the rank index, for tests.
 
 use std::ops::ControlFlow;
 
@@ -6,8 +6,8 @@ use super::{ENTRIES, LEVELS_MAX, Ranked, number};
 use crate::kv::Kv;
 
 impl Ranked {
-    /// Panics unless the separators are those of the entries, and all weights agree. Answers the number
-    /// of stored pairs.
+    /// Panics unless the index's separators and weights are consistent with its entries. Returns the number
+    /// of stored key-value pairs.
     pub fn check(&self, kv: &mut dyn Kv) -> u64 {
         let pairs = |kv: &mut dyn Kv, level| {
             let mut pairs = Vec::new();

@@ -1,22 +1,22 @@
-//! A counted index: entries in the order of their keys, each with a weight, of which it is known how
-//! much lies before a key, and which entry lies at a rank, by reading a few hundred pairs at most.
+//! A rank index: weighted entries in key order. Finding the rank of a key (the total weight before it) or the
+//! entry at a rank reads at most a few hundred key-value pairs.
 //!
 //! ```text
-//! entry      … id:u64be  FFFFFFFF 01  00     key  →  value; its owner tells what it weighs, at least 1
+//! entry      … id:u64be  FFFFFFFF 01  00     key  →  value; the caller derives its weight, at least 1
 //! separator  … id:u64be  FFFFFFFF 01  level  key  →  weight of the entries from key on, up to the
 //!                                                    next separator of the level: LEB128
 //! state      seed:u64be  total  start*            in the head record: LEB128
 //!            start: weight of the entries before the first separator, of each level from 1 on
 //! ```
 //!
-//! A skip list (Pugh, "Skip lists: a probabilistic alternative to balanced trees", 1990) whose levels
-//! are drawn by a hash of the key: a key whose hash has `6 · n` zero bits at its end is a separator on
-//! the levels up to `n`, about one in 64 of the level below. So nothing is ever rebalanced, and what
-//! is stored follows from the entries and the seed alone, not from the order in which they came. The
-//! seed is secret, so that nobody can choose keys that are all separators, or none.
+//! The index is a skip list (Pugh, "Skip lists: a probabilistic alternative to balanced trees", 1990) whose
+//! levels come from a hash of the key. A key whose hash ends in `6 · n` zero bits is a separator on levels 1
+//! to `n`, so each level has about 1/64 of the keys of the level below. Nothing is ever rebalanced, and the
+//! stored data depends only on the entries and the seed, not on insertion order. The seed is secret, so that
+//! a client cannot choose keys that are all separators, or none.
 //!
-//! An entry costs its own pair and one weight on each level: two levels up to some 200,000 entries,
-//! three up to some ten million. Only keys are compared; they are anything the owner puts in order.
+//! Writing an entry costs its own pair and one weight on each level: two levels up to about 200,000 entries,
+//! three up to about ten million. The index compares only keys, which the caller may encode in any way.
 
 mod check;
 #[cfg(test)]
@@ -32,26 +32,26 @@ use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::corrupt;
 use crate::varint;
 
-/// What names the index among the other parts of its collection.
+/// The key byte that distinguishes the rank index from a collection's other non-element parts.
 const KIND: u8 = 0x01;
 const PREFIX: usize = PART_PREFIX + OTHER_PARTS.len() + 1;
 const ENTRIES: u8 = 0;
-/// Zero bits of a hash for each level.
+/// The number of trailing zero bits that a key's hash needs for each skip list level.
 const LEVEL_BITS: u32 = 6;
-/// More levels than any index needs.
+/// The maximum number of skip list levels, which is more than any index needs.
 const LEVELS_MAX: usize = 10;
 
-/// What the value of an entry weighs; `None` if it cannot be read.
+/// A function that returns the weight of an index entry from its value, or `None` if the value is corrupt.
 pub type Weigh = fn(&[u8]) -> Option<u64>;
 
-/// Called for each entry: key and value.
+/// The callback of an index scan, called with the key and value of each entry.
 pub type VisitEntry<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// Called for each pair of a level: key and value.
+/// The fallible callback of a scan over one skip list level, called with the key and value of each pair.
 type VisitPair<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError> + 'a;
 
-/// The index of one collection. Its state is part of the collection's head record: whoever changes the
-/// index saves [`Self::state`] there.
+/// A handle to the rank index of one collection. After changing the index, the caller must save
+/// [`Self::state`] in the collection's head record.
 #[derive(Debug, Clone)]
 pub struct Ranked {
     prefix: [u8; PREFIX],
@@ -59,28 +59,29 @@ pub struct Ranked {
     level_bits: u32,
     seed: u64,
     total: u64,
-    /// Weight before the first separator, of level 1 and so on. A level has at least one separator.
+    /// The weight before the first separator of each level, starting with level 1. Every level has at least
+    /// one separator.
     starts: Vec<u64>,
 }
 
-/// An entry at a rank.
+/// The index entry found at a given rank.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selected {
     pub key: Bytes,
     pub value: Bytes,
-    /// Weight of the entry before the rank.
+    /// The requested rank minus the rank at which this entry starts.
     pub offset: u64,
 }
 
-/// A separator of a level, or the start of the level.
+/// A separator on one skip list level or, without a key, the start of that level.
 #[derive(Debug, Clone)]
 struct Separator {
     key: Option<KeyBuf>,
-    /// Up to the next one.
+    /// The total weight of the entries from this separator up to the next one on its level.
     weight: u64,
 }
 
-/// A separator, and how much lies before it.
+/// A separator on a search path, with its rank: the total weight of the entries before it.
 #[derive(Debug, Clone)]
 struct Step {
     separator: Separator,
@@ -92,14 +93,14 @@ impl Step {
         self.separator.key.as_deref().unwrap_or_default()
     }
 
-    /// The rank of the next separator.
+    /// Returns the rank of the next separator on the same level.
     fn end(&self) -> u64 {
         self.rank.saturating_add(self.separator.weight)
     }
 }
 
 impl Ranked {
-    /// An empty index of collection `id` in the slot and database of `head`; `seed` is random.
+    /// Creates an empty index for collection `id` in the slot and database of `head`. `seed` must be random.
     pub fn new(head: &[u8], id: u64, seed: u64, weigh: Weigh) -> Self {
         let mut prefix = [KIND; PREFIX];
         prefix[..PART_PREFIX].copy_from_slice(&key::parts(head, id).from);
@@ -107,7 +108,7 @@ impl Ranked {
         Self { prefix, weigh, level_bits: LEVEL_BITS, seed, total: 0, starts: Vec::new() }
     }
 
-    /// The index of collection `id` with the state that its head record has.
+    /// Opens the index of collection `id` from the `state` saved in the collection's head record.
     pub fn decode(head: &[u8], id: u64, state: &[u8], weigh: Weigh) -> Result<Self, StoreError> {
         let (seed, mut rest) = state.split_first_chunk().ok_or_else(corrupt)?;
         let mut ranked = Self::new(head, id, u64::from_be_bytes(*seed), weigh);
@@ -121,7 +122,8 @@ impl Ranked {
         Ok(ranked)
     }
 
-    /// What the head record keeps of the index.
+    /// Encodes the index state that is saved in the head record: seed, total weight, and the start of each
+    /// level.
     pub fn state(&self) -> Bytes {
         let mut state = BytesMut::new();
         state.put_u64(self.seed);
@@ -130,18 +132,18 @@ impl Ranked {
         state.freeze()
     }
 
-    /// Weight of all entries.
+    /// Returns the total weight of all entries.
     pub fn total(&self) -> u64 {
         self.total
     }
 
-    /// Weight of the entries before `key`, which need not be there.
+    /// Returns the total weight of the entries before `key`. The key does not have to exist.
     pub fn rank(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<u64, StoreError> {
         let path = self.descend(kv, |separator, _| separator <= key)?;
         self.rank_from(kv, path.first(), key)
     }
 
-    /// The entry at `rank`; `None` if all entries lie before it.
+    /// Returns the entry at `rank`, or `None` if `rank` is at or beyond the total weight.
     pub fn select(&self, kv: &mut dyn Kv, rank: u64) -> Result<Option<Selected>, StoreError> {
         let path = self.descend(kv, |_, at| at <= rank)?;
         let (mut at, mut found) = (path.first().map_or(0, |step| step.rank), None);
@@ -159,17 +161,17 @@ impl Ranked {
         Ok(found)
     }
 
-    /// Visits the entries from `key` on, in order.
+    /// Visits the entries in key order, starting at the key `from`.
     pub fn scan(&self, kv: &mut dyn Kv, from: &[u8], visit: &mut VisitEntry<'_>) -> Result<(), StoreError> {
         self.walk(kv, ENTRIES, from, None, &mut |key, value| Ok(visit(key, value)))
     }
 
-    /// The value of the entry under `key`.
+    /// Returns the value of the index entry `key`.
     pub fn get(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         kv.get(&self.stored(ENTRIES, key))
     }
 
-    /// Stores an entry, whether its key is there or not.
+    /// Inserts an index entry, or overwrites the entry if `key` exists.
     pub fn put(&mut self, kv: &mut dyn KvMut, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let Some(old) = self.get(kv.as_kv(), key)? else { return self.put_new(kv, key, value) };
         let (old, new) = (self.weight_of(&old)?, self.weight_of(value)?);
@@ -183,7 +185,7 @@ impl Ranked {
         Ok(())
     }
 
-    /// Stores an entry whose key is not there yet.
+    /// Inserts an index entry whose key the caller knows to be new.
     pub fn put_new(&mut self, kv: &mut dyn KvMut, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let weight = self.weight_of(value)?;
         match self.levels_of(key) {
@@ -199,7 +201,8 @@ impl Ranked {
         Ok(())
     }
 
-    /// Makes a new key the separator of some levels, and adds its weight to what lies above them.
+    /// Inserts a new key as a separator on the lowest `levels` levels, and adds its weight on the levels
+    /// above.
     fn split(
         &mut self,
         kv: &mut dyn KvMut,
@@ -228,7 +231,7 @@ impl Ranked {
         Ok(())
     }
 
-    /// Removes an entry; whether it was there.
+    /// Deletes an index entry. Returns true if the entry existed.
     pub fn remove(&mut self, kv: &mut dyn KvMut, key: &[u8]) -> Result<bool, StoreError> {
         let Some(value) = self.get(kv.as_kv(), key)? else { return Ok(false) };
         let (weight, levels) = (self.weight_of(&value)?, self.levels_of(key));
@@ -247,8 +250,8 @@ impl Ranked {
         Ok(true)
     }
 
-    /// Moves the entry under `old`, which is there, to `new`, which is not, with another value of the
-    /// same weight. What does not change is not written.
+    /// Moves the existing entry `old` to the unused key `new`, with a new value of the same weight. Writes
+    /// only the weights that change.
     pub fn rekey(
         &mut self,
         kv: &mut dyn KvMut,
@@ -274,7 +277,7 @@ impl Ranked {
         Ok(())
     }
 
-    /// Removes the entries with `from <= key < to`: a few writes, however many they are.
+    /// Deletes the entries with `from <= key < to`, using a few writes regardless of their number.
     pub fn remove_range(&mut self, kv: &mut dyn KvMut, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
         if from >= to {
             return Ok(());
@@ -296,8 +299,9 @@ impl Ranked {
         Ok(())
     }
 
-    /// Goes down from the highest level: on each along the separators while `goes_on` says so of the
-    /// next one, whose key and rank it is told. Answers the last ones, that of level 1 first.
+    /// Searches the skip list from the top level down. On each level, advances while `goes_on` returns true
+    /// for the key and rank of the next separator. Returns the last separator reached on each level, level 1
+    /// first.
     fn descend(
         &self,
         kv: &mut dyn Kv,
@@ -329,7 +333,7 @@ impl Ranked {
         Ok(path)
     }
 
-    /// The last separator of each level that lies before `key`: one step back on each.
+    /// Returns the last separator before `key` on each level, using one backward seek for each level.
     fn last_before(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<Vec<Separator>, StoreError> {
         self.expect_walk(kv)?;
         let last = |(level, &start)| {
@@ -344,7 +348,7 @@ impl Ranked {
         (1..).zip(&self.starts).map(last).collect()
     }
 
-    /// Weight of the entries before `key`, counted from the last separator of level 1.
+    /// Returns the total weight of the entries before `key`, scanning from the level-1 separator `step`.
     fn rank_from(&self, kv: &mut dyn Kv, step: Option<&Step>, key: &[u8]) -> Result<u64, StoreError> {
         let mut rank = step.map_or(0, |step| step.rank);
         let from = step.map(Step::from).unwrap_or_default();
@@ -355,7 +359,8 @@ impl Ranked {
         Ok(rank)
     }
 
-    /// Separators are few, and every change of the index looks for some.
+    /// Hints to the store that the separators are worth caching: they are few, and every index change scans
+    /// some.
     fn expect_walk(&self, kv: &mut dyn Kv) -> Result<(), StoreError> {
         if self.starts.is_empty() {
             return Ok(());
@@ -363,7 +368,8 @@ impl Ranked {
         kv.expect_walk(&self.stored(ENTRIES + 1, &[]), &self.stored(LEVELS_MAX as u8 + 1, &[]))
     }
 
-    /// Visits the pairs of a level with `from <= key`, and `key < to`.
+    /// Visits the pairs of one skip list level with `from <= key < to`; without `to`, up to the end of the
+    /// level.
     fn walk(
         &self,
         kv: &mut dyn Kv,
@@ -391,7 +397,7 @@ impl Ranked {
         (self.weigh)(value).ok_or_else(corrupt)
     }
 
-    /// Up to which level a key is a separator.
+    /// Returns the number of skip list levels on which `key` is a separator.
     fn levels_of(&self, key: &[u8]) -> usize {
         let zeros = mixed(self.seed, key).trailing_zeros() / self.level_bits;
         (zeros as usize).min(LEVELS_MAX)
@@ -415,7 +421,7 @@ impl Ranked {
         kv.put(Bytes::copy_from_slice(&self.stored(level, key)), value.freeze());
     }
 
-    /// Changes the weight behind a separator or the start of a level.
+    /// Sets the weight of a separator, or of the start of a level.
     fn set(&mut self, kv: &mut dyn KvMut, level: u8, separator: &Separator, weight: u64) {
         match &separator.key {
             None => self.starts[usize::from(level) - 1] = weight,
@@ -429,7 +435,7 @@ impl Ranked {
         kv.delete_range(from, to);
     }
 
-    /// Some weight is gone. A level on which everything lies before the first separator has none.
+    /// Subtracts `weight` from the total, and drops the top levels that no longer have a separator.
     fn shrink(&mut self, weight: u64) {
         self.total = self.total.saturating_sub(weight);
         while self.starts.last() == Some(&self.total) {
@@ -438,12 +444,12 @@ impl Ranked {
     }
 }
 
-/// A stored weight.
+/// Decodes the stored weight of a separator.
 fn number(mut value: &[u8]) -> Result<u64, StoreError> {
     varint::take(&mut value).filter(|_| value.is_empty()).ok_or_else(corrupt)
 }
 
-/// The least key behind `key`.
+/// Returns the smallest key that is greater than `key`.
 fn behind(key: &[u8]) -> KeyBuf {
     let mut behind = KeyBuf::from_slice(key);
     behind.push(0);

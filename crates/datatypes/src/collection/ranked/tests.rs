@@ -1,4 +1,4 @@
-//! The index against an ordered map, and what it costs.
+//! Tests the rank index against an ordered map, and checks its read and write costs.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use crate::random::Random;
 
 const HEAD: [u8; 5] = [0, 0, 0, 1, b'k'];
 
-/// A value weighs what its first byte says.
+/// Returns the first byte of a value as its weight.
 fn first_byte(value: &[u8]) -> Option<u64> {
     value.first().map(|&byte| byte.into())
 }
 
-/// Separators are frequent, so that few entries make many levels.
+/// Returns an index in which separators are frequent, so that a few entries already create many levels.
 fn low(seed: u64) -> Ranked {
     Ranked { level_bits: 1, ..Ranked::new(&HEAD, 7, seed, first_byte) }
 }
@@ -41,7 +41,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Keys of different lengths, one of them empty.
+/// Maps a number to a test key. The keys have different lengths, and one is empty.
 fn key(number: u8) -> Vec<u8> {
     vec![number / 3; usize::from(number.div_ceil(3))]
 }

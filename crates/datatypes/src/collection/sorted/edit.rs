@@ -1,4 +1,4 @@
-//! Changing a sorted set, small or large.
+//! Edits a sorted set in either the small or the large encoding.
 
 use super::read::index_of;
 use super::{Place, Scored, mark, score, weigh};
@@ -11,21 +11,22 @@ use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
 use crate::record::Type;
 
-/// From here on, a run of elements is removed from the index as a range.
+/// The minimum number of consecutive elements that are deleted from the index with a range delete.
 const RUN_MIN: usize = 32;
 
-/// A sorted set that is being changed. Nothing is changed for good before [`Self::save`].
-#[must_use = "what was changed must be saved"]
+/// An open edit of a sorted set. The changes are complete only after [`Self::save`].
+#[must_use = "call `save` to store the changes"]
 pub struct SortedEdit<'a, 'kv> {
     keyspace: &'a mut Keyspace<'kv>,
     entry: Entry,
     expiry_ms: Option<u64>,
     limits: SmallLimits,
     body: Body,
-    /// What is stored is another set, or none.
+    /// True if this edit replaces the stored value (or a missing key) instead of updating a stored large set.
     replaces: bool,
     changed: bool,
-    /// A score of a large set was written.
+    /// True if a score in a large set was written, which watchers must learn of even if the head record is
+    /// unchanged.
     touched: bool,
 }
 
@@ -88,14 +89,15 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         Ok(value)
     }
 
-    /// Adds a member; whether it is new. One that is there gets the score.
+    /// Adds a member or updates its score. Returns true if the member is new.
     pub fn put(&mut self, member: &[u8], score: f64) -> Result<bool, StoreError> {
         let old = self.score(member)?;
         self.replace(member, old, score)?;
         Ok(old.is_none())
     }
 
-    /// Like [`Self::put`], for a member whose score is known; `None`: it is new.
+    /// Sets a member's score when the caller already knows the `old` score. `None` means that the member is
+    /// new.
     pub fn replace(&mut self, member: &[u8], old: Option<f64>, score: f64) -> Result<(), StoreError> {
         if old.is_none() && (self.limits.is_long(member.len()) || self.len() >= self.limits.entries) {
             self.grow()?;
@@ -132,7 +134,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         Ok(())
     }
 
-    /// Whether the member was there.
+    /// Deletes a member from the sorted set. Returns true if the member existed.
     pub fn remove(&mut self, member: &[u8]) -> Result<bool, StoreError> {
         let removed = match &mut self.body {
             Body::Small(small) => small.remove(member)?,
@@ -148,7 +150,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         Ok(removed)
     }
 
-    /// Removes elements that are there and follow one another.
+    /// Deletes a run of existing elements that are consecutive in the set's order.
     pub fn remove_run(&mut self, run: &[Scored]) -> Result<(), StoreError> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
         if run.len() as u64 >= self.len() {
@@ -172,7 +174,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         }
     }
 
-    /// Makes the set large, if it is not: its elements become parts under a fresh id.
+    /// Converts a small sorted set to a large one by writing its elements and index as parts under a new id.
     pub fn grow(&mut self) -> Result<(), StoreError> {
         let Body::Small(small) = &self.body else { return Ok(()) };
         let id = self.keyspace.fresh_id(self.entry.head())?;
@@ -190,7 +192,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         Ok(())
     }
 
-    /// Writes the head record if it changed; a set without members is no key.
+    /// Writes the head record if it changed. Deletes the key if the sorted set is empty.
     pub fn save(self) {
         let left = match self.body {
             Body::Small(_) if !self.changed => return,
@@ -231,7 +233,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     }
 }
 
-/// Puts a new element in its place. As in Redis, a small set does not tell -0 from 0.
+/// Inserts a new element into a small sorted set in order. As in Redis, a small set stores -0 as 0.
 fn insert(small: &mut Small, member: &[u8], score: f64) -> Result<(), StoreError> {
     let score = if score == 0.0 { 0.0 } else { score };
     let place = Place::before(score, member);

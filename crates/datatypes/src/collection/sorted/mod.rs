@@ -1,21 +1,21 @@
-//! Sorted sets: members in the order of their scores; those of equal score in the order of their bytes.
+//! Stores sorted sets: members ordered by score, and by their bytes where scores are equal.
 //!
 //! ```text
 //! small   payload of the head record: elements in order, each with its score as value
 //! large   payload of the head record := id:u64be  len:u64be  state of the index
-//!         element        … position member            →  score         as any collection has them
+//!         element        … position member            →  score         as in any collection
 //!         index entry    … order(score):u64be member  →  nothing, or 80 if the score is -0
 //! score  := f64be
-//! order  := its bits, all of them turned over if negative, else the highest: bytes in the order of scores
+//! order  := the bits of the score, all inverted if it is negative, else only the sign bit
 //! ```
 //!
-//! What asks for members by name (ZSCORE, ZSCAN, ZRANDMEMBER) needs the elements alone, what asks for an
-//! order (ZRANGE, ZRANK, ZCOUNT) the index alone: [`super::ranked`], in which each entry weighs 1. Of a
-//! large sorted set, a new member costs two pairs, one weight on each level of the index, and the head
-//! record. Invariant: elements and index entries are the same.
+//! Lookups by member (ZSCORE, ZSCAN, ZRANDMEMBER) read only the elements. Queries by order (ZRANGE, ZRANK,
+//! ZCOUNT) read only the index, a [`super::ranked`] in which each entry has weight 1. Adding a member to a
+//! large set writes two pairs, one weight on each index level, and the head record. Invariant: the elements
+//! and the index entries describe the same members and scores.
 //!
-//! A range is two [`Place`]s; where it begins and ends among all members is asked of the index only when
-//! somebody wants to know, or wants it from its end.
+//! A range is a pair of [`Place`]s. The ranks of its ends are looked up in the index only if the command
+//! needs them or reads the range in reverse.
 
 mod edit;
 mod place;
@@ -31,7 +31,7 @@ pub use score::decode as decode_score;
 
 use bytes::Bytes;
 
-/// A member and its score.
+/// A sorted set member with its score.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Scored {
     pub member: Bytes,
@@ -39,18 +39,18 @@ pub struct Scored {
 }
 
 impl Scored {
-    /// In the order of sorted sets.
+    /// Compares two elements in sorted set order: by score, then by member bytes.
     pub fn compare(&self, other: &Self) -> std::cmp::Ordering {
         score::order(self.score).cmp(&score::order(other.score)).then_with(|| self.member.cmp(&other.member))
     }
 }
 
-/// Every entry of the index is one member.
+/// Returns the weight of an index entry, which is always 1 because each entry is one member.
 fn weigh(_: &[u8]) -> Option<u64> {
     Some(1)
 }
 
-/// The value of an index entry.
+/// Returns the value of a member's index entry: one marker byte if the score is -0, otherwise empty.
 fn mark(score: f64) -> &'static [u8] {
     if score == 0.0 && score.is_sign_negative() { &[0x80] } else { &[] }
 }

@@ -1,10 +1,10 @@
-//! Places among the elements of a sorted set.
+//! Boundaries between the elements of a sorted set, used as the ends of ranges.
 
 use smallvec::SmallVec;
 
 use super::score::{BYTES, order};
 
-/// A place between elements: those before it have a lesser key, the others do not.
+/// A boundary in the order of a sorted set. Elements with a smaller index key are before the boundary.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(SmallVec<[u8; 64]>);
 
@@ -14,29 +14,29 @@ impl Place {
     }
 
     pub fn end() -> Self {
-        // Greater than the bytes of any score.
+        // These bytes sort after the encoding of every score.
         Self(SmallVec::from_slice(&[u8::MAX; BYTES]))
     }
 
-    /// Before all elements of this score.
+    /// Returns the boundary just before all elements with this score.
     pub fn before_score(score: f64) -> Self {
         Self(SmallVec::from_slice(&order(score)))
     }
 
-    /// Behind all elements of this score.
+    /// Returns the boundary just after all elements with this score.
     pub fn behind_score(score: f64) -> Self {
         let next = u64::from_be_bytes(order(score)) + 1;
         Self(SmallVec::from_slice(&next.to_be_bytes()))
     }
 
-    /// Before this element, which need not be there.
+    /// Returns the boundary just before the given element, which does not have to exist.
     pub fn before(score: f64, member: &[u8]) -> Self {
         let mut key = SmallVec::from_slice(&order(score));
         key.extend_from_slice(member);
         Self(key)
     }
 
-    /// Behind this element, which need not be there.
+    /// Returns the boundary just after the given element, which does not have to exist.
     pub fn behind(score: f64, member: &[u8]) -> Self {
         let mut place = Self::before(score, member);
         place.0.push(0);
@@ -51,7 +51,7 @@ impl Place {
         &self.0
     }
 
-    /// Whether an element lies before this place.
+    /// Returns true if this boundary comes after the given element.
     pub(super) fn is_behind(&self, score: f64, member: &[u8]) -> bool {
         let (head, tail) = self.0.split_at(self.0.len().min(BYTES));
         (&order(score)[..], member) < (head, tail)

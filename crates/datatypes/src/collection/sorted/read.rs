@@ -1,4 +1,4 @@
-//! Reading a sorted set, small or large.
+//! Reads a sorted set in either the small or the large encoding.
 
 use std::ops::{ControlFlow, Range};
 
@@ -14,22 +14,22 @@ use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::record::{Record, corrupt};
 
-/// Called for each element: member and score.
+/// The callback of a sorted set scan, called with each member and score. Returns `Break` to stop the scan.
 pub type VisitScored<'a> = dyn FnMut(&[u8], f64) -> ControlFlow<()> + 'a;
 
-/// Likewise, for all that are meant.
+/// A callback that receives the member and score of every element in a range, and cannot stop early.
 pub type VisitAll<'a> = dyn FnMut(&[u8], f64) + 'a;
 
-/// The sorted set under a key at one moment.
+/// A read-only handle to the sorted set at one key.
 #[derive(Debug, Clone, Default)]
 pub struct SortedSet {
     elements: Elements,
-    /// Of a large one.
+    /// The rank index, which only a large sorted set has.
     index: Option<Ranked>,
 }
 
 impl SortedSet {
-    /// That of `record`, stored under `key` in database `db`.
+    /// Opens the sorted set in `record`, which is stored at `key` in database `db`.
     pub fn of(record: &Record, db: u8, key: &[u8]) -> Result<Self, StoreError> {
         let elements = Elements::of(record, db, key)?;
         let index = match &elements {
@@ -39,12 +39,13 @@ impl SortedSet {
         Ok(Self { elements, index })
     }
 
-    /// The members by name; their values are [scores](super::decode_score).
+    /// Returns the members as a collection keyed by name, whose values are [encoded
+    /// scores](super::decode_score).
     pub fn elements(&self) -> &Elements {
         &self.elements
     }
 
-    /// Whether the key is missing.
+    /// Returns true if the key of this sorted set does not exist.
     pub fn is_missing(&self) -> bool {
         matches!(self.elements, Elements::None)
     }
@@ -61,7 +62,7 @@ impl SortedSet {
         self.elements.get(kv, member)?.map(|value| score::decode(&value)).transpose()
     }
 
-    /// How many elements lie before a place.
+    /// Returns the number of elements before the boundary `place`.
     pub fn rank(&self, kv: &mut dyn Kv, place: &Place) -> Result<u64, StoreError> {
         if let Some(index) = &self.index {
             return index.rank(kv, place.key());
@@ -77,7 +78,7 @@ impl SortedSet {
         Ok(rank)
     }
 
-    /// Visits the elements behind a place, in order.
+    /// Visits the elements after the boundary `from`, in ascending order.
     pub fn scan(&self, kv: &mut dyn Kv, from: &Place, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {
         match (&self.index, &self.elements) {
             (Some(index), _) => scan_index(index, kv, from, visit),
@@ -86,17 +87,17 @@ impl SortedSet {
         }
     }
 
-    /// The elements between two places.
+    /// Returns the elements between two boundaries, in ascending order.
     pub fn between(&self, kv: &mut dyn Kv, places: &Range<Place>) -> Result<Vec<Scored>, StoreError> {
         collect(|visit| self.visit_between(kv, places, 0, u64::MAX, visit))
     }
 
-    /// The elements at some ranks; those past the end are not there.
+    /// Returns the elements in a range of ranks. Ranks past the end of the set are ignored.
     pub fn slice(&self, kv: &mut dyn Kv, ranks: Range<u64>) -> Result<Vec<Scored>, StoreError> {
         collect(|visit| self.visit_slice(kv, ranks, visit))
     }
 
-    /// Visits the elements between two places: the first `skip` left out, then `take` at most.
+    /// Visits the elements between two boundaries, skipping the first `skip` and stopping after `take`.
     pub fn visit_between(
         &self,
         kv: &mut dyn Kv,
@@ -123,7 +124,7 @@ impl SortedSet {
         })
     }
 
-    /// Visits the elements at some ranks; those past the end are not there.
+    /// Visits the elements in a range of ranks. Ranks past the end of the set are ignored.
     pub fn visit_slice(
         &self,
         kv: &mut dyn Kv,
@@ -141,13 +142,13 @@ impl SortedSet {
         self.visit_between(kv, &(from..Place::end()), skip, take, visit)
     }
 
-    /// Checks the index; answers how many parts it has.
+    /// Panics if the rank index is inconsistent. Returns the number of parts in the index.
     pub(crate) fn check_index(&self, kv: &mut dyn Kv) -> u64 {
         self.index.as_ref().map_or(0, |index| index.check(kv))
     }
 }
 
-/// What is visited.
+/// Runs a visiting function and collects the elements that it visits into a vector.
 pub fn collect<E>(visit_all: impl FnOnce(&mut VisitAll<'_>) -> Result<(), E>) -> Result<Vec<Scored>, E> {
     let mut found = Vec::new();
     visit_all(&mut |member, score| found.push(Scored { member: Bytes::copy_from_slice(member), score }))?;

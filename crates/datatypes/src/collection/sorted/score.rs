@@ -1,12 +1,12 @@
-//! Scores as they are stored, and in order.
+//! Encodes sorted set scores in two ways: as plain values, and as keys that sort in numeric order.
 
 use crate::kv::StoreError;
 use crate::record::corrupt;
 
-/// Bytes of a score, either way.
+/// The size in bytes of a score in either encoding.
 pub const BYTES: usize = 8;
 
-/// The value of an element: the score itself.
+/// Encodes a score as the value of an element: a big-endian `f64`.
 pub fn encode(score: f64) -> [u8; BYTES] {
     score.to_be_bytes()
 }
@@ -15,14 +15,14 @@ pub fn decode(value: &[u8]) -> Result<f64, StoreError> {
     value.try_into().ok().map(f64::from_be_bytes).filter(|score| !score.is_nan()).ok_or_else(corrupt)
 }
 
-/// Bytes in the order of scores. 0 and -0 are equal.
+/// Encodes a score so that byte order equals numeric order. 0 and -0 have the same encoding.
 pub fn order(score: f64) -> [u8; BYTES] {
     let bits = (score + 0.0).to_bits();
     let ordered = if bits >> 63 == 0 { bits | 1 << 63 } else { !bits };
     ordered.to_be_bytes()
 }
 
-/// The score that has these bytes; 0 for -0.
+/// Decodes a score from its order-preserving encoding. A score of -0 decodes as 0.
 pub fn from_order(ordered: [u8; BYTES]) -> Result<f64, StoreError> {
     let ordered = u64::from_be_bytes(ordered);
     let bits = if ordered >> 63 == 0 { !ordered } else { ordered & !(1 << 63) };

@@ -1,4 +1,4 @@
-//! Sorted sets against a model: a list in order.
+//! Tests sorted sets against a simple model, a sorted list.
 
 use std::collections::BTreeMap;
 
@@ -191,9 +191,9 @@ fn a_member_of_a_large_set_costs_few_pairs() {
         let cost = |round: u64| change(&mut kv, &mut std::iter::once(from + round * 97), score);
         (0..rounds).map(cost).sum::<usize>() / rounds as usize
     };
-    // Element, index entry, head record, and a weight on each of two levels.
+    // A new member writes the element, its index entry, the head record, and a weight on each of two levels.
     assert_eq!(mean(0.5, 20_000), 5);
-    // Two index entries, and no head record.
+    // A score change writes the element and two index entries, but not the head record.
     assert!(mean(0.25, 0) <= 4, "a neighbouring place");
     assert!(mean(9000.0, 1) <= 7, "another place");
     check_invariants(&kv.kv);
