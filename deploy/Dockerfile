@@ -11,7 +11,7 @@ ARG RUST_VERSION=1.95
 ARG BUILD_IMAGE=rust:${RUST_VERSION}-slim-${DEBIAN_RELEASE}
 ARG RUNTIME_IMAGE=debian:${DEBIAN_RELEASE}-slim
 
-# ---- what every runtime has ----------------------------------------------------------------------
+# ---- common to both runtime targets --------------------------------------------------------------
 FROM ${RUNTIME_IMAGE} AS runtime-base
 COPY deploy/config /etc/miraft
 COPY deploy/container /usr/local/bin
@@ -20,17 +20,17 @@ RUN groupadd --gid 10001 miraft \
         --shell /usr/sbin/nologin miraft \
     # A new named volume takes its owner from this directory.
     && install -d -o miraft -g miraft -m 0750 /var/lib/miraft \
-    # The program does the part that its name says.
+    # The program picks its role from the name under which it is started.
     && for part in meta storage proxy; do ln -s miraft "/usr/local/bin/miraft-$part"; done \
-    # Whatever the umask of the checkout was.
+    # Make the files readable regardless of the checkout's umask.
     && chmod -R a+rX /etc/miraft /usr/local/bin
 WORKDIR /var/lib/miraft
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=5 CMD ["miraft-health"]
 CMD ["miraft", "--help"]
 
-# ---- from the program ----------------------------------------------------------------------------
-# Stands before the build: the classic builder runs every stage up to the target. In the context of
-# the repository there is no prebuilt/, hence the pattern beside a file that always exists.
+# ---- from a prebuilt program ---------------------------------------------------------------------
+# This stage precedes the build because the classic builder runs every stage up to the target. The repository's build
+# context has no prebuilt/, so COPY uses a pattern together with a file that always exists.
 FROM runtime-base AS runtime-prebuilt
 COPY deploy/container/miraft-health prebuilt/miraft* /usr/local/bin/
 RUN if [ -e /usr/local/bin/miraft ]; then miraft --version; fi

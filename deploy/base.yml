@@ -1,8 +1,8 @@
-# What the processes of the compose files have in common; they extend these services.
+# Base services with the settings that all compose files share.
 services:
   process:
     image: ${MIRAFT_IMAGE:-miraft:latest}
-    # For `docker compose up` where there is no image yet.
+    # Lets `docker compose up` build the image if it is missing.
     build: {context: .., dockerfile: deploy/Dockerfile, target: runtime}
     restart: unless-stopped
     read_only: true
@@ -15,7 +15,7 @@ services:
   server:
     extends: {service: process}
     command: [miraft, server, --config, /etc/miraft/server.toml]
-    # Its storage node flushes its state; if that takes longer the log has it all the same.
+    # Time for the storage node to flush its state. If it is killed first, it recovers the state from the log.
     stop_grace_period: 60s
     environment:
       MIRAFT_SERVER_JOIN: server-1,server-2,server-3
@@ -26,7 +26,7 @@ services:
       MIRAFT_PROXY_ANNOUNCE_HOST: ${MIRAFT_ANNOUNCE_HOST:-127.0.0.1}
       MIRAFT_PROXY_PLAIN_LISTEN: 0.0.0.0:${MIRAFT_PLAIN_PORT_INSIDE:-6379}
       MIRAFT_PROXY_REQUIREPASS: ${MIRAFT_PASSWORD:-}
-      # As for the service `proxy` below.
+      # Protected mode is off for the reason given at the service `proxy` below.
       MIRAFT_PROXY_PROTECTED_MODE: "false"
 
   meta:
@@ -41,7 +41,7 @@ services:
   storage:
     extends: {service: process}
     command: [miraft-storage, --config, /etc/miraft/storage.toml]
-    # It flushes its state; if that takes longer the log has it all the same.
+    # Time to flush the state. If the node is killed first, it recovers the state from the log.
     stop_grace_period: 60s
     environment:
       MIRAFT_STORAGE_META: meta-1:7300,meta-2:7300,meta-3:7300
@@ -58,8 +58,7 @@ services:
       MIRAFT_PROXY_ANNOUNCE_HOST: ${MIRAFT_ANNOUNCE_HOST:-127.0.0.1}
       MIRAFT_PROXY_PLAIN_LISTEN: 0.0.0.0:${MIRAFT_PLAIN_PORT_INSIDE:-6379}
       MIRAFT_PROXY_REQUIREPASS: ${MIRAFT_PASSWORD:-}
-      # Clients come through a published port, so none looks local to the proxy. What stands in for
-      # protected mode is that the port is published on the loopback interface alone; start.sh
-      # refuses another address without a password.
+      # Clients connect through a published port, so none looks local to the proxy. Instead of protected mode, the port
+      # is published on the loopback interface only, and start.sh requires a password for other addresses.
       MIRAFT_PROXY_PROTECTED_MODE: "false"
       MIRAFT_PROXY_LOG_LEVEL: ${MIRAFT_LOG_LEVEL:-info,openraft=warn}

@@ -4,7 +4,7 @@
 #   build-image.sh                    compiles in a container (RocksDB takes a quarter of an hour)
 #   build-image.sh --prebuilt DIR     takes the program miraft from DIR
 #
-# --tag NAME is another name than $MIRAFT_IMAGE (miraft:latest). What follows goes to docker build, for instance
+# --tag NAME overrides $MIRAFT_IMAGE (miraft:latest). Other arguments are passed to docker build, for instance
 # --build-arg RUNTIME_IMAGE=… (its glibc must not be older than that of the machine the program was built on).
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -25,13 +25,13 @@ if [ -z "$prebuilt" ]; then
     exec docker build --file "$deploy_dir/Dockerfile" --target runtime --tag "$tag" "$@" "$deploy_dir/.."
 fi
 
-# A context with nothing in it but what the target takes: the directory may hold gigabytes.
+# Use a build context with only the files that the target needs, because DIR may hold gigabytes.
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 mkdir -p "$context/deploy" "$context/prebuilt"
 cp -R "$deploy_dir/config" "$deploy_dir/container" "$deploy_dir/Dockerfile" "$context/deploy/"
 [ -x "$prebuilt/miraft" ] || die "$prebuilt/miraft is not there: cargo build --release --bin miraft"
 cp "$prebuilt/miraft" "$context/prebuilt/"
-# Line tables for backtraces are a large part of it; the other target leaves them out as well.
+# Strip the line tables, which are a large part of the program. The other target omits them too.
 ! command -v strip >/dev/null || strip --strip-debug "$context/prebuilt/miraft"
 docker build --file "$context/deploy/Dockerfile" --target runtime-prebuilt --tag "$tag" "$@" "$context"

@@ -1,7 +1,7 @@
-# A Redis Cluster of six announced nodes that is made by hand: 3 meta nodes, 3 storage nodes, 6 proxies.
+# A manually created Redis Cluster of six announced nodes: 3 meta nodes, 3 storage nodes, 6 proxies.
 #
 #   deploy/start.sh --6node      starts the processes; no slot has an owner yet
-#   deploy/init-cluster.sh       three masters, three replicas; run again it says that the cluster stands
+#   deploy/init-cluster.sh       creates three masters and three replicas; safe to run again
 #   deploy/stop.sh --6node       stops it; --purge removes the data as well
 #
 # Settings: .env (see .env.example). A proxy listens on the port it is published under, so that one

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes a Redis Cluster of the six proxies that start.sh --6node started: three masters, three replicas.
-# Run again, it goes on where it was interrupted, or says that the cluster stands. Uses redis-cli for the first time
-# where that is installed, else miraft in a container.
+# Creates a Redis Cluster from the six proxies of start.sh --6node: three masters and three replicas.
+# It is safe to run again, and resumes where it was interrupted. The first run uses redis-cli if that is installed, and
+# otherwise miraft in a container.
 #
 #   init-cluster.sh [--with redis-cli|miraft]
 set -euo pipefail
@@ -22,7 +22,7 @@ create() {
         redis-cli)
             local addresses
             mapfile -t addresses < <(announced)
-            # Not as an argument, which other users of this machine could read.
+            # Pass the password in the environment, because other users of this machine can read arguments.
             [ -z "${MIRAFT_PASSWORD:-}" ] || export REDISCLI_AUTH=$MIRAFT_PASSWORD
             timeout "$(start_timeout_s)" redis-cli --cluster create "${addresses[@]}" \
                 --cluster-replicas 1 --cluster-yes </dev/null ||
@@ -48,7 +48,7 @@ if is_whole; then
     exit
 fi
 if [ -z "$with" ]; then
-    # It refuses nodes that have slots.
+    # redis-cli refuses nodes that already have slots.
     if command -v redis-cli >/dev/null && is_unmade; then with=redis-cli; else with=miraft; fi
 fi
 create

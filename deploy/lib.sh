@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# What the scripts beside this file share; sourced, never run.
+# Functions shared by the scripts in this directory. Source this file; do not run it.
 
 deploy_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 layout=parts
-# Lines of .env that remember_layout writes. A project with another name is the user's.
+# Matches the lines of .env that remember_layout writes. Any other project name was set by the user.
 readonly REMEMBERED='^COMPOSE_(FILE=|PROFILES=|PROJECT_NAME=miraft(-servers|-6node)?$)'
 
 say() { echo "${0##*/}: $*" >&2; }
@@ -12,7 +12,7 @@ die() {
     exit 1
 }
 
-# Settings of .env that the shell does not set itself.
+# Loads the settings of .env that are not already set in the environment.
 read_settings() {
     local line name
     [ -f "$deploy_dir/.env" ] || return 0
@@ -23,7 +23,7 @@ read_settings() {
     done <"$deploy_dir/.env"
 }
 
-# What compose would accept, and no client or too many could use.
+# Rejects settings that compose would accept but that make the cluster unreachable or unprotected.
 check_settings() {
     local number port
     case "${MIRAFT_PUBLISH_ADDRESS:-127.0.0.1}" in
@@ -38,10 +38,11 @@ check_settings() {
     done
 }
 
-# use_layout LAYOUT [PROJECT]. Each layout is a project, so that none takes another's containers for its own.
+# use_layout LAYOUT [PROJECT]: selects a layout. Each layout has its own compose project, to keep their containers
+# apart.
 use_layout() {
     layout=$1
-    # What the names of services with a proxy begin with.
+    # The name prefix of the services that run a proxy.
     proxies=proxy-
     case "$layout" in
         servers) compose_file=docker-compose.servers.yml project=miraft-servers proxies=server- ;;
@@ -55,7 +56,7 @@ use_layout() {
         6) left_out='^$' && export COMPOSE_PROFILES=storage6 ;;
         *) die "MIRAFT_NODES is 3 or 6" ;;
     esac
-    # Compose itself takes seconds to answer.
+    # Parse the compose file directly, because compose takes seconds to list services.
     all_services=$(sed -n '/^volumes:/q; s/^  \([a-z]*-[1-9]\):$/\1/p' "$deploy_dir/$compose_file" | grep -vE "$left_out")
 }
 
@@ -68,8 +69,8 @@ layout_of() {
     esac
 }
 
-# LAYOUT PROJECT of each cluster that has containers, one a line: of these scripts, and of `docker compose` in this
-# directory. With COMPOSE_PROJECT_NAME only that project counts.
+# Prints "LAYOUT PROJECT" for each cluster that has containers, whether started by these scripts or by `docker compose`
+# in this directory. If COMPOSE_PROJECT_NAME is set, only that project is considered.
 clusters() {
     local label='{{.Label "com.docker.compose.project' name directory file
     docker ps --all --filter label=com.docker.compose.project \
@@ -85,7 +86,7 @@ clusters() {
         done
 }
 
-# find_layout [LAYOUT]: without a name the one that has containers, else the one that was started last.
+# find_layout [LAYOUT]: selects LAYOUT, or else the layout that has containers, or else the one started last.
 find_layout() {
     local found=${1:-}
     [ -n "$found" ] || found=$(clusters)
@@ -99,10 +100,10 @@ find_layout() {
     use_layout ${found:-parts}
 }
 
-# The cluster has containers, running or not.
+# Succeeds if the cluster has containers, running or not.
 exists() { [ -n "$(docker ps --all --quiet --filter "label=com.docker.compose.project=$project")" ]; }
 
-# For `docker compose`, typed in this directory: it reads .env, and is to mean the cluster that was started last.
+# Writes the layout to .env, so that plain `docker compose` in this directory refers to the cluster started last.
 remember_layout() {
     local file=$deploy_dir/.env lines others
     [[ COMPOSE_PROJECT_NAME=$project =~ $REMEMBERED ]] || return 0
@@ -114,7 +115,7 @@ COMPOSE_PROFILES=$COMPOSE_PROFILES}"
     printf '%s\n' ${others:+"$others"} "$lines" >"$file"
 }
 
-# Version 2 is a plugin of docker, version 1 a program.
+# Runs compose: version 2 is a docker plugin, version 1 a separate program.
 compose() {
     if docker compose version >/dev/null 2>&1; then
         docker compose --project-name "$project" --file "$deploy_dir/$compose_file" "$@"
@@ -130,16 +131,16 @@ need_engine() {
     docker info >/dev/null 2>&1 || die "no Docker engine answers (docker info)"
 }
 
-# services [KIND-]: services of this layout, one a line.
+# services [KIND-]: prints the services of this layout, one per line.
 services() { grep "^${1:-}" <<<"$all_services" | sort; }
 
-# container_of SERVICE: its id; nothing when there is none.
+# container_of SERVICE: prints the id of the service's container, or nothing if it has none.
 container_of() {
     docker ps --all --quiet --filter "label=com.docker.compose.project=$project" \
         --filter "label=com.docker.compose.service=$1"
 }
 
-# wait_until SECONDS WHAT COMMAND…: looks again until the command succeeds.
+# wait_until SECONDS WHAT COMMAND…: retries the command until it succeeds or the time is up.
 wait_until() {
     local deadline=$((SECONDS + $1)) what=$2
     shift 2
@@ -152,33 +153,33 @@ wait_until() {
     done
 }
 
-# is_ready SERVICE: its process answers 200 on /readyz, now. The engine asks the same, but only now and then.
+# is_ready SERVICE: succeeds if /readyz returns 200 right now. Docker's own health status may be outdated.
 is_ready() {
     local container
     container=$(container_of "$1")
     [ -n "$container" ] && docker exec "$container" miraft-health >/dev/null 2>&1
 }
 
-# Every process is, and meta tells how the cluster is.
+# Succeeds if every process is ready and meta reports the cluster's status.
 all_ready() {
     local service
     for service in $(services); do is_ready "$service" || return 1; done
     [ -n "$(cluster_status)" ]
 }
 
-# As `miraft status` shows it; nothing while meta does not answer.
+# Prints the output of `miraft status`, or nothing if meta does not reply.
 cluster_status() { docker exec "$(container_of "${proxies}1")" miraft-health cluster 2>/dev/null || true; }
 
-# Every slot that has an owner is served. Whoever took others away did so on purpose.
+# Succeeds if every assigned slot is served. Unassigned slots are assumed to be intentional.
 cluster_serves() { docker exec "$(container_of "${proxies}1")" miraft-health cluster >/dev/null 2>&1; }
 
-# No slot has an owner: nobody has made the cluster yet.
+# Succeeds if no slot is assigned, which means that the cluster has not been created yet.
 is_unmade() { [[ $(cluster_status) == *' 0 of 16384 assigned'* ]]; }
 
-# Every slot has an owner, and all proxies know each other.
+# Succeeds if every slot is assigned and all proxies know each other.
 is_whole() { [[ $(cluster_status) =~ state\ +ok ]]; }
 
-# The host:port that cluster clients are told to connect to, of every proxy, one a line.
+# Prints the announced host:port of every proxy, one per line.
 announced() {
     local proxy
     for proxy in $(services "$proxies"); do

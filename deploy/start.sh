@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Starts a cluster in containers and returns once it is ready. Run again, it starts what is missing.
 #
-#   start.sh --servers        3 servers, each with a part of everything; forms by itself
+#   start.sh --servers        3 servers, each a meta node, storage node and proxy; forms by itself
 #   start.sh --parts          3 meta nodes, 3 storage nodes, 3 proxies, a container each; forms by itself
 #   start.sh --6node          3 meta nodes, 3 storage nodes, 6 proxies; then run init-cluster.sh
-#   start.sh                  the cluster that is there, or was there last; --parts for the first one
+#   start.sh                  the existing or most recent cluster; --parts the first time
 #
 #   --build                   build the image even if there is one
 #   --prebuilt DIR            build the image from the program in DIR

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Stops a cluster in containers and removes the containers. The data stays, in named volumes.
 #
-#   stop.sh [--servers | --parts | --6node]     without a layout: the cluster that is there
+#   stop.sh [--servers | --parts | --6node]     without a layout: the existing cluster
 #   --purge                                     remove the data as well
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 read_settings
-# Whatever was started.
+# Include the optional storage nodes, in case they were started.
 export MIRAFT_NODES=6
 
 wanted='' purge=()
@@ -26,7 +26,7 @@ if ! exists && [ ${#purge[@]} = 0 ]; then
 fi
 
 if [ "$layout" != servers ]; then
-    # Proxies first: they finish what their clients asked for while there is somebody to do it.
+    # Stop the proxies first, so that they can finish pending commands while the storage nodes still run.
     for kind in proxy storage; do
         # shellcheck disable=SC2046  # one argument a service
         compose stop $(services "$kind-")

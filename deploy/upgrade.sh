@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Replaces the containers of a running cluster by those of $MIRAFT_IMAGE and the settings in force, one at a time: the
-# next one goes when all are ready and the cluster serves. What is up to date already is left alone.
+# Recreates the containers of a running cluster with $MIRAFT_IMAGE and the current settings, one at a time. After each
+# it waits until all are ready and the cluster serves. Containers that are up to date are left alone.
 #
-#   upgrade.sh [--servers | --parts | --6node]     without a layout: the cluster that is there
+#   upgrade.sh [--servers | --parts | --6node]     without a layout: the existing cluster
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 read_settings

@@ -1,7 +1,7 @@
 # Alerts for Prometheus. `critical`: clients are affected now. `warning`: the next failure will affect them.
 #
-# One scrape job is one cluster, and has all of its processes: docs/operating/monitoring.md. What the metrics mean is in
-# docs/metrics.md; deploy/tests/alerts.py compares the two.
+# Scrape all processes of a cluster as one job: see docs/operating/monitoring.md. The metrics are described in
+# docs/metrics.md, and deploy/tests/alerts.py checks these rules against that page.
 groups:
   - name: miraft
     rules:
@@ -30,7 +30,7 @@ groups:
           action: "There are more than `maxclients`, or clients of other machines and no password"
 
       - alert: MiraftReplicaMissing
-        # The replicas of a group, if `replication` is not 3.
+        # Change the 3 if the cluster's `replication` is different.
         expr: sum by (job, group) (miraft_storage_group_voter) < 3
         for: 5m
         labels: {severity: warning}

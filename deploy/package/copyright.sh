@@ -11,7 +11,7 @@ Its programs are built from these libraries. The texts of their licences follow.
 
 END
 
-# NAME-VERSION: LICENCE, one library a line; those with a path are parts of Miraft.
+# One "NAME-VERSION: LICENCE" line per library. Libraries with a path are Miraft's own crates.
 libraries=$(cargo tree --locked --offline --package miraft-cli --edges normal,build --prefix none --format '{p}: {l}' |
     sed -n '/ (\//d; s/ (\*)$//; s/ (proc-macro)//; s/^\([^ ]*\) v/\1-/p' | sort -u)
 echo "$libraries"
@@ -21,10 +21,10 @@ while IFS= read -r library; do
     sources+=("${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"${library%%: *}")
 done <<<"$libraries"
 
-# Many have the same text, which is printed once. The Apache License is on every Debian.
+# Many libraries share a licence text, which is printed once. Debian already ships the Apache License.
 declare -A users files
 while read -r sum file; do
-    # Beside a LICENSE it is the GPL, as a choice.
+    # A COPYING file next to a LICENSE file is the GPL, offered as an alternative.
     [[ $file != */COPYING ]] || ! compgen -G "${file%COPYING}LICENSE*" >/dev/null || continue
     library=${file#*/registry/src/*/}
     users[$sum]+=" ${library%%/*}"

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Checks the alerts and the dashboard in deploy/alerts.
 
-They use metrics that docs/metrics.md lists, counters with `_total` behind the name. With promtool (Debian: prometheus)
-it is also tried when each alert fires: never in a cluster that is well, and alone where only its reason is there.
+They may only use metrics that docs/metrics.md lists (counters with the suffix `_total`). With promtool (Debian:
+prometheus) it also checks that no alert fires in a healthy cluster, and that each fires alone when only its cause is
+present.
 
 Needs PyYAML. Exit status 77: skipped, it says what is missing.
 """
@@ -21,7 +22,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 RULES = ROOT / "deploy/alerts/miraft.rules.yml"
 DASHBOARD = ROOT / "deploy/alerts/miraft.dashboard.json"
 
-# What is scraped from three servers every minute: values of each series in the notation of promtool.
+# The series of three healthy servers, scraped every minute, in promtool's notation.
 WELL = {
     "up": {"a": "1x60", "b": "1x60", "c": "1x60"},
     "miraft_storage_group_leader": {"a": "1x60", "b": "0x60", "c": "0x60"},
@@ -37,7 +38,7 @@ LABELS = {
     "miraft_storage_group": ', group="1"',
     "miraft_proxy_errors": ', code="WRONGTYPE"',
 }
-# What is otherwise when an alert fires.
+# For each alert, the series that differ from the healthy ones when it fires.
 REASONS = {
     "MiraftGroupUnserved": {"miraft_storage_group_leader": {"a": "0x60"}},
     "MiraftCommandsFail": {'miraft_proxy_errors_total{code="CLUSTERDOWN"}': {"a": "0+1x60"}},
@@ -51,7 +52,7 @@ REASONS = {
 
 
 def expressions():
-    """(where, expression) of all rules and panels."""
+    """Yields (location, expression) for all rules and panels."""
     for group in yaml.safe_load(RULES.read_text())["groups"]:
         for rule in group["rules"]:
             yield rule["alert"], rule["expr"]
@@ -101,7 +102,7 @@ def check_firing(promtool):
     if alerts != REASONS.keys():
         sys.exit(f"alerts without a reason here, or the other way round: {alerts ^ REASONS.keys()}")
     cases = [case([], {})] + [case([alert], changes) for alert, changes in REASONS.items()]
-    # The expressions of the dashboard, as rules, so that they are read too.
+    # Wrap the dashboard's expressions as rules, so that promtool parses them too.
     panels = [expression for where, expression in expressions() if where.startswith("panel ")]
     panels = [text.replace("$__rate_interval", "5m").replace("$job", "miraft") for text in panels]
     records = [{"record": f"panel:{number}", "expr": text} for number, text in enumerate(panels)]

@@ -28,7 +28,7 @@ while [ $# -gt 0 ]; do
 done
 [ ${#layouts[@]} -gt 0 ] || layouts=(servers parts 6node)
 
-# Remembered, so that it stands below the logs.
+# The failure message, saved so that it is printed after the logs.
 failure=
 die() {
     failure=$*
@@ -62,7 +62,7 @@ build_image() {
 # ---- the environment of the scripts under test ---------------------------------------------------
 
 free_ports=()
-# Sets `port` to one that nobody listens on, in this run a new one each time.
+# Sets `port` to a free port that this run has not used yet.
 take_free_port() {
     while true; do
         port=$((20000 + RANDOM % 10000))
@@ -73,7 +73,7 @@ take_free_port() {
     done
 }
 
-# Everything a .env of this checkout could set is set here or at the end of this file, so that none changes the test.
+# Overrides every setting that a local .env could contain (some at the end of this file), so that none affects the test.
 set_environment() {
     local number name
     for number in 1 2 3 4 5 6; do
@@ -113,7 +113,7 @@ redis() {
     timeout 15 redis-cli -c -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}" "$@"
 }
 
-# inside HOST PORT COMMAND: what a client in a container of the network is told; the command goes as one line.
+# inside HOST PORT COMMAND: sends an inline command from a container in the network and prints the reply.
 inside() {
     # shellcheck disable=SC2016  # of the container
     docker exec "$(container_of "$inner")" bash -c '
@@ -144,11 +144,11 @@ expect_keys() {
     expect "$2" "$number" "keys found"
 }
 
-# Every acknowledged write is there, through one proxy.
+# Checks through one proxy that every acknowledged write exists.
 read_all() { expect_keys key "$written" "$1"; }
 
-# Writes live:1, live:2, … until $scratch/enough is there, as a client does that knows every proxy: the next one when
-# one does not answer. Ends with status 0 if each write was answered OK.
+# Writes live:1, live:2, … until $scratch/enough exists, switching to the next proxy when one does not reply. Exits with
+# status 0 if every write was acknowledged.
 write_live() {
     local proxy number
     number=$(cat "$scratch/live")
@@ -159,12 +159,12 @@ write_live() {
         done
         number=$((number + 1))
         echo "$number" >"$scratch/live"
-        # Load, not all there is: the machine has other work.
+        # Keep the load light, because the machine has other work.
         sleep 0.1
     done
 }
 
-# while_writing COMMAND…: what is written meanwhile is there afterwards.
+# while_writing COMMAND…: runs the command under write load, then checks that no write was lost.
 while_writing() {
     local writer
     rm -f "$scratch/enough"
@@ -191,7 +191,7 @@ check_clients() {
         local number=${proxy##*-} port_of="MIRAFT_PORT_${proxy##*-}"
         grep -q " $MIRAFT_ANNOUNCE_HOST:${!port_of}@.*,$proxy\$" <<<"$outside" || die "$proxy is not announced: $outside"
         expect "$outside" "$(redis "$number" CLUSTER NODES | cut -d' ' -f1,2 | sort)" "CLUSTER NODES of $proxy, outside"
-        # The reply has a length before it, and the answer to QUIT after it.
+        # The output has a length before the reply, and the reply to QUIT after it.
         seen=$(inside "$proxy" "${!port_of}" 'CLUSTER NODES' | grep '@' | cut -d' ' -f1,2 | sort)
         expect "$outside" "$seen" "CLUSTER NODES of $proxy, inside"
         # The plain listener: one Redis with every key, for clients of the network.
@@ -200,7 +200,7 @@ check_clients() {
     done
 }
 
-# As a crash: from outside, so that the restart policy has its say (after docker kill it has none).
+# Kills a container's process from the host, so that the restart policy applies (it does not after docker kill).
 crash() {
     local container
     container=$(container_of "$1")
@@ -237,7 +237,7 @@ check_stop_and_start() {
     local since codes
     step "stop, start again"
     since=$(date +%s)
-    # The cluster that is there needs no name.
+    # Without a layout, the script must find the existing cluster.
     run stop.sh
     expect '' "$(docker ps -aq --filter "$ours")" "containers left"
     codes=$(docker events --since "$since" --until "$(($(date +%s) + 1))" --filter event=die \
@@ -261,7 +261,7 @@ LABEL generation=next" | docker build --tag "$old-next" - >/dev/null 2>&1
     read_all 2
 }
 
-# As a pod of the chart does that is not among the first.
+# Checks that an additional server can join, as the chart's later pods do.
 check_joining() {
     step "a fourth server joins"
     fourth=$(docker run --detach --network "${COMPOSE_PROJECT_NAME}_default" --network-alias server-4 \
@@ -282,7 +282,7 @@ check_purge() {
     expect '' "$(docker network ls -q --filter "$ours")" "networks left"
 }
 
-# run SCRIPT ARGUMENT…: one of the scripts under test, which must succeed; what it says is in $scratch/SCRIPT.log.
+# run SCRIPT ARGUMENT…: runs a script under test, which must succeed. Its output goes to $scratch/SCRIPT.log.
 run() {
     "$deploy_dir/$1" "${@:2}" >"$scratch/$1.log" 2>&1 ||
         { tail -n 60 "$scratch/$1.log" >&2 && die "$1 failed"; }
@@ -295,20 +295,20 @@ begin() {
     use_layout "$1"
     written=0 layout_running=$1
     echo 0 >"$scratch/live"
-    # In its container are the clients of the network.
+    # The service whose container runs the clients inside the network.
     inner=meta-2
     [ "$1" != servers ] || inner=server-2
     flags=("--$1")
 }
 
-# refuse WANTED SCRIPT ARGUMENT…: it fails, and says that.
+# refuse WANTED SCRIPT ARGUMENT…: checks that the script fails with a message containing WANTED.
 refuse() {
     local said
     ! said=$("$deploy_dir/$2" "${@:3}" 2>&1) || die "$2 ${*:3} does not refuse"
     [[ $said == *"$1"* ]] || die "$2 ${*:3} does not say '$1': $said"
 }
 
-# What a newcomer types where it does not fit.
+# Checks the messages for commands that a newcomer may run in the wrong situation.
 check_advice() {
     step "what to type instead"
     refuse "start.sh --servers" upgrade.sh
@@ -316,7 +316,7 @@ check_advice() {
     MIRAFT_PORT_1=6379 refuse "set MIRAFT_PLAIN_PORT_INSIDE" start.sh
 }
 
-# `docker compose` without options, in the directory of the scripts, means the cluster that was started last.
+# Checks that plain `docker compose` in the scripts' directory refers to the cluster started last.
 check_plain_compose() {
     step "plain docker compose"
     mkdir "$scratch/deploy"
@@ -364,7 +364,8 @@ test_parts() {
     layout_running=
 }
 
-# check_init redis-cli|miraft: with either, three masters and three replicas, and the second time nothing to do.
+# check_init redis-cli|miraft: checks that the tool creates three masters and three replicas, and that a second run
+# changes nothing.
 check_init() {
     step "init-cluster.sh --with $1"
     run init-cluster.sh --with "$1"
@@ -374,7 +375,7 @@ check_init() {
     expect 3 "$(redis 1 CLUSTER NODES | grep -c ' \(myself,\)\?slave ')" replicas
 }
 
-# An address of this machine that containers reach: the way out of the default network, from inside.
+# Prints an address of this machine that containers can reach: the gateway of the default network.
 address_for_containers() {
     local hex
     hex=$(docker run --rm "$MIRAFT_IMAGE" bash -c 'while read -r _ to via _; do
@@ -383,7 +384,7 @@ address_for_containers() {
     printf '%d.%d.%d.%d\n' "0x${hex:6:2}" "0x${hex:4:2}" "0x${hex:2:2}" "0x${hex:0:2}"
 }
 
-# Announced is an address of this machine that containers reach as well, so cluster clients work on both sides.
+# Tests the six-node layout, announcing an address that both the host and containers can reach.
 test_6node() {
     local number port_of seen
     begin 6node
@@ -406,7 +407,7 @@ test_6node() {
     expect 'NOAUTH Authentication required.' "$seen" "without the password"
     check_clients
     check_crashes storage-1 meta-1 proxy-1
-    # What somebody changed in the running cluster is no reason not to start.
+    # Manual changes to the running cluster must not prevent a restart.
     expect OK "$(redis 3 CLUSTER DELSLOTS 16383)" "DELSLOTS"
     MIRAFT_PASSWORD=another check_stop_and_start
     grep -q 'some slots have no owner' "$scratch/start.sh.log" || die "start.sh does not tell that a slot is missing"

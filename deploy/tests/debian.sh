@@ -1,15 +1,15 @@
 # shellcheck shell=bash
-# Images of the Debian release of this machine, whose glibc programs built here need; sourced by tests. They are made
-# from where this machine's own packages come from, and kept for the next run.
+# Builds images of this machine's Debian release, whose glibc the locally built programs need. Sourced by tests. The
+# images come from this machine's package mirror and are kept for the next run.
 
-# Where this machine gets its release of Debian from.
+# Prints the URL of this machine's Debian mirror.
 debian_mirror() {
     apt-get indextargets --format "\$(REPO_URI) \$(CODENAME) \$(COMPONENT)" 'Identifier: Packages' |
         awk -v release="$1" '$2 == release && $3 == "main" { print $1; exit }'
 }
 
-# make_debian_image DIR: prints the name of an image with the smallest Debian, made in DIR if there is none. With
-# status 1 it prints what is missing instead.
+# make_debian_image DIR: prints the name of a minimal Debian image, building it in DIR if necessary. If a prerequisite
+# is missing, prints that instead and returns 1.
 make_debian_image() {
     local release mirror image
     release=$(. /etc/os-release && echo "${VERSION_CODENAME:-}")

@@ -19,7 +19,7 @@ fi
 . "$deploy_dir/tests/debian.sh"
 [ "${1:-}" != --prebuilt ] || binaries=${2:?a directory}
 
-# Said last, below the log.
+# The failure message, printed last, after the log.
 failure=''
 die() {
     failure=$*
@@ -62,7 +62,7 @@ RUN apt-get update && apt-get install --yes --no-install-recommends systemd-sysv
 
 systemd_runs() { [ "$(inside systemctl is-system-running 2>/dev/null)" = running ]; }
 
-# Sets `container`. It may mount, as systemd does for each service. systemd needs control groups that it can write.
+# Starts a container with systemd and sets `container`. systemd needs permission to mount and writable control groups.
 start_machine() {
     # shellcheck disable=SC2016  # of the container
     container=$(docker run --detach --cgroupns private --cap-add SYS_ADMIN --security-opt seccomp=unconfined \
@@ -83,7 +83,7 @@ install_package() {
     expect "$1" "$(inside dpkg-query --show --showformat '${Version}' miraft)" "installed version"
 }
 
-# What is on the machine, without logs and the package manager's own files.
+# Lists the machine's files, except logs and the package manager's own.
 files() {
     inside find / -xdev \( -path /var/lib/dpkg -o -path /var/lib/apt -o -path /var/cache -o -path /var/log \) -prune \
         -o -print | sort
@@ -144,7 +144,7 @@ check_upgrade() {
     expect "# of the administrator" "$(inside tail -n 1 /etc/miraft/miraft.toml)" "configuration"
 }
 
-# On the data of `miraft server`.
+# Checks that the separate services run on the data of `miraft server`.
 check_separate_services() {
     step "a service for each part"
     inside systemctl --quiet disable --now miraft
@@ -166,7 +166,7 @@ check_removal() {
     expect '' "$(grep -v ^/var/lib/miraft <<<"$left")" "files left"
 }
 
-# As in a container, or while an image of a machine is made.
+# Checks an installation without systemd, as in a container or during an image build.
 check_without_systemd() {
     step "install and remove where no systemd runs"
     docker run --rm --volume "$scratch/packages:/packages:ro" "$base" sh -ec "

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the tests with containers share; they source it after lib.sh, and define `die` themselves.
+# Functions shared by the container tests, which source this file after lib.sh and define `die` themselves.
 
 readonly STATUS_SKIPPED=77
 # Directory of the programs that are tested.

@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
-"""Miraft against a single redis-server, in one run on one machine.
+"""Benchmarks Miraft against a single redis-server, in one run on one machine.
 
     tests/bench/compare.py --bin DIR [--quick] [--only SET,GET] [--dev-args "--groups 1"]
 
-Starts `miraft dev` and `redis-server` (no persistence) on free ports of the loopback, writes all keys
-of each some times, drives the one and the other with redis-benchmark in turns, and prints one table: operations per second, p50
-and p99 in ms, and CPU microseconds per operation summed over all server processes (the load
-generator is not counted). The ratio of the CPU figures is what to look at: rates on a small machine
-mostly tell who shares the cores with the load generator. The last column compares Miraft's CPU per
-operation with that of its own SET, where SET was measured as well.
+Starts `miraft dev` and `redis-server` (no persistence) on free loopback ports, warms up both by writing
+all keys, runs redis-benchmark against them alternately, and prints one table: operations per second, p50
+and p99 in ms, and CPU microseconds per operation summed over all server processes (not counting the load
+generator). The CPU ratio is the figure that matters: on a small machine the rates mostly show who shares
+the cores with the load generator. The last column compares Miraft's CPU per operation with that of its
+own SET, if SET was measured too.
 
     --only types     writes to collections, reads of a hundred elements, small changes of long values
 """
@@ -30,12 +30,12 @@ import time
 COLUMNS = [(1, 1), (50, 1), (50, 16), (200, 1), (50, 64)]
 TESTS = ["SET", "GET", "INCR", "MSET"]
 KEYSPACE = 100_000
-# What redis-benchmark has no test for, or has on one key alone: then every write would go to one group.
+# Commands that redis-benchmark lacks, or runs on a single key, which would send every write to one group.
 RANDOM = "__rand_int__"
 COMMANDS = {
     "HSET": ["HSET", f"hash:{RANDOM}", "field", "value"],
     "LPUSH": ["LPUSH", f"list:{RANDOM}", "element"],
-    # A set gets thirty members in a cell of 500,000 op/s, and is small up to 128.
+    # A set grows to thirty members in a measurement at 500,000 op/s, and keeps its small encoding up to 128.
     "SADD": ["SADD", f"set:{RANDOM}", f"member:{RANDOM}"],
     "ZADD": ["ZADD", f"zset:{RANDOM}", RANDOM, "member"],
     "HGETALL of 100": ["HGETALL", f"hash100:{RANDOM}"],
@@ -45,12 +45,12 @@ COMMANDS = {
     "HSET among 100": ["HSET", f"hash100:{RANDOM}", "element:050", RANDOM],
     "SETRANGE in 100 KB": ["SETRANGE", f"string100:{RANDOM}", "50000", RANDOM],
 }
-# On one key, as redis-benchmark has them.
+# The built-in tests of redis-benchmark, which use a single key.
 ONE_KEY = {f"{name} of one key": name for name in ["HSET", "LPUSH", "SADD", "ZADD"]}
 TYPES = ["SET", *list(COMMANDS)[:4], *ONE_KEY, *list(COMMANDS)[4:]]
 # Tests that write to keys of their own.
 OWN_KEYS = ["INCR", *list(COMMANDS)[:4]]
-# Keys with a hundred elements each.
+# The number of keys with a hundred elements each.
 LARGE_KEYS = 100
 TICK = os.sysconf("SC_CLK_TCK")
 
@@ -139,7 +139,7 @@ def await_ping(port, process):
 
 
 def prepare(server):
-    """Makes the keys of a hundred elements, and the long strings."""
+    """Creates the keys with a hundred elements, and the long strings."""
     lines = []
     for key in range(LARGE_KEYS):
         elements = [f"element:{n:03}" for n in range(100)]
@@ -154,7 +154,7 @@ def prepare(server):
 
 
 def load_of(test):
-    """What redis-benchmark is told to send."""
+    """Returns the redis-benchmark arguments that select the test."""
     if test not in COMMANDS:
         return ["-r", str(KEYSPACE), "-t", ONE_KEY.get(test, test).lower()]
     keys = LARGE_KEYS if "100" in test else KEYSPACE
@@ -162,7 +162,7 @@ def load_of(test):
 
 
 def benchmark(server, clients, pipeline, requests, load):
-    """One redis-benchmark run: its last row."""
+    """Runs redis-benchmark once and returns its last row."""
     command = ["redis-benchmark", "-h", "127.0.0.1", "-p", str(server.port), "-c", str(clients),
                "-P", str(pipeline), "-n", str(requests), "-d", "100", "--csv", *load]
     out = subprocess.run(command, capture_output=True, text=True, timeout=180)
@@ -173,12 +173,12 @@ def benchmark(server, clients, pipeline, requests, load):
 
 
 def warm_up(server, test):
-    """Writes each key some times: new keys cost more than others, and so does memory that is new."""
+    """Writes each key several times, because new keys and freshly allocated memory cost more."""
     benchmark(server, 50, 16, 5 * KEYSPACE, load_of(test))
 
 
 def compared(servers, test, clients, pipeline, seconds, rounds):
-    """Medians for each server, of rounds in turns."""
+    """Measures the servers in alternating rounds and returns the medians for each."""
     runs = [[measure(server, test, clients, pipeline, seconds) for server in servers] for _ in range(rounds)]
     return [{name: statistics.median(run[name] for run in of_one) for name in of_one[0]} for of_one in zip(*runs)]
 

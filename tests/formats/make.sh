@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# make.sh PROGRAMS COMMIT: keeps data directories of a build in tests/formats/COMMIT, for tests/tests/formats.rs.
+# make.sh PROGRAMS COMMIT: archives data directories of a build in tests/formats/COMMIT, for tests/tests/formats.rs.
 # PROGRAMS is the directory with the miraft program of that commit. Needs redis-cli.
 set -euo pipefail
 programs=$(realpath "$1")
@@ -8,11 +8,11 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$archives"
 
-# each LAST TEXT: the text for every number from 0 to LAST, which stands for &.
+# each LAST TEXT: prints TEXT for every number from 0 to LAST, with & replaced by the number.
 each() { seq 0 "$1" | sed "s/.*/$2/"; }
 on_one_line() { tr '\n' ' '; }
 
-# Writes what one.json and three.json read.
+# Prints the commands that write the data which one.json and three.json expect.
 commands() {
     each 199 'SET str:& "value &"'
     echo 'SET int 42'

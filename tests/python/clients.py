@@ -93,7 +93,7 @@ def every_proxy_serves_what_another_wrote(clients):
 
 
 def hear(listener, kind):
-    """The next message of a kind; what else comes before is not it."""
+    """Returns the next message of the given kind, skipping others."""
     while True:
         message = listener.get_message(timeout=10)
         assert message is not None, f"no {kind}"

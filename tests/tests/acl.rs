@@ -1,5 +1,5 @@
-//! Users through real processes: made through one proxy, they hold at every other at once; they outlive
-//! everything that is killed; who is deleted, or loses rights, is cut off wherever it is connected.
+//! Tests ACL users on a real cluster: a user created through one proxy applies at all proxies at once and
+//! survives crashes, and clients of a deleted or restricted user lose access on every proxy.
 
 use std::{
     path::Path,
@@ -21,7 +21,7 @@ async fn open(address: &str) -> Connection {
     Connection::open(address).await.unwrap()
 }
 
-/// A connection of a user.
+/// Opens a connection and authenticates as `user`.
 async fn logged_in(address: &str, user: &str, password: &str) -> Connection {
     let mut connection = open(address).await;
     expect(&mut connection, &format!("AUTH {user} {password}"), "OK").await;
@@ -33,7 +33,7 @@ async fn expect(connection: &mut Connection, command: &str, reply: &str) {
     assert_eq!(got, reply, "{command}");
 }
 
-/// Whether the command is refused, by the beginning of the error.
+/// Asserts that the command fails with an error that begins with `error`.
 async fn expect_error(connection: &mut Connection, command: &str, error: &str) {
     let got = connection.run(command).await.unwrap();
     assert!(got.error().is_some_and(|text| text.starts_with(error)), "{command}: {got}");
@@ -60,7 +60,7 @@ async fn a_user_holds_at_every_proxy_at_once() {
             expect_error(&mut client, "AUTH everywhere wrong", "WRONGPASS ").await;
         }
     }
-    // Whoever is connected feels a change with the next command, wherever that is.
+    // A connected client is subject to a changed rule from its next command on, whichever proxy it uses.
     let mut client = logged_in(&plain[2], "everywhere", "secret19").await;
     for (rule, allowed) in [("-get", false), ("+get", true), ("resetkeys", false), ("allkeys", true)] {
         expect(&mut admin, &format!("ACL SETUSER everywhere {rule}"), "OK").await;
@@ -92,7 +92,7 @@ async fn users_are_changed_by_several_proxies_at_a_time() {
     for task in tasks {
         task.await.unwrap();
     }
-    // None was lost.
+    // None of the concurrent changes was lost.
     let mut client = open(&plain[1]).await;
     for number in 0..plain.len() {
         for at in 0..CHANGES {
@@ -230,7 +230,7 @@ async fn scripts_run_with_the_rights_of_their_user() {
         assert!(reply.error().is_some_and(|text| text.starts_with(&denied)), "{body}: {reply}");
         expect(&mut client, "MULTI", "OK").await;
         client.call(eval(body)).await.unwrap();
-        // Rights are those at the time of EXEC.
+        // Permissions are checked at the time of EXEC.
         expect(&mut admin, "ACL SETUSER scripter", "OK").await;
         let replies = client.run("EXEC").await.unwrap();
         assert!(
@@ -268,7 +268,7 @@ async fn users_outlive_a_leader_of_meta_and_everything_else() {
             let leader = cluster.meta_leader().await;
             cluster.kill(leader).unwrap();
         }
-        // Past the deadline the outcome is unknown, and the command is given again.
+        // After the deadline the outcome is unknown, so the command is retried.
         wait::until("a user is made", PATIENCE, || {
             let rule = format!("ACL SETUSER user{number} on >word{number} ~* &* +@all");
             let address = cluster.plain();
@@ -309,7 +309,7 @@ async fn users_outlive_a_leader_of_meta_and_everything_else() {
     })
     .await;
     assert_eq!(after, before);
-    // What is stored, and logged, are digests.
+    // Only password hashes may be stored or logged.
     for member in cluster.members().iter().filter(|member| member.id.role != Role::Storage) {
         let log = std::fs::read_to_string(cluster.log(member.id)).unwrap_or_default();
         assert!(!log.contains("hush") && !log.contains("word1"), "{:?}", member.id);
@@ -328,7 +328,7 @@ async fn without_meta_users_stay_as_they_are() {
     expect(&mut client, "SET k v", "OK").await;
     let refused = admin.run("ACL SETUSER steady off").await.unwrap();
     assert!(refused.error().is_some(), "{refused}");
-    // By now meta has been silent for so long that nobody waits for it.
+    // Meta has now been silent for so long that the proxy no longer waits for it.
     let asked = Instant::now();
     logged_in(&cluster.plain(), "steady", "x").await;
     assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());

@@ -1,4 +1,4 @@
-//! What proxies announce, when it is not what they are bound to.
+//! Tests proxies that announce a different address from the one they listen on.
 
 use local_cluster::{Listener, MemberId, Role};
 use miraft_tests::{
@@ -43,7 +43,7 @@ async fn announced_addresses_differ_from_bound_ones() {
     assert!(!nodes.is_empty() && nodes.iter().all(|node| node.items()[0].text() == ANNOUNCED_HOST));
 }
 
-/// As behind a published port of a container.
+/// Cluster clients are directed to the announced port, as is needed behind a container's published port.
 // covers: T16, T18
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_announced_port_is_where_cluster_clients_go() {
@@ -69,7 +69,7 @@ async fn an_announced_port_is_where_cluster_clients_go() {
     assert!(relay.accepted() > 0, "nobody came by the announced port");
 }
 
-/// The line of each proxy about itself.
+/// Returns each proxy's `myself` line of CLUSTER NODES.
 async fn announced(cluster: &TestCluster) -> Vec<String> {
     let mut lines = Vec::new();
     for address in cluster.cluster_addresses() {

@@ -1,4 +1,4 @@
-//! The rules of ARCHITECTURE.md that a machine can check.
+//! Checks the rules of ARCHITECTURE.md and CONTRIBUTING.md that can be checked mechanically.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-/// Which crates of this repository each crate may depend on. Tests may use all.
+/// The workspace crates on which each crate may depend. The test crate may depend on all of them.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("resp", &[]),
     ("topology", &[]),
@@ -31,14 +31,14 @@ const MAY_USE: &[(&str, &[&str])] = &[
 ];
 const TESTS: &str = "miraft-tests";
 
-/// No I/O, runtime, consensus, storage or randomness in here, not even indirectly.
+/// The crates that must not depend, even indirectly, on I/O, a runtime, consensus, storage or randomness.
 const PURE: &[&str] = &["resp", "datatypes", "commands", "acl", "scripting", "topology"];
 const IMPURE: &[&str] = &["tokio", "tonic", "openraft", "rocksdb", "rand", "getrandom", "daemon", "proto"];
 
-/// Crates that may name a library at all.
+/// The restricted libraries, each with the only crates that may depend on it directly.
 const RESERVED: &[(&str, &[&str])] = &[("rocksdb", &["storage-node"]), ("openraft", &["raft-rocks"])];
 
-/// Code that says in which form things are stored.
+/// The path prefixes of the code that defines storage formats.
 const STORED: &[&str] = &[
     "crates/raft-rocks/src/log",
     "meta/src/machine",
@@ -51,7 +51,7 @@ const STORED: &[&str] = &[
     "storage-node/src/group/state",
 ];
 
-/// Code that runs in the simulation: the world comes in through `daemon::env`.
+/// The code that runs in the simulation, and so must get time, network and randomness from `daemon::env`.
 const SIMULATED: &[&str] = &[
     "proxy/src",
     "storage-node/src",
@@ -80,7 +80,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Of this platform: packages that only others need may not be on this machine.
+/// Returns the target triple of this machine. Packages for other platforms may not have been downloaded.
 fn host() -> String {
     let output = Command::new("rustc").arg("-vV").output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -98,7 +98,7 @@ fn metadata() -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Normal dependencies (not for tests or build scripts) of every package, by name.
+/// Returns the normal dependencies (not those of tests or build scripts) of every package, by name.
 fn dependencies(metadata: &Value) -> BTreeMap<String, BTreeSet<String>> {
     let name_of: BTreeMap<&str, &str> = array(&metadata["packages"])
         .iter()
@@ -134,7 +134,7 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Every source file of the repository: (path from the root, content).
+/// Returns every Rust source file of the repository as (path from the root, content).
 fn all_sources() -> Vec<(String, String)> {
     let root = root();
     let name = |path: &Path| path.strip_prefix(&root).unwrap().to_string_lossy().into_owned();
@@ -182,7 +182,7 @@ fn every_member_has_its_rule_and_the_common_lints() {
     expect_none("members", offenders);
 }
 
-/// As `cargo deny` would say, which is not on every machine.
+/// Checks licences against deny.toml, because `cargo deny` is not installed on every machine.
 #[test]
 fn licences_are_allowed() {
     let metadata = metadata();
@@ -261,13 +261,13 @@ fn simulated_code_takes_the_world_from_outside() {
     expect_none("clock, sleep, network and randomness come from daemon::env and tokio", offenders);
 }
 
-/// Whether `line` holds `path` from the beginning of a word on.
+/// Returns true if `line` contains `path` at the start of a word.
 fn names(line: &str, path: &str) -> bool {
     let begins = |at: usize| !line[..at].ends_with(|before: char| before.is_alphanumeric() || before == '_');
     line.match_indices(path).any(|(at, _)| begins(at))
 }
 
-/// Lines that are not comments.
+/// Returns the lines of `text` that are not comments, without indentation.
 fn code_of(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim_start).filter(|line| !line.starts_with("//"))
 }
@@ -280,7 +280,7 @@ fn unsafe_code_says_why_it_is_sound() {
         for (at, line) in lines.iter().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
             let begins = code.contains("unsafe {") || code.contains("unsafe impl");
-            // In the lines above, where a statement may have begun.
+            // Search the preceding lines too, because the statement may begin there.
             let explained = lines[at.saturating_sub(5)..=at].iter().any(|line| line.contains("SAFETY:"));
             if begins && !explained && path != "tests/tests/architecture.rs" {
                 offenders.push(format!("{path}:{}", at + 1));
@@ -342,18 +342,19 @@ fn the_documents_keep_up() {
     expect_none("documents", offenders);
 }
 
-/// How many tests of Redis's own suite pass, and of how many: the sums of the table about them.
+/// Returns the numbers of passed and of applicable tests in Redis's own suite, summed over the table in
+/// COMPATIBILITY.md.
 fn suite_of_redis(compatibility: &str) -> [u32; 2] {
     let mut sums = [0; 2];
     for row in compatibility.lines().filter(|line| line.starts_with("| `unit/")) {
-        // A unit of which nothing applies has dashes.
+        // A unit without applicable tests has dashes instead of numbers.
         let counts = row.split('|').skip(2).map(|cell| cell.trim().parse::<u32>().unwrap_or(0));
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
     sums
 }
 
-/// Targets of the relative links of a Markdown text.
+/// Returns the targets of the relative links in a Markdown text.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')').map(|(link, _)| link));
     targets.filter(|link| !link.contains("://") && !link.starts_with('#'))

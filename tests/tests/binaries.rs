@@ -1,4 +1,5 @@
-//! The command lines of the three servers, and what they and `miraft` say to whoever makes a mistake.
+//! Tests the command lines of the three servers, and the error messages of the servers and `miraft` for user
+//! mistakes.
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -10,7 +11,7 @@ use std::{
 use miraft_tests::binary;
 use tokio::net::TcpSocket;
 
-/// Each server, and an option it has with a letter missing.
+/// Each server binary, with a misspelled option and the correct spelling.
 const SERVERS: [(&str, &str, &str); 3] = [
     ("miraft-meta", "expected_node", "expected_nodes"),
     ("miraft-storage", "durabilty", "durability"),
@@ -87,15 +88,15 @@ fn wrong_addresses_are_refused_with_what_to_write() {
     }
 }
 
-/// A running server, ended when dropped.
+/// A running server process, which is killed on drop.
 struct Running {
     process: Child,
-    /// The first line of its log that has the part asked for.
+    /// The first log line that contains the awaited text.
     line: String,
 }
 
 impl Running {
-    /// Waits until it says something with `part`.
+    /// Starts a server and waits until it logs a line that contains `part`.
     fn until(part: &str, server: &str, dir: &Path, arguments: &[&str]) -> Self {
         let mut command = Command::new(binary(server));
         command.args(["--listen", "127.0.0.1:0"]).args(arguments).current_dir(dir).env_clear();
@@ -117,11 +118,11 @@ impl Drop for Running {
 #[test]
 fn who_finds_no_meta_says_why_and_where() {
     let dir = tempfile::tempdir().unwrap();
-    // Bound, but nobody listens.
+    // Bind a port without listening, so that connections to it are refused.
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let closed = socket.local_addr().unwrap().to_string();
-    // No part of a name is so long: no name server is asked.
+    // A DNS label cannot be this long, so resolution fails without asking a name server.
     let unknown = format!("{}:7300", "x".repeat(64));
     for (server, address, cause) in [
         ("miraft-storage", closed, "connection refused"),

@@ -1,4 +1,4 @@
-//! Commands that wait, on a real cluster: order, time, other proxies, and the death of a leader.
+//! Tests blocking commands on a real cluster: serving order, timeouts, multiple proxies and leader failure.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use miraft_tests::{
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A client whose command waits, and is known to.
+/// Sends a blocking command on a new connection and waits until CLIENT LIST shows the client as blocked.
 async fn waiting(address: &str, command: &str) -> Connection {
     let mut client = Connection::open(address).await.unwrap();
     let id = client.run("CLIENT ID").await.unwrap().int().unwrap();
@@ -24,9 +24,10 @@ async fn waiting(address: &str, command: &str) -> Connection {
     client
 }
 
-/// `CLIENT LIST` shows a command as blocked before the storage side knows of it: a write that finds
-/// nobody waiting is seen by the waiting command's own try, so nothing is lost, but the order of two
-/// clients is only certain once each is known there.
+/// Makes a round trip to the key's leader, so that the leader has registered earlier blocked clients. `CLIENT
+/// LIST` shows a client as blocked before the leader knows of it. No write is missed in between, because the
+/// blocking command's own first attempt sees it, but the order of two clients is only fixed once the leader
+/// knows both.
 async fn settled(address: &str, key: &str) {
     let mut client = Connection::open(address).await.unwrap();
     run(&mut client, &format!("EXISTS {key}")).await;
@@ -45,14 +46,14 @@ async fn who_waits_longest_is_served_first_through_any_proxy() {
     settled(&plain[0], "{b}list").await;
     assert_eq!(run(&mut pusher, "RPUSH {b}list 1").await, "1");
     assert_eq!(first.read().await.unwrap().to_string(), "[{b}list 1]");
-    // Within a transaction nobody is served; after it, in order.
+    // Blocked clients are not served during a transaction, but after it, in order.
     for command in ["MULTI", "RPUSH {b}list 2 3", "LPOP {b}list", "EXEC"] {
         run(&mut pusher, command).await;
     }
     assert_eq!(second.read().await.unwrap().to_string(), "[{b}list 3]");
     assert_eq!(run(&mut pusher, "EXISTS {b}list").await, "0");
 
-    // What a served command moves serves the next one.
+    // An element moved by a served command serves the next blocked client.
     let mut last = waiting(&plain[1], "BLPOP {b}to 0").await;
     settled(&plain[1], "{b}to").await;
     let mut mover = waiting(&plain[0], "BLMOVE {b}from {b}to LEFT RIGHT 0").await;
@@ -61,7 +62,7 @@ async fn who_waits_longest_is_served_first_through_any_proxy() {
     assert_eq!(mover.read().await.unwrap().to_string(), "x");
     assert_eq!(last.read().await.unwrap().to_string(), "[{b}to x]");
 
-    // Another type serves nobody; the right one does.
+    // A value of the wrong type does not unblock the client; one of the right type does.
     let mut popper = waiting(&plain[1], "BZPOPMIN {b}z 0").await;
     settled(&plain[1], "{b}z").await;
     run(&mut pusher, "SET {b}z text").await;
@@ -69,7 +70,7 @@ async fn who_waits_longest_is_served_first_through_any_proxy() {
     run(&mut pusher, "ZADD {b}z 2 b 1 a").await;
     assert_eq!(popper.read().await.unwrap().to_string(), "[{b}z a 1]");
 
-    // Whoever could be served but for another key is told.
+    // A blocked client gets WRONGTYPE if its element arrives but another of its keys has the wrong type.
     run(&mut pusher, "SET {b}text x").await;
     let refused = "-WRONGTYPE Operation against a key holding the wrong kind of value";
     for command in
@@ -84,7 +85,7 @@ async fn who_waits_longest_is_served_first_through_any_proxy() {
         run(&mut pusher, "DEL {b}l {b}first").await;
     }
 
-    // The client's own later commands wait.
+    // Later commands of the same client wait for the blocked one.
     let mut reader = waiting(&plain[0], "BLPOP {b}q 0").await;
     reader.write(&encode(["GET", "{b}none"])).await.unwrap();
     run(&mut pusher, "RPUSH {b}q v").await;
@@ -94,7 +95,8 @@ async fn who_waits_longest_is_served_first_through_any_proxy() {
     ended(&plain).await;
 }
 
-/// By time, by CLIENT UNBLOCK, by leaving: what comes afterwards is for others.
+/// Checks that a client stops waiting on timeout, CLIENT UNBLOCK or disconnect, and consumes no element
+/// pushed afterwards.
 async fn ended(plain: &[String]) {
     let mut client = Connection::open(&plain[0]).await.unwrap();
     let begun = Instant::now();
@@ -108,7 +110,7 @@ async fn ended(plain: &[String]) {
             run(&mut client, &format!("CLIENT LIST ID {id}")).await.contains(" cmd=blpop ")
         })
         .await;
-        // Perhaps before anybody could say whether it waits.
+        // UNBLOCK may arrive before the proxy knows whether the command blocks.
         assert_eq!(run(&mut client, &format!("CLIENT UNBLOCK {id} {how}")).await, "1");
         let clients = run(&mut client, "INFO clients").await;
         assert!(clients.contains("blocked_clients:0"), "{clients}");
@@ -120,7 +122,7 @@ async fn ended(plain: &[String]) {
         run(&mut other, "INFO clients").await.contains("blocked_clients:0")
     })
     .await;
-    // Whether its end has come to the storage side: the element stays once it has.
+    // Pushed elements stay in the list once the storage node has learned of the disconnect.
     wait::until_true("what is pushed stays", PATIENCE, async || {
         run(&mut client, "RPUSH {b}e kept").await;
         run(&mut client, "LLEN {b}e").await != "0"
@@ -137,7 +139,7 @@ async fn a_waiting_command_outlives_its_leader_and_pops_once() {
     let mut reader = waiting(&address, "XREAD BLOCK 0 STREAMS {f}stream $").await;
     settled(&address, "{f}list").await;
     let mut pusher = cluster.connect().await;
-    // A key of another type ends no waiting, whoever leads.
+    // A key of the wrong type does not unblock a client, even after a leader change.
     assert_eq!(run(&mut pusher, "SET {f}stream text").await, "OK");
     let leader = cluster.leader_of("{f}list").await;
     cluster.kill(leader).unwrap();
@@ -149,7 +151,7 @@ async fn a_waiting_command_outlives_its_leader_and_pops_once() {
     assert_eq!(reader.read().await.unwrap().to_string(), "[[{f}stream [[5-0 [field value]]]]]");
     cluster.restart(leader).unwrap();
 
-    // Under load, with leaders dying: each element is popped once by somebody, or still there.
+    // Under load and leader failures, each element is either popped exactly once or still in the list.
     let poppers: Vec<_> = (0..4).map(|_| tokio::spawn(pop_until_told(address.clone()))).collect();
     let mut pushed = Vec::new();
     for number in 0..300 {

@@ -1,4 +1,4 @@
-//! The operator's command line against real clusters: tables, setup, the doctor, meta's members.
+//! Tests the `miraft cluster` commands against real clusters: tables, setup, doctor and meta membership.
 
 use std::{
     path::Path,
@@ -20,7 +20,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// What it prints as JSON, and its exit status.
+/// Runs a `miraft` command with `--json` and returns its parsed output and exit status.
 fn json(dir: &Path, words: &str) -> (Value, Option<i32>) {
     let output = miraft(dir, &format!("{words} --json"));
     let value = serde_json::from_slice(&output.stdout);
@@ -28,7 +28,7 @@ fn json(dir: &Path, words: &str) -> (Value, Option<i32>) {
     (value, output.status.code())
 }
 
-/// The exit status must be 0.
+/// Runs a `miraft` command, asserts that it exits with 0, and returns its JSON output.
 fn fine(dir: &Path, words: &str) -> Value {
     let (value, code) = json(dir, words);
     assert_eq!(code, Some(0), "{words}: {value:#}");
@@ -39,7 +39,7 @@ fn array(value: &Value) -> &[Value] {
     value.as_array().unwrap()
 }
 
-/// What the doctor has to complain about, as `check: what`, the worst first.
+/// Returns the doctor's findings as `check: what`, the most severe first.
 fn complaints(dir: &Path) -> Vec<String> {
     let (report, code) = json(dir, "cluster doctor --timeout-s 3");
     let bad = |finding: &&Value| ["warning", "error"].contains(&finding["severity"].as_str().unwrap());
@@ -54,7 +54,7 @@ fn complaints(dir: &Path) -> Vec<String> {
     complaints
 }
 
-/// Until one of the complaints of `check` names all of `names`.
+/// Waits until a finding of the doctor's `check` mentions all of `names`.
 async fn complains(dir: &Path, check: &str, names: &[&str]) {
     let fits =
         |complaint: &String| complaint.starts_with(check) && names.iter().all(|n| complaint.contains(n));

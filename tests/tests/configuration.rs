@@ -1,5 +1,4 @@
-//! docs/configuration.md is generated from the declarations of the options; this test says when it
-//! is stale, and with `REGENERATE=1` writes it.
+//! Checks that docs/configuration.md matches the option declarations, and regenerates it with `REGENERATE=1`.
 
 use std::{fs, path::Path};
 

@@ -1,7 +1,8 @@
-//! What `deploy` ships: configuration files, the compose layouts and their scripts, the Helm chart, alerts.
+//! Tests the contents of `deploy`: configuration files, compose layouts and scripts, the Helm chart and the
+//! alerts.
 //!
-//! The scripts in `deploy/tests` do the work and write to this process's standard error themselves. What
-//! they need beyond this repository is not on every machine: they say so, and the test passes as skipped.
+//! The scripts in `deploy/tests` do the work and write directly to this process's standard error. If a script
+//! lacks an external tool, it says so and the test passes as skipped.
 
 use std::{
     collections::BTreeSet,
@@ -12,19 +13,19 @@ use std::{
 
 use miraft_tests::binary;
 
-/// Exit status of a script that lacks something on this machine.
+/// The exit status with which a test script reports that a required tool is missing.
 const STATUS_SKIPPED: i32 = 77;
 
 fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
 }
 
-/// Where all binaries are.
+/// Returns the directory that contains the built binaries.
 fn binaries() -> PathBuf {
     binary("miraft").parent().unwrap().to_owned()
 }
 
-/// The Python that `./run test` prepares, or the machine's own.
+/// Returns the Python that `./run test` prepares, or else the system's Python.
 fn python() -> PathBuf {
     std::env::var_os("MIRAFT_PYTHON").map_or_else(|| "python3".into(), PathBuf::from)
 }
@@ -48,7 +49,7 @@ fn shipped_configuration_files_are_valid() {
     assert_eq!(checked, ["meta", "proxy", "server", "storage"].map(str::to_owned).into());
 }
 
-/// The names in `text` that begin with `MIRAFT_` and follow `before`.
+/// Returns the variable names in `text` that begin with `MIRAFT_` and directly follow `before`.
 fn variables(text: &str, before: &str) -> BTreeSet<String> {
     let is_part = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
     text.split(before)
@@ -73,7 +74,7 @@ fn every_setting_of_the_compose_files_is_in_the_example() {
 // covers: O1, T18
 #[test]
 fn compose_layouts_work() {
-    // `parts` has nothing that the two others do not have together.
+    // The layout `parts` is skipped by default, because the other two layouts cover all of its features.
     let all = std::env::var_os("MIRAFT_SLOW_TESTS").is_some();
     let layouts: &[&str] = if all { &["servers", "parts", "6node"] } else { &["servers", "6node"] };
     let script = deploy().join("tests/compose.sh");

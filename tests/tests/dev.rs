@@ -1,4 +1,4 @@
-//! `miraft dev`, run as an operator and the tools run it.
+//! Tests `miraft dev` as a child process, the way that operators and scripts run it.
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +17,7 @@ fn miraft() -> Command {
     Command::new(binary("miraft"))
 }
 
-/// A running `miraft dev`; killed when dropped.
+/// A running `miraft dev` process, which is killed on drop.
 struct Dev {
     child: Child,
     out: BufReader<ChildStdout>,
@@ -33,7 +33,7 @@ impl Dev {
         Self { child, out, dir: dir.to_owned() }
     }
 
-    /// The one line it prints.
+    /// Reads the next line that `miraft dev` prints.
     fn line(&mut self) -> String {
         let mut line = String::new();
         self.out.read_line(&mut line).unwrap();
@@ -48,7 +48,7 @@ impl Dev {
         signal(name, self.child.id());
     }
 
-    /// Its status, and what it printed since the line.
+    /// Waits for the process to exit, and returns its exit status and remaining output.
     fn wait(mut self) -> (ExitStatus, String) {
         let mut rest = String::new();
         self.out.read_to_string(&mut rest).unwrap();
@@ -58,7 +58,7 @@ impl Dev {
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        // It may have ended: nothing is left to do then.
+        // Ignore errors, because the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -77,7 +77,7 @@ async fn ask(address: &str, command: &str) -> String {
     Connection::open(address).await.unwrap().run(command).await.unwrap().text()
 }
 
-// Two dev clusters at once would starve each other on a small machine, so this is one test.
+// This is a single test because two dev clusters at once would starve each other on a small machine.
 // covers: O1
 #[tokio::test]
 async fn one_process_from_start_to_restart() {
@@ -140,7 +140,7 @@ async fn one_process_from_start_to_restart() {
     a_changed_cluster_starts_again(dir.path()).await;
 }
 
-/// Slots were taken away, and a password is asked for.
+/// Checks that a dev cluster restarts although it has unassigned slots and requires a password.
 async fn a_changed_cluster_starts_again(dir: &Path) {
     let mut dev = Dev::start(dir, &[]);
     assert!(dev.line().starts_with("ready:"));
@@ -155,7 +155,7 @@ async fn a_changed_cluster_starts_again(dir: &Path) {
     assert!(refused.to_string().contains("NOAUTH"), "{refused}");
 }
 
-/// The same directory again, now in child processes.
+/// Restarts the cluster as child processes, and checks that they exit when their parent does.
 async fn child_processes_die_with_their_parent(dir: &Path) {
     for (signal, status) in [("TERM", Some(0)), ("KILL", None)] {
         let mut dev = Dev::start(dir, &["--processes"]);

@@ -1,4 +1,4 @@
-//! Disks that fill up or fail, on file systems of a few megabytes.
+//! Tests full and failing disks, using file systems of a few megabytes.
 
 use std::{
     fs,
@@ -18,27 +18,27 @@ use miraft_tests::{
 const DISK_BYTES: u64 = 160 << 20;
 const RESERVE_BYTES: u64 = 48 << 20;
 const VALUE_BYTES: usize = 256 << 10;
-/// More than fits.
+/// A number of writes that exceeds the capacity of a test disk.
 const WRITES_MAX: usize = 2 * (DISK_BYTES as usize / VALUE_BYTES);
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// A small file system, mounted until dropped.
+/// A small file system that stays mounted until it is dropped.
 struct Disk {
     place: PathBuf,
-    /// Holds `place`.
+    /// The temporary directory that contains the mount point `place`.
     dir: tempfile::TempDir,
 }
 
 impl Disk {
-    /// In memory. `None` where mounting is not permitted.
+    /// Mounts an in-memory file system. Returns `None` if mounting is not permitted.
     fn in_memory() -> Option<Self> {
         let (disk, size) = (Self::unmounted(), format!("size={DISK_BYTES}"));
         prepare(&["mount", "-t", "tmpfs", "-o", &size, "miraft-test", &disk.text()])?;
         Some(disk)
     }
 
-    /// In a file. At the first error the file system becomes read-only, as on a disk that fails. `None` where that is
-    /// not possible.
+    /// Mounts a file-backed file system that turns read-only at the first error, like a failing disk. Returns
+    /// `None` if that is not possible on this machine.
     fn in_file() -> Option<Self> {
         let disk = Self::unmounted();
         let image = disk.dir.path().join("image");
@@ -64,7 +64,7 @@ impl Disk {
         self.place.display().to_string()
     }
 
-    /// Changes the size of a disk in memory.
+    /// Resizes an in-memory file system.
     fn resize(&self, bytes: u64) {
         prepare(&["mount", "-o", &format!("remount,size={bytes}"), &self.text()]).unwrap();
     }
@@ -74,7 +74,7 @@ impl Disk {
         String::from_utf8(output.stdout).unwrap().lines().last().unwrap().trim().parse().unwrap()
     }
 
-    /// Makes a disk in a file fail.
+    /// Triggers a failure of a file-backed file system.
     fn fail(&self) {
         let device = Command::new("findmnt").args(["-no", "SOURCE"]).arg(&self.place).output().unwrap();
         let device = String::from_utf8(device.stdout).unwrap();
@@ -82,14 +82,14 @@ impl Disk {
         fs::write(Path::new("/sys/fs/ext4").join(name).join("trigger_fs_error"), "a test").unwrap();
     }
 
-    /// Mounts a disk in a file again, which nobody uses any more.
+    /// Remounts a failed file-backed file system, which must not be in use.
     fn repair(&self) {
         prepare(&["umount", &self.text()]).unwrap();
         self.mount_file().unwrap();
     }
 }
 
-/// Runs a command that not everybody may run, or not everywhere.
+/// Runs a command that needs privileges or special tools. Returns `None` if it fails.
 fn prepare(command: &[&str]) -> Option<()> {
     let reason = match Command::new(command[0]).args(&command[1..]).output() {
         Ok(output) if output.status.success() => return Some(()),
@@ -102,12 +102,12 @@ fn prepare(command: &[&str]) -> Option<()> {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // It may not have been mounted.
+        // Ignore errors, because the file system may not be mounted.
         let _ = Command::new("umount").arg("--lazy").arg(&self.place).output();
     }
 }
 
-/// The storage nodes have these disks, and files that are small enough for them.
+/// Configures the storage nodes to use these disks, with file sizes small enough to fit.
 fn on(disks: &[Disk], config: Config) -> Config {
     for (number, disk) in (1..).zip(disks) {
         let place = config.dir.join(MemberId::storage(number).to_string());
@@ -124,7 +124,7 @@ fn on(disks: &[Disk], config: Config) -> Config {
 
 fn value(number: usize) -> Vec<u8> {
     let mut bytes = format!("{number:010}").into_bytes();
-    // Not compressible.
+    // Use pseudo-random bytes, which do not compress.
     let mut state = number as u64 + 1;
     while bytes.len() < VALUE_BYTES {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -133,8 +133,8 @@ fn value(number: usize) -> Vec<u8> {
     bytes
 }
 
-/// Writes from number `first` on until a write is refused; answers how many were acknowledged by then. The
-/// command begins with `words`, before key and value.
+/// Writes keys numbered from `first` until a write is refused, and returns the number of acknowledged writes
+/// and the error. Each command is `words` followed by a key and a value.
 async fn fill(connection: &mut Connection, words: &[&str], first: usize) -> (usize, String) {
     for number in first..WRITES_MAX {
         let (key, value) = (format!("full:{number}"), value(number));
@@ -156,7 +156,7 @@ async fn assert_readable(connection: &mut Connection, count: usize) {
     }
 }
 
-/// All disks of the cluster are full: the promise that a majority alone could not keep.
+/// A cluster whose disks are all full refuses writes but still serves reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_disks_refuse_writes_and_serve_reads() {
     let disks: Vec<Disk> = (0..3).map_while(|_| Disk::in_memory()).collect();
@@ -172,7 +172,7 @@ async fn full_disks_refuse_writes_and_serve_reads() {
         "-MISCONF The disk of the leader of this key's group is nearly full: writes that need room are refused"
     );
     assert!(acknowledged > 20, "{acknowledged} writes fitted");
-    // Scripts write as long as there is any room.
+    // Scripts can write as long as any space is left.
     let eval = ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1"];
     let (acknowledged, error) = fill(&mut connection, &eval, acknowledged).await;
     assert!(error.starts_with("-MISCONF "), "{error}");
@@ -183,7 +183,7 @@ async fn full_disks_refuse_writes_and_serve_reads() {
     }
     assert_eq!(cluster.take_dead(), Vec::new(), "nobody dies of a full disk");
 
-    // An operator makes the disks larger.
+    // Enlarge the disks, as an operator would.
     disks.iter().for_each(|disk| disk.resize(4 * DISK_BYTES));
     let address = cluster.plain();
     wait::until("writes are accepted again", Duration::from_secs(20), || async {
@@ -204,7 +204,7 @@ async fn full_disks_refuse_writes_and_serve_reads() {
     assert_readable(&mut connection, acknowledged).await;
 }
 
-/// Writes, whoever takes it, waits until another storage node leads, and writes there.
+/// Writes keys, waits until a storage node other than `unfit` leads, and writes again.
 async fn assert_led_by_others(cluster: &TestCluster, unfit: MemberId, keys: &mut Keys) {
     keys.write(&cluster.plain()).await;
     wait::until("a node with a good disk leads", PATIENCE, async || {
@@ -251,7 +251,7 @@ async fn a_leader_whose_disk_is_read_only_lets_another_lead() {
     let disk = &disks[leader.number as usize - 1];
     disk.fail();
     assert_led_by_others(&cluster, leader, &mut keys).await;
-    // Started again there, it does no harm either.
+    // Restarting the node on the failed disk must not disturb the cluster either.
     if cluster.take_dead().is_empty() {
         cluster.kill(leader).unwrap();
     }

@@ -1,6 +1,6 @@
-//! Real processes, killed, frozen and wiped under load.
+//! Kills, freezes and wipes real server processes under load.
 //!
-//! Every history is judged by a linearizability checker, and every counter by its total.
+//! Every history is checked for linearizability, and every counter for its exact total.
 
 use std::time::{Duration, Instant};
 
@@ -14,18 +14,19 @@ use miraft_tests::{
 use proto::v1::GetStateRequest;
 use redis::AsyncCommands as _;
 
-/// The promise is 2 s on a quiet machine; a shared one gets more.
+/// The longest allowed pause of writes during a failover. The guarantee is 2 s on an idle machine; shared
+/// test machines need more.
 const WRITE_GAP_MAX: Duration = Duration::from_secs(5);
-/// An election comes after 1.1 to 1.4 s.
+/// The duration of a command that keeps the leader busy for longer than the election timeout of 1.1 to 1.4 s.
 const BUSY: Duration = Duration::from_millis(2500);
-/// Writes that show that the load flows.
+/// The number of successful writes that shows that the load is making progress.
 const FLOWING: u64 = 600;
 
 fn load(cluster: &TestCluster) -> Load {
     Load::start(Plan::new(cluster.plain_addresses()))
 }
 
-/// Reads everything back and judges the whole history.
+/// Reads all keys back and checks the complete history for consistency.
 async fn assert_consistent(report: &mut Report, cluster: &TestCluster) {
     report.read_back(&cluster.plain()).await.expect("every key can be read");
     report.assert_consistent(&cluster.plain()).await;
@@ -55,7 +56,7 @@ async fn killed_leader_of_data() {
     assert_consistent(&mut report, &cluster).await;
 }
 
-/// A graceful stop: the groups are led elsewhere before the process ends.
+/// On a graceful stop, a storage node transfers the leadership of its groups before it exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_leader_of_data() {
     let mut cluster = TestCluster::start().await;
@@ -128,7 +129,7 @@ async fn killed_proxy() {
     report.assert_consistent(&cluster.proxy_address(2, Listener::Plain)).await;
 }
 
-/// One write to each of many slots.
+/// Writes one key to each of many slots.
 async fn write_everywhere(client: &mut redis::cluster_async::ClusterConnection) -> Result<(), String> {
     for number in 0..100 {
         let written: redis::RedisResult<()> = client.set(format!("everywhere:{number}"), number).await;
@@ -147,8 +148,8 @@ fn announced_slots(nodes: &str) -> u32 {
     ranges.filter_map(size).sum()
 }
 
-/// A command takes longer than others wait for a leader that is silent. Elected, they would be asked to execute it
-/// as well, one after the other.
+/// A leader keeps its leadership during a command that outlasts the election timeout. Otherwise each newly
+/// elected leader would get the same command in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_leader_of_data() {
     let cluster = TestCluster::start().await;
@@ -177,7 +178,7 @@ async fn busy_leader_of_data() {
     assert_eq!(self::terms(&cluster).await, terms, "nobody else was elected");
 }
 
-/// Who leads each group, and since which term, once all are known.
+/// Waits until every group has a leader, and returns the leader and term of each.
 async fn terms(cluster: &TestCluster) -> Vec<(u64, u64, u64)> {
     wait::until("a leader for each group", Duration::from_secs(10), || async {
         let client = cluster.meta_client();
@@ -254,7 +255,7 @@ async fn frozen_leader_serves_nothing_stale() {
     cluster.pause(leader).unwrap();
     let frozen = tokio::time::Instant::now();
     load.more_writes(FLOWING).await;
-    // How long it is frozen is the fault itself, not a wait for something.
+    // This sleep is the duration of the fault, not a wait for a condition.
     tokio::time::sleep_until(frozen + FROZEN).await;
     cluster.resume(leader).unwrap();
     load.more_writes(FLOWING).await;
@@ -276,7 +277,7 @@ async fn a_write_waits_for_followers_that_are_late() {
     let followers: Vec<_> = (1..=3).map(MemberId::storage).filter(|id| *id != leader).collect();
     followers.iter().for_each(|id| cluster.pause(*id).unwrap());
     let resume = async {
-        // How long they are frozen is the fault itself, not a wait for something.
+        // This sleep is the duration of the fault, not a wait for a condition.
         tokio::time::sleep(FROZEN).await;
         followers.iter().for_each(|id| cluster.resume(*id).unwrap());
     };
@@ -301,7 +302,7 @@ async fn wiped_node_rebuilds_from_its_peers() {
     let mut report = load.stop().await;
     cluster.wait_replicated(Duration::from_secs(40)).await;
 
-    // Now the rebuilt node's copy is needed for a majority.
+    // Kill another node, so that the majority depends on the rebuilt node's copy.
     let storage = cluster.members().iter().filter(|member| member.id.role == Role::Storage);
     let other = storage.map(|member| member.id).find(|&id| id != wiped).unwrap();
     cluster.kill(other).unwrap();

@@ -1,4 +1,4 @@
-//! What operators look at, on a real cluster: INFO, SLOWLOG, LATENCY, MONITOR, CLIENT PAUSE.
+//! Tests the diagnostic commands on a real cluster: INFO, SLOWLOG, LATENCY, MONITOR and CLIENT PAUSE.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -15,14 +15,14 @@ async fn start() -> TestCluster {
     TestCluster::start_with(|config| Config { proxies: 1, ..config }).await
 }
 
-/// The value of a field of INFO; empty if it is not there.
+/// Returns the value of an INFO field, or an empty string if the field is missing.
 async fn field(client: &mut Connection, section: &str, name: &str) -> String {
     let text = run(client, &format!("INFO {section}")).await;
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     line.unwrap_or_default().trim().to_owned()
 }
 
-/// The figures of a command: how often it was called, rejected, and failed.
+/// Returns a command's counts of calls, rejected calls and failed calls from INFO commandstats.
 async fn calls(client: &mut Connection, command: &str) -> (u64, u64, u64) {
     let line = field(client, "commandstats", &format!("cmdstat_{command}")).await;
     let number = |name: &str| {
@@ -84,7 +84,7 @@ async fn info_counts_what_commands_did() {
     assert_eq!(field(client, "stats", "total_error_replies").await, "0");
 }
 
-/// Words of the entries in the slow log, newest first.
+/// Returns the arguments of each entry in the slow log, newest first.
 async fn slow(client: &mut Connection) -> Vec<String> {
     let entries = client.run("SLOWLOG GET -1").await.unwrap();
     entries.items().iter().map(|entry| entry.items()[3].to_string()).collect()
@@ -173,7 +173,7 @@ async fn latency_is_remembered_and_told() {
     found.sort_by_key(|(name, _)| name.text());
     assert_eq!(found[0].0.text(), "client|id");
     assert_eq!((found[1].0.text(), found[1].1.items()[1].int()), ("set".to_owned(), Some(2)));
-    // Cumulative: the last step holds all.
+    // The histogram is cumulative, so the last bucket counts all calls.
     assert_eq!(found[1].1.items()[3].items().last().and_then(|count| count.int()), Some(2));
     assert_eq!(client.run("LATENCY HISTOGRAM client").await.unwrap().items().len(), 2);
 }
@@ -244,7 +244,7 @@ async fn lookups_are_counted_where_they_happen() {
     assert_eq!(field(client, "stats", "keyspace_misses").await, "1");
 }
 
-/// A key that is read again and again ages all the same if its reader asked for that.
+/// Reads by a client with CLIENT NO-TOUCH do not reset a key's idle time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_does_not_touch_lets_keys_age() {
     let cluster = start().await;
@@ -262,7 +262,7 @@ async fn who_does_not_touch_lets_keys_age() {
     assert_eq!(run(client, "OBJECT IDLETIME a").await, "0");
 }
 
-/// Waits until so many clients are held back.
+/// Waits until `count` clients are blocked or paused.
 async fn held(client: &mut Connection, count: usize) {
     wait::until_true("clients are held back", PATIENCE, async || {
         field(client, "clients", "blocked_clients").await == count.to_string()
@@ -276,7 +276,7 @@ async fn a_pause_holds_back_what_it_says() {
     let client = &mut cluster.connect().await;
     run(client, "SET a before").await;
     run(client, "CLIENT PAUSE 100000 WRITE").await;
-    // It does not become shorter.
+    // A second CLIENT PAUSE cannot shorten the first.
     run(client, "CLIENT PAUSE 1 WRITE").await;
     let mut held_back = Vec::new();
     for command in ["SET a after", "PUBLISH channel message", "EVAL return(1) 0", "PFCOUNT nothing"] {
@@ -301,7 +301,7 @@ async fn a_pause_holds_back_what_it_says() {
     assert_eq!(run(client, "GET a").await, "after");
     held(client, 0).await;
 
-    // What was queued before is held back at EXEC.
+    // A transaction queued before the pause is held at EXEC.
     let mut other = cluster.connect().await;
     run(&mut other, "MULTI").await;
     run(&mut other, "SET a last").await;
@@ -338,7 +338,7 @@ async fn a_pause_of_writes_lets_pass_what_promises_not_to_write() {
         held_back.push(other);
     }
     held(client, 3).await;
-    // Of several in one pipeline each is asked about.
+    // Each command of a pipeline is checked against the pause separately.
     let pipeline: Vec<u8> =
         [&looks[..], "SET a during", "GET a"].iter().flat_map(|c| encode(c.split(' '))).collect();
     let mut other = cluster.connect().await;
@@ -371,7 +371,7 @@ async fn a_flush_tells_who_reads_for_a_group() {
     assert!(reply.starts_with("-NOGROUP No such key 's'"), "{reply}");
     held(client, 0).await;
     assert_eq!(field(client, "clients", "total_blocking_keys").await, "0");
-    // Also if somebody waits before it for a list.
+    // The same holds if another client blocked earlier on the same key with BLPOP.
     let mut popper = cluster.connect().await;
     popper.write(&encode("BLPOP s 0".split(' '))).await.unwrap();
     held(client, 1).await;
@@ -382,12 +382,12 @@ async fn a_flush_tells_who_reads_for_a_group() {
     assert!(reader.read().await.unwrap().to_string().starts_with("-NOGROUP"));
     drop(popper);
     held(client, 0).await;
-    // SMOVE of what is there already does not touch the target.
+    // SMOVE of a member that the destination already contains does not modify the destination.
     for command in ["SADD {m}a x", "SADD {m}b x", "WATCH {m}b", "SMOVE {m}a {m}b x", "MULTI", "PING"] {
         run(client, command).await;
     }
     assert_eq!(run(client, "EXEC").await, "[PONG]");
-    // A flush of nothing changes no key that is watched.
+    // Flushing an empty database does not invalidate a watched key.
     for command in ["SET w 1", "WATCH w", "DEL w", "UNWATCH", "WATCH w", "FLUSHALL", "MULTI", "PING"] {
         run(client, command).await;
     }
@@ -415,7 +415,7 @@ async fn settings_are_set_together_or_not_at_all() {
     }
     assert_eq!(run(client, "CONFIG SET timeout 77 slowlog-max-len 5").await, "OK");
     assert_eq!(run(client, "CONFIG GET time*t slowlog-max-len").await, "[timeout 77 slowlog-max-len 5]");
-    // What is fixed may be set to what it is.
+    // An immutable setting may be set to its current value.
     let port = client.run("CONFIG GET port").await.unwrap().items()[1].text().to_owned();
     assert_eq!(run(client, &format!("CONFIG SET port {port} databases 16")).await, "OK");
     assert!(run(client, "CONFIG SET port 1").await.contains("can't set immutable config"));
@@ -426,7 +426,7 @@ async fn settings_are_set_together_or_not_at_all() {
     assert!(run(client, "STRLEN sparse").await.parse::<u32>().unwrap() < 100);
     assert_eq!(run(client, "STRLEN dense").await, "12304");
 
-    // What may not be asked of others does not stop the transaction.
+    // Commands that the proxy executes itself do not abort the transaction.
     for command in ["MULTI", "AUTH x", "HELLO 2", "CONFIG REWRITE", "CLUSTER INFO", "SET k v", "SCAN 0"] {
         run(client, command).await;
     }
@@ -438,7 +438,7 @@ async fn settings_are_set_together_or_not_at_all() {
     assert_eq!((set.to_string(), scan.items().len()), ("OK".to_owned(), 2));
 }
 
-/// The names in `docs/metrics.md`, and those that the processes export.
+/// The metrics listed in `docs/metrics.md` are exactly those that the processes export.
 // covers: O3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_are_what_is_documented() {

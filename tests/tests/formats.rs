@@ -1,8 +1,10 @@
-//! Data directories that earlier builds stored open whole, and are brought to the present format.
+//! Tests that data directories written by earlier builds open without loss and are upgraded to the current
+//! format.
 //!
-//! `tests/formats/<commit>` has archives of `miraft dev` directories made by the programs of that commit, with
-//! `make.sh`: `one` with one meta node, storage node and proxy, `three` with three of each, three groups and the namespace
-//! `users*`. Those named `killed` were ended by SIGKILL. `one.json` and `three.json` say what reads answer there.
+//! `tests/formats/<commit>` contains archives of `miraft dev` directories, created by `make.sh` with the
+//! programs of that commit. `one` has one meta node, storage node and proxy. `three` has three of each, three
+//! groups and the namespace `users*`. The processes of the archives named `killed` were stopped by SIGKILL.
+//! `one.json` and `three.json` list reads with their expected replies.
 
 use std::{
     fs,
@@ -30,7 +32,7 @@ struct Row {
     reply: serde_json::Value,
 }
 
-/// All archives, as in `0c22d61/three`.
+/// Returns the names of all archives, such as `0c22d61/three`.
 fn archives() -> Vec<String> {
     let names = |dir: &Path| {
         let entries = fs::read_dir(dir).into_iter().flatten();
@@ -63,7 +65,7 @@ fn as_json(reply: &Value) -> serde_json::Value {
         Value::Int(number) => (*number).into(),
         Value::Error(text) => vec!["ERR".to_owned(), text.clone()].into(),
         Value::Array(items) => items.iter().map(as_json).collect(),
-        // The rows have each byte as the character of that number.
+        // The expected replies encode each byte as the character with that code point.
         text => text.bytes().unwrap_or_default().iter().copied().map(char::from).collect::<String>().into(),
     }
 }
@@ -87,7 +89,7 @@ async fn until_raised(cluster: &LocalCluster) {
     .await;
 }
 
-/// Keys of all masters together, as cluster clients count them, and as a plain client does.
+/// Returns the number of keys twice: summed over all masters, and as reported by the plain listener.
 async fn sizes(cluster: &TestCluster) -> (i64, i64) {
     let mut sum = 0;
     for address in cluster.cluster_addresses() {
@@ -96,7 +98,8 @@ async fn sizes(cluster: &TestCluster) -> (i64, i64) {
     (sum, cluster.connect().await.run("DBSIZE").await.unwrap().int().unwrap())
 }
 
-/// Each is read as it was stored, raised to the present format, read again, and once more after a restart.
+/// Each archive is read in its stored format, after an upgrade to the current format, and again after a
+/// restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stored_clusters_open_and_serve_everything() {
     for archive in archives() {
@@ -119,7 +122,7 @@ async fn stored_clusters_open_and_serve_everything() {
     }
 }
 
-/// The format rises under load, and nobody notices.
+/// Upgrading the format under load causes no client errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_do_not_notice_a_new_format() {
     let cluster = opened("0c22d61/three", 3).await;
@@ -132,7 +135,7 @@ async fn clients_do_not_notice_a_new_format() {
     report.assert_consistent(&cluster.plain()).await;
 }
 
-/// One process after the other is replaced, in the order that the operator's guide gives: no client sees an error.
+/// A rolling upgrade in the order of the operator's guide causes no client errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the programs of an earlier build, in the directory that MIRAFT_EARLIER_PROGRAMS names"]
 async fn a_running_cluster_is_upgraded_one_process_at_a_time() {

@@ -1,4 +1,4 @@
-//! Storage nodes that join a running cluster, and those that leave it.
+//! Tests storage nodes that join and leave a running cluster.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,10 +13,10 @@ use miraft_tests::{
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const FOURTH: MemberId = MemberId::storage(4);
-/// Writes that show that the load flows.
+/// The number of successful writes that shows that the load is making progress.
 const FLOWING: u64 = 300;
 
-/// How many replicas each storage node has that runs, once `is_right` says so.
+/// Waits until the replica counts of the running storage nodes satisfy `is_right`, and returns them.
 async fn until_placed(
     cluster: &TestCluster,
     what: &str,
@@ -35,7 +35,8 @@ async fn until_placed(
     .await;
 }
 
-/// Whoever is silent for long loses its place to the spare, and is the spare when it comes back.
+/// The replicas of a storage node that stays down move to the spare node, and the returning node becomes the
+/// spare.
 // covers: R5
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_spare_takes_the_place_of_a_node_that_stays_away() {
@@ -64,7 +65,7 @@ async fn a_spare_takes_the_place_of_a_node_that_stays_away() {
     keys.assert_there(&cluster.plain()).await;
 }
 
-/// Four groups are spread over four nodes, and one of these is emptied and removed.
+/// Four groups are rebalanced over four storage nodes, and then one node is drained and removed.
 // covers: R5
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_gets_its_share_and_another_is_removed_under_load() {
@@ -92,13 +93,13 @@ async fn a_node_gets_its_share_and_another_is_removed_under_load() {
     report.read_back(&cluster.plain()).await.unwrap();
     report.assert_consistent(&cluster.plain()).await;
 
-    // It is refused with its old directory, and joins as a new node without.
+    // The removed node is refused with its old data directory, but joins as a new node with an empty one.
     cluster.restart(leaving).unwrap();
     wait::until_true("the log says that it was removed", PATIENCE, async || {
         text(&cluster.log(leaving)).contains("was removed from the cluster")
     })
     .await;
-    // It may have ended by itself.
+    // The refused node may have exited already.
     if cluster.take_dead().is_empty() {
         cluster.kill(leaving).unwrap();
     }

@@ -1,5 +1,5 @@
-//! Large values and many keys, each on a cluster of their own: they are a good part of a second of
-//! work for every process.
+//! Tests large values and many keys. Each test has its own cluster, because it keeps every process busy for a
+//! large part of a second.
 
 use std::collections::HashSet;
 
@@ -11,7 +11,7 @@ use miraft_tests::{
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_values() {
-    // Each must be done in the end, however slow the machine is.
+    // Raise the deadline, so that the commands succeed even on a slow machine.
     let patient = (Role::Proxy, "deadline_ms".to_owned(), "40000".to_owned());
     let cluster = TestCluster::start_with(|config| Config { options: vec![patient], ..config }).await;
     let mut connection = cluster.connect().await;
@@ -24,7 +24,7 @@ async fn large_values() {
         assert!(read.bytes() == Some(value.as_slice()), "{mebibytes} MiB differ");
     }
     assert_eq!(connection.run("DEL large:k").await.unwrap().int(), Some(1));
-    // Nodes stand still for so long that leases end.
+    // These commands stall the nodes for so long that leases expire.
     for _ in 0..4 {
         let grown = connection.run("SETRANGE large:k 100000000 x").await.unwrap();
         assert_eq!(grown.to_string(), "100000001", "a slow reply, no error");
@@ -32,8 +32,8 @@ async fn large_values() {
     }
 }
 
-/// More than a gigabyte of replies to one pipeline, and to many clients at a time: nobody is refused, and
-/// others of the same group get their answers.
+/// More than a gigabyte of replies, to one pipeline or to many clients at once, is delivered without errors
+/// while other clients of the group are still served.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_large_replies() {
     const VALUE_BYTES: usize = 5 << 20;
@@ -69,8 +69,8 @@ async fn many_large_replies() {
     }
 }
 
-/// Walks over 100,000 keys, some in memory and some on disk, find each key once, and the cluster
-/// keeps answering meanwhile.
+/// Iterating over 100,000 keys, partly in memory and partly on disk, returns each key once and does not block
+/// other commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn walks_over_many_keys() {
     const KEYS: usize = 100_000;

@@ -1,4 +1,4 @@
-//! Namespaces on real clusters: hashes whose fields are spread over all groups.
+//! Tests namespaces (hashes whose fields are spread over all groups) on real clusters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +41,7 @@ fn field(number: usize) -> String {
     format!("field{number}")
 }
 
-/// Sets fields by commands of a hundred each.
+/// Sets `count` fields of a hash, a hundred per command.
 async fn fill(client: &mut Connection, name: &str, count: usize) {
     for first in (0..count).step_by(100) {
         let pairs = (first..first + 100).flat_map(|number| [field(number), number.to_string()]);
@@ -54,7 +54,7 @@ fn texts(reply: &Value) -> Vec<String> {
     reply.items().iter().map(Value::text).collect()
 }
 
-/// The whole hash by HSCAN.
+/// Reads all fields of a hash with HSCAN.
 async fn scanned(client: &mut Connection, name: &str, count: usize) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut cursor = "0".to_owned();
@@ -77,7 +77,7 @@ async fn fields_are_spread_and_found_again() {
     let mut one = Connection::open(&plain[0]).await.unwrap();
     let mut other = Connection::open(&plain[1]).await.unwrap();
 
-    // By default, and for all other names, a hash is one key.
+    // A hash that no rule covers is an ordinary single key.
     fill(&mut one, "plain", 100).await;
     let shown = namespaces(&cluster, "add users").unwrap();
     assert!(shown.contains("users") && shown.contains("in force"), "{shown}");
@@ -122,11 +122,12 @@ async fn who_waits_to_write_there_is_told(cluster: &TestCluster, client: &mut Co
     assert_eq!(told, "-TRYAGAIN The namespaces of the cluster are changing");
 }
 
-/// Fields are where their shards are, and tags keep them together.
+/// Checks that fields are stored in the groups of their shards, and that a hash tag keeps fields in one
+/// shard.
 async fn spread_over_groups(cluster: &TestCluster) {
     let state = cluster.state().await.unwrap();
     let mut keys = BTreeMap::new();
-    // A node counts what it is announced for.
+    // A cluster node counts only the keys of the slots announced for it.
     for address in cluster.cluster_addresses() {
         let mut node = Connection::open(&address).await.unwrap();
         for slot in shards() {
@@ -172,7 +173,7 @@ async fn on_fields(one: &mut Connection, other: &mut Connection) {
     let Value::Map(pairs) = other.run("HGETALL session:1").await.unwrap() else { panic!("a map") };
     assert_eq!(pairs.len(), 4);
     run(other, "HELLO 2").await;
-    // Fields that expire are gone everywhere.
+    // Expired fields disappear from all shards.
     assert_eq!(run(one, "HPEXPIRE session:1 1 FIELDS 3 a b {t}x").await, "[1 1 1]");
     wait::until_true("expired fields are gone", PATIENCE, async || {
         run(other, "HGETALL session:1").await == "[{t}y 2]"
@@ -206,7 +207,7 @@ async fn on_the_whole(one: &mut Connection, other: &mut Connection) {
         assert_eq!(run(one, command).await, reply, "{command}");
     }
     assert_eq!(run(other, "SCAN 0 COUNT 1000").await.matches("users").count(), 0);
-    // Each database has its own, and FLUSHDB takes it along.
+    // Each database has its own namespace of that name, and FLUSHDB deletes it.
     for (command, reply) in [
         ("SELECT 3", "OK"),
         ("HSET users a 1 b 2", "2"),
@@ -247,7 +248,7 @@ async fn in_transactions_and_scripts(client: &mut Connection) {
     assert!(reply.contains("Script attempted to access a"), "{reply}");
 }
 
-/// What was queued is checked again when users have changed: by the name of the namespace.
+/// Checks that queued commands are authorized again after an ACL change, using the namespace's name.
 async fn under_changing_users(admin: &mut Connection, address: &str) {
     assert_eq!(run(admin, "ACL SETUSER limited on nopass ~users +@all").await, "OK");
     let mut limited = Connection::open(address).await.unwrap();
@@ -315,7 +316,7 @@ async fn clients_that_cache_are_told_of_namespaces() {
         run(&mut writer, written).await;
         let heard = tokio::time::timeout(PATIENCE, reader.read()).await.expect("something is told").unwrap();
         assert_eq!(heard.to_string(), "[invalidate [users]]", "{read} | {written}");
-        // Told once, whatever groups have parts of it.
+        // The client is notified once, however many groups hold shards of the namespace.
         assert_eq!(run(&mut reader, "PING").await, "PONG");
     };
     told(&format!("HGET users {}", field(1)), &format!("HSET users {} new", field(1))).await;
@@ -324,7 +325,8 @@ async fn clients_that_cache_are_told_of_namespaces() {
     told("HLEN users", "DEL users").await;
 }
 
-/// A rule goes when there are no namespaces of it, and the name is an ordinary key again.
+/// Checks that a rule can only be removed once its namespaces are deleted, and that the name is then an
+/// ordinary key.
 async fn leave_again(cluster: &TestCluster, client: &mut Connection) {
     let refused = namespaces(cluster, "remove users").unwrap_err();
     assert!(refused.contains("there are namespaces"), "{refused}");
@@ -337,7 +339,7 @@ async fn leave_again(cluster: &TestCluster, client: &mut Connection) {
     assert_eq!(run(client, "GET users").await, "x", "as before");
 }
 
-/// Fields that are there all the time are found, whatever happens to others.
+/// HSCAN returns every field that exists throughout the iteration, despite concurrent writes to other fields.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hscan_is_complete_under_writes() {
     let cluster = start().await;
@@ -392,7 +394,7 @@ async fn counters_are_exact_and_rules_survive() {
     assert_eq!(values.iter().map(|value| value.parse::<i64>().unwrap()).sum::<i64>(), total);
     assert_eq!(values.len(), 50);
 
-    // Everything stops at once, and comes back.
+    // Kill all processes at once and restart them.
     let all: Vec<_> = cluster.members().iter().map(|member| member.id).collect();
     for &member in &all {
         cluster.kill(member).unwrap();
@@ -415,7 +417,7 @@ async fn counters_are_exact_and_rules_survive() {
     assert_eq!(refused, "-ERR 'set' does not work on a namespace");
 }
 
-/// Until all groups are led.
+/// Waits until the namespace is served, which needs a leader in every group.
 async fn serves(address: &str) {
     wait::until("the namespace is served", PATIENCE, || async {
         let length = Connection::open(address).await?.run("HLEN users").await?;
@@ -425,7 +427,7 @@ async fn serves(address: &str) {
     .await;
 }
 
-/// Adds to fields until it has had 1500 answers; answers what it was told was added.
+/// Increments fields until 1500 replies have arrived, and returns the sum of the acknowledged increments.
 async fn count(address: String, seed: usize) -> i64 {
     let mut client = Connection::open(&address).await.unwrap();
     for number in 0..1500 {
@@ -436,7 +438,7 @@ async fn count(address: String, seed: usize) -> i64 {
     1500
 }
 
-/// However the change of a rule and writes meet, what was answered is found afterwards.
+/// No acknowledged write is lost, however writes interleave with a change of the namespace rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_lost_when_rules_change_under_writes() {
     let cluster = start().await;

@@ -1,5 +1,5 @@
-//! Keyspace notifications through real processes: what happens to a key is told at every proxy, to cluster
-//! clients at one, in order; nothing is told that did not happen, also when leaders die.
+//! Tests keyspace notifications on a real cluster. Events arrive in order at every plain listener and at one
+//! cluster listener, and no event is sent for a change that did not happen, even when a leader dies.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +11,7 @@ use miraft_tests::{
 };
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Who hears nothing for so long asks again.
+/// The time to wait for a notification before repeating the write.
 const SILENCE: Duration = Duration::from_millis(500);
 
 async fn open(address: &str) -> Connection {
@@ -30,12 +30,12 @@ async fn listening(address: &str, pattern: &str) -> Connection {
     connection
 }
 
-/// Those who are told what happens to a key.
+/// The connections that are subscribed to keyspace notifications.
 struct Listeners {
     plain: Vec<Connection>,
-    /// By port.
+    /// The subscribers on the cluster listeners, keyed by port.
     nodes: BTreeMap<i64, Connection>,
-    /// CLUSTER SLOTS
+    /// The reply to CLUSTER SLOTS.
     slots: Value,
 }
 
@@ -53,7 +53,8 @@ impl Listeners {
         Self { plain, nodes, slots: node.run("CLUSTER SLOTS").await.unwrap() }
     }
 
-    /// All plain ones, and the one at the node that has the key.
+    /// Returns the subscribers that must receive events for `key`: all on plain listeners, and the one on the
+    /// key's cluster node.
     fn of(&mut self, key: &str) -> impl Iterator<Item = &mut Connection> {
         let slot = i64::from(topology::slot_of(key.as_bytes()).number());
         let has_it = |range: &&Value| (range.items()[0].int()..=range.items()[1].int()).contains(&Some(slot));
@@ -63,7 +64,7 @@ impl Listeners {
     }
 }
 
-/// Tests that change the cluster's one setting take turns.
+/// Serializes the tests that change the cluster-wide `notify-keyspace-events` setting.
 static SETTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 // covers: D3
@@ -79,7 +80,8 @@ async fn what_happens_to_keys_is_told_at_every_proxy() {
         assert_eq!(shown.to_string(), "[notify-keyspace-events AKEm]");
     }
     let mut listeners = Listeners::open(&cluster, "__key*__:*").await;
-    // Keys of three slots, and so perhaps of several groups: each is written when the last was heard.
+    // The keys may be in different groups, whose events are not ordered, so wait for each event before the
+    // next write.
     for (command, events) in [
         ("SET n:a 1", &["n:a set"][..]),
         ("INCR n:a", &["n:a incrby"]),
@@ -113,7 +115,7 @@ async fn what_happens_to_keys_is_told_at_every_proxy() {
         let heard = listener.read().await.unwrap().to_string();
         assert_eq!(heard, "[pmessage __key*__:* __keyevent@0__:rpush n:list]");
     }
-    // Nobody has heard more than that.
+    // No subscriber has received any extra event.
     for listener in listeners.plain.iter_mut().chain(listeners.nodes.values_mut()) {
         assert_eq!(listener.run("PING").await.unwrap().to_string(), "[pong ]");
     }
@@ -160,7 +162,7 @@ async fn nothing_is_told_that_did_not_happen_when_a_leader_dies() {
         heard += 1;
     }
     cluster.kill(leader).unwrap();
-    // What was told before the leader died may still be on its way: the next leader is another one.
+    // Events from before the leader died may still be in flight, so wait explicitly for a new leader.
     wait::until("another leader", PATIENCE, || async {
         let now = cluster.leader_of(KEY).await;
         anyhow::ensure!(now != leader, "{leader} still leads");
@@ -173,8 +175,8 @@ async fn nothing_is_told_that_did_not_happen_when_a_leader_dies() {
     }
     ended.store(true, std::sync::atomic::Ordering::Relaxed);
     let (mut writer, last) = counter.await.unwrap();
-    // What was heard until here may all be of the leader that died; the next one tells what happens once
-    // the proxies have subscribed there, so a last event is repeated until it is heard.
+    // All events so far may have come from the dead leader. The new leader only sends events once the proxies
+    // have resubscribed, so repeat a final write until its event arrives.
     let end = format!("[pmessage __keyspace@0__:* __keyspace@0__:{{{KEY}}}end set]");
     let hears_the_end = async {
         loop {

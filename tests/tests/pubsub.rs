@@ -1,5 +1,5 @@
-//! Publish and subscribe through real processes: any proxy to any proxy, patterns, shard channels, the
-//! death of the leader where messages meet, and subscribers that do not read.
+//! Tests pub/sub on a real cluster: delivery between proxies, patterns, shard channels, failure of the leader
+//! that relays the messages, and subscribers that do not read.
 
 use std::{process::Stdio, time::Duration};
 
@@ -18,7 +18,7 @@ async fn open(address: &str) -> Connection {
     Connection::open(address).await.unwrap()
 }
 
-/// A connection that has subscribed, with its confirmations read.
+/// Opens a connection, runs a subscribe command and reads its confirmations.
 async fn subscribed(address: &str, command: &str) -> Connection {
     let mut connection = open(address).await;
     let words: Vec<&str> = command.split_whitespace().collect();
@@ -30,7 +30,7 @@ async fn subscribed(address: &str, command: &str) -> Connection {
     connection
 }
 
-/// Publishes numbers at once; each reaches so many subscribers.
+/// Publishes a sequence of numbers in one pipeline, and asserts that each reaches `receivers` subscribers.
 async fn publish(publisher: &mut Connection, command: &str, channel: &str, receivers: i64) {
     let commands: Vec<_> =
         (0..MESSAGES).map(|number| encode([command, channel, &number.to_string()])).collect();
@@ -39,7 +39,8 @@ async fn publish(publisher: &mut Connection, command: &str, channel: &str, recei
     }
 }
 
-/// Reads the numbers in order, each once, behind `head`.
+/// Asserts that the subscriber receives the numbers in order and once each, in messages that begin with
+/// `head`.
 async fn hear(subscriber: &mut Connection, head: &str) {
     for number in 0..MESSAGES {
         let message = subscriber.read().await.unwrap().to_string();
@@ -73,7 +74,8 @@ async fn messages_reach_subscribers_of_every_proxy_in_order_and_once() {
     }
 }
 
-/// A leader that has no followers is never acknowledged by any, and leads all the same.
+/// A leader without followers delivers messages and invalidations, although it never receives an
+/// acknowledgement.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storage_node_without_others_delivers_messages_and_invalidations() {
     let mut cluster =
@@ -133,7 +135,8 @@ async fn shard_channels_are_a_world_of_their_own() {
     assert_eq!(refused.error(), Some("CROSSSLOT Keys in request don't hash to the same slot"));
 }
 
-/// Numbers that PUBSUB tells through an address: clients at the channel `room` and the shard channel `hall`, and patterns.
+/// Returns the counts that PUBSUB reports at `address`: subscribers of the channel `room`, subscribers of the
+/// shard channel `hall`, and patterns.
 async fn audience(address: &str) -> anyhow::Result<[i64; 3]> {
     let mut client = Connection::open(address).await?;
     let mut numbers = [0; 3];
@@ -173,7 +176,7 @@ async fn pubsub_tells_of_the_subscribers_of_every_proxy() {
             assert_eq!(client.run(command).await.unwrap().to_string(), told, "{command}");
         }
     }
-    // To clients of the cluster each proxy is a node with subscribers of its own.
+    // On the cluster listener, each proxy counts only its own subscribers.
     assert_eq!(audience(&nodes[0]).await.unwrap(), [1, 1, 1]);
     assert_eq!(audience(&nodes[1]).await.unwrap(), [2, 2, 2]);
     let own = open(&nodes[0]).await.run("PUBSUB CHANNELS").await.unwrap();
@@ -209,7 +212,8 @@ async fn a_leader_that_dies_is_replaced() {
 
     let leader = cluster.leader_of(CHANNEL).await;
     cluster.kill(leader).unwrap();
-    // What is published meanwhile may reach nobody; clients see a slow reply, no error.
+    // Messages published during the failover may be lost, but the publisher only sees a slow reply, not an
+    // error.
     let mut sent = 0;
     while publisher.call(["PUBLISH", CHANNEL, "again"]).await.unwrap().int().unwrap() < 2 {
         sent += 1;

@@ -1,4 +1,4 @@
-//! redis-py, plain and cluster, through every proxy (`tests/python/clients.py`).
+//! Runs redis-py's standalone and cluster clients through every proxy (`tests/python/clients.py`).
 
 use std::{path::Path, process::Command};
 

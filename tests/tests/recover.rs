@@ -1,4 +1,5 @@
-//! `miraft recover`: a majority is lost for good, and the cluster goes on with what is left.
+//! Tests `miraft recover`, which restores a cluster from the surviving copies after the permanent loss of a
+//! majority.
 
 use std::{ffi::OsStr, fs, path::PathBuf, time::Duration};
 
@@ -7,18 +8,19 @@ use miraft_tests::{cluster::TestCluster, hosts::Hosts, joiner::Joiner, keys::Key
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What is left of a group of meta or storage nodes.
+/// The copies that survive in a group of meta or storage nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Left {
     OneOfThree,
     OneOfTwo,
-    /// Of three. What the first has lacks the last writes.
+    /// Two copies of three survive, and the first lacks the most recent writes.
     OlderAndNewer,
 }
 
 const CASES: [Left; 3] = [Left::OneOfThree, Left::OneOfTwo, Left::OlderAndNewer];
 
-/// Shows what the directories hold, which changes nothing, and then goes on with the best of them.
+/// Runs `miraft recover` on the directories, first read-only and then with `--write` to continue from the
+/// best copy.
 fn recover(directories: &[PathBuf]) {
     let arguments =
         || [OsStr::new("recover")].into_iter().chain(directories.iter().map(|dir| dir.as_os_str()));
@@ -38,7 +40,7 @@ fn kill(cluster: &mut TestCluster, ids: &[MemberId]) {
     }
 }
 
-/// Wipes all but the last, or but the first and the last. Answers where the others are.
+/// Wipes the data of all nodes except the survivors given by `left`, and returns the survivors' directories.
 fn lose(cluster: &mut TestCluster, ids: &[MemberId], left: Left) -> Vec<PathBuf> {
     let is_left = |at: usize| at + 1 == ids.len() || at == 0 && left == Left::OlderAndNewer;
     let (kept, lost): (Vec<_>, Vec<_>) = ids.iter().enumerate().partition(|(at, _)| is_left(*at));
@@ -65,7 +67,7 @@ async fn groups_go_on_with_what_is_left_and_grow_again() {
         let mut keys = Keys::default();
         keys.write(&cluster.plain()).await;
         if nodes == 3 {
-            // The majority needs the last from here on.
+            // Kill the first node, so that later writes must reach the last node for a majority.
             kill(&mut cluster, &storage[..1]);
             keys.write(&cluster.plain()).await;
         }
@@ -79,7 +81,7 @@ async fn groups_go_on_with_what_is_left_and_grow_again() {
         others.iter().for_each(|&id| cluster.restart(id).unwrap());
         cluster.wait_replicated(PATIENCE).await;
         if nodes == 3 {
-            // The majority is made of new copies.
+            // Kill the recovered node, so that only the new copies form the majority.
             kill(&mut cluster, &[last]);
             keys.assert_there(&cluster.plain()).await;
         }
@@ -98,7 +100,7 @@ async fn meta_goes_on_with_what_is_left_and_grows_again() {
             wait::until("one is removed", PATIENCE, async || cluster.miraft("cluster metaraft remove 1"))
                 .await;
         }
-        // The majority needs the last from here on.
+        // Kill the first node, so that later changes must reach the last node for a majority.
         kill(&mut cluster, &metas[..1]);
         wait::until("a rule is added", PATIENCE, async || cluster.miraft("cluster namespaces add users"))
             .await;
@@ -121,7 +123,7 @@ async fn meta_goes_on_with_what_is_left_and_grows_again() {
                 wait::until(&words, PATIENCE, async || cluster.miraft(&words)).await;
             }
         }
-        // The majority is made of new nodes.
+        // Kill the recovered node, so that only the new nodes form the majority.
         kill(&mut cluster, &[last]);
         let others = joiners.each_ref().map(|joiner| joiner.address.as_str()).join(",");
         let list = ["cluster", "namespaces", "list", "--meta", &others];
@@ -130,14 +132,15 @@ async fn meta_goes_on_with_what_is_left_and_grows_again() {
     }
 }
 
-/// One machine is left of three, with its meta node and its storage node.
+/// A cluster of three machines is recovered from the meta node and storage node of the only surviving
+/// machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_again_from_one_machine() {
     let mut hosts = Hosts::new(3);
     let mut keys = Keys::default();
     hosts.form().await;
     keys.write(&hosts.plain(1)).await;
-    // The majority needs the last from here on.
+    // Stop the first host, so that later writes must reach the last host for a majority.
     hosts.stop(1).await;
     keys.write(&hosts.plain(3)).await;
     for lost in [1, 2] {

@@ -1,4 +1,4 @@
-//! WAIT and WAITAOF on a real cluster: they count what replicas have, not what they ought to have.
+//! Tests that WAIT and WAITAOF on a real cluster count only the replicas that really have a write.
 
 use std::time::{Duration, Instant};
 
@@ -11,14 +11,15 @@ use miraft_tests::{
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A storage node that does not lead the group of `key`.
+/// Returns a storage node that does not lead the group of `key`.
 async fn follower(cluster: &TestCluster, key: &str) -> MemberId {
     let leader = cluster.leader_of(key).await;
     let nodes = cluster.members().iter().map(|member| member.id);
     nodes.filter(|id| id.role == Role::Storage).find(|&id| id != leader).unwrap()
 }
 
-/// Until the replica that was away has caught up.
+/// Repeats the WAIT or WAITAOF `command` until it returns `expected`, meaning that the lagging replica has
+/// caught up.
 async fn until_all_have_it(client: &mut Connection, command: &str, expected: &str) {
     wait::until("all replicas have it", PATIENCE, async || {
         let reply = run(client, command).await;
@@ -34,14 +35,14 @@ async fn wait_counts_the_replicas_that_have_what_was_written() {
     assert_eq!(run(&mut client, "SET {w}a 1").await, "OK");
     assert_eq!(run(&mut client, "WAIT 2 0").await, "2");
     assert_eq!(run(&mut client, "WAITAOF 1 2 0").await, "[1 2]");
-    // A script is told at once, how much it may ask for.
+    // In a script, WAIT returns immediately, however many replicas it asks for.
     let script = "return {redis.call('WAIT', 9, 0), redis.pcall('WAIT', 1, -1).err, redis.pcall('WAITAOF', 0, 0, 0).err}";
     let told = client.call(["EVAL", script, "1", "{w}a"]).await.unwrap().to_string();
     assert_eq!(told, "[2 ERR timeout is negative ERR This Redis command is not allowed from script]");
     let mut newcomer = cluster.connect().await;
     assert_eq!(run(&mut newcomer, "WAIT 2 5000").await, "2", "who wrote nothing asks about all");
 
-    // One replica is frozen, then gone: two of three go on.
+    // One replica is first frozen and then killed, while the other two keep serving.
     let away = follower(&cluster, "{w}a").await;
     for kill in [false, true] {
         if kill { cluster.kill(away) } else { cluster.pause(away) }.unwrap();
@@ -51,7 +52,7 @@ async fn wait_counts_the_replicas_that_have_what_was_written() {
         assert!(begun.elapsed() >= Duration::from_millis(100));
         assert_eq!(run(&mut client, "WAIT 1 0").await, "1", "enough are there");
         assert_eq!(run(&mut client, "WAITAOF 1 2 100").await, "[1 1]");
-        // Behind its writes in one pipeline; and in a transaction, where nothing waits.
+        // Test WAIT pipelined after its writes, and in a transaction, where it does not block.
         client.write(&encode(["SET", "{w}a", "3"])).await.unwrap();
         client.write(&encode(["WAIT", "1", "0"])).await.unwrap();
         assert_eq!(client.read().await.unwrap().to_string(), "OK");
@@ -67,7 +68,7 @@ async fn wait_counts_the_replicas_that_have_what_was_written() {
         assert_eq!(run(&mut client, "WAITAOF 1 2 0").await, "[1 2]");
     }
 
-    // What is asked before a leader dies is answered by the next.
+    // A WAIT sent before the leader dies is answered by the new leader.
     assert_eq!(run(&mut client, "SET {w}a 5").await, "OK");
     let leader = cluster.leader_of("{w}a").await;
     cluster.kill(leader).unwrap();
@@ -76,7 +77,7 @@ async fn wait_counts_the_replicas_that_have_what_was_written() {
     assert_eq!(client.read().await.unwrap().to_string(), "2");
 }
 
-/// CLIENT UNBLOCK.
+/// Checks that CLIENT UNBLOCK ends a WAIT.
 async fn ends_by_hand(cluster: &TestCluster, writer: &mut Connection) {
     for (how, expected) in [("TIMEOUT", "1"), ("ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK")] {
         let mut waiter = cluster.connect().await;

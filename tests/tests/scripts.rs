@@ -1,5 +1,5 @@
-//! Functions and scripts on a real cluster: known everywhere at once, through every proxy and in every
-//! group, over the death of whoever holds them, and executed once.
+//! Tests functions and scripts on a real cluster: they are available at once through every proxy and in every
+//! group, survive leader failures, and execute exactly once.
 
 #[path = "scripts/long.rs"]
 mod long;
@@ -17,7 +17,7 @@ use topology::slot_of;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Keys of many slots, so of every group.
+/// Returns keys in enough different slots to cover every group.
 fn keys() -> impl Iterator<Item = String> {
     (0..50).map(|number| format!("key:{number}"))
 }
@@ -38,7 +38,7 @@ async fn call(client: &mut Connection, words: &[&str]) -> String {
     client.call(words).await.unwrap().to_string()
 }
 
-/// A library with a function that answers `text`, and one that counts a key up.
+/// Returns the code of a library with one function that returns `text` and one that increments a key.
 fn library(name: &str, text: &str) -> String {
     format!(
         "#!lua name={name}\n\
@@ -52,7 +52,7 @@ async fn load(client: &mut Connection, name: &str, text: &str) -> String {
     call(client, &["FUNCTION", "LOAD", "REPLACE", &library(name, text)]).await
 }
 
-/// Every proxy, on keys of every group.
+/// Asserts that the library's function returns `text` through every proxy and for keys of every group.
 async fn all_say(clients: &mut [Connection], name: &str, text: &str) {
     let function = format!("{name}_say");
     for client in clients {
@@ -67,7 +67,7 @@ async fn list(client: &mut Connection) -> Vec<String> {
     listed.items().iter().map(|library| library.items()[1].text()).collect()
 }
 
-/// As client libraries do with commands on functions.
+/// A client may send the same FUNCTION command to every master, as cluster client libraries do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_may_tell_every_master_of_a_library() {
     let cluster = TestCluster::start().await;
@@ -183,7 +183,7 @@ async fn libraries_travel_to_a_real_redis_and_back() {
     assert_eq!(restored.unwrap().to_string(), "OK");
     assert_eq!(call(&mut theirs, &["FCALL", "travel_a_say", "0"]).await, "a");
     for words in [&["FUNCTION", "STATS"][..], &["FUNCTION", "LIST", "LIBRARYNAME", "*_B", "WITHCODE"]] {
-        // In a library, a real Redis lists functions in no order.
+        // A real Redis lists the functions of a library in arbitrary order.
         let sorted = |value: Value| {
             let mut letters: Vec<char> = value.to_string().chars().collect();
             letters.sort_unstable();
@@ -220,7 +220,7 @@ async fn libraries_outlive_leaders_and_restarts_and_calls_count_once() {
     let mut clients = open_all(&cluster).await;
     assert_eq!(load(&mut clients[0], "lasting", "here").await, "lasting");
 
-    // Calls go on while the leader of their key dies; each counts once.
+    // Kill the key's leader during the calls. Each call must count exactly once.
     let counting = tokio::spawn(count_up(cluster.proxy_address(2, Listener::Plain), 3000));
     wait_for_count(&mut clients[0], 500).await;
     let leader = cluster.leader_of("counter").await;
@@ -229,12 +229,12 @@ async fn libraries_outlive_leaders_and_restarts_and_calls_count_once() {
     all_say(&mut clients, "lasting", "here").await;
     cluster.restart(leader).unwrap();
 
-    // A change while meta has lost its leader.
+    // Change a library while meta has no leader.
     let meta = cluster.meta_leader().await;
     cluster.kill(meta).unwrap();
     assert_eq!(load(&mut clients[1], "lasting", "changed").await, "lasting");
     all_say(&mut clients, "lasting", "changed").await;
-    // Without a quorum nothing changes, and calls go on.
+    // Without a meta quorum, libraries cannot be changed but calls still work.
     let second = cluster.meta_leader().await;
     cluster.kill(second).unwrap();
     let refused = load(&mut clients[1], "lasting", "again").await;
@@ -274,7 +274,7 @@ async fn wait_for_count(client: &mut Connection, count: i64) {
     }
 }
 
-/// Answers what the counter is at the end.
+/// Increments the counter `times` times through a function call, and returns its final value.
 async fn count_up(address: String, times: i64) -> i64 {
     let mut client = open(&address).await;
     let mut last = 0;
@@ -292,7 +292,7 @@ fn sha1(script: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_that_is_known_anywhere_is_known_everywhere() {
-    // Its own: SCRIPT FLUSH would disturb others.
+    // Use a separate cluster, because SCRIPT FLUSH would disturb other tests.
     let cluster = TestCluster::start().await;
     let mut clients = open_all(&cluster).await;
     let script = "return ARGV[1] .. KEYS[1] -- known by EVAL";
@@ -323,7 +323,8 @@ async fn a_script_that_is_known_anywhere_is_known_everywhere() {
     }
 }
 
-/// What follows an EVALSHA whose script has to be fetched first comes after it all the same.
+/// Commands that follow an EVALSHA keep their order, even if the script must first be fetched from another
+/// group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_keep_their_place_in_pipelines_and_transactions() {
     let cluster = cluster::shared_with(cluster::three_groups).await;
@@ -358,7 +359,7 @@ async fn scripts_keep_their_place_in_pipelines_and_transactions() {
     }
 }
 
-/// Behind the plain listener there seems to be one server.
+/// On the plain listener, a script without declared keys runs in the group of the first key that it accesses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_that_declares_no_keys_finds_its_first_one() {
     let cluster = cluster::shared_with(cluster::three_groups).await;
@@ -382,7 +383,7 @@ async fn a_script_that_declares_no_keys_finds_its_first_one() {
     assert_eq!(call(&mut client, &["FUNCTION", "DELETE", "undeclared"]).await, "OK");
 }
 
-/// Clients there know of no slots: a script takes all keys that one group has.
+/// On the plain listener, a script may use keys in different slots as long as one group has them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_the_plain_listener_scripts_take_keys_of_several_slots() {
     let cluster = cluster::shared_with(cluster::three_groups).await;

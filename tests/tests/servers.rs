@@ -1,4 +1,4 @@
-//! `miraft server`: one program on each host.
+//! Tests `miraft server`, which runs a meta node, a storage node and a proxy in one process on each host.
 
 use std::{process::Command, time::Duration};
 
@@ -32,7 +32,7 @@ async fn three_hosts_become_a_cluster_that_a_fourth_joins_and_one_is_replaced() 
     .await;
     assert!(!hosts.data_dir(4).join("meta").exists(), "only the first hosts run meta nodes");
 
-    // A host is lost with its disk, and a new one starts with the same command.
+    // Replace a host and its disk with a new one that is started by the same command.
     hosts.kill(1);
     std::fs::remove_dir_all(hosts.data_dir(1)).unwrap();
     assert_eq!(run(&mut client, "SET greeting again").await, "OK");
@@ -44,7 +44,7 @@ async fn three_hosts_become_a_cluster_that_a_fourth_joins_and_one_is_replaced() 
     }
 }
 
-/// One host at a time, with what each had stored.
+/// Hosts switch from separate processes to `miraft server` and back, one at a time, keeping their data.
 #[tokio::test]
 async fn separate_processes_become_servers_and_go_back() {
     let mut hosts = Hosts::new(3);
@@ -67,7 +67,7 @@ async fn separate_processes_become_servers_and_go_back() {
     }
 }
 
-/// The options of the separate programs on a host: (program, key, value).
+/// Returns the options of a host's separate programs as (program, key, value).
 fn separate_options(hosts: &Hosts, host: u8) -> Vec<(&'static str, &'static str, String)> {
     let own = hosts.address(host);
     let dir = |name| hosts.data_dir(host).join(name).display().to_string();
@@ -99,7 +99,8 @@ fn start_separately(hosts: &mut Hosts, host: u8) {
     }
 }
 
-/// The same options, in the tables of the server's file.
+/// Starts `miraft server` on a host, with the options of the separate programs as tables in its configuration
+/// file.
 fn start_with_tables(hosts: &mut Hosts, host: u8) {
     let path = hosts.dir().join(format!("{host}.toml"));
     let list = |text: &str| {

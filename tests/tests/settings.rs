@@ -1,4 +1,4 @@
-//! CONFIG REWRITE on a real proxy: what was set is there after a kill.
+//! Tests that settings saved by CONFIG REWRITE survive a crash of the proxy.
 
 use std::time::Duration;
 

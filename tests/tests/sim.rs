@@ -1,16 +1,16 @@
-//! The simulation in CI: seeds in which nothing may go wrong, and planted bugs that must be found.
-//! A seed that fails here fails everywhere: `./run sim --from SEED --seeds 1`.
+//! Runs the simulation in CI: seeds that must pass, and planted bugs that must be detected. Reproduce a
+//! failing seed on any machine with `./run sim --from SEED --seeds 1`.
 
 use std::sync::{Mutex, PoisonError};
 
 use miraft_tests::sim::suite::{Suite, Verdict};
 
 const SEEDS: u64 = 30;
-/// Seeds within which a planted bug must be found.
+/// The number of seeds within which a planted bug must be detected.
 const TRIES: u64 = 30;
 const JOBS: usize = 2;
 
-/// The machine is small: one suite at a time.
+/// Serializes the simulation suites, because test machines are small.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 fn run(suite: &Suite) -> Vec<Verdict> {
@@ -29,8 +29,8 @@ fn suite(seeds: u64, arguments: &[&str]) -> Suite {
     }
 }
 
-/// Histories are linearizable, increments counted once, replicas equal; and each seed repeats
-/// itself to the byte.
+/// Every seed gives a linearizable history, exact counters and identical replicas, and a second run gives the
+/// same trace.
 // covers: O7
 #[test]
 fn seeds_are_fine_and_repeat_themselves() {
@@ -45,14 +45,14 @@ fn seeds_are_fine_and_repeat_themselves() {
     assert!(answered > 1_000 * SEEDS as usize, "only {answered} operations had an answer");
 }
 
-/// The oracle's own words: a run that merely gets stuck does not count.
+/// Returns true if the run produced incorrect data. A run that merely gets stuck does not count.
 fn shows_wrong_data(verdict: &Verdict) -> bool {
     let Verdict::Violation(report) = verdict else { return false };
     let violation = report.violation.as_deref().unwrap_or_default();
     ["is not linearizable", "increments were acknowledged"].iter().any(|words| violation.contains(words))
 }
 
-/// Runs seeds with a planted bug until one shows it.
+/// Runs seeds with the planted bug `fault`, and asserts that one of them detects it.
 fn is_caught(fault: &str) {
     let hunt = Suite { repeats: 1, enough: shows_wrong_data, ..suite(TRIES, &["--fault", fault]) };
     let verdicts = run(&hunt);

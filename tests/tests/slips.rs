@@ -1,6 +1,6 @@
-//! Slips of the people who run a cluster: directories that are not there, or not the right ones, other addresses, wrong
-//! clocks. Each scenario writes keys, makes the slip, puts it right as the messages say, and then expects every key that
-//! any directory still had.
+//! Tests operator mistakes: missing or wrong data directories, changed addresses and wrong clocks. Each
+//! scenario writes keys, makes the mistake, applies the remedy that the messages suggest, and then expects
+//! every key that any directory still contained.
 
 use std::{
     collections::BTreeSet,
@@ -32,33 +32,33 @@ const REVIVE_INTERVAL: Duration = Duration::from_secs(2);
 const META: MemberId = MemberId::meta(1);
 const STORAGE: [MemberId; 3] = [MemberId::storage(1), MemberId::storage(2), MemberId::storage(3)];
 const HOUR_S: i64 = 3600;
-/// How long keys with a time to live are to live, seconds.
+/// The TTL of the expiring test keys, in seconds.
 const LIFE_S: i64 = HOUR_S / 2;
 
 #[derive(Debug, Clone, Copy)]
 enum Scenario {
-    /// Storage nodes find something else than their directories.
+    /// Storage nodes start with something other than their own data directories.
     Directory(Found, Whose, Start, Remedy),
-    /// Processes have other addresses than before.
+    /// Processes restart with different addresses.
     Address(Moved),
-    /// The clock of a storage node is so many seconds ahead.
+    /// The clock of a storage node is ahead by the given number of seconds.
     Clock(Whose, i64),
 }
 
-/// What is in the place of a data directory.
+/// The content that a storage node finds in place of its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
-    /// The disk is not mounted, or the path is wrong.
+    /// The path does not exist, because the disk is not mounted or the path is wrong.
     Nothing,
-    /// The disk is not mounted, and the place where it belongs is there.
+    /// An empty mount point, because the disk is not mounted.
     Empty,
-    /// A copy from before the last writes.
+    /// A copy of the node's own directory that lacks the latest writes.
     OlderCopy,
-    /// The directory of the next of these nodes.
+    /// The data directory of the next affected node.
     Another,
-    /// A copy of a directory that another node has.
+    /// A copy of a data directory that another node still uses.
     CopyOfAnother,
-    /// A directory of another cluster.
+    /// A data directory of a different cluster.
     OtherCluster,
 }
 
@@ -66,29 +66,30 @@ enum Found {
 enum Whose {
     Leader,
     Follower,
-    /// The leader's and a follower's: what is left is no majority.
+    /// The leader and one follower, so that the unaffected nodes are not a majority.
     Two,
     All,
 }
 
-/// Who is stopped with the nodes whose directories are wrong, and the order in which all start again.
+/// The processes that are stopped together with the affected storage nodes, and their restart order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Start {
-    /// The others run on.
+    /// The affected nodes restart while all others keep running.
     Beside,
-    /// All storage nodes were stopped, and those with wrong directories start first.
+    /// All storage nodes are stopped, and the affected ones start first.
     First,
-    /// All storage nodes and meta were stopped, and meta starts last.
+    /// All storage nodes and meta are stopped, and meta starts last.
     BeforeMeta,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Remedy {
-    /// The cluster helps itself.
+    /// The cluster recovers without intervention.
     None,
-    /// The right directories are put back.
+    /// The operator puts the correct directories back.
     PutBack,
-    /// Nothing newer is left of these nodes: `miraft cluster storage accept`, until the cluster serves.
+    /// The operator runs `miraft cluster storage accept`, because no newer copy of these nodes' directories
+    /// exists.
     Accept,
 }
 
@@ -146,7 +147,7 @@ static SCENARIOS: [Scenario; 35] = {
     ]
 };
 
-/// Two clusters take one scenario after the other.
+/// Runs all scenarios of operator mistakes, distributed over two clusters.
 // covers: R8
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_put_right_is_there() {
@@ -161,7 +162,7 @@ async fn what_was_put_right_is_there() {
     tokio::join!(play_all(), play_all());
 }
 
-/// Says which scenario it was that failed.
+/// Runs a scenario and prints its name, so that a failure can be attributed.
 async fn named(scenario: impl Debug, playing: impl Future<Output = ()>) {
     let begun = Instant::now();
     if let Err(panic) = AssertUnwindSafe(playing).catch_unwind().await {
@@ -171,10 +172,10 @@ async fn named(scenario: impl Debug, playing: impl Future<Output = ()>) {
     eprintln!("{scenario:?}: {} ms", begun.elapsed().as_millis());
 }
 
-/// A cluster, and what its operator has beside it.
+/// A test cluster with the clocks and expected keys that the scenarios manipulate.
 struct Site {
     cluster: TestCluster,
-    /// Of the storage nodes.
+    /// The wall clocks of the three storage nodes.
     clocks: [Clock; 3],
     keys: Keys,
 }
@@ -212,7 +213,7 @@ impl Site {
         self.wait_until_whole().await;
     }
 
-    /// Starts processes again that have ended, as a service manager does.
+    /// Restarts the processes that have exited, as a service manager would.
     fn revive(&mut self) {
         for (id, _) in self.cluster.take_dead() {
             self.cluster.restart(id).unwrap();
@@ -224,7 +225,7 @@ impl Site {
         while timeout(REVIVE_INTERVAL, self.cluster.wait_replicated(PATIENCE)).await.is_err() {
             self.revive();
             if Instant::now() >= deadline {
-                // Says what is missing.
+                // Check once more without waiting, to panic with a message that says what is missing.
                 return self.cluster.wait_replicated(Duration::ZERO).await;
             }
         }
@@ -251,7 +252,7 @@ impl Site {
         self.cluster.data_dir(id).unwrap()
     }
 
-    /// Where the right directory is meanwhile.
+    /// Returns the path to which a node's correct data directory is moved during a scenario.
     fn aside(&self, id: MemberId) -> PathBuf {
         self.place(id).with_extension("aside")
     }
@@ -312,7 +313,7 @@ impl Site {
                 self.restart(&wrong);
             }
             Remedy::Accept => {
-                // One is enough where the third node has its own directory, which is newer.
+                // Accepting one node is enough if the third node still has its own, newer directory.
                 let nothing_newer = nodes.len() == STORAGE.len();
                 for id in &nodes[..if nothing_newer { 3 } else { 1 }] {
                     self.cluster.miraft(&format!("cluster storage accept {id}")).unwrap();
@@ -328,7 +329,7 @@ impl Site {
         }
     }
 
-    /// Copies the directories of stopped nodes; then these go on, and more is written.
+    /// Stops the nodes, copies their data directories, restarts them and writes more keys.
     async fn copy(&mut self, nodes: &[MemberId]) {
         self.kill(nodes);
         for &id in nodes {
@@ -339,10 +340,11 @@ impl Site {
         self.cluster.wait_replicated(PATIENCE).await;
     }
 
-    /// Puts aside what these nodes have, and something else into its place. Answers who has a wrong directory now.
+    /// Moves the nodes' data directories away and puts `found` in their place. Returns the nodes that now
+    /// have a wrong directory.
     fn misplace(&mut self, found: Found, nodes: &[MemberId]) -> Vec<MemberId> {
         let mut wrong = nodes.to_vec();
-        // Whose directory the others get copies of.
+        // Choose the node whose directory is copied to the others.
         let source = (found == Found::CopyOfAnother).then(|| match nodes.len() {
             1 => *STORAGE.iter().find(|id| !nodes.contains(id)).unwrap(),
             _ => wrong.remove(0),
@@ -352,7 +354,7 @@ impl Site {
         }
         if let Some(source) = source {
             let runs = self.cluster.pid(source).is_some();
-            // As the snapshot of a running machine.
+            // Pause the process while copying, like the snapshot of a running machine.
             if runs {
                 self.cluster.pause(source).unwrap();
             }
@@ -385,7 +387,7 @@ impl Site {
         wrong
     }
 
-    /// Waits until the nodes that have a directory run without meta.
+    /// Waits until the nodes that have a data directory have started their replicas without meta.
     async fn wait_for_replicas(&self, nodes: &[MemberId]) {
         for &id in nodes.iter().filter(|id| self.place(**id).join("identity.json").exists()) {
             let member = self.cluster.members().iter().find(|member| member.id == id).unwrap();
@@ -399,7 +401,7 @@ impl Site {
         }
     }
 
-    /// Every store with the address from which it registered last.
+    /// Returns the id of every store with the address from which it last registered.
     async fn stores(&self) -> anyhow::Result<BTreeSet<(StoreId, String)>> {
         let stores = self.cluster.state().await?.stores;
         Ok(stores.into_iter().map(|(store, node)| (store, node.rpc_addr)).collect())
@@ -409,7 +411,7 @@ impl Site {
         STORAGE.map(|id| text(&self.cluster.log(id)).len())
     }
 
-    /// Waits until another store than before has registered from each of the nodes, or their logs say what is wrong.
+    /// Waits until each of the nodes has either registered as a new store or logged the problem.
     async fn wait_until_noticed(
         &mut self,
         found: Found,
@@ -432,7 +434,7 @@ impl Site {
             })
             .await;
         }
-        // What is mounted later must find its place as it was.
+        // A waiting node must not write to the mount point, where the disk may be mounted later.
         if wrong.len() > 1 && matches!(found, Found::Nothing | Found::Empty) {
             for &id in wrong {
                 let content = fs::read_dir(self.place(id)).into_iter().flatten().count();
@@ -448,7 +450,7 @@ impl Site {
             Moved::Meta => vec![META],
             Moved::Everybody => [META].into_iter().chain(STORAGE).collect(),
         };
-        // The new address of meta is in the configuration of all others.
+        // If meta moves, all processes must restart, because its address is in their configuration.
         let stopped: Vec<MemberId> = match moved.contains(&META) {
             true => self.cluster.members().iter().map(|member| member.id).collect(),
             false => moved.clone(),
@@ -458,7 +460,8 @@ impl Site {
         self.restart(&stopped);
     }
 
-    /// Keys live as long as they were to, whoever leads.
+    /// Sets a storage node's clock wrong, and checks that keys keep their correct expiry time whichever node
+    /// leads.
     async fn clock(&mut self, whose: Whose, ahead_s: i64) {
         let node = self.nodes(whose).await[0];
         let clock = self.clocks[node.number as usize - 1].clone();
@@ -488,7 +491,7 @@ impl Site {
         self.assert_mortal(&mortal).await;
     }
 
-    /// Writes a key with a time to live. Answers it, and when it is to expire, in seconds since the epoch.
+    /// Writes a key with a TTL. Returns the key and its expected expiry time, in seconds since the epoch.
     async fn set_mortal(&self, name: &str) -> (String, i64) {
         let key = format!("mortal:{name}");
         let expected = (Env::real().clock.now_ms() / 1000) as i64 + LIFE_S;
@@ -499,12 +502,12 @@ impl Site {
     async fn assert_mortal(&self, keys: &[(String, i64)]) {
         for (key, expected) in keys {
             let expires: i64 = self.ask(&format!("EXPIRETIME {key}")).await.parse().unwrap();
-            // Far less than the clocks differ by.
+            // The tolerance is far smaller than the clock error.
             assert!((expires - expected).abs() < 300, "{key} expires at {expires}, and not at {expected}");
         }
     }
 
-    /// The reply to a command, once it is no error.
+    /// Retries a command until it succeeds, and returns the reply.
     async fn ask(&self, command: &str) -> String {
         wait::until(command, PATIENCE, async || {
             let reply = Connection::open(&self.cluster.plain()).await?.run(command).await?;
@@ -515,7 +518,7 @@ impl Site {
     }
 }
 
-/// The smallest cluster. Another storage node joins it, and is gone again.
+/// A cluster with one storage node keeps working after a second node joins and disappears again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_one_outlives_its_guests() {
     let alone = |config| {
@@ -565,7 +568,7 @@ async fn a_cluster_of_one_outlives_its_guests() {
     .await;
 }
 
-/// The groups of a storage node, and how far it has applied each.
+/// Returns the groups of a storage node, each with its applied index.
 async fn replicas_of(cluster: &TestCluster, id: MemberId) -> anyhow::Result<Vec<(u64, u64)>> {
     let member = cluster.members().iter().find(|member| member.id == id);
     let address = member.and_then(|member| member.address(Listener::Http)).unwrap_or_default();
@@ -573,8 +576,8 @@ async fn replicas_of(cluster: &TestCluster, id: MemberId) -> anyhow::Result<Vec<
     Ok(replicas.into_iter().map(|(group, replica)| (group, replica.applied_index)).collect())
 }
 
-/// The same with `miraft server`. Without its directories meta has lost its data as well, and begins a new cluster if it
-/// can.
+/// `miraft server` hosts regain their data once their directories are back, although meta also lost its
+/// directory and may have started a new cluster meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn servers_are_what_they_were_once_their_directories_are_back() {
     let mut hosts = Hosts::new(3);

@@ -1,4 +1,4 @@
-//! Storage nodes that come back with other directories than they left.
+//! Tests storage nodes that restart with a different data directory.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ async fn an_older_directory_is_brought_up_to_date() {
     cluster.wait_replicated(PATIENCE).await;
 }
 
-/// Its successor dies for good before it has a vote.
+/// A lost storage node is rebuilt even if its first replacement dies before becoming a voter.
 // covers: R5
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_lost_while_it_is_rebuilt_is_rebuilt() {

@@ -1,5 +1,5 @@
-//! Client-side caching through real processes: who has read a key is told when it changes, through whichever
-//! proxy it is changed, and nobody goes on believing in what a dead leader knew.
+//! Tests client-side caching on a real cluster. A client that read a key is notified of a change through any
+//! proxy, and caches are invalidated when a leader dies.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn open(address: &str) -> Connection {
     Connection::open(address).await.unwrap()
 }
 
-/// A client that speaks RESP3 and tracks.
+/// Opens a RESP3 connection with CLIENT TRACKING enabled.
 async fn tracking(address: &str, options: &str) -> Connection {
     let mut connection = open(address).await;
     connection.run("HELLO 3").await.unwrap();
@@ -27,7 +27,7 @@ async fn heard(connection: &mut Connection) -> String {
     tokio::time::timeout(PATIENCE, connection.read()).await.expect("something is told").unwrap().to_string()
 }
 
-/// Nothing is told before the answer to a PING.
+/// Asserts that no invalidation arrives before the reply to a PING.
 async fn hears_nothing(connection: &mut Connection) {
     assert_eq!(run(connection, "PING").await, "PONG");
 }
@@ -51,7 +51,7 @@ async fn a_change_through_any_proxy_is_told_once() {
     run(&mut writer, "HSET {t}:c f v").await;
     assert_eq!(heard(&mut reader).await, "[invalidate [{t}:c]]");
     assert_eq!(run(&mut reader, "GET t:a").await, "2");
-    // Its own changes are told behind the reply.
+    // The invalidation for a client's own write arrives after the reply.
     assert_eq!(run(&mut reader, "INCR t:a").await, "3");
     assert_eq!(heard(&mut reader).await, "[invalidate [t:a]]");
     run(&mut reader, "CLIENT TRACKING OFF").await;
@@ -114,14 +114,14 @@ async fn a_transaction_says_what_is_cached_of_it() {
     for command in ["MULTI", "CLIENT CACHING YES", "GET {m}:a", "EXEC"] {
         run(&mut opt_in, command).await;
     }
-    // It was said of that transaction alone.
+    // CLIENT CACHING YES applied to the previous transaction only.
     for command in ["MULTI", "GET {m}:b", "CLIENT CACHING NO", "EXEC"] {
         let refused = "-ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.";
         let expected = if command == "EXEC" { format!("[nil {refused}]") } else { String::new() };
         let reply = run(&mut opt_in, command).await;
         assert!(expected.is_empty() || reply == expected, "{reply}");
     }
-    // What was read before is remembered.
+    // A key that the transaction read before CLIENT CACHING NO is still tracked.
     let mut opt_out = tracking(&here, "OPTOUT").await;
     for command in ["MULTI", "CLIENT CACHING NO", "GET {m}:a", "EXEC"] {
         run(&mut opt_out, command).await;
@@ -213,11 +213,12 @@ async fn what_a_dead_leader_knew_is_not_believed_any_more() {
     cluster.kill(leader).unwrap();
     assert_eq!(heard(&mut reader).await, "[invalidate nil]");
     run(&mut writer, &format!("SET {KEY} 2")).await;
-    // Told either by name or, where the next leader learned of the prefix behind the change, as everything.
+    // The invalidation names the key, or is null if the new leader learned of the prefix only after the
+    // change.
     heard(&mut prefixes).await;
     let mut read = run(&mut reader, &format!("GET {KEY}")).await;
     while read != "2" {
-        // More streams may have ended: it is told before the reply.
+        // If more streams have ended, further null invalidations arrive before the reply.
         assert_eq!(read, "[invalidate nil]");
         read = heard(&mut reader).await;
     }

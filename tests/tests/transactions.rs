@@ -1,4 +1,4 @@
-//! MULTI, EXEC and WATCH on a real cluster.
+//! Tests MULTI, EXEC and WATCH on a real cluster.
 
 use local_cluster::Config;
 use miraft_tests::{
@@ -58,7 +58,7 @@ async fn transactions_are_atomic() {
     )
     .await;
 
-    // Keys of several groups: nothing runs.
+    // A transaction with keys of several groups is refused, and none of its commands runs.
     assert_eq!(run(&mut client, "MULTI").await, "OK");
     for key in 0..20 {
         assert_eq!(run(&mut client, &format!("SET spread:{key} v")).await, "QUEUED");
@@ -71,7 +71,8 @@ async fn transactions_are_atomic() {
     in_resp3(&plain[0]).await;
     no_increment_is_lost(&plain).await;
 
-    // A command on all keys needs a group that has them all, unless it is alone.
+    // With several groups, a command on the entire keyspace works only as the transaction's sole command on
+    // keys.
     play(
         &mut client,
         "SET {t}a 1 => OK
@@ -94,18 +95,19 @@ async fn transactions_are_atomic() {
 async fn watched(client: &mut Connection, other: &mut Connection) {
     let attempt = "MULTI => OK
                    SET {w}out done => QUEUED";
-    // Another client's write, through another proxy.
+    // A write by another client through another proxy aborts the transaction.
     play(client, "SET {w}a 1 => OK\nWATCH {w}a {w}missing => OK").await;
     assert_eq!(run(other, "SET {w}a 1").await, "OK");
     play(client, attempt).await;
     assert_eq!(run(client, "EXEC").await, "nil");
     assert_eq!(run(client, "EXISTS {w}out").await, "0");
-    // Nobody touched it; a read is no write.
+    // A read by another client does not abort the transaction.
     play(client, "WATCH {w}a => OK").await;
     assert_eq!(run(other, "GET {w}a").await, "1");
     play(client, attempt).await;
     assert_eq!(run(client, "EXEC").await, "[OK]");
-    // A key that was not there and came; a key that expires; a flush; a part of a large hash.
+    // The transaction also aborts if the watched key is created, expires or is flushed, or if a field of a
+    // large hash changes.
     for (before, change) in [
         ("DEL {w}x", "SETNX {w}x 1"),
         ("SET {w}x 1 PX 60000", "PEXPIRE {w}x 1"),
@@ -120,7 +122,7 @@ async fn watched(client: &mut Connection, other: &mut Connection) {
         assert_eq!(run(client, "PING").await, "QUEUED");
         assert_eq!(run(client, "EXEC").await, "nil", "after {change}");
     }
-    // Of another database.
+    // Changes in another database do not abort the transaction.
     play(client, "SET {w}x 1 => OK\nWATCH {w}x => OK").await;
     play(other, "SELECT 1 => OK\nSET {w}y 1 => OK\nFLUSHDB => OK\nSELECT 0 => OK").await;
     play(client, "MULTI => OK\nPING => QUEUED\nEXEC => [PONG]").await;
@@ -131,7 +133,7 @@ async fn watched(client: &mut Connection, other: &mut Connection) {
     assert_eq!(run(client, "WATCH {w}large").await, "OK");
     assert_eq!(run(other, "HSET {w}large f7 new").await, "0");
     play(client, "MULTI => OK\nPING => QUEUED\nEXEC => nil").await;
-    // UNWATCH, DISCARD and EXEC forget.
+    // UNWATCH, DISCARD and EXEC clear the watched keys.
     for forget in ["UNWATCH", "MULTI\nDISCARD"] {
         assert_eq!(run(client, "WATCH {w}y").await, "OK");
         run(other, "SET {w}y 1").await;
@@ -159,7 +161,8 @@ async fn in_resp3(address: &str) {
     assert_eq!(reply.to_string(), "[[z 1 y 2 x 3 a 4 b 5 c 6] nil]", "in the order of the hash");
 }
 
-/// Optimistic increments by many clients through both proxies: each that is told it happened, did.
+/// Runs optimistic WATCH increments from many clients through both proxies, and checks that every
+/// acknowledged one was applied.
 async fn no_increment_is_lost(addresses: &[String]) {
     let workers = (0..8).map(|number| {
         let address = addresses[number % addresses.len()].clone();
@@ -191,7 +194,8 @@ async fn a_transaction_outlives_its_leader_whole_and_a_watch_does_not() {
     play(&mut client, "SET {k}a 0 => OK\nWATCH {k}a => OK").await;
     let leader = cluster.leader_of("{k}a").await;
     cluster.kill(leader).unwrap();
-    // The new leader knows nothing of the watch, though someone else watches the key there: the transaction fails.
+    // The transaction must fail because the new leader does not know the watch, even though another client
+    // watches the same key there.
     let mut other = cluster.connect().await;
     play(&mut other, "SET {k}a 7 => OK\nWATCH {k}a => OK").await;
     play(&mut client, "MULTI => OK\nINCR {k}a => QUEUED\nEXEC => nil").await;

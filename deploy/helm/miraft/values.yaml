@@ -1,4 +1,4 @@
-# Options of the processes themselves: `options` of each part, by the names in docs/configuration.md.
+# Server options go under `options` of each part, with the names listed in docs/configuration.md.
 
 image:
   repository: miraft
@@ -6,12 +6,12 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# What runs in a pod, for good. servers: a meta node, a storage node and a proxy together, which is best for a new
-# release. parts: one of them.
+# The layout of the pods, which cannot be changed later. servers: each pod runs a meta node, a storage node and a proxy
+# (recommended for a new release). parts: each pod runs one of them.
 mode: parts
 
-# Pods with mode servers. Their meta nodes, storage nodes and proxies have the settings of `meta`, `storage` and `proxy`
-# below, without what is said there of pods: replicas (but for meta.replicas), persistence, resources and so on.
+# The pods of mode servers. They use the settings of `meta`, `storage` and `proxy` below, except for the pod settings
+# there: replicas (other than meta.replicas), persistence, resources and so on.
 servers:
   replicas: 3
   options: {}                # for instance {log_format: json}
@@ -19,20 +19,21 @@ servers:
   resources:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {memory: 4Gi}
-  antiAffinity: soft         # soft, hard (one pod a node), none
+  antiAffinity: soft         # soft, hard (one pod per node), none
   nodeSelector: {}
   tolerations: []
-  # Its storage node flushes its state; if that takes longer the log has it all the same.
+  # Time for the storage node to flush its state. If it is killed first, it recovers the state from the log.
   terminationGracePeriodSeconds: 60
 
 meta:
-  # At the first start and for good: a changed number here adds no member. With mode servers, the first pods have one.
+  # The number of meta nodes. Only applies at the first start. In mode servers, the first pods run them.
   replicas: 3
-  # auto: the proxies share the slots by themselves. manual: CLUSTER commands say which proxy has which.
+  # auto: slots are distributed over the proxies automatically. manual: slots are assigned with CLUSTER commands.
   bootstrap: auto
-  # Storage nodes that the first start waits for. 0: all; with mode servers and one group, as many as it has replicas.
+  # The number of storage nodes that the first start waits for. 0: all, or in mode servers with one group, the group's
+  # number of replicas.
   expectedNodes: 0
-  # At the first start and for good: Raft groups that share the keys. More than one: docs/groups.md.
+  # The number of Raft groups that share the keys. Only applies at the first start. See docs/groups.md.
   groups: 1
   replication: 3
   options: {}
@@ -55,13 +56,13 @@ storage:
   antiAffinity: soft
   nodeSelector: {}
   tolerations: []
-  # It flushes its state; if that takes longer the log has it all the same.
+  # Time to flush the state. If the node is killed first, it recovers the state from the log.
   terminationGracePeriodSeconds: 60
 
 proxy:
   replicas: 3
-  # What cluster clients are told to connect to. name: the pod's DNS name, which survives a restart, and the node's id
-  # with it. ip: the pod's address, for clients that cannot take a name; a restarted pod is a new node.
+  # The address announced to cluster clients. name: the pod's DNS name, which keeps the node id stable across restarts.
+  # ip: the pod's IP address, for clients that cannot use names; a restarted pod is then a new node.
   announce: name
   clusterPort: 6380
   plainPort: 6379
@@ -74,17 +75,17 @@ proxy:
   tolerations: []
   terminationGracePeriodSeconds: 30
 
-# The password of the default user. Off: every pod that reaches the proxies is let in.
+# The password of the default user. If disabled, every pod that can reach the proxies has access.
 auth:
   enabled: true
-  password: ""               # empty: one is drawn at the first installation and kept
-  existingSecret: ""         # a secret of yours, under the key `password`
+  password: ""               # empty: generated at the first installation and kept
+  existingSecret: ""         # your own Secret, with the key `password`
 
 service:
   type: ClusterIP
   annotations: {}
 
-# Meta and storage nodes ask nobody for a password: only pods of this release may reach them.
+# Meta and storage nodes have no authentication, so only pods of this release may reach them.
 networkPolicy:
   enabled: true
 
@@ -93,5 +94,5 @@ podAnnotations:
   prometheus.io/port: "8080"
   prometheus.io/path: /metrics
 
-# The domain of the cluster is appended where it is set; else the resolver's search path finds the names.
+# The Kubernetes cluster domain to append to pod names. If empty, names resolve through the DNS search path.
 clusterDomain: ""

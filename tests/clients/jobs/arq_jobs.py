@@ -12,7 +12,7 @@ from runs import REDIS_URL, ran
 
 WORKERS = ["arq arq_jobs.WorkerSettings"] * 2
 EXPECTED = "Traceback|CancelledError"
-"""SIGTERM cancels what a worker is about to write of its last job."""
+"""SIGTERM would cancel a worker's write of the result of its last job."""
 RESULT_WITHIN_S = 30
 
 

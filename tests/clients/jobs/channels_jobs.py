@@ -13,7 +13,7 @@ from channels_redis.core import RedisChannelLayer
 
 from runs import REDIS_URL, ran
 
-# With two, the layer's own bookkeeping may give both the same message, on any Redis.
+# With two workers, the channel layer may deliver a message to both, on any Redis.
 WORKERS = ["django-admin runworker jobs --settings channels_jobs"]
 EXPECTED = "$^"
 TOLD_WITHIN_S = 30

@@ -1,4 +1,4 @@
-"""Takes a framework for jobs through the death of a storage node: see README.md.
+"""Runs a job framework while a storage node is killed: see README.md.
 
     course.py MODULE
 
@@ -25,13 +25,13 @@ from select import select
 from runs import REDIS_URL, runs
 
 AT_ONCE = 20
-"""Runs that may be outstanding: the queue is never empty for long, nor ever long."""
+"""The maximum number of outstanding job runs, which keeps the queue short but rarely empty."""
 READY = 60
-"""Runs after which a program is at work."""
+"""The number of job runs after which the program reports that it is ready."""
 AFTERWARDS = 20
-"""Enqueued after the failures."""
+"""The number of jobs enqueued after the failures."""
 PATIENCE_S = 45
-"""The longest time in which nothing runs although something should."""
+"""The longest allowed time without a job run while jobs are due."""
 PAUSE_S = 0.02
 
 COMPLAINT = re.compile(r"warn|error|critical|fatal|traceback|exception", re.IGNORECASE)
@@ -69,7 +69,7 @@ class Worker:
             )
 
     def wait(self) -> None:
-        """Waits until it has ended."""
+        """Waits until the worker has exited."""
         try:
             self.process.wait(PATIENCE_S)
         except subprocess.TimeoutExpired:
@@ -81,7 +81,7 @@ class Worker:
             os.killpg(self.process.pid, signal.SIGKILL)
 
     def complaints(self, expected: re.Pattern[str]) -> list[str]:
-        """Lines of the log that would worry whoever runs the worker."""
+        """Returns the lines of the worker's log that report a problem."""
         lines = self.log.read_text().splitlines()
         return [
             line
@@ -91,7 +91,7 @@ class Worker:
 
 
 class Course:
-    """What was enqueued, and what became of it."""
+    """The enqueued jobs and their progress."""
 
     def __init__(self, workers: Sequence[Worker]) -> None:
         self.workers = workers
@@ -101,7 +101,7 @@ class Course:
         self.gap = 0.0
 
     def outstanding(self) -> int:
-        """Runs that are still to come."""
+        """Returns the number of outstanding job runs."""
         for worker in self.workers:
             worker.check()
         seen, now = runs(), time.monotonic()
@@ -114,7 +114,7 @@ class Course:
         return outstanding
 
     async def until_at_most(self, outstanding: int) -> None:
-        """Waits until so few runs are to come, and a moment at least: the machine has other work, too."""
+        """Waits until few enough runs are outstanding, and always pauses briefly to keep the load light."""
         await asyncio.sleep(PAUSE_S)
         while self.outstanding() > outstanding:
             await asyncio.sleep(PAUSE_S)
@@ -144,12 +144,12 @@ class Course:
 
 
 def told_to_end() -> bool:
-    """Whether stdin was closed."""
+    """Returns true if stdin was closed."""
     return bool(select([sys.stdin], [], [], 0)[0])
 
 
 def main() -> None:
-    """Goes through the whole course."""
+    """Runs all steps of the test."""
     module = importlib.import_module(sys.argv[1])
     urls = os.environ.get("WORKER_URLS", REDIS_URL).split(",")
     workers = [

@@ -14,7 +14,7 @@ from runs import REDIS_URL, ran
 WORKERS = ["dramatiq dramatiq_jobs --processes 1 --threads 4"] * 2
 EXPECTED = "$^"
 RESULT_WITHIN_MS = 30_000
-# Reading from a socket must not end before the wait for a result does.
+# The socket timeout must be longer than the wait for a result.
 RESULTS_URL = f"{REDIS_URL}?socket_timeout=60"
 
 broker = RedisBroker(url=REDIS_URL)

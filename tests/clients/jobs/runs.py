@@ -1,4 +1,4 @@
-"""What jobs and their programs share: where the store is, and a record of runs that is kept elsewhere."""
+"""Shared by jobs and their programs: the address of the store, and a file that records job runs."""
 
 import os
 from collections import Counter
@@ -9,12 +9,12 @@ RUNS = Path("runs")
 
 
 def ran(job: str) -> None:
-    """Notes that a job runs."""
+    """Records a run of a job."""
     file = os.open(RUNS, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     os.write(file, f"{job}\n".encode())
     os.close(file)
 
 
 def runs() -> Counter[str]:
-    """How often each job has run."""
+    """Returns the number of runs of each job."""
     return Counter(RUNS.read_text().splitlines() if RUNS.exists() else ())

@@ -23,7 +23,7 @@ LOST_MAX = 3
 
 
 def serve(_arguments: Sequence[str]) -> web.Application:
-    """One of the servers."""
+    """Runs one of the Socket.IO servers."""
     server = socketio.AsyncServer(
         client_manager=socketio.AsyncRedisManager(REDIS_URL), async_mode="aiohttp"
     )
@@ -38,7 +38,7 @@ def serve(_arguments: Sequence[str]) -> web.Application:
 
 
 async def listens(server: str) -> bool:
-    """The socket's file is there a moment before it takes connections."""
+    """Returns true if the server accepts connections; its socket file appears a moment earlier."""
     try:
         _reader, writer = await asyncio.open_unix_connection(server)
     except (FileNotFoundError, ConnectionRefusedError):
@@ -63,7 +63,7 @@ async def client(server: str) -> AsyncGenerator[socketio.AsyncClient, None]:
 
 
 async def heard(job: str) -> dict[str, int]:
-    """Waits until the clients of both servers have heard it, or will not."""
+    """Waits until the clients of both servers have received the message, or it is considered lost."""
     names = {f"{job}:{server}" for server in SERVERS}
     deadline = time.monotonic() + HEARD_WITHIN_S
     while not names <= runs().keys() and time.monotonic() < deadline:

@@ -1,8 +1,8 @@
 // node-redis, its cluster client. See ../README.md.
 //
-// Version 4 asks for the topology again only when a node answers MOVED, and waits forever for a node
-// that is gone. So this does what its users have to: connections are not repeated, and after an error
-// a new client starts from one of the nodes that the first one discovered.
+// Version 4 refreshes the topology only after MOVED, and waits forever for a dead node. So this program does what its
+// users have to do: it disables reconnecting, and after an error creates a new client from one of the nodes that the
+// first client discovered.
 "use strict";
 
 const { createCluster } = require("redis");
@@ -29,7 +29,7 @@ async function open(address) {
         rootNodes: [{ url: `redis://${address}` }],
         defaults: { socket: { connectTimeout: 5000, reconnectStrategy: () => new Error("gone") } },
     });
-    client.on("error", () => {}); // Of a connection in the background; calls report their own.
+    client.on("error", () => {}); // Ignore errors of background connections; calls report their own.
     try {
         await client.connect();
         return client;

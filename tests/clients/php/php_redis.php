@@ -27,7 +27,7 @@ $stop = false;
 $last_success = microtime(true);
 while (!$stop) {
     try {
-        // It may answer false instead of throwing.
+        // set() may return false instead of throwing.
         if (@$client->set(NAME . ":$acknowledged", (string) $acknowledged) !== true) {
             throw new RedisClusterException("not written");
         }

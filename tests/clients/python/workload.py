@@ -1,4 +1,4 @@
-"""What every client program does: see ../README.md."""
+"""The workload that every client program runs: see ../README.md."""
 
 import asyncio
 import random

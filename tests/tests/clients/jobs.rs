@@ -1,5 +1,5 @@
-//! Frameworks for background jobs, each with its worker processes, through the deaths of storage
-//! nodes that lead. What they do is told in `tests/clients/README.md`.
+//! Runs background job frameworks with their worker processes while leading storage nodes are killed.
+//! `tests/clients/README.md` describes the workload.
 
 use std::{
     path::{Path, PathBuf},
@@ -16,10 +16,10 @@ use tokio::{process::Command, time::timeout};
 
 use super::program::{Program, launch};
 
-/// Where the Python is that runs a module.
+/// A function that returns the path of the Python executable for a module.
 type Interpreter = fn() -> PathBuf;
 
-/// The modules of `tests/clients/jobs`.
+/// The modules of `tests/clients/jobs`, each with its Python interpreter.
 const MODULES: [(&str, Interpreter); 9] = [
     ("arq_jobs", python_with_redis5),
     ("bullmq_jobs", python_with_redis5),
@@ -31,14 +31,14 @@ const MODULES: [(&str, Interpreter); 9] = [
     ("sidekiq_jobs", python),
     ("socketio_jobs", python),
 ];
-/// How often the node that leads is killed.
+/// The number of times that the leading storage node is killed.
 const DEATHS: usize = 2;
-/// Jobs of each framework between two deaths, at least.
+/// The minimum number of job runs per framework between two kills.
 const MORE_RUNS: usize = 10;
-/// Workers must be at work by then; thirty interpreters start slowly on a busy machine.
+/// The timeout for the workers to start. Thirty interpreters start slowly on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(90);
 const PATIENCE: Duration = Duration::from_secs(30);
-/// All jobs must have run, and the workers have ended, so long after the last failure.
+/// The time after the last failure within which all jobs must have run and the workers have exited.
 const END_WITHIN: Duration = Duration::from_secs(90);
 
 // covers: R1, R2
@@ -64,7 +64,7 @@ async fn jobs_run_as_often_as_they_should_while_leaders_die() {
         wait_for_all_replicas(&cluster).await;
         wait_for_runs(&running, dir.path()).await;
     }
-    // All are told before any is waited for.
+    // Signal all programs to finish before waiting for any of them.
     let ending: Vec<_> = running.into_iter().map(|(module, program)| (module, program.end())).collect();
     for (module, ended) in ending {
         match timeout(END_WITHIN, ended).await {
@@ -78,7 +78,7 @@ async fn jobs_run_as_often_as_they_should_while_leaders_die() {
     }
 }
 
-/// Its client speaks to the first proxy, its workers to the others.
+/// Starts a framework's program, with its client connected to the first proxy and its workers to the others.
 fn start(module: &str, python: Interpreter, cluster: &TestCluster, dir: &Path) -> Program {
     let place = dir.join(module);
     std::fs::create_dir(&place).unwrap();
@@ -103,7 +103,7 @@ async fn wait_for_runs(running: &[(&str, Program)], dir: &Path) {
     }
 }
 
-/// Waits until both followers have what the leader has.
+/// Waits until both followers have caught up with the leader.
 async fn wait_for_all_replicas(cluster: &TestCluster) {
     let mut client = cluster.connect().await;
     wait::until("both followers have a write", PATIENCE, async || {

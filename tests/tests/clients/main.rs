@@ -1,5 +1,5 @@
-//! Client libraries of several languages, each given one proxy as its seed, through the death of
-//! that proxy; and frameworks built on them. What they do is told in `tests/clients/README.md`.
+//! Tests client libraries of several languages, and frameworks built on them. Each library gets one proxy as
+//! its seed, which is then killed. `tests/clients/README.md` describes the workload.
 
 mod jobs;
 mod program;
@@ -15,20 +15,21 @@ use miraft_tests::{
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
-/// The key that ends the workload.
+/// The key whose existence tells the client programs to stop.
 const STOP: &str = "clients:stop";
-/// A program must have written by then; interpreters start slowly on a busy machine.
+/// The timeout for a client program's first writes. Interpreters start slowly on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// It must have ended so long after it may.
+/// The timeout for a client program to exit after the stop key is set.
 const END_WITHIN: Duration = Duration::from_secs(20);
-/// Longest time without a success: the dead proxy is noticed, then the client asks for the topology.
+/// The longest allowed time without a successful command, in which the client must detect the dead proxy and
+/// refresh the topology.
 const GAP_MAX: Duration = Duration::from_secs(10);
 const KEYS_AT_ONCE: u64 = 1000;
 
-/// What a client went through.
+/// The result that a client program reports when it exits.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Verdict {
-    /// Keys 0 to this were written.
+    /// The number of acknowledged writes. The keys are numbered from 0.
     acknowledged: u64,
     errors: u64,
     gap: Duration,
@@ -41,7 +42,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// A client at work.
+/// A running client workload.
 struct Client {
     name: &'static str,
     ready: oneshot::Receiver<()>,
@@ -49,7 +50,7 @@ struct Client {
 }
 
 impl Client {
-    /// Whether it writes; if it ended instead, its verdict tells why.
+    /// Waits until the client has started writing. Returns its error if it exited or timed out instead.
     async fn wait_ready(&mut self) -> Result<(), String> {
         match timeout(READY_WITHIN, &mut self.ready).await {
             Ok(Ok(())) => Ok(()),
@@ -102,7 +103,7 @@ async fn clients_discover_the_cluster_and_outlive_their_seed() {
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
-/// Waits until the dead proxy is not announced any more.
+/// Waits until the other proxies no longer announce the dead one.
 async fn wait_for_others(cluster: &TestCluster, dead: &str) {
     let witness = cluster.proxy_address(2, Listener::Cluster);
     wait::until("the dead proxy leaves CLUSTER NODES", Duration::from_secs(10), || async {
@@ -113,7 +114,7 @@ async fn wait_for_others(cluster: &TestCluster, dead: &str) {
     .await;
 }
 
-/// Every acknowledged write is there, seen by somebody else.
+/// Checks through an independent connection that every acknowledged write exists.
 async fn read_back(survivor: &mut Connection, name: &str, verdict: Verdict) -> Result<(), String> {
     for first in (0..verdict.acknowledged).step_by(KEYS_AT_ONCE as usize) {
         let numbers = first..verdict.acknowledged.min(first + KEYS_AT_ONCE);

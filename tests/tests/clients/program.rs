@@ -1,4 +1,4 @@
-//! The programs of `tests/clients`.
+//! Starts the client programs of `tests/clients` and collects their results.
 
 use std::{path::Path, process::Stdio, time::Duration};
 
@@ -12,10 +12,10 @@ use tokio::{
 
 use super::{Client, Verdict};
 
-/// Where Debian keeps libraries for Node.js.
+/// The directory in which Debian installs Node.js libraries.
 const NODE_PATH: &str = "/usr/share/nodejs";
 
-/// Interpreter and script; the script's stem is what it calls its keys.
+/// The interpreter and script of each client program. The script's file stem is the prefix of its keys.
 const SCRIPTS: [(&str, &str); 8] = [
     ("python", "redis_py.py"),
     ("python", "redis_py_asyncio.py"),
@@ -27,7 +27,7 @@ const SCRIPTS: [(&str, &str); 8] = [
     ("ruby", "redis_rb.rb"),
 ];
 
-/// Starts all programs, each with `seed` as the one address it knows.
+/// Starts all client programs, each with `seed` as its only known address.
 pub(super) fn all(seed: &str) -> impl Iterator<Item = Client> {
     SCRIPTS.into_iter().map(move |(interpreter, script)| start(interpreter, script, seed))
 }
@@ -48,23 +48,23 @@ fn start(interpreter: &'static str, script: &'static str, seed: &str) -> Client 
     Client { name, ready: program.ready, ended }
 }
 
-/// A child process that prints `ready` once it is at work.
+/// A child process that prints `ready` once its workload is running.
 pub(super) struct Program {
     stdin: Option<ChildStdin>,
     pub(super) ready: oneshot::Receiver<()>,
-    /// The last line that it printed. For a program that failed, all about the failure.
+    /// Resolves to the last line that the program printed, or to a description of its failure.
     pub(super) ended: JoinHandle<Result<String, String>>,
 }
 
 impl Program {
-    /// Closes its stdin and waits until it has ended.
+    /// Closes the program's stdin and waits until it exits.
     pub(super) fn end(mut self) -> impl Future<Output = Result<String, String>> {
         drop(self.stdin.take());
         async { self.ended.await.unwrap() }
     }
 }
 
-/// Starts a program and listens to what it prints.
+/// Starts a program and reads its output in the background.
 pub(super) fn launch(mut command: Command) -> Program {
     command.env("PYTHONDONTWRITEBYTECODE", "1").stdout(Stdio::piped()).stderr(Stdio::piped());
     let (announce, ready) = oneshot::channel();
@@ -80,7 +80,7 @@ pub(super) fn launch(mut command: Command) -> Program {
     }
 }
 
-/// Listens to the program to its end.
+/// Reads the program's output until it exits, and signals `announce` when it prints `ready`.
 async fn follow(mut child: Child, announce: oneshot::Sender<()>) -> Result<String, String> {
     let mut stderr = child.stderr.take().unwrap();
     let complaints = tokio::spawn(async move {
@@ -105,7 +105,7 @@ async fn follow(mut child: Child, announce: oneshot::Sender<()>) -> Result<Strin
     }
 }
 
-/// `acknowledged=1234 errors=5 gap_ms=678`
+/// Parses a result line such as `acknowledged=1234 errors=5 gap_ms=678`.
 fn parse(line: &str) -> Option<Verdict> {
     let mut numbers = ["acknowledged=", "errors=", "gap_ms="].into_iter().zip(line.split(' '));
     let mut number = || numbers.next().and_then(|(name, word)| word.strip_prefix(name)?.parse().ok());

@@ -1,4 +1,4 @@
-//! redis-rs, its cluster client: the workload in this process.
+//! Runs the client workload in this process with the cluster client of redis-rs.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ async fn run(seed: String, announce: oneshot::Sender<()>) -> Result<Verdict, Str
     Ok(verdict)
 }
 
-/// A number and what its key holds.
+/// The number of a key and the value that was read from it.
 type Seen = (u64, Option<String>);
 
 struct Step {
@@ -68,7 +68,7 @@ async fn step(connection: &mut ClusterConnection, acknowledged: &mut u64) -> Red
     let number = *acknowledged;
     let () = connection.set(format!("{NAME}:{number}"), number).await?;
     *acknowledged += 1;
-    // Any of the earlier ones; which does not matter, if only they vary.
+    // Pick a pseudo-random key among those written earlier.
     let earlier = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % *acknowledged;
     let seen = read(connection, earlier).await?;
     Ok(Step { seen, stop: connection.exists(STOP).await? })

@@ -1,11 +1,11 @@
-//! redis-rs, as a client of a single server and as a client of a cluster.
+//! Tests redis-rs, both as a standalone client and as a cluster client.
 
 use std::{collections::HashMap, time::Duration};
 
 use miraft_tests::cluster;
 use redis::{AsyncCommands as _, AsyncConnectionConfig, aio::MultiplexedConnection};
 
-/// The library gives up after half a second by default, less than a busy disk may take.
+/// The reply timeout. The library's default of half a second is too short for a busy disk.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 async fn multiplexed(client: &redis::Client) -> MultiplexedConnection {

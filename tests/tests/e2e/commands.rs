@@ -1,8 +1,8 @@
-//! Each command once, with Redis's reply, through plain and cluster listeners; multi-key commands
-//! over many slots; the codes of errors.
+//! Runs each command once through the plain and cluster listeners and expects Redis's reply. Also tests
+//! multi-key commands across slots, and error codes.
 //!
-//! A case is a command and its reply, in short form (`Value`'s `Display`). `{k}` keeps the keys of a
-//! case in one slot where the command needs that.
+//! A case is a command and its reply in the short form of `Value`'s `Display`. The hash tag `{k}` keeps a
+//! case's keys in one slot where the command requires it.
 
 use miraft_tests::{
     cluster::{self, TestCluster},
@@ -11,7 +11,8 @@ use miraft_tests::{
 
 type Case = (&'static str, &'static str);
 
-/// Runs the cases in order, through each kind of listener, on keys of its own.
+/// Runs the cases in order through each kind of listener, with separate keys for each, and asserts the
+/// replies.
 async fn expect(cluster: &TestCluster, name: &str, cases: &[Case]) {
     for (kind, address) in
         [("plain", cluster.plain()), ("cluster", cluster.cluster_addresses().swap_remove(1))]

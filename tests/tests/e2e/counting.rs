@@ -1,4 +1,4 @@
-//! Many clients at once.
+//! Tests that concurrent increments by many clients add up exactly.
 
 use miraft_tests::{
     cluster,

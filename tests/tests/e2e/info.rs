@@ -1,4 +1,4 @@
-//! INFO beside that of a real redis-server: monitors read its fields, and some fail where one is missing.
+//! Compares INFO with that of a real redis-server, because some monitoring tools fail if a field is missing.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use miraft_tests::{
     wait,
 };
 
-/// Fields of a real server that are not here, or are something else.
+/// The INFO fields of a real Redis that Miraft lacks or defines differently, each with the reason.
 const EXCEPTIONS: [(&str, &str); 2] = [
     ("total_reads_processed", "how often Redis's event loop has read"),
     ("total_writes_processed", "and written"),
 ];
 
-/// Fields that Redis 7.2 has, and the installed server perhaps not.
+/// The INFO fields added in Redis 7.2, which the installed redis-server may lack.
 const SINCE_7_2: [&str; 2] = ["total_blocking_keys", "total_blocking_keys_on_nokey"];
 
-/// What a program can do with a value.
+/// The format of an INFO value, as a monitoring tool would parse it.
 #[derive(Debug, PartialEq, Eq)]
 enum Form {
     Integer,
     Decimal,
     Percentage,
-    /// For people: `1.20M`.
+    /// A human-readable size, such as `1.20M`.
     Size,
     Word,
 }
@@ -41,7 +41,7 @@ fn form(value: &str) -> Form {
     }
 }
 
-/// Titles of the sections, and the fields with their values.
+/// Returns the section titles and the fields with their values from `INFO everything`.
 async fn told(address: &str) -> (Vec<String>, Vec<(String, String)>) {
     let text = Connection::open(address).await.unwrap().run("INFO everything").await.unwrap().text();
     let titles = text.lines().filter(|line| line.starts_with("# ")).map(str::to_owned).collect();
@@ -49,7 +49,7 @@ async fn told(address: &str) -> (Vec<String>, Vec<(String, String)>) {
     (titles, fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
-/// There are as many as there are commands, errors and databases in use.
+/// Returns true for INFO fields that exist once per command, error code or database in use.
 fn is_one_of_many(name: &str) -> bool {
     ["cmdstat_", "errorstat_", "latency_percentiles_", "db"].iter().any(|prefix| name.starts_with(prefix))
 }
@@ -82,7 +82,7 @@ async fn every_field_of_redis_is_there() {
     }
 }
 
-/// As scripts for backups do it.
+/// A backup script that requests a save and polls for its completion terminates.
 #[tokio::test]
 async fn a_backup_is_waited_for() {
     let cluster = cluster::shared().await;

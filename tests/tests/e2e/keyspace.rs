@@ -1,4 +1,4 @@
-//! Commands about all keys, and keys that expire.
+//! Tests commands on the entire keyspace, and key expiry.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +18,8 @@ async fn set_all(connection: &mut Connection, prefix: &str, count: usize) {
     }
 }
 
-/// All keys that one whole SCAN finds, and how many times it named a key.
+/// Runs a full SCAN iteration. Returns the distinct keys, and the total number of keys returned including
+/// duplicates.
 async fn scan(connection: &mut Connection, arguments: &str) -> (BTreeSet<String>, usize) {
     let (mut keys, mut named, mut cursor) = (BTreeSet::new(), 0, "0".to_owned());
     loop {
@@ -144,7 +145,7 @@ async fn expired_data_leaves_the_disk() {
     for reply in connection.pipeline(&sets).await.unwrap() {
         assert_eq!(reply.to_string(), "OK");
     }
-    // Nobody reads the keys: the storage nodes delete them by themselves, on every replica.
+    // The storage nodes must delete expired keys on every replica even though no client reads them.
     let addresses = cluster.addresses(Role::Storage, Listener::Http);
     wait::until("expired keys are deleted", Duration::from_secs(15), || async {
         let size = in_database(&cluster, 10).await.run("DBSIZE").await?;

@@ -1,5 +1,5 @@
-//! A whole cluster, end to end, through real clients. The tests share one cluster, and keep apart
-//! by key names or databases.
+//! End-to-end tests of a complete cluster with real clients. The tests share one cluster and use separate key
+//! names or databases.
 
 mod clients;
 mod commands;
@@ -15,14 +15,14 @@ mod topology;
 
 use miraft_tests::{cluster::TestCluster, resp::Connection};
 
-/// Every client listener of the cluster: plain ones first.
+/// Returns the addresses of all client listeners of the cluster, the plain listeners first.
 fn every_address(cluster: &TestCluster) -> Vec<String> {
     let mut addresses = cluster.plain_addresses();
     addresses.extend(cluster.cluster_addresses());
     addresses
 }
 
-/// A connection to the first proxy's plain listener, in a database of its own.
+/// Connects to the first proxy's plain listener and selects database `number`.
 async fn in_database(cluster: &TestCluster, number: u32) -> Connection {
     let mut connection = cluster.connect().await;
     let reply = connection.run(&format!("SELECT {number}")).await.unwrap();

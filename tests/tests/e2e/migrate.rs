@@ -1,5 +1,5 @@
-//! MIGRATE: to another database, for the servers that the tests find are too old for our payloads; to a real
-//! redis-server as far as that refuses; and from one.
+//! Tests MIGRATE. The installed redis-server is too old for our DUMP payloads, so successful migrations go to
+//! another database. A real redis-server is used as a source, and as a target that refuses.
 
 use std::sync::{
     Arc,
@@ -23,7 +23,7 @@ async fn run(client: &mut Connection, words: &[&str]) -> String {
 
 const ELSEWHERE: &str = "5";
 
-/// `MIGRATE` of a key or, with an empty one, of those behind KEYS, to a server.
+/// Runs `MIGRATE` to the server `to` for `key`, or for the keys of the KEYS option if `key` is empty.
 async fn migrate(client: &mut Connection, to: &str, key: &str, options: &[&str]) -> String {
     let (host, port) = to.split_once(':').unwrap();
     let words = [&["MIGRATE", host, port, key, ELSEWHERE, "5000"], options].concat();
@@ -49,7 +49,7 @@ async fn keys_go_to_another_server_with_their_expiry() {
         let ttl: i64 = run(&mut there, &["TTL", &text]).await.parse().unwrap();
         assert!((990..=1000).contains(&ttl), "{ttl}");
 
-        // Several, of which one is not there.
+        // Migrate several keys, one of which does not exist.
         let missing = key("missing");
         let keys = ["COPY", "KEYS", &list, &missing, &hash];
         assert_eq!(migrate(&mut here, &target, "", &keys).await, "OK");
@@ -58,7 +58,7 @@ async fn keys_go_to_another_server_with_their_expiry() {
         assert_eq!(run(&mut there, &["HGET", &hash, "field"]).await, "value");
         assert_eq!(migrate(&mut here, &target, &missing, &[]).await, "NOKEY");
 
-        // What is there stays, unless it is to be replaced; then it is not deleted here either.
+        // Without REPLACE, an existing target key is kept and the source key is not deleted.
         let refused = "-ERR Target instance replied with error: BUSYKEY Target key name already exists.";
         run(&mut here, &["RPUSH", &list, "c"]).await;
         assert_eq!(migrate(&mut here, &target, &list, &[]).await, refused);
@@ -67,7 +67,7 @@ async fn keys_go_to_another_server_with_their_expiry() {
         assert_eq!(run(&mut there, &["LLEN", &list]).await, "3");
         assert_eq!(run(&mut here, &["EXISTS", &list]).await, "0");
     }
-    // From Redis.
+    // Migrate from a real Redis to Miraft.
     let real = RealRedis::start(&[]).await;
     let mut client = Connection::open(&real.address).await.unwrap();
     run(&mut client, &["ZADD", "{migrate}zset", "1", "member"]).await;
@@ -81,7 +81,7 @@ async fn a_server_that_does_not_take_keys_loses_none() {
     let target = cluster.plain_addresses()[0].clone();
     let mut here = Connection::open(&target).await.unwrap();
     let real = RealRedis::start(&["--requirepass", "hush"]).await;
-    // Takes connections, and says nothing.
+    // This target accepts connections but never replies.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_port = silent.local_addr().unwrap().port().to_string();
     run(&mut here, &["SET", "{kept}key", "value"]).await;
@@ -104,7 +104,7 @@ async fn a_server_that_does_not_take_keys_loses_none() {
     assert_eq!(run(&mut here, &["EXISTS", "{kept}key"]).await, "0");
 }
 
-/// The nodes of the cluster have the same keys, so there is nothing to send.
+/// MIGRATE to a node of the same cluster sends nothing, because all nodes serve the same keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_need_not_go_to_nodes_of_the_same_cluster() {
     let cluster = cluster::shared().await;
@@ -127,7 +127,7 @@ async fn keys_need_not_go_to_nodes_of_the_same_cluster() {
     }
 }
 
-/// Whatever is counted while the key moves is counted on one side, and on one only.
+/// Each increment made while a key is migrated ends up on exactly one side.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_while_a_key_moves_are_not_lost() {
     let cluster = cluster::shared().await;
@@ -145,7 +145,7 @@ async fn changes_while_a_key_moves_are_not_lost() {
                 client.write(&encode(["INCR", "{moving}counter"])).await.unwrap();
                 assert!(client.read().await.unwrap().int().is_some());
                 counted += 1;
-                // A key that changes without a pause cannot move.
+                // Pause between increments, because a key that changes constantly cannot be migrated.
                 for _ in 0..counted % 64 {
                     run(&mut client, &["PING"]).await;
                 }
@@ -161,7 +161,8 @@ async fn changes_while_a_key_moves_are_not_lost() {
                 total += run(&mut there, &["GETDEL", "{moving}counter"]).await.parse::<i64>().unwrap();
             }
             "NOKEY" => {}
-            // Counted faster than it moves: it is still here, and what is there is a copy of it.
+            // The key changed faster than it could be sent: it stays on the source, and the target has only a
+            // copy.
             busy => {
                 assert!(busy.starts_with("-IOERR keys were changed while they were sent"), "{busy}");
                 given_up += 1;
@@ -175,7 +176,7 @@ async fn changes_while_a_key_moves_are_not_lost() {
     assert_eq!(total + left.parse::<i64>().unwrap_or(0), counted);
 }
 
-/// Reads a command's words.
+/// Reads one RESP command and returns its arguments.
 async fn command(io: &mut BufReader<TcpStream>) -> Vec<String> {
     let mut line = String::new();
     io.read_line(&mut line).await.unwrap();

@@ -1,4 +1,4 @@
-//! The protocol as bytes: both versions, inline commands, errors, limits, large values.
+//! Tests the wire protocol byte by byte: RESP2 and RESP3, inline commands, errors, limits and large values.
 
 use miraft_tests::{
     cluster,

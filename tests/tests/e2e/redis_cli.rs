@@ -1,4 +1,4 @@
-//! `redis-cli`, the client that operators use.
+//! Tests the cluster with `redis-cli` and `redis-benchmark`.
 
 use std::{
     collections::BTreeSet,
@@ -13,7 +13,7 @@ use miraft_tests::{
 };
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-/// Runs `redis-cli` against `address` with `input`; answers its output.
+/// Runs `redis-cli` against `address` with `input` on stdin, and returns its output.
 async fn redis_cli(address: &str, arguments: &[&str], input: &[u8]) -> String {
     run(client("redis-cli", address, arguments), input.to_vec()).await
 }
@@ -25,14 +25,14 @@ fn client(program: &str, address: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs `redis-cli --cluster …`; answers its output.
+/// Runs `redis-cli --cluster …` and returns its output.
 async fn manage(arguments: &[&str]) -> String {
     let mut command = Command::new("redis-cli");
     command.arg("--cluster").args(arguments);
     run(command, Vec::new()).await
 }
 
-/// Off the runtime's threads: the program may take its time.
+/// Runs a program on a blocking thread, since it may be slow, and returns its output.
 async fn run(mut command: Command, input: Vec<u8>) -> String {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let ran = tokio::task::spawn_blocking(move || {
@@ -101,7 +101,7 @@ async fn pipe_and_scan() {
     assert_eq!(seen.len(), KEYS, "each node lists its own, all of them together");
 }
 
-/// It goes on until it is killed.
+/// `redis-cli --stat` keeps printing statistics until it is killed.
 #[tokio::test]
 async fn stat() {
     let cluster = cluster::shared().await;
@@ -113,7 +113,7 @@ async fn stat() {
         let mut requests = Vec::new();
         while requests.len() < 3 {
             let line = lines.next_line().await.unwrap().expect("redis-cli goes on");
-            // keys, memory, clients, blocked, requests, …
+            // The columns are keys, memory, clients, blocked, requests, …
             requests.extend(line.split_whitespace().nth(4).and_then(|number| number.parse::<u64>().ok()));
         }
         assert!(requests.is_sorted() && requests[0] < requests[2], "{requests:?}");
@@ -125,7 +125,7 @@ async fn latency() {
     let cluster = cluster::shared().await;
     for address in [cluster.plain(), cluster.cluster_addresses().remove(0)] {
         let output = redis_cli(&address, &["--latency", "-i", "0.2", "--raw"], b"").await;
-        // Least, most, average in milliseconds, and how many.
+        // The output is the minimum, maximum and average latency in milliseconds, and the number of samples.
         let numbers: Vec<f64> = output.split_whitespace().map(|number| number.parse().unwrap()).collect();
         assert!(matches!(numbers[..], [least, most, _, count] if least <= most && count >= 1.0), "{output}");
     }
@@ -147,7 +147,7 @@ async fn benchmark() {
     }
 }
 
-/// What a real server holds moves into the cluster, by MIGRATE on its side.
+/// `redis-cli --cluster import` moves a real Redis's keys into the cluster, using MIGRATE on that Redis.
 // covers: T15, D2
 #[tokio::test]
 async fn cluster_import() {

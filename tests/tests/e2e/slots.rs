@@ -1,5 +1,5 @@
-//! Commands that cannot be split, on keys of several slots: plain clients may use them where one group has
-//! all keys, cluster clients never.
+//! Tests multi-key commands that cannot be split, with keys in different slots. The plain listener allows
+//! them if one group has all the keys; the cluster listener never does.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use miraft_tests::{
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The three keys are of different slots, and in a cluster of three groups of different groups.
+/// A script of multi-key commands with their replies. Its three keys are in different slots, and with three
+/// groups in different groups.
 const COMMANDS: &str = "
     SET a ohmytext => OK
     RENAME a b => OK
@@ -121,7 +122,8 @@ async fn keys_of_several_groups_are_refused() {
     all_are_refused(&mut cluster.connect().await).await;
 }
 
-/// They are stored in parts, which belong to a slot.
+/// Tests multi-key commands on large collections, whose elements are stored separately under their key's
+/// slot.
 async fn large_collections(client: &mut Connection) {
     let numbers: Vec<String> = (0..6000).map(|number| number.to_string()).collect();
     for (fill, read, store, stored) in [
@@ -142,7 +144,7 @@ async fn large_collections(client: &mut Connection) {
     }
 }
 
-/// What a command answers, in a certain order.
+/// Runs a command and returns the elements of its reply, sorted.
 async fn elements(client: &mut Connection, command: &str) -> Vec<String> {
     let reply = client.run(command).await.unwrap();
     let mut elements: Vec<String> = reply.items().iter().map(Value::text).collect();
@@ -150,7 +152,7 @@ async fn elements(client: &mut Connection, command: &str) -> Vec<String> {
     elements
 }
 
-/// Commands that wait for keys of several slots are served by what comes to any of them.
+/// Checks that a command blocked on keys in several slots is served by a write to any of them.
 async fn blocked(client: &mut Connection, address: &str) {
     for (command, change, served) in [
         ("BLPOP a b 0", "RPUSH b x", "[b x]"),
@@ -169,7 +171,8 @@ async fn blocked(client: &mut Connection, address: &str) {
     }
 }
 
-/// Commands on keys of several slots are refused and change nothing; the others make something to change.
+/// Checks that each cross-slot command of the script fails with CROSSSLOT and changes nothing. The script's
+/// other commands set up the data.
 async fn all_are_refused(client: &mut Connection) {
     let mut refused = 0;
     for line in COMMANDS.lines().map(str::trim).filter(|line| !line.is_empty()) {

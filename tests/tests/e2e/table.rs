@@ -1,5 +1,5 @@
-//! Every command through a real cluster: the scripts and the random commands that `crates/commands` runs on a
-//! store in memory.
+//! Runs the scripted and random command tests of `crates/commands`, which normally use an in-memory store,
+//! against a real cluster.
 
 use miraft_tests::cluster::{self, TestCluster};
 
@@ -12,8 +12,8 @@ use self::support::{
 #[path = "../../../crates/commands/tests/support/mod.rs"]
 mod support;
 
-/// They name moments on the clock of the store in memory, how much a process holds, or what only the cluster listener
-/// refuses.
+/// The scenarios that cannot run on a real cluster, because they depend on the in-memory store's clock, on
+/// memory usage, or on a refusal specific to the cluster listener.
 const LEFT_OUT: [&str; 5] = [
     "HEXPIRE and its kin [here]",
     "conditions of HEXPIRE [here]",
@@ -22,7 +22,8 @@ const LEFT_OUT: [&str; 5] = [
     "SORT refuses patterns that may lead to another slot [here]",
 ];
 
-/// Nothing in it waits: for the time to pass, or for a key.
+/// Returns true if the scenario can run on a real cluster: it is not excluded, does not advance the clock,
+/// and has no blocking command.
 fn goes_on(scenario: &&Scenario) -> bool {
     let waits = |argv: &[Vec<u8>]| {
         let argv: Vec<&[u8]> = argv.iter().map(Vec::as_slice).collect();
@@ -39,7 +40,7 @@ fn goes_on(scenario: &&Scenario) -> bool {
 // covers: D1, D2, D6
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_command_answers_as_expected() {
-    // They empty all databases.
+    // Use a separate cluster, because the scenarios flush all databases.
     let cluster = TestCluster::start_with(cluster::three_groups).await;
     let address = cluster.plain();
     let failures = tokio::task::spawn_blocking(move || {

@@ -1,4 +1,4 @@
-//! What a proxy tells cluster clients about the cluster.
+//! Tests the topology that proxies announce to cluster clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 

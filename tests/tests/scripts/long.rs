@@ -1,4 +1,4 @@
-//! Scripts that take long: whom they keep waiting, how they are stopped, and what becomes of them when their
+//! Tests long-running scripts: which clients they block, how they are stopped, and what happens when their
 //! leader dies.
 
 use miraft_tests::{
@@ -10,7 +10,7 @@ use topology::{GroupId, slot_of};
 
 use super::{PATIENCE, call, keys, open, open_all};
 
-/// Writes, and then runs for so many seconds.
+/// A script that increments a key and then runs for `ARGV[1]` seconds.
 const SCRIPT: &str = "redis.call('INCR', KEYS[1]) local begun = os.clock() \
                       while os.clock() - begun < tonumber(ARGV[1]) do end return redis.call('GET', KEYS[1])";
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL... script: ";
@@ -19,7 +19,7 @@ const BUSY_FUNCTION: &str =
     "-BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
 const NOT_BUSY: &str = "-NOTBUSY No scripts in execution right now.";
 
-/// Begins a script on a connection of its own.
+/// Starts a script on a new connection, in a background task.
 fn begin(address: String, script: &[&str]) -> tokio::task::JoinHandle<String> {
     let script: Vec<String> = script.iter().map(ToString::to_string).collect();
     tokio::spawn(async move { open(&address).await.call(&script).await.unwrap().to_string() })
@@ -34,7 +34,7 @@ async fn wait_until_it_runs(client: &mut Connection) {
     }
 }
 
-/// Keys of groups that do not have `key`.
+/// Returns keys that belong to other groups than `key`.
 async fn keys_elsewhere(cluster: &TestCluster, key: &str) -> Vec<String> {
     let state = cluster.state().await.unwrap();
     let group = |key: &str| -> Option<GroupId> {
@@ -60,7 +60,7 @@ async fn a_long_script_keeps_nobody_but_its_group_waiting() {
         }
     }
     assert!(!script.is_finished(), "the others were answered meanwhile");
-    // It waits for the script, and sees what that wrote.
+    // A command on the script's group waits for the script and sees its writes.
     assert_eq!(call(&mut clients[2], &["INCR", "long"]).await, "2");
     assert_eq!(script.await.unwrap(), "1");
 }
@@ -105,7 +105,7 @@ async fn a_script_is_stopped_through_any_proxy_and_leaves_nothing() {
     assert!(stopped.starts_with(KILLED), "{stopped}");
 }
 
-/// PING is refused with this, sooner or later.
+/// Waits until PING fails with the error `refusal`.
 async fn refused_in_the_end(client: &mut Connection, refusal: &str) {
     let begun = tokio::time::Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! OK means that everyone sees it.
+//! Tests that a topology change is visible at every proxy by the time that it is acknowledged.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::*;
 
-/// Clients that change the topology at the same time, each its own slots.
+/// The number of clients that change the topology concurrently, each on its own slots.
 const CLIENTS: usize = 8;
 
 // covers: T4
@@ -36,7 +36,7 @@ async fn a_change_is_seen_by_every_proxy_when_it_is_confirmed() {
     roles_change(&addresses, times(2, 20)).await;
 }
 
-/// DELSLOTS and ADDSLOTS of one slot, each followed by a look at every proxy.
+/// Repeats DELSLOTS and ADDSLOTS of one slot, and checks every proxy after each command.
 async fn slot_comes_and_goes(addresses: &[String], number: usize, trials: usize) {
     let owner = number % addresses.len();
     let slot = owner * 5461 + 100 + 2 * number;
@@ -60,7 +60,7 @@ async fn slot_comes_and_goes(addresses: &[String], number: usize, trials: usize)
     }
 }
 
-/// FORGET, MEET, REPLICATE: the third node gives its slots up first.
+/// Repeats FORGET, MEET and REPLICATE for the third node, which first gives up its slots.
 async fn roles_change(addresses: &[String], rounds: usize) {
     let (id, master) = (my_id(&addresses[2]).await, my_id(&addresses[0]).await);
     let (host, port) = addresses[2].rsplit_once(':').unwrap();
@@ -107,7 +107,8 @@ async fn without_a_quorum_of_meta_changes_fail_and_data_goes_on() {
     for id in lost {
         cluster.restart(id).unwrap();
     }
-    // Whether or not the first one took effect, the same command of the same client says what it did.
+    // Repeating the command on the same connection must return OK, whether or not the first attempt took
+    // effect.
     wait::until("the change is made", Duration::from_secs(20), async || {
         match client.run("CLUSTER DELSLOTS 5").await.unwrap().to_string() {
             answer if answer == "OK" => Ok(()),
@@ -154,11 +155,11 @@ async fn many_slots_are_one_change() {
         must(address, command).await;
         println!("{} slots in {:?}", if command.len() > 100 { 5461 } else { 5462 }, asked.elapsed());
     }
-    // Beside the two: groups that are formed, and nodes that a busy machine has taken for dead.
+    // Allow for unrelated changes: groups being formed, and nodes marked dead on a busy machine.
     let changes = cluster.state().await.unwrap().version.0 - before.0;
     assert!(changes < 100, "{changes} changes");
 
-    // One by one, in a pipeline.
+    // Now assign slots one per command, in a pipeline.
     let last = times(11_500, 16_384);
     let one_by_one: Vec<Vec<u8>> = (10_923..last)
         .map(|slot| miraft_tests::resp::encode(["CLUSTER", "ADDSLOTS", &slot.to_string()]))

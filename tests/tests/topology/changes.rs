@@ -1,4 +1,4 @@
-//! What each command changes, and what it refuses.
+//! Tests the effects and errors of each CLUSTER command that changes the topology.
 
 use miraft_tests::real_redis::RealRedis;
 
@@ -20,7 +20,7 @@ async fn every_command_does_what_it_says() {
     keys_block_a_reset(&addresses).await;
 }
 
-/// Islands: each alone, and refused what makes no sense.
+/// Checks that proxies which have not met each know only themselves and refuse invalid commands.
 async fn strangers(addresses: &[String]) {
     let [one, two, ..] = addresses else { panic!("four proxies") };
     let (mine, theirs) = (my_id(one).await, my_id(two).await);
@@ -45,7 +45,7 @@ async fn strangers(addresses: &[String]) {
     }
 }
 
-/// A node of another cluster answers at the address.
+/// Checks that CLUSTER MEET fails if the address belongs to a node of another cluster.
 async fn foreigners(addresses: &[String]) {
     let redis = RealRedis::start(&["--cluster-enabled", "yes"]).await;
     let (host, port) = redis.address.rsplit_once(':').unwrap();
@@ -54,7 +54,7 @@ async fn foreigners(addresses: &[String]) {
     assert_eq!(info(&addresses[0], "cluster_known_nodes").await, "1");
 }
 
-/// Once is enough, in either direction, by any address that leads there.
+/// Checks that one CLUSTER MEET is enough, in either direction and with any address of the proxy.
 async fn meeting(addresses: &[String]) {
     for address in &addresses[..3] {
         assert_eq!(info(address, "cluster_known_nodes").await, "3");
@@ -82,7 +82,7 @@ async fn meeting(addresses: &[String]) {
     must(&addresses[3], &format!("CLUSTER MEET {host} {port}")).await;
 }
 
-/// An unowned slot fails the cluster; whoever is given it next has its keys.
+/// Checks that an unassigned slot sets the cluster state to `fail`, and that its next owner serves its keys.
 async fn slots(addresses: &[String]) {
     must(&addresses[0], "SET foo kept").await;
     assert_eq!(ask(&addresses[2], "CLUSTER COUNTKEYSINSLOT 12182").await, "1");
@@ -111,7 +111,7 @@ async fn slots(addresses: &[String]) {
     assert!(nodes(&addresses[0]).await[&my_id(&addresses[1]).await].ends_with(" 5 5461-10922"));
 }
 
-/// SETSLOT: marks on the own line, and the move of a slot.
+/// Checks that SETSLOT shows migration marks in the node's own line of CLUSTER NODES, and moves the slot.
 async fn open_slots(addresses: &[String]) {
     let ids = [my_id(&addresses[0]).await, my_id(&addresses[1]).await];
     must(&addresses[0], &format!("CLUSTER SETSLOT 10 MIGRATING {}", ids[1])).await;
@@ -129,7 +129,7 @@ async fn open_slots(addresses: &[String]) {
     slots_that_cannot_be_set(addresses).await;
 }
 
-/// A slot that is migrating shows no keys at its source: whoever moves it has nothing to copy.
+/// Checks that the source of a migrating slot reports no keys in it, so that tools have nothing to copy.
 async fn keys_of_open_slots(addresses: &[String]) {
     let (source, target) = (&addresses[2], &addresses[1]);
     let (source_id, target_id) = (my_id(source).await, my_id(target).await);
@@ -154,7 +154,7 @@ async fn keys_of_open_slots(addresses: &[String]) {
     must(&addresses[0], &format!("CLUSTER SETSLOT 12182 NODE {source_id}")).await;
 }
 
-/// In the words of Redis.
+/// Checks that invalid SETSLOT commands fail with Redis's error messages.
 async fn slots_that_cannot_be_set(addresses: &[String]) {
     let [one, two, _, four] = addresses else { panic!("four proxies") };
     let (mine, replica) = (my_id(one).await, my_id(four).await);
@@ -174,7 +174,7 @@ async fn slots_that_cannot_be_set(addresses: &[String]) {
         assert_eq!(ask(address, &format!("CLUSTER SETSLOT {command}")).await, format!("-{refusal}"));
     }
     must(one, &format!("CLUSTER SETSLOT 11 NODE {mine}")).await;
-    // Two who want it at once: it goes to one of them, and both are told OK, as Redis tells them.
+    // If two nodes claim the slot concurrently, one gets it and both receive OK, as in Redis.
     let (theirs, third) = (my_id(two).await, my_id(&addresses[2]).await);
     let (commands, both) = ([&theirs, &third].map(|id| format!("CLUSTER SETSLOT 11 NODE {id}")), [one, two]);
     let answers = futures::future::join_all(both.iter().zip(&commands).map(|(at, command)| ask(at, command)));
@@ -188,7 +188,7 @@ async fn slots_that_cannot_be_set(addresses: &[String]) {
     must(four, &format!("CLUSTER MEET {host} {port}")).await;
 }
 
-/// A slot goes from one node to another between the commands of a client.
+/// No write is lost while its slot keeps moving between two nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_is_never_left_behind_by_its_slot() {
     const MOVES: usize = 20;
@@ -200,7 +200,7 @@ async fn a_write_is_never_left_behind_by_its_slot() {
     let moves = tokio::spawn(async move {
         let mut moved = 0;
         while moved < MOVES {
-            // Of the key `foo`.
+            // 12182 is the slot of the key `foo`.
             must(&mover, &format!("CLUSTER SETSLOT 12182 NODE {}", ids[moved % 2])).await;
             moved += 1;
         }
@@ -240,9 +240,9 @@ async fn replicating(addresses: &[String]) {
     assert!(ask(&addresses[1], "CLUSTER BUMPEPOCH").await.starts_with("BUMPED "));
 }
 
-/// A replica shows the keys of its master, and does not remove them.
+/// Checks that a replica proxy shows its master's keys and cannot flush them.
 async fn keys_of_a_replica(master: &str, replica: &str) {
-    // Of slot 5061.
+    // The key `bar` is in slot 5061.
     must(master, "SET bar kept").await;
     for command in ["DBSIZE", "KEYS *", "SCAN 0 COUNT 1000", "RANDOMKEY", "CLUSTER COUNTKEYSINSLOT 5061"] {
         let (shown, expected) = (ask(replica, command).await, ask(master, command).await);
@@ -253,7 +253,7 @@ async fn keys_of_a_replica(master: &str, replica: &str) {
     assert_eq!(ask(master, "DEL bar").await, "1");
 }
 
-/// What a master and its replica say of themselves.
+/// Checks the roles that a master and its replica report.
 async fn roles(master: &str, replica: &str) {
     let port = |address: &str| address.rsplit(':').next().unwrap().to_owned();
     let role = ask(master, "ROLE").await;
@@ -279,7 +279,7 @@ async fn roles(master: &str, replica: &str) {
     }
 }
 
-/// As `redis-cli --cluster fix` uses them.
+/// Checks CLUSTER commands inside MULTI, which `redis-cli --cluster fix` relies on.
 async fn transactions(addresses: &[String]) {
     let mut client = Connection::open(&addresses[0]).await.unwrap();
     let mut run = async |command: &str| client.run(command).await.unwrap().to_string();

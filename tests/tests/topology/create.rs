@@ -1,4 +1,4 @@
-//! `redis-cli --cluster`.
+//! Tests creating and changing a cluster with `redis-cli --cluster`.
 
 use super::*;
 
@@ -64,7 +64,7 @@ async fn create_without_replicas_then_add_fix_and_delete_nodes() {
     moved(&addresses).await;
 }
 
-/// A master without slots, and a replica.
+/// Checks `add-node` and `del-node` with an empty master and with a replica.
 async fn added_and_deleted(addresses: &[String]) {
     redis_cli_ok(&["--cluster", "add-node", &addresses[3], &addresses[0]]).await;
     let master = my_id(&addresses[0]).await;
@@ -89,7 +89,7 @@ async fn added_and_deleted(addresses: &[String]) {
     assert!(!ok && output.contains("is not empty"), "{output}");
 }
 
-/// Slots that nobody owns are assigned.
+/// Checks that `redis-cli --cluster fix` assigns unowned slots.
 async fn fixed(addresses: &[String]) {
     must(&addresses[0], "CLUSTER DELSLOTSRANGE 100 110").await;
     let (ok, output) = redis_cli(&["--cluster", "check", &addresses[1]]).await;
@@ -104,13 +104,13 @@ async fn fixed(addresses: &[String]) {
     redis_cli_ok(&["--cluster", "check", &addresses[2]]).await;
 }
 
-/// Slots go where reshard wants them.
+/// Checks that `redis-cli --cluster reshard` moves slots to the requested node.
 async fn moved(addresses: &[String]) {
     let (from, to) = (my_id(&addresses[0]).await, my_id(&addresses[2]).await);
     let reshard = ["--cluster", "reshard", &addresses[1], "--cluster-from", &from, "--cluster-to", &to];
     redis_cli_ok(&[&reshard[..], &["--cluster-slots", "20", "--cluster-yes"]].concat()).await;
     redis_cli_ok(&["--cluster", "check", &addresses[0]]).await;
-    // `fix` gave the slots that nobody owned to any of the masters.
+    // The earlier `fix` gave the unowned slots to an arbitrary master.
     let line = &nodes(&addresses[1]).await[&to];
     assert!(line.contains(" 0-19 ") && line.ends_with(" 10923-16383"), "{line}");
     let mut client = Connection::open(&addresses[1]).await.unwrap();

@@ -1,6 +1,6 @@
-//! The topology is changed by CLUSTER commands, through real proxies and with real redis-cli.
+//! Tests topology changes by CLUSTER commands, with real proxies and the real redis-cli.
 //!
-//! What takes long runs a few times here, and as often as promised with `MIRAFT_SLOW_TESTS=1`.
+//! Slow tests run only a few rounds unless `MIRAFT_SLOW_TESTS=1` is set.
 
 mod barrier;
 mod changes;
@@ -22,7 +22,7 @@ use miraft_tests::{
     resp::{Connection, Value},
 };
 
-/// `often` with `MIRAFT_SLOW_TESTS=1`, else `seldom`.
+/// Returns the number of rounds: `often` with `MIRAFT_SLOW_TESTS=1`, otherwise `seldom`.
 fn times(seldom: usize, often: usize) -> usize {
     match std::env::var_os("MIRAFT_SLOW_TESTS") {
         Some(_) => often,
@@ -30,12 +30,12 @@ fn times(seldom: usize, often: usize) -> usize {
     }
 }
 
-/// A cluster whose proxies begin as islands.
+/// Starts a cluster in manual mode, whose proxies do not know each other and have no slots.
 async fn manual(proxies: u32) -> TestCluster {
     TestCluster::start_with(|config| Config { bootstrap: Bootstrap::Manual, proxies, ..config }).await
 }
 
-/// One command at one node.
+/// Sends one command to one node and returns the reply as text.
 async fn ask(address: &str, command: &str) -> String {
     Connection::open(address).await.unwrap().run(command).await.unwrap().to_string()
 }
@@ -58,13 +58,13 @@ async fn info(address: &str, field: &str) -> String {
     found.unwrap_or_else(|| panic!("CLUSTER INFO has no {field}")).to_owned()
 }
 
-/// The line of each node as `address` sees it, by id.
+/// Returns the lines of CLUSTER NODES at `address`, keyed by node id.
 async fn nodes(address: &str) -> std::collections::BTreeMap<String, String> {
     let text = text(address, "CLUSTER NODES").await;
     text.lines().map(|line| (line.split(' ').next().unwrap().to_owned(), line.to_owned())).collect()
 }
 
-/// Three masters with all slots, which know one another.
+/// Assigns all slots to the first three proxies and makes them meet.
 async fn by_hand(addresses: &[String]) {
     for (address, range) in addresses.iter().zip(["0 5460", "5461 10922", "10923 16383"]) {
         must(address, &format!("CLUSTER ADDSLOTSRANGE {range}")).await;
@@ -75,14 +75,14 @@ async fn by_hand(addresses: &[String]) {
     }
 }
 
-/// Runs redis-cli, and says yes to what it asks; answers whether it exited with 0, and its output.
+/// Runs redis-cli and answers its prompt with yes. Returns whether it exited with 0, and its output.
 async fn redis_cli(arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new("timeout");
     command.args(["60", "redis-cli"]).args(arguments);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let ran = tokio::task::spawn_blocking(move || {
         let mut child = command.spawn()?;
-        // It may end without asking anything.
+        // Ignore a write error, because redis-cli may exit without prompting.
         let _ = child.stdin.take().map(|mut input| input.write_all(b"yes\n"));
         child.wait_with_output()
     });
@@ -97,7 +97,7 @@ async fn redis_cli_ok(arguments: &[&str]) -> String {
     output
 }
 
-/// The slots of a line of CLUSTER NODES.
+/// Returns the slots listed in a line of CLUSTER NODES.
 fn slots_in(line: &str) -> Vec<u16> {
     let ranges = line.split(' ').skip(8).map(|range| range.split_once('-').unwrap_or((range, range)));
     ranges.flat_map(|(first, last)| first.parse().unwrap()..=last.parse().unwrap()).collect()

@@ -1,4 +1,4 @@
-//! Meta nodes join and leave while clients go on, driven through a proxy.
+//! Tests adding and removing meta nodes with CLUSTER METARAFT while clients are running.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ async fn meta_nodes_join_and_leave() {
     must(at, "CLUSTER ADDSLOTS 7").await;
     must(&addresses[2], "SET key value").await;
 
-    // None of those that the proxies and storage nodes were told of stays.
+    // Replace all meta nodes that the proxies and storage nodes have in their configuration.
     let (_fifth, _sixth) = (joined(at, 5).await, joined(at, 6).await);
     for number in (1..=3).filter(|number| *number != dead.number) {
         let remove = format!("CLUSTER METARAFT REMOVE {number}");
@@ -66,7 +66,7 @@ async fn meta_nodes_join_and_leave() {
     assert_eq!(text(&addresses[1], "GET key").await, "value");
 }
 
-/// A node that has become a voter.
+/// Starts a new meta node, adds it to the meta group and promotes it to a voter.
 async fn joined(at: &str, id: u64) -> Joiner {
     let joiner = Joiner::start(id);
     let add = format!("CLUSTER METARAFT ADDLEARNER {id} {}", joiner.address);

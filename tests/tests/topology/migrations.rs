@@ -1,10 +1,10 @@
-//! Moves of many slots at once, by the commands of Valkey 9 and Redis 8.4.
+//! Tests moving many slots at once with the migration commands of Valkey 9 and Redis 8.4.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// Fields of each map of a list.
+/// Runs a command that returns a list of maps, and returns the fields of each map.
 async fn listed(address: &str, command: &str) -> Vec<BTreeMap<String, String>> {
     let list = Connection::open(address).await.unwrap().run(command).await.unwrap();
     let fields =
@@ -24,7 +24,7 @@ async fn many_slots_move_at_once_with_their_keys() {
     by_hand(&addresses[..3]).await;
     let [one, two, three, stranger] = &addresses[..] else { panic!("four proxies") };
     let ids = [my_id(one).await, my_id(two).await, my_id(three).await];
-    // Of slot 12182.
+    // The key `foo` is in slot 12182.
     must(one, "SET foo kept").await;
     let writers = writers::Writers::start(addresses[..3].iter().cloned());
 

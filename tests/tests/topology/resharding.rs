@@ -1,4 +1,4 @@
-//! `redis-cli --cluster` moves slots that have keys, while clients write.
+//! Tests that `redis-cli --cluster` moves slots that contain keys while clients are writing.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::{writers::Writers, *};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A cluster of so many groups whose proxies begin as islands, and keys that nobody has announced yet.
+/// Starts a cluster in manual mode with `groups` groups, and writes `keys` keys before any slot is assigned.
 async fn with_keys(groups: u32, proxies: u32, keys: usize) -> TestCluster {
     let cluster = TestCluster::start_with(|config| {
         let config = Config { bootstrap: Bootstrap::Manual, proxies, ..config };
@@ -35,7 +35,7 @@ async fn manage(command: &str, address: &str, options: &[&str]) -> String {
     redis_cli_ok(&[&["--cluster", command, address][..], options].concat()).await
 }
 
-/// What the masters count together is what there is.
+/// Asserts that the key counts of the masters add up to the total number of keys.
 async fn assert_all_counted(cluster: &TestCluster, nodes: &[String]) {
     let mut sum = 0;
     for address in nodes {
@@ -100,7 +100,8 @@ async fn nodes_come_and_go_while_clients_write() {
     }
 }
 
-/// Writers make no new key once each has its counters.
+/// Waits until the key counts of the masters add up to the total. That happens once the writers have created
+/// all their counters.
 async fn assert_all_counted_soon(cluster: &TestCluster, nodes: &[String]) {
     wait::until("the masters count all keys", PATIENCE, async || {
         let mut sum = 0;

@@ -1,4 +1,4 @@
-//! Who is announced in place of a proxy that is away.
+//! Tests which proxy is announced for the slots of a proxy that is down.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ async fn a_replica_stands_in_for_a_dead_master() {
     .await;
 }
 
-/// Without replicas another master does, and cluster clients carry on.
+/// Another master is announced for the slots of a dead master that has no replica, and cluster clients keep
+/// working.
 // covers: T17
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_stands_in_for_a_dead_one() {
@@ -61,7 +62,7 @@ async fn a_master_stands_in_for_a_dead_one() {
     .await;
 }
 
-/// Redirections as Redis makes them.
+/// Proxies with `moved = "always"` redirect clients with MOVED as Redis does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_moved_always_every_node_serves_its_own_slots() {
     let cluster = TestCluster::start_with(|config| config.option(Role::Proxy, "moved", "always")).await;

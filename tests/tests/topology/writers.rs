@@ -1,4 +1,4 @@
-//! Clients that count while the topology changes around them.
+//! Clients that increment counters while a test changes the topology.
 
 use std::{
     sync::{
@@ -11,12 +11,13 @@ use std::{
 use miraft_tests::resp::{Connection, Value};
 use tokio::{task::JoinHandle, time::sleep};
 
-/// Counters of one client, each in a slot of its own.
+/// The number of counters per client, spread over different slots.
 const COUNTERS: u64 = 200;
-/// Between two commands of one client: the machine is small.
+/// The pause between two commands of one client, which keeps the load light on small machines.
 const PACE: Duration = Duration::from_millis(2);
 
-/// One client for each address. Each checks at every step that none of its writes was lost or made twice.
+/// Background clients, one per address. Each verifies after every increment that none of its writes was lost
+/// or applied twice.
 pub struct Writers {
     stop: Arc<AtomicBool>,
     clients: Vec<JoinHandle<u64>>,
@@ -30,7 +31,8 @@ impl Writers {
         Self { stop, clients }
     }
 
-    /// Ends them; panics if one of them was answered an error. Answers how often they have counted.
+    /// Stops the clients and returns their total number of increments. Panics if any of them received an
+    /// error.
     pub async fn finish(self) -> u64 {
         self.stop.store(true, Relaxed);
         let mut counted = 0;
@@ -43,7 +45,7 @@ impl Writers {
     }
 }
 
-/// Goes where it is sent, as cluster clients do.
+/// Increments counters until stopped, following redirections like a cluster client.
 async fn count(address: String, number: usize, stop: Arc<AtomicBool>) -> u64 {
     let mut connection = Connection::open(&address).await.unwrap();
     let mut counted = 0;

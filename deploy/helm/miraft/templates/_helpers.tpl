@@ -1,16 +1,16 @@
 {{- define "miraft.name" -}}
 {{- $name := .Release.Name -}}
 {{- if not (contains .Chart.Name $name) }}{{ $name = printf "%s-%s" $name .Chart.Name }}{{ end -}}
-{{- /* Room for "-storage-" and a number: a pod's name is a host name too. */ -}}
+{{- /* Leave room for "-storage-" and a number, because a pod's name is also a host name. */ -}}
 {{- $name | trunc 48 | trimSuffix "-" -}}
 {{- end }}
 
-{{- /* Values of a release that is older than `mode` have none. */ -}}
+{{- /* Releases installed before `mode` existed have no value for it. */ -}}
 {{- define "miraft.mode" -}}
 {{ .Values.mode | default "parts" }}
 {{- end }}
 
-{{- /* Each has a StatefulSet; the last one's pods serve clients. */ -}}
+{{- /* The parts of the release. Each has a StatefulSet, and the pods of the last one serve clients. */ -}}
 {{- define "miraft.parts" -}}
 {{ if eq (include "miraft.mode" .) "servers" }}server{{ else }}meta storage proxy{{ end }}
 {{- end }}
@@ -28,7 +28,7 @@ app.kubernetes.io/managed-by: {{ .root.Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- end }}
 
-{{- /* What follows a pod's name in its DNS name. */ -}}
+{{- /* The suffix that follows a pod's name in its DNS name. */ -}}
 {{- define "miraft.domain" -}}
 {{ include "miraft.name" .root }}-{{ .part }}.{{ .root.Release.Namespace }}.svc
 {{- with .root.Values.clusterDomain }}.{{ . }}{{ end }}
@@ -54,7 +54,7 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{ join "," $all }}
 {{- end }}
 
-{{- /* The first servers run a meta node too: an odd number of them, and no more than there are. */ -}}
+{{- /* The `join` list: the first servers, which also run a meta node. Their number is odd and at most that of all servers. */ -}}
 {{- define "miraft.join" -}}
 {{- $count := min .Values.meta.replicas .Values.servers.replicas -}}
 {{- $domain := include "miraft.domain" (dict "root" . "part" "server") -}}
@@ -80,7 +80,7 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- end }}
 {{- end }}
 
-{{- /* What a meta node is told, whichever pod it runs in. */ -}}
+{{- /* The environment variables of a meta node, in either mode. */ -}}
 {{- define "miraft.metaEnvironment" -}}
 - name: MIRAFT_META_BOOTSTRAP
   value: {{ .root.Values.meta.bootstrap }}
@@ -93,7 +93,7 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- include "miraft.options" (dict "part" "meta" "options" .root.Values.meta.options) }}
 {{- end }}
 
-{{- /* What a proxy is told, whichever pod it runs in; POD_NAME stands before it. */ -}}
+{{- /* The environment variables of a proxy, in either mode. POD_NAME must be defined before them. */ -}}
 {{- define "miraft.proxyEnvironment" -}}
 {{- $proxy := .root.Values.proxy -}}
 - name: MIRAFT_PROXY_LISTEN
@@ -131,7 +131,7 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{ .Values.auth.existingSecret | default (printf "%s-auth" (include "miraft.name" .)) }}
 {{- end }}
 
-{{- /* All of a pod that does not depend on the part; `values` is the part's. */ -}}
+{{- /* The pod settings common to all parts; `values` are the values of the part. */ -}}
 {{- define "miraft.pod" -}}
 automountServiceAccountToken: false
 # Kubernetes would set variables like MIRAFT_META_PORT, and the processes refuse options they do not know.
@@ -181,16 +181,16 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 {{- if eq .part "server" }}
-# A server has started when each role is ready (/readyz), so the next one does not go before its replicas have caught up.
-# It may wait for a person meanwhile, and is not restarted for that. From then on clients come while its proxy is ready:
-# that one serves without meta, too.
+# A server counts as started when every role is ready (/readyz), so a rollout waits until its replicas have caught up.
+# It is not restarted if it has to wait for an operator. After the start it receives clients whenever its proxy is
+# ready, because a proxy also works without meta.
 startupProbe:
   exec: {command: [miraft-health]}
   periodSeconds: 3
   timeoutSeconds: 5
   failureThreshold: 1000000
 {{- else }}
-# It listens before it asks others anything.
+# The process opens its HTTP port before it contacts other nodes.
 startupProbe:
   httpGet: {path: /healthz, port: http}
   periodSeconds: 2

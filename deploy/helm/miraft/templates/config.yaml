@@ -1,4 +1,4 @@
-{{- /* The files of the image, so that they can be read and changed here. */ -}}
+{{- /* The image's configuration files, as a ConfigMap so that they can be inspected and changed. */ -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,4 +1,4 @@
-{{- /* One at a time, and none while another one has to catch up: a majority of every group, and of meta, stays. */ -}}
+{{- /* Evict one pod at a time, and none while another is catching up, so that meta and every group keep a majority. */ -}}
 {{- range $part := splitList " " (include "miraft.parts" .) }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

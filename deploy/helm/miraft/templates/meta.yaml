@@ -8,10 +8,10 @@ metadata:
 spec:
   serviceName: {{ include "miraft.name" . }}-meta
   replicas: {{ .Values.meta.replicas }}
-  # Numbers of meta nodes begin at 1.
+  # Meta node ids start at 1.
   ordinals: {start: 1}
   podManagementPolicy: Parallel
-  # A restarted member should catch up before the next one goes.
+  # Let a restarted meta node catch up before the next one is stopped.
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "miraft.selector" $part | nindent 6 }}

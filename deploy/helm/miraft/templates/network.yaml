@@ -1,5 +1,5 @@
 {{- if .Values.networkPolicy.enabled }}
-{{- /* Ports for the other pods of the release, and for everybody: health, metrics, clients. */ -}}
+{{- /* Internal ports are open only to the release's pods; health, metrics and client ports are open to all. */ -}}
 {{- $inner := dict "meta" (list 7300) "storage" (list 7400) "server" (list 7300 7400) -}}
 {{- $open := dict "server" (list 8080 8081 8082 .Values.proxy.clusterPort .Values.proxy.plainPort) -}}
 {{- range $part := without (splitList " " (include "miraft.parts" .)) "proxy" }}

@@ -6,7 +6,7 @@ metadata:
   name: {{ include "miraft.name" . }}-proxy
   labels: {{- include "miraft.labels" $part | nindent 4 }}
 spec:
-  # A StatefulSet for its stable names; a proxy keeps nothing.
+  # Proxies have no state; a StatefulSet is used only for its stable names.
   serviceName: {{ include "miraft.name" . }}-proxy
   replicas: {{ .Values.proxy.replicas }}
   podManagementPolicy: Parallel

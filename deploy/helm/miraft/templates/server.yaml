@@ -1,6 +1,6 @@
 {{- if eq (include "miraft.mode" .) "servers" }}
 {{- $part := dict "root" . "part" "server" "values" .Values.servers -}}
-{{- /* The first start waits for as many as a group has replicas; several groups spread over all that are there. */ -}}
+{{- /* The first start waits for as many servers as a group has replicas, or for all servers if there are several groups. */ -}}
 {{- $nodes := .Values.servers.replicas -}}
 {{- if eq (int .Values.meta.groups) 1 }}{{ $nodes = min $nodes .Values.meta.replication }}{{ end -}}
 apiVersion: apps/v1
@@ -12,7 +12,7 @@ spec:
   serviceName: {{ include "miraft.name" . }}-server
   replicas: {{ .Values.servers.replicas }}
   podManagementPolicy: Parallel
-  # A pod that is ready has caught up; clients find the leaders again before the next one goes.
+  # A ready pod has caught up. This pause lets clients find the new leaders before the next pod is stopped.
   minReadySeconds: 5
   selector:
     matchLabels: {{- include "miraft.selector" $part | nindent 6 }}

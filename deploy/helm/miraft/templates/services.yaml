@@ -2,7 +2,7 @@
 {{- $clients := dict "cluster" .Values.proxy.clusterPort "plain" .Values.proxy.plainPort -}}
 {{- $ports := dict "meta" (dict "grpc" 7300) "storage" (dict "grpc" 7400) "proxy" $clients -}}
 {{- $_ := set $ports "server" (merge (dict "http-storage" 8081 "http-meta" 8082) $clients) -}}
-{{- /* Names of pods; they must resolve before the pods are ready, or none ever would be. */ -}}
+{{- /* Headless services for the pods' DNS names. The names must resolve before the pods are ready, or no pod would become ready. */ -}}
 {{- range $part := $parts }}
 apiVersion: v1
 kind: Service
@@ -20,7 +20,7 @@ spec:
     - {name: http, port: 8080, targetPort: http}
 ---
 {{- end }}
-# Where clients start: any proxy that is ready.
+# The service that clients connect to: it leads to any ready proxy.
 apiVersion: v1
 kind: Service
 metadata:

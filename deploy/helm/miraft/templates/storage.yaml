@@ -9,7 +9,7 @@ spec:
   serviceName: {{ include "miraft.name" . }}-storage
   replicas: {{ .Values.storage.replicas }}
   podManagementPolicy: Parallel
-  # A pod that is ready has caught up; clients find the leaders again before the next one goes.
+  # A ready pod has caught up. This pause lets clients find the new leaders before the next pod is stopped.
   minReadySeconds: 5
   selector:
     matchLabels: {{- include "miraft.selector" $part | nindent 6 }}
