@@ -22,7 +22,7 @@ while [ $# -gt 0 ]; do
 done
 [ -x "$prebuilt/miraft" ] || { echo "build.sh: --prebuilt names no directory with the program miraft" >&2 && exit 1; }
 
-# In Debian's order 1.0~rc.1 comes before 1.0, and 1.0-rc.1 after it.
+# Debian sorts 1.0~rc.1 before 1.0, but 1.0-rc.1 after it.
 version=${version//-/\~}
 architecture=$(dpkg --print-architecture)
 maintainer="${DEBFULLNAME:-Miraft} <${DEBEMAIL:-miraft@localhost}>"
@@ -40,7 +40,7 @@ unit() {
 }
 
 install -D --target-directory="$root/usr/bin" "$prebuilt/miraft"
-# Names of functions stay: the log shows them after a panic.
+# Keep the function names, which the log shows after a panic.
 strip --strip-debug "$root/usr/bin/miraft"
 "$root/usr/bin/miraft" manual "$root/usr/share"
 install -D --mode=0644 --target-directory="$root/etc/miraft" "$here"/config/*.toml
@@ -53,15 +53,14 @@ for part in "meta:Meta node" "storage:Storage node" "proxy:Proxy"; do
 done
 
 "$here/copyright.sh" >"$documents/copyright"
-cp "$repository/CHANGELOG.md" "$documents/"
 cat >"$documents/changelog" <<END
 miraft ($version) unstable; urgency=medium
 
-  * What changed is in CHANGELOG.md.gz beside this file.
+  * Upgrade notes are in docs/operating/upgrades.md of the sources.
 
  -- $maintainer  $(date --utc --rfc-email --date="@$SOURCE_DATE_EPOCH")
 END
-gzip -9n "$documents/CHANGELOG.md" "$documents/changelog" "$root"/usr/share/man/man1/*
+gzip -9n "$documents/changelog" "$root"/usr/share/man/man1/*
 
 # dpkg-shlibdeps wants to run in a source package.
 mkdir "$scratch/debian" "$root/DEBIAN"
@@ -73,7 +72,7 @@ install --target-directory="$root/DEBIAN" "$here/postinst" "$here/prerm" "$here/
     find etc -type f -printf '/%p\n' | sort >DEBIAN/conffiles
     find . -path ./DEBIAN -prune -o -type f -printf '%P\0' | sort -z | xargs -0 md5sum >DEBIAN/md5sums
 )
-# In KiB: a file by its size, everything else as one.
+# The installed size in KiB: files count with their size, all other entries as 1.
 size=$(find "$root" -path "$root/DEBIAN" -prune -o -type f -printf '%s\n' -o -printf '1\n' |
     awk '{ sum += int(($1 + 1023) / 1024) } END { print sum }')
 cat >"$root/DEBIAN/control" <<END
