@@ -1,5 +1,5 @@
-//! Meta's Raft group as the rest of meta sees it: propose, confirm leadership, know the leader,
-//! change the members.
+//! The interface to meta's own Raft group: proposes changes, confirms leadership, finds the leader, and
+//! changes members.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,46 +18,51 @@ use crate::{
     proposal::{Answer, Proposal},
 };
 
-/// Group id of meta's own Raft in the log store and on the wire.
+/// The id of meta's own Raft group in the log store and in Raft messages.
 pub(crate) const META_GROUP: u64 = 0;
 
-/// Leadership that takes longer to confirm is not worth much.
+/// The longest time to wait for a quorum to confirm this node's leadership.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// A hand-over takes milliseconds; without one there is an election.
+/// The longest time to wait for a leadership transfer. A transfer takes milliseconds; if it fails, an
+/// election follows.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Consensus {
     pub id: u64,
-    /// Random: tells this process from others that run from a copy of its directory.
+    /// A random id of this process, which distinguishes it from processes that run from a copy of its data
+    /// directory.
     pub process: u64,
     pub raft: Raft<MetaMachine>,
     pub rosters: Rosters,
     pub cluster: OwnCluster,
-    /// A member unheard for so long does not answer, and nor does the leader.
+    /// The time without a message after which a member or the leader counts as unreachable.
     pub silence_max: Duration,
-    /// The node was started without a log.
+    /// True if the node was started with an empty Raft log.
     pub is_new: bool,
-    /// As the data directory had it when the node started.
+    /// The history id that the data directory contained when the node started.
     pub stored_lineage: Option<Lineage>,
-    /// The entry of a recovery that was the last change of members when the node started. It may not be applied yet.
+    /// The log entry written by `miraft recover`, if that was the last membership change when the node
+    /// started. The entry may not be applied yet.
     pub recovered: Option<LogId>,
-    /// Whom it forms a group with, if it was given their addresses only; sorted.
+    /// The sorted addresses of the peers with which this node forms a group, if they were configured without
+    /// ids.
     pub peers: Vec<String>,
 }
 
-/// Why a proposal has no answer.
+/// The reason why a proposal to meta's Raft group returned no result.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProposeError {
-    /// It was not even appended: ask the leader.
+    /// This node is not the leader and did not append the proposal. The caller should retry at the leader.
     #[error("this node does not lead")]
     NotLeader,
-    /// It may be committed now, later, or never.
+    /// The outcome is unknown: the proposal may be committed already, later, or never.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
 
 impl Consensus {
-    /// Returns when the proposal is applied here.
+    /// Proposes a change and waits up to `wait` until this node has applied it. Returns the state machine's
+    /// result.
     pub async fn propose(&self, proposal: &Proposal, wait: Duration) -> Result<Answer, ProposeError> {
         let unknown = |error: &dyn std::fmt::Display| ProposeError::Unknown(error.to_string());
         let json = serde_json::to_vec(proposal).map_err(|error| unknown(&error))?;
@@ -69,14 +74,14 @@ impl Consensus {
         }
     }
 
-    /// Whether this node leads: a quorum said so after this was called, and everything committed
-    /// before is applied here.
+    /// Returns true if a quorum confirms, after this call began, that this node leads. All entries committed
+    /// before the call have then been applied here.
     pub async fn confirm(&self) -> bool {
         let confirmed = self.raft.ensure_linearizable(raft_rocks::ReadPolicy::ReadIndex);
         matches!(timeout(CONFIRM_TIMEOUT, confirmed).await, Ok(Ok(_)))
     }
 
-    /// The term it leads in, as far as it knows by itself.
+    /// Returns the current term if this node believes that it leads. Does not ask a quorum.
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = raft_rocks::metrics(&self.raft);
         self.leads(&metrics).then_some(metrics.current_term)
@@ -86,7 +91,8 @@ impl Consensus {
         metrics.current_leader == Some(self.id) && metrics.state.is_leader()
     }
 
-    /// Waits until this node leads, as far as it knows by itself. None: Raft has stopped.
+    /// Waits until this node believes that it leads, and returns the term. Returns `None` if Raft has
+    /// stopped.
     pub async fn elected(&self) -> Option<u64> {
         let wait = self.raft.wait(None);
         let elected = wait.metrics(|metrics| self.leads(metrics), "this node leads").await;
@@ -97,7 +103,7 @@ impl Consensus {
         raft_rocks::leader_member(&self.raft).map(|member| member.addr)
     }
 
-    /// The group as this node sees it.
+    /// Returns the members, leader and log position of meta's group as this node sees them.
     pub fn members(&self) -> MembersResponse {
         let metrics = raft_rocks::metrics(&self.raft);
         let membership = metrics.membership_config.membership();
@@ -126,19 +132,19 @@ impl Consensus {
         }
     }
 
-    /// Whether every other member has answered this leader lately.
+    /// Returns true if every other member has replied to this leader within `silence_max`.
     pub fn hears_everybody(&self) -> bool {
         let view = self.view();
         view.members.keys().all(|id| view.answering.contains(id))
     }
 
-    /// Whether this node needs nobody to be elected.
+    /// Returns true if this node is the only voter of meta's group.
     pub fn votes_alone(&self) -> bool {
         let metrics = raft_rocks::metrics(&self.raft);
         metrics.membership_config.membership().voter_ids().eq([self.id])
     }
 
-    /// Of this node, once it is known to be a member.
+    /// Returns this node's history id, or `None` until the node knows that it is a member of a cluster.
     pub fn lineage(&self) -> Option<Lineage> {
         let roster = self.rosters.borrow();
         let is_member = roster.ids.contains(&self.id);
@@ -146,15 +152,15 @@ impl Consensus {
         applied.max(self.stored_lineage.clone()).map(|lineage| lineage.after(self.recovered))
     }
 
-    /// Lets Raft peers talk to this node, from now on.
+    /// Registers this node's Raft instance, so that it starts to receive messages from its peers.
     pub fn admit_peers(&self, registry: &Registry) {
         self.keep_to_lineage(registry);
         let handle = raft_rocks::raft_handle(self.raft.clone());
-        // Meta reads by quorum, so a node that ran before has forgotten no lease, and refuses votes for no time.
+        // Meta uses no read leases, so a restarted node cannot have forgotten one and may vote without delay.
         registry.insert(META_GROUP, self.id, handle, (!self.is_new).then(Instant::now));
     }
 
-    /// Refuses Raft peers of another lineage, once this node knows its own.
+    /// Makes `registry` refuse Raft peers with a different history id, if this node already knows its own.
     pub fn keep_to_lineage(&self, registry: &Registry) {
         if let Some(lineage) = self.lineage() {
             registry.cluster().learn(&lineage.to_string());
@@ -166,7 +172,7 @@ impl Consensus {
         metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
     }
 
-    /// The group as its leader sees it.
+    /// Returns the leader's view of meta's group: members, voters, replication progress and reachability.
     pub fn view(&self) -> View {
         let metrics = raft_rocks::metrics(&self.raft);
         let membership = metrics.membership_config.membership();
@@ -184,8 +190,8 @@ impl Consensus {
         }
     }
 
-    /// Returns when the change is committed and [`view`](Self::view) shows it. Not to be dropped
-    /// half-way: a change of voters is two entries.
+    /// Changes the membership of meta's group, and waits until the change is committed and visible in
+    /// [`view`](Self::view). Do not drop this future early, because a change of voters takes two log entries.
     pub async fn change_members(
         &self,
         change: ChangeMembers<u64, Member>,
@@ -202,27 +208,27 @@ impl Consensus {
         shown.map(|_| ()).map_err(|error| ProposeError::Unknown(error.to_string()))
     }
 
-    /// As leader: lets every member answer.
+    /// Makes the leader send a heartbeat now, so that every reachable member replies.
     pub async fn greet(&self) -> Result<(), ProposeError> {
         self.raft.trigger().heartbeat().await.map_err(|error| ProposeError::Unknown(error.to_string()))
     }
 
-    /// Lets `to` lead instead of this node. Returns when another leads, or it takes too long.
+    /// Transfers leadership to the member `to`. Returns when another node leads, or after a timeout.
     pub async fn hand_over(&self, to: u64) {
         if self.raft.trigger().transfer_leader(to).await.is_ok() {
             let another = |metrics: &RaftMetrics| metrics.current_leader.is_some_and(|id| id != self.id);
-            // Whoever waits for it asks who leads now.
+            // The result is ignored, because the caller looks up the current leader afterwards.
             let _ = self.raft.wait(Some(HAND_OVER_TIMEOUT)).metrics(another, "another leads").await;
         }
     }
 
-    /// About to stop: lets another node lead.
+    /// Transfers leadership to another voter before this node stops.
     pub async fn leave(&self) {
-        // Without leases there is nothing to give up.
+        // Meta has no read lease to give up, so the `leaving` callback does nothing.
         raft_rocks::hand_over(&self.raft, CONFIRM_TIMEOUT, HAND_OVER_TIMEOUT, || (), |_| true).await;
     }
 
-    /// Gives an empty log its first membership.
+    /// Initializes an empty Raft log with the group's first membership.
     pub async fn initialize(&self, members: BTreeMap<u64, Member>) -> anyhow::Result<()> {
         self.raft.initialize(members).await.map_err(|error| anyhow::anyhow!("first membership: {error}"))
     }

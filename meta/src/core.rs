@@ -1,4 +1,4 @@
-//! What the parts of a meta node share.
+//! The state that the services and background tasks of a meta node share.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -18,14 +18,14 @@ use crate::{
     tracker::Tracker,
 };
 
-/// A time of uninterrupted, confirmed leadership of this node.
+/// One uninterrupted period in which this node is the confirmed leader of meta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reign {
     pub term: u64,
-    /// Sets apart reigns of one term.
+    /// A counter that distinguishes several periods of leadership within one Raft term.
     pub number: u64,
     pub begun: Instant,
-    /// A quorum confirmed it after this moment; advances.
+    /// The latest time after which a quorum has confirmed this leadership. Only moves forward.
     pub confirmed: Instant,
 }
 
@@ -39,25 +39,26 @@ pub(crate) struct Core {
     pub env: Env,
     pub consensus: Consensus,
     pub states: States,
-    /// What storage nodes are sent.
+    /// The cluster state as sent to storage nodes, without proxies and users.
     pub store_states: States,
     pub libraries: LibraryWatch,
-    /// Held for moments, never across an await.
+    /// The leader's record of heartbeats and leases. The lock is held briefly and never across an await.
     pub tracker: Mutex<Tracker>,
     pub reign: watch::Sender<Option<Reign>>,
     pub hints: watch::Sender<Arc<Vec<LeaderHint>>>,
-    /// Counts acknowledgements.
+    /// A counter that increases whenever a node acknowledges a newer version, to wake the requests that wait
+    /// for that.
     pub acks: watch::Sender<u64>,
-    /// The reconciler should look.
+    /// Wakes the leader's loop to run the reconciler.
     pub look: Notify,
-    /// A new proxy waits for its first lease.
+    /// Wakes the leader's loop to confirm leadership at once, because a new proxy waits for its first lease.
     pub confirm: Notify,
     pub apply_timeout: Duration,
-    /// Proxies that are new begin as islands.
+    /// True in manual bootstrap mode, where a new proxy starts without knowing any other proxy.
     pub manual: bool,
 }
 
-/// Why a version is not known to be in force everywhere.
+/// The reason why a committed change is not known to have taken effect on all nodes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NotInForce {
     Deposed,
@@ -94,8 +95,9 @@ impl Core {
         *self.reign.borrow()
     }
 
-    /// Returns when the proposal is applied here. That also confirms the leadership, as of now: whoever leads next and
-    /// has the entry, too, is elected later.
+    /// Proposes a change and waits until this node has applied it. A successful proposal also confirms
+    /// leadership as of the time of the call, because any later leader that has the entry is elected after
+    /// that time.
     pub async fn propose(&self, proposal: &Proposal, wait: Duration) -> Result<Answer, ProposeError> {
         let (asked, begun) = (Instant::now(), self.reign());
         let answer = self.consensus.propose(proposal, wait).await?;
@@ -105,20 +107,21 @@ impl Core {
             {
                 reign.confirmed = reign.confirmed.max(asked);
             }
-            // Leases are renewed with the state that this makes.
+            // Do not notify the watch sessions: they renew leases when they send the new state.
             false
         });
         Ok(answer)
     }
 
-    /// Stores that this leader has not heard lately.
+    /// Returns the stores from which this leader has had no heartbeat recently.
     pub fn silent_stores(&self) -> BTreeSet<StoreId> {
         let published = self.states.borrow().clone();
         self.tracker.lock().silent_stores(&published.state, Instant::now())
     }
 
-    /// Returns once no proxy can answer from an older version than `version`: each one has
-    /// acknowledged it, or its lease has run out. With `stores`: and once storage nodes go by it.
+    /// Waits until no proxy can answer from a cluster state older than `version`: each proxy has acknowledged
+    /// that version, or its lease has expired. If `stores` is true, also waits for the connected storage
+    /// nodes to acknowledge it.
     pub async fn in_force(
         &self,
         version: Version,
@@ -126,7 +129,8 @@ impl Core {
         reign: &Reign,
         deadline: Instant,
     ) -> Result<(), NotInForce> {
-        // If it differs from that for proxies only, they are never sent it.
+        // Storage nodes are never sent a version that only affects proxies, so wait for the last version that
+        // they were sent.
         let store_version = self.store_states.borrow().state.version.min(version);
         self.until_none(reign, deadline, |tracker, state, now| {
             tracker.sync(state, now);
@@ -137,8 +141,8 @@ impl Core {
         .await
     }
 
-    /// Returns once the libraries of now are in the log of every group that serves slots: whatever is
-    /// called from here on, through whichever proxy, finds them, or newer ones.
+    /// Waits until the current function libraries are in the log of every group that serves slots. Any later
+    /// function call, through any proxy, then finds these libraries or newer ones.
     pub async fn libraries_in_force(&self, reign: &Reign, deadline: Instant) -> Result<(), NotInForce> {
         let version = self.libraries.borrow().version;
         self.until_none(reign, deadline, |tracker, state, _| {
@@ -147,7 +151,8 @@ impl Core {
         .await
     }
 
-    /// Returns once nobody is outdated. `outdated` tells when to look again at the latest, if somebody is.
+    /// Waits until `outdated` returns `None`, meaning that all nodes are up to date. Otherwise `outdated`
+    /// returns the latest time at which to check again.
     async fn until_none(
         &self,
         reign: &Reign,

@@ -1,9 +1,12 @@
-//! The first membership of the meta group. It is written once: by the peer with the lowest id, when
-//! its log is empty and enough other peers say that theirs is, too. A node that lost its directory
-//! therefore does not begin a second history beside the one its peers have.
+//! Bootstraps meta's Raft group from nodes with configured ids.
 //!
-//! A node that has nobody to ask listens first: if it belongs to a group, the leader speaks to it. Who finds
-//! that it has lost its log stops for good, for it has forgotten its votes as well.
+//! The peer with the lowest id writes the first membership, once its own log is empty and a majority reports
+//! empty logs. A node that lost its directory therefore cannot start a second history beside that of its
+//! peers.
+//!
+//! A node without configured peers first waits for a while: if it belongs to a group, that group's leader
+//! will contact it. A node that finds that it has lost its log stops permanently, because it has also
+//! forgotten its votes.
 
 use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
@@ -16,22 +19,24 @@ use tokio::time::{Instant, sleep};
 use crate::{consensus::Consensus, options::Options, peers};
 
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
-/// File in the data directory of a node that has lost its log: why it does not start. Its group may have sent
-/// it another log by then, and it would not find out again.
+/// The name of a marker file in the data directory of a node that has lost its log. The file holds the reason
+/// why the node refuses to start. It is needed because the group may have sent the node a new log, which
+/// would hide the loss.
 const LOST: &str = "lost";
 
-/// What a peer says about its log.
+/// The state of a peer's Raft log, as that peer reports it during bootstrap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Log {
     Empty,
     Begun,
-    /// It belongs to a group that does not know this node.
+    /// The peer belongs to a group that does not include this node.
     Strange,
-    /// It does not answer.
+    /// The peer did not reply.
     Unknown,
 }
 
-/// Returns once there is a membership: written by this node, or by the one whose task that is.
+/// Waits until meta's group has its first membership, and writes that membership if this node has the lowest
+/// id.
 pub(crate) async fn form(
     consensus: &Consensus,
     env: &Env,
@@ -43,7 +48,8 @@ pub(crate) async fn form(
     let mut reminder = Reminder::default();
     loop {
         if consensus.raft.is_initialized().await? {
-            // Nobody else begins a group with the first node: what it was sent comes from one that is older.
+            // Only the lowest id initializes the group. If that node started empty and now has a log, an
+            // older group sent it.
             return if begins && consensus.is_new { give_up(options) } else { Ok(()) };
         }
         let others: Vec<&Member> =
@@ -56,7 +62,7 @@ pub(crate) async fn form(
         let empty = 1 + logs.iter().filter(|log| **log == Log::Empty).count();
         let is_alone = members.len() == 1;
         if begins && empty > members.len() / 2 && (!is_alone || Instant::now() >= listened) {
-            tracing::info!(members = members.len(), "first membership of meta");
+            tracing::info!(members = members.len(), "forming the meta group with its first membership");
             return consensus.initialize(members).await;
         }
         remind(&mut reminder, &others, &logs);
@@ -95,11 +101,12 @@ async fn ask(env: &Env, addr: &str, consensus: &Consensus, me: &Member) -> Log {
     }
 }
 
-/// The group goes on, and this node has lost its log.
+/// Records that this node has lost its log while its group still exists, and returns an error that says what
+/// to do.
 fn give_up(options: &Options) -> anyhow::Result<()> {
     let id = options.id;
     let why = format!(
-        "meta node {id} has lost its log, and the group that it belongs to goes on: remove it there with \
+        "meta node {id} has lost its log, but its group still exists: remove it there with \
          `miraft cluster metaraft remove {id}`, then start it with join = true, an empty data_dir and an id \
          that was never used"
     );
@@ -108,7 +115,7 @@ fn give_up(options: &Options) -> anyhow::Result<()> {
     Err(anyhow::Error::msg(why))
 }
 
-/// An error in the directory of a node that gave up.
+/// Returns the recorded error if the data directory is marked as having lost its log.
 pub(crate) fn refuse_lost(directory: &Path) -> anyhow::Result<()> {
     match std::fs::read_to_string(directory.join(LOST)) {
         Ok(why) => Err(anyhow::Error::msg(why)),

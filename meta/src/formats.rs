@@ -1,5 +1,5 @@
-//! Asks the other meta nodes which format they read, as long as the cluster's may yet be raised. Storage nodes
-//! and proxies say it with each heartbeat.
+//! Polls the other meta nodes for the newest data format that they can read, while the cluster's format can
+//! still be raised. Storage nodes and proxies report theirs in each heartbeat.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,7 +13,8 @@ use crate::{core::Core, peers};
 
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs until `stop`, or until there is nothing left to find out.
+/// Polls the members' formats while this node leads, until `stop` is cancelled or the cluster uses the newest
+/// format.
 pub(crate) async fn keep_asking(core: Arc<Core>, stop: CancellationToken) {
     let ask = async {
         let mut reigns = core.reign.subscribe();
@@ -29,12 +30,13 @@ pub(crate) async fn keep_asking(core: Arc<Core>, stop: CancellationToken) {
     }
 }
 
-/// The format of a cluster never falls.
+/// Returns true if the cluster uses the newest data format of this build. A cluster's format never decreases.
 fn is_newest(core: &Core) -> bool {
     core.states.borrow().state.format >= FORMAT
 }
 
-/// Those that answer.
+/// Returns the newest data format that each meta node reads, by node id. Nodes that do not reply are left
+/// out.
 async fn ask_members(core: &Core) -> BTreeMap<u64, u32> {
     let members = core.consensus.members().members;
     let ask = |member: MetaMember| async move {

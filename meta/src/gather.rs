@@ -1,11 +1,12 @@
-//! A meta node that was given no number, only the addresses of its peers: it chooses its number itself, forms the
-//! first group with the peers, or joins the group that they have.
+//! Bootstraps a meta node that was configured with its peers' addresses but no id. The node picks a random
+//! id, and then forms the first group with its peers or joins the group that they already have.
 //!
-//! The number belongs to the data directory, and the address may change. A node whose disk was lost is a new one: it
-//! takes the place of the member that had its address and is nowhere else, and no vote is ever given twice.
+//! The id belongs to the data directory; the address may change. A node that lost its disk gets a new id, so
+//! no vote is cast twice. It replaces the member that had its address, unless that member answers at another
+//! address.
 //!
-//! The peer with the lowest address writes the first membership, once a majority has answered that it has no group.
-//! It counts only those that were given the same peers.
+//! The peer with the lowest address writes the first membership, once a majority has reported that it has no
+//! group. Only nodes that were configured with the same list of peers count.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,18 +31,19 @@ use crate::{
 };
 
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a majority waits for the other peers. Who comes later gets its vote after the others: until then the group
-/// needs all that began it.
+/// The time that a majority waits for the remaining peers before it forms the group without them. A latecomer
+/// becomes a voter only later, and until then the group needs all of its founders.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A node among its peers.
+/// The bootstrap state of a meta node that picks its own id and finds its group through its peers' addresses.
 pub(crate) struct Gathering {
     directory: PathBuf,
     identity: Identity,
 }
 
 impl Gathering {
-    /// Reads the number of the node in `directory`, or chooses one for a new directory. `own`: where it is reached now.
+    /// Reads the node's id from `directory`, or picks one if the directory is new. `own` is the node's
+    /// current address.
     pub fn open(directory: &Path, own: String, entropy: &dyn Entropy) -> anyhow::Result<Self> {
         let identity = match Identity::load(directory)? {
             Some(known) => Identity { address: own, ..known },
@@ -62,7 +64,7 @@ impl Gathering {
         &self.identity
     }
 
-    /// Returns once this node has, or had, a vote.
+    /// Forms or joins meta's group. Returns once this node is a voter, or at once if it has been one before.
     pub async fn take_part(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<()> {
         if self.identity.has_joined {
             return self.refuse_other_cluster(consensus, env).await;
@@ -80,18 +82,24 @@ impl Gathering {
                     tracing::warn!("this node cannot join the meta group yet: {error:#}");
                 }
             } else if found.may_begin(&consensus.peers, &self.identity.address, is_late) {
-                tracing::info!(members = found.without_group.len(), "first membership of meta");
+                tracing::info!(
+                    members = found.without_group.len(),
+                    "forming the meta group with its first membership"
+                );
                 consensus.initialize(found.without_group).await?;
             } else if !found.silent.is_empty() && reminder.is_due() {
                 let silent = found.silent.join(", ");
-                tracing::warn!("no answer from {silent}: is Miraft started there, and the port open?");
+                tracing::warn!(
+                    "no answer from {silent}: check that Miraft runs there and that the port is open"
+                );
             }
             sleep(PAUSE).await;
         }
         identity::change(&self.directory, |identity| identity.has_joined = true)
     }
 
-    /// A node that is all of its cluster may have been meant to join that of its peers.
+    /// Fails if this node is a single-node cluster while a configured peer belongs to another cluster, which
+    /// the operator probably meant it to join.
     async fn refuse_other_cluster(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<()> {
         if !consensus.votes_alone() {
             return Ok(());
@@ -117,9 +125,7 @@ impl Gathering {
             };
             let (id, is_own) = (answer.view.own_id, addr == self.identity.address);
             if is_own && id != self.identity.id {
-                bail!(
-                    "{addr} is to be the address of this node, but leads to another one: check `advertise`"
-                );
+                bail!("another node answers at this node's address {addr}: check `advertise`");
             }
             if !answer.view.members.is_empty() {
                 found.groups.push(answer);
@@ -136,7 +142,8 @@ impl Gathering {
         Ok(found)
     }
 
-    /// Takes the next step on the way to a vote.
+    /// Takes the next step towards becoming a voter of an existing group: removes the member that this node
+    /// replaces, adds this node as a learner, or promotes it.
     async fn join(
         &self,
         group: &Answer,
@@ -145,16 +152,17 @@ impl Gathering {
         env: &Env,
     ) -> anyhow::Result<()> {
         let members = &group.view.members;
-        // Members may be elsewhere than the group says.
+        // Also try the configured peers, because the group's addresses of its members may be outdated.
         let addresses = members.iter().map(|member| &member.addr).chain(&consensus.peers).cloned().collect();
         let meta = MetaClient::new(env.clone(), addresses).belonging_to(consensus.cluster.clone());
         let id = self.identity.id;
         let own = members.iter().find(|member| member.id == id);
         match own.or_else(|| members.iter().find(|member| member.addr == self.identity.address)) {
-            // It has moved, and will tell the group.
+            // The member listed under this node's address answers elsewhere, and will report its new address
+            // itself.
             Some(member) if member.id != id && found.has(member.id) => {}
             Some(member) if member.id != id => {
-                tracing::info!(id = member.id, "takes the place of a meta node whose directory is gone");
+                tracing::info!(id = member.id, "replacing a meta node that lost its directory");
                 let request = RemoveRequest { ids: vec![member.id], keep_as_learners: false };
                 meta.admin(async |mut admin| admin.remove(request.clone()).await).await?;
             }
@@ -172,17 +180,18 @@ impl Gathering {
     }
 }
 
-/// What the peers answer, this node among them.
+/// The replies of all configured peers, including this node, to a query for their group.
 #[derive(Debug, Default)]
 struct Found {
-    /// As those with a group see it.
+    /// The replies of the peers that already belong to a group.
     groups: Vec<Answer>,
     without_group: BTreeMap<u64, Member>,
     silent: Vec<String>,
 }
 
 impl Found {
-    /// The group that there is: of several histories the newest one, as seen by who knows most of it.
+    /// Returns the reply that best describes the existing group: the one with the newest history id, term and
+    /// log index.
     fn group(&self) -> Option<&Answer> {
         let knows = |answer: &&Answer| (answer.lineage.clone(), answer.view.term, answer.view.last_index);
         self.groups.iter().max_by_key(knows)
@@ -192,7 +201,7 @@ impl Found {
         self.groups.iter().any(|answer| answer.view.own_id == member)
     }
 
-    /// Whether the node at `own` is to write the first membership now.
+    /// Returns true if the node with the address `own` should write the group's first membership now.
     fn may_begin(&self, peers: &[String], own: &str, is_late: bool) -> bool {
         let answered = self.without_group.len();
         let is_enough = answered == peers.len() || (is_late && answered > peers.len() / 2);
@@ -200,7 +209,7 @@ impl Found {
     }
 }
 
-/// Nine digits, so that it is no number that somebody gave.
+/// Returns a random node id of nine digits, which will not collide with ids that operators assign.
 fn new_id(entropy: &dyn Entropy) -> u64 {
     100_000_000 + entropy.next_u64() % 900_000_000
 }

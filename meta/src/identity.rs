@@ -1,4 +1,4 @@
-//! Which meta node a data directory belongs to: a file in it.
+//! The identity file in a meta node's data directory, which records the node that the directory belongs to.
 
 use std::{io, path::Path};
 
@@ -8,25 +8,27 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "node.json";
 
-/// What a data directory says of its node.
+/// The content of a meta node's identity file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub id: u64,
-    /// host:port under which the node was last, if it chose its number itself.
+    /// The node's most recent host:port. Only set if the node picked its own id.
     pub address: String,
-    /// A node that chose its number itself has had a vote. From then on people decide who is a member.
+    /// True once a node that picked its own id has become a voter. After that it never rejoins by itself;
+    /// operators decide.
     pub has_joined: bool,
-    /// The [`Lineage`](crate::lineage::Lineage) of the group that it belongs to. Its log may tell that only once there
-    /// is a leader.
+    /// The [`Lineage`](crate::lineage::Lineage) of the node's group, as text. It is stored here because the
+    /// log may not reveal it until a leader is elected.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub lineage: String,
-    /// Meta was recovered without this directory, whose data is outdated.
+    /// True if meta was recovered without this node, so that the directory's data is outdated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_left_behind: bool,
 }
 
 impl Identity {
-    /// `None`: the directory is new, or one of an earlier build whose node was given its number.
+    /// Reads the identity file. Returns `None` if the directory is new, or if an earlier build used it with a
+    /// configured id.
     pub fn load(directory: &Path) -> anyhow::Result<Option<Self>> {
         let file = directory.join(FILE);
         match std::fs::read(&file) {
@@ -38,7 +40,7 @@ impl Identity {
         }
     }
 
-    /// Creates the directory if need be. Durable when it returns.
+    /// Writes the identity file durably, creating the directory if necessary.
     pub fn save(&self, directory: &Path) -> anyhow::Result<()> {
         let file = directory.join(FILE);
         std::fs::create_dir_all(directory)
@@ -47,7 +49,8 @@ impl Identity {
             .with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Of a node that was given the number `id`. Refuses the directory of another one: it would vote for both.
+    /// Loads or creates the identity of a node with the configured `id`. Fails if the directory belongs to
+    /// another id, because its votes would then count for two nodes.
     pub fn numbered(directory: &Path, id: u64) -> anyhow::Result<Self> {
         match Self::load(directory)? {
             Some(known) if known.id == id => Ok(known),
@@ -65,7 +68,7 @@ impl Identity {
     }
 }
 
-/// Changes what the directory of a running node says. Durable when it returns.
+/// Applies `change` to the identity file in `directory` and writes it durably if it differs.
 pub(crate) fn change(directory: &Path, change: impl FnOnce(&mut Identity)) -> anyhow::Result<()> {
     let known = Identity::load(directory)?.unwrap_or_default();
     let mut identity = known.clone();

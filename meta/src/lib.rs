@@ -1,5 +1,5 @@
-//! The meta server: a Raft group of 1, 3 or 5 nodes that holds the [`ClusterState`], hands it to
-//! every process, and moves the cluster towards what is wanted.
+//! The meta server: a Raft group of 1, 3 or 5 nodes that holds the [`ClusterState`], distributes it to every
+//! process, and moves the cluster towards its desired state.
 //!
 //! ```text
 //!  register, heartbeats          ┌ tracker: leases, acks, leaders (soft) ┐
@@ -11,8 +11,8 @@
 //!
 //! Invariants:
 //! - the replicated state changes only by a committed [`Command`](topology::Command);
-//! - only a reign (confirmed leadership) grants leases, answers registrations or reports a change as
-//!   done; see [`tracker`] for why no proxy answers from an older topology after that.
+//! - only a confirmed leader grants leases, answers registrations or reports a change as done; see
+//!   [`tracker`] for why no proxy answers from an older topology after that.
 //!
 //! [`ClusterState`]: topology::ClusterState
 

@@ -1,9 +1,10 @@
-//! Which history of its cluster a meta node has.
+//! The history id of a meta node, which separates a recovered meta group from its former members.
 //!
-//! `miraft recover` lets one member of meta go on alone when most of them are lost. Directories of the others may turn
-//! up all the same, with the same cluster id and the same numbers, but without what has happened since. So a recovery
-//! begins a new lineage. Raft peers of another lineage are refused like those of another cluster, and a node that hears
-//! of a newer one than its own takes no part any more ([`standing`](crate::standing)).
+//! `miraft recover` makes one member the only one after the majority is lost. The other members' directories
+//! may still reappear, with the same cluster id and node ids but without the later changes. Each recovery
+//! therefore starts a new history. Raft peers with a different history id are refused like those of another
+//! cluster, and a node that learns of a newer history than its own stops taking part
+//! ([`standing`](crate::standing)).
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
@@ -12,22 +13,24 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{core::Core, identity};
 
-/// A cluster, and the last recovery of its meta group. Later ones are greater.
+/// A history id: the id of a cluster together with the last recovery of its meta group. Later recoveries
+/// compare greater.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lineage {
     cluster_id: String,
-    /// Term, node and index of the entry that the recovery wrote; `None`: there was none.
+    /// The term, node id and index of the log entry that the last recovery wrote. `None` if meta was never
+    /// recovered.
     recovered: Option<[u64; 3]>,
 }
 
 impl Lineage {
-    /// `None` while the cluster has no id.
+    /// Creates a history id. Returns `None` if the cluster has no id yet.
     pub fn new(cluster_id: &str, recovered: Option<LogId>) -> Option<Self> {
         let first = Self { cluster_id: cluster_id.to_owned(), recovered: None };
         (!cluster_id.is_empty()).then(|| first.after(recovered))
     }
 
-    /// What it becomes by a recovery, if there was one since.
+    /// Returns this history id advanced to the recovery entry `recovered`, if that recovery is newer.
     pub fn after(self, recovered: Option<LogId>) -> Self {
         let recovered = recovered.map(|id| [id.leader_id.term, id.leader_id.node_id, id.index]);
         Self { recovered: self.recovered.max(recovered), ..self }
@@ -37,7 +40,7 @@ impl Lineage {
         &self.cluster_id
     }
 
-    /// Reads what [`Display`](fmt::Display) writes.
+    /// Parses a history id from the text that [`Display`](fmt::Display) produces.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
         let cluster_id = parts.next().filter(|id| !id.is_empty())?.to_owned();
@@ -49,13 +52,14 @@ impl Lineage {
         Some(Self { cluster_id, recovered })
     }
 
-    /// Whether `other` is what the same cluster was recovered to since.
+    /// Returns true if `other` is a later recovery of the same cluster.
     pub fn is_left_behind_by(&self, other: &Self) -> bool {
         self.cluster_id == other.cluster_id && self.recovered < other.recovered
     }
 }
 
-/// The id of the cluster alone if meta was never recovered: earlier builds say the same.
+/// Formats the history id as `cluster-term-node-index`, or as the bare cluster id if meta was never
+/// recovered, which is what earlier builds send.
 impl fmt::Display for Lineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.cluster_id)?;
@@ -63,14 +67,16 @@ impl fmt::Display for Lineage {
     }
 }
 
-/// Whether the entry `members`, which names members, was written by a recovery: it begins a term, and a leader begins
-/// its own with an empty entry. `before`: the entry before it.
+/// Returns true if the membership entry `members` was written by a recovery. That is the case if its leader
+/// differs from that of the preceding entry `before`, because an elected leader always starts with an empty
+/// entry.
 pub(crate) fn begins_recovery(before: &LogId, members: &LogId) -> bool {
     before.leader_id != members.leader_id
 }
 
-/// Ends once the node knows its lineage: from then on it refuses Raft peers of others, also after its next start. A new
-/// node learns it when it becomes a member: the group was recovered before that, if ever.
+/// Waits until the node knows its history id, stores the id in the identity file, and from then on refuses
+/// Raft peers with a different one. A new node learns the id when it becomes a member, which is after any
+/// recovery of the group.
 pub(crate) async fn learn(core: Arc<Core>, registry: Registry, directory: PathBuf, stop: CancellationToken) {
     let mut rosters = core.consensus.rosters.clone();
     let known = async {
@@ -87,7 +93,7 @@ pub(crate) async fn learn(core: Arc<Core>, registry: Registry, directory: PathBu
         lineage = known => {
             core.consensus.keep_to_lineage(&registry);
             if let Err(error) = identity::change(&directory, |identity| identity.lineage = lineage.to_string()) {
-                tracing::warn!("this node may not know its cluster when it starts again: {error:#}");
+                tracing::warn!("cannot store the cluster's history id in the data directory: {error:#}");
             }
         }
         () = stop.cancelled() => {}

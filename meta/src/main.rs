@@ -1,4 +1,4 @@
-//! `miraft-meta`: one node of the meta group.
+//! The `miraft-meta` binary, which runs one node of the meta group.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Metrics of a meta node, read when scraped.
+//! Prometheus metrics of a meta node, read at each scrape.
 
 use std::{fmt, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! What can be set, and what follows from it.
+//! The configuration options of a meta node, their validation, and the settings derived from them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,68 +15,71 @@ use raft_rocks::{Durability, Member, RaftTimings};
 use serde::{Deserialize, Serialize};
 use topology::reconcile::Policy;
 
-/// Who decides which proxy is announced as the master of which slots.
+/// The way in which slots are assigned to the proxies that are announced as masters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Bootstrap {
-    /// Meta: proxies know each other from the start, and the live ones share the slots.
+    /// Meta assigns the slots: all proxies know each other from the start, and the live ones share the slots.
     Auto,
-    /// CLUSTER commands: every proxy begins alone and without slots.
+    /// Operators assign the slots with CLUSTER commands: every proxy starts alone and without slots.
     Manual,
 }
 
 daemon::options! {
     /// Options of a meta node.
     pub struct Options("miraft-meta", "meta", check = problems) {
-        /// Number of this node, unique among the peers and for good. 0: the node chooses one at its first start.
+        /// Id of this node, which must be unique among the peers and never change. 0 makes the node pick one
+        /// at its first start.
         pub id: u64 = 1,
-        /// Directory of its log and checkpoints.
+        /// Directory for the Raft log and checkpoints.
         pub data_dir: PathBuf = "data/meta".into(),
         /// host:port of the gRPC listener; port 0 picks a free one.
         pub listen: String = "127.0.0.1:7300".to_owned(),
-        /// host:port under which others reach it; empty: as bound.
+        /// host:port that other processes connect to; empty means the bound address.
         pub advertise: String = String::new(),
-        /// All meta nodes at the first start, this one too, as id=host:port; the same on each. Empty:
-        /// this node alone. Later the group itself knows its members. Nodes that choose their numbers are given as
-        /// host:port, and one that comes later, or lost its directory, joins the group by itself.
+        /// All meta nodes of the initial group, including this one, as id=host:port. Use the same list on
+        /// each node; empty means a single node. After the first start the group keeps its own list of
+        /// members. Nodes that pick their own ids are listed as host:port, and join the group by themselves
+        /// if they start late or lose their directory.
         pub peers: Vec<String> = Vec::new(),
-        /// Form no group, whatever the peers are: wait to be added to one that runs.
+        /// Wait to be added to a running meta group instead of forming one, regardless of `peers`.
         pub join: bool = false,
-        /// Health, metrics, log level over HTTP; off when absent.
+        /// host:port of the HTTP listener for health checks, metrics and the log level; disabled if not set.
         pub http_listen: Option<String> = None,
-        /// `auto`: proxies know each other, and the live ones share the slots. `manual`: each begins alone and
-        /// without slots, for `redis-cli --cluster create`.
+        /// Assignment of slots to proxies. `auto`: proxies know each other, and the live ones share the
+        /// slots. `manual`: each proxy starts alone and without slots, for `redis-cli --cluster create`.
         pub bootstrap: Bootstrap = Bootstrap::Auto,
-        /// How many storage nodes are to be there before the first groups are created.
+        /// Number of storage nodes that must register before the first groups are created.
         pub expected_nodes: u32 = 3,
-        /// Replicas of each group, as far as there are storage nodes.
+        /// Number of replicas of each group, if there are enough storage nodes.
         pub replication: u32 = 3,
-        /// Groups to create then; 0: one per storage node.
+        /// Number of groups to create for a new cluster; 0 means one per storage node.
         pub groups: u32 = 1,
-        /// How long a proxy may answer topology questions after a heartbeat.
+        /// Time after a heartbeat during which a proxy may answer topology queries from its cache, ms.
         pub proxy_lease_ms: u64 = 3_000,
-        /// A storage node unheard for so long is not used for new replicas.
+        /// Time without a heartbeat after which a storage node gets no new replicas, ms.
         pub store_silence_ms: u64 = 2_000,
-        /// The replicas of a storage node that is unheard for so long are made anew on others, where there is room.
-        /// 0: never.
+        /// Time without a heartbeat after which a storage node's replicas are rebuilt on other nodes that
+        /// have room, seconds. 0 means never.
         pub rebuild_after_s: u64 = 600,
-        /// Longest wait for a change to be committed and in force, unless the caller says.
+        /// Longest wait for a change to be committed and to take effect everywhere, ms, unless the caller
+        /// sets a timeout.
         pub apply_timeout_ms: u64 = 4_000,
-        /// Interval of Raft heartbeats.
+        /// Raft heartbeat interval, ms.
         pub heartbeat_ms: u64 = 250,
-        /// Shortest election timeout.
+        /// Shortest election timeout, ms.
         pub election_min_ms: u64 = 300,
-        /// Longest election timeout. An election starts when a leader was silent for this and a
-        /// random election timeout.
+        /// Longest election timeout, ms. An election starts when the leader has been silent for this time
+        /// plus a random election timeout.
         pub election_max_ms: u64 = 600,
-        /// `fsync`: a change counts when it is on the disks of a majority; `os`: when a majority has handed it
-        /// to its operating system.
+        /// Durability of committed changes. `fsync`: a majority has synced the change to disk; `os`: a
+        /// majority has passed it to the operating system.
         pub durability: Durability = Durability::Fsync,
     }
 }
 
 impl Options {
-    /// Addresses of all nodes that choose their numbers; sorted.
+    /// Returns the sorted peer addresses if this node picks its own id, and an empty list otherwise.
     pub(crate) fn unnumbered_peers(&self) -> Vec<String> {
         let mut peers = if self.id == 0 { self.peers.clone() } else { Vec::new() };
         peers.sort();
@@ -84,14 +87,14 @@ impl Options {
         peers
     }
 
-    /// host:port of every meta node that is configured, this one too.
+    /// Returns the host:port of every configured meta node, including this one.
     pub(crate) fn peer_addresses(&self) -> BTreeSet<String> {
         let address =
             |peer: &String| peer.split_once('=').map_or(peer.as_str(), |(_, addr)| addr.trim()).to_owned();
         self.peers.iter().map(address).collect()
     }
 
-    /// The first members of the meta group; none if there is one to join.
+    /// Returns the initial members of the meta group, or `None` if this node is to join an existing group.
     pub(crate) fn founders(&self, bound: SocketAddr) -> anyhow::Result<Option<BTreeMap<u64, Member>>> {
         if self.join {
             return Ok(None);
@@ -106,7 +109,8 @@ impl Options {
         Ok(Some(members))
     }
 
-    /// Who is silent for longer than any election takes does not answer.
+    /// Returns the time after which a silent member counts as unreachable, which is longer than any election
+    /// takes.
     pub(crate) fn silence_max(&self) -> Duration {
         Duration::from_millis(self.election_max_ms) * 4
     }

@@ -1,4 +1,5 @@
-//! What meta nodes say to one another about the group, beside Raft.
+//! The gRPC calls that meta nodes make to each other outside Raft: querying the members, and reporting a new
+//! address.
 
 use std::time::Duration;
 
@@ -16,31 +17,34 @@ use tonic::{
 use crate::lineage::Lineage;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// A change of the group is an entry of its log.
+/// The timeout for reporting a new address. It is long because the leader must commit a log entry before it
+/// replies.
 const TELL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Metadata entry in which a member names its lineage when it answers.
+/// The gRPC metadata key under which a meta node sends its history id in a reply.
 const LINEAGE: &str = "miraft-lineage";
-/// Metadata entry with the random number of the process that answers.
+/// The gRPC metadata key under which a meta node sends its random process id in a reply.
 const PROCESS: &str = "miraft-process";
 
-/// A meta node and the group as it sees it.
+/// A meta node's reply to a members query: its view of the group, its history id and its process id.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Answer {
     pub view: MembersResponse,
-    /// `None`: it is no member, does not know it yet, or is of an earlier build.
+    /// The node's history id. `None` if the node is not a member, does not know its id yet, or runs an
+    /// earlier build.
     pub lineage: Option<Lineage>,
-    /// Tells apart nodes that run from copies of one directory; `None`: it is of an earlier build.
+    /// A random id that distinguishes processes running from copies of one directory. `None` for an earlier
+    /// build.
     pub process: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoAnswer {
     Silent,
-    /// There is a node of another cluster.
+    /// The node at that address belongs to another cluster.
     Foreign,
 }
 
-/// Asks the meta node at `addr`. `own`: the cluster that this node belongs to.
+/// Queries the meta node at `addr` for its view of the group. `own` identifies the caller's cluster.
 pub(crate) async fn ask(env: &Env, addr: &str, own: &OwnCluster) -> Result<Answer, NoAnswer> {
     let channel = grpc::channel(env, addr).map_err(|_| NoAnswer::Silent)?;
     let mut admin = MetaAdminClient::new(channel);
@@ -55,7 +59,7 @@ pub(crate) async fn ask(env: &Env, addr: &str, own: &OwnCluster) -> Result<Answe
     }
 }
 
-/// What [`ask`] is answered.
+/// Encodes a node's reply to a members query, with its history id and process id as gRPC metadata.
 pub(crate) fn answer(answer: Answer) -> Response<MembersResponse> {
     let mut response = Response::new(answer.view);
     let lineage = answer.lineage.map(|lineage| lineage.to_string());
@@ -77,7 +81,8 @@ fn process_in(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(PROCESS)?.to_str().ok()?.parse().ok()
 }
 
-/// Tells the leader, at `leader`, that member `id` is reached at `addr`. Fails with the reason.
+/// Reports to the leader at the address `leader` that the member `id` is now at `addr`. Returns the reason on
+/// failure.
 pub(crate) async fn tell_address(
     env: &Env,
     leader: &str,

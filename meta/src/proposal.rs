@@ -1,45 +1,46 @@
-//! What goes through meta's Raft log, and what applying it answers. Both are JSON.
+//! The entries of meta's Raft log and the results of applying them. Both are encoded as JSON.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use topology::{Command, Outcome, Refused, StoreId, Version};
 
-/// One entry.
+/// One entry of meta's Raft log: a command that changes the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Chosen by whoever asks: a proposal under an id that was answered before gets that answer and
-    /// changes nothing. Empty: not remembered.
+    /// An id that the caller chooses to make retries safe: a proposal with a known id returns the earlier
+    /// result and changes nothing. An empty id is not remembered.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub operation: String,
     pub command: Command,
-    /// Stores that the leader did not hear when it proposed this: new groups avoid them.
+    /// The stores from which the leader had no recent heartbeat when it proposed this entry. New groups avoid
+    /// them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub silent: BTreeSet<StoreId>,
-    /// Written in the first format only: the version of the state that the command was made from. Applied to
-    /// another one, it changes nothing.
+    /// The state version from which the command was computed. The command is ignored if the state has another
+    /// version when it is applied. Only entries of the first data format have this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<Version>,
 }
 
 impl From<Command> for Proposal {
-    /// Not remembered, no store is known to be silent, and for any state.
+    /// Wraps a command in a proposal without an operation id, silent stores or an expected version.
     fn from(command: Command) -> Self {
         Self { operation: String::new(), command, silent: BTreeSet::new(), seen: None }
     }
 }
 
-/// What an entry did, remembered by operation id.
+/// The result of applying a proposal, which is remembered by operation id for retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Of the state after it.
+    /// The version of the cluster state after the proposal was applied.
     pub version: Version,
     #[serde(default)]
     pub changed: bool,
-    /// Redis-style text; empty on success.
+    /// The Redis-style error text if the command was refused. Empty on success.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub error: String,
-    /// Of `Command::Cluster`: what each change says, or Redis-style text of why it was refused.
+    /// The reply or Redis-style error text of each change in a `Command::Cluster`. Empty for other commands.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replies: Vec<Result<String, String>>,
 }

@@ -1,8 +1,8 @@
-//! The data directory of a meta node that does not run: what it holds, and how meta goes on from it alone after a
-//! majority of its nodes is lost for good.
+//! Offline recovery of meta: describes the data directory of a stopped node, and makes that node the only
+//! member after the majority is permanently lost.
 //!
-//! The members before keep their numbers, which are never used again, and are told that they were left behind when
-//! they are started once more ([`standing`](crate::standing)).
+//! The ids of the former members are never used again. If such a member is started again, it learns that meta
+//! was recovered without it ([`standing`](crate::standing)).
 
 use std::{collections::BTreeMap, fs, future::Future, io, path::Path, sync::Arc};
 
@@ -22,38 +22,39 @@ use crate::{
     server::{CHECKPOINT, LOG, log_options},
 };
 
-/// What the directory of a meta node holds.
+/// A description of the data directory of a stopped meta node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredMeta {
-    /// Number of the node.
+    /// The id of the meta node.
     pub id: u64,
-    /// Empty: the cluster had none yet.
+    /// The id of the cluster. Empty if the cluster had none yet.
     pub cluster_id: String,
-    /// Of the cluster state, as far as it is known to be committed.
+    /// The last version of the cluster state that is known to be committed.
     pub version: u64,
-    /// Of the last entry.
+    /// The Raft term of the last log entry.
     pub term: u64,
     pub last_index: u64,
     pub applied_index: u64,
-    /// Members that vote, with their host:port.
+    /// The host:port of each voting member, by node id.
     pub voters: BTreeMap<u64, String>,
 }
 
-/// Reads a directory, and changes nothing there.
+/// Describes the data directory of a stopped meta node without changing it.
 pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredMeta> {
     let identity = identity_of(data_dir)?;
     let stored = apart(|| read(data_dir, identity.id))?;
-    // The log may tell it only once there is a leader.
+    // Fall back on the identity file, because the log may not reveal the cluster id until a leader is
+    // elected.
     let lineage = Lineage::parse(&identity.lineage).filter(|_| stored.cluster_id.is_empty());
     let cluster_id = lineage.map_or(stored.cluster_id, |lineage| lineage.cluster_id().to_owned());
     Ok(StoredMeta { cluster_id, ..stored })
 }
 
-/// Makes meta go on with this node as its only member.
+/// Makes the stopped node with this data directory the only member of meta's group.
 pub fn go_on_alone(data_dir: &Path) -> anyhow::Result<()> {
     let id = identity_of(data_dir)?.id;
     apart(|| write(data_dir, id))?;
-    // It may have been by an earlier recovery.
+    // An earlier recovery from another node may have marked this directory as outdated.
     identity::change(data_dir, |identity| identity.is_left_behind = false)
 }
 
@@ -67,7 +68,8 @@ fn identity_of(data_dir: &Path) -> anyhow::Result<Identity> {
     })
 }
 
-/// Works on a runtime and a thread of its own: whoever calls may have a runtime already.
+/// Runs async `work` to completion on a new thread with its own runtime, because the caller may already be
+/// inside one.
 fn apart<T: Send, F: Future<Output = anyhow::Result<T>>>(
     work: impl FnOnce() -> F + Send,
 ) -> anyhow::Result<T> {
@@ -77,7 +79,8 @@ fn apart<T: Send, F: Future<Output = anyhow::Result<T>>>(
     })
 }
 
-/// Starts Raft on a copy in memory, where it elects nobody: it knows best what its log means.
+/// Describes a data directory. Starts Raft on an in-memory copy with elections disabled, so that openraft
+/// interprets the log.
 async fn read(data_dir: &Path, id: u64) -> anyhow::Result<StoredMeta> {
     let disk = copy(&data_dir.join(LOG)).context("cannot read the log")?;
     let log = LogStore::open_on(Arc::new(disk), log_options(Durability::Os), AdaptiveExecutor)?;
@@ -103,7 +106,7 @@ async fn read(data_dir: &Path, id: u64) -> anyhow::Result<StoredMeta> {
     })
 }
 
-/// The files of a log, which changes when it is opened.
+/// Copies the files of a log to an in-memory disk, because opening a log modifies it.
 fn copy(log: &Path) -> io::Result<SimDisk> {
     let disk = SimDisk::default();
     for file in fs::read_dir(log)? {

@@ -1,5 +1,5 @@
-//! What the leader of meta does besides answering: it confirms its leadership at intervals, so that
-//! leases can be renewed, and proposes what the reconciler asks for.
+//! The background loop of meta's leader. It confirms leadership periodically, so that leases can be renewed,
+//! and proposes the commands that the reconciler asks for.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -19,13 +19,14 @@ use crate::{
 };
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two attempts to have a leadership confirmed.
+/// The pause between two attempts to have this node's leadership confirmed.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 
-/// The reign of this node is over.
+/// The error that ends the leader's loop when this node no longer leads.
 struct Deposed;
 
-/// Often enough for leases that last, and for nodes that take a silent leader for a dead one.
+/// Returns the interval between leadership confirmations: short enough to renew leases before they expire,
+/// and before other nodes take a silent leader for dead.
 fn confirm_interval(lease: Duration) -> Duration {
     lease.min(SILENCE_MAX) / 4
 }
@@ -34,10 +35,10 @@ pub(crate) struct Ruler {
     core: Arc<Core>,
     states: States,
     policy: Policy,
-    /// Between two confirmations.
+    /// The interval between two confirmations of leadership by a quorum.
     confirm_interval: Duration,
     reigns: u64,
-    /// Storage nodes that are there, while more are waited for.
+    /// The number of available storage nodes that was last logged, while the cluster still waits for more.
     too_few: Option<u32>,
 }
 
@@ -48,7 +49,7 @@ impl Ruler {
         Self { core, states, policy, confirm_interval, reigns: 0, too_few: None }
     }
 
-    /// Runs until `stop`.
+    /// Runs the leader's loop whenever this node is elected, until `stop` is cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         tokio::select! {
             () = self.rule_when_elected() => {}
@@ -78,8 +79,8 @@ impl Ruler {
         ended
     }
 
-    /// Everything committed before is applied here by now. The grace of proxies starts now, after
-    /// the election: no lease of an earlier leader outlasts it.
+    /// Starts a period of leadership, after all earlier entries have been applied. Proxies get a grace period
+    /// from now on, which outlasts any lease that an earlier leader granted.
     fn begin(&mut self, term: u64, confirmed: Instant) {
         self.reigns += 1;
         let published = self.states.borrow_and_update().clone();
@@ -96,7 +97,7 @@ impl Ruler {
         loop {
             self.reconcile().await?;
             tokio::select! {
-                // Whatever else there is to do, leases are renewed.
+                // Poll the confirmation first, so that other work cannot delay the renewal of leases.
                 biased;
                 _ = ticks.tick() => self.confirm(term).await?,
                 () = core.confirm.notified() => self.confirm(term).await?,
@@ -120,8 +121,8 @@ impl Ruler {
         Ok(())
     }
 
-    /// Proposes what is to be done now, as far as it is done before leases are to be renewed. The rest, a
-    /// refusal and an unknown outcome are tried again when the next change or tick comes.
+    /// Proposes the reconciler's next commands until it is time to renew leases. Commands that are left over,
+    /// refused or of unknown outcome are retried at the next change or tick.
     async fn reconcile(&mut self) -> Result<(), Deposed> {
         let begun = Instant::now();
         for command in self.next_step() {
@@ -132,7 +133,9 @@ impl Ruler {
             let proposal = Proposal { silent: self.core.silent_stores(), ..command.into() };
             match self.core.propose(&proposal, PROPOSE_TIMEOUT).await {
                 Ok(answer) if answer.error.is_empty() => {}
-                Ok(answer) => tracing::warn!(error = answer.error, command = ?proposal.command, "refused"),
+                Ok(answer) => {
+                    tracing::warn!(error = answer.error, command = ?proposal.command, "a change of the reconciler was refused")
+                }
                 Err(ProposeError::NotLeader) => return Err(Deposed),
                 Err(ProposeError::Unknown(error)) => {
                     tracing::warn!(error, "a change of the reconciler has an unknown outcome");

@@ -1,4 +1,4 @@
-//! A meta node from start to stop.
+//! Starts, runs and stops a meta node.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -38,15 +38,15 @@ use crate::{
     whereabouts::Whereabouts,
 };
 
-/// Entries between two checkpoints.
+/// The number of applied log entries between two checkpoints.
 const CHECKPOINT_ENTRIES: u64 = 1_000;
 const LOG_SEGMENT_BYTES: u64 = 4 << 20;
-/// Directory of the log in the data directory.
+/// The name of the Raft log's subdirectory in the data directory.
 pub(crate) const LOG: &str = "log";
-/// File of the last checkpoint there.
+/// The name of the checkpoint file in the data directory.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 
-/// Where a started node is reached.
+/// The addresses on which a started meta node listens.
 #[derive(Debug, Clone)]
 pub struct Addresses {
     pub rpc: SocketAddr,
@@ -56,10 +56,10 @@ pub struct Addresses {
 /// A simulated disk for the log, written on the caller's runtime.
 pub type LogDisk = (SimDisk, InlineExecutor);
 
-/// Is called once the node serves.
+/// A callback that receives the node's addresses once it serves requests.
 pub type Started = Box<dyn FnOnce(Addresses)>;
 
-/// [`run`], and the log says where.
+/// Runs a meta node like [`run`], and logs the addresses on which it listens.
 pub fn serve(
     options: Options,
     env: Env,
@@ -69,7 +69,7 @@ pub fn serve(
     run(options, env, Box::new(started), stop)
 }
 
-/// Runs a node until `stop`.
+/// Runs a meta node until `stop` is cancelled.
 pub fn run(
     options: Options,
     env: Env,
@@ -79,8 +79,8 @@ pub fn run(
     run_with(options, env, None, started, stop)
 }
 
-/// [`run`] for the simulation. No `log_disk`: the log is in the data directory. Boxed, so that it is compiled
-/// here, and not again in whatever starts one.
+/// Runs a meta node like [`run`], with its log on the simulated `log_disk` if one is given. The future is
+/// boxed so that it is compiled once in this crate and not again in each caller.
 pub fn run_with(
     options: Options,
     env: Env,
@@ -130,7 +130,8 @@ async fn live(
     let directory = (options.data_dir.clone(), identity.is_left_behind);
     let observer = Observer::new(core.clone(), registry.clone(), whereabouts, directory);
 
-    // Ends with this function, whichever way it ends, and after another node leads.
+    // This token stops the background tasks on every return path. A clean shutdown transfers leadership
+    // first.
     let tasks = CancellationToken::new();
     let _end = tasks.clone().drop_guard();
     let readiness = Readiness::default();
@@ -163,22 +164,24 @@ async fn live(
     Ok(())
 }
 
-/// How a node comes to belong to a group.
+/// The way in which a meta node becomes a member of a group.
 enum Beginning {
-    /// Its first members are known by number; none: the node waits to be added.
+    /// The node has a configured id. Holds the group's initial members, or `None` if the node waits to be
+    /// added.
     Founders(Option<BTreeMap<u64, Member>>),
     Gathering(Gathering),
 }
 
-/// What a node knows of itself when it starts.
+/// The identity, address and bootstrap method of a meta node, as determined at its start.
 struct Start {
     beginning: Beginning,
     identity: Identity,
-    /// host:port under which others reach it, if it was told.
+    /// The host:port at which other nodes reach this one, if the configuration gives it.
     own_address: Option<String>,
 }
 
-/// `bound`: where the node listens.
+/// Loads or creates the node's identity and chooses its bootstrap method. `bound` is the address that it
+/// listens on.
 fn begin(options: &Options, env: &Env, bound: SocketAddr) -> anyhow::Result<Start> {
     if options.id == 0 {
         let own = grpc::advertised(&options.advertise, bound)?;
@@ -195,8 +198,8 @@ fn begin(options: &Options, env: &Env, bound: SocketAddr) -> anyhow::Result<Star
     Ok(Start { beginning: Beginning::Founders(founders), identity, own_address })
 }
 
-/// Forms the group if that is this node's to do, or joins it; then makes checkpoints. Ends only when Raft does,
-/// which is a failure.
+/// Forms or joins meta's group, and then triggers checkpoints periodically. Returns only with an error, such
+/// as when Raft stops.
 async fn belong(core: &Core, env: &Env, options: &Options, beginning: Beginning) -> anyhow::Result<()> {
     match beginning {
         Beginning::Founders(None) => {}
@@ -224,7 +227,8 @@ pub(crate) fn log_options(durability: Durability) -> LogOptions {
     LogOptions { durability, segment_bytes: LOG_SEGMENT_BYTES, ..LogOptions::default() }
 }
 
-/// Elects nobody yet: see [`Observer`].
+/// Opens the log and the state machine and starts Raft. Elections stay disabled until [`Observer`] enables
+/// them.
 async fn start_raft(
     options: &Options,
     env: &Env,

@@ -1,14 +1,17 @@
-//! Whether this node belongs to meta's group: so whether it is ready, and whether it votes and stands for election.
+//! Monitors whether this node is a member of meta's group, which decides whether it is ready and whether it
+//! votes and stands for election.
 //!
-//! Nobody sends anything to a node that was removed, so its own log does not tell it: when the leader has been silent,
-//! it asks the members it knows of. That does not touch elections. A removed node that believes to have a vote asks for
-//! a pre-vote first: that changes nobody's term, and nobody who follows a leader, or knows more of the log, grants it.
+//! A removed node receives no more entries, so its own log does not show the removal. When the leader has
+//! been silent, the node therefore asks the members that it knows. A removed node cannot disturb elections
+//! meanwhile: it first asks for a pre-vote, which changes no term and is refused by any node that follows a
+//! leader or has a longer log.
 //!
-//! A copy of the directory of a node that runs would vote a second time under its number: it waits.
+//! A node started from a copy of a running node's directory waits, because it would vote a second time under
+//! the same id.
 //!
-//! Members that were left behind when meta was recovered could elect one another. So a node that has data asks around
-//! before it votes, until every other voter has answered or has had time to. One that hears of a newer
-//! [`Lineage`](crate::lineage::Lineage) than its own takes no part any more, which its directory remembers.
+//! Members that were left out of a recovery could elect one another. A node with data therefore queries the
+//! other voters before it votes, until all have replied or a timeout has passed. If it learns of a newer
+//! [`Lineage`](crate::lineage::Lineage) than its own, it stops taking part and records that in its directory.
 
 use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 
@@ -25,39 +28,40 @@ use crate::{
 };
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// While it is not known to be a member.
+/// The interval between membership checks while this node is not known to be a member.
 const LOOK_SOON: Duration = Duration::from_millis(100);
-/// How long a node that has data waits for the other voters before it votes.
+/// The longest time that a node with data waits for replies from the other voters before it starts to vote.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// It knows of no group yet.
+    /// The node knows of no meta group yet.
     Waiting,
-    /// It does not yet know who leads, or that it belongs to the group.
+    /// The node has a log, but does not know yet which node leads or whether it is still a member.
     CatchingUp,
     Member,
     Removed,
-    /// Meta was recovered without it.
+    /// Meta was recovered without this node, so its data is outdated.
     LeftBehind,
 }
 
-/// Finds out where this node stands.
+/// The task that monitors this node's membership in meta's group, sets its readiness, and enables its
+/// elections.
 pub(crate) struct Observer {
     core: Arc<Core>,
     registry: Registry,
     whereabouts: Whereabouts,
-    /// Its data directory.
+    /// The node's data directory.
     directory: PathBuf,
     is_left_behind: bool,
     started: Instant,
-    /// It votes and stands for election.
+    /// True once the node votes and stands for election.
     takes_part: bool,
     missing: Reminder,
 }
 
 impl Observer {
-    /// `registry` has this node in doubt if it ran before.
+    /// Creates the monitor. If the node has run before, `registry` must already be set to withhold its votes.
     pub fn new(
         core: Arc<Core>,
         registry: Registry,
@@ -68,8 +72,8 @@ impl Observer {
         Self { core, registry, whereabouts, directory, is_left_behind, started, takes_part, missing }
     }
 
-    /// Keeps `readiness` true: a node is ready once it follows a leader or leads, and stays so, whether or
-    /// not there is a leader, until it is removed. Ends only with a failure.
+    /// Keeps `readiness` up to date. A node becomes ready once it leads or follows a leader, and stays ready,
+    /// with or without a leader, until it is removed. Returns only on failure.
     pub async fn watch(mut self, readiness: &Readiness) -> anyhow::Result<Infallible> {
         let mut known = None;
         loop {
@@ -105,15 +109,16 @@ impl Observer {
         let own = consensus.members();
         self.whereabouts.follow(&own);
         if own.members.is_empty() {
-            // Without members it has nothing that could be outdated.
+            // A node without a membership has no data that could be outdated, so it may vote at once.
             self.take_part();
             return Ok(Standing::Waiting);
         }
         let leads = consensus.leading_term().is_some();
         let follows = raft_rocks::follows(&consensus.raft, consensus.silence_max).await?;
-        // As its own log says, which may go on, or end before it was removed.
+        // This is according to the node's own log, which may end before the entry that removed the node.
         let is_listed = is_listed(own.own_id, &own);
-        // Raft takes its own start for a sign of the leader: that is not enough to begin with.
+        // Raft counts its own start as contact with the leader, so following alone does not prove membership
+        // at first.
         let is_member = leads || is_listed && follows && was_member;
         let is_well = is_member && self.takes_part && (!leads || consensus.hears_everybody());
         if is_member {
@@ -164,7 +169,7 @@ impl Observer {
         }
     }
 
-    /// Whether somebody belongs to what meta was recovered to without this node.
+    /// Returns true if any queried node belongs to a later recovery of this cluster than this node does.
     fn is_outdated(&self, around: &Around) -> bool {
         let Some(own) = self.core.consensus.lineage() else { return false };
         around
@@ -173,8 +178,8 @@ impl Observer {
             .any(|other| own.is_left_behind_by(other))
     }
 
-    /// Fails if the node has taken part already: it may lead others that were left behind. It does not after its next
-    /// start.
+    /// Records that meta was recovered without this node. Fails if the node already votes, because it may be
+    /// leading other outdated nodes; after a restart it no longer votes.
     fn leave_behind(&mut self) -> anyhow::Result<()> {
         self.is_left_behind = true;
         identity::change(&self.directory, |identity| identity.is_left_behind = true)?;
@@ -189,11 +194,11 @@ impl Observer {
             false => "start it again: it joins as a new one",
         };
         format!(
-            "meta was recovered without this node, and what it has is outdated: stop it, delete {directory}, and {next}"
+            "meta was recovered without this node, so its data is outdated: stop it, delete {directory}, and {next}"
         )
     }
 
-    /// Says who is missing while there is no leader.
+    /// Logs periodically which members do not reply while meta has no leader.
     fn remind(&mut self, around: &Around, own: &MembersResponse) {
         let missing = own.members.iter().filter(|member| member.id != own.own_id && !around.has(member.id));
         let missing: Vec<&str> = missing.map(|member| member.addr.as_str()).collect();
@@ -207,7 +212,7 @@ impl Observer {
     }
 }
 
-/// Whether a member that knows better than this node says that it is none.
+/// Returns true if a member with more recent knowledge than this node does not list this node as a member.
 fn says_removed(around: &Around, own: &MembersResponse) -> bool {
     let better = around.members().map(|answer| &answer.view).find(|answer| knows_better(answer, own));
     better.is_some_and(|answer| !is_listed(own.own_id, answer))
@@ -217,7 +222,8 @@ fn is_listed(id: u64, view: &MembersResponse) -> bool {
     view.members.iter().any(|member| member.id == id)
 }
 
-/// It has a leader, and every membership that we know of, so no older one.
+/// Returns true if the replying node has a leader and a log at least as recent as ours, so that its
+/// membership is not older.
 fn knows_better(answer: &MembersResponse, own: &MembersResponse) -> bool {
     answer.leader != 0 && answer.term >= own.term && answer.last_index >= own.last_index
 }

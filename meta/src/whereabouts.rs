@@ -1,11 +1,11 @@
-//! Where the members of meta's group are reached, whatever addresses the group remembers.
+//! Finds the current addresses of meta's members, which may differ from those in the Raft membership.
 //!
-//! A member is its number, not its address: containers and machines get others, at times all at once, and then there
-//! is no leader who could write them down. So a node asks at every address that it knows of who answers there, and
-//! calls the members where it finds them. Once there is a leader, each member tells it where it is itself, and all who
-//! follow meta learn it from the group.
+//! A member is identified by its id, not by its address. Containers and machines get new addresses, sometimes
+//! all at once, and then no leader exists to record them. A node therefore queries every address that it
+//! knows, and contacts each member where that member replied. Once a leader exists, each member reports its
+//! own address to it, and all watchers of meta learn the address from the group.
 //!
-//! A node is taken for a member only if it has the member's number and the same history of the same cluster.
+//! A replying node counts as a member only if it has that member's id and the same history id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,31 +20,31 @@ use crate::{
     peers::{self, Answer},
 };
 
-/// What a member knows of the places of the others.
+/// This node's knowledge of the addresses at which the other members of meta are reached.
 pub(crate) struct Whereabouts {
     env: Env,
     peers: Peers,
-    /// Under which others reach this node; `None`: it was not told.
+    /// The address at which other nodes reach this one. `None` if the configuration does not give it.
     own: Option<String>,
-    /// Addresses of meta nodes, as this node was given them.
+    /// The addresses of the meta nodes in this node's configuration.
     configured: BTreeSet<String>,
-    /// Addresses that members named when they were asked last.
+    /// The member addresses that other members listed in their last replies.
     named: BTreeSet<String>,
     moved: BTreeMap<u64, Moved>,
     refused: Reminder,
 }
 
-/// A member that is elsewhere than the group says.
+/// The listed and the actual address of a member that has moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Moved {
     from: String,
     to: String,
 }
 
-/// Who answered, and where.
+/// The replies to one round of queries to all known meta addresses, each with the address that it came from.
 #[derive(Debug, Default)]
 pub(crate) struct Around {
-    /// The other members.
+    /// The replies from the other members of this node's group.
     members: Vec<(String, Answer)>,
     strangers: Vec<(String, Answer)>,
 }
@@ -55,13 +55,15 @@ impl Whereabouts {
         Self { env, peers, own, configured, named, moved, refused }
     }
 
-    /// Whether the group says of this node where it is. `own`: the group as this node sees it.
+    /// Returns false if the membership `own`, as this node sees it, lists this node under an outdated
+    /// address.
     pub fn is_listed(&self, own: &MembersResponse) -> bool {
         let listed = own.members.iter().find(|member| member.id == own.own_id);
         listed.zip(self.own.as_ref()).is_none_or(|(member, own)| member.addr == *own)
     }
 
-    /// Asks around, and calls members where they were found from now on.
+    /// Queries all known addresses, directs Raft to the addresses at which members replied, and returns the
+    /// replies.
     pub async fn look_around(&mut self, consensus: &Consensus, own: &MembersResponse) -> Around {
         let listed = own.members.iter().map(|member| &member.addr);
         let addresses: BTreeSet<&String> = listed.chain(&self.configured).chain(&self.named).collect();
@@ -76,7 +78,8 @@ impl Whereabouts {
         around
     }
 
-    /// Who is not found now stays where it was found last, unless the group names another address since.
+    /// Records the addresses at which members replied. A member that did not reply keeps its last found
+    /// address, unless the membership has listed a new one since.
     fn note(&mut self, around: &Around, own: &MembersResponse) {
         let views = around.members.iter().map(|(_, answer)| &answer.view);
         self.named = views.flat_map(|view| &view.members).map(|member| member.addr.clone()).collect();
@@ -97,8 +100,8 @@ impl Whereabouts {
         self.follow(own);
     }
 
-    /// Calls members where they were found, and others where the group says now. Raft itself goes on calling at the
-    /// address that a member had when it began to.
+    /// Gives Raft the current address of each member: the one where it was found, or else the one in the
+    /// membership. Without this, Raft would keep using the address that it first connected to.
     pub fn follow(&mut self, own: &MembersResponse) {
         self.moved.retain(|id, moved| own.members.iter().any(|m| m.id == *id && m.addr == moved.from));
         let place =
@@ -106,7 +109,7 @@ impl Whereabouts {
         self.peers.set_addresses(own.members.iter().map(|member| (member.id, place(member))).collect());
     }
 
-    /// Tells the leader where this node is, if the group says otherwise and somebody leads.
+    /// Reports this node's address to the leader if the membership lists another one and a leader is known.
     pub async fn tell(&mut self, consensus: &Consensus, own: &MembersResponse, around: &Around) {
         let Some(addr) = self.own.clone().filter(|_| !self.is_listed(own)) else { return };
         let leads = |(_, answer): &&(String, Answer)| answer.view.leader == answer.view.own_id;
@@ -116,9 +119,9 @@ impl Whereabouts {
         };
         let Some(leader) = leader else { return };
         match peers::tell_address(&self.env, leader, &consensus.cluster, (own.own_id, &addr)).await {
-            Ok(()) => tracing::info!(addr, "the other meta nodes know the new address of this one"),
+            Ok(()) => tracing::info!(addr, "registered this node's new address with meta"),
             Err(reason) if self.refused.is_due() => tracing::warn!(
-                "meta does not take {addr} for the address of this node ({reason}): check the option `advertise`"
+                "meta refuses {addr} as the address of this node ({reason}): check the option `advertise`"
             ),
             Err(_) => {}
         }
@@ -135,7 +138,7 @@ impl Around {
         Self { members, strangers }
     }
 
-    /// Whether that member answered.
+    /// Returns true if the member with this id replied.
     pub fn has(&self, member: u64) -> bool {
         self.members().any(|answer| answer.view.own_id == member)
     }
@@ -144,7 +147,8 @@ impl Around {
         self.members.iter().map(|(_, answer)| answer)
     }
 
-    /// Where another process answers as the node `id`, which runs as `process`.
+    /// Returns the address of a process other than `process` that replied under the node id `id`, if there is
+    /// one.
     pub fn copy_of(&self, id: u64, process: u64) -> Option<&str> {
         let is_copy = |(_, answer): &&(String, Answer)| {
             answer.view.own_id == id && answer.process.is_some_and(|other| other != process)
@@ -152,17 +156,18 @@ impl Around {
         self.strangers.iter().find(is_copy).map(|(addr, _)| addr.as_str())
     }
 
-    /// What everybody said, also those who are no members as far as this node knows.
+    /// Returns all replies, including those from nodes that are not known to be members.
     pub fn answers(&self) -> impl Iterator<Item = &Answer> {
         self.members.iter().chain(&self.strangers).map(|(_, answer)| answer)
     }
 }
 
-/// Whether another member of the group that `own` shows gave the answer.
+/// Returns true if the reply comes from another member of the group that `own` describes.
 fn is_member(answer: &Answer, own: &MembersResponse, lineage: Option<&Lineage>) -> bool {
     let theirs = &answer.view;
     let is_listed = own.members.iter().any(|m| m.id == theirs.own_id) && theirs.own_id != own.own_id;
-    // Who does not know its cluster yet shares at least one member with this node, and where that was.
+    // If either history id is unknown, require at least one member with the same id and address in both
+    // views.
     let is_shared = |m: &MetaMember| own.members.iter().any(|own| own.id == m.id && own.addr == m.addr);
     is_listed
         && match (lineage, &answer.lineage) {

@@ -1,4 +1,4 @@
-//! Real meta nodes over loopback, with stand-ins for storage nodes and proxies.
+//! Tests real meta nodes over loopback, with fake storage nodes and proxies.
 
 mod addresses;
 mod formats;
@@ -25,12 +25,12 @@ use topology::{Change, ClusterState, Command, FORMAT, Proxy, ProxyId, Slot, Slot
 
 fn as_usual(_: &mut meta::Options) {}
 
-/// Leases short enough to wait for.
+/// Shortens proxy leases so that a test can wait for them to expire.
 fn short_leases(options: &mut meta::Options) {
     options.proxy_lease_ms = 1_000;
 }
 
-/// Makes another proxy than now, and not `except`, the master of slot 0.
+/// Returns a command that moves slot 0 to a live proxy other than its current master and `except`.
 fn move_slot(state: &ClusterState, except: Option<&ProxyId>) -> Command {
     let slots = SlotSet::from_slots(Slot::new(0));
     let may = |(id, proxy): &(&ProxyId, &Proxy)| !proxy.slots.intersects(&slots) && Some(*id) != except;
@@ -38,7 +38,7 @@ fn move_slot(state: &ClusterState, except: Option<&ProxyId>) -> Command {
     Command::Cluster { at: to.clone(), changes: vec![Change::MoveSlots { slots, node: to.to_string() }] }
 }
 
-/// No create step. The proxies share the slots of one group.
+/// Tests that a cluster forms without a create command, and that the proxies share the slots of one group.
 // covers: T2
 #[tokio::test]
 async fn a_cluster_bootstraps_itself() {
@@ -92,7 +92,7 @@ async fn changes_go_on_when_the_leader_dies() {
     metas.until("still settled", |state| is_settled(state, 3)).await;
 }
 
-/// Everything acknowledged is there, and a retry gets the first answer.
+/// Tests that all acknowledged changes survive killing every node, and that a retry gets the first result.
 // covers: R3, T5
 #[tokio::test]
 async fn a_killed_cluster_comes_back_as_it_was() {
@@ -117,7 +117,8 @@ async fn a_killed_cluster_comes_back_as_it_was() {
     assert_eq!(metas.apply("op-2", &change).await.error, "ERR Unknown store 99", "by id, whatever is asked");
 }
 
-/// Without a quorum a change fails in time; after recovery a retry counts once.
+/// Tests that a change fails promptly without a quorum, and that its retry is applied once after the quorum
+/// returns.
 // covers: T5
 #[tokio::test]
 async fn without_a_quorum_changes_fail_in_time() {
@@ -140,7 +141,7 @@ async fn without_a_quorum_changes_fail_in_time() {
     assert_eq!(again.version, first.version);
 }
 
-/// When a change answers, no proxy answers from before it.
+/// Tests that no proxy answers from the old topology once a change has been reported as done.
 // covers: T4
 #[tokio::test]
 async fn a_change_is_done_when_every_proxy_shows_it() {
@@ -162,7 +163,7 @@ async fn a_change_is_done_when_every_proxy_shows_it() {
     }
 }
 
-/// A proxy that hears nothing any more delays a change until its lease is over, not longer.
+/// Tests that a dead proxy delays a change only until its lease expires.
 #[tokio::test]
 async fn a_dead_proxy_delays_a_change_by_its_lease_at_most() {
     let metas = Metas::start(1, short_leases);
@@ -175,7 +176,7 @@ async fn a_dead_proxy_delays_a_change_by_its_lease_at_most() {
     assert_eq!(answer.error, "");
 }
 
-/// A proxy that is connected but has not put the topology in force holds the change up.
+/// Tests that a connected proxy that has not applied the new topology keeps a change from completing.
 #[tokio::test]
 async fn a_change_is_not_done_before_a_slow_proxy_has_it() {
     let metas = Metas::start(1, as_usual);
@@ -186,13 +187,13 @@ async fn a_change_is_not_done_before_a_slow_proxy_has_it() {
     let early = metas.apply_at(1, "op", &change, 300).await;
     assert_eq!(early.expect_err("not in force").code(), tonic::Code::DeadlineExceeded);
     proxies[0].delay(Some(Duration::ZERO));
-    // The next version reaches it.
+    // Cause one more version, which the slow proxy now receives.
     let nudge = Command::RegisterStore { store: StoreId(77), name: "s77".into(), rpc_addr: "s77:1".into() };
     metas.apply("", &nudge).await;
     assert_eq!(metas.apply_at(1, "op", &change, 4_000).await.unwrap().error, "");
 }
 
-/// Another proxy stands in for a dead one, whose slots come back with it.
+/// Tests that other proxies take over the slots of a dead proxy, and return them when it comes back.
 // covers: T17
 #[tokio::test]
 async fn a_dead_proxy_is_relieved() {
@@ -231,7 +232,7 @@ async fn a_lost_disk_is_replaced() {
     assert!(state.stores[&StoreId(3)].gone);
 }
 
-/// One slot, three claims at once, through three endpoints.
+/// Tests that exactly one of three proxies wins when all claim the same slot at once.
 // covers: T6
 #[tokio::test]
 async fn of_concurrent_claims_one_wins() {
@@ -285,7 +286,7 @@ async fn strangers_and_nonsense_are_refused() {
     refused(good).await.unwrap();
 }
 
-/// The address of a dead meta node may belong to another cluster by now.
+/// Tests that a client skips a meta address that now belongs to another cluster.
 #[tokio::test]
 async fn who_belongs_here_passes_by_another_cluster() {
     let mut metas = Metas::start(1, as_usual);
@@ -293,7 +294,7 @@ async fn who_belongs_here_passes_by_another_cluster() {
     let has_id = |state: &ClusterState| !state.cluster_id.is_empty();
     eventually("another cluster", async || state_at(&metas, 7).await.filter(has_id)).await;
     let own = metas.until("there is a cluster id", has_id).await.cluster_id;
-    // Each begins with either address.
+    // Use several clients, because each one starts with a random one of the two addresses.
     for store_id in 1..=8 {
         let client = metas.client_to([7, 1]).belonging_to(OwnCluster::of(&own));
         let store = proto::v1::RegisterStorageRequest {
@@ -310,13 +311,13 @@ async fn who_belongs_here_passes_by_another_cluster() {
     assert!(state_at(&metas, 7).await.expect("it answers").stores.is_empty());
 }
 
-/// As the node tells it, if it leads.
+/// Returns the cluster state from the meta node `id`, or `None` if that node does not lead.
 async fn state_at(metas: &Metas, id: u64) -> Option<ClusterState> {
     let answer = metas.admin(id).get_state(GetStateRequest {}).await.ok()?.into_inner();
     serde_json::from_slice(&answer.state).ok()
 }
 
-/// Which proxy is announced for which slots is not their affair.
+/// Tests that storage nodes are not sent changes that only affect the slots of proxies.
 #[tokio::test]
 async fn storage_nodes_hear_of_what_concerns_them() {
     let metas = Metas::start(1, as_usual);
@@ -340,7 +341,8 @@ async fn storage_nodes_hear_of_what_concerns_them() {
     assert_eq!(states.next().await.unwrap().version.0, stored.version);
 }
 
-/// A copied data directory, and a proxy that announces the address of another, wait for their place.
+/// Tests that a copied data directory, or a proxy announcing another's address, is refused while the original
+/// runs.
 #[tokio::test]
 async fn whoever_is_there_keeps_its_place() {
     let metas = Metas::start(1, as_usual);
@@ -361,7 +363,7 @@ async fn whoever_is_there_keeps_its_place() {
     timeout(PATIENCE, metas.client().register_proxy(proxy)).await.expect("it has left").unwrap();
 }
 
-/// A thousand changes make checkpoints; a node that was away catches up by snapshot.
+/// Tests that thousands of changes cause checkpoints, and that a node that was down catches up by snapshot.
 #[tokio::test]
 async fn checkpoints_carry_what_the_log_no_longer_holds() {
     let mut metas = Metas::start(3, as_usual);

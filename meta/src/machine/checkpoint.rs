@@ -1,10 +1,12 @@
-//! The file that holds the last checkpoint.
+//! The checkpoint file, which holds the last snapshot of meta's state machine.
 //!
-//! Layout: one line `miraft-meta-checkpoint <1 + format> <crc32 of the rest, 8 hex digits>\n`, then the JSON
-//! of a [`Document`](super::document::Document). From format 2 on, the checksum begins with the number of the first
-//! line. The format is that of the cluster, so an earlier build refuses what it would misread. Replaced by rename, so
-//! a crash leaves the old or the new one. Written every thousand entries or so and small: done in place, on the
-//! calling thread.
+//! Layout: one line `miraft-meta-checkpoint <1 + format> <crc32 of the rest, 8 hex digits>`, a newline, and
+//! the JSON of a [`Document`](super::document::Document). From format 2 on, the checksum also covers the
+//! number in the first line. The format is the cluster's data format, so an earlier build refuses a file that
+//! it would misread.
+//!
+//! The file is replaced by a rename, so a crash leaves the old or the new one. It is small and written about
+//! every thousand entries, so it is written on the calling thread.
 
 use std::{fs, io, path::Path};
 
@@ -14,7 +16,7 @@ use topology::FORMAT;
 
 const MAGIC: &str = "miraft-meta-checkpoint";
 
-/// The JSON of the last checkpoint, if there is one.
+/// Reads and verifies the checkpoint file and returns its JSON, or `None` if the file does not exist.
 pub(crate) fn load(path: &Path) -> io::Result<Option<Bytes>> {
     let content = match fs::read(path) {
         Ok(content) => Bytes::from(content),
@@ -39,7 +41,7 @@ fn format_of(header: &[u8]) -> Option<u32> {
     words.next()?.parse::<u32>().ok()?.checked_sub(1)
 }
 
-/// Durable when it returns.
+/// Replaces the checkpoint file atomically and durably.
 pub(crate) fn store(path: &Path, format: u32, json: &[u8]) -> io::Result<()> {
     let content = [header(format, json).as_bytes(), b"\n", json].concat();
     files::replace(path, files::DEFAULT_MODE, &content)

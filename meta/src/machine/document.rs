@@ -1,5 +1,5 @@
-//! Everything meta's state machine holds, as one JSON document: the content of a checkpoint and of a
-//! snapshot.
+//! The entire state of meta's state machine as one JSON document, which is the content of checkpoints and
+//! snapshots.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -12,22 +12,22 @@ use crate::{
     proposal::{Answer, Proposal},
 };
 
-/// Answers remembered for retries; the oldest is forgotten first.
+/// The number of operation results that are remembered for retries. The oldest is evicted first.
 const OPERATIONS_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Document {
-    /// Last entry applied.
+    /// The id of the last applied log entry.
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
-    /// Every member that ever had a vote.
+    /// The ids of all meta nodes that have ever been voters.
     #[serde(default)]
     pub voted: BTreeSet<u64>,
-    /// The entry by which `miraft recover` let one member go on alone last.
+    /// The id of the log entry that the most recent `miraft recover` wrote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered: Option<LogId>,
     pub state: ClusterState,
-    /// The libraries of functions.
+    /// The libraries of Redis functions that are loaded in the cluster.
     #[serde(default)]
     pub libraries: Libraries,
     #[serde(default)]
@@ -35,20 +35,23 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    /// Takes in the next entry of the log, which names the members.
+    /// Applies a membership entry: stores the members, records the voters, and detects whether a recovery
+    /// wrote the entry.
     pub fn take_membership(&mut self, membership: StoredMembership) {
         if let (Some(last), Some(id)) = (&self.applied, membership.log_id())
             && begins_recovery(last, id)
         {
             self.recovered = Some(*id);
         }
-        // Also of the old one: a checkpoint of an earlier build does not name them.
+        // Record the previous membership's voters too, because checkpoints of earlier builds do not list
+        // them.
         self.voted.extend(self.membership.membership().voter_ids());
         self.voted.extend(membership.membership().voter_ids());
         self.membership = membership;
     }
 
-    /// Applies one proposal, once per operation id.
+    /// Applies a proposal and returns its result. A repeated operation id returns the first result and
+    /// changes nothing.
     pub fn answer(&mut self, proposal: &Proposal) -> Answer {
         if let Some(answer) = self.operations.get(&proposal.operation) {
             return answer.clone();
@@ -74,7 +77,7 @@ impl Document {
     }
 }
 
-/// The latest answers by operation id. Bounded; the same on every replica.
+/// A bounded cache of the most recent results by operation id. It is identical on every replica.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(from = "VecDeque<(String, Answer)>", into = "VecDeque<(String, Answer)>")]
 struct Operations {
@@ -139,7 +142,7 @@ mod tests {
     fn a_recovery_is_told_from_other_changes_of_members() {
         let mut document = Document::default();
         let mut take = |membership: StoredMembership, last: Option<(u64, u64)>| {
-            // What came before.
+            // Set the id of the entry that precedes the membership entry.
             document.applied =
                 last.map(|(term, index)| LogId::new(raft_rocks::committed_leader_id(term, 1), index));
             document.take_membership(membership);
@@ -171,7 +174,8 @@ mod tests {
         assert!(!restarted.answer(&init("", "c")).changed);
     }
 
-    /// A log of the first format: a proxy was forgotten while it was to be given the group.
+    /// Replays a log of the first data format, in which a proxy was forgotten while a proposal to assign it a
+    /// group was in flight.
     #[test]
     fn roles_that_were_made_from_an_older_state_change_nothing() {
         let mut document = Document::default();

@@ -1,10 +1,10 @@
-//! Meta's state machine: `ClusterState`, the libraries of functions and remembered answers, in memory.
+//! Meta's in-memory state machine: the `ClusterState`, the function libraries, and the results of recent
+//! operations.
 //!
 //! Invariants:
-//! - an entry's effect is published before its answer is released;
-//! - the log is purged only up to a checkpoint that is durable; after a restart the log replays what
-//!   came after it;
-//! - an entry that cannot be decoded stops the node: skipping it would let replicas diverge.
+//! - an entry's effect is published before its proposer gets the result;
+//! - the log is purged only up to a durable checkpoint, and a restart replays the entries after it;
+//! - an entry that cannot be decoded stops the node, because skipping it would let replicas diverge.
 
 mod checkpoint;
 mod document;
@@ -31,10 +31,10 @@ use crate::proposal::Proposal;
 use document::Document;
 pub(crate) use roster::{Roster, Rosters};
 
-/// Larger snapshots are refused: the state of the largest cluster is a few MiB.
+/// The maximum size of a received snapshot, in bytes. The state of the largest cluster takes a few MiB.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 
-/// A `ClusterState` that was in force, shared by all who pass it on.
+/// One applied version of the `ClusterState` with its cached JSON, shared by all streams that send it.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
     pub state: ClusterState,
@@ -46,7 +46,8 @@ impl Published {
         Arc::new(Self { state, json: OnceLock::new() })
     }
 
-    /// Made when first asked for: most versions of a burst are never sent.
+    /// Returns the state as JSON. Serializes on first use, because most versions in a burst of changes are
+    /// never sent.
     pub fn json(&self) -> Bytes {
         let make =
             || serde_json::to_vec(&self.state).expect("a ClusterState has only string-like keys").into();
@@ -54,17 +55,18 @@ impl Published {
     }
 }
 
-/// The newest state on this node; may be behind the leader's.
+/// A watch on the newest cluster state that this node has applied, which may lag behind the leader's.
 pub(crate) type States = watch::Receiver<Arc<Published>>;
 
-/// The newest libraries of functions on this node. No older than the newest state: what a state follows
-/// in the log is published before it.
+/// A watch on the newest function libraries that this node has applied. Libraries are published before any
+/// cluster state that follows them in the log.
 pub(crate) type LibraryWatch = watch::Receiver<Arc<Libraries>>;
 
-/// What a machine publishes.
+/// The watch channels on which meta's state machine publishes its state.
 pub(crate) struct Watches {
     pub states: States,
-    /// What storage nodes go by: no proxies and no users, and only the versions that differ without these.
+    /// The cluster state for storage nodes: without proxies and users, and updated only when the remaining
+    /// parts change.
     pub store_states: States,
     pub rosters: Rosters,
     pub libraries: LibraryWatch,
@@ -81,7 +83,8 @@ pub struct MetaMachine {
 }
 
 impl MetaMachine {
-    /// Starts from the checkpoint at `path`, if there is one. `cluster` learns the id in the state.
+    /// Creates the state machine from the checkpoint at `path`, if one exists. Sets the id of `cluster` from
+    /// the state.
     pub(crate) fn open(path: PathBuf, cluster: OwnCluster) -> io::Result<(Self, Watches)> {
         let checkpoints = Checkpoints { path, latest: Arc::default() };
         let document = match checkpoint::load(&checkpoints.path)? {
@@ -202,7 +205,7 @@ impl RaftStateMachine<TypeConfig> for MetaMachine {
     }
 }
 
-/// A copy of the state machine, to be made a checkpoint.
+/// A snapshot builder that holds a copy of the state machine and writes it as a checkpoint.
 pub struct Builder {
     document: Document,
     checkpoints: Checkpoints,
@@ -217,7 +220,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-/// What concerns storage nodes of a state.
+/// Returns the parts of a cluster state that storage nodes need.
 fn for_stores(state: &ClusterState) -> ClusterState {
     ClusterState {
         version: state.version,
@@ -233,7 +236,7 @@ fn for_stores(state: &ClusterState) -> ClusterState {
     }
 }
 
-/// The last checkpoint, on disk and in memory. The lock is held for moments, never across an await.
+/// The last checkpoint, both on disk and in memory. The lock is held briefly and never across an await.
 #[derive(Clone)]
 struct Checkpoints {
     path: PathBuf,
@@ -270,7 +273,7 @@ async fn collect(mut chunks: SnapshotData) -> io::Result<Bytes> {
     while let Some(chunk) = chunks.next().await {
         json.extend_from_slice(&chunk?);
         if json.len() > SNAPSHOT_BYTES_MAX {
-            return Err(invalid("a snapshot of meta larger than any can be"));
+            return Err(invalid("the snapshot of meta exceeds the size limit"));
         }
     }
     Ok(json.into())

@@ -1,4 +1,4 @@
-//! Who belongs to meta's own group, as committed.
+//! The committed membership of meta's own Raft group.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,19 +9,20 @@ use super::document::Document;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Roster {
-    /// Of every member, learners too.
+    /// The ids of all members, including learners.
     pub ids: BTreeSet<u64>,
-    /// host:port of every member, learners too: whoever does not lead names the leader.
+    /// The host:port of all members, including learners. Clients may call any of them, since a follower
+    /// redirects to the leader.
     pub addrs: Vec<String>,
-    /// Every member that ever had a vote.
+    /// The ids of all meta nodes that have ever been voters.
     pub voted: BTreeSet<u64>,
-    /// Empty at first.
+    /// The id of the cluster. Empty until the cluster is initialized.
     pub cluster_id: String,
-    /// The entry of the last recovery.
+    /// The id of the log entry that the most recent recovery wrote.
     pub recovered: Option<LogId>,
 }
 
-/// The newest roster on this node.
+/// A watch on the newest membership of meta that this node has applied.
 pub(crate) type Rosters = watch::Receiver<Arc<Roster>>;
 
 impl Roster {

@@ -1,11 +1,11 @@
-//! Changes of meta's own group: nodes join as learners, get a vote, and leave.
+//! Membership changes of meta's own Raft group: nodes join as learners, become voters, and leave.
 //!
 //! Invariants:
-//! - one change at a time, and each goes on to its end when whoever asked has gone: in the midst of
-//!   a change of voters, anything needs majorities of the old and of the new ones;
-//! - a change that an earlier leader left half done is finished when the next one begins;
-//! - after each change a majority of the voters is there to commit the next (see [`plan`]);
-//! - an id that ever had a vote and was removed is not used again.
+//! - one change runs at a time, and it completes even if its caller disconnects, because a half-done change
+//!   of voters needs majorities of both the old and the new voters;
+//! - a new leader finishes a change that the previous leader left half done;
+//! - after each change, enough voters are reachable to commit the next one (see [`plan`]);
+//! - the id of a removed voter is never used again.
 
 mod plan;
 
@@ -28,21 +28,22 @@ use crate::{
     peers,
 };
 
-/// How long whoever asks waits for the change; it goes on.
+/// The longest time that a caller waits for a membership change. The change itself continues after this
+/// timeout.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a member that seems silent has to answer.
+/// The time that an apparently unreachable member gets to reply before a membership change is refused.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
 const ANSWER_PAUSE: Duration = Duration::from_millis(50);
 
-/// Cheap to clone; clones take turns.
+/// Carries out membership changes of meta's group, one at a time across all clones. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Membership {
     core: Arc<Core>,
-    /// Held while a change is carried out.
+    /// The lock that serializes membership changes. It is held for the duration of one change.
     turn: Arc<Mutex<()>>,
 }
 
-/// Why the group is not known to be as wished.
+/// The reason why a membership change was refused or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotChanged {
     #[error(transparent)]
@@ -56,13 +57,14 @@ impl Membership {
         Self { core, turn: Arc::default() }
     }
 
-    /// Returns when the group is as wished. Asking again does no harm.
+    /// Changes the membership of meta's group and waits until the change is complete. Repeating a request is
+    /// harmless.
     pub async fn change(&self, wish: Wish) -> Result<(), NotChanged> {
         let reign = self.core.reign().ok_or(ProposeError::NotLeader)?;
         let unknown = |why: &str| ProposeError::Unknown(why.to_owned());
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let turn = timeout_at(deadline, self.turn.clone().lock_owned()).await;
-        let turn = turn.map_err(|_| unknown("another change of members takes its time"))?;
+        let turn = turn.map_err(|_| unknown("another change of members is still running"))?;
         let core = self.core.clone();
         let work = tokio::spawn(async move {
             let _turn = turn;
@@ -75,7 +77,8 @@ impl Membership {
         }
     }
 
-    /// At the beginning of each reign, until `stop`.
+    /// Finishes a half-done change of voters each time this node becomes the leader, until `stop` is
+    /// cancelled.
     pub async fn finish_what_was_begun(self, stop: CancellationToken) {
         let mut reigns = self.core.reign.subscribe();
         let finish = async {
@@ -83,7 +86,7 @@ impl Membership {
                 if self.core.consensus.view().is_joint
                     && let Err(error) = self.change(Wish::Settled).await
                 {
-                    tracing::warn!(%error, "a change of meta's voters is half done");
+                    tracing::warn!(%error, "cannot finish a half-done change of meta's voters");
                 }
                 if reigns.wait_for(|reign| !begun.is_same(reign)).await.is_err() {
                     return;
@@ -97,10 +100,11 @@ impl Membership {
     }
 }
 
-/// How it ends, if nothing fails.
+/// The outcome of a membership change that ran without an error.
 enum End {
     AsWished,
-    /// Somebody else has to go on.
+    /// The leader itself is to be removed, so it must transfer leadership to `to`, which continues the
+    /// change.
     HandOver {
         to: u64,
     },
@@ -108,7 +112,7 @@ enum End {
 
 async fn carry_out(core: &Core, reign: &Reign, wish: &Wish) -> Result<(), NotChanged> {
     let mut reigns = core.reign.subscribe();
-    // Without leadership a change may never be answered.
+    // Give up when leadership is lost, because Raft may then never reply to the change.
     let end = tokio::select! {
         end = take_steps(core, wish) => end?,
         _ = reigns.wait_for(|current| !reign.is_same(current)) => return Err(ProposeError::NotLeader.into()),
@@ -116,7 +120,7 @@ async fn carry_out(core: &Core, reign: &Reign, wish: &Wish) -> Result<(), NotCha
     match end {
         End::AsWished => Ok(()),
         End::HandOver { to } => {
-            tracing::info!(to, "hands over the leadership of meta");
+            tracing::info!(to, "transferring the leadership of meta");
             core.consensus.hand_over(to).await;
             Err(ProposeError::NotLeader.into())
         }
@@ -136,12 +140,12 @@ async fn take_steps(core: &Core, wish: &Wish) -> Result<End, NotChanged> {
             step => step?,
         };
         if !matches!(step, Step::Done) {
-            tracing::info!(?step, "changes meta's own group");
+            tracing::info!(?step, "changing the members of meta");
         }
         let (change, keep_as_learners) = match step {
             Step::Done => return Ok(End::AsWished),
             Step::HandOver { to } => return Ok(End::HandOver { to }),
-            // Nothing more, and openraft does the second half.
+            // An empty change makes openraft finish the second half of the joint consensus.
             Step::Settle => (ChangeMembers::AddVoterIds([].into()), true),
             Step::AddLearner { id, addr } => {
                 refuse_unfit(core, &view, &addr).await?;
@@ -166,10 +170,10 @@ async fn take_steps(core: &Core, wish: &Wish) -> Result<End, NotChanged> {
     }
 }
 
-/// A node that formed a group of its own has a history and a term that would disturb this one, and one of an
-/// earlier build does not read the log. Of one that does not answer yet nobody knows either.
+/// Refuses a new member that belongs to another group, whose history and term would disturb this one, or that
+/// is too old to read the log. A node that does not reply cannot be checked and is accepted.
 async fn refuse_unfit(core: &Core, view: &View, addr: &str) -> Result<(), Refusal> {
-    // Asked without saying where this node belongs: a stranger would not answer.
+    // Send no cluster id, because a node of another cluster would refuse the request.
     let Ok(answer) = peers::ask(&core.env, addr, &OwnCluster::default()).await else { return Ok(()) };
     let answer = answer.view;
     let mut others = answer.members.iter();
@@ -184,7 +188,8 @@ async fn refuse_unfit(core: &Core, view: &View, addr: &str) -> Result<(), Refusa
     }
 }
 
-/// An address is a member's if it answers there. Others would look for it in vain, or find somebody else.
+/// Refuses a member's new address unless that member replies there. Otherwise its peers would reach no node,
+/// or the wrong one.
 async fn refuse_absent(core: &Core, id: u64, addr: &str) -> Result<(), Refusal> {
     match peers::ask(&core.env, addr, &core.consensus.cluster).await {
         Ok(answer) if answer.view.own_id == id => Ok(()),

@@ -1,49 +1,49 @@
-//! What to do next so that meta's own group becomes as wished. Pure: a picture of the group goes in,
-//! a step comes out, and so on until nothing is left to do. So a request that is repeated, or was
-//! interrupted half-way, goes on from where the group is.
+//! Plans membership changes of meta's own group. A pure function maps the current group and the requested
+//! change to the next step, and is called until no step is left. A repeated or interrupted request therefore
+//! continues from the group's current state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A learner that lags by more entries gets no vote: until it had caught up, fewer failures than
-/// before would stop the group.
+/// The maximum number of log entries by which a learner may lag and still become a voter. A lagging voter
+/// would reduce the number of failures that the group survives.
 const PROMOTION_LAG_MAX: u64 = 100;
 const MEMBERS_MAX: usize = 16;
 
-/// The group as its leader sees it.
+/// The membership and replication progress of meta's group, as its leader sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct View {
-    /// The leader.
+    /// The id of this node, which is the leader.
     pub own: u64,
-    /// Id → host:port.
+    /// The host:port of each member, by node id.
     pub members: BTreeMap<u64, String>,
-    /// Of both configurations while a change of voters is half done.
+    /// The ids of the voters. During joint consensus this includes the voters of both configurations.
     pub voters: BTreeSet<u64>,
-    /// A change of voters is half done.
+    /// True while a change of voters is half done (joint consensus).
     pub is_joint: bool,
     pub last_index: u64,
-    /// Up to where each member's log is known to be the leader's.
+    /// The highest log index that each member is known to share with the leader, by node id.
     pub matched: BTreeMap<u64, u64>,
-    /// The leader, and who answered it lately.
+    /// The ids of the leader and of the members that have replied to it recently.
     pub answering: BTreeSet<u64>,
-    /// Every member that ever had a vote.
+    /// The ids of all meta nodes that have ever been voters.
     pub voted: BTreeSet<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Wish {
-    /// That no change of voters is half done.
+    /// Finishes any half-done change of voters, and changes nothing else.
     Settled,
     Learner {
         id: u64,
         addr: String,
     },
     Voters(BTreeSet<u64>),
-    /// That the member is known under that address.
+    /// Changes the address of the member `id` to `addr`.
     Address {
         id: u64,
         addr: String,
     },
-    /// Without a vote, and gone unless they stay as learners.
+    /// Takes the vote from these members, and removes them unless `keep_as_learners` is set.
     Gone {
         ids: BTreeSet<u64>,
         keep_as_learners: bool,
@@ -52,10 +52,10 @@ pub(crate) enum Wish {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The group is as wished.
+    /// The group already has the requested membership.
     Done,
-    /// The second half of a change of voters. Who lost the vote stays as a learner: whether it was
-    /// to go is known to whoever asks again.
+    /// Completes the second half of a change of voters. Members that lose their vote stay as learners, and
+    /// are removed only if the caller repeats its request.
     Settle,
     AddLearner {
         id: u64,
@@ -71,13 +71,13 @@ pub(crate) enum Step {
         keep_as_learners: bool,
     },
     RemoveLearners(BTreeSet<u64>),
-    /// The leader is to lose its vote: another is to do that.
+    /// Transfers leadership to `to`, because the current leader is to lose its vote.
     HandOver {
         to: u64,
     },
 }
 
-/// Why the group does not become as wished.
+/// The reason why a membership change of meta's group is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("ERR Unknown node {0}")]
@@ -88,7 +88,8 @@ pub(crate) enum Refusal {
     AddressTaken { addr: String, id: u64 },
     #[error("ERR Node {id} does not answer at {addr}")]
     Elsewhere { id: u64, addr: String },
-    /// A vote it gave, forgotten with its disk, could be given twice.
+    /// The id belonged to a removed voter. A node that reused the id with an empty disk could vote twice in
+    /// one term.
     #[error("ERR Node id {0} had a vote and was removed, ids are never used again")]
     UsedBefore(u64),
     #[error("ERR The node at {0} belongs to another group, start it with an empty directory and join")]
@@ -108,13 +109,14 @@ pub(crate) enum Refusal {
     LastVoter(u64),
     #[error("ERR Nodes {} are the last voters", list(.0))]
     LastVoters(BTreeSet<u64>),
-    /// The change could not be committed, and neither could anything after it.
+    /// Too few of the resulting voters are reachable to commit this change or any later entry.
     #[error("ERR Of the voters {} that there would be only {answering} answer", list(.voters))]
     NoQuorum { voters: BTreeSet<u64>, answering: usize },
 }
 
 impl Refusal {
-    /// Who is only late may answer in a moment.
+    /// Returns true if the change was refused because members did not reply, so that a retry may succeed
+    /// shortly.
     pub fn is_for_silence(&self) -> bool {
         matches!(self, Self::Silent(_) | Self::NoQuorum { .. })
     }
@@ -124,7 +126,7 @@ fn list(ids: &BTreeSet<u64>) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// The next step from `view` towards `wish`.
+/// Returns the next step that moves meta's group from `view` towards the requested membership.
 pub(crate) fn next_step(view: &View, wish: &Wish) -> Result<Step, Refusal> {
     if view.is_joint {
         return Ok(Step::Settle);
@@ -157,7 +159,8 @@ fn add_learner(view: &View, id: u64, addr: &str) -> Result<Step, Refusal> {
     Ok(Step::AddLearner { id, addr: addr.to_owned() })
 }
 
-/// Another member may still be listed under the address that it had: each says itself where it is.
+/// Plans the change of a member's address. Another member may still be listed at that address; it reports its
+/// own move.
 fn change_address(view: &View, id: u64, addr: &str) -> Result<Step, Refusal> {
     match view.members.get(&id) {
         None => Err(Refusal::UnknownNode(id)),
@@ -212,14 +215,14 @@ fn remove(view: &View, ids: &BTreeSet<u64>, keep_as_learners: bool) -> Result<St
     }
 }
 
-/// To the one that has to catch up least.
+/// Plans a leadership transfer to the reachable remaining voter that has the longest log.
 fn hand_over(view: &View, staying: BTreeSet<u64>) -> Result<Step, Refusal> {
     let answering = staying.intersection(&view.answering).copied();
     let to = answering.max_by_key(|id| view.matched.get(id).copied());
     to.map(|to| Step::HandOver { to }).ok_or(Refusal::NoQuorum { voters: staying, answering: 0 })
 }
 
-/// Whether `voters`, as the group's only ones, could commit anything.
+/// Refuses a set of voters unless a majority of them is reachable.
 fn check_quorum(view: &View, voters: BTreeSet<u64>) -> Result<(), Refusal> {
     let answering = voters.intersection(&view.answering).count();
     match answering > voters.len() / 2 {
@@ -238,7 +241,7 @@ mod tests {
         BTreeSet::from(ids)
     }
 
-    /// Voters 1 (the leader), 2 and 3 and learner 4, all up to date.
+    /// Returns a group of the voters 1 (the leader), 2 and 3 and the learner 4, all up to date.
     fn view() -> View {
         let members = BTreeMap::from([1, 2, 3, 4].map(|id| (id, format!("m{id}:1"))));
         View {

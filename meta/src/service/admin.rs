@@ -1,4 +1,4 @@
-//! `MetaAdmin`: read the state, see the members, change the topology.
+//! The `MetaAdmin` gRPC service: reads the cluster state, lists meta's members, and changes the topology.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use super::{Service, not_leader};
 use crate::proposal::{Answer, Proposal};
 
 const OPERATION_BYTES_MAX: usize = 128;
-/// Larger than any change that is accepted: what is not is kept out of the log.
+/// The maximum size of a command in bytes. It exceeds any valid change, and keeps oversized requests out of
+/// the log.
 const COMMAND_BYTES_MAX: usize = 32 << 20;
 const APPLY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
@@ -32,7 +33,7 @@ impl MetaAdmin for Service {
         Ok(Response::new(GetStateResponse { state, version, leaders }))
     }
 
-    /// As this node sees them: any may be asked.
+    /// Returns the members of meta's group as this node sees them. Followers answer this call too.
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {
         Ok(self.members_response())
     }
@@ -64,7 +65,8 @@ impl MetaAdmin for Service {
         self.change_members(request.into_inner()).await
     }
 
-    /// Answers success only once no proxy shows an older topology any more.
+    /// Applies a command to the cluster state. Reports success only once no proxy can answer from an older
+    /// topology.
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let request = request.into_inner();
         let reign = self.reign()?;
@@ -115,13 +117,14 @@ fn proposal_of(request: ApplyRequest) -> Result<Proposal, Status> {
     }
 }
 
-/// Whether storage nodes do something else from that change on, which whoever asked for it may rely on.
-/// (They learn about slots from their own log.)
+/// Returns true if the command changes the behaviour of storage nodes, so that the caller must wait for them
+/// too. Slot changes do not count, because groups learn those from their own log.
 fn concerns_stores(command: &Command) -> bool {
     matches!(command, Command::SetNotifications { .. })
 }
 
-/// Whether processes of an earlier build would not know the command, or understand something else by it.
+/// Returns a refusal if the cluster's data format is too old for the command, because processes of an earlier
+/// build would reject or misread it.
 fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> {
     let needs_second = matches!(
         command,
@@ -151,7 +154,8 @@ fn changes_slots(state: &ClusterState, command: &Command) -> bool {
     }
 }
 
-/// Leases and what was observed are the leader's own affair: its bookkeeping has to agree with them.
+/// Returns true if clients may submit this command. Commands about leases and observations are reserved for
+/// the leader, whose own records must agree with them.
 fn may_be_asked_for(command: &Command) -> bool {
     use Command::*;
     !matches!(

@@ -1,4 +1,4 @@
-//! `MetaAdmin`: what heartbeats say about every storage node and proxy.
+//! The health report of the `MetaAdmin` service, built from the heartbeats of all storage nodes and proxies.
 
 use proto::v1::GetHealthResponse;
 use tokio::time::Instant;

@@ -1,5 +1,5 @@
-//! `MetaAdmin`: who belongs to meta's own group. Requests are checked here and carried out by
-//! [`Membership`](crate::membership::Membership).
+//! The `MetaAdmin` calls that change the members of meta's own group. Requests are validated here and carried
+//! out by [`Membership`](crate::membership::Membership).
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::{
     peers::{self, Answer},
 };
 
-/// More ids than meta ever has members.
+/// The maximum number of node ids in one request, which is more than meta can have members.
 const IDS_MAX: usize = 256;
 
 impl Service {
@@ -28,7 +28,8 @@ impl Service {
     ) -> Result<Response<MembersResponse>, Status> {
         match self.membership.change(request.try_into()?).await {
             Ok(()) => Ok(self.members_response()),
-            // Without the metadata that a node sends which does not lead.
+            // This status has no leader address in its metadata, so the client does not take it for a
+            // redirect.
             Err(NotChanged::Refused(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
             Err(NotChanged::Failed(error)) => Err(self.propose_status(error)),
         }

@@ -1,4 +1,4 @@
-//! The gRPC services. `tonic::Status` stays in here.
+//! The gRPC services of a meta node. `tonic::Status` is not used outside this module.
 
 mod admin;
 mod health;
@@ -17,7 +17,7 @@ use crate::{
     membership::Membership,
 };
 
-/// Both services; each clone is the same.
+/// The implementation of the `Meta` and `MetaAdmin` gRPC services. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Service {
     core: Arc<Core>,
@@ -49,7 +49,8 @@ impl Service {
     }
 }
 
-/// Names the leader, and says to try again while there is none.
+/// Returns the error status of a node that does not lead: a redirect to the leader, or `UNAVAILABLE` if none
+/// is known.
 fn not_leader(core: &Core) -> Status {
     let leads_itself = core.consensus.leading_term().is_some();
     let leader = core.consensus.leader_addr().filter(|_| !leads_itself);

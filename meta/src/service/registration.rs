@@ -1,4 +1,4 @@
-//! `Meta`: nodes introduce themselves, and watch.
+//! The `Meta` gRPC service, through which storage nodes and proxies register and watch the cluster state.
 
 use proto::v1::{
     Heartbeat, RegisterProxyRequest, RegisterProxyResponse, RegisterStorageRequest, RegisterStorageResponse,
@@ -12,7 +12,7 @@ use topology::{Command, ProxyId, Refused, Start, StorageNode, StoreId};
 use super::{Service, session::Session};
 use crate::{proposal::Answer, tracker::Peer};
 
-/// Longest accepted name, host or address.
+/// The maximum length of a name, host or address in a request, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
 const EVENTS_QUEUED: usize = 8;
 
@@ -34,7 +34,7 @@ impl Meta for Service {
         self.check_format("storage node", request.format)?;
         let (name, rpc_addr) = (request.name, request.rpc_addr);
         self.check_store_is_free(store, &name, &rpc_addr)?;
-        // An earlier build does not tell its start.
+        // An earlier build reports no start, which arrives as start number 0.
         let (number, id, previous) = (request.start_number, request.start_id, request.previous_start_id);
         let start = Start { number, id, previous };
         let start = Some(start).filter(|start| start.number > 0);
@@ -66,7 +66,8 @@ impl Meta for Service {
                         say what this one is to announce";
             return Err(Status::unavailable(text));
         }
-        // The state machine knows it for certain; members of an earlier build go by what is proposed.
+        // The state machine checks this too, but meta nodes of an earlier build rely on the flag in the
+        // proposal.
         let is_forgotten = self.core.states.borrow().state.forgotten.contains(&proxy);
         let answer = self
             .proposed(Command::RegisterProxy {
@@ -109,10 +110,11 @@ impl Service {
         start: Option<Start>,
     ) -> Result<StoreStanding, Status> {
         let published = self.core.states.borrow().clone();
-        // Processes of earlier builds do not know that command.
+        // Before format 2, processes of earlier builds may be running, which do not know `StoreStarted`.
         let started = start.filter(|_| published.state.format >= 2);
         let started = started.map(|start| Command::StoreStarted { store, start });
-        // An older copy of a known directory takes neither name nor address of the newer one.
+        // Check a known store's start first, so that an older copy cannot take over the newer directory's
+        // name or address.
         let steps = match published.state.stores.contains_key(&store) {
             true => [started, Some(register)],
             false => [Some(register), started],
@@ -139,18 +141,18 @@ impl Service {
         if is(Refused::StoreOutdated(store)) {
             Ok(StoreStanding::StoreOutdated)
         } else if is(Refused::UnknownStore(store)) {
-            // Another directory took its place a moment ago.
+            // Another directory has just replaced this store; the node should retry.
             Err(Status::unavailable(refused))
         } else if start.is_some() && is(Refused::StoreGone(store)) && !self.may_be_removed(store) {
             Ok(StoreStanding::StoreReplaced)
         } else {
-            // An earlier build understands nothing else.
+            // A plain error is the only refusal that an earlier build understands.
             Err(Status::permission_denied(refused))
         }
     }
 
-    /// Before format 2 the state does not tell whether a person removed a store that is gone. It was replaced if another
-    /// one has its name.
+    /// Returns true if an operator may have removed this departed store. Before format 2 the state does not
+    /// record that, so a store counts as replaced, not removed, only if another store has its name.
     fn may_be_removed(&self, store: StoreId) -> bool {
         let published = self.core.states.borrow().clone();
         let stores = &published.state.stores;
@@ -163,7 +165,7 @@ impl Service {
         proposed.map_err(|error| self.propose_status(error))
     }
 
-    /// The id of the cluster. A node of another one is refused.
+    /// Returns the id of this cluster. Refuses a node that claims to belong to another cluster.
     fn check_cluster(&self, claimed: &str) -> Result<String, Status> {
         let own = self.core.states.borrow().state.cluster_id.clone();
         if own.is_empty() {
@@ -176,7 +178,7 @@ impl Service {
         Ok(own)
     }
 
-    /// A process that does not read what the cluster writes is refused.
+    /// Refuses a process that cannot read the cluster's current data format.
     fn check_format(&self, process: &str, reads: u32) -> Result<(), Status> {
         let format = self.core.states.borrow().state.format;
         match reads >= format {
@@ -188,8 +190,9 @@ impl Service {
         }
     }
 
-    /// A second data directory under the name of one whose process is there is a mistake, and so is a copy of its
-    /// directory; or meta has not noticed yet that the process is gone: it is to be tried again.
+    /// Refuses a registration while another running process has the same name, or the same store id at
+    /// another address. The error is retryable, because meta may not have noticed yet that the other process
+    /// is gone.
     fn check_store_is_free(&self, store: StoreId, name: &str, rpc_addr: &str) -> Result<(), Status> {
         let published = self.core.states.borrow().clone();
         let (tracker, now) = (self.core.tracker.lock(), Instant::now());
@@ -198,7 +201,8 @@ impl Service {
             if id == store {
                 return node.rpc_addr != rpc_addr && tracker.is_connected(id, now);
             }
-            // Who waits for the place of another bears its name with a number, and gives way to it.
+            // A store that waits to replace another is named `name#id`, and does not block the store that it
+            // waits for.
             let has_name = match node.waits_for {
                 None => node.name == name,
                 Some(awaited) => awaited != store && node.name == format!("{name}#{id}"),

@@ -1,5 +1,5 @@
-//! One watch stream: takes a node's heartbeats in, sends it what changes, and renews its lease with each new
-//! state and whenever leadership was confirmed.
+//! One watch stream of a storage node or proxy: receives its heartbeats and sends it changes. A proxy's lease
+//! is renewed with each new state and after each confirmation of leadership.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -18,26 +18,27 @@ use crate::{
     tracker::{News, Peer},
 };
 
-/// Heartbeats whose arrival is remembered: as many as the node remembers to have sent.
+/// The number of heartbeats whose arrival time is kept. It equals the number of send times that the node
+/// keeps.
 const HEARTBEATS_REMEMBERED: usize = 64;
 
 pub(super) struct Session {
     core: Arc<Core>,
     peer: Peer,
-    /// The newest one that it reads.
+    /// The newest data format that the watching node can read.
     format: u32,
     reign: Reign,
     states: States,
     hints: watch::Receiver<Arc<Vec<LeaderHint>>>,
     rosters: Rosters,
-    /// Storage nodes execute functions; proxies do not.
+    /// A watch on the function libraries. `None` for proxies, because only storage nodes execute functions.
     libraries: Option<LibraryWatch>,
     reigns: watch::Receiver<Option<Reign>>,
     events: mpsc::Sender<Result<WatchEvent, Status>>,
     arrivals: Arrivals,
 }
 
-/// Numbers of the latest heartbeats, and when each arrived.
+/// The sequence numbers and arrival times of a node's most recent heartbeats.
 #[derive(Default)]
 struct Arrivals(VecDeque<(u64, Instant)>);
 
@@ -49,25 +50,26 @@ impl Arrivals {
         self.0.push_back((number, now));
     }
 
-    /// 0: none yet.
+    /// Returns the number of the newest heartbeat, or 0 if none has arrived.
     fn newest(&self) -> u64 {
         self.0.back().map_or(0, |(number, _)| *number)
     }
 
-    /// The newest that was there at `moment`.
+    /// Returns the number and arrival time of the newest heartbeat that had arrived by `moment`.
     fn by(&self, moment: Instant) -> Option<(u64, Instant)> {
         self.0.iter().rev().find(|(_, arrived)| *arrived <= moment).copied()
     }
 }
 
-/// Why a session ends; the node reads the status, if it still listens.
+/// The reason why a watch stream ends: the node disconnected, or meta closes the stream with an error status.
 enum End {
     Left,
     Told(Status),
 }
 
 impl Session {
-    /// Refused if the node has to register first. `format`: the newest one that it reads.
+    /// Opens the watch stream of a node that reads data formats up to `format`. Fails if the node is not
+    /// registered.
     pub fn open(
         core: Arc<Core>,
         (peer, format): (Peer, u32),
@@ -95,7 +97,7 @@ impl Session {
             Err(end) => end,
         };
         if let End::Told(status) = end {
-            // Whoever does not read will find the stream closed.
+            // If the queue is full the status is dropped, and the node only sees the stream close.
             let _ = self.events.try_send(Err(status));
         }
     }
@@ -172,17 +174,18 @@ impl Session {
             return Err(End::Told(unknown_peer()));
         }
         let hints = self.hints.borrow_and_update().to_vec();
-        // A group begins to serve slots with the libraries that were there before: both in one event.
+        // Send new libraries in the same event, so that a group never starts to serve slots without the
+        // earlier libraries.
         let libraries = self.new_libraries();
         let event = self.event_with_lease(&published.state);
         self.send(WatchEvent { state: published.json(), leaders: hints, meta_addrs, libraries, ..event })
             .await
     }
 
-    /// What the node is to go by. Storage nodes are sent fewer versions than there are: the present one is named all
-    /// the same, since another leader may have sent them any.
+    /// Returns the state to send to the node. Storage nodes skip versions that do not affect them, but their
+    /// state is labelled with the current version, because another leader may have sent them any earlier one.
     fn newest(&mut self) -> Arc<Published> {
-        // In this order: what concerns storage nodes is published first.
+        // Read the full state's version first, because the state for storage nodes is published before it.
         let version = self.core.states.borrow().state.version;
         let published = self.states.borrow_and_update().clone();
         match published.state.version < version {
@@ -197,7 +200,7 @@ impl Session {
         self.send(WatchEvent { libraries, ..self.event(version) }).await
     }
 
-    /// The libraries, if the node does not have them yet.
+    /// Returns the function libraries if they have changed since they were last sent to the node.
     fn new_libraries(&mut self) -> Option<Libraries> {
         let watch = self.libraries.as_mut()?;
         if !watch.has_changed().unwrap_or(false) {
@@ -224,7 +227,7 @@ impl Session {
         self.rosters.borrow_and_update().addrs.clone()
     }
 
-    /// Leadership was confirmed once more, or lost.
+    /// Renews the node's lease after a confirmation of leadership, or ends the stream if leadership was lost.
     async fn renew(&mut self) -> Result<(), End> {
         let current = *self.reigns.borrow_and_update();
         if !self.reign.is_same(&current) {
@@ -234,7 +237,8 @@ impl Session {
         self.send(self.event_with_lease(&published.state)).await
     }
 
-    /// Grants a lease for that state, if there is a heartbeat that arrived before leadership was confirmed last.
+    /// Builds an event for `state`. The event grants a proxy a lease if one of its heartbeats arrived before
+    /// the last confirmation of leadership.
     fn event_with_lease(&self, state: &ClusterState) -> WatchEvent {
         let mut event = self.event(state.version);
         let current = *self.reigns.borrow();
@@ -249,7 +253,7 @@ impl Session {
         event
     }
 
-    /// Says nothing but the version.
+    /// Builds an event that carries only the state version and the number of the newest heartbeat.
     fn event(&self, version: Version) -> WatchEvent {
         WatchEvent { version: version.0, answers: self.arrivals.newest(), ..WatchEvent::default() }
     }
@@ -266,19 +270,19 @@ impl Drop for Session {
     }
 }
 
-/// Resolves when there are other libraries; never for whom they do not concern.
+/// Waits until the function libraries change. Never returns for a proxy, which does not watch them.
 async fn changed(libraries: &mut Option<LibraryWatch>) {
     if let Some(watch) = libraries
         && watch.changed().await.is_ok()
     {
-        // Seen when it is sent.
+        // Keep the change marked as unseen until the libraries are sent.
         return watch.mark_changed();
     }
-    // Closed: the machine stopped, and the session ends for other reasons.
+    // There is no watch, or the state machine has stopped, in which case the stream ends by another path.
     std::future::pending().await
 }
 
-/// The code tells the client's library to register.
+/// Returns the `NOT_FOUND` status that makes a node's meta client register again.
 fn unknown_peer() -> Status {
     Status::not_found("this node is not registered, or was replaced")
 }
@@ -289,7 +293,7 @@ mod tests {
 
     use super::*;
 
-    /// Heartbeats every 400 ms, and a quorum that takes longer to confirm the leadership.
+    /// Simulates heartbeats every 400 ms and a quorum that takes longer than that to confirm leadership.
     #[test]
     fn a_lease_counts_from_the_newest_heartbeat_before_it_was_asked_for() {
         let (start, interval) = (Instant::now(), Duration::from_millis(400));

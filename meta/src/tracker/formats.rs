@@ -1,4 +1,5 @@
-//! Which formats the processes of the cluster read, and who keeps it from writing a newer one.
+//! Tracks the data format that each process of the cluster can read, and finds the processes that block an
+//! upgrade.
 
 use std::collections::BTreeMap;
 
@@ -8,18 +9,18 @@ use topology::{ClusterState, FORMAT};
 use super::Tracker;
 
 impl Tracker {
-    /// Takes in what meta nodes answered, by id.
+    /// Stores the newest data format that each meta node reads, by node id.
     pub fn members_read(&mut self, formats: BTreeMap<u64, u32>) {
         self.meta_formats = formats;
     }
 
-    /// The newest format that all processes read. Who has not been heard in this reign counts as one that reads
-    /// the first format only. `members`: ids of the meta nodes.
+    /// Returns the newest data format that all processes read. A process that this leader has not heard from
+    /// counts as reading only the first format. `members` holds the ids of the meta nodes.
     pub fn common_format(&self, state: &ClusterState, members: &[u64]) -> u32 {
         self.formats(state, members).map(|(_, format)| format.unwrap_or(0)).min().unwrap_or(0)
     }
 
-    /// Processes that keep the cluster from the newest format.
+    /// Returns the processes that keep the cluster from upgrading to the newest data format.
     pub fn behind_format(&self, state: &ClusterState, members: &[u64]) -> Vec<BehindFormat> {
         if state.format >= FORMAT {
             return Vec::new();
@@ -28,7 +29,8 @@ impl Tracker {
         behind.map(|(process, reads)| BehindFormat { process: Some(process), reads }).collect()
     }
 
-    /// Of every meta node, storage node and live proxy; `None`: not heard.
+    /// Returns the newest readable format of every meta node, storage node and live proxy, or `None` if it is
+    /// not known.
     fn formats<'a>(
         &'a self,
         state: &'a ClusterState,

@@ -1,4 +1,5 @@
-//! What an operator asks about health: who is connected, when it was heard, what it said.
+//! Health data for operators: which nodes are connected, when their last heartbeat arrived, and what it
+//! reported.
 
 use proto::v1::{Heartbeat, ProxyHealth, ReplicaReport, StoreHealth};
 use tokio::time::Instant;
@@ -6,10 +7,10 @@ use topology::{ClusterState, ProxyId, StoreId};
 
 use super::{Peer, Tracker};
 
-/// Of the last heartbeat of a node.
+/// The clock skew, disk space and replica reports from a node's last heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct Figures {
-    /// The node's clock less ours when it arrived.
+    /// The node's clock minus this node's clock when the heartbeat arrived, in milliseconds.
     clock_skew_ms: i64,
     disk_free_bytes: u64,
     disk_total_bytes: u64,
@@ -19,7 +20,7 @@ pub(super) struct Figures {
 impl Figures {
     fn of(heartbeat: &Heartbeat, clock_ms: u64) -> Self {
         Self {
-            // Saturated only by a clock that is off by millions of years.
+            // The conversion only overflows for a clock that is wrong by millions of years.
             clock_skew_ms: i64::try_from(i128::from(heartbeat.clock_ms) - i128::from(clock_ms))
                 .unwrap_or(i64::MAX),
             disk_free_bytes: heartbeat.disk_free_bytes,
@@ -30,7 +31,7 @@ impl Figures {
 }
 
 impl Tracker {
-    /// Keeps the figures of a heartbeat that arrived when our clock said `clock_ms`.
+    /// Stores the health data of a heartbeat. `clock_ms` is this node's wall clock at its arrival.
     pub fn note(&mut self, peer: &Peer, heartbeat: &Heartbeat, clock_ms: u64) {
         let kept = match peer {
             Peer::Store(id) => self.stores.get_mut(id).map(|track| &mut track.figures),
@@ -43,7 +44,7 @@ impl Tracker {
         }
     }
 
-    /// Of every store that the cluster counts on.
+    /// Returns the health of every store that has not been removed or replaced.
     pub fn store_health(&self, state: &ClusterState, now: Instant) -> Vec<StoreHealth> {
         let stores = state.stores.iter().filter(|(_, node)| !node.gone);
         stores.map(|(&id, _)| self.health_of_store(id, now)).collect()
@@ -64,7 +65,7 @@ impl Tracker {
         }
     }
 
-    /// Of the last process of every proxy that registered.
+    /// Returns the health of the most recent process of every registered proxy.
     pub fn proxy_health(&self, state: &ClusterState, now: Instant) -> Vec<ProxyHealth> {
         let proxies = state.proxies.iter();
         proxies.map(|(id, proxy)| self.health_of_proxy(id, proxy.incarnation, now)).collect()

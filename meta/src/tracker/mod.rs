@@ -1,15 +1,14 @@
-//! What meta's leader knows from heartbeats: who is there, which topology version each proxy has in
-//! force, whose lease runs until when, who leads which group. Soft state, begun anew with each
-//! reign; time comes in as a parameter.
+//! The leader's record of heartbeats: which nodes are alive, which topology version each proxy uses, when
+//! each lease ends, and which store leads each group. This state is not replicated and is reset whenever this
+//! node becomes the leader. The current time is passed in as a parameter.
 //!
-//! Leases, and why they are safe:
-//! - a proxy counts its lease from when it *sent* a heartbeat; we count from when that heartbeat
-//!   *arrived*, and add a margin for clocks that run apart: our end is never earlier than its own;
-//! - a lease is granted only after leadership was confirmed at a time past that arrival: whoever
-//!   leads next is elected later than that, and gives each proxy the state calls live a full lease
-//!   from the beginning of its own reign;
-//! - only processes that the state calls live get one, and none whose expiry is being proposed. So
-//!   every lease in force belongs to a proxy which the next leader finds live.
+//! Proxy leases are safe for these reasons:
+//! - A proxy counts its lease from when it *sent* a heartbeat. Meta counts from when that heartbeat *arrived*
+//!   and adds a margin for clock drift, so the lease never ends earlier for meta than for the proxy.
+//! - A lease is granted only if leadership was confirmed after that arrival. The next leader is therefore
+//!   elected later, and it assumes that every live proxy holds a full lease from the start of its leadership.
+//! - Only proxies that the cluster state lists as live get a lease, and none whose expiry is being proposed.
+//!   Every valid lease therefore belongs to a proxy that the next leader finds live.
 
 mod formats;
 mod health;
@@ -28,7 +27,7 @@ use topology::{
 
 use health::Figures;
 
-/// A process that heartbeats: a data directory, or one run of a proxy.
+/// The sender of heartbeats: a store, or one process (incarnation) of a proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Peer {
     Store(StoreId),
@@ -36,7 +35,7 @@ pub(crate) enum Peer {
 }
 
 impl Peer {
-    /// None if the heartbeat names nobody.
+    /// Returns the sender of a heartbeat, or `None` if the heartbeat has no valid node id.
     pub fn of(heartbeat: &Heartbeat) -> Option<Self> {
         match heartbeat.node.as_ref()? {
             Node::StoreId(id) => Some(Self::Store(StoreId(*id))),
@@ -44,7 +43,7 @@ impl Peer {
         }
     }
 
-    /// Registered, and not replaced since.
+    /// Returns true if this store or proxy process is registered and has not been replaced since.
     pub fn is_known(&self, state: &ClusterState) -> bool {
         match self {
             Self::Store(id) => state.stores.get(id).is_some_and(|node| !node.gone),
@@ -55,19 +54,19 @@ impl Peer {
     }
 }
 
-/// What a heartbeat told that others wait for.
+/// The changes that a heartbeat revealed, which decide the waiting tasks to wake.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct News {
-    /// A node acknowledged a version of the state, or a group one of the libraries.
+    /// True if a node acknowledged a newer cluster state, or a group applied newer function libraries.
     pub acked: bool,
-    /// The reconciler may have something to do.
+    /// True if the node was not known to be alive before, so that the reconciler may have work.
     pub liveness: bool,
-    /// A group has another leader, or another membership.
+    /// True if the leader or the membership of a group has changed.
     pub leaders: bool,
 }
 
-/// A storage node that has registered is there for so long, heard or not: it is about to connect, or waits for its place
-/// and asks again.
+/// The time for which a storage node counts as running after it registers, even without heartbeats. It is
+/// about to connect, or is waiting to replace another store and will register again.
 const REGISTERED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
@@ -76,11 +75,11 @@ struct StoreTrack {
     heard: Option<Instant>,
     streams: usize,
     acked: Version,
-    /// The newest one that it reads.
+    /// The newest data format that the storage node can read.
     format: u32,
-    /// Replicas there.
+    /// The ids of the replicas that run on this store.
     hosted: BTreeSet<ReplicaId>,
-    /// Those that hold nothing of their group yet.
+    /// The ids of this store's replicas that hold no data of their group yet.
     blank: BTreeSet<ReplicaId>,
     figures: Figures,
 }
@@ -91,42 +90,45 @@ struct ProxyTrack {
     streams: usize,
     figures: Figures,
     acked: Version,
-    /// The newest one that it reads.
+    /// The newest data format that the proxy can read.
     format: u32,
-    /// As late as the proxy itself could think.
+    /// The latest time until which the proxy could believe that it holds a lease.
     lease_end: Instant,
-    /// The state called it live when we looked last.
+    /// True if the cluster state listed the proxy as live at the last check.
     live: bool,
-    /// Its expiry was proposed and may commit at any time: no lease until the state says so.
+    /// True while the proposed expiry of the proxy's lease may still commit. No lease is granted until the
+    /// state shows the expiry.
     expiring: bool,
 }
 
 pub(crate) struct Tracker {
     lease: Duration,
     silence: Duration,
-    /// The replicas of a store that is unheard for so long are made anew elsewhere.
+    /// The time without a heartbeat after which a store's replicas are rebuilt on other stores.
     rebuild_after: Duration,
-    /// When this reign did.
+    /// The time at which this node's current leadership began.
     begun: Option<Instant>,
     stores: HashMap<StoreId, StoreTrack>,
     proxies: BTreeMap<(ProxyId, u64), ProxyTrack>,
     leaders: BTreeMap<GroupId, (LeaderReport, Instant)>,
-    /// The newest version of the libraries that any replica of a group has applied: it is committed
-    /// there, and nothing that is evaluated later goes by an older one.
+    /// The newest version of the function libraries that any replica of each group has applied. That version
+    /// is committed in the group, so no later command sees an older one.
     libraries: BTreeMap<GroupId, u64>,
-    /// The newest format that each meta node reads, as far as they answer.
+    /// The newest data format that each meta node reads, by node id. Nodes that did not reply are missing.
     meta_formats: BTreeMap<u64, u32>,
 }
 
 impl Tracker {
-    /// `lease`: as granted to proxies. `silence`: a store unheard for so long is not healthy.
+    /// Creates an empty tracker. `lease` is the length of proxy leases; `silence` is the time without a
+    /// heartbeat after which a store counts as unhealthy.
     pub fn new(lease: Duration, silence: Duration) -> Self {
         let (stores, proxies, leaders, libraries, meta_formats) = Default::default();
         let (rebuild_after, begun) = (Duration::MAX, None);
         Self { lease, silence, rebuild_after, begun, stores, proxies, leaders, libraries, meta_formats }
     }
 
-    /// The replicas of stores that are silent for longer are made anew elsewhere. Without this, never.
+    /// Sets the time without a heartbeat after which a store's replicas are rebuilt elsewhere. The default is
+    /// never.
     pub fn rebuilding_after(self, rebuild_after: Duration) -> Self {
         Self { rebuild_after, ..self }
     }
@@ -135,7 +137,8 @@ impl Tracker {
         self.lease
     }
 
-    /// A reign begins at `now`: every live proxy may hold a lease of the last leader.
+    /// Resets the tracker when this node becomes the leader. Assumes that every live proxy holds a lease from
+    /// the previous leader.
     pub fn begin(&mut self, state: &ClusterState, now: Instant) {
         self.begun = Some(now);
         self.stores.clear();
@@ -146,8 +149,8 @@ impl Tracker {
         self.sync(state, now);
     }
 
-    /// Takes in which proxies the state calls live. One that has become so has a lease's time to be
-    /// heard.
+    /// Updates the tracked proxies from the cluster state. A proxy that has just become live gets one lease
+    /// period to send a heartbeat.
     pub fn sync(&mut self, state: &ClusterState, now: Instant) {
         for (id, proxy) in state.live_proxies() {
             self.proxies.entry((id.clone(), proxy.incarnation)).or_insert_with(|| ProxyTrack::new(now));
@@ -195,23 +198,24 @@ impl Tracker {
         }
     }
 
-    /// The store's process has registered.
+    /// Records that a store's process has just registered.
     pub fn registered(&mut self, store: StoreId, now: Instant) {
         self.stores.entry(store).or_default().registered = Some(now);
     }
 
-    /// Whether the store's process is on the line right now.
+    /// Returns true if the store has an open watch stream and a recent heartbeat.
     pub fn is_connected(&self, store: StoreId, now: Instant) -> bool {
         self.stores.get(&store).is_some_and(|track| track.streams > 0 && track.is_fresh(now, self.silence))
     }
 
-    /// Whether it is on the line, or has registered a moment ago.
+    /// Returns true if the store's process is connected, or registered within the last few seconds.
     pub fn is_there(&self, store: StoreId, now: Instant) -> bool {
         let registered = self.stores.get(&store).and_then(|track| track.registered);
         registered.is_some_and(|at| now - at < REGISTERED_FOR) || self.is_connected(store, now)
     }
 
-    /// Stores unheard for too long. One that this reign has not heard yet has as long.
+    /// Returns the stores without a recent heartbeat. A store that this leader has never heard from is timed
+    /// from the start of the leadership.
     pub fn silent_stores(&self, state: &ClusterState, now: Instant) -> BTreeSet<StoreId> {
         self.unheard_for(self.silence, state, now)
     }
@@ -222,8 +226,9 @@ impl Tracker {
         state.present_stores().filter(is_silent).collect()
     }
 
-    /// Stores whose replicas are to be made anew elsewhere. None if more than a third of all stores are silent: then
-    /// the network is at fault, or somebody is at work.
+    /// Returns the stores that have been silent for so long that their replicas should be rebuilt elsewhere.
+    /// Returns none if more than a third of all stores are silent, which suggests a network fault or
+    /// maintenance.
     fn long_silent_stores(&self, state: &ClusterState, now: Instant) -> BTreeSet<StoreId> {
         let silent = self.silent_stores(state, now).len();
         match 3 * silent > state.present_stores().count() {
@@ -232,7 +237,7 @@ impl Tracker {
         }
     }
 
-    /// Whether a process of that proxy other than `incarnation` is on the line right now.
+    /// Returns true if a process of this proxy other than `incarnation` is currently connected.
     pub fn is_taken(&self, proxy: &ProxyId, incarnation: u64, now: Instant) -> bool {
         let is_there = |track: &ProxyTrack| {
             track.streams > 0 && track.heard.is_some_and(|heard| now - heard < self.silence)
@@ -255,7 +260,8 @@ impl Tracker {
         track.format = heartbeat.format;
         let liveness = !track.is_fresh(now, self.silence);
         track.heard = Some(now);
-        // A process that was started again begins anew.
+        // Overwrite the acknowledged version even with a lower one, because a restarted process starts from
+        // zero.
         let mut newer = acked > track.acked;
         track.acked = acked;
         track.hosted = reports.iter().map(|r| ReplicaId(r.replica)).collect();
@@ -270,7 +276,8 @@ impl Tracker {
         News { liveness, leaders, acked: newer }
     }
 
-    /// Whether every group that serves slots has these libraries, or newer ones, in its log.
+    /// Returns true if every group that serves slots has this version of the function libraries, or a newer
+    /// one, in its log.
     pub fn have_libraries(&self, version: u64, state: &ClusterState) -> bool {
         let serves = |(_, group): &(&GroupId, &topology::Group)| !group.slots.is_empty();
         let has = |(id, _)| self.libraries.get(id).is_some_and(|known| *known >= version);
@@ -288,7 +295,8 @@ impl Tracker {
         News { acked: newer, liveness, leaders: false }
     }
 
-    /// Answers whether anything but the time changed.
+    /// Updates the known leader of a group from one replica's report. Returns true if anything but the
+    /// timestamp changed.
     fn report(&mut self, store: StoreId, report: &ReplicaReport, now: Instant) -> bool {
         let group = GroupId(report.group);
         let known = self.leaders.get(&group).map(|(leader, _)| leader);
@@ -320,19 +328,20 @@ impl Tracker {
         changed
     }
 
-    /// Every leader that was reported last, for proxies: who tries one that is gone is told the next.
+    /// Returns the last reported leader of every group, as hints for proxies. A stale hint is harmless,
+    /// because the proxy is redirected.
     pub fn hints(&self) -> Vec<LeaderHint> {
         self.leaders.iter().map(|(group, (leader, _))| hint(*group, leader)).collect()
     }
 
-    /// The leaders that were heard lately.
+    /// Returns the leaders of the groups for which a leader has reported recently.
     pub fn present_leaders(&self, now: Instant) -> Vec<LeaderHint> {
         let present = self.leaders.iter().filter(|(_, (_, heard))| now - *heard < self.silence);
         present.map(|(group, (leader, _))| hint(*group, leader)).collect()
     }
 
-    /// Grants the process a lease counted from `arrived`, when the heartbeat it answers did; the
-    /// caller has confirmed its leadership at a later time. Answers whether there is one.
+    /// Grants a proxy a lease that counts from `arrived`, the arrival time of its heartbeat. The caller must
+    /// have confirmed leadership after that time. Returns false if the peer may not have a lease.
     pub fn grant(&mut self, peer: &Peer, arrived: Instant, state: &ClusterState) -> bool {
         let Peer::Proxy(id, incarnation) = peer else { return false };
         let live = is_live(state, id, *incarnation);
@@ -346,8 +355,8 @@ impl Tracker {
         }
     }
 
-    /// For the reconciler. What it names as expired gets no lease until that is settled. `store_version`: the newest
-    /// that storage nodes are sent.
+    /// Returns the observations that the reconciler needs. Proxies reported as expired get no lease until
+    /// their expiry is applied. `store_version` is the newest version that storage nodes are sent.
     pub fn observe(&mut self, state: &ClusterState, store_version: Version, now: Instant) -> Observed {
         self.sync(state, now);
         let mut seen = Observed::default();
@@ -357,7 +366,8 @@ impl Tracker {
         seen.leaders.extend(leaders.map(|(&group, (leader, _))| (group, leader.clone())));
         seen.silent_stores = self.silent_stores(state, now);
         seen.long_silent = self.long_silent_stores(state, now);
-        // Before a store knows which others are lost, its replicas may yet get something from them.
+        // Only use reports from stores that know the current state: until a store knows which stores are
+        // lost, its replicas may still receive data from them.
         let informed = self.stores.iter().filter(|(_, track)| track.acked >= store_version);
         for (&store, track) in informed.filter(|(_, track)| track.is_fresh(now, self.silence)) {
             seen.informed_stores.insert(store);
@@ -376,14 +386,14 @@ impl Tracker {
         seen
     }
 
-    /// The barrier of a topology change: None when every proxy that may still answer from an older
-    /// version than `version` is no more, else when to look again at the latest.
+    /// Returns the earliest lease end among the proxies that may still answer from a state older than
+    /// `version`. Returns `None` if there is no such proxy, so that the topology change is complete.
     pub fn outdated_until(&self, version: Version, now: Instant) -> Option<Instant> {
         self.proxies.values().filter(|t| t.acked < version && t.lease_end > now).map(|t| t.lease_end).min()
     }
 
-    /// The barrier of a change for storage nodes: None when every one that is on the line goes by
-    /// `version`, else when to look again at the latest. (The others learn of it before they are.)
+    /// Returns the time at which to check again if a connected storage node has not acknowledged `version`,
+    /// and `None` if all have. Disconnected nodes receive the version when they reconnect.
     pub fn stores_outdated_until(&self, version: Version, now: Instant) -> Option<Instant> {
         let on_the_line = self.stores.values().filter(|t| t.streams > 0 && t.is_fresh(now, self.silence));
         let outdated = on_the_line.filter(|track| track.acked < version);
@@ -425,7 +435,7 @@ fn is_live(state: &ClusterState, proxy: &ProxyId, incarnation: u64) -> bool {
     state.proxies.get(proxy).is_some_and(|p| p.live && p.incarnation == incarnation)
 }
 
-/// Clocks may run apart by 2 %, and a timer may fire a little early.
+/// Returns the lease length plus a margin for 2 % clock drift and for timers that fire slightly early.
 fn with_margin(lease: Duration) -> Duration {
     lease + lease / 50 + Duration::from_millis(5)
 }
@@ -521,7 +531,7 @@ mod tests {
         assert!(tracker.is_there(store, later));
     }
 
-    /// Of one store in three, that is.
+    /// Tests with three stores, of which one may be silent for its replicas to be rebuilt.
     #[test]
     fn a_store_is_rebuilt_when_it_alone_is_silent_for_long() {
         let (mut state, start) = (state_with_proxy(), Instant::now());

@@ -1,4 +1,4 @@
-//! Members of meta that come back with other addresses.
+//! Tests meta members that restart with different addresses.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -19,7 +19,7 @@ fn moved(id: u64) -> String {
     format!("moved-{id}:1")
 }
 
-/// Waits until the group says that its members are there.
+/// Waits until meta's membership lists exactly these addresses.
 async fn until_listed(metas: &Metas, places: &BTreeMap<u64, String>) {
     eventually("the group knows the addresses", async || {
         let members = metas.members().await.members;
@@ -42,7 +42,7 @@ async fn a_member_is_found_at_its_new_address_and_a_stranger_at_the_old_one_is_n
     let own = metas.until("there is a cluster", has_id).await.cluster_id;
     let leader = metas.leader().await;
     let [one, other] = <[u64; 2]>::try_from((1..=3).filter(|id| *id != leader).collect::<Vec<_>>()).unwrap();
-    // Another cluster, whose only node has the same number.
+    // Start another cluster whose only node has the same id as the member that moves.
     metas.start_foreign(9, one, &name(9));
     let foreign =
         eventually("another cluster", async || state_at(&metas, &name(9)).await.filter(has_id)).await;
@@ -77,7 +77,7 @@ async fn all_members_may_move_at_once() {
     until_listed(&metas, &places).await;
     assert_eq!(metas.state().await.cluster_id, before.cluster_id);
 
-    // Two exchange their addresses, and all that they are told are the old ones.
+    // Two members swap addresses, so all configured addresses are ones that the group already lists.
     for id in 1..=3 {
         metas.kill(id);
     }
@@ -90,7 +90,8 @@ async fn all_members_may_move_at_once() {
     assert_eq!(voters(&metas.members().await), [1, 2, 3]);
 }
 
-/// It would vote a second time under the number of the member.
+/// Tests that a node started from a copy of a running member's directory waits, since it would vote twice
+/// under one id.
 #[tokio::test]
 async fn a_copy_of_a_member_that_runs_waits() {
     let mut metas = Metas::start(3, as_usual);
@@ -141,7 +142,7 @@ async fn an_address_at_which_a_member_does_not_answer_is_refused() {
     assert_eq!(admin.change_address(same).await.unwrap().into_inner().members.len(), 3);
 }
 
-/// As the node at `addr` tells it, if it leads.
+/// Returns the cluster state from the node at `addr`, or `None` if that node does not lead.
 async fn state_at(metas: &Metas, addr: &str) -> Option<ClusterState> {
     let answer = metas.admin_at(addr).get_state(GetStateRequest {}).await.ok()?.into_inner();
     serde_json::from_slice(&answer.state).ok()

@@ -1,4 +1,4 @@
-//! A cluster of an earlier build is upgraded one process at a time.
+//! Tests upgrading the data format of a cluster from an earlier build, one process at a time.
 
 use proto::v1::{BehindFormat, GetHealthRequest, RegisterStorageRequest};
 use raft_rocks::StoredMembership;
@@ -11,7 +11,7 @@ use super::{
     support::{FakeProxy, FakeStore, Metas, eventually, is_settled, registration},
 };
 
-/// The checkpoint of a meta node that ran the earlier build, in a cluster that knows one storage node.
+/// Returns a checkpoint file as an earlier build wrote it, for a cluster with one storage node.
 pub fn old_checkpoint() -> Vec<u8> {
     let store = StorageNode { name: "s1".into(), rpc_addr: "s1:7100".into(), ..StorageNode::default() };
     let state = ClusterState {

@@ -1,4 +1,4 @@
-//! Nodes that were given the addresses of their peers, and no numbers.
+//! Tests meta nodes that are configured with their peers' addresses but no ids.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,8 @@ use super::{
     support::{Metas, eventually},
 };
 
-/// The ids of the voters, once there are three and no change is half done: until then the group may need a node that
-/// is to be lost.
+/// Waits until there are three voters and no change is half done, and returns their ids. Before that, the
+/// group may depend on the node that the test is about to kill.
 async fn three_voters(metas: &Metas) -> BTreeSet<u64> {
     let voters = eventually("three nodes have a vote", async || {
         let asked = metas.ask(async |mut admin| admin.members(MembersRequest {}).await);
@@ -20,7 +20,7 @@ async fn three_voters(metas: &Metas) -> BTreeSet<u64> {
     })
     .await;
     let request = PromoteRequest { ids: voters.iter().copied().collect() };
-    // Changes nothing, and is answered when the change before it is done.
+    // This request changes nothing, but is only answered after the previous membership change has finished.
     let _ = metas.ask(async |mut admin| admin.promote(request.clone()).await).await;
     voters
 }
@@ -30,7 +30,7 @@ async fn they_form_a_group_in_any_order_and_whoever_lost_its_directory_returns()
     let mut metas = Metas::prepare(3, as_usual);
     metas.start_unnumbered(3);
     metas.start_unnumbered(1);
-    // A majority is enough to begin.
+    // Two of the three nodes are enough to form the group.
     let before = metas.until("there is a cluster", |state| !state.cluster_id.is_empty()).await;
     metas.start_unnumbered(2);
     let voters = three_voters(&metas).await;
@@ -56,7 +56,7 @@ async fn they_form_a_group_in_any_order_and_whoever_lost_its_directory_returns()
     assert_eq!(metas.state().await.cluster_id, before.cluster_id);
 }
 
-/// As the directories have them.
+/// Returns the node ids stored in the three data directories.
 fn three_ids(metas: &Metas) -> BTreeSet<u64> {
     (1..=3).map(|number| metas.identity(number).unwrap()["id"].as_u64().unwrap()).collect()
 }

@@ -1,4 +1,4 @@
-//! What meta's leader says about the health of storage nodes and proxies.
+//! Tests the health report of meta's leader about storage nodes and proxies.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +11,7 @@ use super::{
 };
 
 const SKEW_MS: i64 = 90_000;
-/// How late a heartbeat may be on a busy machine.
+/// The longest delay of a heartbeat on a busy machine, in milliseconds.
 const LATE_MS: i64 = 5_000;
 
 async fn health(metas: &Metas) -> GetHealthResponse {

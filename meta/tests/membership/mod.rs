@@ -1,4 +1,4 @@
-//! Meta nodes join and leave a running group.
+//! Tests meta nodes that join and leave a running group.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ async fn a_node_joins_gets_a_vote_and_carries_on_without_the_old_leader() {
     metas.kill(leader);
     change(&metas, 1).await;
     assert_ne!(metas.leader().await, leader);
-    // Data that is there goes before the option.
+    // A node that already has data resumes its membership, even though the option `join` is set.
     metas.kill(4);
     metas.start_node(leader);
     metas.start_joining(4);
@@ -124,7 +124,7 @@ async fn the_leader_leaves_and_does_no_harm_afterwards() {
     metas.remove(&[old], false).await.expect("gone already");
     eventually("it notices", async || (!metas.is_ready(old).await).then_some(())).await;
 
-    // With its data, as if it still belonged to them.
+    // Restart the removed node with its old data, in which it is still a member.
     metas.kill(old);
     metas.start_node(old);
     let before = metas.members_at(leader).await;
@@ -166,7 +166,8 @@ async fn every_node_is_replaced_while_others_stay_connected() {
         metas.kill(old);
         change(&metas, old).await;
     }
-    // Nobody configured the nodes that are left: stores and proxies heard of them.
+    // Stores and proxies were not configured with the remaining nodes; they learned those addresses from
+    // meta.
     let leader = metas.leader().await;
     metas.kill(leader);
     change(&metas, 4).await;
@@ -207,7 +208,7 @@ async fn requests_at_once_and_again_do_no_harm() {
     assert!(members.applied_index > 0 && members.last_index >= members.applied_index);
 }
 
-/// Whatever the leader had done of it when it died.
+/// Tests that a retried membership change completes, however far the killed leader got with it.
 #[tokio::test]
 async fn a_change_outlives_its_leader() {
     let mut metas = Metas::start(3, as_usual);
@@ -219,7 +220,7 @@ async fn a_change_outlives_its_leader() {
     let asked = tokio::spawn(async move {
         admin.remove(RemoveRequest { ids: vec![gone], keep_as_learners: false }).await
     });
-    // The request is on its way.
+    // Make one round trip to the leader, so that the removal request is in flight.
     metas.members_at(leader).await;
     metas.kill(leader);
     let _ = asked.await;
@@ -228,7 +229,8 @@ async fn a_change_outlives_its_leader() {
     change(&metas, 1).await;
 }
 
-/// With peers to ask, and without: one node that was alone at first.
+/// Tests that the founding node refuses to start after losing its log, both with configured peers and
+/// without.
 #[tokio::test]
 async fn a_founder_that_lost_its_log_does_not_begin_anew() {
     for size in [3, 1] {

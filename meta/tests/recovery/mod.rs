@@ -1,4 +1,4 @@
-//! Meta goes on after a majority of its nodes is lost for good, and those that were lost turn up again.
+//! Tests recovering meta after the majority of its nodes is lost, and the return of the lost nodes.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ async fn change(metas: &Metas, n: u64) {
     assert_eq!(answer.error, "");
 }
 
-/// Three nodes with a change, all killed; 1 is made to go on alone, and started.
+/// Starts three nodes, applies changes, kills all, then recovers meta from node 1 and starts that node.
 async fn recovered() -> Metas {
     let mut metas = Metas::start(3, as_usual);
     let before = metas.until("there is a cluster", |state| !state.cluster_id.is_empty()).await;
@@ -45,7 +45,7 @@ async fn recovered() -> Metas {
     metas
 }
 
-/// Waits until the node knows that the others went on without it.
+/// Waits until the node has recorded that meta was recovered without it.
 async fn until_left_behind(metas: &Metas, id: u64) {
     eventually("it knows", async || {
         metas.identity(id)?["is_left_behind"].as_bool().filter(|is_left_behind| *is_left_behind)
@@ -72,7 +72,7 @@ async fn those_that_were_lost_form_no_second_group() {
     let refused = metas.add_learner(2, &name(2)).await.unwrap_err().to_string();
     assert!(refused.contains("ids are never used again"), "{refused}");
 
-    // They remember it while the others are away.
+    // The outdated nodes must stay passive even while the recovered group is down.
     for id in 1..=5 {
         metas.kill(id);
     }
@@ -95,7 +95,8 @@ async fn those_that_were_lost_form_no_second_group() {
     assert!(metas.state().await.stores.contains_key(&StoreId(103)));
 }
 
-/// Nobody could tell them, so they elect one another, until the one that was recovered is back.
+/// Tests that outdated nodes that elected a leader while the recovered node was down stop when that node
+/// returns.
 #[tokio::test]
 async fn a_second_group_gives_way_to_what_was_recovered() {
     let mut metas = recovered().await;
@@ -119,7 +120,7 @@ async fn a_second_group_gives_way_to_what_was_recovered() {
     assert_eq!(voters(&metas.members().await), [1]);
 }
 
-/// Nodes that choose their numbers join again once their directories are emptied.
+/// Tests that outdated nodes that pick their own ids rejoin once their directories are emptied.
 #[tokio::test]
 async fn whoever_begins_with_an_empty_directory_joins_again() {
     let mut metas = Metas::prepare(3, as_usual);

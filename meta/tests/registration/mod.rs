@@ -1,4 +1,4 @@
-//! What meta makes of the data directories of storage nodes.
+//! Tests how meta accepts, delays or rejects the data directories of registering storage nodes.
 
 use proto::v1::{RegisterStorageRequest, StoreStanding};
 use tonic::{Code, Status};
@@ -10,12 +10,13 @@ use super::{
     support::{Metas, eventually},
 };
 
-/// One storage node is enough for the first group.
+/// Configures meta to create the first group as soon as one storage node has registered.
 fn one_store(options: &mut meta::Options) {
     options.expected_nodes = 1;
 }
 
-/// Registers directory `store` of the storage node `name`. `start`: number and id; number 0: an earlier build.
+/// Registers the store `store` under the node name `name`. `start` is the start's number and id; number 0
+/// imitates an earlier build.
 async fn register(metas: &Metas, store: u64, name: &str, start: (u64, u64)) -> Result<StoreStanding, Status> {
     let request = RegisterStorageRequest {
         store_id: store,
@@ -30,7 +31,7 @@ async fn register(metas: &Metas, store: u64, name: &str, start: (u64, u64)) -> R
     Ok(answer.into_inner().standing())
 }
 
-/// Asks until the process that has the name is known to be gone.
+/// Registers a store, retrying until meta has noticed that the previous process with this name is gone.
 async fn registered(metas: &Metas, store: u64, name: &str, start: (u64, u64)) -> StoreStanding {
     eventually("it is answered", async || match register(metas, store, name, start).await {
         Err(status) if status.code() == Code::Unavailable => None,
@@ -102,11 +103,11 @@ async fn a_new_directory_waits_for_the_one_that_has_data() {
     assert!(refused.message().contains("was removed from the cluster"), "{refused}");
 }
 
-/// Until every process reads the second format, meta does with directories what it did before.
+/// Tests that meta keeps the old registration rules until every process reads the second data format.
 #[tokio::test]
 async fn a_cluster_of_the_first_format_keeps_its_rules() {
     use StoreStanding::{StoreAccepted, StoreReplaced};
-    // Nobody hears the store that it knows, which may be of an earlier build.
+    // The store in the checkpoint never connects, so meta must assume that it runs an earlier build.
     let metas = Metas::start_from(&old_checkpoint(), 1, as_usual);
     for start in [(2, 1), (1, 2)] {
         assert_eq!(registered(&metas, 9, "s9", start).await, StoreAccepted, "starts are not counted");

@@ -1,5 +1,5 @@
-//! A storage node that does at once what the state asks of it, and a proxy that puts each topology
-//! in force when told to.
+//! Fake nodes for tests: a storage node that follows the cluster state at once, and a proxy that applies each
+//! topology after an adjustable delay.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,10 +15,10 @@ use topology::{ClusterState, FORMAT, ProxyId, StoreId};
 
 pub const DISK_FREE_BYTES: u64 = 30 << 30;
 pub const DISK_TOTAL_BYTES: u64 = 100 << 30;
-/// A store that waits for its place.
+/// The delay before a fake store that meta has not accepted registers again.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Dropping it is its death.
+/// A fake storage node that registers and sends heartbeats. Dropping it simulates its death.
 pub struct FakeStore {
     _end: DropGuard,
 }
@@ -28,7 +28,7 @@ impl FakeStore {
         Self::start_reading(client, id, name, FORMAT)
     }
 
-    /// One that reads formats up to `format`.
+    /// Starts a fake storage node that reads data formats up to `format`.
     pub fn start_reading(client: MetaClient, id: u64, name: &str, format: u32) -> Self {
         let end = CancellationToken::new();
         let (ended, name) = (end.clone(), name.to_owned());
@@ -73,7 +73,8 @@ async fn live_as_store(client: MetaClient, id: u64, name: String, format: u32) {
     }
 }
 
-/// The first replica whose store is not gone leads; memberships change at once.
+/// Returns a fake store's replica reports. Each group's first replica on a remaining store leads, and all
+/// replicas vote at once.
 fn reports(state: &ClusterState, own: StoreId) -> Vec<ReplicaReport> {
     let report = |(group, entry): (&topology::GroupId, &topology::Group)| {
         let replica = entry.replicas.iter().find(|r| r.store == own)?;
@@ -92,7 +93,7 @@ fn reports(state: &ClusterState, own: StoreId) -> Vec<ReplicaReport> {
     state.groups.iter().filter_map(report).collect()
 }
 
-/// What a proxy would answer topology questions from.
+/// The topology version and lease from which a fake proxy would answer topology queries.
 #[derive(Debug, Default)]
 pub struct ProxyView {
     pub version: u64,
@@ -105,7 +106,7 @@ impl ProxyView {
     }
 }
 
-/// Dropping it is its death.
+/// A fake proxy that registers and watches the topology. Dropping it simulates its death.
 pub struct FakeProxy {
     pub id: ProxyId,
     view: Arc<Mutex<ProxyView>>,
@@ -118,7 +119,7 @@ impl FakeProxy {
         Self::start_reading(client, port, FORMAT)
     }
 
-    /// One that reads formats up to `format`.
+    /// Starts a fake proxy that reads data formats up to `format`.
     pub fn start_reading(client: MetaClient, port: u16, format: u32) -> Self {
         let end = CancellationToken::new();
         let id = ProxyId::of_address("127.0.0.1", port);
@@ -139,7 +140,7 @@ impl FakeProxy {
         look(&self.view.lock())
     }
 
-    /// From now on topologies take so long to arrive; None: they never do.
+    /// Sets the time that the proxy takes to apply each new topology. `None` makes it ignore them.
     pub fn delay(&self, delay: Option<Duration>) {
         *self.delay.lock() = delay;
     }

@@ -1,5 +1,5 @@
-//! Meta nodes in threads of this process, and stand-ins for storage nodes and proxies. Nodes find
-//! one another by made-up names; each really listens on a free loopback port.
+//! Test support: meta nodes in threads of this process, and fake storage nodes and proxies. Nodes address one
+//! another by made-up names, which map to free loopback ports.
 
 mod fakes;
 
@@ -31,12 +31,12 @@ use topology::{ClusterState, Command, SlotSet};
 
 pub use fakes::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, FakeProxy, FakeStore, ProxyView, registration};
 
-/// Longer than anything here takes on a busy machine.
+/// The timeout for test conditions, longer than any step takes on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 pub type Admin = MetaAdminClient<tonic::transport::Channel>;
 
-/// Names instead of ports.
+/// A network that maps made-up host names to loopback ports.
 #[derive(Clone, Default)]
 struct Names(Arc<Mutex<HashMap<String, SocketAddr>>>);
 
@@ -57,7 +57,7 @@ impl Net for Names {
     }
 }
 
-/// A wall clock that is wrong.
+/// A wall clock that is off by a fixed number of milliseconds.
 struct Skewed(Arc<dyn Clock>, i64);
 
 impl Clock for Skewed {
@@ -72,7 +72,7 @@ struct Node {
     stop: CancellationToken,
 }
 
-/// A meta group. Nodes are numbered from 1.
+/// A group of meta nodes under test. Nodes are numbered from 1.
 pub struct Metas {
     env: Env,
     asking: MetaClient,
@@ -83,7 +83,7 @@ pub struct Metas {
 }
 
 impl Metas {
-    /// `size` nodes, started.
+    /// Creates and starts a group of `size` meta nodes.
     pub fn start(size: u64, tweak: fn(&mut meta::Options)) -> Self {
         let mut metas = Self::prepare(size, tweak);
         for id in 1..=size {
@@ -92,7 +92,7 @@ impl Metas {
         metas
     }
 
-    /// The same, each with this checkpoint and without a log.
+    /// Creates and starts a group of `size` meta nodes, each with this checkpoint file and an empty log.
     pub fn start_from(checkpoint: &[u8], size: u64, tweak: fn(&mut meta::Options)) -> Self {
         let mut metas = Self::prepare(size, tweak);
         for id in 1..=size {
@@ -103,7 +103,7 @@ impl Metas {
         metas
     }
 
-    /// None runs yet.
+    /// Creates a group of `size` meta nodes without starting any.
     pub fn prepare(size: u64, tweak: fn(&mut meta::Options)) -> Self {
         let env = Env { net: Arc::new(Names::default()), ..Env::real() };
         let directory = tempfile::tempdir().unwrap();
@@ -111,48 +111,51 @@ impl Metas {
         Self { env, asking, size, directory, nodes: HashMap::new(), tweak }
     }
 
-    /// One of the first.
+    /// Starts one of the group's initial members.
     pub fn start_node(&mut self, id: u64) {
         let peers = (1..=self.size).map(|peer| format!("{peer}={}", name(peer))).collect();
         self.start_with(meta::Options { id, peers, ..meta::Options::default() });
     }
 
-    /// One that waits to be added.
+    /// Starts a node that waits to be added to the group.
     pub fn start_joining(&mut self, id: u64) {
         self.start_with(meta::Options { id, join: true, ..meta::Options::default() });
         let names = (1..=self.size.max(id)).map(name).collect();
         self.asking = MetaClient::new(self.env.clone(), names);
     }
 
-    /// One that forms a group of its own.
+    /// Starts a node that forms a single-node group of its own.
     pub fn start_alone(&mut self, id: u64) {
         self.start_with(meta::Options { id, ..meta::Options::default() });
     }
 
-    /// One that chooses its id. `id` names it here only.
+    /// Starts a node that picks its own id. `id` only identifies the node within the test.
     pub fn start_unnumbered(&mut self, id: u64) {
         let peers = (1..=self.size).map(name).collect();
         self.start_as(id, meta::Options { id: 0, peers, ..meta::Options::default() });
     }
 
-    /// One of the first, at another address. `peers`: where it is told that the members are.
+    /// Starts an initial member at a new address. `peers` holds the configured address of each member,
+    /// including this one.
     pub fn start_moved(&mut self, id: u64, peers: &BTreeMap<u64, String>) {
         self.start_copy(id, id, peers);
     }
 
-    /// The same from the directory of `key`, which names the node here.
+    /// Starts the member `id` at a new address from the data directory of `key`, which identifies the node
+    /// within the test.
     pub fn start_copy(&mut self, key: u64, id: u64, peers: &BTreeMap<u64, String>) {
         let own = peers[&id].clone();
         let peers = peers.iter().map(|(id, addr)| format!("{id}={addr}")).collect();
         self.start_at(key, &own, meta::Options { id, peers, ..meta::Options::default() });
     }
 
-    /// A node of another cluster, with the number of a member. `key` names it here.
+    /// Starts a single-node cluster at `addr` with the node id `id`. `key` identifies the node within the
+    /// test.
     pub fn start_foreign(&mut self, key: u64, id: u64, addr: &str) {
         self.start_at(key, addr, meta::Options { id, ..meta::Options::default() });
     }
 
-    /// From now on members of that cluster are looked for there.
+    /// Points the test's admin client at these addresses of the cluster `cluster_id`.
     pub fn ask_at(&mut self, cluster_id: &str, places: &BTreeMap<u64, String>) {
         let client = MetaClient::new(self.env.clone(), places.values().cloned().collect());
         self.asking = client.belonging_to(OwnCluster::of(cluster_id));
@@ -193,19 +196,19 @@ impl Metas {
         self.directory.path().join(id.to_string())
     }
 
-    /// What the directory says of its node, if that is there and whole.
+    /// Returns the content of a node's identity file, or `None` if the file is missing or incomplete.
     pub fn identity(&self, id: u64) -> Option<serde_json::Value> {
         serde_json::from_slice(&std::fs::read(self.data_dir(id).join("node.json")).ok()?).ok()
     }
 
-    /// Drops everything the node was doing, in the middle of it.
+    /// Stops a node abruptly, without a clean shutdown.
     pub fn kill(&mut self, id: u64) {
         let node = self.nodes.remove(&id).expect("a running node");
         node.kill.cancel();
         node.thread.join().unwrap();
     }
 
-    /// Waits until the node has failed by itself, and answers why.
+    /// Waits until the node has stopped with an error, and returns the error's text.
     pub async fn failure(&mut self, id: u64) -> String {
         let node = self.nodes.remove(&id).expect("a running node");
         eventually("it fails", async || node.thread.is_finished().then_some(())).await;
@@ -219,7 +222,7 @@ impl Metas {
         node.thread.join().unwrap();
     }
 
-    /// A new one: it knows nothing yet.
+    /// Returns a new meta client that knows neither the leader nor the cluster id.
     pub fn client(&self) -> MetaClient {
         self.client_to(1..=self.size)
     }
@@ -228,13 +231,13 @@ impl Metas {
         MetaClient::new(self.env.clone(), ids.into_iter().map(name).collect())
     }
 
-    /// A new one, on a machine whose clock is wrong by so much.
+    /// Returns a new meta client whose wall clock is off by `skew_ms` milliseconds.
     pub fn skewed_client(&self, skew_ms: i64) -> MetaClient {
         let clock = Arc::new(Skewed(self.env.clock.clone(), skew_ms));
         MetaClient::new(Env { clock, ..self.env.clone() }, (1..=self.size).map(name).collect())
     }
 
-    /// Asks the leader, whoever it is, until it answers.
+    /// Makes an admin call to the current leader, retrying until it replies.
     pub async fn ask<T, F>(&self, call: impl Fn(meta_client::Admin) -> F) -> Result<T, Refused>
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -267,7 +270,7 @@ impl Metas {
         .await
     }
 
-    /// Adds a node that waits, and gives it a vote as soon as it has caught up.
+    /// Adds a waiting node as a learner, and promotes it to voter as soon as it has caught up.
     pub async fn join(&self, id: u64) -> MembersResponse {
         self.add_learner(id, &name(id)).await.expect("a new learner");
         let deadline = Instant::now() + PATIENCE;
@@ -280,7 +283,7 @@ impl Metas {
         }
     }
 
-    /// What `/readyz` says.
+    /// Returns true if the node's `/readyz` endpoint reports that it is ready.
     pub async fn is_ready(&self, id: u64) -> bool {
         let Ok(mut io) = self.env.net.dial(&http_name(id)).await else { return false };
         io.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await.unwrap();
@@ -289,14 +292,14 @@ impl Metas {
         answer.starts_with("HTTP/1.0 200")
     }
 
-    /// The group as its leader sees it.
+    /// Returns the members of the group as its leader sees them.
     pub async fn members(&self) -> MembersResponse {
-        // Only a leader answers this one.
+        // Read the state first: only the leader answers that call, so the client then points at the leader.
         self.state().await;
         self.ask(async |mut admin| admin.members(MembersRequest {}).await).await.unwrap()
     }
 
-    /// Asks one node how it sees the group.
+    /// Returns the members of the group as the node `id` sees them.
     pub async fn members_at(&self, id: u64) -> MembersResponse {
         self.admin(id).members(MembersRequest {}).await.unwrap().into_inner()
     }
@@ -307,7 +310,7 @@ impl Metas {
         serde_json::from_slice(&answer.state).unwrap()
     }
 
-    /// Waits until the state is as wanted.
+    /// Waits until the cluster state satisfies `wanted`, and returns that state.
     pub async fn until(&self, what: &str, wanted: impl Fn(&ClusterState) -> bool) -> ClusterState {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -324,7 +327,7 @@ impl Metas {
         }
     }
 
-    /// Asks the leader, whoever it is, until it answers.
+    /// Applies a command at the current leader, retrying until it replies.
     pub async fn apply(&self, operation: &str, command: &Command) -> ApplyResponse {
         let request = request(operation, command, 0);
         let asked = self.asking.admin(|mut admin| {
@@ -334,7 +337,7 @@ impl Metas {
         tokio::time::timeout(PATIENCE, asked).await.expect("no answer").unwrap()
     }
 
-    /// Asks one node, once.
+    /// Sends a command to the node `id` once, without retries.
     pub async fn apply_at(
         &self,
         id: u64,
@@ -354,7 +357,7 @@ impl Metas {
         MetaAdminClient::new(daemon::grpc::channel(&self.env, addr).unwrap())
     }
 
-    /// Where storage nodes and proxies register.
+    /// Returns a client of the node's `Meta` service, where storage nodes and proxies register.
     pub fn door(&self, id: u64) -> rpc::MetaClient<tonic::transport::Channel> {
         rpc::MetaClient::new(daemon::grpc::channel(&self.env, &name(id)).unwrap())
     }
@@ -363,7 +366,7 @@ impl Metas {
         self.members().await.leader
     }
 
-    /// `count` stores and proxies, up and settled.
+    /// Starts fake stores and proxies, and waits until groups have formed and the proxies share the slots.
     pub async fn populate(&self, stores: u64, proxies: u16) -> (Vec<FakeStore>, Vec<FakeProxy>) {
         let stores: Vec<_> =
             (1..=stores).map(|n| FakeStore::start(self.client(), n, &format!("s{n}"))).collect();
@@ -380,7 +383,7 @@ impl Drop for Metas {
             node.kill.cancel();
         }
         for (_, node) in self.nodes.drain() {
-            // A failed node has told so itself.
+            // Ignore the result, because a failed node has already printed its panic.
             let _ = node.thread.join();
         }
     }
@@ -394,12 +397,12 @@ fn http_name(id: u64) -> String {
     format!("meta-{id}:2")
 }
 
-/// Ids of the members that have a vote.
+/// Returns the ids of the voting members.
 pub fn voters(members: &MembersResponse) -> Vec<u64> {
     members.members.iter().filter(|member| member.voter).map(|member| member.id).collect()
 }
 
-/// Waits until `wanted` answers something.
+/// Polls `wanted` until it returns a value, and returns that value. Panics after a timeout.
 pub async fn eventually<T>(what: &str, wanted: impl AsyncFn() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -411,7 +414,7 @@ pub async fn eventually<T>(what: &str, wanted: impl AsyncFn() -> Option<T>) -> T
     }
 }
 
-/// Looks again and again for so long.
+/// Polls `wanted` for the duration `time`, and panics if it ever returns false.
 pub async fn holds_for(time: Duration, what: &str, wanted: impl AsyncFn() -> bool) {
     let end = Instant::now() + time;
     while Instant::now() < end {
@@ -425,7 +428,7 @@ fn request(operation: &str, command: &Command, timeout_ms: u32) -> ApplyRequest 
     ApplyRequest { operation_id: operation.to_owned(), command, timeout_ms }
 }
 
-/// Groups exist and are formed, and `proxies` live ones share the slots.
+/// Returns true if all groups have formed and exactly `proxies` live proxies share the slots.
 pub fn is_settled(state: &ClusterState, proxies: usize) -> bool {
     let live = || state.live_proxies().map(|(id, _)| state.announced_slots(id));
     !state.groups.is_empty()
