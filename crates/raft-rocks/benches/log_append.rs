@@ -1,5 +1,5 @@
-//! What an append costs: from the call to its callback, and per entry when many groups append at
-//! once.
+//! Benchmarks log appends: the time from the call to its callback, and the cost per entry when many groups
+//! append at once.
 
 #[path = "../tests/common/mod.rs"]
 mod common;
@@ -14,7 +14,7 @@ use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_m
 use openraft::storage::RaftLogStorage;
 use raft_rocks::*;
 
-/// An entry of 50 commands of 120 bytes.
+/// The payload size of one entry in bytes, which corresponds to 50 commands of 120 bytes.
 const PAYLOAD_BYTES: usize = 50 * 120;
 const GROUPS: u64 = 16;
 

@@ -1,6 +1,6 @@
-//! CPU that one Raft entry costs over its three replicas: all of them in this process, over
-//! loopback, one entry in flight for each group. Prints a table, with what the machine takes for the same
-//! without Raft.
+//! Measures the CPU time that one Raft entry costs across its three replicas. All replicas run in this
+//! process over loopback, with one entry in flight per group. Prints a table that includes a baseline without
+//! Raft.
 #![allow(unsafe_code)]
 
 #[path = "../tests/common/mod.rs"]
@@ -21,20 +21,21 @@ use common::{
 };
 use raft_rocks::*;
 
-/// As in the product.
+/// The allocator, which is the same as in the servers.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// An entry of 50 commands of 120 bytes.
+/// The payload size of one entry in bytes, which corresponds to 50 commands of 120 bytes.
 const PAYLOAD_BYTES: usize = 50 * 120;
-/// Fills up while warming up: then its memory is used anew, as in a node that has run for a while.
+/// The size of the log's entry cache. It fills during warm-up, so that its memory is reused as in a
+/// long-running node.
 const CACHE_BYTES: usize = 1 << 20;
 const WARM_UP: u64 = 480;
 const ENTRIES: u64 = 4800;
-/// A follower's acknowledgement, with what it is wrapped in.
+/// The size in bytes of a follower's acknowledgement, including its framing.
 const ANSWER_BYTES: usize = 60;
 
-/// User and system time of this process.
+/// Returns the user and system CPU time that this process has used.
 fn cpu() -> Duration {
     // SAFETY: all-zero is a valid value of this plain C struct.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
@@ -45,7 +46,7 @@ fn cpu() -> Duration {
     time(usage.ru_utime) + time(usage.ru_stime)
 }
 
-/// One entry in flight for each group; all have written `entries` between them.
+/// Writes `entries` entries, divided among the groups, with one entry in flight per group.
 async fn write(rafts: Vec<Raft<MemoryMachine>>, entries: u64) {
     let each = entries / rafts.len() as u64;
     let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
@@ -62,7 +63,7 @@ async fn write(rafts: Vec<Raft<MemoryMachine>>, entries: u64) {
     }
 }
 
-/// A new leader accepts nothing before it has heard of the others.
+/// Retries a write until it succeeds, because a new leader refuses writes until its followers have replied.
 async fn first_write(raft: &Raft<MemoryMachine>) {
     let deadline = Instant::now() + WAIT;
     while let Err(error) = raft.client_write(Payload(Bytes::from_static(b"first"))).await {
@@ -93,8 +94,8 @@ fn print(durability: Durability, groups: &str, cpu: Duration, elapsed: Duration)
     println!("| {durability:?} | {groups} | {cpu:.1} | {latency:.1} |");
 }
 
-/// What cannot be left out: two followers get each entry, write and sync it, and answer. Nothing else is done,
-/// by threads that wait in the system.
+/// Measures the baseline without Raft: two follower threads with blocking sockets receive each entry, write
+/// and sync it, and reply.
 fn measure_floor(durability: Durability) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
     let address = listener.local_addr().expect("address");
@@ -115,12 +116,12 @@ fn measure_floor(durability: Durability) {
     print(durability, "without Raft", cpu() - cpu_before, begin.elapsed());
 }
 
-/// Until the leader has gone.
+/// Plays a baseline follower: writes, syncs and acknowledges entries until the leader disconnects.
 fn follow(mut leader: TcpStream, durability: Durability) {
     leader.set_nodelay(true).expect("set");
     let mut entry = [0; PAYLOAD_BYTES];
     let log: File = tempfile::tempfile().expect("temporary file");
-    // A write to space that holds something changes no more than that.
+    // Fill the file first, so that later writes change no file system metadata.
     (0..WARM_UP + ENTRIES).for_each(|_| (&log).write_all(&entry).expect("filled"));
     log.sync_all().expect("synced");
     let mut end = 0;

@@ -1,4 +1,4 @@
-//! The `openraft` configuration: what every group shares, whatever it stores.
+//! The `openraft` configuration that data groups and meta's group share.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,38 +9,39 @@ use crate::{
     types::{Raft, TypeConfig},
 };
 
-/// The longest wait of replication between two attempts at an unreachable peer.
+/// The delays between replication attempts to an unreachable peer, in openraft's backoff syntax.
 const BACKOFF: &str = "20ms 50ms 100ms 200ms ...500ms";
 const PAYLOAD_ENTRIES_MAX: u64 = 1024;
 const PURGE_BATCH_MAX: u64 = 1024;
-/// Lag alone never makes openraft send a snapshot: only a purged log does.
+/// A replication lag too high to reach, so that openraft sends a snapshot only when the needed log is purged.
 const REPLICATION_LAG_MAX: u64 = 1 << 40;
 const SNAPSHOT_TIMEOUT_MS: u64 = 60_000;
 
-/// Timing of a group, and how much log it keeps for followers that lag.
+/// The heartbeat interval and election timeouts of a Raft group, and the amount of log that it keeps for
+/// lagging followers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftTimings {
     pub heartbeat: Duration,
     pub election_min: Duration,
     pub election_max: Duration,
-    /// Entries kept behind a snapshot.
+    /// The number of log entries that are kept although a snapshot already contains them.
     pub log_keep_entries: u64,
 }
 
-/// The configuration of a group.
+/// Builds the openraft configuration of a group.
 ///
-/// Elections start **disabled**: the owner calls `raft.runtime_config().elect(true)` at once for a
-/// replica without history, and for a restarted one only when `election_max` has passed (before
-/// that it may have forgotten a lease it granted). [`elect_after`](crate::elect_after) does so.
-/// Snapshots are never taken by policy: the owner's checkpointer triggers them.
+/// Elections start **disabled**. The caller enables them at once for a new replica, and after `election_max`
+/// for a restarted one, which may have forgotten a lease that it granted; [`elect_after`](crate::elect_after)
+/// does this. openraft never takes snapshots by itself: the caller triggers them.
 ///
 /// # Panics
-/// If the timings contradict each other: `election_max > election_min > heartbeat > 0` must hold.
+/// If the timings do not satisfy `election_max > election_min > heartbeat > 0`.
 pub fn raft_config(timings: RaftTimings) -> Arc<Config> {
     let heartbeat = timings.heartbeat.as_millis() as u64;
     let election_min = timings.election_min.as_millis() as u64;
     let election_max = timings.election_max.as_millis() as u64;
-    // A follower that replication just reached needs no heartbeat as well, if the timeouts allow.
+    // If the election timeout is long enough, skip the heartbeat to a follower that replication has just
+    // reached.
     let heartbeat_min = if election_min > 4 * heartbeat { heartbeat } else { 0 };
     let config = Config {
         cluster_name: "miraft".to_owned(),
@@ -57,9 +58,9 @@ pub fn raft_config(timings: RaftTimings) -> Arc<Config> {
         enable_elect: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // A follower may have lost the end of its log in a power cut, if its disk does not keep what it called
-        // synced or `durability` is `os`. It gets the rest again. What makes that safe is that an older copy of a
-        // directory takes no part: it would also have forgotten votes, see `Registry::doubt`.
+        // A power cut may truncate a follower's log if its disk lies about syncs or `durability` is `os`; the
+        // leader then resends the entries. An older copy of a directory would also have forgotten votes, so
+        // it must not vote at all: see `Registry::doubt`.
         allow_log_reversion: Some(true),
         quorum_loss_probe_interval: Some(2 * election_max),
         backoff: BACKOFF.to_owned(),
@@ -71,8 +72,8 @@ pub fn raft_config(timings: RaftTimings) -> Arc<Config> {
     }
 }
 
-/// Enables elections after `quiet`, and once the replica of `group` may lead, see [`Registry::doubt`]. `quiet` is
-/// zero for a replica without history, and `election_max` for one that ran before. `registry` has the replica.
+/// Enables elections once the delay `quiet` has passed and the replica of `group` in `registry` may lead (see
+/// [`Registry::doubt`]). `quiet` is zero for a new replica and `election_max` for a restarted one.
 pub async fn elect_after<SM: RaftStateMachine<TypeConfig>>(
     raft: Raft<SM>,
     registry: Registry,

@@ -1,4 +1,4 @@
-//! A leader that is about to stop makes another voter lead, so that nobody waits for an election
+//! Transfers the leadership of a group to another voter, so that clients need not wait for an election
 //! timeout.
 
 use std::time::Duration;
@@ -7,15 +7,16 @@ use openraft::storage::RaftStateMachine;
 
 use crate::types::{Member, Raft, RaftMetrics, TypeConfig, answering, metrics};
 
-/// Entries that the next leader may lack: it must get them before it is elected.
+/// The maximum number of entries by which the next leader may lag. It must receive them before it can be
+/// elected.
 const LAG_MAX: u64 = 1_000;
 
-/// Lets another voter lead, one for which `may_lead` holds.
+/// Transfers leadership to another voter for which `may_lead` returns true.
 ///
-/// Returns at once unless this replica leads and such a voter that answered less than `fresh` ago can take
-/// over; then when another leads, or after `patience`. This replica proposes nothing any more, and has no
-/// lease: others vote for the next leader though they heard from this one just now. `leaving` is called
-/// before anybody is told.
+/// Returns at once unless this replica leads and a suitable voter has replied within `fresh`. Otherwise
+/// returns when another replica leads, or after `patience`. Once the transfer starts, this replica proposes
+/// nothing and has no lease, because followers vote for the next leader even if they have just heard from
+/// this one. `leaving` is called before any other replica is notified.
 pub async fn hand_over<SM: RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
     fresh: Duration,
@@ -29,12 +30,12 @@ pub async fn hand_over<SM: RaftStateMachine<TypeConfig>>(
     leaving();
     if raft.trigger().transfer_leader(to).await.is_ok() {
         let another = |metrics: &RaftMetrics| metrics.current_leader.is_some_and(|id| id != metrics.id);
-        // Whoever takes over later does so by an election.
+        // If the transfer times out, a normal election chooses the next leader.
         let _ = raft.wait(Some(patience)).metrics(another, "another leads").await;
     }
 }
 
-/// The voter that has most of the log, of those that may lead.
+/// Returns the recently reachable voter with the longest log among those for which `may_lead` returns true.
 fn successor(metrics: &RaftMetrics, fresh: Duration, may_lead: impl Fn(&Member) -> bool) -> Option<u64> {
     if metrics.current_leader != Some(metrics.id) || !metrics.state.is_leader() {
         return None;

@@ -1,8 +1,8 @@
-//! Raft for data groups and for meta: `openraft` behind one type configuration, one write-ahead log
-//! for all groups of a node, and two streams per peer for all groups.
+//! Raft for data groups and for meta: one `openraft` type configuration, one write-ahead log for all groups
+//! of a node, and two streams per peer that all groups share.
 //!
-//! Owner: whoever runs replicas (storage node, meta). Invariants are stated in [`log`] and in
-//! [`network`]. This crate knows nothing of what entries mean, and opens no sockets itself.
+//! Storage nodes and meta nodes use this crate to run their replicas. [`log`] and [`network`] state the
+//! invariants. The crate does not interpret entries and opens no sockets itself.
 
 pub mod config;
 mod hand_over;

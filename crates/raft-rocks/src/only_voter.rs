@@ -1,8 +1,8 @@
-//! A replica goes on alone after the majority of its group is lost.
+//! Makes one replica the only member of its group, to recover after the majority is lost.
 //!
-//! openraft takes the members from the last entry that names them, committed or not, and from the state machine if
-//! the log has none behind it. The only voter of a group elects itself, and by committing an entry of its own
-//! commits all that lie before it.
+//! openraft takes the members from the last membership entry in the log, committed or not, or else from the
+//! state machine. A group's only voter elects itself, and commits all earlier entries by committing one of
+//! its own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,9 +19,11 @@ use crate::{
     },
 };
 
-/// Makes `replica`, whose log this is, the only voter and the only member of its group, by one entry of the log in
-/// a term above all that the log knows. No entry is lost. Durable when it returns, which is with the members
-/// before. No Raft runs on the log; `applied` is what the state machine has applied.
+/// Makes `replica` the only member of its group by durably appending a membership entry to its log, in a term
+/// above all terms that the log knows. No entry is lost. Returns the previous membership.
+///
+/// Raft must not be running on the log. `applied` holds the state machine's last applied entry and its
+/// membership.
 pub async fn make_only_voter(
     mut log: GroupLog,
     replica: NodeId,
@@ -35,7 +37,7 @@ pub async fn make_only_voter(
         None => members_applied.membership().clone(),
     };
     let Some(member) = before.get_node(&replica) else {
-        return Err(invalid(format!("replica {replica} is no member of its group: choose another copy")));
+        return Err(invalid(format!("replica {replica} is not a member of its group: choose another copy")));
     };
     let nodes = BTreeMap::from([(replica, member.clone())]);
     let alone = Membership::new(vec![BTreeSet::from([replica])], nodes).map_err(io::Error::other)?;
@@ -45,7 +47,7 @@ pub async fn make_only_voter(
     }
     let voted = log.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
     let term = last.leader_id.term.max(voted) + 1;
-    // What a leader leaves that wrote the entry and stopped.
+    // Write the vote that a leader of this term would have left after appending the entry.
     log.save_vote(&Vote::new_committed(term, replica)).await?;
     let log_id = LogId::new(committed_leader_id(term, replica), last.index + 1);
     let (flushed, outcome) = TypeConfig::oneshot();
@@ -55,7 +57,8 @@ pub async fn make_only_voter(
     Ok(before)
 }
 
-/// The last entry, and whether the log has it. A power cut may have taken the end of the log.
+/// Returns the id of the last entry, and true if the log contains it. After a power cut the state machine may
+/// be ahead of the log.
 async fn end_of_log(log: &mut GroupLog, applied: Option<LogId>) -> io::Result<(LogId, bool)> {
     let state = log.get_log_state().await?;
     if state.last_purged_log_id > applied {
@@ -72,7 +75,7 @@ async fn end_of_log(log: &mut GroupLog, applied: Option<LogId>) -> io::Result<(L
     }
 }
 
-/// The members by the last of these entries that names them.
+/// Returns the membership from the last membership entry in this range of log indexes, if there is one.
 async fn members_in(log: &mut GroupLog, entries: std::ops::Range<u64>) -> io::Result<Option<Membership>> {
     for index in entries.rev() {
         for entry in log.try_get_log_entries(index..index + 1).await? {

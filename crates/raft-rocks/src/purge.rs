@@ -1,4 +1,4 @@
-//! The log of a group is purged, whoever needs more of it.
+//! Purges the log of a group even if slow followers still need its entries.
 
 use openraft::{errors::Fatal, storage::RaftStateMachine};
 
@@ -7,13 +7,14 @@ use crate::{
     types::{Raft, TypeConfig, metrics},
 };
 
-/// Purges the log of `group` up to entry `upto`, as far as the state machine has it in a snapshot.
+/// Purges the log of `group` up to the index `upto`, but not beyond the last snapshot.
 ///
-/// openraft keeps entries that it has yet to send on an open stream. A follower that is slower than what is written
-/// never comes to the end of its stream, so it would keep the whole log. One that still lacks the entries of one call
-/// at the next gets a snapshot instead.
+/// openraft keeps entries that an open replication stream has yet to send, so a follower that is slower than
+/// the write rate would keep the entire log. A follower that still lacks the entries of one purge at the next
+/// purge therefore gets a snapshot instead.
 ///
-/// A snapshot that is made afterwards takes the limit of the log back to `log_keep_entries`. So purge first.
+/// Call this before triggering a snapshot, because a new snapshot resets the purge position to
+/// `log_keep_entries`.
 pub async fn purge_log<SM: RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
     peers: &Peers,

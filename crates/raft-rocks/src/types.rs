@@ -1,5 +1,5 @@
-//! The one `openraft` type configuration of the project, for data groups and for meta, and the
-//! names the rest of the project uses for its types.
+//! The project's single `openraft` type configuration, used by data groups and by meta, with aliases and
+//! helpers for its types.
 
 use std::{
     fmt, io,
@@ -20,7 +20,8 @@ use openraft::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 openraft::declare_raft_types!(
-    /// Entries carry opaque bytes; replica ids are `u64` and never reused in a group.
+    /// The openraft type configuration. Entries carry opaque bytes, and replica ids are `u64` values that a
+    /// group never reuses.
     pub TypeConfig:
         D = Payload,
         R = Response,
@@ -29,7 +30,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = openraft_rt_tokio::TokioRuntime,
 );
 
-/// Replica id: unique in a group for all time.
+/// The id of a replica, which its group never reuses.
 pub type NodeId = u64;
 pub type Raft<SM> = openraft::Raft<TypeConfig, SM>;
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
@@ -41,9 +42,10 @@ pub type EntryPayload = openraft::EntryPayload<Payload, NodeId, Member>;
 pub type Membership = openraft::Membership<NodeId, Member>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-/// A snapshot, sent and received as a stream of pieces.
+/// A Raft snapshot, whose data is sent and received as a stream of chunks.
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
-/// What a state machine applies: an entry, and the responder of whoever proposed it here.
+/// An entry for the state machine to apply, with the responder of its proposer if it was proposed on this
+/// node.
 pub type ApplyItem = openraft::storage::EntryResponder<TypeConfig>;
 pub type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 pub type IOFlushed = openraft::storage::IOFlushed<TypeConfig>;
@@ -51,17 +53,20 @@ pub type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 pub type WriteResponder = openraft::impls::ProgressResponder<TypeConfig, WriteResult>;
 pub type WriteOutcome = openraft::alias::OneshotReceiverOf<TypeConfig, WriteResult>;
 
-/// A responder for `raft.write(..).responder(..)` and what resolves when the entry was applied.
+/// Creates a responder for `raft.write(..).responder(..)`, and a future that resolves when the entry has been
+/// applied.
 pub fn write_responder() -> (WriteResponder, WriteOutcome) {
     WriteResponder::complete_only()
 }
 
-/// Whether an entry was refused, and not written, because no quorum has answered this leader lately.
+/// Returns true if a write was refused without being appended, because no quorum has replied to this leader
+/// recently.
 pub fn lacks_lease(error: &ClientWriteError<TypeConfig>) -> bool {
     matches!(error, ClientWriteError::ForwardToLeader(forward) if forward.reason == ForwardReason::LeaseExpired)
 }
 
-/// Pieces of a snapshot in order; the receiver sees the pieces as the sender cut them.
+/// The data of a snapshot as a stream of chunks. The receiver gets the same chunk boundaries as the sender
+/// produced.
 pub struct SnapshotData {
     pieces: BoxStream<'static, io::Result<Bytes>>,
     taken: Arc<OnceLock<SnapshotMeta>>,
@@ -72,8 +77,8 @@ impl SnapshotData {
         Self::taken_late(pieces, Arc::default())
     }
 
-    /// Pieces of a state that may have gone on since the snapshot was announced. Where it stood when they were
-    /// taken is in `taken` once the first of them is there.
+    /// Creates snapshot data that may be newer than the announced snapshot. The producer must store the
+    /// actual log position in `taken` before it yields the first chunk.
     pub fn taken_late(
         pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
         taken: Arc<OnceLock<SnapshotMeta>>,
@@ -94,12 +99,12 @@ impl Stream for SnapshotData {
     }
 }
 
-/// The metrics of this moment.
+/// Returns a copy of the replica's current Raft metrics.
 pub fn metrics<SM: openraft::storage::RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> RaftMetrics {
     raft.metrics().borrow_watched().clone()
 }
 
-/// The leader as this replica knows it.
+/// Returns the store and address of the current leader, if this replica knows one.
 pub fn leader_member<SM: openraft::storage::RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> Option<Member> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -107,14 +112,15 @@ pub fn leader_member<SM: openraft::storage::RaftStateMachine<TypeConfig>>(raft: 
     metrics.membership_config.membership().get_node(&leader).cloned()
 }
 
-/// Who answered this leader less than `within` ago, itself not counted; nobody if it does not lead.
+/// Returns the ids of the members that have replied to this leader within the duration `within`. Returns none
+/// on a follower.
 pub fn answering(metrics: &RaftMetrics, within: Duration) -> impl Iterator<Item = NodeId> {
     let now = <TypeConfig as TypeConfigExt>::now();
     let heard = metrics.heartbeat.iter().flatten();
     heard.filter(move |(_, at)| at.as_ref().is_some_and(|at| now < **at + within)).map(|(id, _)| *id)
 }
 
-/// Whether this replica heard from whom it follows less than `within` ago.
+/// Returns true if this replica knows a leader and has heard from it within the duration `within`.
 pub async fn follows<SM: openraft::storage::RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
     within: Duration,
@@ -126,24 +132,25 @@ pub async fn follows<SM: openraft::storage::RaftStateMachine<TypeConfig>>(
 
 type Leading<SM> = openraft::raft::Leader<TypeConfig, SM>;
 
-/// A leader that was started again is none before it is elected again, though its vote still says so.
+/// Returns the leader handle if this replica leads. A restarted leader does not count until it is elected
+/// again, although its stored vote still names it.
 fn leading<SM: openraft::storage::RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> Option<Leading<SM>> {
     let leads = raft.server_metrics().borrow_watched().state == openraft::ServerState::Leader;
     leads.then(|| raft.as_leader().ok()).flatten()
 }
 
-/// As what this replica leads, if it does.
+/// Returns this replica's leader id (term and node) if it currently leads.
 pub fn leads_as<SM: openraft::storage::RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
 ) -> Option<CommittedLeaderId> {
     leading(raft).map(|leader| leader.to_committed_leader_id())
 }
 
-/// Whether this replica leads as `leader` and a quorum acknowledged that less than `lease` ago,
-/// counted from when the acknowledged message was sent. Without other voters there is nobody to ask.
+/// Returns true if this replica leads as `leader` and holds a read lease: a quorum has acknowledged a message
+/// that was sent less than `lease` ago. The only voter of a group always holds the lease.
 ///
-/// A leader without a vote in the committed membership has no lease: openraft lets another lead soon, for whom
-/// followers vote though they heard from this one just now.
+/// A leader that is not a voter of the committed membership has no lease. openraft will soon transfer its
+/// leadership, and followers then vote for the successor even if they have just heard from this leader.
 pub fn holds_lease<SM: openraft::storage::RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
     leader: &CommittedLeaderId,
@@ -161,22 +168,22 @@ pub fn holds_lease<SM: openraft::storage::RaftStateMachine<TypeConfig>>(
     current.last_quorum_acked().is_some_and(is_fresh) || votes_alone(&metrics)
 }
 
-/// Whether this replica is the only voter.
+/// Returns true if this replica is the only voter of its group.
 fn votes_alone(metrics: &RaftMetrics) -> bool {
     let configs = metrics.membership_config.membership().get_joint_config();
     !configs.is_empty() && configs.iter().all(|voters| voters.iter().eq([&metrics.id]))
 }
 
-/// The committed leader id of `(term, node)`.
+/// Builds the committed leader id for a term and a replica id.
 pub fn committed_leader_id(term: u64, node: NodeId) -> CommittedLeaderId {
     LeaderId::new(term, node).to_committed()
 }
 
-/// What an entry carries. Opaque here.
+/// The bytes that a log entry carries. This crate does not interpret them.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Payload(pub Bytes);
 
-/// What applying an entry answers to its proposer. Opaque here.
+/// The bytes that the state machine returns to an entry's proposer. This crate does not interpret them.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Response(pub Bytes);
 
@@ -217,12 +224,12 @@ macro_rules! opaque {
 opaque!(Payload);
 opaque!(Response);
 
-/// Where a replica lives.
+/// The location of a replica: its store and the address of its node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Member {
-    /// The store (data directory) that holds the replica.
+    /// The id of the store (data directory) that holds the replica.
     pub store: u64,
-    /// host:port of its node's gRPC listener.
+    /// The host:port of the gRPC listener of the replica's node.
     pub addr: String,
 }
 

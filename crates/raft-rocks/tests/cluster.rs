@@ -1,4 +1,5 @@
-//! Groups over loopback: elections, replication, snapshots, transfers, and peers that misbehave.
+//! Tests Raft groups over loopback: elections, replication, snapshots, leadership transfers, and misbehaving
+//! peers.
 
 mod common;
 
@@ -116,7 +117,7 @@ async fn a_node_without_room_takes_nothing_and_keeps_nobody() {
         cluster.write(&format!("{n:0>60000}")).await;
     }
     assert_eq!(full.machine().len(), 1);
-    // Neither does it take a snapshot.
+    // The node with the full disk must refuse a snapshot too.
     for node in cluster.running() {
         node.raft().trigger().snapshot().await.expect("triggered");
     }
@@ -161,13 +162,14 @@ async fn a_large_entry_may_take_long_and_is_sent_once() {
     nodes[0].raft().initialize(members).await.expect("initialized");
     let cluster = Cluster { nodes };
     cluster.write("first").await;
-    // Without the other node nothing is committed.
+    // The group has two members, so the commit needs the entry to cross the slow link.
     tokio::time::timeout(WAIT, cluster.write(&"x".repeat(BYTES))).await.expect("committed in time");
     let passed = passed.load(Ordering::Relaxed);
     assert!(passed < 2 * BYTES as u64, "{passed} bytes");
 }
 
-/// It acknowledges steadily, but less than is written.
+/// Tests that the leader purges its log although a follower acknowledges entries more slowly than they are
+/// written.
 #[tokio::test]
 async fn a_slow_follower_does_not_keep_the_log() {
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(id, small_log(), 1)).collect();
@@ -186,7 +188,7 @@ async fn a_slow_follower_does_not_keep_the_log() {
             let raft = raft.clone();
             nodes[0].spawn(async move {
                 loop {
-                    // Refused while nobody answers.
+                    // Ignore errors, because the leader refuses writes while no quorum replies.
                     let _ = raft.client_write(Payload(vec![7; 200_000].into())).await;
                     tokio::task::yield_now().await;
                 }
@@ -210,8 +212,8 @@ async fn a_slow_follower_does_not_keep_the_log() {
     until("all at the slow one", || has_all().then_some(())).await;
 }
 
-/// Followers acknowledged an entry and were cut off. When that is heard, one after the other, it says nothing of
-/// whom they follow by then.
+/// Tests that delayed acknowledgements from partitioned followers neither renew a lease nor confirm a read,
+/// because the followers may have a new leader by the time they arrive.
 #[tokio::test]
 async fn an_old_acknowledgement_does_not_renew_a_lease() {
     const LEASE: Duration = Duration::from_millis(400);
@@ -229,7 +231,7 @@ async fn an_old_acknowledgement_does_not_renew_a_lease() {
     cluster.write("first").await;
     let leader = leads_as(&raft).expect("it leads");
     let followers = &cluster.nodes[1..];
-    // Who would be elected meanwhile would tell the leader, in this test.
+    // Disable elections, because in this test a new leader could reach the old one and depose it.
     followers.iter().for_each(|node| node.raft().runtime_config().elect(false));
     cluster.converge(1).await;
 
@@ -255,9 +257,9 @@ async fn an_old_acknowledgement_does_not_renew_a_lease() {
     });
     gates[0].back.send_replace(true);
     writing.await.expect("written").expect("committed");
-    // The other follower is about to be told of the commit.
+    // Wait until the leader has created the commit announcement for the other follower.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    // What the first one heard before it was cut off may count for a moment.
+    // The first follower's acknowledgement may renew the lease briefly, so wait for it to expire again.
     until("the end of the lease", ended).await;
     gates[1].back.send_replace(true);
     let heard = Instant::now();
@@ -286,7 +288,8 @@ async fn who_stands_in_for_a_leader_connects_once_to_each_follower_where_it_is_n
     let [moved, other] = [leader % 3, (leader + 1) % 3].map(|at| &cluster.nodes[at as usize]);
     let gate = Gate::to(moved.addr.clone()).await;
     peers.set_addresses(BTreeMap::from([(moved.id, gate.addr.clone())]));
-    // Nobody keeps the pulse of this registry, and this thread computes.
+    // No heartbeat timer runs for this registry and this thread spins, so the watchdog takes the node for
+    // busy.
     let stand_in = StandIn::start(registry, Duration::from_millis(20), &peers).expect("started");
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_millis(500) {
@@ -370,7 +373,8 @@ async fn is_heard(client: &mut PeerNetwork) -> bool {
     client.pre_vote(request, RPCOption::new(WAIT)).await.is_ok()
 }
 
-/// An address that belonged to another cluster is called by nodes of that one.
+/// Tests that a node refuses peers of another cluster, which may still dial an address that it has taken
+/// over.
 #[tokio::test]
 async fn peers_of_another_cluster_are_refused() {
     let cluster = Cluster::start(1).await;
@@ -418,7 +422,7 @@ async fn an_unreachable_peer_costs_one_request_an_attempt() {
     );
 }
 
-/// Items no peer sends.
+/// Returns malformed Raft items that no correct peer would send.
 fn nonsense() -> Vec<RaftItem> {
     let item = |kind: i32, payload: &'static [u8]| RaftItem {
         group: GROUP,

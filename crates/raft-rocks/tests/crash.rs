@@ -1,4 +1,4 @@
-//! What the log recovers after crashes, power losses, damage and failing disks.
+//! Tests log recovery after crashes, power losses, corruption and disk errors.
 
 mod common;
 
@@ -51,7 +51,7 @@ async fn a_log_cut_anywhere_recovers_a_prefix() {
         }
         assert_eq!(log.read_vote().await.expect("read"), Some(Vote::new_committed(3, 1)));
         counts.push(found.len());
-        // What was cut does not come back, and the log goes on.
+        // The truncated entries must not reappear, and the log must accept new ones.
         let next = found.len() as u64;
         append(&mut log, vec![entry(4, next, b"new")]).await.expect("appended");
         drop((log, store));
@@ -147,7 +147,7 @@ async fn a_torn_write_of_any_length_is_cut() {
         let store = open(&disk);
         let mut log = store.group(1);
         append(&mut log, vec![entry(1, 0, b"acknowledged")]).await.expect("appended");
-        // Written and not synced; some of it reaches the disk.
+        // Write entries without a real sync, and let only a part of them survive the power loss.
         disk.lie_about_sync(true);
         append(&mut log, (1..5).map(|n| entry(1, n, &[n as u8; 90])).collect()).await.expect("a lie");
         disk.power_loss_keeping(torn);
@@ -185,7 +185,8 @@ async fn records_in_a_value_are_not_taken_for_those_of_the_log() {
 
 #[tokio::test]
 async fn what_a_failed_sync_left_in_memory_is_written_again() {
-    // The second entry does not fit into the segment: then the sync that fails is that of the seal.
+    // With 5,000 bytes the second entry needs a new segment, so the failing sync is the one that seals the
+    // old segment.
     for bytes in [10, 5_000] {
         let disk = SimDisk::default();
         let store = open(&disk);
@@ -195,7 +196,7 @@ async fn what_a_failed_sync_left_in_memory_is_written_again() {
         assert!(append(&mut log, vec![entry(1, 1, &vec![7; bytes])]).await.is_err());
         drop((log, store));
 
-        // The process starts again, the machine does not.
+        // Restart the process without a power loss, so that the unsynced data is still readable.
         let store = open(&disk);
         let mut log = store.group(1);
         let next = entries(&mut log).await.len() as u64;
@@ -285,7 +286,8 @@ async fn segments_are_freed_when_no_group_needs_them() {
     disk.power_loss();
     drop((busy, lagging, store));
 
-    // Vote and purge state outlive the segments they were first written to.
+    // The vote and the purge position must survive the deletion of the segments that they were first written
+    // to.
     let store = open(&disk);
     let (mut busy, mut lagging) = (store.group(1), store.group(2));
     assert_eq!(lagging.read_vote().await.expect("read"), Some(Vote::new_committed(5, 1)));

@@ -1,4 +1,4 @@
-//! Replicas of a directory that may be an older copy.
+//! Tests that replicas whose directory may be an older copy neither vote nor lead.
 
 mod common;
 
@@ -12,12 +12,12 @@ use openraft::{
 use proto::OwnCluster;
 use raft_rocks::*;
 
-/// Whether the node says to candidates whether it would vote for them, and whether it does.
+/// Sends the node a pre-vote and a vote request, and returns for each whether the node replied.
 async fn answers_candidates(node: &Node) -> [bool; 2] {
     let mut network = Peers::new(dial(), OwnCluster::default()).network(GROUP);
     let (id, member) = node.member();
     let mut client = network.new_client(id, &member).await;
-    // Nobody is elected with so little.
+    // The request has a low term and an empty log, so it cannot win an election.
     let request = || VoteRequest::new(Vote::new(1, 9), None);
     let would = client.pre_vote(request(), RPCOption::new(WAIT)).await.is_ok();
     [would, client.vote(request(), RPCOption::new(WAIT)).await.is_ok()]
@@ -42,7 +42,7 @@ async fn who_is_in_doubt_neither_votes_nor_leads() {
         cluster.node(id).in_doubt = id < 3;
         cluster.node(id).start().await;
     }
-    // The others were started before.
+    // Node 3 started last, so once it replies, the restart delay of the other nodes has passed too.
     until_it_answers_candidates(&cluster.nodes[2]).await;
     for node in &cluster.nodes[..2] {
         assert_eq!(answers_candidates(node).await, [false; 2]);
@@ -51,7 +51,7 @@ async fn who_is_in_doubt_neither_votes_nor_leads() {
     cluster.nodes[0].registry().trust();
     cluster.write("second").await;
     cluster.converge(2).await;
-    // A leader has brought it up to date.
+    // Node 2 may vote now, because a leader has brought it up to date.
     until_it_answers_candidates(&cluster.nodes[1]).await;
 }
 

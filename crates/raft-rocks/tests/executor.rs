@@ -1,4 +1,5 @@
-//! Where the log is written: on the runtime while syncs are fast, on a thread of its own while slow.
+//! Tests that the log is written on the runtime while syncs are fast, and on its own thread while they are
+//! slow.
 
 mod common;
 
@@ -19,7 +20,7 @@ use raft_rocks::{
     *,
 };
 
-/// A disk whose syncs may be slow, and that knows which threads synced.
+/// A disk that can delay its syncs and records the thread on which each one ran.
 struct Watched {
     disk: RealDisk,
     watch: Arc<Watch>,
@@ -28,9 +29,9 @@ struct Watched {
 #[derive(Default)]
 struct Watch {
     slow: AtomicBool,
-    /// A sync takes as long as this is set.
+    /// True while syncs must block.
     stuck: AtomicBool,
-    /// Whether each sync ran on the writer's own thread.
+    /// One flag per sync, which is true if the sync ran on the writer's own thread.
     syncs: Mutex<Vec<bool>>,
 }
 
@@ -94,7 +95,7 @@ async fn vote(log: &mut GroupLog, term: u64) {
     log.save_vote(&Vote::new(term, 1)).await.expect("durable");
 }
 
-/// How many of the syncs since the last call ran on the writer's own thread, and how many there were.
+/// Returns the number of syncs on the writer's own thread and the total number of syncs since the last call.
 fn taken(watch: &Watch) -> (usize, usize) {
     let syncs = std::mem::take(&mut *watch.syncs.lock());
     (syncs.iter().filter(|own| **own).count(), syncs.len())
@@ -119,7 +120,7 @@ async fn slow_syncs_leave_the_runtime_and_fast_ones_return() {
     }
     assert_eq!(taken(&watch), (4, 4), "slow: on a thread");
     watch.slow.store(false, Ordering::Relaxed);
-    // The average comes down.
+    // Keep writing until the average sync time has dropped below the threshold.
     let mut term = 10;
     loop {
         term += 1;
@@ -168,7 +169,7 @@ async fn the_runtime_goes_on_while_a_sync_takes_long_and_others_wait_for_the_nex
     let (mut log, mut other) = (store.group(1).of_replica(1), store.group(2));
     vote(&mut other, 1).await;
     vote(&mut other, 2).await;
-    // Until the writer leaves syncs for later.
+    // Append enough proposals for the writer to start deferring syncs.
     let mut told = Vec::new();
     for index in 0..50 {
         let (tx, rx) = TypeConfig::oneshot();
@@ -187,7 +188,7 @@ async fn the_runtime_goes_on_while_a_sync_takes_long_and_others_wait_for_the_nex
             watch.stuck.swap(false, Ordering::Relaxed)
         })
     };
-    // Long enough to look at what was left.
+    // Wait long enough for the periodic check of deferred writes to run.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let goes_on = watch.stuck.swap(false, Ordering::Relaxed);
     rescue.thread().unpark();

@@ -1,4 +1,4 @@
-//! What a replica proposed itself is synced later, and by one sync together, while others answer in time.
+//! Tests that a leader's own proposals share deferred syncs while its followers commit them in time.
 
 mod common;
 
@@ -15,7 +15,8 @@ fn open(disk: &SimDisk) -> LogStore {
     LogStore::open_on(disk, LogOptions::default(), InlineExecutor::immediate()).expect("opened")
 }
 
-/// Appends an entry that replica 1 proposed, lets it be written, and returns what waits for the callback.
+/// Appends an entry proposed by replica 1, lets the writer run, and returns a future for the entry's
+/// acknowledgement.
 async fn propose(log: &mut GroupLog, index: u64) -> impl Future<Output = io::Result<()>> + use<> {
     let (tx, rx) = TypeConfig::oneshot();
     log.append(vec![entry(1, index, b"a proposal")], IOFlushed::signal(tx)).await.expect("appended");
@@ -85,7 +86,7 @@ async fn what_power_loss_takes_was_not_acknowledged() {
 async fn votes_and_what_others_proposed_are_synced_at_once() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    // The entries are those of replica 1.
+    // All test entries are proposed by replica 1, so replica 2 acts as a follower.
     let (mut follower, mut other) = (store.group(1).of_replica(2), store.group(2).of_replica(1));
     for index in 0..100 {
         let before = disk.syncs();
@@ -97,7 +98,7 @@ async fn votes_and_what_others_proposed_are_synced_at_once() {
     for index in 0..100 {
         proposals.push(propose(&mut other, index).await);
     }
-    // A vote behind proposals takes them along.
+    // The sync for a vote also covers the proposals that were queued before it.
     other.save_vote(&Vote::new(1000, 1)).await.expect("saved");
     for flushed in proposals {
         assert!(futures::poll!(Box::pin(flushed)).is_ready());
@@ -107,14 +108,14 @@ async fn votes_and_what_others_proposed_are_synced_at_once() {
 #[tokio::test]
 async fn a_sync_acknowledges_nothing_that_was_written_after_it() {
     let disk = SimDisk::default();
-    // Before a sync, and between the sync and its callbacks.
+    // The simulated delays before a sync, and between the sync and its callbacks.
     let delays = Arc::new(Mutex::new((Duration::ZERO, Duration::ZERO)));
     let of_disk = delays.clone();
     let executor = InlineExecutor::new(move || *of_disk.lock());
     let store = LogStore::open_on(Arc::new(disk.clone()), LogOptions::default(), executor).expect("opened");
     let (mut log, mut other) = (store.group(1).of_replica(1), store.group(2));
     let (mut proposals, mut syncs) = (Vec::new(), 0);
-    // Until one is left to a later sync.
+    // Propose entries until the writer defers the sync of one.
     while syncs < disk.syncs() {
         syncs = disk.syncs();
         let flushed = propose(&mut log, proposals.len() as u64).await;

@@ -1,4 +1,4 @@
-//! Random operations on the log against a model, with restarts and power losses between.
+//! Compares the log with a model under random operations, restarts and power losses.
 
 mod common;
 
@@ -92,7 +92,7 @@ async fn step(store: &LogStore, model: &mut Model, op: Op) {
             store.group(group).save_committed(model.committed).await.expect("saved");
         }
         Op::Truncate { group, back } => {
-            // What is committed or purged is never truncated.
+            // Raft never truncates committed or purged entries.
             let fixed = model.committed.max(model.purged).map_or(0, |id| id.index + 1);
             let keep = model.next().saturating_sub(back).max(fixed);
             model.entries.split_off(&keep);
@@ -110,7 +110,7 @@ async fn step(store: &LogStore, model: &mut Model, op: Op) {
             model.purged = Some(upto);
             let mut log = store.group(group);
             log.purge(upto).await.expect("purged");
-            // Purges are not waited for; the next write behind them is.
+            // A purge is not acknowledged, so wait for an empty append that is queued after it.
             append(&mut log, Vec::new()).await.expect("written");
         }
         Op::Remove { group } => {

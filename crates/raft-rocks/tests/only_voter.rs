@@ -1,4 +1,4 @@
-//! What is left of a group goes on alone.
+//! Tests making one surviving replica the only member of its group.
 
 mod common;
 
@@ -23,7 +23,7 @@ async fn one_of_three_goes_on_with_all_that_it_had() {
     let store = cluster.node(2).log().await;
     let mut log = store.group(GROUP);
     let last = log.get_log_state().await.expect("read").last_log_id.expect("an entry");
-    // It reached nobody else.
+    // Append an entry that no other replica has received.
     append(&mut log, vec![entry(last.leader_id.term + 1, last.index + 1, b"not committed")])
         .await
         .expect("appended");
@@ -50,7 +50,7 @@ fn members(ids: &[u64]) -> StoredMembership {
     StoredMembership::new(Some(id(1, 0)), Membership::new_with_defaults(voters, []))
 }
 
-/// Entries 0 to 9 of term 1, of which the first `purged` are purged.
+/// Returns a log with the entries 0 to 9 of term 1, of which the first `purged` are purged.
 async fn log(purged: u64) -> GroupLog {
     let disk = Arc::new(SimDisk::default());
     let store = LogStore::open_on(disk, LogOptions::default(), InlineExecutor::immediate()).expect("opened");
@@ -83,7 +83,8 @@ async fn its_term_is_above_all_votes_and_its_place_behind_all_entries() {
 #[tokio::test]
 async fn a_copy_that_cannot_go_on_is_left_as_it_is() {
     for (purged, replica, applied) in [
-        // No member; without the entries behind its state; and of another history.
+        // The cases: the replica is no member; entries after the applied one are purged; state and log
+        // disagree.
         (0, 9, Some(id(1, 5))),
         (8, 1, Some(id(1, 5))),
         (0, 1, Some(id(2, 5))),

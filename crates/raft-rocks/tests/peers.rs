@@ -1,4 +1,5 @@
-//! What nodes know of one another beside Raft: where they are, their clocks and their disks; and who is to lead.
+//! Tests what nodes know about their peers besides Raft (addresses, clocks, disk states), and its effect on
+//! leadership.
 
 mod common;
 
@@ -41,7 +42,7 @@ async fn a_connection_to_an_address_of_before_ends() {
     nodes[0].raft().initialize(members).await.expect("initialized");
     let cluster = Cluster { nodes };
     cluster.write("first").await;
-    // Nobody notices, for the connection is still there.
+    // Pause the relay. The connection stays open, so the leader sees no error.
     gate.there.send_replace(false);
     cluster.nodes[0].peers().set_addresses(BTreeMap::from([(2, cluster.nodes[1].addr.clone())]));
     cluster.write("second").await;
@@ -90,7 +91,8 @@ async fn a_leader_corrects_its_clock_by_those_of_the_others() {
     }
 }
 
-/// Of the three, one is dead, and one says otherwise than the new leader.
+/// Tests that a new leader with a wrong clock corrects it using the clocks of the dead leader and the
+/// remaining follower.
 #[tokio::test]
 async fn a_new_leader_remembers_the_clock_of_the_one_before() {
     let mut wrong = Node::new(3, small_log(), 1);
@@ -105,7 +107,8 @@ async fn a_new_leader_remembers_the_clock_of_the_one_before() {
     raft.add_learner(id, member, true).await.expect("added");
     raft.change_membership([1, 2, 3], false).await.expect("changed");
     cluster.converge(1).await;
-    // It has called nobody so far, and the other one does not stand for election.
+    // Disable elections on the other follower, so that the new node wins although it has never dialled a
+    // peer.
     cluster.nodes[2 - old as usize].raft().runtime_config().elect(false);
     cluster.node(old).kill();
     assert_eq!(cluster.leader_other_than(old).await, id);

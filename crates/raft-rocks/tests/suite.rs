@@ -1,4 +1,4 @@
-//! openraft's own test suite on the log, on a real disk and on a simulated one.
+//! Runs openraft's storage test suite against the log, on a real disk and on a simulated one.
 
 mod common;
 

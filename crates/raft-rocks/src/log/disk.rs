@@ -1,4 +1,4 @@
-//! The seam between the log and the disk: files of a flat directory, written at offsets.
+//! The file system interface of the log: a flat directory of files that are read and written at offsets.
 
 use std::{
     fs::{File, OpenOptions},
@@ -12,33 +12,33 @@ use std::{
     },
 };
 
-/// A directory of the log's own.
+/// A directory that holds only the files of one log.
 pub trait Disk: Send + Sync + 'static {
-    /// Names of all files.
+    /// Returns the names of all files in the directory.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// A new file of `bytes` zeros with its space reserved.
+    /// Creates a file of `bytes` zeros and reserves its disk space.
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>>;
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Makes creations and removals durable.
+    /// Makes earlier creations and deletions of files durable.
     fn sync_dir(&self) -> io::Result<()>;
-    /// A number that nobody can guess who does not see the disk, another at every call.
+    /// Returns a new random number, which clients cannot guess, to salt the checksums of a segment.
     fn salt(&self) -> u64;
 }
 
-/// A file of preallocated size. It is written from front to back; what lies behind is zero.
+/// A preallocated log file. It is written from front to back, and the unwritten rest reads as zeros.
 pub trait DiskFile: Send + Sync + 'static {
     fn size(&self) -> io::Result<u64>;
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Fills `buf` or fails.
+    /// Reads exactly `buf.len()` bytes at `offset`, or fails.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
-    /// Drops everything from `keep` on and reserves zeros up to `bytes`.
+    /// Truncates the file to `keep` bytes and then extends it with reserved zeros to `bytes`.
     fn reset_tail(&self, keep: u64, bytes: u64) -> io::Result<()>;
-    /// Makes the contents durable.
+    /// Makes the file's contents durable.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A directory of the operating system, locked against a second process.
+/// A log directory on the real file system, locked against other processes.
 pub struct RealDisk {
     dir: PathBuf,
     handle: File,
@@ -48,7 +48,7 @@ pub struct RealDisk {
 const LOCK: &str = "LOCK";
 
 impl RealDisk {
-    /// Creates the directory if need be.
+    /// Opens and locks the directory, creating it if necessary.
     pub fn open(dir: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK))?;
@@ -76,7 +76,7 @@ impl Disk for RealDisk {
         let path = self.dir.join(name);
         let file = OpenOptions::new().create_new(true).read(true).write(true).open(&path)?;
         if let Err(error) = reserve(&file, bytes) {
-            // Best effort: the next start removes what is left.
+            // Deleting is best effort, because the next start removes an unfinished segment.
             let _ = std::fs::remove_file(&path);
             return Err(error);
         }
@@ -97,17 +97,18 @@ impl Disk for RealDisk {
     }
 
     fn salt(&self) -> u64 {
-        // Its keys come from the operating system.
+        // `RandomState` takes its keys from the operating system's random source.
         RandomState::new().hash_one(0)
     }
 }
 
-/// Reserved space that was never written is "unwritten" to the file system, and the first write to
-/// each block changes its metadata, which the next sync must bring into a journal. So zeros are
-/// written ahead of the data: one such change for many syncs.
+/// A real log file that writes zeros ahead of its data.
+///
+/// The first write to a reserved block changes file system metadata, which the next sync must journal.
+/// Writing zeros in large steps pays that cost once for many syncs.
 struct RealFile {
     file: File,
-    /// Data or zeros were written up to here.
+    /// The offset up to which the file has been written with data or zeros.
     filled: AtomicU64,
 }
 
@@ -119,7 +120,7 @@ impl RealFile {
         Self { file, filled: AtomicU64::new(0) }
     }
 
-    /// Writes zeros behind `end`.
+    /// Writes up to `FILL_BYTES` zeros starting at the offset `end`.
     fn fill_from(&self, end: u64) -> io::Result<()> {
         let until = (end + FILL_BYTES).min(self.size()?);
         if until > end {
@@ -156,7 +157,7 @@ impl DiskFile for RealFile {
     }
 }
 
-/// Reserves space, so that a write inside it needs no allocation and cannot run out of space.
+/// Reserves disk space for a file, so that writes within it need no allocation and cannot run out of space.
 #[allow(unsafe_code)]
 fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     let len = libc::off_t::try_from(bytes).map_err(io::Error::other)?;

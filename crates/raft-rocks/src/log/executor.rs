@@ -1,4 +1,5 @@
-//! Who runs the writer: see [`AdaptiveExecutor`]; in a simulation, the caller's runtime with delays.
+//! Executors that run the log writer: [`AdaptiveExecutor`] in production, and [`InlineExecutor`] in
+//! simulations.
 
 use std::{
     io,
@@ -18,47 +19,48 @@ use super::{
     writer::LogWriter,
 };
 
-/// Starts a writer.
+/// A strategy for running the log writer, such as on a thread or on the caller's runtime.
 pub trait LogExecutor: 'static {
     fn start(self: Box<Self>, writer: LogWriter) -> io::Result<Box<dyn LogDriver>>;
 }
 
-/// A running writer.
+/// A handle to a running log writer.
 pub trait LogDriver: Send + Sync {
-    /// Something was queued while the writer slept.
+    /// Wakes the idle writer because an operation was queued.
     fn wake(&self);
-    /// The store is dropped.
+    /// Stops the writer. Called when the log store is dropped.
     fn stop(&mut self);
 }
 
-/// Writes on the runtime that opened the store while the disk is fast: handing work to another
-/// thread and back costs more than such a sync, and a group has nothing better to do meanwhile.
-/// Turns go to a thread of their own while syncs are slow, or if there is no runtime.
+/// Runs the log writer on the runtime that opened the store while syncs are fast, because switching threads
+/// would cost more than the sync. Uses a dedicated thread while syncs are slow, or if there is no runtime.
 ///
-/// Either way a turn begins when the runtime has done what else was ready. A round of entries is one
-/// for each group: a turn that began with the first would leave the others to the next sync.
+/// In both cases a write round starts only after the runtime's other ready tasks have run, so that the
+/// entries of all groups share one sync.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AdaptiveExecutor;
 
-/// Syncs that take longer than this on average leave the runtime, and return below half of it.
+/// The average sync time above which the writer moves to its own thread. It moves back below half of this
+/// time.
 const SLOW_SYNC: Duration = Duration::from_millis(3);
-/// Weight of the last sync in the average: one in so many.
+/// The inverse weight of the newest sample in the moving average of sync times.
 const AVERAGE_OVER: u32 = 8;
 
-/// Gone when the store is closed, and the directory with it.
+/// The shared log writer. It becomes `None` when the store is closed, which releases the log directory.
 type Kept = Mutex<Option<LogWriter>>;
 
-/// The writer, for whoever's turn it is.
+/// The log writer and its sync statistics, shared between the runtime and the writer's own thread.
 struct Turns {
     writer: Kept,
-    /// Of the time a sync takes. Whoever has the writer has this.
+    /// The moving average of the sync time. Only accessed while the writer's lock is held.
     average: Mutex<Duration>,
     slow: AtomicBool,
     stop: AtomicBool,
 }
 
 impl Turns {
-    /// Writes, syncs and answers what is queued, or leaves its sync for later. False if there was nothing.
+    /// Runs one write round: writes the queued operations, and syncs and acknowledges them unless the sync is
+    /// deferred. Returns false if there was nothing to do.
     fn take(self: &Arc<Self>, runtime: Option<&Handle>, thread: &Thread) -> bool {
         let mut writer = self.writer.lock();
         let Some(writer) = &mut *writer else { return false };
@@ -121,7 +123,7 @@ fn run_in_thread(turns: &Arc<Turns>, runtime: Option<&Handle>) {
     loop {
         let took = turns.take(runtime, &thread);
         if turns.stop.load(Ordering::Acquire) {
-            // What is still queued is written out.
+            // Write out the remaining queue before the thread exits.
             if took {
                 continue;
             }
@@ -129,18 +131,18 @@ fn run_in_thread(turns: &Arc<Turns>, runtime: Option<&Handle>) {
         }
         if took {
             let Some(runtime) = runtime else { continue };
-            // The runtime says when the next turn begins.
+            // Let the runtime start the next round, after its other ready tasks.
             runtime.spawn(run_on_runtime(turns.clone(), thread.clone()));
         }
-        // A wake-up between the two is kept by the thread's token.
+        // No wake-up is lost: an `unpark` before this call makes `park` return at once.
         std::thread::park();
     }
 }
 
 async fn run_on_runtime(turns: Arc<Turns>, thread: Thread) {
     loop {
-        // Everything else that is ready goes first: what it queues joins the turn, and what it sends
-        // is on its way while the disk works.
+        // Let other ready tasks run first, so that their appends join this round and their messages travel
+        // during the sync.
         tokio::task::yield_now().await;
         if turns.is_slow() {
             return thread.unpark();
@@ -151,8 +153,8 @@ async fn run_on_runtime(turns: Arc<Turns>, thread: Thread) {
     }
 }
 
-/// Looks after what turns left for a later sync, until nothing is left. Whoever has the writer may be waiting
-/// for the disk; the runtime is not to wait with it.
+/// Checks deferred syncs periodically and starts a write round when one is due, until none is left. Uses
+/// `try_lock`, because the holder of the writer may be waiting for the disk and must not block the runtime.
 async fn watch<T: Future<Output = ()>>(writer: &Kept, take_turn: impl Fn() -> T) {
     loop {
         let after = match writer.try_lock() {
@@ -184,7 +186,7 @@ impl LogDriver for Adaptive {
         }
     }
 
-    /// Writes out what is queued and ends the thread, so that the directory can be opened again.
+    /// Writes out the queue and joins the writer's thread, so that the log directory can be opened again.
     fn stop(&mut self) {
         self.turns.stop.store(true, Ordering::Release);
         if let Some(writer) = &mut *self.turns.writer.lock() {
@@ -200,11 +202,12 @@ impl LogDriver for Adaptive {
     }
 }
 
-/// Time that a simulated disk takes: before the sync, and between the sync and the callbacks.
+/// A function that returns the next two delays of a simulated disk: before the sync, and between the sync and
+/// the callbacks.
 pub type Delays = Box<dyn FnMut() -> (Duration, Duration) + Send>;
 
-/// Runs the writer on the tokio runtime that opens the store. When the store is dropped, what is
-/// queued is lost, as in a crash.
+/// Runs the log writer on the tokio runtime that opens the store, with simulated delays. Dropping the store
+/// loses the queued operations, as a crash would.
 pub struct InlineExecutor {
     delays: Delays,
 }
@@ -214,7 +217,7 @@ impl InlineExecutor {
         Self { delays: Box::new(delays) }
     }
 
-    /// Takes no time.
+    /// Creates an executor whose simulated disk has no delays.
     pub fn immediate() -> Self {
         Self::new(|| (Duration::ZERO, Duration::ZERO))
     }
@@ -226,7 +229,8 @@ struct Inline {
 }
 
 struct InlineParts {
-    /// Held for a turn: its callbacks must not tell of what the next one wrote, which is not synced yet.
+    /// The lock that serializes write rounds, so that one round's callbacks never acknowledge the unsynced
+    /// writes of the next.
     turn: tokio::sync::Mutex<()>,
     writer: Kept,
     delays: Mutex<Delays>,

@@ -1,4 +1,4 @@
-//! One group's view of the log: `openraft`'s log storage and log reader.
+//! One group's view of the shared log, implementing `openraft`'s log storage and log reader.
 
 use std::{
     fmt::Debug,
@@ -19,12 +19,12 @@ use super::{
 };
 use crate::types::{Entry, EntryPayload, IOFlushed, LogId, TypeConfig, Vote};
 
-/// The log of one group; also its reader. Cheap to clone, clones are the same log.
+/// The Raft log of one group, which is also its log reader. Clones are cheap and refer to the same log.
 #[derive(Clone)]
 pub struct GroupLog {
     group: Arc<GroupShared>,
     store: Arc<Handle>,
-    /// The replica whose proposals may be synced later.
+    /// The id of the local replica, if the sync of its own proposals may be deferred.
     proposer: Option<u64>,
 }
 
@@ -33,14 +33,14 @@ impl GroupLog {
         Self { group, store, proposer: None }
     }
 
-    /// The log of this replica, which shares its group with others: what it proposes may be synced later
-    /// than they do.
+    /// Allows deferring the sync of entries that `replica` itself proposes, since its followers can commit
+    /// them without it.
     pub fn of_replica(self, replica: u64) -> Self {
         Self { proposer: Some(replica), ..self }
     }
 
-    /// Whether the replica that owns this log ran before: then it may have granted a lease that it
-    /// does not remember.
+    /// Returns true if the log holds a vote or an entry. The replica has then run before and may have
+    /// forgotten a lease that it granted.
     pub fn has_history(&self) -> bool {
         let state = self.group.state.lock();
         state.vote.is_some() || state.last().is_some()
@@ -104,7 +104,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     {
         let (start, end) = bounds(&range);
         let log = self.clone();
-        // Read piece by piece: what is to be applied after a restart need not fit in memory.
+        // Read in bounded chunks, because the entries to apply after a restart may not fit in memory.
         let pieces = stream::try_unfold(start, move |start| {
             let log = log.clone();
             async move {

@@ -1,7 +1,8 @@
-//! What a group keeps in memory: vote, commit and purge state, and an index of its live entries.
-//! Recent entries are cached whole; older ones are known by their place in the log.
+//! The in-memory state of one group's log: its vote, commit and purge positions, and an index of its live
+//! entries. Recent entries are cached; older ones are found by their location in a segment.
 //!
-//! Invariants: indices are contiguous; an entry is cached or written, mostly both; the last ones are cached.
+//! Invariants: indexes are contiguous; each entry is cached or written, usually both; the cached entries are
+//! the newest.
 
 use std::{collections::VecDeque, io};
 
@@ -10,12 +11,12 @@ use tokio::time::Instant;
 use super::record::HEADER_BYTES;
 use crate::types::{CommittedLeaderId, Entry, EntryPayload, LogId, Vote};
 
-/// Where a record lies. Segment 0 does not exist: not written yet.
+/// The position of a record in the log's segment files. Segment 0 means that the record is not written yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Location {
     pub segment: u32,
     pub offset: u32,
-    /// Header and payload.
+    /// The size of the record's header and payload, in bytes.
     pub bytes: u32,
 }
 
@@ -29,21 +30,21 @@ impl Location {
     }
 }
 
-/// There may be a million of them.
+/// The index data of one log entry. Kept small, because a group may have a million entries.
 #[derive(Debug)]
 struct Slot {
     leader: CommittedLeaderId,
     location: Location,
 }
 
-/// An entry as a reader finds it.
+/// The result of looking up an entry: the cached entry itself, or its location on disk.
 #[derive(Debug)]
 pub(super) enum Found {
     Cached(Entry),
     Written(LogId, Location),
 }
 
-/// Memory a cached entry takes.
+/// Returns the approximate memory size of a cached entry, in bytes.
 pub(super) fn weight(payload: &EntryPayload) -> usize {
     match payload {
         EntryPayload::Normal(payload) => payload.0.len() + HEADER_BYTES,
@@ -56,20 +57,20 @@ pub(super) fn weight(payload: &EntryPayload) -> usize {
 pub(super) struct GroupState {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
-    /// When `committed` came to be what it is, since the log was opened.
+    /// The time at which `committed` last changed. `None` if it has not changed since the log was opened.
     pub committed_at: Option<Instant>,
-    /// Set when `committed` changed since it was last queued.
+    /// True while a change of `committed` is queued and not yet written to the log.
     pub committed_dirty: bool,
     pub purged: Option<LogId>,
-    /// Index of `slots[0]`.
+    /// The log index of the entry in `slots[0]`.
     first: u64,
     slots: VecDeque<Slot>,
-    /// Payloads of the last entries.
+    /// The cached payloads of the newest entries.
     cached: VecDeque<EntryPayload>,
     cached_bytes: usize,
-    /// Written bytes of the live entries.
+    /// The size on disk of the entries that are neither purged nor truncated, in bytes.
     live_bytes: u64,
-    /// Written bytes of all entries since the log was opened, and of those found then.
+    /// The total size in bytes of the entries found when the log was opened and of all entries written since.
     written_bytes: u64,
 }
 
@@ -81,8 +82,8 @@ impl GroupState {
         }
     }
 
-    /// Whether there was ever more than the first entry, which names the members: only a leader writes behind it,
-    /// and nothing is committed before.
+    /// Returns true if the log has ever held more than the initial membership entry. Only a leader appends
+    /// further entries, and nothing is committed before that.
     pub fn has_formed(&self) -> bool {
         self.purged.or(self.committed).is_some() || self.last().is_some_and(|last| last.index > 0)
     }
@@ -100,7 +101,7 @@ impl GroupState {
         self.written_bytes += u64::from(location.bytes);
     }
 
-    /// The last entry that lies in `segment` or an older one.
+    /// Returns the index of the last entry stored in `segment` or in an older segment.
     pub fn last_within(&self, segment: u32) -> Option<u64> {
         let lies_there = |slot: &Slot| slot.location.is_written() && slot.location.segment <= segment;
         let count = self.slots.partition_point(lies_there) as u64;
@@ -124,7 +125,7 @@ impl GroupState {
         Ok(())
     }
 
-    /// Adds an entry that is about to be written.
+    /// Adds a new entry to the index and the cache, before it is written to disk.
     pub fn append(&mut self, entry: &Entry) -> io::Result<()> {
         self.push(entry.log_id, Slot { leader: entry.log_id.leader_id, location: Location::default() })?;
         self.cached_bytes += weight(&entry.payload);
@@ -132,14 +133,15 @@ impl GroupState {
         Ok(())
     }
 
-    /// Adds an entry found in the log at start.
+    /// Adds an entry that recovery found on disk to the index.
     pub fn recover(&mut self, id: LogId, location: Location) -> io::Result<()> {
         self.push(id, Slot { leader: id.leader_id, location })?;
         self.add_bytes(location);
         Ok(())
     }
 
-    /// Notes where the entry `id` was written, unless it was truncated or purged meanwhile.
+    /// Records the location at which the entry `id` was written, unless it has been truncated or purged
+    /// meanwhile.
     pub fn written(&mut self, id: LogId, location: Location) {
         let Some(at) = id.index.checked_sub(self.first) else { return };
         if let Some(slot) = self.slots.get_mut(at as usize)
@@ -151,7 +153,8 @@ impl GroupState {
         }
     }
 
-    /// Forgets cached payloads, oldest first, until at most `bytes_max` remain.
+    /// Evicts the oldest cached payloads until at most `bytes_max` bytes remain. Unwritten entries are never
+    /// evicted.
     pub fn trim_cache(&mut self, bytes_max: usize) {
         while self.cached_bytes > bytes_max && self.slots[self.uncached()].location.is_written() {
             let payload = self.cached.pop_front();
@@ -159,7 +162,7 @@ impl GroupState {
         }
     }
 
-    /// How many entries are not cached.
+    /// Returns the number of entries whose payload is not cached.
     fn uncached(&self) -> usize {
         self.slots.len() - self.cached.len()
     }
@@ -168,7 +171,7 @@ impl GroupState {
         self.cached_bytes -= payload.as_ref().map_or(0, weight);
     }
 
-    /// Removes every entry behind `last`.
+    /// Removes every entry after `last`, or all entries if `last` is `None`.
     pub fn truncate_after(&mut self, last: Option<LogId>) {
         let keep_to = last.map_or(0, |last| last.index + 1);
         while self.end() > keep_to {
@@ -179,7 +182,7 @@ impl GroupState {
         }
     }
 
-    /// Removes every entry up to `upto`, which may lie behind the last one.
+    /// Removes every entry up to and including `upto`, which may lie beyond the last entry.
     pub fn purge(&mut self, upto: LogId) {
         if self.purged.is_some_and(|purged| purged >= upto) {
             return;
@@ -197,7 +200,7 @@ impl GroupState {
         self.purged = Some(upto);
     }
 
-    /// Entries of `start..end` as far as they exist, at least one, then as many as fit `bytes_max`.
+    /// Looks up the existing entries in `start..end`, as many as fit into `bytes_max` but at least one.
     pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Found> {
         let start = start.max(self.first);
         let end = end.min(self.end());

@@ -1,11 +1,11 @@
-//! Which turns leave their sync to a later one.
+//! Decides when a leader may defer the sync of its own log.
 //!
-//! An entry is committed when a majority has synced it. Where the other replicas answer in time, nobody
-//! waits for the sync of the one that proposed it: many turns can share one. Callbacks wait for that
-//! sync, as always; so what counts towards the majority does not change.
+//! An entry is committed once a majority has synced it. If the followers reply in time, no client waits for
+//! the leader's own sync, so many write rounds can share one. The leader's callbacks still wait for that
+//! sync, so the majority is counted as usual.
 //!
-//! Whether the others answer in time is measured: the time from a turn to the commit of its entry with a
-//! sync of its own and without, in periods that take turns.
+//! The writer alternates between periods with immediate and with deferred syncs, and compares their commit
+//! latencies to decide which mode to prefer.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,25 +14,26 @@ use tokio::time::Instant;
 use super::queue::GroupShared;
 use crate::types::LogId;
 
-/// When a turn is synced.
+/// The choice between syncing a write round at once and deferring its sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncWhen {
     Now,
-    /// By a later turn, or by one of the looks at what is left, whichever is first.
+    /// Leaves the sync to a later write round or to the periodic check, whichever comes first.
     Later,
 }
 
-/// Written and not synced bytes that may wait.
+/// The maximum number of written bytes whose sync may be deferred.
 const BYTES_MAX: u64 = 256 << 10;
-/// Looks after which what was left is synced in any case.
+/// The number of periodic checks after which deferred writes are synced in any case.
 const LOOKS_MAX: u32 = 16;
-/// Time between looks, on a disk that takes no time.
+/// The minimum interval between checks of deferred writes. Twice the measured commit latency is added to it.
 pub(super) const LOOK_AFTER: Duration = Duration::from_millis(3);
-/// Turns of a period: of the better way, and of the other, which is tried now and then.
+/// The number of write rounds in a period of the preferred sync mode. The other mode is tried for `TRIAL`
+/// rounds in between.
 const PERIOD: u32 = 512;
 const TRIAL: u32 = 8;
 
-/// How long commits take, one way or the other: follows the median.
+/// A running estimate of the median commit latency in one sync mode.
 #[derive(Debug, Clone, Copy, Default)]
 struct Latency(Option<Duration>);
 
@@ -46,7 +47,7 @@ impl Latency {
     }
 }
 
-/// A turn whose commit is waited for.
+/// A written entry whose commit latency is being measured.
 struct Sample {
     group: Arc<GroupShared>,
     id: LogId,
@@ -56,18 +57,19 @@ struct Sample {
 type Written = (Arc<GroupShared>, LogId);
 
 pub(super) struct Later {
-    /// The last entry of each group since the last sync.
+    /// The last entry that each group has written since the last sync.
     unsynced: Vec<Written>,
-    /// The same as it was at the last look: by the next all of it should be committed.
+    /// A copy of `unsynced` from the previous check. These entries should be committed by the next check.
     seen: Vec<Written>,
     looks: u32,
-    /// The next turn syncs, even if nothing is queued.
+    /// True if the next write round must sync, even if nothing is queued.
     due: bool,
-    /// Somebody looks at what is left from time to time.
+    /// True while a task checks the deferred writes periodically.
     watched: bool,
     period: SyncWhen,
     turns_left: u32,
-    /// Periods without own syncs that ended because the others did not answer, since one that did not.
+    /// The number of consecutive deferring periods that ended early because the followers did not commit in
+    /// time.
     missed: u32,
     now: Latency,
     later: Latency,
@@ -93,7 +95,8 @@ impl Default for Later {
 }
 
 impl Later {
-    /// A turn wrote `last`, the last entries of some groups, proposed by this node; `bytes` are not synced.
+    /// Decides when to sync a write round that holds only this node's proposals. `last` yields the last
+    /// written entry of each group, and `bytes` is the number of unsynced bytes.
     pub fn turn(&mut self, last: impl Iterator<Item = Written>, bytes: u64) -> SyncWhen {
         self.take_sample();
         if self.turns_left == 0 {
@@ -123,7 +126,8 @@ impl Later {
         }
     }
 
-    /// Later is better unless commits take half as long again.
+    /// Switches to the other sync mode for a period. Deferring is preferred unless it makes commits more than
+    /// 50 % slower.
     fn next_period(&mut self) {
         let later_pays = match (self.now.0, self.later.0) {
             (Some(now), Some(later)) => later <= now * 3 / 2,
@@ -138,28 +142,29 @@ impl Later {
         };
     }
 
-    /// The next turn is to sync.
+    /// Forces the next write round to sync.
     pub fn make_due(&mut self) {
         self.due = true;
     }
 
-    /// Whether this turn is to sync.
+    /// Returns true if this write round is forced to sync, and clears that flag.
     pub fn take_due(&mut self) -> bool {
         std::mem::take(&mut self.due)
     }
 
-    /// Whether nobody looks at what is left. From now on somebody does, until a [`look`](Self::look) finds
-    /// nothing.
+    /// Returns true if the caller must start the periodic check of deferred writes, which then runs until
+    /// [`look`](Self::look) returns `None`.
     pub fn begin_watch(&mut self) -> bool {
         !std::mem::replace(&mut self.watched, true)
     }
 
-    /// How long until the next [`look`](Self::look).
+    /// Returns the time to wait before the next call of [`look`](Self::look).
     pub fn look_after(&self) -> Duration {
         LOOK_AFTER + self.now.0.unwrap_or_default() * 2
     }
 
-    /// Whether the next turn is to sync what is left. `None` if nothing is left.
+    /// Checks the deferred writes and returns whether they must be synced now or may wait. Returns `None` if
+    /// there are none.
     pub fn look(&mut self) -> Option<SyncWhen> {
         self.watched = !self.unsynced.is_empty();
         self.due = self.watched && self.must_sync();
@@ -169,7 +174,7 @@ impl Later {
 
     fn must_sync(&mut self) -> bool {
         if self.seen.iter().any(|(group, id)| committed_at(group, id).is_none()) {
-            // The others do not answer: the majority needs this node.
+            // The followers have not committed these entries in time, so the majority needs this node's sync.
             self.sample = None;
             self.period = SyncWhen::Now;
             self.turns_left = (TRIAL << self.missed).min(2 * PERIOD);
@@ -181,7 +186,7 @@ impl Later {
         self.looks >= LOOKS_MAX
     }
 
-    /// Everything written is synced, or never will be.
+    /// Forgets the deferred writes, after they were synced or the log has failed.
     pub fn synced(&mut self) {
         self.unsynced.clear();
         self.seen.clear();
@@ -189,7 +194,7 @@ impl Later {
     }
 }
 
-/// When the entry was known to be committed, or a later one of its group.
+/// Returns the time of the group's latest commit if the entry `id` is committed, and `None` otherwise.
 fn committed_at(group: &GroupShared, id: &LogId) -> Option<Instant> {
     let state = group.state.lock();
     state.committed_at.filter(|_| state.committed.as_ref() >= Some(id))
@@ -200,7 +205,8 @@ mod tests {
     use super::*;
     use crate::types::committed_leader_id;
 
-    /// The share of turns that waited, where commits take so long with a sync of this node and without.
+    /// Returns the fraction of write rounds that defer their sync, given the commit latency with and without
+    /// an own sync.
     fn share_of_later(now_ms: u64, later_ms: u64) -> f64 {
         let mut later = Later::default();
         let group = Arc::new(GroupShared { id: 1, state: Default::default() });

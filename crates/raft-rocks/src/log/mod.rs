@@ -1,5 +1,5 @@
-//! The log of a node: one write-ahead log for all of its Raft groups, one writer, one fsync for
-//! everything the groups appended meanwhile.
+//! The Raft log of a node: one write-ahead log for all groups, with a single writer that covers all queued
+//! appends with one fsync.
 //!
 //! ```text
 //!  GroupLog (one a group)          LogWriter (one)              Disk
@@ -12,14 +12,13 @@
 //! Invariants:
 //! - A callback reports success only after everything queued before it is durable (durability
 //!   `fsync`) or handed to the operating system (`os`).
-//! - What a node proposed itself may be synced later than its followers do ([`SyncWhen`]); its callbacks
-//!   wait.
+//! - The sync of a node's own proposals may be deferred ([`SyncWhen`]); their callbacks wait for it.
 //! - Callbacks fire in the order of the queue, so in the order of each group's calls.
-//! - After a failed write or sync the store is failed for good: nothing is ever acknowledged again,
-//!   and the sync is not retried as if it could still cover what it lost.
-//! - Each segment begins with the vote, commit and purge state of all groups; segments are freed
-//!   oldest first. So what remains always suffices to recover.
-//! - `committed` is a hint: it rides along with the next write and is never waited for.
+//! - After a failed write or sync the store stays failed and acknowledges nothing more. The sync is not
+//!   retried, because a retry would not cover the lost writes.
+//! - Each segment begins with the vote, commit and purge state of all groups, and segments are freed oldest
+//!   first. The remaining segments therefore always suffice for recovery.
+//! - `committed` is a hint: it is written with the next operation, and no caller waits for it.
 
 pub mod disk;
 pub mod executor;

@@ -1,4 +1,4 @@
-//! What the groups hand to the writer.
+//! The queue of log operations that groups pass to the log writer.
 
 use std::sync::Arc;
 
@@ -8,18 +8,18 @@ use tokio::sync::oneshot;
 use super::index::{GroupState, weight};
 use crate::types::{Entry, IOFlushed, LogId, Vote};
 
-/// A group's part of the store.
+/// The log state of one group, shared between the group's tasks and the log writer.
 #[derive(Debug)]
 pub(super) struct GroupShared {
     pub id: u64,
-    /// Locked for moments only, by the group's tasks and by the writer; never across an await.
+    /// The group's log index. The lock is held briefly and never across an await.
     pub state: Mutex<GroupState>,
 }
 
 pub(super) type Done = oneshot::Sender<std::io::Result<()>>;
 
 pub(super) enum Op {
-    /// `proposed`: by this node, so that others are asked to sync it too.
+    /// Appends entries. `proposed` is true if this node proposed them, so that its followers sync them too.
     Append {
         group: Arc<GroupShared>,
         entries: Vec<Entry>,
@@ -47,12 +47,13 @@ pub(super) enum Op {
 }
 
 impl Op {
-    /// Nobody depends on its sync, as long as other nodes do theirs.
+    /// Returns true if the sync of this operation may be deferred, because other nodes can commit its
+    /// entries.
     pub fn may_wait(&self) -> bool {
         matches!(self, Op::Append { proposed: true, .. })
     }
 
-    /// Memory that its entries take.
+    /// Returns the memory size of the operation's entries, in bytes.
     pub fn bytes(&self) -> u64 {
         match self {
             Op::Append { entries, .. } => entries.iter().map(|entry| weight(&entry.payload) as u64).sum(),
@@ -64,16 +65,18 @@ impl Op {
 #[derive(Default)]
 struct State {
     ops: Vec<Op>,
-    /// Groups whose commit state changed: written with the next operation.
+    /// The groups whose commit position has changed. It is written together with the next operation.
     committed: Vec<Arc<GroupShared>>,
-    /// The writer found nothing to do and waits to be woken.
+    /// True while the writer is idle and must be woken.
     asleep: bool,
 }
 
-/// The one queue of a store. Bounded by its users. A follower gets a bounded number of appends at a time. A
-/// leader's entries may be committed without this log, so who proposes looks at
-/// [`LogStore::unsynced_bytes`](super::LogStore::unsynced_bytes) before. Groups wait for everything else but
-/// purges, which are rare.
+/// The queue of operations for the log writer.
+///
+/// The queue has no limit of its own. A follower receives a bounded number of appends at a time. A leader's
+/// entries may commit without this log, so proposers must check
+/// [`LogStore::unsynced_bytes`](super::LogStore::unsynced_bytes) first. Groups wait for all other operations
+/// except purges, which are rare.
 pub(super) struct Queue(Mutex<State>);
 
 impl Queue {
@@ -81,7 +84,7 @@ impl Queue {
         Self(Mutex::new(State { asleep: true, ..State::default() }))
     }
 
-    /// Returns true if the writer must be woken.
+    /// Queues an operation. Returns true if the writer is idle and must be woken.
     #[must_use]
     pub fn push(&self, op: Op) -> bool {
         let mut state = self.0.lock();
@@ -89,13 +92,13 @@ impl Queue {
         std::mem::take(&mut state.asleep)
     }
 
-    /// Lets the group's commit state ride along with the next operation.
+    /// Schedules a group's commit position to be written together with the next operation.
     pub fn push_committed(&self, group: Arc<GroupShared>) {
         self.0.lock().committed.push(group);
     }
 
-    /// Moves everything queued into the (empty) vectors; if there is nothing to write, the writer
-    /// counts as asleep.
+    /// Moves all queued work into the two empty vectors. Returns false and marks the writer idle if no
+    /// operation is queued.
     pub fn drain(&self, ops: &mut Vec<Op>, committed: &mut Vec<Arc<GroupShared>>) -> bool {
         let mut state = self.0.lock();
         if state.ops.is_empty() {

@@ -1,4 +1,4 @@
-//! Records of the log.
+//! The on-disk format of log records.
 //!
 //! All integers little-endian; a record starts at a multiple of 8:
 //!
@@ -15,10 +15,10 @@
 //! 48  payload, zeros up to a multiple of 8
 //! ```
 //!
-//! `durable` tells a torn tail from corruption: a valid record behind a broken one whose `durable`
-//! reaches past the break proves that the broken one had been synced. What lies there may be a payload, and
-//! clients decide what is in it: the salt, which they cannot know, keeps it from being taken for records. The
-//! mark alone does nearly always, so that no checksums are made for it.
+//! `durable` distinguishes a torn tail from corruption: if a valid record after a broken one has a `durable`
+//! beyond the break, the broken record had been synced. The bytes after a break may be a payload that a
+//! client chose. The salt, which clients cannot know, keeps such bytes from being taken for records. The mark
+//! alone rejects nearly all of them without computing a checksum.
 
 use std::io;
 
@@ -28,31 +28,32 @@ use crate::types::{EntryPayload, LogId, Payload, Vote, committed_leader_id};
 
 pub(super) const HEADER_BYTES: usize = 48;
 pub(super) const ALIGN: usize = 8;
-/// Largest payload of a record.
+/// The maximum size of a record's payload, in bytes.
 pub(super) const PAYLOAD_BYTES_MAX: usize = (1 << 31) - 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// First record of a segment; index = its number, term = format version, node = its salt.
+    /// The first record of a segment. `index` holds the segment's number, `term` the format version, and
+    /// `node` the salt.
     Segment = 1,
-    /// Last record of a segment that has a successor.
+    /// The last record of a full segment, written before the next segment is created.
     Seal = 2,
     Blank = 3,
     Normal = 4,
     Membership = 5,
-    /// A vote not yet granted by a quorum; `term` and `node` of the candidate.
+    /// A Raft vote that no quorum has granted yet. `term` and `node` identify the candidate.
     Vote = 6,
-    /// A vote granted by a quorum.
+    /// A Raft vote that a quorum has granted.
     LeaderVote = 7,
     Committed = 8,
-    /// Entries behind this log id do not exist any more.
+    /// Deletes the group's entries after this log id.
     Truncate = 9,
-    /// No entry exists any more.
+    /// Deletes all entries of the group.
     TruncateAll = 10,
-    /// Entries up to this log id are not needed any more.
+    /// Marks the group's entries up to this log id as no longer needed.
     Purge = 11,
-    /// The group does not exist any more.
+    /// Deletes the group with all its entries and its vote.
     Removed = 12,
 }
 
@@ -116,7 +117,7 @@ impl Header {
         }
     }
 
-    /// Bytes of header and payload, without padding.
+    /// Returns the size of the record's header and payload in bytes, without padding.
     pub fn record_bytes(&self) -> usize {
         HEADER_BYTES + self.len as usize
     }
@@ -142,7 +143,7 @@ fn checksum(salt: u64, head: &[u8], payload: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Appends a record to `buf`.
+/// Encodes a record with its checksum and padding, and appends it to `buf`.
 pub(super) fn encode(buf: &mut Vec<u8>, salt: u64, header: &Header, payload: &[u8]) {
     let start = buf.len();
     buf.reserve(padded(payload.len()));
@@ -170,12 +171,12 @@ fn u64_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
 
-/// The salt of a segment, from the header of its first record.
+/// Extracts a segment's salt from the header of its first record.
 pub(super) fn salt_in(first: &[u8; HEADER_BYTES]) -> u64 {
     u64_at(first, 32)
 }
 
-/// The header at the start of `bytes`, in a segment with this salt; its checksum is not looked at.
+/// Parses a record header from a segment with this salt. Does not verify the checksum.
 pub(super) fn parse(bytes: &[u8; HEADER_BYTES], salt: u64) -> Option<Header> {
     if bytes[13..16] != mark(salt) {
         return None;
@@ -192,13 +193,14 @@ pub(super) fn parse(bytes: &[u8; HEADER_BYTES], salt: u64) -> Option<Header> {
     (header.len as usize <= PAYLOAD_BYTES_MAX).then_some(header)
 }
 
-/// Whether header and payload are what was written.
+/// Returns true if the record's checksum matches its header and payload.
 pub(super) fn is_intact(record: &[u8], salt: u64) -> bool {
     let Some((crc, rest)) = record.split_first_chunk::<4>() else { return false };
     checksum(salt, rest, &[]) == u32::from_le_bytes(*crc)
 }
 
-/// The payload of an entry as it is written; membership is the only one that needs a buffer.
+/// Returns the record kind and the bytes to write for an entry's payload. A membership is serialized into
+/// `scratch`.
 pub(super) fn payload_of<'a>(
     payload: &'a EntryPayload,
     scratch: &'a mut Vec<u8>,
@@ -214,7 +216,8 @@ pub(super) fn payload_of<'a>(
     })
 }
 
-/// Reverse of [`payload_of`]; `None` if the record is no entry.
+/// Decodes an entry's payload from a record, reversing [`payload_of`]. Returns `None` if the record is not an
+/// entry.
 pub(super) fn entry_payload(kind: Kind, payload: Bytes) -> io::Result<Option<EntryPayload>> {
     Ok(Some(match kind {
         Kind::Blank => EntryPayload::Blank,

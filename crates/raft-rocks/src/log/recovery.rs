@@ -1,4 +1,4 @@
-//! Rebuilds the state of all groups from the segments at start.
+//! Rebuilds the log state of all groups from the segment files when the log is opened.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,13 +16,14 @@ use crate::types::{LogId, Vote};
 
 pub(super) const FORMAT: u64 = 1;
 
-/// What the log itself says of a group: the writer's own knowledge, in the order of the records.
+/// The state of a group according to the records written so far. Only the log writer uses it.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
-    /// For each segment with live entries of the group, oldest first: the last index there.
+    /// The number of each segment that holds live entries of the group, with the last index in it, oldest
+    /// first.
     pub runs: VecDeque<(u32, u64)>,
 }
 
@@ -54,20 +55,20 @@ impl Logged {
         }
     }
 
-    /// The oldest segment with an entry of the group that is neither purged nor truncated.
+    /// Returns the oldest segment that holds an entry of the group that is neither purged nor truncated.
     pub fn oldest_segment(&self) -> Option<u32> {
         self.runs.front().map(|(segment, _)| *segment)
     }
 }
 
-/// Where the writer goes on.
+/// The recovered state from which the log writer resumes.
 pub(super) struct WriterStart {
     pub logged: BTreeMap<u64, Logged>,
-    /// Size of each segment.
+    /// The file size of each segment in bytes, by segment number.
     pub sizes: BTreeMap<u32, u64>,
-    /// Number of the next segment.
+    /// The number that the next new segment gets.
     pub next: u32,
-    /// The last segment.
+    /// The number of the newest segment and the position at which its records end.
     pub last: Option<(u32, End)>,
 }
 
@@ -95,7 +96,8 @@ pub(super) fn recover(disk: &dyn Disk) -> io::Result<Recovered> {
         let mut scanner = Scanner::new(file.clone())?;
         let end = replay.segment(number, &mut scanner, Some(number) == newest)?;
         if end.offset == 0 {
-            // Its creation was not finished; its predecessor is sealed.
+            // A crash interrupted the creation of this segment. The previous segment is sealed, so nothing is
+            // lost.
             disk.remove(&file_name(number))?;
             disk.sync_dir()?;
             expected -= 1;
@@ -115,12 +117,13 @@ fn corrupt(segment: u32, offset: u64, reason: &'static str) -> Corruption {
     Corruption { file: file_name(segment), offset, reason }
 }
 
-/// How a segment ends.
+/// The end of the valid records in a segment.
 #[derive(Default)]
 pub(super) struct End {
-    /// Behind the last record.
+    /// The offset just after the last valid record.
     pub offset: u64,
-    /// What the records know to be durable; the rest may be in the memory of the system only.
+    /// The offset up to which the records prove the segment durable. Later bytes may only be in the page
+    /// cache.
     pub durable: u64,
     pub is_sealed: bool,
 }
@@ -200,7 +203,8 @@ impl Replay {
         Ok(())
     }
 
-    /// The commit state may have been written before entries that a torn tail took away.
+    /// Limits each group's commit position to its last entry, because a torn tail may have removed committed
+    /// entries.
     fn clamp_committed(&mut self) {
         for (id, group) in &mut self.groups {
             let last = group.last();

@@ -1,4 +1,4 @@
-//! Reads a segment from its beginning, record by record, and judges how it ends.
+//! Reads a segment record by record, and distinguishes a torn tail from corruption.
 
 use std::{io, sync::Arc};
 
@@ -9,7 +9,7 @@ use super::{
 
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// Damage that is not a torn tail.
+/// The error for damage in a log file that an interrupted write cannot explain.
 #[derive(Debug, thiserror::Error)]
 #[error("log file {file} is corrupt at offset {offset}: {reason}")]
 pub struct Corruption {
@@ -24,13 +24,13 @@ impl From<Corruption> for io::Error {
     }
 }
 
-/// A sliding window over a file.
+/// A reader that parses the records of a segment through a sliding buffer.
 pub(super) struct Scanner {
     file: Arc<dyn DiskFile>,
     size: u64,
     window: Vec<u8>,
     window_at: u64,
-    /// Known from the first record.
+    /// The segment's salt, known once the first record has been read.
     salt: u64,
 }
 
@@ -40,12 +40,12 @@ impl Scanner {
         Ok(Self { file, size, window: Vec::new(), window_at: 0, salt: 0 })
     }
 
-    /// Of the segment, once its first record was read.
+    /// Returns the segment's salt. Only valid after the first record has been read.
     pub fn salt(&self) -> u64 {
         self.salt
     }
 
-    /// `len` bytes at `offset`, or `None` behind the end of the file.
+    /// Returns `len` bytes at `offset`, or `None` if they extend beyond the end of the file.
     fn bytes(&mut self, offset: u64, len: usize) -> io::Result<Option<&[u8]>> {
         if offset + len as u64 > self.size {
             return Ok(None);
@@ -62,7 +62,7 @@ impl Scanner {
         Ok(Some(&self.window[start..start + len]))
     }
 
-    /// The intact record at `offset`.
+    /// Returns the header of the record at `offset`, or `None` if no intact record is there.
     pub fn record(&mut self, offset: u64) -> io::Result<Option<Header>> {
         let known = self.salt;
         let Some(bytes) = self.bytes(offset, HEADER_BYTES)? else { return Ok(None) };
@@ -74,15 +74,17 @@ impl Scanner {
         Ok(record::is_intact(bytes, salt).then_some(header))
     }
 
-    /// Whether the file proves that it was durable beyond `offset`, where no intact record is.
+    /// Returns true if later records prove that the damaged record at `offset` had been synced, which means
+    /// corruption.
     pub fn was_durable_beyond(&mut self, offset: u64) -> io::Result<bool> {
         if offset == 0 {
-            // Without the first record no other can be checked. But it is durable before one is written.
+            // Without the first record's salt no other record can be checked. But the first record is synced
+            // before any other is written, so any later data proves corruption.
             return self.is_written_from(HEADER_BYTES as u64);
         }
         let mut at = offset + ALIGN as u64;
         while let Some(bytes) = self.bytes(at, ALIGN * 2)? {
-            // Zeros are passed quickly: the fifth byte of the second word is the kind, and none is zero.
+            // Skip zeros quickly: byte 12 of a header is the record kind, which is never zero.
             let candidate = bytes[12] != 0;
             if candidate
                 && let Some(header) = self.record(at)?

@@ -1,4 +1,4 @@
-//! The files of the log, for readers and for the writer.
+//! The open segment files of the log, shared by the readers and the writer.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -29,13 +29,13 @@ pub(super) fn parse_file_name(name: &str) -> Option<u32> {
 #[derive(Clone)]
 pub(super) struct Segment {
     pub file: Arc<dyn DiskFile>,
-    /// Size of the file.
+    /// The size of the segment file, in bytes.
     pub bytes: u64,
-    /// See [`record`].
+    /// The random salt of the segment's checksums; see [`record`].
     pub salt: u64,
 }
 
-/// Open segments by number. Written by the writer at rotation and when it frees some.
+/// The open segments by number. Only the writer changes the map, when it creates or frees a segment.
 #[derive(Default)]
 pub(super) struct Segments(RwLock<BTreeMap<u32, Segment>>);
 
@@ -58,7 +58,8 @@ impl Segments {
         LogUsage { segments: segments.len(), bytes: segments.values().map(|segment| segment.bytes).sum() }
     }
 
-    /// The last segment that lies before the newest `bytes` of the log. Never the open one.
+    /// Returns the newest segment that lies entirely before the last `bytes` bytes of the log. Never returns
+    /// the open segment.
     pub fn last_before(&self, bytes: u64) -> Option<u32> {
         let mut newer = 0;
         for (number, segment) in self.0.read().iter().rev() {
@@ -71,7 +72,7 @@ impl Segments {
     }
 }
 
-/// Reads the entry `id` back and checks that it is the one that was written.
+/// Reads the entry `id` from a segment, and verifies its checksum and log id.
 pub(super) fn read_entry(segment: &Segment, id: LogId, location: Location) -> io::Result<Entry> {
     let corrupt =
         |reason| Corruption { file: file_name(location.segment), offset: location.offset.into(), reason };

@@ -1,5 +1,5 @@
-//! A disk in memory for simulations: it knows what was synced, loses the rest at a power loss, and
-//! fails when told to.
+//! An in-memory disk for simulations. It tracks which writes were synced, loses the others at a simulated
+//! power loss, and can inject failures.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::disk::{Disk, DiskFile};
 
-/// Contents without trailing zeros, and the size the file has with them.
+/// The contents of a simulated file without its trailing zeros, and the file's full size.
 #[derive(Clone, Default)]
 struct Image {
     bytes: Vec<u8>,
@@ -42,7 +42,8 @@ impl Change {
     }
 }
 
-/// A file: what reads see, what survives, and the changes between the two.
+/// A simulated file: the contents that reads see, the contents that survive a power loss, and the unsynced
+/// changes.
 #[derive(Default)]
 struct Contents {
     seen: Image,
@@ -64,21 +65,24 @@ struct State {
     durable_files: BTreeMap<String, Arc<Mutex<Contents>>>,
     faults: Faults,
     syncs: u64,
-    /// Given out so far.
+    /// The number of salts generated so far.
     salts: u64,
 }
 
-/// See the module's description. Clones are the same disk; it outlives the stores opened on it.
+/// An in-memory disk that can simulate power loss and I/O errors. Clones share the same files, which outlive
+/// the log stores opened on them.
 #[derive(Clone, Default)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
 impl SimDisk {
-    /// The power goes: everything not synced is lost. The store on this disk must be gone.
+    /// Simulates a power loss, which discards all unsynced writes. The log store on this disk must not be
+    /// used afterwards.
     pub fn power_loss(&self) {
         self.power_loss_keeping(0);
     }
 
-    /// The same, but the first `bytes` of each file's unsynced writes reached the disk.
+    /// Simulates a power loss in which the first `bytes` bytes of each file's unsynced writes still reach the
+    /// disk.
     pub fn power_loss_keeping(&self, bytes: usize) {
         let mut state = self.0.lock();
         state.files = state.durable_files.clone();
@@ -104,37 +108,37 @@ impl SimDisk {
         }
     }
 
-    /// The next write fails.
+    /// Makes the next write fail with an error of this kind.
     pub fn fail_next_write(&self, kind: io::ErrorKind) {
         self.0.lock().faults.fail_writes = Some(kind);
     }
 
-    /// The next sync fails. What it should have made durable can still be read, but later syncs pass it over.
+    /// Makes the next sync fail. The affected writes stay readable, but later syncs do not make them durable.
     pub fn fail_next_sync(&self, kind: io::ErrorKind) {
         self.0.lock().faults.fail_syncs = Some(kind);
     }
 
-    /// Space for all files together; `None` is unlimited.
+    /// Limits the total size of all files, in bytes. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.lock().faults.capacity = bytes;
     }
 
-    /// The planted bug "fsync lie": syncs report success and do nothing.
+    /// Enables or disables the deliberate bug in which syncs report success without making anything durable.
     pub fn lie_about_sync(&self, lie: bool) {
         self.0.lock().faults.lie_about_sync = lie;
     }
 
-    /// Syncs of files so far.
+    /// Returns the number of file syncs so far.
     pub fn syncs(&self) -> u64 {
         self.0.lock().syncs
     }
 
-    /// What the file holds, without trailing zeros.
+    /// Returns the contents of a file without its trailing zeros.
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
         Some(self.0.lock().files.get(name)?.lock().seen.bytes.clone())
     }
 
-    /// Replaces what the file holds, durably; its size stays.
+    /// Replaces the contents of a file durably, keeping the file's size.
     pub fn set_contents(&self, name: &str, bytes: &[u8]) {
         let state = self.0.lock();
         if let Some(file) = state.files.get(name) {
@@ -145,7 +149,7 @@ impl SimDisk {
         }
     }
 
-    /// Another disk with the same contents, all of it durable.
+    /// Returns an independent disk with the same contents, all of them durable.
     pub fn copy(&self) -> Self {
         let copy = |contents: &Arc<Mutex<Contents>>| {
             let seen = contents.lock().seen.clone();
@@ -200,7 +204,7 @@ impl Disk for SimDisk {
     fn salt(&self) -> u64 {
         let mut state = self.0.lock();
         state.salts += 1;
-        // Different in every part of it.
+        // Multiply so that consecutive salts differ in all of their bytes.
         state.salts.wrapping_mul(0x9E37_79B9_7F4A_7C15)
     }
 }

@@ -1,4 +1,4 @@
-//! The log store of a node, as its owner sees it.
+//! The public interface of a node's log store: opening it, its options, and statistics per group.
 
 use std::{
     collections::BTreeMap,
@@ -25,25 +25,25 @@ use super::{
     writer::LogWriter,
 };
 
-/// What an acknowledged append survives.
+/// The kind of failure that an acknowledged append survives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
-    /// Loss of power.
+    /// Appends are synced to disk and survive a power loss.
     #[default]
     Fsync,
-    /// Death of the process.
+    /// Appends are passed to the operating system and survive a crash of the process, but not a power loss.
     Os,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOptions {
     pub durability: Durability,
-    /// Size of a segment; a larger record gets a segment of its own size.
+    /// The size of a segment file in bytes. A larger record gets a segment of its own size.
     pub segment_bytes: u64,
-    /// Memory for recent entries, shared by all groups.
+    /// The size of the cache of recent entries in bytes, divided among all groups.
     pub cache_bytes: usize,
-    /// Most bytes of entries that one read returns (but at least one entry).
+    /// The maximum number of entry bytes that one read returns. A read always returns at least one entry.
     pub read_bytes_max: usize,
 }
 
@@ -58,24 +58,24 @@ impl Default for LogOptions {
     }
 }
 
-/// The smallest segment: the state of a thousand groups fits.
+/// The smallest allowed segment size, in bytes.
 pub(super) const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 pub(super) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// How much disk the log takes.
+/// The number and total size of the log's segment files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogUsage {
     pub segments: usize,
     pub bytes: u64,
 }
 
-/// What store, groups and writer share.
+/// The state that the log store, its group logs and its writer share.
 pub(super) struct Shared {
     pub options: LogOptions,
     pub queue: Queue,
     pub groups: Mutex<BTreeMap<u64, Arc<GroupShared>>>,
     pub segments: Segments,
-    /// Of entries whose callbacks wait.
+    /// The memory size in bytes of the appended entries that are not acknowledged yet.
     pub unsynced_bytes: AtomicU64,
     pub failed: AtomicBool,
 }
@@ -85,13 +85,13 @@ impl Shared {
         self.failed.load(Ordering::Acquire)
     }
 
-    /// The cache of each group.
+    /// Returns each group's share of the entry cache, in bytes.
     pub fn cache_bytes_per_group(&self, groups: usize) -> usize {
         self.options.cache_bytes / groups.max(1)
     }
 }
 
-/// Shared state and the driver of its writer; the last owner stops the writer.
+/// The log store's shared state and the driver of its writer. Dropping the last reference stops the writer.
 pub(super) struct Handle {
     pub shared: Arc<Shared>,
     driver: Box<dyn LogDriver>,
@@ -105,7 +105,7 @@ impl Handle {
         }
     }
 
-    /// Queues an operation and waits until it is durable.
+    /// Queues an operation for the log writer and waits until it is durable.
     pub async fn run(&self, op: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Op) -> io::Result<()> {
         let (done, outcome) = oneshot::channel();
         self.push(op(done));
@@ -119,17 +119,17 @@ impl Drop for Handle {
     }
 }
 
-/// The log of all groups of a node. Cheap to clone.
+/// The Raft log of all groups of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct LogStore(Arc<Handle>);
 
 impl LogStore {
-    /// Opens the log in `dir` (created if need be) and recovers it.
+    /// Opens and recovers the log in the directory `dir`, creating the directory if necessary.
     pub fn open(dir: impl AsRef<Path>, options: LogOptions, executor: impl LogExecutor) -> io::Result<Self> {
         Self::open_on(Arc::new(RealDisk::open(dir.as_ref())?), options, executor)
     }
 
-    /// The same on any disk.
+    /// Opens and recovers the log on `disk`, which may be simulated.
     pub fn open_on(disk: Arc<dyn Disk>, options: LogOptions, executor: impl LogExecutor) -> io::Result<Self> {
         if !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&options.segment_bytes) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "segment_bytes out of range"));
@@ -149,7 +149,7 @@ impl LogStore {
         Ok(Self(Arc::new(Handle { shared, driver })))
     }
 
-    /// The log of one group; empty if the store does not know the group.
+    /// Returns the log of one group, which is empty if the store does not know the group yet.
     pub fn group(&self, group: u64) -> GroupLog {
         let mut groups = self.0.shared.groups.lock();
         let new = || Arc::new(GroupShared { id: group, state: Mutex::default() });
@@ -157,35 +157,37 @@ impl LogStore {
         GroupLog::new(shared, self.0.clone())
     }
 
-    /// Groups that have a vote, entries or a purge state.
+    /// Returns the ids of the groups that the store knows: those found on disk and those opened since.
     pub fn recovered_groups(&self) -> Vec<u64> {
         self.0.shared.groups.lock().keys().copied().collect()
     }
 
-    /// Whether anything of the group may have been committed, as far as its log tells.
+    /// Returns true if the group's log shows that the group may have committed an entry.
     pub fn has_formed(&self, group: u64) -> bool {
         self.of_group(group, GroupState::has_formed)
     }
 
-    /// Forgets everything about a group that does not run any more. Durable when it returns.
+    /// Durably deletes the entries and the vote of a group. The group's replica must be stopped.
     pub async fn remove_group(&self, group: u64) -> io::Result<()> {
         self.0.shared.groups.lock().remove(&group);
         self.0.run(|done| Op::Remove { group, done }).await
     }
 
-    /// After a failed write or sync: nothing is acknowledged any more, reads still work.
+    /// Returns true after a write or sync has failed. The store then acknowledges nothing more, but reads
+    /// still work.
     pub fn is_failed(&self) -> bool {
         self.0.shared.is_failed()
     }
 
-    /// Memory of entries that groups appended and that are not synced yet (durability `os`: not written).
-    /// Nothing bounds it but who proposes: others commit a leader's entries while its own log hangs.
+    /// Returns the memory size in bytes of the appended entries that are not synced yet (with durability
+    /// `os`: not written). Proposers must limit it, because followers keep committing a leader's entries
+    /// while the leader's own disk hangs.
     pub fn unsynced_bytes(&self) -> u64 {
         self.0.shared.unsynced_bytes.load(Ordering::Relaxed)
     }
 
-    /// The group's last entry before the newest `bytes` of the log, which all groups share. While there is one,
-    /// nothing that was written behind it is freed.
+    /// Returns the index of the group's last entry that lies before the newest `bytes` bytes of the shared
+    /// log. Until that entry is purged, no segment written after it can be freed.
     pub fn last_before(&self, group: u64, bytes: u64) -> Option<u64> {
         let segment = self.0.shared.segments.last_before(bytes)?;
         self.of_group(group, |state| state.last_within(segment))
@@ -195,13 +197,13 @@ impl LogStore {
         self.0.shared.segments.usage()
     }
 
-    /// Bytes of the group's entries that are not purged.
+    /// Returns the size on disk of the group's entries that are not purged, in bytes.
     pub fn group_bytes(&self, group: u64) -> u64 {
         self.of_group(group, GroupState::live_bytes)
     }
 
-    /// Bytes of the group's entries that were found when the log was opened, and of all written
-    /// since: only grows.
+    /// Returns the total size in bytes of the group's entries found at opening and written since. The value
+    /// only grows.
     pub fn group_written_bytes(&self, group: u64) -> u64 {
         self.of_group(group, GroupState::written_bytes)
     }

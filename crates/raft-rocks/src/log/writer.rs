@@ -1,7 +1,8 @@
-//! The one writer of a store: takes what all groups queued, writes it, syncs it, calls back.
+//! The single writer of a log store: writes the operations that all groups have queued, syncs them, and runs
+//! their callbacks.
 //!
-//! A turn has three steps, so that a simulation can put time, or a crash, between them:
-//! [`LogWriter::write`], [`LogWriter::sync`], [`LogWriter::complete`].
+//! A write round has three steps, so that a simulation can put a delay or a crash between them:
+//! [`LogWriter::write`], [`LogWriter::sync`] and [`LogWriter::complete`].
 
 use std::{
     collections::BTreeMap,
@@ -22,12 +23,13 @@ use super::{
 };
 use crate::types::{Entry, IOFlushed, LogId};
 
-/// The buffer is written out when it holds so much, and not kept when it grew beyond.
+/// The size in bytes at which the write buffer is written out. A buffer that has grown larger is shrunk
+/// afterwards.
 const BUFFER_BYTES: usize = 8 << 20;
-/// Read and written at a time when a log is opened.
+/// The chunk size in bytes for rewriting the possibly unsynced end of the log when it is opened.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// The open segment. `end` counts what is in the writer's buffer as well.
+/// The segment that is being written. `end` includes the bytes that are still in the write buffer.
 struct Current {
     number: u32,
     file: Arc<dyn DiskFile>,
@@ -46,13 +48,13 @@ impl Callback {
     fn call(self, result: io::Result<()>) {
         match self {
             Callback::Flushed(flushed) => flushed.io_completed(result),
-            // The caller may have gone; then nobody needs to know.
+            // A send error only means that the caller no longer waits for the result.
             Callback::Done(done) => drop(done.send(result)),
         }
     }
 }
 
-/// See the module's description.
+/// The writer that encodes queued log operations into segment files, syncs them, and acknowledges them.
 pub struct LogWriter {
     shared: Arc<Shared>,
     disk: Arc<dyn Disk>,
@@ -65,21 +67,22 @@ pub struct LogWriter {
     buffer: Vec<u8>,
     scratch: Vec<u8>,
     callbacks: Vec<Callback>,
-    /// Memory of the entries that they are for.
+    /// The memory size in bytes of the entries whose callbacks are pending.
     callback_bytes: u64,
-    /// Where this turn's entries were put; published once they are written.
+    /// The locations of the entries of this write round. They are added to the groups' indexes once they are
+    /// written.
     placed: Vec<Placed>,
-    /// The present turn's failure.
+    /// The error of the current write round, if it has failed.
     failure: Option<Failure>,
     later: Later,
-    /// A purge, a removal or a rotation may have made segments free.
+    /// True if a purge, a group removal or a new segment may have made old segments unnecessary.
     may_free: bool,
 }
 
-/// Entries of a group and where they were put.
+/// A group and the locations at which its entries were written.
 type Placed = (Arc<GroupShared>, Vec<(LogId, Location)>);
 
-/// An error that can be told to many.
+/// A cloneable I/O error, so that one failure can be reported to many callbacks.
 #[derive(Clone)]
 struct Failure(io::ErrorKind, String);
 
@@ -119,9 +122,11 @@ impl LogWriter {
         Ok(writer)
     }
 
-    /// Goes on behind the records of the last segment. What a torn write left there must not come
-    /// back to life between new records, so it is cut first. The records that can be read may not be on the
-    /// disk: after a failed sync the system takes them for written. So they are written once more.
+    /// Resumes writing after the last valid record of the newest segment.
+    ///
+    /// The rest of the segment is zeroed first, so that remains of a torn write cannot reappear between new
+    /// records. Records that are not proven durable are written again, because after a failed sync the kernel
+    /// treats their pages as clean.
     fn resume(&mut self, number: u32, end: &End) -> io::Result<()> {
         let Segment { file, salt, .. } = self.shared.segments.get(number)?;
         let bytes = match end.is_sealed {
@@ -140,7 +145,8 @@ impl LogWriter {
         self.checkpoint()
     }
 
-    /// Takes everything queued and writes it. `None` if there was nothing, and nothing is to be synced.
+    /// Writes all queued operations and returns when to sync them. Returns `None` if nothing was queued and
+    /// no sync is due.
     pub fn write(&mut self) -> Option<SyncWhen> {
         let is_due = self.later.take_due();
         let mut when = SyncWhen::Now;
@@ -170,7 +176,7 @@ impl LogWriter {
         (any || is_due).then_some(if is_due { SyncWhen::Now } else { when })
     }
 
-    /// Whether a turn of nothing but proposals may wait for its sync.
+    /// Decides whether to defer the sync of a write round that holds only this node's own proposals.
     fn later(&mut self) -> SyncWhen {
         if self.shared.options.durability == Durability::Os {
             return SyncWhen::Now;
@@ -180,28 +186,29 @@ impl LogWriter {
         self.later.turn(self.placed.iter().filter_map(last), bytes)
     }
 
-    /// What is not synced yet is to be synced by the next turn.
+    /// Forces the next write round to sync all deferred writes.
     pub fn sync_soon(&mut self) {
         self.later.make_due();
     }
 
-    /// After a turn that waits for its sync: whether somebody must begin to [`look`](Self::look) at what is left,
-    /// until nothing is.
+    /// Returns true if, after a deferred sync, the caller must start calling [`look`](Self::look)
+    /// periodically until it returns `None`.
     pub fn begin_watch(&mut self) -> bool {
         self.later.begin_watch()
     }
 
-    /// How long until the next look.
+    /// Returns the time to wait before the next check of deferred writes.
     pub fn look_after(&self) -> Duration {
         self.later.look_after()
     }
 
-    /// Whether a turn must now be taken, which syncs what is left; `None` if nothing is left.
+    /// Checks the deferred writes and returns whether a write round must sync them now. Returns `None` if
+    /// there are none.
     pub fn look(&mut self) -> Option<SyncWhen> {
         self.later.look()
     }
 
-    /// Makes durable what was written.
+    /// Syncs the written records to disk, unless durability is `os` or the store has failed.
     pub fn sync(&mut self) {
         let failed = self.failure.is_some() || self.shared.is_failed();
         if failed || self.shared.options.durability == Durability::Os {
@@ -212,7 +219,8 @@ impl LogWriter {
         }
     }
 
-    /// Tells everybody who waits, in order.
+    /// Runs the callbacks of all written operations in order, and then frees segments that are no longer
+    /// needed.
     pub fn complete(&mut self) {
         let failure = self.failure.take();
         self.shared.unsynced_bytes.fetch_sub(std::mem::take(&mut self.callback_bytes), Ordering::Relaxed);
@@ -223,11 +231,12 @@ impl LogWriter {
             && failure.is_none()
             && let Err(error) = self.free_segments()
         {
-            tracing::warn!(%error, "log segments not freed");
+            tracing::warn!(%error, "cannot delete old log segments");
         }
     }
 
-    /// Marks the store failed. Operations that were not encoded are answered with the others.
+    /// Marks the store as failed. The operations in `rest`, which were not encoded, get the same error as the
+    /// others.
     fn fail(&mut self, error: io::Error, rest: impl Iterator<Item = Op>) {
         if !self.shared.failed.swap(true, Ordering::AcqRel) {
             tracing::error!(%error, "the log store failed");
@@ -247,7 +256,8 @@ impl LogWriter {
         }
     }
 
-    /// Encodes every operation. At an error those not encoded stay in `ops`.
+    /// Encodes all operations into the write buffer. After an error, the operations not yet encoded remain in
+    /// `ops`.
     fn encode_all(&mut self, ops: &mut Vec<Op>, committed: &[Arc<GroupShared>]) -> io::Result<()> {
         ops.reverse();
         while let Some(op) = ops.pop() {
@@ -262,7 +272,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Encodes one operation. Its callback is registered first, so that it is told of an error.
+    /// Encodes one operation. Registers its callback first, so that the callback receives any error.
     fn encode(&mut self, op: Op) -> io::Result<()> {
         match op {
             Op::Append { group, entries, done, .. } => {
@@ -322,13 +332,13 @@ impl LogWriter {
             state.committed
         };
         let Some(committed) = committed else { return Ok(()) };
-        // A group removed meanwhile must not come back.
+        // Skip a group that has been removed meanwhile, because a new record would recreate it at recovery.
         let Some(logged) = self.logged.get_mut(&group.id) else { return Ok(()) };
         logged.committed = Some(committed);
         self.put(Header::with_log_id(Kind::Committed, group.id, &committed), &[]).map(drop)
     }
 
-    /// Puts a record into the buffer, in a new segment if the present one is full.
+    /// Appends a record to the write buffer, starting a new segment if the current one is full.
     fn put(&mut self, header: Header, payload: &[u8]) -> io::Result<Location> {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "an entry is too large for the log"));
@@ -360,7 +370,8 @@ impl LogWriter {
         Ok(location)
     }
 
-    /// Ends the open segment for good: a successor is only begun behind a durable seal.
+    /// Closes the current segment with a seal record and syncs it. The next segment may only be created after
+    /// that.
     fn seal(&mut self) -> io::Result<()> {
         if self.current.is_none() {
             return Ok(());
@@ -376,7 +387,7 @@ impl LogWriter {
         self.rotate_for(0)
     }
 
-    /// Begins a segment with room for `needed` bytes behind its checkpoint.
+    /// Creates a new segment with room for the state of all groups and `needed` more bytes.
     fn rotate_for(&mut self, needed: usize) -> io::Result<()> {
         let checkpoint = (self.logged.len() * 3 + 2) * record::padded(0);
         let bytes = self.shared.options.segment_bytes.max((checkpoint + needed) as u64);
@@ -394,14 +405,15 @@ impl LogWriter {
         let mut header = Header::new(Kind::Segment, 0);
         (header.term, header.node, header.index) = (FORMAT, salt, number.into());
         self.put_here(header, &[])?;
-        // Durable before anything is written behind it, which cannot be checked without the salt.
+        // Sync the first record before writing others, because they cannot be verified without its salt.
         self.write_buffer()?;
         self.sync_current()?;
         self.may_free = true;
         self.checkpoint()
     }
 
-    /// Writes the state of all groups, so that older segments are not needed for it.
+    /// Writes the vote, purge and commit state of all groups, so that recovery does not need older segments
+    /// for it.
     fn checkpoint(&mut self) -> io::Result<()> {
         let mut headers = Vec::with_capacity(self.logged.len() * 3);
         for (group, logged) in &self.logged {
@@ -415,7 +427,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// A resumed segment may be too full for the checkpoint; then a new one takes all of it.
+    /// Appends one checkpoint record. If a resumed segment is too full, starts a new segment with a complete
+    /// checkpoint.
     fn put_checkpoint(&mut self, header: Header) -> io::Result<()> {
         let room = 2 * record::padded(0) as u64;
         if self.current.as_ref().is_some_and(|current| current.end + room > current.bytes) {
@@ -461,7 +474,8 @@ impl LogWriter {
         }
     }
 
-    /// Removes the oldest segments that no group needs. Called when the records that say so are written.
+    /// Deletes the oldest segments that no group needs. The purge records that allow this must already be
+    /// written.
     fn free_segments(&mut self) -> io::Result<()> {
         self.may_free = false;
         let Some(current) = self.current.as_ref().map(|current| current.number) else { return Ok(()) };
@@ -470,7 +484,8 @@ impl LogWriter {
         if self.sizes.range(..keep_from).next().is_none() {
             return Ok(());
         }
-        // Durability `os`, too, must not lose the votes of long ago with the machine.
+        // Sync even with durability `os`, or a power loss could lose old votes together with the deleted
+        // segments.
         if let Err(error) = self.sync_current() {
             self.fail(error, std::iter::empty());
             return Ok(());
@@ -486,7 +501,7 @@ impl LogWriter {
     }
 }
 
-/// Writes what can be read of `file` between two offsets to the same place.
+/// Reads the bytes of `file` between two offsets and writes them back to the same place.
 fn rewrite(file: &dyn DiskFile, mut from: u64, to: u64) -> io::Result<()> {
     while from < to {
         let mut piece = vec![0; (to - from).min(PIECE_BYTES) as usize];

@@ -1,4 +1,5 @@
-//! An append stream: requests pipelined to the peer, replies in order.
+//! The leader's side of an append stream: pipelines AppendEntries requests to one follower and returns the
+//! replies in order.
 
 use std::{
     collections::VecDeque,
@@ -26,13 +27,14 @@ use super::{
 };
 use crate::types::{LogId, TypeConfig};
 
-/// Requests of one stream that may be unanswered at a time. The server accepts a few more.
+/// The maximum number of unanswered requests on one append stream. The server accepts more than this.
 pub(super) const WINDOW: usize = 32;
 const WINDOW_BYTES: usize = 8 << 20;
-/// How long news of a commit wait, about; at most twice that.
+/// The time for which the announcement of a new commit index may be delayed. The worst case is twice this
+/// time.
 const COMMIT_DELAY: Duration = Duration::from_millis(10);
-/// How long the peer may owe a reply before the stream counts as broken, besides the time that a slow network
-/// takes for all that is on its way there. A peer that is gone is noticed by the connection.
+/// The longest wait for a pending reply before an append stream counts as broken. The time that a slow
+/// network needs for the bytes in flight is added. The connection itself detects a dead peer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
@@ -42,7 +44,7 @@ pub(super) fn unreachable(reason: impl ToString) -> RpcError {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
-/// Where a group's items go.
+/// The destination of Raft messages: a replica of a group, and the connection to its node.
 #[derive(Clone)]
 pub(super) struct Target {
     pub mux: Arc<Mux>,
@@ -56,8 +58,8 @@ impl Target {
     }
 }
 
-/// A stream id known to the peer; survives from one `stream_append` to the next if nothing is owed,
-/// so that heartbeats do not open a stream each.
+/// An append stream that the peer knows by its id. It is reused by the next `stream_append` if no reply is
+/// pending, so that heartbeats do not each open a stream.
 pub(super) struct OpenStream {
     target: Target,
     id: u64,
@@ -71,34 +73,34 @@ impl Drop for OpenStream {
     }
 }
 
-/// The stream of results for one stream of requests.
+/// Sends a stream of AppendEntries requests to a follower and yields their results.
 ///
-/// The input is polled before anything can fail: openraft's backoff is in there.
+/// The input is polled before anything can fail, because it contains openraft's backoff.
 ///
-/// A request without entries, in the midst of others, only brings news of a commit. It waits a
-/// moment for one with entries, and then is not sent at all: an answer that acknowledges a later
-/// request acknowledges the earlier ones.
+/// A request without entries in the middle of a stream only announces a new commit index. It is held briefly,
+/// and dropped if a request with entries follows, because the reply to a later request also acknowledges the
+/// earlier ones.
 ///
-/// Entries bring such news only when it is due: a follower applies what it hears of, and many entries at once cost
-/// it less than one at a time.
+/// Requests with entries carry a new commit index at most once per `COMMIT_DELAY`, because a follower applies
+/// many entries at once more cheaply than one at a time.
 pub(super) struct AppendStream<'a, S> {
     target: Target,
-    /// Kept by the network client between streams.
+    /// The open stream to the peer, which the network client keeps between calls.
     slot: &'a mut Option<OpenStream>,
     log_limit: &'a LogLimit,
     input: Option<S>,
-    /// Sizes of the requests not answered.
+    /// The size in bytes of each unanswered request, oldest first.
     owed: VecDeque<usize>,
     owed_bytes: usize,
     dates: Dates,
     idle: Pin<Box<Sleep>>,
-    /// A request has been sent.
+    /// True once the first request has been sent.
     started: bool,
     held: Option<Append>,
     hold: Pin<Box<Sleep>>,
-    /// The last commit that the peer was told of.
+    /// The last commit index that was sent to the follower.
     told: Option<LogId>,
-    /// When it hears of the next, if entries travel.
+    /// The earliest time at which a request with entries may carry a newer commit index.
     news_at: Instant,
     finished: bool,
 }
@@ -106,8 +108,8 @@ pub(super) struct AppendStream<'a, S> {
 impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     pub fn new(target: Target, slot: &'a mut Option<OpenStream>, log_limit: &'a LogLimit, input: S) -> Self {
         let dates = Dates::new(target.mux.slack);
-        // Replies of a stream that was given up with something owed would be taken for ours; such
-        // a stream is not kept, see `Drop`.
+        // A stream that is dropped with pending replies is not reused (see `Drop`), because those replies
+        // would be mistaken for replies to new requests.
         Self {
             target,
             slot,
@@ -147,14 +149,14 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         Ok(())
     }
 
-    /// From now on the peer owes the next reply.
+    /// Restarts the timeout for the peer's next reply, allowing extra time for the bytes in flight.
     fn expect_reply(&mut self) {
         let on_the_way = self.target.mux.unanswered_bytes.load(Ordering::Relaxed);
         let travel = Duration::from_millis(on_the_way * 1000 / BYTES_PER_SECOND_MIN);
         self.idle.as_mut().reset(Instant::now() + IDLE_TIMEOUT + travel);
     }
 
-    /// The oldest request is answered.
+    /// Removes the oldest request from the window after its reply has arrived.
     fn take_owed(&mut self) {
         let size = self.owed.pop_front().unwrap_or(0);
         self.owed_bytes -= size;
@@ -162,7 +164,8 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         self.expect_reply();
     }
 
-    /// Polls requests while the window has room. Ready with an error if one could not be sent.
+    /// Sends requests from the input while the window has room. Returns `Ready` with an error if one could
+    /// not be sent.
     fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Disconnected> {
         while self.owed.len() < WINDOW && self.owed_bytes < WINDOW_BYTES {
             let Some(input) = &mut self.input else { break };
@@ -192,7 +195,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         request.entries.is_empty() && self.started && self.held.is_none()
     }
 
-    /// Sends what was held when its time has come or nothing can follow it.
+    /// Sends the held commit announcement once its delay has passed or the input has ended.
     fn poll_held(&mut self, cx: &mut Context<'_>) -> Poll<Disconnected> {
         if self.held.is_none() || (self.input.is_some() && self.hold.as_mut().poll(cx).is_pending()) {
             return Poll::Pending;
@@ -201,7 +204,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         self.send_or_reopen(request).err().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// An idle stream whose connection broke: the request may open another.
+    /// Sends a request. If the stream is idle and its connection has broken, opens a new stream for it.
     fn send_or_reopen(&mut self, mut request: Append) -> Result<(), Disconnected> {
         if self.owed.is_empty() && self.slot.as_ref().is_some_and(|open| open.replies.is_closed()) {
             *self.slot = None;
@@ -229,9 +232,9 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
             Some((RaftKind::AppendReply, payload)) => {
                 self.take_owed();
                 match codec::get_append_result(payload) {
-                    Ok(Ok(Some(last))) if self.log_limit.is_behind(last.index) => {
-                        Err(RPCError::Network(NetworkError::from_string("the log is not kept for so long")))
-                    }
+                    Ok(Ok(Some(last))) if self.log_limit.is_behind(last.index) => Err(RPCError::Network(
+                        NetworkError::from_string("the follower lags behind the purged log"),
+                    )),
                     result => result.map_err(unreachable),
                 }
             }
@@ -240,8 +243,8 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         })
     }
 
-    /// openraft is not to know of an acknowledgement up to there: the next tells it as much. If entries wait for
-    /// that, a request that is held is sent at once.
+    /// Sends the held request at once if entries up to `matching` are not committed yet. Their
+    /// acknowledgement is being withheld from openraft, and the reply to the held request replaces it.
     fn ask_again(&mut self, matching: Option<LogId>) -> Result<(), Disconnected> {
         match self.held.take_if(|held| held.leader_commit < matching) {
             Some(request) => self.send_or_reopen(request),
@@ -253,11 +256,11 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         if self.owed.is_empty() {
             return Poll::Pending;
         }
-        let late = || RPCError::Network(NetworkError::from_string("the peer owes a reply for too long"));
+        let late = || RPCError::Network(NetworkError::from_string("timed out waiting for the peer's reply"));
         self.idle.as_mut().poll(cx).map(|()| late())
     }
 
-    /// After an error, from the peer or from the way there, the stream is at its end.
+    /// Ends the stream with `last` as its final item, after an error from the peer or the network.
     fn finish<T>(&mut self, last: T) -> Poll<Option<T>> {
         self.finished = true;
         *self.slot = None;

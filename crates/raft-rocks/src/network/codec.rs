@@ -1,4 +1,5 @@
-//! Payloads of Raft items. Integers are little-endian; an option is a byte (0 or 1) and the value.
+//! The binary encoding of Raft messages. Integers are little-endian; an option is a byte (0 or 1) followed by
+//! the value.
 //!
 //! ```text
 //!  log id   term u64, node u64, index u64
@@ -7,8 +8,8 @@
 //!  entry    kind u8 (0 blank, 1 normal, 2 membership as JSON), term, node, index, len u32, bytes
 //! ```
 //!
-//! Payloads of decoded entries are slices of the frame they came in, if they are most of it: an entry is kept
-//! for long, and others of the frame may be much larger.
+//! A large decoded payload is a slice of the received frame. A small one is copied, because entries are kept
+//! for a long time and a slice would keep the entire frame in memory.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::{
@@ -21,7 +22,7 @@ use crate::types::{
     Entry, EntryPayload, LogId, Payload, SnapshotMeta, TypeConfig, Vote, committed_leader_id,
 };
 
-/// The bytes are not what a peer of this version sends.
+/// The error for bytes that are not a valid Raft message of this version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed Raft message")]
 pub(crate) struct Malformed;
@@ -32,7 +33,7 @@ pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
 pub(crate) type AppendResult = StreamAppendResult<TypeConfig>;
 
 const ENTRY_HEAD_BYTES: usize = 29;
-/// Entries that are shorter get memory of their own.
+/// The minimum size in bytes of a payload that is kept as a slice of its frame. Smaller payloads are copied.
 const SLICED_BYTES_MIN: usize = FRAME_BYTES / 2;
 
 struct Reader(Bytes);
@@ -164,7 +165,7 @@ pub(crate) fn get_append(bytes: Bytes) -> Decoded<Append> {
     let prev_log_id = reader.option(Reader::log_id)?;
     let leader_commit = reader.option(Reader::log_id)?;
     let count = reader.u32()? as usize;
-    // Never more than the bytes can hold: the count is only a claim.
+    // Check the claimed count against the remaining bytes before allocating for it.
     if count > reader.0.len() / ENTRY_HEAD_BYTES {
         return Err(Malformed);
     }
@@ -288,7 +289,7 @@ pub(crate) fn get_transfer_response(bytes: Bytes) -> Decoded<TransferLeaderRespo
     reader.end(response)
 }
 
-/// Vote, then the snapshot's meta as JSON.
+/// Encodes the header of a snapshot: the leader's vote, followed by the snapshot's metadata as JSON.
 pub(crate) fn put_snapshot_header(vote: &Vote, meta: &SnapshotMeta) -> Bytes {
     let mut buf = BytesMut::new();
     put_vote(&mut buf, vote);
@@ -302,7 +303,8 @@ pub(crate) fn get_snapshot_header(bytes: Bytes) -> Decoded<(Vote, SnapshotMeta)>
     let vote = reader.vote()?;
     let (last_log_id, last_membership) = serde_json::from_slice(&reader.0).map_err(|_| Malformed)?;
     let meta = SnapshotMeta { last_log_id, last_membership };
-    // openraft panics on a snapshot from beyond the leader that sends it.
+    // Reject a snapshot whose last entry is from a later leader than its sender, because openraft would panic
+    // on it.
     match &meta.last_log_id {
         Some(id) if id.leader_id > vote.leader_id => Err(Malformed),
         _ => Ok((vote, meta)),

@@ -1,9 +1,10 @@
-//! Which acknowledgements openraft would take for younger than they are.
+//! Withholds the acknowledgements that openraft would date too late, which would wrongly extend the leader's
+//! lease.
 //!
-//! It remembers when it made each request. An acknowledgement up to an entry counts for every request that ends
-//! there, and so for those without entries that were made later, only to bring news of a commit: the lease and
-//! the confirmation of reads begin with the youngest of them. But the peer may have sent its answer long before
-//! that, and follow another leader since.
+//! openraft records when it created each request. It credits an acknowledgement of an entry to every request
+//! that ends at that entry, including later requests without entries that only announce a commit. Leases and
+//! read confirmations then count from the newest of those requests. But the follower may have sent its reply
+//! long before, and may follow another leader by now.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -12,23 +13,25 @@ use tokio::time::Instant;
 use super::codec::Append;
 use crate::types::LogId;
 
-/// A request without entries, made while others were unanswered.
+/// A request without entries that openraft created while earlier requests were unanswered.
 struct News {
     made: Instant,
-    /// Where the log ended.
+    /// The id of the last log entry when the request was created.
     last: Option<LogId>,
-    /// Number of the request that answers for it: itself, or one that was sent in its stead.
+    /// The sequence number of the sent request whose reply covers this one: itself, or a later one that
+    /// replaced it.
     sent_as: u64,
 }
 
-/// When the requests of a stream were made.
+/// Tracks when the requests of an append stream were created and sent, to decide which replies openraft may
+/// see.
 pub(super) struct Dates {
-    /// By how much an acknowledgement may seem younger.
+    /// The maximum time by which openraft may date an acknowledgement too late.
     slack: Duration,
     answered: u64,
     unanswered: VecDeque<Instant>,
     news: VecDeque<News>,
-    /// Up to where the last answer was that openraft was not told.
+    /// The last log id acknowledged by the most recent reply that was withheld from openraft.
     held_back: Option<LogId>,
 }
 
@@ -37,7 +40,7 @@ impl Dates {
         Self { slack, answered: 0, unanswered: VecDeque::new(), news: VecDeque::new(), held_back: None }
     }
 
-    /// openraft made this request; it may be sent, or another in its stead.
+    /// Records that openraft has created a request, which will be either sent or replaced by a later one.
     pub fn made(&mut self, request: &Append, now: Instant) {
         if request.entries.is_empty() && !self.unanswered.is_empty() {
             let sent_as = self.answered + self.unanswered.len() as u64 + 1;
@@ -49,8 +52,8 @@ impl Dates {
         self.unanswered.push_back(now);
     }
 
-    /// The oldest request is answered: whether openraft may know. If not, the answer to a later one tells it as
-    /// much.
+    /// Records the reply to the oldest request, and returns true if openraft may see it. A withheld reply is
+    /// covered by the reply to a later request.
     pub fn may_tell(&mut self, matching: Option<LogId>) -> bool {
         let Some(sent) = self.unanswered.pop_front() else { return true };
         self.answered += 1;
@@ -61,8 +64,10 @@ impl Dates {
         taken_for.is_none_or(|news| news.made.saturating_duration_since(sent) <= self.slack)
     }
 
-    /// openraft may not know of that answer. But of the one before it, if entries lie between them: all that ends
-    /// there was made before these were sent. Where news follow each entry it would else hear of nothing.
+    /// Withholds a reply, and returns the previously withheld one if that acknowledged fewer entries. The
+    /// earlier reply is safe now, because all requests ending there were created before the newer entries
+    /// were sent. Without this, openraft would see no reply at all when a commit announcement follows every
+    /// entry.
     pub fn hold_back(&mut self, matching: Option<LogId>) -> Option<LogId> {
         let before = std::mem::replace(&mut self.held_back, matching);
         before.filter(|_| before < matching)
@@ -80,7 +85,8 @@ mod tests {
         Some(LogId::new(committed_leader_id(1, 1), index))
     }
 
-    /// Up to entry `last`; with that one, or with none.
+    /// Builds a request that ends at the entry `last`. It contains that entry if `brings` is true, and is
+    /// empty otherwise.
     fn request(last: u64, brings: bool) -> Append {
         let entry = |log_id| Entry { log_id, payload: EntryPayload::Normal(Payload::default()) };
         Append {
@@ -91,7 +97,7 @@ mod tests {
         }
     }
 
-    /// Sends such a request, `ms` after the beginning.
+    /// Records a request as created and sent `ms` milliseconds after `begin`.
     fn send(dates: &mut Dates, begin: Instant, ms: u64, last: u64, brings: bool) {
         let now = begin + Duration::from_millis(ms);
         dates.made(&request(last, brings), now);
@@ -104,7 +110,7 @@ mod tests {
         send(&mut dates, begin, 0, 1, true);
         dates.made(&request(1, false), begin + SLACK * 2);
         assert!(!dates.may_tell(id(1)), "it would be dated to the news");
-        // The news were not sent: the next entry says more.
+        // The commit announcement was never sent, because the request with the next entry replaces it.
         send(&mut dates, begin, 200, 2, true);
         assert!(dates.may_tell(id(2)));
     }
@@ -134,7 +140,7 @@ mod tests {
         let (mut dates, begin) = (Dates::new(SLACK), Instant::now());
         send(&mut dates, begin, 0, 1, true);
         for last in 1..10 {
-            // Others acknowledge the entry, and the next one is sent, before this peer answers.
+            // Other followers commit the entry, and the next entry is sent, before this follower replies.
             dates.made(&request(last, false), begin + Duration::from_millis(100 * last - 10));
             send(&mut dates, begin, 100 * last, last + 1, true);
             assert!(!dates.may_tell(id(last)));

@@ -1,7 +1,8 @@
-//! Whether a replica that ran before may have forgotten what it acknowledged.
+//! Keeps a restarted replica from voting and leading while it may have forgotten entries that it
+//! acknowledged.
 //!
-//! That is so where its directory is an older copy. Such a replica would vote for a leader without entries that are
-//! committed because it once had them. As a follower it harms nobody, and gets them again.
+//! That can happen if its data directory is an older copy. The replica could then help to elect a leader that
+//! lacks committed entries. As a follower it does no harm, and receives the entries again.
 
 use openraft::vote::RaftLeaderId;
 use tokio::sync::watch;
@@ -9,11 +10,12 @@ use tokio::sync::watch;
 use super::{codec::Append, handle::RaftHandle};
 use crate::types::LogId;
 
-/// The doubt about one replica.
+/// Tracks whether one restarted replica may vote: once its directory is confirmed as current, or it has
+/// caught up.
 pub(super) struct Doubt {
-    /// Whether the directory of this node is the one that it wrote last.
+    /// True once this node's data directory is known to be the newest copy.
     trusted: watch::Receiver<bool>,
-    /// The first that was heard since the replica started.
+    /// The first commit position that a leader has reported since the replica started.
     committed: watch::Sender<Option<LogId>>,
 }
 
@@ -22,7 +24,8 @@ impl Doubt {
         Self { trusted, committed: watch::Sender::new(None) }
     }
 
-    /// A leader whose requests the replica accepts said this, see [`committed`].
+    /// Records the commit position from an accepted request of a leader (see [`committed`]). Only the first
+    /// one is kept.
     pub fn hear(&self, committed: LogId) {
         self.committed.send_if_modified(|known| {
             let is_first = known.is_none();
@@ -36,7 +39,7 @@ impl Doubt {
         *self.trusted.borrow() || committed.is_some_and(|committed| raft.applied() >= Some(committed))
     }
 
-    /// Returns when it is over; never if the replica ends before.
+    /// Waits until the replica may vote. Never returns if the replica stops before that.
     pub async fn over(&self, raft: &dyn RaftHandle) {
         let (mut trusted, mut committed) = (self.trusted.clone(), self.committed.subscribe());
         let caught_up = async {
@@ -51,7 +54,8 @@ impl Doubt {
     }
 }
 
-/// What the leader calls committed, once it knows of everything that is: it then has committed an entry of its own.
+/// Returns the request's commit position if it is from the leader's own term. Only then does it cover all
+/// committed entries.
 pub(super) fn committed(request: &Append) -> Option<LogId> {
     let leader = request.vote.leader_id.to_committed();
     request.leader_commit.filter(|committed| committed.leader_id == leader)

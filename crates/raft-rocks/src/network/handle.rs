@@ -1,4 +1,5 @@
-//! A Raft as the server side sees it, whatever its state machine.
+//! A type-erased handle to a Raft instance, through which the peer server and the heartbeat timer call a
+//! replica.
 
 use std::sync::Arc;
 
@@ -16,14 +17,14 @@ use crate::types::{
 
 type Answer<T, E = RaftError<TypeConfig>> = BoxFuture<'static, Result<T, E>>;
 
-/// What the followers of a group know their leader by, and who they are.
+/// A leader's vote and the addresses of its followers, which is all that is needed to send heartbeats for it.
 pub struct Leadership {
     pub vote: Vote,
     pub followers: Vec<(NodeId, Member)>,
 }
 
-/// Who was elected a moment ago is no leader here: metrics have the last vote that was written, and followers
-/// take no heartbeat with that of a candidate.
+/// Returns the vote and followers of a leader. Returns `None` for a just-elected leader whose metrics still
+/// show its candidate vote, because followers reject heartbeats with such a vote.
 fn leadership(metrics: &RaftMetrics) -> Option<Leadership> {
     if !metrics.state.is_leader() || !metrics.vote.committed {
         return None;
@@ -33,22 +34,25 @@ fn leadership(metrics: &RaftMetrics) -> Option<Leadership> {
     Some(Leadership { vote: metrics.vote, followers })
 }
 
-/// What peers may ask of a replica, and what keeps it alive.
+/// The operations on a local replica that peers and the heartbeat timer need, independent of its state
+/// machine.
 pub trait RaftHandle: Send + Sync + 'static {
     fn leads(&self) -> bool;
-    /// `None` if it does not lead. May be asked from any thread.
+    /// Returns the vote and followers of this replica, or `None` if it does not lead. May be called from any
+    /// thread.
     fn leadership(&self) -> Option<Leadership>;
-    /// The store of a member of the group.
+    /// Returns the id of the store that holds a member of the group.
     fn store_of(&self, member: NodeId) -> Option<u64>;
-    /// The last entry that the state has.
+    /// Returns the id of the last entry that the state machine has applied.
     fn applied(&self) -> Option<LogId>;
-    /// Returns once the state has this entry; never if the replica ends before.
+    /// Waits until the state machine has applied `entry`. Never returns if the replica stops before that.
     fn apply_up_to(&self, entry: Option<LogId>) -> BoxFuture<'_, ()>;
-    /// Turns openraft's own timer on or off.
+    /// Turns openraft's own tick timer for this replica on or off.
     fn keep_time(&self, on: bool);
-    /// Tells the followers that this replica leads, if it does.
+    /// Sends a heartbeat to the followers if this replica leads.
     fn heartbeat(&self) -> BoxFuture<'_, ()>;
-    /// Feeds requests in order; results come in order and end at the first that is not a success.
+    /// Passes AppendEntries requests to the replica in order. The results come in the same order and end
+    /// after the first failure.
     fn stream_append(
         &self,
         input: BoxStream<'static, Append>,
@@ -66,7 +70,7 @@ pub trait RaftHandle: Send + Sync + 'static {
     ) -> Answer<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>>;
 }
 
-/// The handle of a running Raft.
+/// Wraps a running Raft instance in a type-erased handle.
 pub fn raft_handle<SM>(raft: Raft<SM>) -> Arc<dyn RaftHandle>
 where
     SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>,
@@ -111,7 +115,7 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
     fn heartbeat(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Err(error) = self.0.trigger().heartbeat().await {
-                tracing::debug!(%error, "a replica that stopped has no heartbeat");
+                tracing::debug!(%error, "cannot trigger a heartbeat: the replica has stopped");
             }
         })
     }

@@ -1,5 +1,5 @@
-//! Raft between nodes: per peer two bidirectional streams for all groups, one for entries and one for what must
-//! not wait behind them; snapshots on connections of their own.
+//! The Raft transport between nodes. All groups share two bidirectional streams per peer: one for entries,
+//! and one for heartbeats and votes, which must not queue behind entries. Snapshots use separate connections.
 //!
 //! ```text
 //!  openraft ─► PeerNetwork ─► Mux (one a peer) ══ RaftFrame[items of all groups] ══► PeerService
@@ -9,16 +9,17 @@
 //!
 //! Invariants:
 //! - Items of one stream id arrive in order; replies of an append stream come in order.
-//! - Nothing waits for ever: calls have deadlines, streams an idle timeout while something is owed.
-//! - `stream_append` never fails before it polled its input: openraft's backoff lives in there.
-//! - Peers of another cluster, where ids are the same, are refused: see [`Registry::cluster`].
-//! - A frame that makes no sense closes the connection it came on, nothing else.
-//! - A replica that hears no leader has openraft's timer on: see [`keep_pulse`].
-//! - Who leads is heard although its thread is busy, for a while: see [`StandIn`].
+//! - Every wait is bounded: calls have deadlines, and streams have an idle timeout while a reply is pending.
+//! - `stream_append` never fails before it has polled its input, which contains openraft's backoff.
+//! - Peers of another cluster, which uses the same ids, are refused: see [`Registry::cluster`].
+//! - A malformed frame closes only the connection on which it arrived.
+//! - A replica that hears from no leader has openraft's timer turned on: see [`keep_pulse`].
+//! - Leaders keep sending heartbeats for a while when their thread is busy: see [`StandIn`].
 //! - A replica whose directory may be an older copy neither votes nor leads: see [`Registry::doubt`].
-//! - A store is called where it is now, whatever address its groups remember: see [`Peers::set_addresses`].
-//! - Every frame says what time its sender has, and whether its disk is full: see [`Vitals`].
-//! - A broken or late exchange is an unknown outcome; what was sent may have arrived.
+//! - A store is dialled at its current address, not at the one in the membership: see
+//!   [`Peers::set_addresses`].
+//! - Every frame carries its sender's clock and whether its disk is full: see [`Vitals`].
+//! - A broken or timed-out exchange has an unknown outcome: the request may have arrived.
 
 mod append;
 mod codec;
@@ -46,8 +47,8 @@ pub use server::PeerService;
 pub use stand_in::StandIn;
 pub use vitals::{CLOCK_SKEW_MAX_MS, Vitals};
 
-/// Largest payload of an entry. A follower that could not be sent one would keep its group from all that comes
-/// behind it.
+/// The maximum size of an entry's payload, in bytes. A larger entry could not be sent to followers and would
+/// block all later entries of its group.
 pub const ENTRY_BYTES_MAX: usize = (1 << 30) + (32 << 20);
-/// Largest message: one entry or snapshot piece and what surrounds it.
+/// The maximum size of a Raft gRPC message in bytes: one entry or snapshot chunk plus its framing.
 pub(crate) const MESSAGE_BYTES_MAX: usize = ENTRY_BYTES_MAX + (32 << 20);

@@ -1,5 +1,5 @@
-//! The dialling side: two connections per peer, shared by everything that goes there. What
-//! is small and urgent must not wait behind entries of many megabytes.
+//! The client side of the Raft transport: two connections per peer, shared by all groups. The second
+//! connection keeps small, urgent messages from queueing behind entries of many megabytes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -31,17 +31,17 @@ use super::{
 };
 use crate::types::Member;
 
-/// Makes a channel (that may connect later) to host:port.
+/// A function that creates a gRPC channel to a host:port. The channel may connect lazily.
 pub type Dial = Arc<dyn Fn(&str) -> Result<Channel, tonic::transport::Error> + Send + Sync>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// After a connection failed, sends fail at once for this long.
+/// The time after a connection failure during which sends fail immediately instead of reconnecting.
 const REDIAL_PAUSE: Duration = Duration::from_millis(50);
 
-/// A reply: its kind and payload.
+/// The kind and payload of a reply from a peer.
 pub(super) type Reply = (RaftKind, Bytes);
 
-/// Where replies of a stream id go.
+/// The channel that receives the replies for one stream id.
 enum Route {
     Call(oneshot::Sender<Reply>),
     Append(mpsc::UnboundedSender<Reply>),
@@ -57,32 +57,33 @@ enum State {
     Open(Connection),
 }
 
-/// Which of the two connections to a peer.
+/// Selects one of the two connections to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Lane {
-    /// Entries.
+    /// The connection for log entries.
     Bulk,
-    /// Heartbeats, votes and transfers of leadership.
+    /// The connection for heartbeats, votes and leadership transfers.
     Control,
 }
 
-/// One connection to a peer, made when it is needed.
+/// One connection to a peer that multiplexes the streams of all groups. It is opened on first use.
 pub(super) struct Mux {
     member: Member,
     addresses: Addresses,
     vitals: Vitals,
     pub dial: Dial,
     pub cluster: OwnCluster,
-    /// See [`Peers::with_slack`].
+    /// The maximum time by which an acknowledgement may be dated too late; see [`Peers::with_slack`].
     pub slack: Duration,
-    /// Of requests that append streams wait for a reply to.
+    /// The total size in bytes of the unanswered append requests on this connection.
     pub unanswered_bytes: AtomicU64,
-    /// Never used twice: who still has a stream of a connection that broke must not close another's.
+    /// The next stream id. Ids are never reused, so that closing a stream of a broken connection cannot close
+    /// a newer stream.
     next_stream: AtomicU64,
     state: Mutex<State>,
 }
 
-/// There is no connection to the peer, or there was none a moment ago.
+/// The error for a send when the connection to the peer is down or has just failed.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("no connection to the peer")]
 pub(super) struct Disconnected;
@@ -102,24 +103,25 @@ impl Mux {
         })
     }
 
-    /// Where the peer is reached now.
+    /// Returns the peer's current address.
     pub fn addr(&self) -> String {
         address(&self.addresses.borrow(), &self.member).to_owned()
     }
 
-    /// Sends the request of a call; the receiver resolves with the reply, or fails with the
-    /// connection.
+    /// Sends a single request. Returns its stream id and a receiver that yields the reply, or fails if the
+    /// connection breaks.
     pub fn call(self: &Arc<Self>, item: RaftItem) -> Result<(u64, oneshot::Receiver<Reply>), Disconnected> {
         let (tx, rx) = oneshot::channel();
         self.open(item, Route::Call(tx)).map(|stream| (stream, rx))
     }
 
-    /// Opens an append stream with its first request.
+    /// Opens an append stream by sending its first request. Returns the stream's id and the receiver of its
+    /// replies.
     pub fn open_append(
         self: &Arc<Self>,
         item: RaftItem,
     ) -> Result<(u64, mpsc::UnboundedReceiver<Reply>), Disconnected> {
-        // Unbounded, but the stream never has more than its window outstanding.
+        // The channel is unbounded, but the stream's window limits the number of pending replies.
         let (tx, rx) = mpsc::unbounded_channel();
         self.open(item, Route::Append(tx)).map(|stream| (stream, rx))
     }
@@ -136,7 +138,7 @@ impl Mux {
         Ok(stream)
     }
 
-    /// Sends one more item of an open append stream.
+    /// Sends another request on an open append stream.
     pub fn send(&self, item: RaftItem) -> Result<(), Disconnected> {
         match &*self.state.lock() {
             State::Open(connection) if connection.routes.contains_key(&item.stream) => {
@@ -146,7 +148,8 @@ impl Mux {
         }
     }
 
-    /// Forgets a stream, and what of it was not sent yet; the peer is told if it keeps one.
+    /// Closes a stream and drops its unsent requests. Sends the item `closing`, if given, so that the peer
+    /// closes its side.
     pub fn close(&self, stream: u64, closing: Option<RaftItem>) {
         let mut state = self.state.lock();
         let State::Open(connection) = &mut *state else { return };
@@ -158,7 +161,7 @@ impl Mux {
         }
     }
 
-    /// The open connection; starts one if there is none.
+    /// Returns the open connection to the peer, and starts connecting if there is none.
     fn connected<'a>(self: &Arc<Self>, state: &'a mut State) -> Result<&'a mut Connection, Disconnected> {
         if let State::Closed { retry_at } = state {
             if retry_at.is_some_and(|at| Instant::now() < at) {
@@ -182,7 +185,8 @@ impl Mux {
         }
     }
 
-    /// Everybody who waits for a reply learns of it: their senders are dropped.
+    /// Marks the connection as closed. Dropping its reply channels notifies all callers that wait for a
+    /// reply.
     fn disconnected(&self) {
         let retry_at = Some(Instant::now() + REDIAL_PAUSE);
         let old = std::mem::replace(&mut *self.state.lock(), State::Closed { retry_at });
@@ -203,12 +207,12 @@ impl Mux {
                 }
                 Some(Route::Call(_)) => {
                     if let Some(Route::Call(reply)) = connection.routes.remove(&stream) {
-                        // The caller may have given up.
+                        // A send error only means that the caller no longer waits for the reply.
                         let _ = reply.send((kind, payload));
                     }
                     false
                 }
-                // The stream was closed on this side meanwhile.
+                // Ignore replies for a stream that this side has already closed.
                 None => false,
             };
             if ended {
@@ -223,22 +227,22 @@ impl Mux {
 #[error("the peer sent an item of an unknown kind")]
 struct UnexpectedKind;
 
-/// Where stores are reached now.
+/// A watch on the current address of each store, by store id.
 type Addresses = watch::Receiver<BTreeMap<u64, String>>;
 
 fn address<'a>(addresses: &'a BTreeMap<u64, String>, member: &'a Member) -> &'a str {
     addresses.get(&member.store).unwrap_or(&member.addr)
 }
 
-/// Returns when the member is reached elsewhere than at `addr`.
+/// Waits until the member's current address differs from `addr`.
 async fn moved(mut addresses: Addresses, member: Member, addr: String) {
     if addresses.wait_for(|addresses| address(addresses, &member) != addr).await.is_err() {
-        // Nobody will say so any more.
+        // The sender of address updates is gone, so the address can no longer change.
         std::future::pending().await
     }
 }
 
-/// A connection from dialling to its end.
+/// Runs one connection to a peer until it fails or the peer's address changes, and then marks it as closed.
 async fn run(mux: Weak<Mux>, channel: Channel, frames: Request<Frames>, moved: impl Future<Output = ()>) {
     let end = tokio::select! {
         biased;
@@ -258,12 +262,12 @@ async fn exchange(mux: &Weak<Mux>, channel: Channel, frames: Request<Frames>) ->
     let mut frames = match tokio::time::timeout(CONNECT_TIMEOUT, client.exchange(frames)).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => return status.to_string(),
-        Err(_) => return "connecting takes too long".to_owned(),
+        Err(_) => return "timed out connecting".to_owned(),
     };
     loop {
         match frames.message().await {
             Ok(Some(frame)) => {
-                let Some(mux) = mux.upgrade() else { return "nobody uses it".to_owned() };
+                let Some(mux) = mux.upgrade() else { return "no group uses the connection".to_owned() };
                 if let Err(error) = mux.dispatch(frame) {
                     return error.to_string();
                 }
@@ -284,8 +288,8 @@ impl Drop for Mux {
 
 type Muxes = HashMap<(Member, Lane), Weak<Mux>>;
 
-/// All peers of a node. Cheap to clone. Connections are made when first used, and ended when no
-/// group has a network to the peer any more.
+/// The connections from this node to all of its Raft peers. Cheap to clone. A connection is opened on first
+/// use, and closed when no group uses that peer any more.
 #[derive(Clone)]
 pub struct Peers {
     dial: Dial,
@@ -294,12 +298,13 @@ pub struct Peers {
     vitals: Vitals,
     addresses: watch::Sender<BTreeMap<u64, String>>,
     muxes: Arc<Mutex<Muxes>>,
-    /// By group.
+    /// The limit on follower lag of each group, by group id.
     log_limits: Arc<Mutex<BTreeMap<u64, Arc<LogLimit>>>>,
 }
 
 impl Peers {
-    /// `cluster`: where this node belongs, see [`Registry::cluster`](super::Registry::cluster).
+    /// Creates an empty set of peers. `cluster` identifies this node's cluster; see
+    /// [`Registry::cluster`](super::Registry::cluster).
     pub fn new(dial: Dial, cluster: OwnCluster) -> Self {
         Self {
             dial,
@@ -312,13 +317,15 @@ impl Peers {
         }
     }
 
-    /// Tells peers the vitals of this node and notes theirs. To be called before a connection is made.
+    /// Sends this node's clock and disk state to peers, and records theirs in `vitals`. Call this before the
+    /// first connection.
     pub fn with_vitals(self, vitals: Vitals) -> Self {
         Self { vitals, ..self }
     }
 
-    /// Where stores are reached now. Others are reached at the address that their group remembers. A connection to
-    /// a store that is elsewhere now ends, and the next one goes there.
+    /// Sets the current addresses of stores. Stores that are not listed are dialled at the address in their
+    /// group's membership. A connection to a store whose address has changed is closed, and reopened at the
+    /// new address.
     pub fn set_addresses(&self, addresses: BTreeMap<u64, String>) {
         self.addresses.send_if_modified(|known| {
             let differ = *known != addresses;
@@ -327,18 +334,19 @@ impl Peers {
         });
     }
 
-    /// The same peers, with connections of their own.
+    /// Returns a copy with the same settings and addresses that opens its own connections.
     pub(super) fn apart(&self) -> Self {
         Self { muxes: Arc::default(), ..self.clone() }
     }
 
-    /// Acknowledgements may count from up to `slack` after the request that they answer, which spares messages.
-    /// A leader that reads under its lease can afford some of what the lease leaves of an election timeout.
+    /// Lets an acknowledgement count as up to `slack` newer than the request that it answers, which saves
+    /// messages. A leader that reads under a lease can afford this if `slack` is less than the election
+    /// timeout minus the lease.
     pub fn with_slack(self, slack: Duration) -> Self {
         Self { slack, ..self }
     }
 
-    /// The network of one group.
+    /// Returns the openraft network factory for one group.
     pub fn network(&self, group: u64) -> GroupNetwork {
         GroupNetwork::new(self.clone(), group)
     }
@@ -373,7 +381,7 @@ mod tests {
         let member = Member { store: 1, addr: "nowhere".to_owned() };
         let mux = Peers::new(dial, OwnCluster::default()).mux(&member, Lane::Bulk);
         let item = |stream| RaftItem { stream, ..RaftItem::default() };
-        // Nothing is sent before this test waits for something.
+        // The connection's task cannot send anything, because this test never yields to the runtime.
         let (closed, _replies) = mux.open_append(item(0)).expect("queued");
         let (open, _other_replies) = mux.open_append(item(0)).expect("queued");
         mux.send(item(closed)).expect("queued");

@@ -1,4 +1,5 @@
-//! Items waiting for the next frame of a connection; either side has one.
+//! The queue of Raft messages that wait for the next frame of a connection. Both the client and the server
+//! have one.
 
 use std::{
     collections::VecDeque,
@@ -13,7 +14,7 @@ use proto::v1::{RaftFrame, RaftItem};
 
 use super::vitals::Vitals;
 
-/// A frame is ended when it holds so much; at least one item goes into it.
+/// The maximum size of a frame in bytes, unless a single item is larger.
 pub(super) const FRAME_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
@@ -23,12 +24,13 @@ struct State {
     waker: Option<Waker>,
 }
 
-/// Bounded by its users: each append stream owes a bounded number of replies, each call one.
+/// The queue of outgoing items of one connection. It needs no limit of its own, because each append stream
+/// has a bounded window and each call has one reply.
 #[derive(Clone, Default)]
 pub(super) struct Outbox(Arc<Mutex<State>>);
 
 impl Outbox {
-    /// False if the connection is closed.
+    /// Queues an item for sending. Returns false if the connection is closed.
     pub fn push(&self, item: RaftItem) -> bool {
         let waker = {
             let mut state = self.0.lock();
@@ -44,12 +46,12 @@ impl Outbox {
         true
     }
 
-    /// Drops what is queued of a stream.
+    /// Drops the queued items of one stream.
     pub fn forget(&self, stream: u64) {
         self.0.lock().items.retain(|item| item.stream != stream);
     }
 
-    /// Ends the stream of frames; what is queued is dropped.
+    /// Closes the outbox, which ends its stream of frames and drops all queued items.
     pub fn close(&self) {
         let waker = {
             let mut state = self.0.lock();
@@ -62,7 +64,7 @@ impl Outbox {
         }
     }
 
-    /// The items of the next frame.
+    /// Polls for the items of the next frame. Returns `None` once the outbox is closed.
     fn poll_items(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<RaftItem>>> {
         let mut state = self.0.lock();
         if state.closed {
@@ -77,7 +79,7 @@ impl Outbox {
     }
 }
 
-/// How many of the items go into the next frame.
+/// Returns the number of queued items that fit into the next frame, which is at least one.
 fn frame_items(items: &VecDeque<RaftItem>) -> usize {
     let mut bytes = 0;
     let fits = |item: &&RaftItem| {
@@ -88,11 +90,11 @@ fn frame_items(items: &VecDeque<RaftItem>) -> usize {
     items.iter().take_while(fits).count()
 }
 
-/// The frames of an outbox, made when the transport asks for one: so everything that queued
-/// meanwhile is in it. Dropping it closes the outbox.
+/// The stream of frames from an outbox. Each frame is built when the transport asks for it, so it batches all
+/// items queued until then. Dropping the stream closes the outbox.
 pub(super) struct Frames {
     pub outbox: Outbox,
-    /// Of this node.
+    /// The source of this node's clock and disk state, which every frame carries.
     pub vitals: Vitals,
 }
 

@@ -1,4 +1,5 @@
-//! What openraft sees of the network: a factory per group, a client per target and purpose.
+//! The implementation of openraft's network traits: one factory per group, and one client per target replica
+//! and purpose.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -26,11 +27,11 @@ use crate::types::{Member, NodeId, Snapshot, SnapshotData, TypeConfig, Vote};
 
 type RpcError = RPCError<TypeConfig>;
 
-/// Between attempts to send a snapshot.
+/// The initial delay between attempts to send a snapshot. It doubles up to the maximum below.
 const PATIENCE_MIN: Duration = Duration::from_millis(500);
 const PATIENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The network of one group.
+/// The factory that creates openraft's network clients for one group.
 pub struct GroupNetwork {
     peers: Peers,
     group: u64,
@@ -71,18 +72,20 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     }
 }
 
-/// The way to one replica. Replication, heartbeats, votes and snapshots each have their own.
+/// The openraft network client for one remote replica. Replication, heartbeats, votes and snapshots each use
+/// their own.
 pub struct PeerNetwork {
     appends: Target,
     calls: Target,
     stream: Option<OpenStream>,
-    /// That of the group, where entries are sent. Heartbeats bring none, and know no limit.
+    /// The group's limit on follower lag if this client replicates entries. Other clients have no limit.
     log_limit: Arc<LogLimit>,
-    /// Each attempt costs much: a copy of the state, and its way to the peer.
+    /// True for a snapshot client, which backs off longer because each attempt copies and sends the entire
+    /// state.
     is_patient: bool,
 }
 
-/// Gives the call up when the caller does.
+/// A guard that closes a call's stream when the caller stops waiting for the reply.
 struct PendingCall<'a>(&'a Target, u64);
 
 impl Drop for PendingCall<'_> {
@@ -108,12 +111,12 @@ impl PeerNetwork {
             RaftKind::TransferLeader => openraft::RPCTypes::TransferLeader,
             _ => openraft::RPCTypes::Vote,
         };
-        // The caller's own id is not known here and only shown in messages.
+        // This replica's own id is not known here; it only appears in error messages.
         Timeout { action, id: 0, target: self.calls.replica, timeout }
     }
 }
 
-/// The payload of a reply of the right kind.
+/// Decodes the payload of a reply, or returns an error if the reply is not of the `wanted` kind.
 fn decoded<T>(
     (kind, payload): Reply,
     wanted: RaftKind,

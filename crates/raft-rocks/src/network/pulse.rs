@@ -1,9 +1,9 @@
-//! One timer for all replicas of a node, where openraft has one for each that fires several times a
-//! heartbeat.
+//! One heartbeat timer for all replicas of a node. It replaces openraft's per-replica timers, which fire
+//! several times per heartbeat.
 //!
-//! Leaders send their heartbeats at the same moment, so that those for one peer share a frame. Who
-//! hears from a leader starts no election, and needs no timer for it: openraft's own is on only
-//! while a replica hears nothing.
+//! All leaders send their heartbeats at the same moment, so that those for one peer share a frame. A follower
+//! that hears from its leader starts no election and needs no timer, so openraft's timer is on only while a
+//! replica hears from no leader.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
@@ -15,35 +15,36 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::registry::{Hosted, Registry};
 
-/// Beats without a word from a leader after which openraft's timer is on. It waits far longer before
-/// it starts an election: a lease and an election timeout.
+/// The number of heartbeat intervals without a message from a leader after which openraft's timer is turned
+/// on. openraft waits much longer before it starts an election: a lease plus an election timeout.
 const SILENT_BEATS_MAX: u32 = 2;
 
-/// How long a replica has heard no leader.
+/// Counts the heartbeat intervals since a replica last heard from a leader.
 pub(super) struct Pulse {
     silent_beats: AtomicU32,
 }
 
 impl Default for Pulse {
-    /// Nothing was heard yet.
+    /// Creates the counter of a replica that has not heard from a leader yet.
     fn default() -> Self {
         Self { silent_beats: AtomicU32::new(SILENT_BEATS_MAX) }
     }
 }
 
 impl Pulse {
-    /// A leader's request was accepted, and is durable.
+    /// Resets the counter, after the replica has accepted a leader's request and made it durable.
     pub fn hear(&self) {
         self.silent_beats.store(0, Ordering::Relaxed);
     }
 
-    /// Whether a leader was heard lately.
+    /// Counts one more heartbeat interval, and returns true if the replica has heard from a leader recently.
     fn beat(&self) -> bool {
         self.silent_beats.fetch_add(1, Ordering::Relaxed) < SILENT_BEATS_MAX
     }
 }
 
-/// Keeps the replicas of `registry` alive, for ever. Every `heartbeat`, those that lead say so.
+/// Runs the heartbeat timer of all replicas in `registry` forever. Every `heartbeat` interval, leaders send
+/// heartbeats, and followers that hear from no leader get their election timer turned on.
 pub async fn keep_pulse(registry: Registry, heartbeat: Duration) {
     let mut beats = interval(heartbeat);
     beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -51,7 +52,7 @@ pub async fn keep_pulse(registry: Registry, heartbeat: Duration) {
         beats.tick().await;
         registry.count_beat();
         let replicas = registry.all();
-        // A replica that does not take its heartbeat must not keep those of the others.
+        // The timeout keeps one stuck replica from delaying the next heartbeats of the others.
         let _ = timeout(heartbeat, join_all(replicas.iter().map(beat))).await;
     }
 }
@@ -90,7 +91,7 @@ mod tests {
 
     type Answer<T, E = RaftError<TypeConfig>> = BoxFuture<'static, Result<T, E>>;
 
-    /// A replica that notes what it is told, and answers nobody.
+    /// A fake replica that records heartbeats and timer switches, and never replies to requests.
     #[derive(Default)]
     struct Replica {
         leads: AtomicBool,

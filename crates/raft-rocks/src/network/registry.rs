@@ -1,4 +1,4 @@
-//! The replicas of this node that peers may talk to.
+//! The registry of the local replicas to which Raft messages from peers are delivered.
 
 use std::{
     collections::BTreeMap,
@@ -15,33 +15,33 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{doubt::Doubt, handle::RaftHandle, pulse::Pulse, vitals::Vitals};
 
-/// A replica of this node.
+/// A replica that runs on this node, with its state for heartbeats and voting.
 #[derive(Clone)]
 pub(super) struct Hosted {
     pub group: u64,
     pub replica: u64,
     pub raft: Arc<dyn RaftHandle>,
     pub pulse: Arc<Pulse>,
-    /// `None`: it has no history that it could have forgotten.
+    /// Withholds the votes of a restarted replica whose data may be outdated. `None` for a new replica.
     pub doubt: Option<Arc<Doubt>>,
     refuse_votes_until: Option<Instant>,
 }
 
 impl Hosted {
-    /// False while a lease that this replica granted before it restarted may still run, and while it may have
-    /// forgotten entries that it acknowledged.
+    /// Returns false while a lease that this replica granted before its restart may still be valid, or while
+    /// the replica may have forgotten entries that it acknowledged.
     pub fn may_vote(&self) -> bool {
         self.refuse_votes_until.is_none_or(|until| Instant::now() >= until) && self.may_lead()
     }
 
-    /// False while this replica may have forgotten entries that it acknowledged.
+    /// Returns false while this replica may have forgotten entries that it acknowledged.
     pub fn may_lead(&self) -> bool {
         self.doubt.as_ref().is_none_or(|doubt| doubt.is_over(&*self.raft))
     }
 }
 
 struct Inner {
-    /// In order: a simulation runs the same way twice.
+    /// The local replicas by group id. The map is ordered so that simulations are deterministic.
     groups: RwLock<BTreeMap<u64, Hosted>>,
     spool: PathBuf,
     room: AtomicU64,
@@ -50,7 +50,8 @@ struct Inner {
     trusted: watch::Sender<bool>,
 }
 
-/// Group → replica. Cheap to clone, clones are the same registry.
+/// The Raft replicas of this node by group id, as the peer server finds them. Clones are cheap and share the
+/// same state.
 #[derive(Clone)]
 pub struct Registry {
     inner: Arc<Inner>,
@@ -64,8 +65,8 @@ impl Default for Registry {
 }
 
 impl Registry {
-    /// Snapshots too large for memory are kept in (deleted) files of `directory` until they have
-    /// arrived whole.
+    /// Creates an empty registry. Incoming snapshots that are too large for memory are buffered in unlinked
+    /// files in `directory` until they are complete.
     pub fn spooling_in(directory: impl Into<PathBuf>) -> Self {
         let inner = Inner {
             groups: RwLock::default(),
@@ -78,8 +79,8 @@ impl Registry {
         Self { inner: Arc::new(inner), vitals: Vitals::default() }
     }
 
-    /// The same registry, which tells peers the vitals of this node and notes theirs. [`Peers`](super::Peers) are
-    /// to have the same.
+    /// Sends this node's clock and disk state to peers, and records theirs in `vitals`. Give
+    /// [`Peers`](super::Peers) the same value.
     pub fn with_vitals(self, vitals: Vitals) -> Self {
         Self { vitals, ..self }
     }
@@ -88,13 +89,14 @@ impl Registry {
         &self.vitals
     }
 
-    /// Where these replicas belong. Peers of another cluster are refused.
+    /// Returns the identity of this node's cluster. Peers of another cluster are refused.
     pub fn cluster(&self) -> &OwnCluster {
         &self.inner.cluster
     }
 
-    /// How many bytes peers may still bring, beside a segment of the log. Replicas take no entries that there is no
-    /// room for, and fall behind: a log that cannot be written would end them all.
+    /// Sets the number of bytes that peers may still write to this node's disk, apart from one log segment.
+    /// Followers refuse entries that do not fit and fall behind, because a failed log write would stop all
+    /// replicas.
     pub fn set_room(&self, bytes: u64) {
         self.inner.room.store(bytes, Ordering::Relaxed);
     }
@@ -103,22 +105,23 @@ impl Registry {
         self.inner.room.load(Ordering::Relaxed)
     }
 
-    /// The directory of this node may be an older copy, whose replicas have forgotten entries that they
-    /// acknowledged and votes that they gave. To be called before they are started. Those that ran before neither
-    /// vote nor lead until [`trust`](Self::trust) is called, or until they have applied everything that a leader
-    /// called committed since they started.
+    /// Marks this node's data directory as possibly an older copy, whose replicas have forgotten entries and
+    /// votes. Call this before starting them. Restarted replicas then neither vote nor lead until
+    /// [`trust`](Self::trust) is called, or until they have applied the first commit position that a leader
+    /// reports to them.
     pub fn doubt(&self) {
         self.inner.trusted.send_replace(false);
     }
 
-    /// The directory of this node is the one that it wrote last.
+    /// Marks this node's data directory as the newest copy, which lets its restarted replicas vote and lead.
     pub fn trust(&self) {
         self.inner.trusted.send_replace(true);
     }
 
-    /// Lets peers talk to a replica. A voter that ran before refuses votes until `election_max`
-    /// after its start: it forgot the leases it granted. `None` is for a replica without history, which is never
-    /// in doubt.
+    /// Registers a replica so that it receives messages from peers.
+    ///
+    /// For a restarted replica, `refuse_votes_until` is `election_max` after its start, because it has
+    /// forgotten the leases that it granted. `None` marks a new replica, which may always vote.
     pub fn insert(
         &self,
         group: u64,
@@ -139,17 +142,18 @@ impl Registry {
         self.hosted(group).filter(|hosted| hosted.replica == replica)
     }
 
-    /// The replica of `group`.
+    /// Returns the local replica of `group`, whatever its replica id.
     pub(super) fn hosted(&self, group: u64) -> Option<Hosted> {
         self.inner.groups.read().get(&group).cloned()
     }
 
-    /// By group.
+    /// Returns all local replicas, ordered by group id.
     pub(super) fn all(&self) -> Vec<Hosted> {
         self.inner.groups.read().values().cloned().collect()
     }
 
-    /// The pulse of these replicas goes on.
+    /// Counts one tick of the heartbeat timer, which shows the watchdog that the node's thread is not
+    /// stalled.
     pub(super) fn count_beat(&self) {
         self.inner.beats.fetch_add(1, Ordering::Relaxed);
     }
@@ -162,7 +166,7 @@ impl Registry {
         &self.inner.spool
     }
 
-    /// Returns once the replica of `group` may lead.
+    /// Waits until the local replica of `group` is allowed to lead.
     pub(crate) async fn may_lead(&self, group: u64) {
         if let Some(hosted) = self.hosted(group)
             && let Some(doubt) = &hosted.doubt

@@ -1,4 +1,5 @@
-//! The serving side: takes frames apart, feeds replicas, gathers replies into frames.
+//! The server side of the Raft transport: unpacks frames, passes the requests to local replicas, and batches
+//! their replies.
 
 use std::{
     collections::HashMap,
@@ -31,20 +32,21 @@ use super::{
 };
 use crate::types::{EntryPayload, Vote};
 
-/// Requests of a stream that wait for its replica; the peer's window is smaller.
+/// The capacity of the queue of requests on one append stream. It is larger than the sender's window.
 const STREAM_QUEUE: usize = 2 * WINDOW;
-/// Append streams of a connection: two for each group is what a peer needs.
+/// The maximum number of append streams on one connection. A peer needs two per group.
 const STREAMS_MAX: usize = 100_000;
-/// Longest time for a vote or a transfer.
+/// The longest time that a replica may take to answer a vote or a leadership transfer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The gRPC service `RaftPeer`.
+/// The `RaftPeer` gRPC service, which receives Raft messages and snapshots from other nodes.
 pub struct PeerService {
     registry: Registry,
 }
 
 impl PeerService {
-    /// The tonic service for these replicas, with limits that fit what peers send.
+    /// Creates the tonic service for the replicas in `registry`, with message size limits that fit the
+    /// largest entry.
     pub fn server(registry: Registry) -> RaftPeerServer<Self> {
         RaftPeerServer::new(Self { registry })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -77,7 +79,7 @@ impl RaftPeer for PeerService {
     }
 }
 
-/// An open append stream.
+/// The queue of requests from one open append stream to its local replica.
 struct AppendQueue {
     group: u64,
     replica: u64,
@@ -87,7 +89,7 @@ struct AppendQueue {
 struct Connection {
     registry: Registry,
     caller: Caller,
-    /// The store that calls, once a group knows it as a member.
+    /// The store id of the calling node, once a local group has identified it as a member.
     peer: Option<u64>,
     outbox: Outbox,
     streams: HashMap<u64, AppendQueue>,
@@ -123,7 +125,8 @@ impl Connection {
         Ok(())
     }
 
-    /// The item is of the replica that `vote` names.
+    /// Identifies the calling store, if still unknown, by looking up the replica named in `vote` in the
+    /// item's group.
     fn know_peer(&mut self, item: &RaftItem, vote: &Vote) {
         if self.peer.is_none() {
             let hosted = self.registry.get(item.group, item.to_replica);
@@ -150,7 +153,7 @@ impl Connection {
     fn append(&mut self, item: RaftItem) -> Result<(), Malformed> {
         let request = codec::get_append(item.payload.clone())?;
         self.know_peer(&item, &request.vote);
-        // Entries go to the log, and later to the state.
+        // Entries need twice their size on disk: once in the log and later in the state machine.
         let is_full = self.registry.room() <= 2 * item.payload.len() as u64 && carries_data(&request);
         if is_full || (!self.streams.contains_key(&item.stream) && !self.open(&item)) {
             self.streams.remove(&item.stream);
@@ -163,9 +166,9 @@ impl Connection {
         }
         match queue.requests.try_send(request) {
             Ok(()) => Ok(()),
-            // The peer does not keep to its window.
+            // A full queue means that the peer has exceeded its window.
             Err(mpsc::error::TrySendError::Full(_)) => Err(Malformed),
-            // Ended by an error that the peer will read, or has read.
+            // The stream has ended with an error, which has already been sent to the peer.
             Err(mpsc::error::TrySendError::Closed(_)) => {
                 self.streams.remove(&item.stream);
                 self.outbox.push(closed(&item));
@@ -174,7 +177,8 @@ impl Connection {
         }
     }
 
-    /// Connects a new stream with its replica. False if it is not hosted here.
+    /// Opens an append stream to its local replica. Returns false if the replica is not here or there are too
+    /// many streams.
     fn open(&mut self, item: &RaftItem) -> bool {
         let Some(hosted) = self.registry.get(item.group, item.to_replica) else { return false };
         if self.streams.len() >= STREAMS_MAX {
@@ -215,7 +219,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Answers a call when its replica does, with CLOSED if there is none or it cannot.
+    /// Runs a call on a local replica in the background and sends its reply. Sends `Closed` if there is no
+    /// replica, or if the call fails or times out.
     fn answer<F>(
         &self,
         item: RaftItem,
@@ -240,7 +245,8 @@ impl Connection {
     }
 }
 
-/// Others are small, and a new leader needs them to be one.
+/// Returns true if the request has entries with data. Other entries are accepted even on a full disk, because
+/// they are small and a new leader must commit one.
 fn carries_data(request: &Append) -> bool {
     request.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_)))
 }
@@ -253,7 +259,8 @@ fn closed(item: &RaftItem) -> RaftItem {
     reply(item, RaftKind::Closed, Bytes::new())
 }
 
-/// Feeds a replica and sends its results, until one is an error or the stream is closed.
+/// Passes the requests of one append stream to a replica and sends back the results, until one fails or the
+/// stream closes.
 async fn serve_append(hosted: Hosted, queued: mpsc::Receiver<Append>, outbox: Outbox, closed: RaftItem) {
     let committed = Arc::new(OnceLock::new());
     let input = stream::unfold((queued, committed.clone()), |(mut queued, heard)| async move {
@@ -281,6 +288,6 @@ async fn serve_append(hosted: Hosted, queued: mpsc::Receiver<Append>, outbox: Ou
             return;
         }
     }
-    // The replica stopped, or the peer has closed the stream itself and ignores this.
+    // Either the replica has stopped, or the peer has already closed the stream and will ignore this item.
     outbox.push(closed);
 }

@@ -1,4 +1,4 @@
-//! One snapshot, from one node to another, on a connection of its own.
+//! Sends and receives Raft snapshots, each on a connection of its own.
 
 use std::{
     io,
@@ -25,17 +25,18 @@ use tonic::{Request, Status, Streaming};
 use super::{MESSAGE_BYTES_MAX, append::Target, codec, registry::Registry, spool::Spool};
 use crate::types::{Snapshot, SnapshotData, SnapshotMeta, TypeConfig, Vote};
 
-/// Longest time without a piece, on either side. The first may have to be made.
+/// The longest time that sender or receiver waits for the next chunk. It is long because the first chunk may
+/// need a checkpoint.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest time that the receiver may take to install what it received: that is in proportion to its size. Who
-/// gives up begins anew. A peer that is gone is noticed by the connection.
+/// The longest time that the receiver may take to install a snapshot. It is generous, because the time grows
+/// with the size and a timeout restarts the transfer. The connection itself detects a dead peer.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SendError {
     #[error("the peer cannot be reached: {0}")]
     Unreachable(String),
-    #[error("the transfer broke off: {0}")]
+    #[error("the transfer was interrupted: {0}")]
     Broken(String),
 }
 
@@ -48,7 +49,7 @@ impl SendError {
     }
 }
 
-/// How far a transfer is.
+/// The progress of an outgoing snapshot, used to detect a stalled transfer.
 struct Progress {
     moved: Notify,
     state: Mutex<Moving>,
@@ -56,9 +57,10 @@ struct Progress {
 
 struct Moving {
     last: Instant,
-    /// What was sent, once all of it was. Who made it knows that it is installed, or given up, when it is dropped.
+    /// The exhausted snapshot stream, once all chunks are sent. It is kept because dropping it signals to its
+    /// creator that the installation has finished or was abandoned.
     sent: Option<Peekable<SnapshotData>>,
-    /// The sender's own snapshot could not be read.
+    /// The error text if the sender could not read its own snapshot.
     failed: Option<String>,
 }
 
@@ -70,7 +72,7 @@ impl Progress {
         self.moved.notify_one();
     }
 
-    /// Resolves when nothing moved for too long.
+    /// Waits until the transfer has made no progress for longer than its timeout.
     async fn stalled(&self) {
         loop {
             let deadline = {
@@ -85,11 +87,11 @@ impl Progress {
     }
 }
 
-/// The chunks of a snapshot, made as the transport asks for them.
+/// The stream of gRPC chunks of an outgoing snapshot, produced as the transport asks for them.
 struct Chunks {
     group: u64,
     to_replica: u64,
-    /// For the header, until it is sent: who sends, and what was announced.
+    /// The leader's vote and the announced snapshot metadata. `None` once the header has been sent.
     announced: Option<(Vote, SnapshotMeta)>,
     pieces: Option<Peekable<SnapshotData>>,
     progress: Arc<Progress>,
@@ -100,7 +102,8 @@ impl Chunks {
         SnapshotChunk { group: self.group, to_replica: self.to_replica, ..SnapshotChunk::default() }
     }
 
-    /// What the state is, is known when the first piece is there.
+    /// Polls for the snapshot's header. Waits for the first chunk, because only then is the snapshot's actual
+    /// log position known.
     fn poll_header(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let (Some((vote, announced)), Some(pieces)) = (&self.announced, &mut self.pieces) else {
             return Poll::Ready(None);
@@ -135,7 +138,7 @@ impl Stream for Chunks {
                 self.progress.step(|state| state.sent = sent);
                 Some(SnapshotChunk { last: true, ..self.chunk() })
             }
-            // The end without a last chunk tells the receiver.
+            // End the stream without a `last` chunk, which makes the receiver discard the snapshot.
             Some(Err(error)) => {
                 self.pieces = None;
                 self.progress.step(|state| state.failed = Some(error.to_string()));
@@ -145,7 +148,7 @@ impl Stream for Chunks {
     }
 }
 
-/// Sends a snapshot and waits until it is installed.
+/// Sends a snapshot to a follower and waits until the follower has installed it.
 pub(super) async fn send(
     target: &Target,
     vote: &Vote,
@@ -168,7 +171,7 @@ pub(super) async fn send(
     let request = target.mux.cluster.signed(Request::new(chunks));
     let result = tokio::select! {
         result = client.snapshot(request) => result,
-        () = progress.stalled() => return Err(SendError::Unreachable("nothing moves".to_owned())),
+        () = progress.stalled() => return Err(SendError::Unreachable("the transfer stalled".to_owned())),
     };
     if let Some(reason) = progress.state.lock().failed.take() {
         return Err(SendError::Broken(reason));
@@ -181,7 +184,7 @@ pub(super) async fn send(
     Ok(SnapshotResponse::new(vote))
 }
 
-/// Receives a snapshot whole, then has it installed.
+/// Receives a complete snapshot from a leader, and then passes it to the local replica for installation.
 pub(super) async fn receive(
     registry: &Registry,
     caller: &Caller,
@@ -202,7 +205,8 @@ pub(super) async fn receive(
         if chunk.last {
             break;
         }
-        // It is written once more when it is installed, and openraft takes a failed installation for a broken disk.
+        // Installing writes the snapshot a second time, and openraft treats a failed installation as a fatal
+        // disk error.
         if registry.room() <= spool.bytes() {
             return Err(no_room());
         }
@@ -218,7 +222,7 @@ pub(super) async fn receive(
 }
 
 fn spool_failed(error: io::Error) -> Status {
-    tracing::warn!(%error, "cannot keep an incoming snapshot");
+    tracing::warn!(%error, "cannot buffer an incoming snapshot");
     no_room()
 }
 

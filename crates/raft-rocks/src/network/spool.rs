@@ -1,5 +1,5 @@
-//! Keeps a snapshot until all of it has arrived. openraft takes a failed installation for a broken
-//! disk and stops the replica, so a transfer that breaks off must never reach the state machine.
+//! Buffers an incoming snapshot until it is complete. openraft treats a failed installation as a disk error
+//! and stops the replica, so an interrupted transfer must never reach the state machine.
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,17 +17,17 @@ use futures::{StreamExt, stream};
 
 use crate::types::SnapshotData;
 
-/// Kept in memory up to here.
+/// The number of snapshot bytes that are buffered in memory. The rest goes to a temporary file.
 const MEMORY_BYTES: u64 = 16 << 20;
 static NUMBER: AtomicU64 = AtomicU64::new(0);
 
-/// Pieces in the order they came.
+/// A buffer for the chunks of an incoming snapshot, in memory at first and then in a temporary file.
 pub(super) struct Spool {
     memory: Vec<Bytes>,
     memory_bytes: u64,
-    /// Pieces that did not fit, one behind the other.
+    /// The temporary file that holds, back to back, the chunks that did not fit into memory.
     file: Option<Arc<File>>,
-    /// Where each of them is, and its size.
+    /// The offset and size of each chunk in the temporary file.
     places: Vec<(u64, usize)>,
     file_bytes: u64,
 }
@@ -57,7 +57,7 @@ impl Spool {
         aside(move || file.write_all_at(&piece, at)).await
     }
 
-    /// The pieces as they came.
+    /// Returns the buffered chunks as a stream, in their original order and sizes.
     pub fn into_data(self) -> SnapshotData {
         let memory = stream::iter(self.memory.into_iter().map(Ok));
         let Some(file) = self.file else { return SnapshotData::new(memory) };
@@ -73,12 +73,12 @@ impl Spool {
     }
 }
 
-/// Others on the runtime do not wait for the disk.
+/// Runs blocking file I/O on tokio's blocking pool, so that other tasks do not wait for the disk.
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// A file that vanishes when it is closed.
+/// Creates an unlinked temporary file in `directory`, which disappears when it is closed.
 fn unnamed_file(directory: &Path) -> io::Result<File> {
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let path = directory.join(format!("incoming-{}-{number}.snapshot", std::process::id()));

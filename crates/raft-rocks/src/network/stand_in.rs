@@ -1,12 +1,11 @@
-//! Heartbeats while the thread of a node is busy.
+//! A watchdog thread that sends heartbeats while the node's main thread is busy.
 //!
-//! All groups of a node share a thread, and a command may take seconds there (KEYS within a script). If other
-//! replicas elected a leader meanwhile, the command would be sent to that one, and keep its node busy as well. So
-//! another thread watches the pulse; when it has stopped, that thread tells the followers that their leaders are
-//! still there, as long as the busy one computes: who waits for a disk is better replaced.
+//! All groups of a node share one thread, and a command may run there for seconds (such as KEYS in a script).
+//! If the followers elected a new leader meanwhile, the command would be resent and would block that node
+//! too. The watchdog therefore sends heartbeats for the node's leaders when the heartbeat timer stalls, but
+//! only while the main thread is using the CPU: a leader that waits for its disk should be replaced.
 //!
-//! What it says is what openraft says in its heartbeats, and nothing more: no entry is sent, nothing commits, and
-//! the answers count for nobody's lease.
+//! These heartbeats carry no entries and commit nothing, and their replies renew no lease.
 
 use std::{
     fs, io,
@@ -32,25 +31,28 @@ use super::{
 };
 use crate::types::{NodeId, Vote};
 
-/// Beats that are missing before anything is said.
+/// The number of missed timer ticks after which the watchdog starts to send heartbeats.
 const MISSING_BEATS_MIN: u32 = 2;
-/// Beats in a row after which the pulse is back. Between two long commands there may be one, whose messages are not
-/// sent before the next command has ended.
+/// The number of consecutive timer ticks after which the main thread counts as responsive again. A single
+/// tick can occur between two long commands, but its messages are not sent until the second command ends.
 const CALM_BEATS: u32 = 4;
-/// After such a time others may lead. Redis has it as `cluster-node-timeout`.
+/// The longest stall that the watchdog covers; then followers may elect a new leader. Equals Redis's default
+/// `cluster-node-timeout`.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// The thread, which ends when this is dropped.
+/// A handle to the thread that sends heartbeats while the main thread is busy. Dropping the handle stops the
+/// thread.
 pub struct StandIn {
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl StandIn {
-    /// Watches over the leaders of `registry`, whose pulse [`super::keep_pulse`] keeps every `heartbeat` on the
-    /// thread that calls this.
+    /// Starts the watchdog for the leaders in `registry`. Call this on the thread that runs
+    /// [`super::keep_pulse`] with the interval `heartbeat`.
     pub fn start(registry: Registry, heartbeat: Duration, peers: &Peers) -> io::Result<Self> {
-        // What is connected belongs to the thread that it was connected by.
+        // The watchdog needs its own connections, because a connection is driven by the thread that opened
+        // it.
         let peers = peers.apart();
         let watched = Watched::this_thread()?;
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
@@ -76,7 +78,7 @@ impl Drop for StandIn {
     }
 }
 
-/// The thread of the node, as the kernel tells of it.
+/// The path of the main thread's `stat` file in `/proc`, which shows the thread's scheduling state.
 struct Watched(PathBuf);
 
 impl Watched {
@@ -84,14 +86,14 @@ impl Watched {
         Ok(Self(PathBuf::from("/proc").join(fs::read_link("/proc/thread-self")?).join("stat")))
     }
 
-    /// It runs, or would if there were a core for it.
+    /// Returns true if the thread is running or runnable, as opposed to sleeping or waiting for I/O.
     fn computes(&self) -> bool {
         let stat = fs::read_to_string(&self.0).unwrap_or_default();
         stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('R'))
     }
 }
 
-/// Who is to hear that the leader with this vote is there.
+/// A follower to which the watchdog sends heartbeats, with the vote of its leader.
 struct Follower {
     group: u64,
     replica: NodeId,
@@ -100,7 +102,8 @@ struct Follower {
 }
 
 async fn watch(watched: Watched, registry: Registry, heartbeat: Duration, peers: &Peers) {
-    // Kept from beat to beat: a connection ends with its last network, and making one may take some beats.
+    // Keep the clients between ticks: a connection closes with its last client, and reconnecting may take
+    // several ticks.
     let mut followers = None;
     let (mut beats, mut calm, mut missing) = (registry.beats(), 0, 0);
     loop {
@@ -121,9 +124,9 @@ async fn watch(watched: Watched, registry: Registry, heartbeat: Duration, peers:
             continue;
         }
         if followers.is_none() {
-            tracing::warn!("this node is busy; its leaders are kept");
+            tracing::warn!("this node is busy: a second thread sends its leaders' heartbeats");
         }
-        // Those of the last beat are dropped when these are there.
+        // Create the new clients before dropping the old ones, so that the connections stay open.
         let followers = followers.insert(followers_of(leaders, peers).await);
         let _ = timeout(heartbeat, join_all(followers.iter_mut().map(tell))).await;
     }
@@ -140,12 +143,12 @@ async fn followers_of(leaders: Vec<(u64, Leadership)>, peers: &Peers) -> Vec<Fol
     all
 }
 
-/// Tells a follower that its leader is there.
+/// Sends one heartbeat, an empty AppendEntries request, to a follower.
 async fn tell(follower: &mut Follower) {
     let heartbeat =
         Append { vote: follower.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     if let Err(error) = follower.network.append_entries(heartbeat, RPCOption::new(PATIENCE)).await {
         let Follower { group, replica, .. } = *follower;
-        tracing::debug!(group, replica, %error, "a follower was not reached");
+        tracing::debug!(group, replica, %error, "cannot send a heartbeat to a follower");
     }
 }

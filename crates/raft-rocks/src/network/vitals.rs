@@ -1,12 +1,11 @@
-//! What nodes tell one another beside Raft, in every frame: the time by their clocks, and whether their disks are
-//! full.
+//! The health data that nodes attach to every Raft frame: their wall clock, and whether their disk is full.
 //!
-//! A clock is remembered by how far it is ahead of this node's monotonic one, so what is known of the others stays
-//! true when this node's own clock is set. It is remembered for long: the vote of a node that has just died is the
-//! one that tells its successor which of the two remaining clocks is wrong.
+//! A peer's clock is stored as an offset from this node's monotonic clock, so it stays valid when the local
+//! wall clock is set. Offsets are kept for a long time: after a node dies, its clock decides which of the two
+//! remaining clocks is wrong.
 //!
-//! A frame may be late, and then makes the sender's clock seem behind. It is never early: the most that the frames
-//! of the last minute say is what counts.
+//! A delayed frame makes the sender's clock seem behind, but a frame is never early. The largest offset of
+//! the last minute is therefore used.
 
 use std::{
     collections::BTreeMap,
@@ -20,17 +19,19 @@ use parking_lot::Mutex;
 use proto::v1::{RaftFrame, RaftItem};
 use tokio::time::Instant;
 
-/// Clocks that differ by less agree.
+/// The difference in milliseconds from which two clocks count as disagreeing.
 pub const CLOCK_SKEW_MAX_MS: i64 = 2_000;
-/// No clock says so much, or more: some time after the year 10000.
+/// The exclusive upper bound of plausible clock values, in milliseconds since the Unix epoch (after the year
+/// 10000).
 const CLOCK_MS_END: u64 = 1 << 48;
-/// A frame counts for the clock of its sender for so long, at most twice that. A disk counts as full for twice that.
+/// The length in milliseconds of one window of clock samples; the last two windows count. A report of a full
+/// disk expires after two windows.
 const FRESH_MS: i64 = 30_000;
-/// So long the clock of a node that is not heard any more goes on.
+/// The time in milliseconds for which the clock offset of a silent node is still used.
 const REMEMBERED_MS: i64 = 24 * 3_600_000;
 
-/// What nodes tell one another beside Raft: their clocks, and whether their disks are full. Cheap to clone; clones
-/// are the same.
+/// The wall clocks and disk states of this node and its peers, exchanged in Raft frames. Clones are cheap and
+/// share the same state.
 #[derive(Clone)]
 pub struct Vitals(Arc<Inner>);
 
@@ -38,19 +39,20 @@ struct Inner {
     clock: Arc<dyn Fn() -> u64 + Send + Sync>,
     disk_full: AtomicBool,
     begin: Instant,
-    /// By store.
+    /// The latest clock and disk state of each peer, by store id.
     heard: Mutex<BTreeMap<u64, Heard>>,
 }
 
-/// What is known of another node. Times are those of this node's monotonic clock, in ms.
+/// The clock offset and disk state of one peer. Times are in milliseconds on this node's monotonic clock.
 #[derive(Clone, Copy)]
 struct Heard {
     at: i64,
     disk_full: bool,
-    /// How far its clock is ahead of the monotonic one, by the frames since `since`.
+    /// The largest offset of the peer's clock from the local monotonic clock in the window that began at
+    /// `since`.
     ahead: i64,
     since: i64,
-    /// The same by the frames before.
+    /// The largest offset of the peer's clock in the previous window.
     ahead_before: i64,
 }
 
@@ -82,27 +84,29 @@ impl Heard {
 }
 
 impl Default for Vitals {
-    /// Of a node that tells nobody its time, and does not ask for theirs.
+    /// Creates the health data of a node that neither reports its clock nor corrects it by those of its
+    /// peers.
     fn default() -> Self {
         Self::new(Arc::new(|| 0))
     }
 }
 
 impl Vitals {
-    /// `clock`: this node's wall clock, ms since the epoch.
+    /// Creates the health data of a node. `clock` returns its wall clock in milliseconds since the Unix
+    /// epoch.
     pub fn new(clock: Arc<dyn Fn() -> u64 + Send + Sync>) -> Self {
         let (begin, disk_full) = (Instant::now(), AtomicBool::new(false));
         Self(Arc::new(Inner { clock, disk_full, begin, heard: Mutex::default() }))
     }
 
-    /// Whether this node has no room for more data.
+    /// Sets whether this node reports its disk as full to its peers.
     pub fn set_disk_full(&self, full: bool) {
         self.0.disk_full.store(full, Ordering::Relaxed);
     }
 
-    /// What is to be added to this node's clock so that it agrees with the majority of the nodes that it knows,
-    /// itself counted. 0 while it differs by less than [`CLOCK_SKEW_MAX_MS`], and where no majority says otherwise,
-    /// as among one or two nodes.
+    /// Returns the milliseconds to add to this node's clock so that it agrees with the majority of the known
+    /// nodes, including itself. Returns 0 unless a majority differs from it by at least [`CLOCK_SKEW_MAX_MS`]
+    /// in the same direction, which needs at least three nodes.
     pub fn clock_correction_ms(&self) -> i64 {
         let Some((now, own)) = self.own_clock() else { return 0 };
         let heard = self.0.heard.lock();
@@ -110,7 +114,7 @@ impl Vitals {
         correction(known.map(|heard| heard.ahead() - own))
     }
 
-    /// Whether the clock of `store` agrees with the majority, as far as is known.
+    /// Returns true unless the clock of `store` is known to disagree with the majority.
     pub fn has_right_time(&self, store: u64) -> bool {
         let Some((_, own)) = self.own_clock() else { return true };
         let right = own + self.clock_correction_ms();
@@ -118,7 +122,7 @@ impl Vitals {
         heard.get(&store).is_none_or(|heard| (heard.ahead() - right).abs() < CLOCK_SKEW_MAX_MS)
     }
 
-    /// Whether `store` has room for more data, as far as is known.
+    /// Returns true unless `store` has recently reported that its disk is full.
     pub fn has_room(&self, store: u64) -> bool {
         let now = self.monotonic_ms();
         let heard = self.0.heard.lock();
@@ -129,20 +133,22 @@ impl Vitals {
         self.0.begin.elapsed().as_millis() as i64
     }
 
-    /// The monotonic clock, and how far the wall clock is ahead of it.
+    /// Returns the monotonic time and the wall clock's offset from it, in milliseconds. Returns `None` if the
+    /// node has no clock.
     fn own_clock(&self) -> Option<(i64, i64)> {
         let own = (self.0.clock)();
         let now = self.monotonic_ms();
         (own > 0).then(|| (now, own as i64 - now))
     }
 
-    /// A frame that is about to be sent.
+    /// Builds an outgoing frame from `items` and this node's current clock and disk state.
     pub(super) fn frame(&self, items: Vec<RaftItem>) -> RaftFrame {
         let disk_full = self.0.disk_full.load(Ordering::Relaxed);
         RaftFrame { items, clock_ms: (self.0.clock)(), disk_full }
     }
 
-    /// A frame of `store` arrived that said so. Earlier builds say nothing.
+    /// Records the clock and disk state from a frame of `store`. Ignores implausible clocks, such as the 0 of
+    /// earlier builds.
     pub(super) fn hear(&self, store: u64, clock_ms: u64, disk_full: bool) {
         if !(1..CLOCK_MS_END).contains(&clock_ms) {
             return;
@@ -158,7 +164,8 @@ impl Vitals {
     }
 }
 
-/// The least correction with which this clock agrees with a majority, by how far those of the others are ahead.
+/// Returns the smallest correction that makes this node's clock agree with a majority, given the offset of
+/// each other clock from it.
 fn correction(others: impl Iterator<Item = i64> + Clone) -> i64 {
     let majority = others.clone().count().div_ceil(2) + 1;
     let ahead = others.clone().filter(|ahead| *ahead >= CLOCK_SKEW_MAX_MS).count() >= majority;

@@ -1,4 +1,4 @@
-//! Nodes over loopback, each with a log of its own and a state machine in memory.
+//! Test support: Raft nodes over loopback, each with its own log and an in-memory state machine.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +31,7 @@ use super::MemoryMachine;
 pub const GROUP: u64 = 5;
 pub const WAIT: Duration = Duration::from_secs(20);
 
-/// The zero of all clocks.
+/// The common starting point of the wall clocks of all test nodes.
 static BEGIN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
 
 pub fn timings() -> RaftTimings {
@@ -51,13 +51,14 @@ pub fn dial() -> Dial {
     Arc::new(|addr: &str| Ok(Endpoint::from_shared(format!("http://{addr}"))?.connect_lazy()))
 }
 
-/// A node that may be down. Each has a runtime of its own, so that it dies with all its tasks.
+/// A test node that can be started and killed. It has its own runtime, so that killing it ends all of its
+/// tasks.
 pub struct Node {
     pub id: u64,
     pub addr: String,
-    /// How far its clock is ahead.
+    /// The number of milliseconds by which this node's wall clock is ahead.
     pub ahead_ms: u64,
-    /// Whether its directory may be an older copy, at the next start.
+    /// True if the node's next start treats its directory as possibly an older copy.
     pub in_doubt: bool,
     pub dir: TempDir,
     options: LogOptions,
@@ -67,12 +68,12 @@ pub struct Node {
 }
 
 struct Running {
-    /// One of each group, `GROUP` and those that follow it.
+    /// The node's replica of each group, in order from the group id `GROUP` upwards.
     replicas: Vec<Replica>,
     registry: Registry,
     peers: Peers,
     runtime: Handle,
-    /// Dropped to end the runtime.
+    /// The sender whose drop shuts down the node's runtime.
     _alive: oneshot::Sender<()>,
 }
 
@@ -90,7 +91,7 @@ impl Node {
         node
     }
 
-    /// It has another address from the next start on.
+    /// Gives the node a new address, which it uses from its next start on.
     pub fn move_away(&mut self) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
         self.addr = listener.local_addr().expect("address").to_string();
@@ -117,7 +118,7 @@ impl Node {
         if self.in_doubt {
             registry.doubt();
         }
-        // As storage nodes have it.
+        // Use the same acknowledgement slack as storage nodes do.
         let peers = Peers::new(dial(), registry.cluster().clone()).with_slack(timings().election_max / 12);
         let peers = peers.with_vitals(vitals);
         let served = (registry.clone(), peers.clone());
@@ -127,14 +128,14 @@ impl Node {
         self.running = Some(Running { replicas, registry, peers, runtime, _alive: alive });
     }
 
-    /// The log of the node while it is down.
+    /// Opens the log of this node while the node is down.
     pub fn log(&self) -> impl Future<Output = LogStore> + use<> {
         let (dir, options) = (self.dir.path().to_owned(), self.options.clone());
-        // Until the dead node's tasks are gone, its log is in use.
+        // Retry, because the log stays locked until the killed node's tasks have ended.
         until("the old log", move || LogStore::open(&dir, options.clone(), AdaptiveExecutor).ok())
     }
 
-    /// No goodbye to anybody; what the log acknowledged stays.
+    /// Stops the node abruptly, without notifying its peers. Acknowledged log entries survive.
     pub fn kill(&mut self) {
         self.running.take().expect("runs");
     }
@@ -152,7 +153,7 @@ impl Node {
         &self.replicas()[0].raft
     }
 
-    /// Of every group.
+    /// Returns the node's Raft instance of every group.
     pub fn rafts(&self) -> impl Iterator<Item = &Raft<MemoryMachine>> {
         self.replicas().iter().map(|replica| &replica.raft)
     }
@@ -173,7 +174,7 @@ impl Node {
         &self.replicas()[0].machine
     }
 
-    /// Of every group.
+    /// Returns the node's state machine of every group.
     pub fn machines(&self) -> impl Iterator<Item = &MemoryMachine> {
         self.replicas().iter().map(|replica| &replica.machine)
     }
@@ -183,12 +184,12 @@ impl Node {
     }
 }
 
-/// A runtime on a thread of its own, as a storage node has it.
+/// Starts a single-threaded runtime on its own thread, as in a storage node, which runs until `end` resolves.
 fn runtime_until(end: oneshot::Receiver<()>) -> Handle {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     let handle = runtime.handle().clone();
     std::thread::spawn(move || {
-        // Ends when the other side is dropped.
+        // This returns when the sender of `end` is dropped.
         let _ = runtime.block_on(end);
         runtime.shutdown_background();
     });
@@ -238,15 +239,16 @@ impl Cluster {
         Self::start_with(count, 1, small_log()).await
     }
 
-    /// The first node stands for election in every group.
+    /// Starts `count` nodes with `groups` groups. The first node stands for election in every group.
     pub async fn start_with(count: u64, groups: u64, options: LogOptions) -> Self {
         Self::form((1..=count).map(|id| Node::new(id, options.clone(), groups)).collect()).await
     }
 
-    /// Starts the nodes, and forms every group of them. The first node stands for election.
+    /// Starts the nodes and initializes every group with all of them as voters. The first node stands for
+    /// election.
     pub async fn form(mut nodes: Vec<Node>) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
-        // Another test of this process may have done it.
+        // Another test in this process may already have installed the subscriber.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         for node in &mut nodes {
             node.start().await;
@@ -266,7 +268,7 @@ impl Cluster {
         &mut self.nodes[id as usize - 1]
     }
 
-    /// Starts another node, whose replicas belong to no group yet.
+    /// Starts one more node, whose replica does not belong to a group yet.
     pub async fn add(&mut self) -> (u64, Member) {
         let mut node = Node::new(self.nodes.len() as u64 + 1, small_log(), 1);
         node.start().await;
@@ -275,7 +277,7 @@ impl Cluster {
         member
     }
 
-    /// Waits until a running node leads.
+    /// Waits until a running node leads, and returns its id.
     pub async fn leader(&self) -> u64 {
         self.leader_other_than(0).await
     }
@@ -289,7 +291,7 @@ impl Cluster {
         .await
     }
 
-    /// Writes to whoever leads, again and again until it is accepted.
+    /// Writes a value through the current leader, retrying until it is accepted.
     pub async fn write(&self, value: &str) {
         let deadline = Instant::now() + WAIT;
         loop {
@@ -304,7 +306,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until every running node applied the same `count` values.
+    /// Waits until every running node has applied the same `count` values.
     pub async fn converge(&self, count: usize) {
         until("convergence", || self.running().all(|node| node.machine().len() == count).then_some(())).await;
         let first = self.running().next().expect("a node").machine().values();
@@ -312,7 +314,8 @@ impl Cluster {
     }
 }
 
-/// An address that leads to `addr`, with 4 MB a second on each connection. Counts what goes there.
+/// Starts a TCP relay to `addr` that forwards 4 MB per second on each connection and counts the bytes in
+/// `passed`. Returns its address.
 pub async fn slow_way_to(addr: String, passed: Arc<AtomicU64>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let way = listener.local_addr().expect("address").to_string();
@@ -339,7 +342,8 @@ async fn pass_slowly(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, passed: Ar
     }
 }
 
-/// A way to a node. What travels while a direction is closed waits until it is open.
+/// A TCP relay to a node whose two directions can be paused separately. Paused data is delivered after
+/// resuming.
 pub struct Gate {
     pub addr: String,
     pub there: watch::Sender<bool>,
@@ -377,7 +381,7 @@ async fn pass_while_open(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut op
     }
 }
 
-/// Waits for a condition.
+/// Polls `condition` until it returns a value, and returns that value. Panics after a timeout.
 pub async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WAIT;
     loop {

@@ -1,4 +1,4 @@
-//! A state machine in memory and helpers for logs.
+//! Test support: an in-memory state machine and helpers that build and append log entries.
 #![allow(dead_code)]
 
 pub mod cluster;
@@ -30,7 +30,7 @@ impl Inner {
     }
 }
 
-/// Keeps the payloads of all entries it applied. Clones are the same machine.
+/// A state machine that stores the payloads of all applied entries in memory. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct MemoryMachine(Arc<Mutex<Inner>>);
 
@@ -43,7 +43,7 @@ impl MemoryMachine {
         self.0.lock().values.len()
     }
 
-    /// From now on payloads are not kept.
+    /// Stops storing the payloads of applied entries, to save memory.
     pub fn forget(&self) {
         self.0.lock().forgets = true;
     }
@@ -119,7 +119,8 @@ impl RaftStateMachine<TypeConfig> for MemoryMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let Some((meta, _)) = self.0.lock().snapshot.clone() else { return Ok(None) };
-        // As a storage node does: the state goes on until somebody asks for the data.
+        // Like a storage node, take the data only when it is first read, so it may be newer than the
+        // announced snapshot.
         let (inner, taken) = (self.0.clone(), Arc::new(OnceLock::new()));
         let known = taken.clone();
         let pieces = stream::once(async move {
@@ -140,7 +141,7 @@ pub fn entry(term: u64, index: u64, payload: &[u8]) -> Entry {
     Entry { log_id: id(term, index), payload }
 }
 
-/// Appends and waits for the callback.
+/// Appends entries to the log and waits until they are acknowledged.
 pub async fn append(log: &mut GroupLog, entries: Vec<Entry>) -> io::Result<()> {
     let (tx, rx) = TypeConfig::oneshot();
     log.append(entries, IOFlushed::signal(tx)).await?;
