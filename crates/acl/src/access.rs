@@ -1,4 +1,4 @@
-//! Which keys and channels a command touches, and how.
+//! Finds the keys and pub/sub channels that a command accesses, for ACL checks.
 
 use commands::{
     Id, Spec,
@@ -12,11 +12,11 @@ use smallvec::SmallVec;
 
 use crate::selector::grant;
 
-/// Positions among the arguments, and bits of `commands::keyspec::key_flag`.
+/// The keys of a command: each key's index among the arguments, and its `commands::keyspec::key_flag` bits.
 pub type Keys = SmallVec<[(usize, u16); 8]>;
 
-/// The keys in `args` (the command's name excluded). None if there are fewer than the command says: it
-/// refuses itself.
+/// Returns the keys in `args`, which exclude the command's name. Returns no keys if `numkeys` is invalid,
+/// because the handler rejects such a command.
 pub fn keys(spec: &Spec, args: &[&[u8]]) -> Keys {
     let mut keys = Keys::new();
     for series in spec.keys.iter().filter(|series| series.flags & NOT_KEY == 0) {
@@ -29,7 +29,7 @@ pub fn keys(spec: &Spec, args: &[&[u8]]) -> Keys {
     keys
 }
 
-/// Bits of [`grant`] that a use of a key needs.
+/// Returns the read and write permissions ([`grant`] bits) that a key access with these key flags requires.
 pub(crate) fn needed(flags: u16) -> u8 {
     let mut needed = 0;
     if flags & ACCESS != 0 {
@@ -41,7 +41,7 @@ pub(crate) fn needed(flags: u16) -> u8 {
     needed
 }
 
-/// Channels among the arguments: how many of the first ones, and whether they are patterns.
+/// Returns, for a pub/sub command, how many leading arguments are channels, and true if they are patterns.
 pub fn channels(spec: &Spec, args: &[&[u8]]) -> Option<(usize, bool)> {
     match spec.id {
         Id::Publish | Id::Spublish => Some((1.min(args.len()), false)),
@@ -51,12 +51,12 @@ pub fn channels(spec: &Spec, args: &[&[u8]]) -> Option<(usize, bool)> {
     }
 }
 
-/// The first option of SORT that reads keys which are not named.
+/// Returns the name of the first SORT option (BY or GET) that reads keys through a pattern.
 pub fn sort_pattern(spec: &Spec, args: &[&[u8]]) -> Option<&'static str> {
     if !matches!(spec.id, Id::Sort | Id::SortRo) {
         return None;
     }
-    // SORT refuses itself at the first option that it does not know.
+    // SORT fails at the first unknown option, so later options are irrelevant.
     let mut known =
         options::SORT.given(args.get(1..)?).map_while(|given| Some((given.name?, given.arguments)));
     known.find_map(|option| match option {

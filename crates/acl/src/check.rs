@@ -1,4 +1,4 @@
-//! Whether a user may execute a command.
+//! Checks whether an ACL user may execute a command with given arguments.
 
 use commands::Spec;
 
@@ -8,18 +8,19 @@ use crate::{
     error::shown,
 };
 
-/// What is not allowed. Positions are among the arguments, the command's name excluded.
+/// The reason why an ACL check denies a command. Indices refer to the arguments without the command's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Denial {
     Command,
     Key(usize),
     Channel(usize),
-    /// An option of SORT, which would read keys that are not named.
+    /// This SORT option (BY or GET) reads keys through a pattern, and the user may not read all keys.
     SortOption(&'static str),
 }
 
 impl Denial {
-    /// Which one is told if no selector will do: the greatest.
+    /// Returns the priority of this denial. If all selectors deny a command, the denial with the highest
+    /// priority is reported.
     fn rank(self) -> (u8, usize) {
         match self {
             Self::SortOption(_) => (0, 0),
@@ -29,7 +30,7 @@ impl Denial {
         }
     }
 
-    /// The text of the error reply.
+    /// Returns the text of the error reply for this denial.
     pub fn text(self, user: &[u8], spec: &Spec) -> Vec<u8> {
         match self {
             Self::SortOption(option) => {
@@ -40,7 +41,7 @@ impl Denial {
         }
     }
 
-    /// What is missing; it names no key or channel.
+    /// Describes the missing permission without naming the key or channel.
     pub fn reason(self, user: &[u8], spec: &Spec) -> Vec<u8> {
         match self {
             Self::Command => {
@@ -53,7 +54,7 @@ impl Denial {
         }
     }
 
-    /// Likewise, but named: for ACL DRYRUN.
+    /// Describes the missing permission and names the key or channel, for ACL DRYRUN.
     pub fn details(self, user: &[u8], spec: &Spec, args: &[&[u8]]) -> Vec<u8> {
         let (at, kind): (usize, &[u8]) = match self {
             Self::Key(at) => (at, b"key"),
@@ -64,7 +65,7 @@ impl Denial {
         [b"User ", user, b" has no permissions to access the '", name, b"' ", kind].concat()
     }
 
-    /// The object that ACL LOG shows.
+    /// Returns the denied key, channel or command name, for the `object` field of ACL LOG.
     pub fn object<'a>(self, spec: &'a Spec, args: &[&'a [u8]]) -> &'a [u8] {
         match self {
             Self::Key(at) | Self::Channel(at) => args[at],
@@ -74,7 +75,7 @@ impl Denial {
 }
 
 impl User {
-    /// Whether one of the selectors allows the command; `args` exclude its name.
+    /// Checks that one of the user's selectors allows the command; `args` exclude the command's name.
     pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         let mut keys = None;
         let mut denial = Denial::Command;
@@ -88,7 +89,8 @@ impl User {
         Err(denial)
     }
 
-    /// What SORT reads by patterns may be any key.
+    /// Checks that a user who runs SORT with a BY or GET pattern may read all keys, because a pattern can
+    /// produce any key.
     fn check_sort(&self, spec: &Spec, args: &[&[u8]], keys: &mut Option<Keys>) -> Result<(), Denial> {
         let Some(option) = access::sort_pattern(spec, args) else { return Ok(()) };
         let may =

@@ -1,7 +1,7 @@
-//! Which commands: bits over the command table, and the rules that made them.
+//! The set of commands that an ACL selector allows.
 //!
-//! The rules are kept because a set is told, and stored, by them: a command that a later build has
-//! falls into its category then.
+//! The set keeps the rules that built it, because it is listed and stored as those rules. So a command added
+//! by a later version is covered by the existing rules for its category.
 
 use commands::{Id, Spec, flags::Categories, introspect, table};
 
@@ -9,17 +9,18 @@ use crate::RuleError;
 
 const WORDS: usize = Id::COUNT.div_ceil(64);
 
-/// See the module's documentation.
+/// A set of allowed commands: one bit for each row of the command table, and the ACL rules that set the bits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandSet {
     bits: [u64; WORDS],
-    /// Nothing was taken away since `+@all`.
+    /// True if the rules start with `+@all` and every command is still allowed.
     all: bool,
-    /// Begins with everything, and so holds commands that will be.
+    /// True if the rules start with `+@all`, so commands added by later versions are allowed too.
     future: bool,
-    /// Commands that are allowed with this first argument (lower case).
+    /// The commands that are allowed only with a specific first argument, which is kept in lower case.
     first_args: Vec<(Id, Vec<u8>)>,
-    /// Since the last `+@all` or `-@all`, in lower case: `+get`, `-@slow`, `+select|0`.
+    /// The rules applied since the last `+@all` or `-@all`, in lower case, such as `+get`, `-@slow` or
+    /// `+select|0`.
     rules: Vec<Vec<u8>>,
 }
 
@@ -32,12 +33,12 @@ impl CommandSet {
         Self { bits: [u64::MAX; WORDS], all: true, future: true, ..Self::nothing() }
     }
 
-    /// Every command there is.
+    /// Returns true if the set allows every command, including commands added later.
     pub fn is_all(&self) -> bool {
         self.all
     }
 
-    /// `args` exclude the command's name.
+    /// Returns true if the set allows the command; `args` exclude the command's name.
     pub fn allows(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         self.all || self.has(spec.id) || self.allows_first_arg(spec, args)
     }
@@ -52,7 +53,7 @@ impl CommandSet {
         self.bits[at / 64] & 1 << (at % 64) != 0
     }
 
-    /// A rule that begins with + or -; `+@all` and its like included.
+    /// Applies an ACL rule that allows (`+`) or denies (`-`) the command or `@category` in `what`.
     pub fn apply(&mut self, allow: bool, what: &[u8]) -> Result<(), RuleError> {
         let what = what.to_ascii_lowercase();
         match what.strip_prefix(b"@") {
@@ -93,7 +94,7 @@ impl CommandSet {
         Ok(())
     }
 
-    /// Containers stand for all that is in them.
+    /// Allows or denies a command together with all its subcommands.
     fn change(&mut self, spec: &Spec, allow: bool) {
         self.first_args.retain(|(id, _)| *id != spec.id);
         for id in std::iter::once(spec.id).chain(spec.subcommands.iter().map(|sub| sub.id)) {
@@ -107,7 +108,7 @@ impl CommandSet {
         self.all = self.future && self.bits.iter().all(|&word| word == u64::MAX);
     }
 
-    /// Remembers a rule. It takes the place of those about the same command or what is in it.
+    /// Records a rule, replacing earlier rules for the same command or category and for its subcommands.
     fn keep_rule(&mut self, allow: bool, what: &[u8]) {
         let about = |rule: &[u8]| {
             rule[1..].strip_prefix(what).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"|"))
@@ -116,12 +117,13 @@ impl CommandSet {
         self.rules.push([if allow { b"+" } else { b"-" }, what].concat());
     }
 
-    /// A rule about a command that this build does not have: told as it is, and without effect.
+    /// Records a rule for a command that this version does not know. The rule is listed and stored but has no
+    /// effect.
     pub(crate) fn keep_unknown(&mut self, rule: &[u8]) {
         self.keep_rule(rule[0] == b'+', &rule[1..].to_ascii_lowercase());
     }
 
-    /// The rules that make this set, from nothing.
+    /// Returns the ACL rules that recreate this command set from scratch.
     pub fn words(&self) -> impl Iterator<Item = &[u8]> {
         let base: &[u8] = if self.future { b"+@all" } else { b"-@all" };
         std::iter::once(base).chain(self.rules.iter().map(Vec::as_slice))

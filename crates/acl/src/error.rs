@@ -1,6 +1,6 @@
-//! Why rules are refused, in Redis's words.
+//! The errors for invalid ACL rules, with Redis's texts.
 
-/// Why one rule is refused.
+/// The reason why one ACL rule is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     #[error("Unknown command or category name in ACL")]
@@ -27,16 +27,16 @@ pub enum RuleError {
     FirstArgOfSubcommand,
 }
 
-/// Why the rules of an ACL SETUSER are refused, as a whole.
+/// The reason why ACL SETUSER rejects its rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetError {
-    /// The argument that opens it.
+    /// The selector that this argument opens has no closing parenthesis.
     Unmatched(Vec<u8>),
     Rule(Vec<u8>, RuleError),
 }
 
 impl SetError {
-    /// The text of the error reply.
+    /// Returns the text of the error reply of ACL SETUSER.
     pub fn text(&self) -> Vec<u8> {
         let parts: [&[u8]; 4] = match self {
             Self::Unmatched(at) => {
@@ -51,7 +51,7 @@ impl SetError {
     }
 }
 
-/// As C would print it.
+/// Truncates `text` at its first zero byte, as C does when printing a string.
 pub(crate) fn shown(text: &[u8]) -> &[u8] {
     &text[..text.iter().position(|&byte| byte == 0).unwrap_or(text.len())]
 }

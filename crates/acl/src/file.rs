@@ -1,11 +1,11 @@
-//! Users of an ACL file: one a line, `user <name> <rule> …`.
+//! Reads and writes ACL files, which have one line `user <name> <rule> …` for each user.
 
 use std::collections::BTreeMap;
 
 use crate::{Channels, DEFAULT, RuleError, User, error::shown, has_spaces, text};
 
-/// Reads a file called `name`. Without a default user in it there is one who may do everything. An error
-/// names all that is wrong, as Redis does.
+/// Parses the `content` of the ACL file called `name`. If the file defines no default user, an unrestricted
+/// one is added. The error text lists the problems of all lines, as in Redis.
 pub fn parse(name: &str, content: &[u8], channels: Channels) -> Result<BTreeMap<Vec<u8>, User>, Vec<u8>> {
     let mut users = BTreeMap::new();
     let mut errors = Vec::new();
@@ -54,7 +54,7 @@ fn parse_line(
     for rule in rules {
         match user.apply(rule.trim_ascii(), channels) {
             Ok(()) => {}
-            // Only what cannot be a secret is named.
+            // Quote the rule only for an unknown command or category; other rules could contain a password.
             Err(RuleError::Unknown) => {
                 let head = format!("{place}: Error in applying operation '");
                 let tail = format!("': {}. ", RuleError::Unknown);
@@ -70,7 +70,7 @@ fn parse_line(
     users.insert(name.to_vec(), user);
 }
 
-/// The file with `users`.
+/// Returns the content of an ACL file that defines `users`.
 pub fn render<'a>(users: impl Iterator<Item = (&'a [u8], &'a User)>) -> Vec<u8> {
     users.flat_map(|(name, user)| [b"user ", name, b" ", &user.listed(), b"\n"].concat()).collect()
 }

@@ -1,19 +1,19 @@
-//! Users and what they may do: Redis's access control lists, as values.
+//! Redis's access control lists: users, their rules, and permission checks.
 //!
 //! ```text
-//! password    a digest of one, never the password itself
-//! command_set which commands: bits over the command table, and the rules that made them
-//! selector    commands, keys and channels that go together
-//! user        flags, passwords, selectors; `apply` takes one rule
-//! access      which keys and channels a command touches, and how
-//! check       whether a user may execute a command
-//! text        forms of a user: as ACL LIST tells it, and as it is stored
-//! show        replies of ACL GETUSER and ACL CAT
-//! file        users of an ACL file
+//! password    hashes passwords
+//! command_set the allowed commands, as bits over the command table and as rules
+//! selector    commands, keys and channels that are allowed together
+//! user        flags, passwords and selectors; applies rules
+//! access      finds the keys and channels that a command accesses
+//! check       checks whether a user may execute a command
+//! text        the text forms of a user: for ACL LIST, and for storage
+//! show        builds the replies of ACL GETUSER and ACL CAT
+//! file        reads and writes ACL files
 //! ```
 //!
-//! Commands, their categories and keys come from the command table. Nothing here knows of
-//! connections, of storage, or of who else uses the same users.
+//! Commands, their categories and their keys come from the command table. This crate knows nothing about
+//! connections, storage, or how users are shared between proxies.
 
 pub mod access;
 mod check;
@@ -33,10 +33,11 @@ pub use selector::{KeyPattern, Selector};
 pub use text::{StoredError, latin1, unlatin1};
 pub use user::{Channels, User};
 
-/// The user of connections that have not said who they are.
+/// The name of the user that a connection has before it authenticates.
 pub const DEFAULT: &[u8] = b"default";
 
-/// Whether a name or pattern holds what would break the text form of a user.
+/// Returns true if a user name or pattern contains whitespace or a zero byte, which would break the text form
+/// of a user.
 pub fn has_spaces(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, 0 | b' ' | b'\t'..=b'\r'))
 }

@@ -1,4 +1,4 @@
-//! Digests of passwords. The password itself is never kept.
+//! Password hashes of ACL users. The password itself is never stored.
 
 use std::fmt;
 
@@ -6,11 +6,11 @@ use sha2::{Digest as _, Sha256};
 
 const HEX_LEN: usize = 64;
 
-/// SHA-256 of a password.
+/// The SHA-256 hash of a password.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Digest([u8; 32]);
 
-/// Digests are secrets too: whoever has one may try passwords on it.
+/// Hides the hash from debug output, because a leaked hash allows offline password guessing.
 impl fmt::Debug for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(digest)")
@@ -22,7 +22,7 @@ impl Digest {
         Self(Sha256::digest(password).into())
     }
 
-    /// Reads 64 lower-case hexadecimal digits.
+    /// Parses a password hash from 64 lower-case hexadecimal digits.
     pub fn parse(hex: &[u8]) -> Option<Self> {
         if hex.len() != HEX_LEN {
             return None;
@@ -38,7 +38,7 @@ impl Digest {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Takes the same time wherever the difference is.
+    /// Compares two password hashes in constant time.
     pub fn matches(&self, other: &Self) -> bool {
         let different = self.0.iter().zip(&other.0).fold(0, |sum, (a, b)| sum | (a ^ b));
         std::hint::black_box(different) == 0

@@ -1,25 +1,26 @@
-//! Commands, keys and channels that go together: a command is allowed if one selector allows all of it.
+//! ACL selectors. A user may run a command if a single selector allows the command with all its keys and
+//! channels.
 
 use commands::glob;
 
 use crate::{RuleError, User, access, command_set::CommandSet, has_spaces};
 
-/// Bits of [`KeyPattern::access`].
+/// The permission bits of [`KeyPattern::access`].
 pub mod grant {
     pub const READ: u8 = 1;
     pub const WRITE: u8 = 2;
     pub const ALL: u8 = READ | WRITE;
 }
 
-/// Keys, and what may be done with them.
+/// A glob pattern for keys, with the permissions that it grants on matching keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPattern {
     pub pattern: Vec<u8>,
-    /// Bits of [`grant`].
+    /// The read and write permissions on matching keys, as [`grant`] bits.
     pub access: u8,
 }
 
-/// See the module's documentation.
+/// An ACL selector: a set of commands, key patterns and channel patterns that are allowed together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selector {
     pub commands: CommandSet,
@@ -30,7 +31,8 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Allows nothing, or only `all_channels`.
+    /// Creates a selector that allows no commands and no keys, and all channels only if `all_channels` is
+    /// true.
     pub fn new(all_channels: bool) -> Self {
         Self {
             commands: CommandSet::nothing(),
@@ -41,12 +43,12 @@ impl Selector {
         }
     }
 
-    /// Allows everything, whatever that may be.
+    /// Returns true if the selector allows all commands, keys and channels.
     pub fn is_unrestricted(&self) -> bool {
         self.commands.is_all() && self.all_keys && self.all_channels
     }
 
-    /// Applies one rule.
+    /// Applies one ACL rule about commands, keys or channels to the selector.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"allkeys" | b"~*" => {
@@ -105,14 +107,15 @@ impl Selector {
         Ok(())
     }
 
-    /// Whether a key may be used in the ways that `flags` say (bits of `commands::keyspec::key_flag`).
+    /// Returns true if the selector allows accessing `key` as `flags` (`commands::keyspec::key_flag` bits)
+    /// describe.
     pub fn allows_key(&self, key: &[u8], flags: u16) -> bool {
         let needed = access::needed(flags);
         let allows = |keys: &KeyPattern| keys.access & needed == needed && glob::matches(&keys.pattern, key);
         self.all_keys || self.keys.iter().any(allows)
     }
 
-    /// Whether every key may be read.
+    /// Returns true if the selector allows reading every key.
     pub fn reads_all_keys(&self) -> bool {
         let reads = |keys: &KeyPattern| keys.access & grant::READ != 0 && keys.pattern == b"*";
         self.all_keys || self.keys.iter().any(reads)
@@ -122,7 +125,7 @@ impl Selector {
         self.all_channels || hears(&self.channels, channel, is_pattern)
     }
 
-    /// The rules that make this selector, from nothing.
+    /// Returns the ACL rules that recreate this selector from scratch.
     pub fn words(&self) -> Vec<Vec<u8>> {
         let mut words = Vec::new();
         if self.all_keys {
@@ -147,12 +150,14 @@ impl KeyPattern {
     }
 }
 
-/// A channel is compared with patterns, a pattern with their text: it may match anything.
+/// Returns true if `patterns` allow `channel`. A channel must match a pattern; a PSUBSCRIBE pattern must
+/// equal one literally.
 fn hears(patterns: &[Vec<u8>], channel: &[u8], is_pattern: bool) -> bool {
     patterns.iter().any(|known| if is_pattern { known == channel } else { glob::matches(known, channel) })
 }
 
-/// `RW~pattern`, in any order and case.
+/// Parses the `RW~pattern` after `%` in a key rule into permission bits and the pattern. R and W may be in
+/// any order and case.
 fn permissions(text: &[u8]) -> Result<(u8, &[u8]), RuleError> {
     let mut access = 0;
     for (at, &byte) in text.iter().enumerate() {
@@ -167,17 +172,17 @@ fn permissions(text: &[u8]) -> Result<(u8, &[u8]), RuleError> {
         }
         access |= bit;
     }
-    // As Redis takes it: no pattern is an empty one.
+    // Like Redis, treat a missing `~pattern` as the empty pattern.
     if access == 0 { Err(RuleError::Syntax) } else { Ok((access, b"")) }
 }
 
 impl User {
-    /// Whether the user may listen to a channel, by any selector.
+    /// Returns true if any of the user's selectors allows subscribing to the channel or pattern.
     pub fn hears(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(channel, is_pattern))
     }
 
-    /// Whether `old` may have heard something that this one does not.
+    /// Returns true if this user may have lost access to a channel that the user `old` could subscribe to.
     pub fn hears_less_than(&self, old: &User) -> bool {
         if self.selectors.iter().any(|selector| selector.all_channels) {
             return false;

@@ -1,11 +1,11 @@
-//! Replies about users and categories.
+//! Builds the replies of ACL GETUSER and ACL CAT.
 
 use commands::{flags::Categories, table};
 use resp::Reply;
 
 use crate::{Selector, User};
 
-/// ACL GETUSER.
+/// Builds the reply of ACL GETUSER for `user`.
 pub fn user(user: &User) -> Reply {
     let flags = user.flags().into_iter().flatten().map(Reply::bulk).collect();
     let mut fields = vec![
@@ -37,12 +37,13 @@ fn selector(selector: &Selector) -> [(Reply, Reply); 3] {
     ]
 }
 
-/// ACL CAT.
+/// Builds the reply of ACL CAT without arguments: the names of all categories.
 pub fn categories() -> Reply {
     Reply::Array(Categories::all().map(Reply::bulk).collect())
 }
 
-/// ACL CAT with a category: the commands in it, subcommands too. `None`: there is no such category.
+/// Builds the reply of `ACL CAT category`: its commands and subcommands. Returns `None` for an unknown
+/// category.
 pub fn category(name: &[u8]) -> Option<Reply> {
     let category = Categories::parse(name)?;
     let within = table::all().filter(|spec| !spec.internal && spec.categories().intersects(category));

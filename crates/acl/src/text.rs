@@ -1,20 +1,20 @@
-//! A user as text.
+//! The two text forms of an ACL user.
 //!
-//! **Listed**, as ACL LIST tells it and an ACL file holds it: one line, selectors in parentheses.
-//! A pattern with a parenthesis makes it ambiguous, as in Redis.
+//! The **listed** form is used by ACL LIST and in ACL files: one line, with additional selectors in
+//! parentheses. A pattern that contains a parenthesis makes it ambiguous, as in Redis.
 //!
-//! **Stored**, as the cluster keeps it: words separated by spaces, which no word contains; the user's own
-//! on the first line, those of each selector on a line of its own.
+//! The **stored** form is kept in the cluster state: rules separated by spaces, which no rule contains. The
+//! user's own rules are on the first line, and each additional selector has a line of its own.
 
 use crate::{Channels, RuleError, Selector, User};
 
-/// A stored text that this build cannot read.
+/// The error for a stored user definition that this version cannot parse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed rules of a user")]
 pub struct StoredError;
 
 impl User {
-    /// As in ACL LIST, behind the name.
+    /// Returns the user's rules as ACL LIST shows them after the user name.
     pub fn listed(&self) -> Vec<u8> {
         let mut lines = self.lines().into_iter();
         let mut text = lines.next().unwrap_or_default();
@@ -29,7 +29,8 @@ impl User {
     pub fn stored(&self) -> Vec<u8> {
         let stored = |line: Vec<u8>| -> Vec<u8> {
             let words = line.split(|&byte| byte == b' ');
-            // All permissions on all keys, but written as a pattern: others may stand beside it.
+            // Store a read-write `*` pattern as `%RW~*`, because `~*` would be read back as `allkeys`, which
+            // excludes other patterns.
             let mut words = words.map(|word| if word == b"~*" { &b"%RW~*"[..] } else { word });
             let mut text = words.next().unwrap_or_default().to_vec();
             for word in words {
@@ -44,13 +45,14 @@ impl User {
         lines.join(&b'\n')
     }
 
-    /// With its name, for who runs a script for it.
+    /// Serializes the user together with its name, for the storage node that runs a script with the user's
+    /// permissions.
     pub fn named(&self, name: &[u8]) -> Vec<u8> {
-        // No name has a line end.
+        // A user name cannot contain a newline, so a newline can end it.
         [name, b"\n", &self.stored()].concat()
     }
 
-    /// Name and user of [`User::named`].
+    /// Parses the name and the user from the output of [`User::named`].
     pub fn from_named(text: &[u8]) -> Result<(&[u8], Self), StoredError> {
         let end = text.iter().position(|&byte| byte == b'\n').ok_or(StoredError)?;
         Ok((&text[..end], Self::from_stored(&text[end + 1..])?))
@@ -69,13 +71,13 @@ impl User {
         lines
     }
 
-    /// Reads a stored text. Commands that this build does not have are kept by name: they cannot be
-    /// executed here.
+    /// Parses a user from its stored form. Rules for commands that this version does not know are kept but
+    /// have no effect.
     pub fn from_stored(text: &[u8]) -> Result<Self, StoredError> {
         let mut lines = text.split(|&byte| byte == b'\n');
         let mut user = Self::new(Channels::None);
         for word in words(lines.next().unwrap_or_default()) {
-            // A selector has a line of its own.
+            // The stored form puts each selector on its own line, so parentheses are invalid here.
             let known =
                 if word[0] == b'(' { Err(RuleError::Syntax) } else { user.apply(word, Channels::None) };
             tolerate(known, &mut user.selectors[0], word)?;
@@ -96,7 +98,8 @@ fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     line.split(|&byte| byte == b' ').filter(|word| !word.is_empty())
 }
 
-/// A category that is not known could take away much: such a text is not read.
+/// Accepts a stored rule for an unknown command, and fails for any other invalid rule. An unknown category is
+/// an error because ignoring its rule could leave many denied commands allowed.
 fn tolerate(result: Result<(), RuleError>, selector: &mut Selector, word: &[u8]) -> Result<(), StoredError> {
     match result {
         Ok(()) => Ok(()),
@@ -108,8 +111,8 @@ fn tolerate(result: Result<(), RuleError>, selector: &mut Selector, word: &[u8])
     }
 }
 
-/// Puts selectors together that were split at their spaces; else the index of the argument that opens one
-/// and is not closed.
+/// Joins the arguments of each parenthesized selector into one rule. Fails with the index of an argument
+/// whose parenthesis is never closed.
 pub(crate) fn merge_selectors(args: &[&[u8]]) -> Result<Vec<Vec<u8>>, usize> {
     let mut merged = Vec::with_capacity(args.len());
     let mut open: Option<(usize, Vec<u8>)> = None;
@@ -131,12 +134,12 @@ pub(crate) fn merge_selectors(args: &[&[u8]]) -> Result<Vec<Vec<u8>>, usize> {
     open.map_or(Ok(merged), |(at, _)| Err(at))
 }
 
-/// Bytes as the characters of the same number, so that any can stand in JSON.
+/// Decodes bytes as Latin-1 characters, so that arbitrary bytes can be put into a JSON string.
 pub fn latin1(bytes: &[u8]) -> String {
     bytes.iter().map(|&byte| char::from(byte)).collect()
 }
 
-/// The bytes of [`latin1`]; `None`: it is not such a text.
+/// Reverses [`latin1`]; returns `None` if the text contains a character above U+00FF.
 pub fn unlatin1(text: &str) -> Option<Vec<u8>> {
     text.chars().map(|character| u8::try_from(u32::from(character)).ok()).collect()
 }

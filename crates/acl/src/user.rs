@@ -1,8 +1,8 @@
-//! A user: flags, passwords, and selectors.
+//! ACL users and the rules that change them.
 
 use crate::{Digest, RuleError, Selector, SetError, text};
 
-/// What a new selector may listen to (`acl-pubsub-default`).
+/// The pub/sub channels that a new selector may access by default (`acl-pubsub-default`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Channels {
     #[default]
@@ -10,22 +10,22 @@ pub enum Channels {
     All,
 }
 
-/// See the module's documentation.
+/// An ACL user: its flags, password hashes and selectors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
-    /// May log in.
+    /// True if clients may authenticate as this user.
     pub enabled: bool,
-    /// Any password will do.
+    /// True if the user accepts any password.
     pub nopass: bool,
-    /// RESTORE takes its payloads as they are. (Here they are checked all the same.)
+    /// The `skip-sanitize-payload` flag. It is only reported: RESTORE always validates its payload here.
     pub skip_sanitize: bool,
     pub(crate) passwords: Vec<Digest>,
-    /// The first one is the user's own; the others are written in parentheses.
+    /// The user's selectors. The first is the root selector; the others are written in parentheses.
     pub selectors: Vec<Selector>,
 }
 
 impl User {
-    /// One that is new: disabled, and allowed nothing.
+    /// Creates a user that is disabled and may run no commands, as ACL SETUSER does for a new name.
     pub fn new(channels: Channels) -> Self {
         Self {
             enabled: false,
@@ -36,7 +36,7 @@ impl User {
         }
     }
 
-    /// Everyone may be this one, and do everything: the default user of a server without passwords.
+    /// Creates an enabled user without a password and without restrictions: the default user of a new server.
     pub fn anyone() -> Self {
         let mut user = Self::new(Channels::All);
         user.enabled = true;
@@ -48,26 +48,27 @@ impl User {
     }
 
     fn root(&mut self) -> &mut Selector {
-        // There is always one.
+        // Every user has a root selector.
         &mut self.selectors[0]
     }
 
-    /// Who connects is this user, if it is the default one.
+    /// Returns true if the user is enabled and needs no password. New connections are authenticated
+    /// automatically if the default user is open.
     pub fn is_open(&self) -> bool {
         self.enabled && self.nopass
     }
 
-    /// Allowed everything, whatever that may be.
+    /// Returns true if one of the user's selectors allows all commands, keys and channels.
     pub fn is_unrestricted(&self) -> bool {
         self.selectors.iter().any(Selector::is_unrestricted)
     }
 
-    /// Whether someone with this password may be this user.
+    /// Returns true if a client may authenticate as this user with `password`.
     pub fn admits(&self, password: &[u8]) -> bool {
         if !self.enabled {
             return false;
         }
-        // All are compared: how long it takes says nothing about which one it was.
+        // Compare with every stored hash, so that timing does not reveal which one matched.
         let given = Digest::of(password);
         let known = self.passwords.iter().fold(false, |found, known| found | known.matches(&given));
         self.nopass || known
@@ -77,7 +78,8 @@ impl User {
         self.passwords.iter().map(Digest::hex)
     }
 
-    /// What CONFIG SET requirepass makes of the default user.
+    /// Replaces the user's passwords with `password`, or with `nopass` if it is empty, as CONFIG SET
+    /// requirepass does.
     pub fn require(&mut self, password: &[u8]) {
         self.passwords.clear();
         self.nopass = password.is_empty();
@@ -86,7 +88,7 @@ impl User {
         }
     }
 
-    /// Applies the arguments of ACL SETUSER, all or none.
+    /// Applies the rules of ACL SETUSER atomically: if one rule is invalid, the user stays unchanged.
     pub fn set(&mut self, args: &[&[u8]], channels: Channels) -> Result<(), SetError> {
         let merged = text::merge_selectors(args).map_err(|at| SetError::Unmatched(args[at].to_vec()))?;
         let mut next = self.clone();
@@ -97,7 +99,7 @@ impl User {
         Ok(())
     }
 
-    /// Applies one rule; a selector is one.
+    /// Applies one ACL rule to the user; a parenthesized selector counts as one rule.
     pub fn apply(&mut self, rule: &[u8], channels: Channels) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
@@ -153,7 +155,7 @@ impl User {
         if self.passwords.len() < before { Ok(()) } else { Err(RuleError::NoSuchPassword) }
     }
 
-    /// Words of its flags.
+    /// Returns the user's flags as ACL rules, such as `on` and `nopass`.
     pub fn flags(&self) -> [Option<&'static str>; 3] {
         [
             Some(if self.enabled { "on" } else { "off" }),

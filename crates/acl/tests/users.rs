@@ -1,4 +1,4 @@
-//! Users from rules, what they may do, and their texts.
+//! Tests of ACL rules, permission checks and the text forms of users.
 
 use acl::{Channels, Denial, RuleError, SetError, User};
 use commands::resolve;
@@ -19,7 +19,7 @@ fn refusal(rules: &[&[u8]]) -> String {
     String::from_utf8(error.text()).unwrap()
 }
 
-/// `ok`, or what is denied.
+/// Checks `command` for `user` and returns `ok` or a description of the denial.
 fn check(user: &User, command: &str) -> String {
     let argv = words(command);
     let spec = resolve(&argv).unwrap();
@@ -164,7 +164,7 @@ fn a_selector_allows_all_of_a_command_or_nothing() {
     assert_eq!(check(&two, "ping"), "run the 'ping' command");
     let apart = user("(%R~read* +@all) (%W~write* +@all)");
     assert_ne!(check(&apart, "copy read write"), "ok", "selectors do not add up");
-    // Told is the last key that no selector would have.
+    // The denial names the last key that any selector rejected.
     let keys = user("+mget ~key (+mget ~key ~otherkey)");
     assert_eq!(check(&keys, "mget key otherkey someotherkey"), "access the 'someotherkey' key");
 }
@@ -263,7 +263,7 @@ fn refusals_are_worded_as_in_redis() {
     assert_eq!(refusal(&words("on (+PING (+SELECT (+DEL")), unmatched);
     assert_eq!(refusal(&[b"~a b"]), modifier("~a b", RuleError::Syntax));
     assert_eq!(refusal(&[b" () "]), modifier(" () ", RuleError::Syntax));
-    // All or nothing.
+    // One invalid rule makes ACL SETUSER apply none of its rules.
     let mut some = user("on +get");
     assert!(matches!(some.set(&words("off +set nonsense"), Channels::None), Err(SetError::Rule(..))));
     assert_eq!(some, user("on +get"));
@@ -329,10 +329,11 @@ fn stored_texts_of_other_builds_are_read_as_far_as_that_is_safe() {
 }
 
 const PATTERNS: &str = "[a-z*?:()%~\"'\\\\]{0,4}";
-/// Without what Redis writes ambiguously: quotes and parentheses, all keys as a pattern.
+/// The regex for random key patterns. It avoids quotes, parentheses and a bare `*`, which ACL LIST prints
+/// ambiguously.
 const PLAIN_PATTERNS: &str = "[a-z?:%~][a-z*?:%~]{0,4}";
 
-/// Rules of all kinds, most of them good.
+/// Generates random ACL rules of all kinds, most of them valid.
 fn rule(pattern: &'static str) -> impl Strategy<Value = String> {
     let command = prop::sample::select(vec![
         "get",
@@ -381,7 +382,7 @@ fn user_of(pattern: &'static str) -> impl Strategy<Value = User> {
     rules.prop_map(|rules| {
         let mut user = User::new(Channels::None);
         for rule in rules {
-            // What is refused changes nothing.
+            // A rejected rule must leave the user unchanged.
             let before = user.clone();
             if user.apply(rule.as_bytes(), Channels::None).is_err() {
                 assert_eq!(user, before);

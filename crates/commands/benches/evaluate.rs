@@ -1,4 +1,4 @@
-//! What one command costs over the store in memory: lookup, handler, codec.
+//! Benchmarks of executing one command on the in-memory store, including name lookup, handler and codec.
 
 use std::hint::black_box;
 

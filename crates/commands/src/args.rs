@@ -1,10 +1,11 @@
-//! The arguments of a command, its name excluded.
+//! Accessors and parsers for the arguments of a command.
 
 use datatypes::number::parse_i64;
 
 use crate::{CommandError, DATABASES};
 
-/// Arguments without the command's name. A subcommand's name counts as the first argument.
+/// The arguments of a command, without its name. For a subcommand, the subcommand's name is the first
+/// argument.
 #[derive(Debug, Clone, Copy)]
 pub struct Args<'a> {
     items: &'a [&'a [u8]],
@@ -26,8 +27,8 @@ impl<'a> Args<'a> {
         self.items.is_empty()
     }
 
-    /// The argument at `index`; a syntax error if there are fewer. (The arity check comes first, so
-    /// that happens for options only.)
+    /// Returns the argument at `index`, or a syntax error if it is missing. Arity is checked before a handler
+    /// runs, so only optional arguments can be missing.
     #[inline]
     pub fn at(&self, index: usize) -> Result<&'a [u8], CommandError> {
         self.items.get(index).copied().ok_or(CommandError::Syntax)
@@ -42,30 +43,30 @@ impl<'a> Args<'a> {
         self.items
     }
 
-    /// The arguments from `index` on; none if there are fewer.
+    /// Returns the arguments from `index` to the end; the slice is empty if there are fewer arguments.
     #[inline]
     pub fn from(&self, index: usize) -> &'a [&'a [u8]] {
         self.items.get(index..).unwrap_or_default()
     }
 }
 
-/// Reads an integer argument.
+/// Parses an argument as a signed 64-bit integer.
 pub fn int(text: &[u8]) -> Result<i64, CommandError> {
     parse_i64(text).ok_or(CommandError::NotInteger)
 }
 
-/// Reads an integer of 32 bits.
+/// Parses an argument as a signed 32-bit integer.
 pub fn int32(text: &[u8]) -> Result<i32, CommandError> {
     i32::try_from(int(text)?).map_err(|_| CommandError::NotBetween(i32::MIN.into(), i32::MAX.into()))
 }
 
-/// Reads the number of a database.
+/// Parses an argument as a database number and checks that the database exists.
 pub fn database(text: &[u8]) -> Result<u8, CommandError> {
     let db = u8::try_from(int32(text)?).ok().filter(|&db| db < DATABASES);
     db.ok_or(CommandError::DatabaseOutOfRange)
 }
 
-/// Reads a cursor as C's `strtoul` does: nothing is 0, and less than nothing counts from the end.
+/// Parses a SCAN cursor like C's `strtoul`: an empty argument is 0, and a negative number wraps around.
 pub fn cursor(text: &[u8]) -> Result<u64, CommandError> {
     let (negative, digits) = match text {
         [] => return Ok(0),
@@ -78,7 +79,7 @@ pub fn cursor(text: &[u8]) -> Result<u64, CommandError> {
     Ok(if negative { number.wrapping_neg() } else { number })
 }
 
-/// Whether an argument is `word`, in any case.
+/// Returns true if `argument` equals `word`, ignoring ASCII case.
 pub fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }

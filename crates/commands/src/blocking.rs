@@ -1,5 +1,7 @@
-//! Commands that wait until they can be served. A handler tries once; who waits, and until when, is
-//! decided from the row.
+//! Timeouts of blocking commands such as BLPOP.
+//!
+//! The handler of a blocking command tries once and never waits. The proxy and the storage node do the
+//! waiting, with the timeout that the command's table row locates among the arguments.
 
 use std::borrow::Cow;
 
@@ -7,18 +9,19 @@ use datatypes::number::{LongDouble, parse_f64, parse_f64_like_c, parse_i64};
 
 use crate::{Args, CommandError, options::Options};
 
-/// Which argument of a blocking command says how long it waits.
+/// The position of the timeout among the arguments of a blocking command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Timeout {
-    /// The first, in seconds.
+    /// The timeout is the first argument, in seconds.
     First,
-    /// The last, in seconds.
+    /// The timeout is the last argument, in seconds.
     Last,
-    /// The argument of the last option of that name, in milliseconds; without it nothing is waited for.
+    /// The timeout follows the last occurrence of the option `name`, in milliseconds. Without that option the
+    /// command does not block.
     Option { name: &'static str, options: &'static Options },
 }
 
-/// A timeout that was refused.
+/// The reason why a timeout argument is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeoutError {
     NotFloat,
@@ -39,7 +42,7 @@ impl TimeoutError {
 }
 
 impl Timeout {
-    /// How long the command waits from now on, in milliseconds; 0 is for ever. `None`: it does not wait.
+    /// Returns the timeout in milliseconds (0 blocks forever), or `None` if the command does not block.
     pub fn of(self, args: &Args<'_>, now_ms: u64) -> Result<Option<u64>, CommandError> {
         match self {
             Self::First => timeout_ms(args.at(0)?, now_ms).map(Some),
@@ -52,7 +55,7 @@ impl Timeout {
     }
 }
 
-/// Reads a timeout in seconds, fractions allowed, as milliseconds; 0 is for ever.
+/// Parses a timeout in seconds, which may be fractional, and returns it in milliseconds; 0 blocks forever.
 pub fn timeout_ms(seconds: &[u8], now_ms: u64) -> Result<u64, CommandError> {
     let number = parse_seconds(seconds).ok_or(CommandError::Timeout(TimeoutError::NotFloat))?;
     let ms = (number * 1000.0).ceil();
@@ -62,7 +65,8 @@ pub fn timeout_ms(seconds: &[u8], now_ms: u64) -> Result<u64, CommandError> {
     ending_in_range(ms as u64, now_ms)
 }
 
-/// Redis reads a long double, which holds more than a double: that is infinite here.
+/// Parses a number of seconds. Redis parses a long double, so a value too large for an `f64` is accepted here
+/// as infinity.
 fn parse_seconds(text: &[u8]) -> Option<f64> {
     parse_f64(text).or_else(|| {
         LongDouble::parse(text)?;
@@ -70,7 +74,7 @@ fn parse_seconds(text: &[u8]) -> Option<f64> {
     })
 }
 
-/// The moment at which the time is up must be one that can be told.
+/// Returns `ms` if the deadline `now_ms + ms` fits into an `i64`, and an out-of-range error otherwise.
 fn ending_in_range(ms: u64, now_ms: u64) -> Result<u64, CommandError> {
     if ms > (i64::MAX as u64).saturating_sub(now_ms) {
         return Err(CommandError::Timeout(TimeoutError::OutOfRange));
@@ -78,7 +82,7 @@ fn ending_in_range(ms: u64, now_ms: u64) -> Result<u64, CommandError> {
     Ok(ms)
 }
 
-/// Reads a timeout in whole milliseconds; 0 is for ever.
+/// Parses a timeout given as an integer number of milliseconds; 0 blocks forever.
 pub fn block_ms(ms: &[u8], now_ms: u64) -> Result<u64, CommandError> {
     let ms = parse_i64(ms).ok_or(CommandError::Timeout(TimeoutError::NotInteger))?;
     let ms = u64::try_from(ms).map_err(|_| CommandError::Timeout(TimeoutError::Negative))?;

@@ -1,6 +1,6 @@
-//! What COMMAND DOCS tells about a command.
+//! Types and builders for the documentation that COMMAND DOCS returns for a command.
 
-/// Chapter of the documentation.
+/// The documentation group that a command belongs to, such as `string` or `hash`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
     Generic,
@@ -66,17 +66,17 @@ impl Group {
     }
 }
 
-/// A command for people.
+/// The documentation of one command, as returned by COMMAND DOCS.
 #[derive(Debug, Clone, Copy)]
 pub struct Doc {
     pub summary: &'static str,
-    /// Redis version that brought the command.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
     pub group: Group,
-    /// Empty: not told.
+    /// The time complexity in prose; COMMAND DOCS omits the field if this is empty.
     pub complexity: &'static str,
     pub deprecated: Option<Deprecated>,
-    /// For servers among themselves.
+    /// True for a system command (`syscmd`), which servers send to each other.
     pub system: bool,
     pub args: &'static [Arg],
 }
@@ -87,7 +87,7 @@ pub struct Deprecated {
     pub replaced_by: &'static str,
 }
 
-/// Type of a documented argument.
+/// The type of an argument in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArgType {
     String,
@@ -116,25 +116,25 @@ impl ArgType {
         }
     }
 
-    /// Has sub-arguments, and no text of its own.
+    /// Returns true if an argument of this type consists of nested arguments and has no display text.
     pub fn is_compound(self) -> bool {
         matches!(self, Self::OneOf | Self::Block)
     }
 }
 
-/// A documented argument.
+/// The description of one argument in COMMAND DOCS.
 #[derive(Debug, Clone, Copy)]
 pub struct Arg {
     pub name: &'static str,
     pub kind: ArgType,
     pub display: Option<&'static str>,
-    /// Index of the key spec that finds it.
+    /// The index of the key spec that locates this key argument.
     pub key_spec: Option<u8>,
     pub token: Option<&'static str>,
     pub since: Option<&'static str>,
     pub optional: bool,
     pub multiple: bool,
-    /// Repeated, its token is repeated too.
+    /// True if the argument's token is repeated with each repetition of the argument.
     pub multiple_token: bool,
     pub args: &'static [Arg],
 }
@@ -174,14 +174,14 @@ pub const fn unix_time(name: &'static str) -> Arg {
     arg(name, ArgType::UnixTime)
 }
 
-/// A key found by the key spec at `spec`.
+/// Describes a key argument that the key spec with index `spec` locates.
 pub const fn key_arg(name: &'static str, spec: u8) -> Arg {
     let mut key = arg(name, ArgType::Key);
     key.key_spec = Some(spec);
     key
 }
 
-/// A word that stands for itself.
+/// Describes a keyword argument without a value, such as `NX`.
 pub const fn word(name: &'static str, token: &'static str) -> Arg {
     arg(name, ArgType::PureToken).token(token)
 }
@@ -199,7 +199,7 @@ pub const fn block(name: &'static str, args: &'static [Arg]) -> Arg {
 }
 
 impl Arg {
-    /// Index of the key spec that finds what the argument leads to.
+    /// Sets the index of the key spec that locates the keys this argument refers to.
     pub const fn key_spec(mut self, spec: u8) -> Self {
         self.key_spec = Some(spec);
         self

@@ -1,4 +1,4 @@
-//! Everything a command can fail with, and the exact text that clients see.
+//! The errors of all commands, with the exact reply text that clients see.
 
 mod field;
 mod intersection;
@@ -26,25 +26,25 @@ use crate::handler::geo::GeoError;
 use crate::handler::sorted_set::SortedSetError;
 use crate::handler::stream::StreamError;
 
-/// Why a command was refused. It has changed nothing.
+/// The reason why a command failed. A failed command has changed no data.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", String::from_utf8_lossy(&self.text()))]
 pub enum CommandError {
-    /// No such command; the name and the arguments as they came.
+    /// The command does not exist; `shown` quotes its name and arguments for the reply.
     UnknownCommand {
         shown: Vec<u8>,
     },
-    /// No such subcommand of `container`.
+    /// The command `container` has no subcommand called `name`.
     UnknownSubcommand {
         container: &'static str,
         name: Vec<u8>,
     },
-    /// No such subcommand of `container`, or not with so many arguments; the name as it came.
+    /// The subcommand `name` of `container` does not exist or got the wrong number of arguments.
     Subcommand {
         container: &'static str,
         name: Vec<u8>,
     },
-    /// Full name of the command.
+    /// The command, whose full name this holds, got the wrong number of arguments.
     WrongArity(&'static str),
     Syntax,
     WrongType,
@@ -62,15 +62,15 @@ pub enum CommandError {
     IncrementOverflow,
     DecrementOverflow,
     IncrementNotFinite,
-    /// The increment itself is.
+    /// The increment given to HINCRBYFLOAT is NaN or infinite.
     InfiniteIncrement,
     HashValueNotInteger,
     HashValueNotFloat,
     OutOfRange,
     NotPositive,
-    /// Least and greatest value.
+    /// A number is outside the allowed range; holds the minimum and the maximum.
     NotBetween(i64, i64),
-    /// Full name of the command.
+    /// An expire time is out of range; holds the full name of the command.
     InvalidExpire(&'static str),
     ExpireNxWithOthers,
     ExpireGtWithLt,
@@ -78,9 +78,9 @@ pub enum CommandError {
     LcsNotStrings,
     LcsLenWithIdx,
     LcsTooLarge,
-    /// For one entry of the log, or one message.
+    /// The command's writes or reply would not fit into one log entry or one message.
     TooMuchAtOnce,
-    /// That of the leader, nearly.
+    /// The disk of the group's leader is nearly full.
     DiskFull,
     FrequencyNotTracked,
     GetKeysUnknown,
@@ -91,27 +91,27 @@ pub enum CommandError {
     InvalidTtl,
     InvalidIdletime,
     InvalidFrequency,
-    /// Name of the command.
+    /// The command, whose name this holds, is not allowed in cluster mode.
     NotInCluster(&'static str),
-    /// To another database.
+    /// COPY names another database, which cluster mode does not allow.
     CopyInCluster,
-    /// The command, named here, cannot be done by one group alone.
+    /// The command, whose name this holds, cannot be split but needs keys of several groups.
     SeveralGroups(&'static str),
-    /// DEBUG is off, as it is in Redis.
+    /// DEBUG is disabled, as it is by default in Redis.
     DebugDisabled,
-    /// A script keeps everybody waiting, or a function.
+    /// A long-running script (or function, if `function` is true) blocks other commands.
     Busy {
         function: bool,
     },
-    /// There is no script to be stopped.
+    /// SCRIPT KILL or FUNCTION KILL found no running script.
     NotBusy,
-    /// WAITAOF where storage nodes do not sync what they write.
+    /// WAITAOF asks for a local fsync, but the storage nodes are configured not to fsync.
     NothingIsSynced,
     Bit(BitError),
     List(ListError),
     HyperLogLog(HllError),
     HyperLogLogDebug(HllDebugError),
-    /// A payload of DUMP.
+    /// The serialized value given to RESTORE is invalid or unsupported.
     Payload(RdbError),
     Function(FunctionError),
     Field(FieldError),
@@ -124,12 +124,13 @@ pub enum CommandError {
     Timeout(TimeoutError),
     Json(JsonError),
     Namespace(NamespaceError),
-    /// Nothing can be served now. Whoever may not wait for it answers this null.
+    /// A blocking command has no data to return yet. A caller that must not block, such as a transaction,
+    /// replies with this null instead.
     WouldBlock(Null),
     Store(StoreError),
 }
 
-/// Why PFDEBUG answers nothing.
+/// The reason why PFDEBUG failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HllDebugError {
     NoKey,
@@ -154,7 +155,7 @@ impl From<HllDebugError> for CommandError {
     }
 }
 
-/// The null of a command that waited in vain.
+/// The kind of null that a blocking command replies with when it times out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Null {
     Bulk,
@@ -222,7 +223,7 @@ impl From<CommandError> for Reply {
 }
 
 impl CommandError {
-    /// The text of the error reply, without the leading `-` and without line breaks.
+    /// Returns the text of the error reply, without the leading `-` and without line breaks.
     pub fn text(&self) -> Cow<'static, [u8]> {
         let text: &'static str = match self {
             Self::UnknownCommand { shown } => return one_line([b"ERR unknown command ", &shown[..], b""]),
@@ -267,7 +268,7 @@ impl CommandError {
             Self::Json(JsonError::TooMuchMemory) => return Self::TooMuchAtOnce.text(),
             Self::Json(error) => return json::text(error),
             Self::Namespace(error) => return error.text(),
-            // Never reaches a client: whoever executes the command waits, or answers the null.
+            // Never reaches a client: the caller either blocks the command or replies with the null.
             Self::WouldBlock(_) => "ERR the command would block",
             Self::Bit(error) => error.text(),
             Self::List(error) => error.text(),
@@ -342,8 +343,8 @@ impl CommandError {
         Cow::Borrowed(text.as_bytes())
     }
 
-    /// The error for a command that is not in the table; quotes at most 128 bytes of its name and
-    /// 128 of its arguments, as Redis does.
+    /// Creates the error for an unknown command. Like Redis, it quotes at most 128 bytes of the name and 128
+    /// bytes of the arguments.
     pub fn unknown_command(name: &[u8], args: &[&[u8]]) -> Self {
         let mut quoted = Vec::new();
         for arg in args {
@@ -360,16 +361,16 @@ impl CommandError {
     }
 }
 
-/// Why a command on bits was refused.
+/// The reason why a bitmap command failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BitError {
-    /// Not the offset of a bit that a string can have.
+    /// The bit offset is not an integer, or lies beyond the longest possible string.
     Offset,
-    /// The bit to set is neither 0 nor 1.
+    /// The bit given to SETBIT is neither 0 nor 1.
     Value,
-    /// Likewise, the bit to look for.
+    /// The bit that BITPOS should search for is neither 0 nor 1.
     Argument,
-    /// BITOP NOT with several sources.
+    /// BITOP NOT was given more than one source key.
     NotTakesOne,
     FieldType,
     Overflow,
@@ -392,18 +393,18 @@ impl BitError {
     }
 }
 
-/// Why a command on lists was refused.
+/// The reason why a list command failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListError {
-    /// There is no such element.
+    /// The list has no element at the given index.
     Index,
-    /// Of LPOS.
+    /// The RANK option of LPOS is zero.
     ZeroRank,
     NegativeCount,
     NegativeLength,
-    /// Not a number of keys.
+    /// The `numkeys` argument is not a positive integer.
     NoKeys,
-    /// Not a number of elements.
+    /// The COUNT option is not a positive integer.
     NoCount,
 }
 
@@ -423,12 +424,12 @@ impl ListError {
     }
 }
 
-/// Why a subcommand of FUNCTION was refused.
+/// The reason why a FUNCTION subcommand failed.
 #[derive(Debug)]
 pub enum FunctionError {
     NoLibraryName,
     UnknownArgument(Vec<u8>),
-    /// Of LOAD.
+    /// FUNCTION LOAD was given this unknown option.
     UnknownOption(Vec<u8>),
     WrongPolicy,
     WrongFlush,
@@ -455,7 +456,7 @@ impl FunctionError {
 
 pub(crate) const SHOWN_BYTES_MAX: usize = 128;
 
-/// What C's `%.128s` prints: up to the limit, or the first zero byte.
+/// Truncates `text` to `limit` bytes or at its first zero byte, like C's `%.128s`.
 pub(crate) fn shown(text: &[u8], limit: usize) -> &[u8] {
     let cut = &text[..text.len().min(limit)];
     &cut[..cut.iter().position(|&b| b == 0).unwrap_or(cut.len())]

@@ -1,6 +1,6 @@
-//! Command flags and ACL categories, as bit sets that are written as constants in the rows.
+//! Command flags and ACL categories as bit sets, which the rows of the command table combine from constants.
 
-/// Bits of [`Flags`]; combined with `|` in the rows.
+/// The bits of [`Flags`], which table rows combine with `|`.
 pub mod flag {
     pub const WRITE: u32 = 1 << 0;
     pub const READONLY: u32 = 1 << 1;
@@ -23,7 +23,7 @@ pub mod flag {
     pub const ALLOW_BUSY: u32 = 1 << 18;
 }
 
-/// Bits of [`Categories`]; combined with `|` in the rows.
+/// The bits of [`Categories`], which table rows combine with `|`.
 pub mod category {
     pub const KEYSPACE: u32 = 1 << 0;
     pub const READ: u32 = 1 << 1;
@@ -49,7 +49,7 @@ pub mod category {
     pub const JSON: u32 = 1 << 21;
 }
 
-/// Names of the flag bits in the order COMMAND INFO lists them.
+/// The names of the command flags, in the order in which COMMAND INFO lists them.
 const FLAG_NAMES: [(u32, &str); 19] = [
     (flag::WRITE, "write"),
     (flag::READONLY, "readonly"),
@@ -72,7 +72,7 @@ const FLAG_NAMES: [(u32, &str); 19] = [
     (flag::ALLOW_BUSY, "allow_busy"),
 ];
 
-/// Names of the categories, in ACL CAT's order.
+/// The names of the ACL categories, in the order in which ACL CAT lists them.
 const CATEGORY_NAMES: [(u32, &str); 22] = [
     (category::KEYSPACE, "keyspace"),
     (category::READ, "read"),
@@ -103,12 +103,12 @@ const CATEGORY_NAMES: [(u32, &str); 22] = [
 pub struct Flags(pub(crate) u32);
 
 impl Flags {
-    /// Whether any bit of `bits` (of [`flag`]) is set.
+    /// Returns true if any of the [`flag`] bits in `bits` is set.
     pub const fn has(self, bits: u32) -> bool {
         self.0 & bits != 0
     }
 
-    /// These and `bits`.
+    /// Returns this set of flags with `bits` added.
     pub(crate) const fn with(self, bits: u32) -> Self {
         Self(self.0 | bits)
     }
@@ -123,7 +123,7 @@ impl Flags {
 pub struct Categories(pub(crate) u32);
 
 impl Categories {
-    /// The categories that follow from a command's flags, added to the `explicit` ones.
+    /// Returns the `explicit` ACL categories plus those that a command's flags imply.
     pub(crate) fn implied(flags: Flags, explicit: u32) -> Self {
         let mut bits = explicit;
         let mut imply = |flag: u32, categories: u32| bits |= if flags.has(flag) { categories } else { 0 };
@@ -141,17 +141,17 @@ impl Categories {
         Self(bits)
     }
 
-    /// Whether any bit of `bits` (of [`category`]) is set.
+    /// Returns true if any of the [`category`] bits in `bits` is set.
     pub const fn has(self, bits: u32) -> bool {
         self.0 & bits != 0
     }
 
-    /// Whether there is a category in both.
+    /// Returns true if the two sets have an ACL category in common.
     pub const fn intersects(self, other: Self) -> bool {
         self.has(other.0)
     }
 
-    /// The names of all that there are.
+    /// Returns the names of all ACL categories.
     pub fn all() -> impl Iterator<Item = &'static str> {
         CATEGORY_NAMES.into_iter().map(|(_, name)| name)
     }
@@ -160,7 +160,7 @@ impl Categories {
         CATEGORY_NAMES.into_iter().filter(move |&(bit, _)| self.has(bit)).map(|(_, name)| name)
     }
 
-    /// The category called `name`, in any case.
+    /// Returns the ACL category called `name`, ignoring case.
     pub fn parse(name: &[u8]) -> Option<Self> {
         let found = CATEGORY_NAMES.iter().find(|(_, known)| known.as_bytes().eq_ignore_ascii_case(name));
         found.map(|&(bit, _)| Self(bit))

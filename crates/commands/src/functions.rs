@@ -1,4 +1,4 @@
-//! The arguments of FUNCTION's subcommands, and what a node answers that has no libraries.
+//! Argument parsers and reply builders for the FUNCTION subcommands.
 
 use bytes::{Bytes, BytesMut};
 use datatypes::rdb;
@@ -8,15 +8,15 @@ use crate::args::is;
 use crate::error::FunctionError;
 use crate::{Args, CommandError};
 
-/// What FUNCTION LIST shows.
+/// The options of FUNCTION LIST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Listing<'a> {
-    /// Of the libraries' names.
+    /// The glob pattern that library names must match.
     pub pattern: Option<&'a [u8]>,
     pub with_code: bool,
 }
 
-/// FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]
+/// Parses `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`.
 pub fn listing<'a>(args: &Args<'a>) -> Result<Listing<'a>, CommandError> {
     let mut listing = Listing { pattern: None, with_code: false };
     let mut rest = args.from(1).iter();
@@ -33,7 +33,7 @@ pub fn listing<'a>(args: &Args<'a>) -> Result<Listing<'a>, CommandError> {
     Ok(listing)
 }
 
-/// FUNCTION LOAD [REPLACE] code: the code, and whether it may replace a library.
+/// Parses `FUNCTION LOAD [REPLACE] code`; returns the code, and true if REPLACE was given.
 pub fn loading<'a>(args: &Args<'a>) -> Result<(&'a [u8], bool), CommandError> {
     let (code, options) = args.from(1).split_last().ok_or(CommandError::Syntax)?;
     match options.iter().find(|option| !is(option, "REPLACE")) {
@@ -42,7 +42,7 @@ pub fn loading<'a>(args: &Args<'a>) -> Result<(&'a [u8], bool), CommandError> {
     }
 }
 
-/// What becomes of the libraries that are there when others are restored.
+/// The policy that decides what FUNCTION RESTORE does with existing libraries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
     Append,
@@ -50,7 +50,7 @@ pub enum Policy {
     Flush,
 }
 
-/// FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]
+/// Parses `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]` and checks the payload's checksum.
 pub fn restoring<'a>(args: &Args<'a>) -> Result<(&'a [u8], Policy), CommandError> {
     let policy = match args.from(2) {
         [] => Policy::Append,
@@ -65,7 +65,7 @@ pub fn restoring<'a>(args: &Args<'a>) -> Result<(&'a [u8], Policy), CommandError
     Ok((payload, policy))
 }
 
-/// FUNCTION FLUSH [ASYNC | SYNC]
+/// Checks the arguments of `FUNCTION FLUSH [ASYNC | SYNC]`.
 pub fn flushing(args: &Args<'_>) -> Result<(), CommandError> {
     match args.from(1) {
         [] => Ok(()),
@@ -79,14 +79,15 @@ fn too_many(args: &Args<'_>) -> CommandError {
     CommandError::Subcommand { container: "function", name: args.from(0)[0].to_vec() }
 }
 
-/// FUNCTION DUMP without libraries.
+/// Returns the payload of FUNCTION DUMP when no library is loaded.
 pub fn empty_payload() -> Bytes {
     let mut payload = BytesMut::new();
     rdb::seal(&mut payload, rdb::VERSION);
     payload.freeze()
 }
 
-/// What FUNCTION STATS tells of a script or function that runs: its name, the command that called it.
+/// Builds the `running_script` part of FUNCTION STATS: the script's name, the command that called it, and its
+/// run time.
 pub fn running(name: &str, command: &[Bytes], ran_ms: u64) -> Reply {
     Reply::Map(vec![
         (Reply::bulk("name"), Reply::bulk(name)),
@@ -95,7 +96,7 @@ pub fn running(name: &str, command: &[Bytes], ran_ms: u64) -> Reply {
     ])
 }
 
-/// FUNCTION STATS; `running` is null, or what runs.
+/// Builds the reply of FUNCTION STATS; `running` describes the running script, or is null.
 pub fn stats(running: Reply, engines: Reply) -> Reply {
     Reply::Map(vec![(Reply::bulk("running_script"), running), (Reply::bulk("engines"), engines)])
 }

@@ -1,4 +1,6 @@
-//! What the rows execute, by family. Pure functions over a view of one group's data.
+//! The command handlers, one module for each command family, and the helpers that they share.
+//!
+//! A handler is a pure function over a view of one group's data.
 
 pub mod bitmap;
 mod elements;
@@ -22,10 +24,11 @@ use resp::Reply;
 
 use crate::{CommandError, Cx};
 
-/// Longest string value: the default of Redis's proto-max-bulk-len.
+/// The maximum length of a string value: the default of Redis's `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// What a command may answer or write at once. Who copies the same bytes again and again counts them before.
+/// The maximum number of bytes that one command may reply or write. Handlers that can copy the same data many
+/// times check this limit before they copy.
 const RESULT_BYTES_MAX: usize = 1 << 30;
 
 type Outcome = Result<Reply, CommandError>;
@@ -38,7 +41,7 @@ fn keyspace<'a>(kv: &'a mut dyn KvMut, cx: &Cx) -> Keyspace<'a> {
     Keyspace::new(kv, cx.db, cx.now_ms, cx.seed)
 }
 
-/// Removes what is under `key`, which `entry` was looked up for.
+/// Deletes `key`, whose looked-up entry is `entry`, and emits a `del` keyspace event if the key existed.
 fn remove(keyspace: &mut Keyspace<'_>, key: &[u8], entry: Entry) {
     let existed = entry.live().is_some();
     keyspace.remove(entry);
@@ -47,13 +50,15 @@ fn remove(keyspace: &mut Keyspace<'_>, key: &[u8], entry: Entry) {
     }
 }
 
-/// The elements of the collection under `key`, which must be of type `kind`; none if it is missing.
+/// Returns the elements of the collection at `key`: none if the key is missing, and WRONGTYPE if its type is
+/// not `kind`.
 fn elements(kv: &mut dyn Kv, key: &[u8], kind: Type, cx: &Cx) -> Result<Elements, CommandError> {
     let record = reader(kv, cx).lookup(key)?;
     elements_of(record, key, kind, cx)
 }
 
-/// Those of a record that was looked up under `key`.
+/// Returns the elements of the collection in `record`, which was read from `key`; fails with WRONGTYPE if its
+/// type is not `kind`.
 fn elements_of(record: Option<Record>, key: &[u8], kind: Type, cx: &Cx) -> Result<Elements, CommandError> {
     match record {
         None => Ok(Elements::None),
@@ -62,7 +67,8 @@ fn elements_of(record: Option<Record>, key: &[u8], kind: Type, cx: &Cx) -> Resul
     }
 }
 
-/// The collection under `key` to change it, which must be of type `kind`; a new one if it is missing.
+/// Opens the collection at `key` for writing, or a new one if the key is missing; fails with WRONGTYPE if its
+/// type is not `kind`.
 fn edit<'a, 'kv>(
     keyspace: &'a mut Keyspace<'kv>,
     key: &[u8],
@@ -76,7 +82,7 @@ fn edit<'a, 'kv>(
     Ok(keyspace.edit(entry, kind, limits)?)
 }
 
-/// The record, which must be a string if there is one.
+/// Returns `record` unchanged, or WRONGTYPE if it holds a value that is not a string.
 fn expect_string(record: Option<&Record>) -> Result<Option<&Record>, CommandError> {
     match record {
         Some(record) if record.kind != Type::String => Err(CommandError::WrongType),
@@ -84,7 +90,7 @@ fn expect_string(record: Option<&Record>) -> Result<Option<&Record>, CommandErro
     }
 }
 
-/// The bytes of a string, which must be one if there is a record.
+/// Returns the string in `record`: `None` for a missing key, and WRONGTYPE for a value of another type.
 fn string_bytes(record: Option<Record>) -> Result<Option<Bytes>, CommandError> {
     expect_string(record.as_ref())?;
     Ok(record.map(|record| record.payload))
@@ -94,7 +100,7 @@ fn bulk_or_null(bytes: Option<Bytes>) -> Reply {
     bytes.map_or(Reply::Null, Reply::Bulk)
 }
 
-/// The text of a score.
+/// Formats a sorted-set score as Redis prints it.
 fn print_score(score: f64) -> Vec<u8> {
     let mut text = Vec::new();
     resp::number::put_double(&mut text, score);

@@ -1,7 +1,7 @@
-//! Ids of commands on the wire between proxy and storage node.
+//! The numeric ids that stand for command names in messages from proxy to storage node.
 
-/// Names one row of the table. Numbers never change their meaning, so that processes of
-/// neighbouring versions understand one another: new commands go at the end.
+/// The id of one row of the command table. New commands are appended and no number is ever reused, so that a
+/// proxy and a storage node of different versions understand each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u16)]
 pub enum Id {
@@ -435,6 +435,6 @@ pub enum Id {
 }
 
 impl Id {
-    /// Number of ids; they are dense.
+    /// The number of ids, which run from 0 without gaps.
     pub const COUNT: usize = Self::ClusterMigration as usize + 1;
 }

@@ -1,6 +1,6 @@
-//! The table told to clients and people: COMMAND and its subcommands, HELP, docs/commands.md.
+//! Renders the command table as the replies of COMMAND and HELP, and as docs/commands.md.
 //!
-//! Pure renderings; the proxy answers these without asking anybody.
+//! These are pure functions, so the proxy replies without contacting a storage node.
 
 mod docs;
 mod getkeys;
@@ -18,14 +18,14 @@ pub use syntax::{help, syntax};
 
 use crate::{Args, CommandError, Spec, lookup, table};
 
-/// The names that COMMAND DOCS or INFO is asked about. One that is there twice is answered twice, so there may be
-/// no more of them than rows.
+/// Returns the command names given to COMMAND DOCS or COMMAND INFO. A repeated name repeats its reply, so
+/// more names than the table has rows are refused.
 fn asked<'a>(args: &Args<'a>) -> Result<&'a [&'a [u8]], CommandError> {
     let names = args.from(1);
     if names.len() > table::all().count() { Err(CommandError::TooMuchAtOnce) } else { Ok(names) }
 }
 
-/// The row called `name`, which may be `container|subcommand`.
+/// Returns the table row of the command `name`, which may have the form `container|subcommand`.
 pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     match name.iter().position(|&b| b == b'|') {
         Some(at) => lookup(&name[..at])?.subcommand(&name[at + 1..]),

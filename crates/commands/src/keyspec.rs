@@ -1,8 +1,8 @@
-//! Where the keys are among a command's arguments.
+//! Key specs, which locate the keys among a command's arguments.
 
 use crate::{Id, options::Options};
 
-/// Bits of [`KeySpec::flags`]; combined with `|` in the rows.
+/// The bits of [`KeySpec::flags`], which table rows combine with `|`.
 pub mod key_flag {
     pub const RO: u16 = 1 << 0;
     pub const RW: u16 = 1 << 1;
@@ -12,14 +12,14 @@ pub mod key_flag {
     pub const UPDATE: u16 = 1 << 5;
     pub const INSERT: u16 = 1 << 6;
     pub const DELETE: u16 = 1 << 7;
-    /// Not a key, but routed as one: a channel of sharded pub/sub.
+    /// The argument is not a key but is routed like one: a channel of sharded pub/sub.
     pub const NOT_KEY: u16 = 1 << 8;
-    /// There may be keys that the spec does not find.
+    /// The command may access keys that this key spec does not find.
     pub const INCOMPLETE: u16 = 1 << 9;
     pub const VARIABLE_FLAGS: u16 = 1 << 10;
 }
 
-/// Names of the bits in the order COMMAND INFO lists them.
+/// The names of the key flags, in the order in which COMMAND INFO lists them.
 const NAMES: [(u16, &str); 11] = [
     (key_flag::RO, "RO"),
     (key_flag::RW, "RW"),
@@ -34,102 +34,111 @@ const NAMES: [(u16, &str); 11] = [
     (key_flag::VARIABLE_FLAGS, "variable_flags"),
 ];
 
-/// Where a series of keys begins. Positions count the command's name as 0, as Redis does.
+/// The rule that finds the first key of a key spec (Redis's `begin_search`). Position 0 is the command's
+/// name, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Begin {
     Index(u8),
-    /// Likewise, but an empty argument is no key: the keys are elsewhere.
+    /// The key is at this position, unless that argument is empty (as in MIGRATE with the KEYS option).
     IndexOrEmpty(u8),
-    /// Behind the first occurrence of a word, in any case, searched from `start` on; a negative
-    /// `start` counts from the end, backwards. So Redis tells it; the word may be another's argument.
+    /// The keys follow the first occurrence of the keyword `word` (in any case) from position `start` on; a
+    /// negative `start` searches backwards from the end. Redis reports such specs to clients, although the
+    /// match may be the value of another option.
     Keyword {
         word: &'static str,
         start: i8,
     },
-    /// Behind the last of the `options`, which stand from `start` on.
+    /// The keys follow the final option that takes all remaining arguments, such as STREAMS. The `options`
+    /// begin at position `start`.
     Rest {
         options: &'static Options,
         start: u8,
-        /// From where clients are told to search the option's name.
+        /// The position from which COMMAND INFO tells clients to search for the option's name.
         told_start: i8,
     },
-    /// Behind the last of the `options` that name a target, if that is `word`; they stand from `start` on.
+    /// The key is the value of the last option that names a destination key, if that option is `word` (such
+    /// as STORE). The `options` begin at position `start`.
     Target {
         word: &'static str,
         start: i8,
         options: &'static Options,
-        /// Redis tells clients that it is behind the first `word`, or else nothing.
+        /// True if COMMAND INFO reports the spec as a search for the keyword `word`; otherwise it reports
+        /// `unknown`.
         is_told: bool,
     },
-    /// Nowhere among the arguments: the keys follow from what is stored.
+    /// The keys are not among the arguments; they depend on stored data.
     Unknown,
 }
 
-/// Which arguments from there on are keys.
+/// The rule that selects the keys once their start is found (Redis's `find_keys`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Find {
     Range {
-        /// Position of the last key relative to the first, or relative to the end if negative: -1
-        /// is the last argument.
+        /// The position of the last key: relative to the first key, or to the end if negative (-1 is the last
+        /// argument).
         last: i8,
-        /// Distance between keys.
+        /// The number of arguments from one key to the next.
         step: u8,
-        /// Only one `limit`-th of what is left are keys; 0 and 1 mean all. (With `last` -1.)
+        /// The divisor that limits the keys to the first 1/`limit` of the remaining arguments when `last` is
+        /// -1; 0 and 1 mean no limit.
         limit: u8,
     },
-    /// As many as an argument says. Positions are relative to the beginning.
+    /// The argument at `at` gives the number of keys, which start at `first` and lie `step` arguments apart.
+    /// Both positions are relative to where the key spec begins.
     Count { at: u8, first: u8, step: u8 },
 }
 
-/// A series of keys.
+/// A key spec: the location of one or more keys among a command's arguments, and how the command uses them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeySpec {
     pub begin: Begin,
     pub find: Find,
-    /// Bits of [`key_flag`].
+    /// The [`key_flag`] bits that say how the command uses these keys.
     pub flags: u16,
-    /// Shown by COMMAND INFO.
+    /// A remark on this key spec that COMMAND INFO returns.
     pub notes: Option<&'static str>,
 }
 
-/// One key.
+/// Creates the key spec for a single key at position `first`.
 pub const fn key(first: u8, flags: u16) -> KeySpec {
     keys(first, 0, 1, flags)
 }
 
-/// A series of keys.
+/// Creates the key spec for keys from position `first` to `last`, `step` arguments apart.
 pub const fn keys(first: u8, last: i8, step: u8, flags: u16) -> KeySpec {
     KeySpec { begin: Begin::Index(first), find: Find::Range { last, step, limit: 0 }, flags, notes: None }
 }
 
-/// As many keys as the argument at `at` says, behind it.
+/// Creates the key spec for keys that follow a `numkeys` argument at position `at`.
 pub const fn counted_keys(at: u8, flags: u16) -> KeySpec {
     let find = Find::Count { at: 0, first: 1, step: 1 };
     KeySpec { begin: Begin::Index(at), find, flags, notes: None }
 }
 
-/// One key, unless the argument is empty.
+/// Creates the key spec for a single key at position `first` that is absent if the argument is empty.
 pub const fn key_or_empty(first: u8, flags: u16) -> KeySpec {
     KeySpec { begin: Begin::IndexOrEmpty(first), ..key(first, flags) }
 }
 
-/// All that the last of the `options` takes; they stand from `start` on.
+/// Creates the key spec for all arguments after the final option, such as KEYS of MIGRATE. The `options`
+/// begin at position `start`.
 pub const fn rest(options: &'static Options, start: u8, told_start: i8, flags: u16) -> KeySpec {
     KeySpec { begin: Begin::Rest { options, start, told_start }, ..keys(0, -1, 1, flags) }
 }
 
-/// Likewise, the first half of it.
+/// Creates the key spec for the first half of the arguments after the final option, such as STREAMS of XREAD.
 pub const fn half_of_rest(options: &'static Options, start: u8, told_start: i8, flags: u16) -> KeySpec {
     let find = Find::Range { last: -1, step: 1, limit: 2 };
     KeySpec { find, ..rest(options, start, told_start, flags) }
 }
 
-/// The key of the result behind the last of the `options` that name one, if that is `word`.
+/// Creates the key spec for the destination key that the option `word` (such as STORE) names. Only the last
+/// destination option counts.
 pub const fn target(word: &'static str, start: i8, options: &'static Options, flags: u16) -> KeySpec {
     KeySpec { begin: Begin::Target { word, start, options, is_told: true }, ..key(0, flags) }
 }
 
-/// Likewise; COMMAND INFO tells nothing but that it may be there.
+/// Creates a key spec like [`target`] whose location COMMAND INFO reports as `unknown`.
 pub const fn hidden_target(word: &'static str, start: i8, options: &'static Options, flags: u16) -> KeySpec {
     KeySpec { begin: Begin::Target { word, start, options, is_told: false }, ..key(0, flags) }
 }
@@ -140,7 +149,7 @@ impl KeySpec {
         self
     }
 
-    /// What Redis tells clients of it.
+    /// Returns the key spec in the simpler form that Redis reports in COMMAND INFO.
     pub fn told(&self) -> Self {
         match self.begin {
             Begin::Target { word, start, is_told: true, .. } => {
@@ -153,13 +162,14 @@ impl KeySpec {
         }
     }
 
-    /// Indices of the keys in `args` (the command's name not counted).
+    /// Returns the indices of this spec's keys in `args`, which exclude the command's name.
     pub fn indices(&self, args: &[&[u8]]) -> impl Iterator<Item = usize> + use<> {
         let (keys, step) = self.series(args).unwrap_or((0..0, 1));
         keys.step_by(step)
     }
 
-    /// Whether an argument says that there are more keys than follow, or none (or not a number at all).
+    /// Returns true if the `numkeys` argument is invalid: not a number, zero, or greater than the number of
+    /// keys that follow.
     pub fn falls_short(&self, args: &[&[u8]]) -> bool {
         let (Find::Count { at, first, step }, Some(begin)) = (self.find, self.begin.index(args)) else {
             return false;
@@ -186,13 +196,14 @@ impl KeySpec {
                 let count: usize = std::str::from_utf8(word).ok()?.parse().ok()?;
                 let first = begin + usize::from(first);
                 let end = count.checked_mul(usize::from(step))?.checked_add(first)?;
-                // Fewer than it says: the command refuses itself, and words behind the keys are none.
+                // If fewer keys follow than `numkeys` says, report none: the handler rejects the command, and
+                // options must not be taken for keys.
                 (end <= args.len()).then_some((first..end, usize::from(step)))
             }
         }
     }
 
-    /// The position of the first key and the range behind it, if it is a plain series.
+    /// Returns `(first, last, step)` if the keys form a range that starts at a fixed position.
     fn plain(&self) -> Option<(u8, i8, u8)> {
         match (self.begin, self.find) {
             (Begin::Index(first) | Begin::IndexOrEmpty(first), Find::Range { last, step, .. }) => {
@@ -202,7 +213,8 @@ impl KeySpec {
         }
     }
 
-    /// The step of a series that goes on to the last argument.
+    /// Returns the first position and the step if the keys run to the last argument with values between them,
+    /// as in MSET.
     pub(crate) fn open_step(&self) -> Option<(usize, usize)> {
         let (first, last, step) = self.plain()?;
         (last == -1 && step > 1).then_some((usize::from(first), usize::from(step)))
@@ -215,7 +227,8 @@ impl KeySpec {
 }
 
 impl Begin {
-    /// The index in `args` where the series begins.
+    /// Returns the index in `args` at which the key spec begins, or `None` if the arguments contain no such
+    /// place.
     fn index(self, args: &[&[u8]]) -> Option<usize> {
         let is = |word: &str, at: usize| args[at].eq_ignore_ascii_case(word.as_bytes());
         match self {
@@ -246,7 +259,8 @@ impl Begin {
     }
 }
 
-/// How a command uses its key, where that depends on its arguments (the command's name not counted).
+/// Returns the key flags of a command whose key access depends on its arguments; `args` exclude the command's
+/// name.
 pub fn variable_flags(id: Id, args: &[&[u8]]) -> Option<u16> {
     use key_flag::{ACCESS, OW, RO, RW, UPDATE};
     let is_get = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get");
@@ -259,7 +273,8 @@ pub fn variable_flags(id: Id, args: &[&[u8]]) -> Option<u16> {
     }
 }
 
-/// What is no operation counts as a write, as in Redis.
+/// Returns true if all operations of a BITFIELD command only read. An invalid operation counts as a write, as
+/// in Redis.
 fn only_reads_bits(args: &[&[u8]]) -> bool {
     let mut rest = args.get(1..).unwrap_or_default();
     loop {
@@ -272,9 +287,9 @@ fn only_reads_bits(args: &[&[u8]]) -> bool {
     }
 }
 
-/// First key, last key (absolute or negative) and step as COMMAND INFO's fields 4 to 6 tell them:
-/// the longest regular series that the specs form from the first one on. And whether there may be
-/// keys elsewhere.
+/// Returns the first key, last key and step for fields 4 to 6 of COMMAND INFO: the longest regular range that
+/// the key specs form from the first one on. The last value is true if the command may have keys outside that
+/// range.
 pub fn legacy_range(specs: &[KeySpec]) -> (i64, i64, i64, bool) {
     let incomplete = |spec: &KeySpec| spec.flags & key_flag::INCOMPLETE != 0;
     let mut movable = specs.iter().any(incomplete);

@@ -1,23 +1,23 @@
-//! The command table: the single truth about every command, and the handlers inside it.
+//! The command table, which defines every command in one row, and the handlers that execute the commands.
 //!
 //! ```text
-//! spec, keyspec, flags, doc   what a row says
+//! spec, keyspec, flags, doc   the types of a row and their builders
 //! table/<family>.rs           the rows
-//! lookup                      name → row, id → row
-//! handler/<family>            what the rows execute: pure functions over a `Kv`
-//! introspect                  COMMAND …, HELP and docs/commands.md, rendered from the rows
-//! blocking                    commands that wait until they can be served
-//! limits                      up to where collections stay small, by their names
-//! functions                   FUNCTION: its arguments
-//! options                     which option names the key of the result
-//! memory                      MEMORY, of a proxy that holds no data
-//! namespace                   commands on hashes whose fields are spread over groups
-//! replication                 WAIT, WAITAOF, and what a leader answers them
-//! wire                        commands and replies between proxy and storage node
+//! lookup                      finds a row by name or id
+//! handler/<family>            the handlers: pure functions over a `Kv`
+//! introspect                  renders COMMAND …, HELP and docs/commands.md from the rows
+//! blocking                    the timeouts of blocking commands
+//! limits                      the CONFIG parameters that limit compact encodings
+//! functions                   the arguments and replies of FUNCTION
+//! options                     parses options that name keys, such as STORE
+//! memory                      the replies of MEMORY about the proxy process
+//! namespace                   runs commands on hashes that are distributed over groups
+//! replication                 the conditions of WAIT and WAITAOF
+//! wire                        encodes commands and replies between proxy and storage node
 //! ```
 //!
-//! Handlers are synchronous and pure: time, randomness and storage come in as parameters. A handler
-//! that fails leaves its writes for the owner of the view to discard.
+//! Handlers are synchronous and pure: time, randomness and storage are parameters. When a handler fails, its
+//! caller discards the handler's writes.
 
 pub mod args;
 pub mod blocking;

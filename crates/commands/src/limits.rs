@@ -1,17 +1,18 @@
-//! Names of the limits up to which collections, and nodes of streams, stay small, as CONFIG knows them,
-//! and their form on the way from proxy to storage node: numbers in the order of [`LIMITS`].
+//! The CONFIG parameters that limit compact encodings, such as `hash-max-listpack-entries`.
+//!
+//! The proxy sends their values to storage nodes as a list of numbers in the order of [`LIMITS`].
 
 use datatypes::{Limits, ListLimit};
 
-/// One limit.
+/// One CONFIG parameter that limits a compact encoding.
 pub struct Limit {
     pub name: &'static str,
-    /// The name it had before Redis 7, still accepted.
+    /// The parameter's name before Redis 7, which is still accepted.
     pub alias: Option<&'static str>,
     pub default: i64,
     pub min: i64,
     pub max: i64,
-    /// It may be written with units (`1kb`).
+    /// True if the value is a size that may be written with a unit (`1kb`).
     pub is_memory: bool,
     set: fn(&mut Limits, i64),
 }
@@ -46,7 +47,7 @@ fn bytes(number: i64) -> usize {
     usize::try_from(number).unwrap_or(0)
 }
 
-/// All of them.
+/// The CONFIG parameters that limit compact encodings, in the order in which their values are sent.
 pub static LIMITS: [Limit; COUNT] = [
     limit("hash-max-listpack-entries", Some("hash-max-ziplist-entries"), 512, |limits, n| {
         limits.hash.entries = entries(n);
@@ -76,7 +77,7 @@ pub static LIMITS: [Limit; COUNT] = [
 
 pub const COUNT: usize = 11;
 
-/// The limits that `numbers` say; what is missing has its default.
+/// Converts values in the order of [`LIMITS`] into encoding limits; a missing value keeps its default.
 pub fn from_numbers(numbers: &[i64]) -> Limits {
     let mut limits = Limits::default();
     for (limit, &number) in LIMITS.iter().zip(numbers) {

@@ -1,18 +1,18 @@
-//! From names and ids to rows: tables built at compile time, nothing allocated.
+//! Finds the table row of a command by name or by id, without allocating, in indexes built at compile time.
 
 use crate::table::{ROWS, row};
 use crate::{CommandError, Id, Spec};
 
-/// Longest command name; longer ones are unknown without looking.
+/// The maximum length of a command name; a longer name is unknown without a lookup.
 const NAME_BYTES_MAX: usize = 24;
-/// Slots of the hash table; a power of two, at least twice the number of rows.
+/// The size of the hash table of command names: a power of two, at least twice the number of rows.
 const SLOTS: usize = 1024;
 
-/// Open addressing with linear probing.
+/// The hash table from command name to row, using open addressing with linear probing.
 static BY_NAME: [Option<&Spec>; SLOTS] = index_names();
 static BY_ID: [Option<&Spec>; Id::COUNT] = index_ids();
 
-/// The command called `name` (any case), containers of subcommands included, internal ones not.
+/// Returns the row of the top-level command `name`, ignoring case. Internal commands are not found.
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
     let mut buffer = [0; NAME_BYTES_MAX];
     let lower = buffer.get_mut(..name.len())?;
@@ -28,20 +28,20 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// The row of a wire id: commands, subcommands and internal commands.
+/// Returns the row with the wire id `id`, which may be a command, a subcommand or an internal command.
 #[inline]
 pub fn by_id(id: u16) -> Option<&'static Spec> {
     *BY_ID.get(usize::from(id))?
 }
 
 impl Id {
-    /// Its row.
+    /// Returns the table row of the command with this id.
     pub fn spec(self) -> &'static Spec {
         BY_ID[self as usize].expect("every id has a row: a test looks at all of them")
     }
 }
 
-/// The row that `argv` (command name first) names, whatever its arity.
+/// Returns the row of the command or subcommand in `argv` (command name first) without checking the arity.
 pub fn named(argv: &[&[u8]]) -> Option<&'static Spec> {
     let (&name, args) = argv.split_first()?;
     let spec = lookup(name)?;
@@ -51,7 +51,7 @@ pub fn named(argv: &[&[u8]]) -> Option<&'static Spec> {
     }
 }
 
-/// The row that executes `argv` (command name first), its arity checked.
+/// Returns the row of the command or subcommand in `argv` (command name first) and checks the arity.
 pub fn resolve(argv: &[&[u8]]) -> Result<&'static Spec, CommandError> {
     let (&name, args) = argv.split_first().ok_or(CommandError::Syntax)?;
     let spec = lookup(name).ok_or_else(|| CommandError::unknown_command(name, args))?;
@@ -64,7 +64,7 @@ pub fn resolve(argv: &[&[u8]]) -> Result<&'static Spec, CommandError> {
     if spec.accepts(argv.len()) { Ok(spec) } else { Err(CommandError::WrongArity(spec.full_name)) }
 }
 
-/// FNV-1a.
+/// Hashes a command name with FNV-1a.
 const fn hash(name: &[u8]) -> usize {
     let mut hash = 0xcbf2_9ce4_8422_2325u64;
     let mut at = 0;
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(text(&[b"config", b"get"]), "ERR wrong number of arguments for 'config|get' command");
         assert_eq!(text(&[b"config", b"nope"]), "ERR unknown subcommand 'nope'. Try CONFIG HELP.");
         assert_eq!(text(&[b"mset", b"a"]), "ERR wrong number of arguments for 'mset' command");
-        // Whoever executes it sees to the pairs, as in Redis.
+        // The arity check accepts an incomplete key-value pair; execution rejects it, as in Redis.
         assert_eq!(text(&[b"mset", b"a", b"1", b"b"]), "mset");
         assert_eq!(text(&[b"nope", b"a"]), "ERR unknown command 'nope', with args beginning with: 'a' ");
     }

@@ -1,8 +1,9 @@
-//! MEMORY but for USAGE, as a proxy answers it: it holds no data, so there is little to tell.
+//! The replies of the MEMORY subcommands other than USAGE. They describe the proxy process, which stores no
+//! data.
 
 use resp::Reply;
 
-/// What Redis takes memory for, and a proxy does not.
+/// The fields of MEMORY STATS that do not apply to a proxy and are reported as 0.
 const ABSENT: [&str; 8] = [
     "replication.backlog",
     "clients.slaves",
@@ -13,11 +14,11 @@ const ABSENT: [&str; 8] = [
     "keys.bytes-per-key",
     "dataset.bytes",
 ];
-/// Likewise, for each database.
+/// The per-database fields of MEMORY STATS, which do not apply to a proxy and are reported as 0.
 const ABSENT_TABLES: [&str; 3] =
     ["overhead.hashtable.main", "overhead.hashtable.expires", "overhead.hashtable.slot-to-keys"];
 
-/// What MEMORY STATS calls [`Memory::overheads`].
+/// The MEMORY STATS field names for the ratios and byte counts of [`Memory::overheads`].
 const OVERHEADS: [[&str; 2]; 4] = [
     ["allocator-fragmentation.ratio", "allocator-fragmentation.bytes"],
     ["allocator-rss.ratio", "allocator-rss.bytes"],
@@ -25,25 +26,25 @@ const OVERHEADS: [[&str; 2]; 4] = [
     ["fragmentation", "fragmentation.bytes"],
 ];
 
-/// What a process takes of the memory, in bytes.
+/// The memory usage of a process, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Memory {
     pub allocated: u64,
-    /// Pages with something that is allocated.
+    /// The bytes in pages that contain at least one allocation.
     pub active: u64,
-    /// All that the allocator has.
+    /// The resident bytes that the allocator holds.
     pub heap: u64,
-    /// All that the process has.
+    /// The resident set size of the process.
     pub resident: u64,
-    /// The most that it had.
+    /// The highest memory usage of the process so far.
     pub peak: u64,
-    /// What was allocated when it had started.
+    /// The bytes that were allocated right after startup.
     pub startup: u64,
 }
 
 impl Memory {
-    /// How much one takes more than another, as a ratio and in bytes: active pages than what is allocated, the
-    /// heap than these, the process than the heap, and than what is allocated.
+    /// Returns four memory overheads, each as a ratio and in bytes: active over allocated, heap over active,
+    /// resident over heap, and resident over allocated.
     pub fn overheads(&self) -> [(f64, i64); 4] {
         let Self { allocated, active, heap, resident, .. } = *self;
         let over = |(whole, part): (u64, u64)| {
@@ -53,35 +54,35 @@ impl Memory {
     }
 }
 
-/// A proxy process, as MEMORY STATS tells of it.
+/// The statistics of a proxy process that MEMORY STATS reports.
 #[derive(Debug)]
 pub struct Process {
-    /// `None`: it is not known.
+    /// The memory usage of the process, or `None` if it is unavailable.
     pub memory: Option<Memory>,
-    /// Of clients and their buffers.
+    /// The bytes used by client connections and their buffers.
     pub clients_bytes: u64,
-    /// Databases that have keys, and how many; `None`: it is not known.
+    /// The number and the key count of each non-empty database, or `None` if the counts are unavailable.
     pub keys: Option<Vec<(usize, u64)>>,
 }
 
-/// MEMORY DOCTOR
+/// Returns the fixed reply of MEMORY DOCTOR.
 pub fn doctor() -> Reply {
     let report = "Keys and values are on the disks of the storage nodes, behind caches of a fixed size; this proxy \
                   holds none. There is nothing to diagnose here.\n";
     Reply::Verbatim(*b"txt", report.into())
 }
 
-/// MEMORY MALLOC-STATS
+/// Returns the fixed reply of MEMORY MALLOC-STATS.
 pub fn malloc_stats() -> Reply {
     Reply::bulk("Stats not supported for the current allocator")
 }
 
-/// MEMORY PURGE: the allocator gives memory back by itself.
+/// Returns OK for MEMORY PURGE, which has nothing to do because the allocator releases memory on its own.
 pub fn purge() -> Reply {
     Reply::OK
 }
 
-/// MEMORY STATS: what is not known is left out.
+/// Builds the reply of MEMORY STATS, omitting values that are unavailable.
 pub fn stats(process: &Process) -> Reply {
     let int = |number: u64| Reply::Int(number.cast_signed());
     let mut fields = zeros(&ABSENT);

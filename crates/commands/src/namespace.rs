@@ -1,8 +1,10 @@
-//! Commands on namespaces: hashes whose fields are spread over shards ([`topology::namespace`]).
+//! Executes commands on namespaces: hashes whose fields are distributed over shards
+//! ([`topology::namespace`]).
 //!
-//! A command on fields goes to the shards of those fields, where the shard's key stands in for the
-//! namespace's name. A command on the whole is executed once in each group, as [`Task`]: on every shard
-//! there, and what they answer is joined, there and once more by the proxy.
+//! A command on specific fields goes to the shards of those fields, with the shard's key in place of the
+//! namespace's name. A command on the entire hash is sent to each group as a [`Task`], which runs it on every
+//! shard of that group. Each group merges the replies of its shards, and the proxy merges the replies of the
+//! groups.
 
 use datatypes::{Kv, KvMut, Reader, Slot, Type};
 use resp::Reply;
@@ -18,46 +20,46 @@ use crate::{
     },
 };
 
-/// How a command works on a namespace.
+/// The way a hash command is routed to the shards of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spread {
-    /// On the shard of a field, the argument behind the key.
+    /// The command runs on the shard of one field, which is the argument after the key.
     Field,
-    /// Each field, with `step - 1` values, on its shard.
+    /// Each field goes to its own shard, together with the `step - 1` values that follow it.
     Fields { step: usize, merge: Merge },
-    /// Likewise, with the fields behind the word FIELDS and their number. `None`: it is one decision
-    /// about all of them, so one shard must have them.
+    /// Each field listed after `FIELDS numfields` goes to its own shard, with `step - 1` values. If `merge`
+    /// is `None`, the command is atomic, so all its fields must be in one shard.
     Counted { step: usize, merge: Option<Merge> },
-    /// On every shard.
+    /// The command runs on every shard, and the replies are merged.
     Whole(Join),
-    /// HSCAN: one shard after the other, as SCAN goes through slots.
+    /// HSCAN iterates over the shards one after another, as SCAN iterates over slots.
     Scan,
 }
 
-/// How answers of shards become one.
+/// The way the replies of a namespace's shards are merged into one reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Join {
-    /// Numbers, added; null if there are none.
+    /// The result is the sum of the integer replies, or null if there are none.
     Sum,
-    /// The greatest number.
+    /// The result is the greatest integer reply.
     Most,
-    /// Arrays or maps, one behind the other.
+    /// The result is the concatenation of the array or map replies.
     Concat,
-    /// The first that says more than `none`.
+    /// The result is the first reply other than the status `none` (for TYPE).
     Known,
 }
 
-/// A command on all shards of one group.
+/// A command that runs on all shards of a namespace that one group holds.
 #[derive(Debug)]
 pub struct Task<'a> {
     pub spec: &'static Spec,
-    /// Those of the command; the namespace's name among them.
+    /// The command's arguments, including the namespace's name.
     pub args: Vec<&'a [u8]>,
-    /// Slots of the shards, ascending.
+    /// The slots of the shards to run on, in ascending order.
     pub shards: Vec<Slot>,
 }
 
-/// The first argument of a task: the slots of `shards`, ascending, as runs of shards.
+/// Encodes the ascending slots of `shards` as ranges of consecutive shards, for the first argument of a task.
 pub fn encode_shards(shards: &[Slot]) -> Vec<u8> {
     let mut out = Vec::new();
     for run in shards.chunk_by(|a, b| shards_between(a.number(), b.number()).count() == 1) {
@@ -83,7 +85,8 @@ fn decode_shards(bytes: &[u8]) -> Option<Vec<Slot>> {
 }
 
 impl<'a> Task<'a> {
-    /// From the arguments of [`Id::Spread`]: shards, id of the command, its arguments.
+    /// Decodes a task from the arguments of [`Id::Spread`]: the shards, the command's id, and the command's
+    /// arguments.
     pub fn decode(args: &[&'a [u8]]) -> Option<Self> {
         let [shards, id, args @ ..] = args else { return None };
         let spec = by_id(u16::from_le_bytes(id.first_chunk().copied()?))?;
@@ -91,12 +94,13 @@ impl<'a> Task<'a> {
         Some(Self { spec, args: args.to_vec(), shards: decode_shards(shards)? })
     }
 
-    /// The namespace.
+    /// Returns the name of the namespace, which is the command's first key.
     pub fn name(&self) -> Option<&'a [u8]> {
         self.spec.key_positions(&self.args).next().map(|at| self.args[at])
     }
 
-    /// Executes it. `cx.db` is that of the shards.
+    /// Runs the command on the shards and merges their replies. `cx.db` must be the database that stores the
+    /// shards.
     pub fn run(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Reply, CommandError> {
         match self.spec.spread {
             Some(Spread::Whole(join)) => self.whole(kv, cx, join),
@@ -114,7 +118,7 @@ impl<'a> Task<'a> {
                 replies.push(self.on(kv, &key, cx)?);
             }
         }
-        // What a missing key answers.
+        // If no shard exists, run the command on one missing shard to get its reply for a missing key.
         if let (true, Some(&slot)) = (replies.is_empty(), self.shards.first()) {
             replies.push(self.on(kv, &shard_key(slot, name), cx)?);
         }
@@ -134,7 +138,8 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// The cursor is `slot << 39 | position`; 0 in the answer: these shards are done.
+    /// Runs one HSCAN step over the shards. The cursor is `slot << 39 | position`; cursor 0 in the reply
+    /// means that these shards are exhausted.
     fn scan(&self, kv: &mut dyn Kv, cx: &Cx) -> Result<Reply, CommandError> {
         let args = Args::new(&self.args);
         let (name, cursor) = (args.at(0)?, Cursor::parse(args.at(1)?)?);
@@ -161,7 +166,7 @@ impl<'a> Task<'a> {
     }
 }
 
-/// One step in one shard: adds what it finds and answers where to go on.
+/// Runs one HSCAN step on one shard, appends the results to `found`, and returns the shard's next cursor.
 fn scan_shard(
     kv: &mut dyn Kv,
     key: &[u8],
@@ -188,7 +193,7 @@ fn page(next: Cursor, found: Vec<Reply>) -> Reply {
     Reply::Array(vec![cursor, Reply::Array(found)])
 }
 
-/// One answer of several; an error among them is the answer.
+/// Merges the replies of several shards or groups into one; if any reply is an error, returns that error.
 pub fn joined(join: Join, mut replies: Vec<Reply>) -> Reply {
     if let Some(error) = replies.iter().position(|reply| matches!(reply, Reply::Error(_))) {
         return replies.swap_remove(error);
@@ -234,15 +239,15 @@ fn concatenated(replies: Vec<Reply>) -> Reply {
     replies.into_iter().reduce(both).unwrap_or_else(|| Reply::Array(Vec::new()))
 }
 
-/// Where FIELDS, the number and the fields begin among the arguments: the position of the word, if the
-/// number tells the truth.
+/// Returns the index of the FIELDS keyword in `args`, or `None` unless `numfields` matches the fields that
+/// follow, each of which takes `step` arguments.
 pub fn counted_fields(args: &[&[u8]], step: usize) -> Option<usize> {
     let word = args.iter().skip(1).position(|arg| arg.eq_ignore_ascii_case(b"FIELDS"))? + 1;
     let count: usize = std::str::from_utf8(args.get(word + 1)?).ok()?.parse().ok()?;
     (count > 0 && count.checked_mul(step)? == args.len() - word - 2).then_some(word)
 }
 
-/// The id that stands for a task on the wire.
+/// The id of the internal command that carries a [`Task`] to a storage node.
 pub const TASK: Id = Id::Spread;
 
 #[cfg(test)]

@@ -1,61 +1,61 @@
-//! Options behind a command's other arguments, some of which name the key of the result.
+//! Parses the trailing options of commands whose options name keys, such as STORE of SORT.
 //!
-//! The key spec, the rules of users and the handler all ask here, so that the key that is checked is the
-//! key that is written.
+//! Key specs, ACL checks and handlers all use this parser, so the key that is checked is the key that is
+//! written.
 
 use crate::args::is;
 
-/// What the options of a command are.
+/// The options that one command accepts.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Names, and how many arguments each takes. What is not named here takes none.
+    /// The name of each option and the number of arguments that it takes. An unlisted option takes none.
     known: &'static [(&'static str, usize)],
-    /// Those whose argument is the key of the result. The last one counts.
+    /// The options whose argument is the destination key. If several are given, the last one wins.
     targets: &'static [&'static str],
-    /// The last one, which takes all that is left.
+    /// The final option that takes all remaining arguments, such as STREAMS.
     last: Option<&'static str>,
 }
 
-/// An option as it was given.
+/// One option as the client sent it, with its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Given<'a> {
-    /// `None` if the option is not known.
+    /// The option's name, or `None` if the option is unknown.
     pub name: Option<&'static str>,
     pub arguments: &'a [&'a [u8]],
 }
 
-/// The key of a result.
+/// The destination key that an option such as STORE names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target<'a> {
-    /// Of the option.
+    /// The name of the option that names the destination key.
     pub name: &'static str,
     pub key: &'a [u8],
-    /// Index of the key.
+    /// The index of the destination key among the parsed arguments.
     pub at: usize,
 }
 
-/// Of SORT.
+/// The options of SORT.
 pub static SORT: Options = Options {
     known: &[("BY", 1), ("LIMIT", 2), ("GET", 1), ("STORE", 1), ("ASC", 0), ("DESC", 0), ("ALPHA", 0)],
     targets: &["STORE"],
     last: None,
 };
 
-/// Of GEORADIUS and GEORADIUSBYMEMBER.
+/// The options of GEORADIUS and GEORADIUSBYMEMBER.
 pub static GEORADIUS: Options = Options {
     known: &[("COUNT", 1), ("STORE", 1), ("STOREDIST", 1)],
     targets: &["STORE", "STOREDIST"],
     last: None,
 };
 
-/// Of XREAD and XREADGROUP.
+/// The options of XREAD and XREADGROUP.
 pub static XREAD: Options = Options {
     known: &[("COUNT", 1), ("BLOCK", 1), ("GROUP", 2), ("STREAMS", 0)],
     targets: &[],
     last: Some("STREAMS"),
 };
 
-/// Of MIGRATE.
+/// The options of MIGRATE.
 pub static MIGRATE: Options = Options {
     known: &[("COPY", 0), ("REPLACE", 0), ("AUTH", 1), ("AUTH2", 2), ("KEYS", 0)],
     targets: &[],
@@ -63,12 +63,13 @@ pub static MIGRATE: Options = Options {
 };
 
 impl Options {
-    /// The options in `words`, up to one that lacks arguments: the command refuses itself then.
+    /// Iterates over the options in `words`. Stops at an option that lacks its arguments, because the handler
+    /// rejects such a command.
     pub fn given<'a>(&'static self, words: &'a [&'a [u8]]) -> impl Iterator<Item = Given<'a>> {
         self.walk(words).map(|(_, given)| given)
     }
 
-    /// Where the result goes.
+    /// Returns the destination key named by the last STORE-like option in `words`.
     pub fn target<'a>(&'static self, words: &'a [&'a [u8]]) -> Option<Target<'a>> {
         let target = |(at, Given { name, arguments }): (usize, Given<'a>)| {
             let name = name.filter(|name| self.targets.contains(name))?;
@@ -77,18 +78,18 @@ impl Options {
         self.walk(words).filter_map(target).last()
     }
 
-    /// Where that begins which the last option takes.
+    /// Returns the index of the first argument after the final option (such as STREAMS) in `words`.
     pub fn rest(&'static self, words: &[&[u8]]) -> Option<usize> {
         let last = self.last?;
         self.walk(words).find(|(_, given)| given.name == Some(last)).map(|(at, _)| at)
     }
 
-    /// The name of the option that takes all that is left.
+    /// Returns the name of the final option that takes all remaining arguments.
     pub fn last(&self) -> Option<&'static str> {
         self.last
     }
 
-    /// The options, and where the arguments of each begin.
+    /// Iterates over the options in `words`, each with the index of its first argument.
     fn walk<'a>(&'static self, words: &'a [&'a [u8]]) -> impl Iterator<Item = (usize, Given<'a>)> {
         let mut end = 0;
         std::iter::from_fn(move || {

@@ -1,20 +1,20 @@
-//! WAIT and WAITAOF: what they ask for, and how far a group's log has come to its replicas.
+//! The conditions that WAIT and WAITAOF wait for, and the replication progress that they are checked against.
 
 use datatypes::number::parse_i64;
 use resp::Reply;
 
 use crate::{Args, CommandError, blocking::block_ms};
 
-/// How far the log of a group has come, as its leader knows it.
+/// The replication progress of one log entry of a group, as seen by the group's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// An entry of the group's log. All that the asker wrote is in it or before it.
+    /// The index of a log entry at or after the client's last write to the group.
     pub index: u64,
-    /// Replicas that have the entry, the leader not counted.
+    /// The number of replicas that have stored the entry, excluding the leader.
     pub replicas: u64,
-    /// The leader has it too, as durable as it is configured.
+    /// True if the leader has stored the entry with the configured durability.
     pub local: bool,
-    /// What a replica has is synced to its disk.
+    /// True if replicas fsync the entries that they store.
     pub durable: bool,
 }
 
@@ -40,29 +40,30 @@ impl Progress {
     }
 }
 
-/// What a client wants to be sure of, and for how long it waits for that.
+/// The arguments of WAIT or WAITAOF: the condition to wait for, and the timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wish {
     pub what: Wanted,
-    /// 0: for ever.
+    /// The timeout in milliseconds; 0 waits forever.
     pub timeout_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
-    /// WAIT: so many replicas have it.
+    /// WAIT requires this many replicas to have stored the client's writes.
     Replicas(i64),
-    /// WAITAOF: it is synced by the leader (1), and by so many other replicas.
+    /// WAITAOF requires an fsync of the client's writes by the leader (if `local` is 1) and by `replicas`
+    /// other replicas.
     Synced { local: u64, replicas: u64 },
 }
 
 impl Wish {
-    /// Of `WAIT numreplicas timeout`.
+    /// Parses `WAIT numreplicas timeout`.
     pub fn wait(args: &Args<'_>, now_ms: u64) -> Result<Self, CommandError> {
         Ok(Self { what: Wanted::Replicas(args.int(0)?), timeout_ms: block_ms(args.at(1)?, now_ms)? })
     }
 
-    /// Of `WAITAOF numlocal numreplicas timeout`.
+    /// Parses `WAITAOF numlocal numreplicas timeout`.
     pub fn wait_aof(args: &Args<'_>, now_ms: u64) -> Result<Self, CommandError> {
         let local = u64::try_from(args.int(0)?).ok().filter(|&n| n <= 1);
         let local = local.ok_or(CommandError::NotBetween(0, 1))?;
@@ -72,7 +73,7 @@ impl Wish {
         Ok(Self { what, timeout_ms: block_ms(args.at(2)?, now_ms)? })
     }
 
-    /// Whether all groups have come so far.
+    /// Returns true if the replication progress of every group satisfies the condition.
     pub fn is_met(&self, groups: &[Progress]) -> bool {
         let count = i64::try_from(replicas(groups)).unwrap_or(i64::MAX);
         match self.what {
@@ -84,7 +85,7 @@ impl Wish {
         }
     }
 
-    /// What the client is told.
+    /// Builds the reply of WAIT or WAITAOF from the replication progress of the groups.
     pub fn reply(&self, groups: &[Progress]) -> Reply {
         let number = |n: u64| Reply::Int(i64::try_from(n).unwrap_or(i64::MAX));
         match self.what {
@@ -96,7 +97,7 @@ impl Wish {
         }
     }
 
-    /// Why it will never be met.
+    /// Returns an error if WAITAOF asks for a local fsync although a group is configured not to fsync.
     pub fn refusal(&self, groups: &[Progress]) -> Option<CommandError> {
         let wants_sync = matches!(self.what, Wanted::Synced { local: 1.., .. });
         let refused = wants_sync && groups.iter().any(|group| !group.durable);
@@ -104,7 +105,7 @@ impl Wish {
     }
 }
 
-/// The fewest that any of the groups has; none if there is no group.
+/// Returns the smallest replica count among the groups, or 0 if there is no group.
 fn replicas(groups: &[Progress]) -> u64 {
     groups.iter().map(|group| group.replicas).min().unwrap_or(0)
 }

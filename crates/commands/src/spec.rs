@@ -1,4 +1,4 @@
-//! A row of the command table, and the builders that the rows are written with.
+//! [`Spec`], the row type of the command table, and the builders with which rows are written.
 
 use datatypes::{Kv, KvMut, Limits, Slot, Type, slot_of};
 use resp::{Protocol, Reply};
@@ -15,127 +15,131 @@ use crate::{Args, CommandError, Id};
 pub type ReadFn = fn(&mut dyn Kv, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
 pub type WriteFn = fn(&mut dyn KvMut, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
 
-/// Circumstances of one execution.
+/// The context in which a handler executes one command.
 #[derive(Debug, Clone, Copy)]
 pub struct Cx {
-    /// Group time.
+    /// The group's current time in Unix milliseconds, which decides expiry.
     pub now_ms: u64,
     pub db: u8,
-    /// Fresh randomness for this execution.
+    /// A random seed that is new for each execution.
     pub seed: u64,
     pub protocol: Protocol,
-    /// A script calls the command.
+    /// True if a Lua script calls the command.
     pub in_script: bool,
     pub reach: Reach,
-    /// Up to where collections that are written stay small.
+    /// The size limits up to which written collections keep their compact encoding.
     pub limits: Limits,
 }
 
-/// Which keys a command may use besides those that it names.
+/// The keys that a command may access besides those in its arguments, as SORT does with BY and GET patterns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// Those in the slot of the keys that it names: its client knows of slots.
+    /// The command may access keys in the slot of its own keys, because its client is a cluster client.
     Slot,
-    /// All: its client sees one keyspace, which is here as a whole.
+    /// The command may access any key: its client sees a single keyspace, and this group holds all of it.
     All,
-    /// None for certain: its client sees one keyspace, of which other groups have a part.
+    /// The client sees a single keyspace, but this group holds only part of it, so keys in other slots may be
+    /// out of reach.
     Part,
 }
 
-/// What a storage node executes for a row. A read gets a read view and cannot write.
+/// The function with which a storage node executes a command. A read handler gets a read-only view of the
+/// data.
 #[derive(Debug, Clone, Copy)]
 pub enum Handler {
     Read(ReadFn),
     Write(WriteFn),
 }
 
-/// Who executes a command, and how.
+/// The component that executes a command, together with its handler.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
-    /// By the group that serves its keys' slot.
+    /// The group that serves the keys' slot executes this read.
     Read(ReadFn),
-    /// By the group that serves its keys' slot, as an entry of its log.
+    /// The group that serves the keys' slot executes this write and replicates its effects through the log.
     Write(WriteFn),
-    /// By every group in the listener's view; the proxy merges the replies.
+    /// Every group with keys that the client can see executes the command, and the proxy merges the replies.
     Broadcast { handler: Handler, merge: Merge },
-    /// By the evaluator of the group that serves its keys' slot: it is about other commands.
+    /// The evaluator of the keys' group executes the command itself, because it involves other commands or
+    /// the group's state.
     Group { command: GroupCommand, writes: bool },
-    /// By the proxy itself.
+    /// The proxy executes the command itself.
     Local(ProxyCommand),
-    /// Holds subcommands and cannot be executed; `resolve` never answers one.
+    /// The row only holds subcommands and cannot be executed; `resolve` never returns such a row.
     Container,
 }
 
-/// Commands that a group's evaluator executes itself.
+/// A command that a group's evaluator executes itself instead of calling a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupCommand {
-    /// Answers what EXEC compares: one token for each key.
+    /// Returns one token for each key of WATCH, which EXEC later uses to detect changes.
     Watch,
-    /// MULTI … EXEC, in the form of [`crate::wire::put_watched`].
+    /// Executes a MULTI … EXEC transaction, encoded as described at [`crate::wire::put_watched`].
     Transaction,
-    /// Ends the waiting of a command, which was sent in the same session.
+    /// Unblocks the blocking command that was sent in the same session.
     StopWaiting,
     Script(ScriptCommand),
-    /// How far the group's log has come to its replicas ([`crate::replication`]).
+    /// Reports the group's replication progress for WAIT and WAITAOF ([`crate::replication`]).
     Replication,
-    /// A command on the shards of a namespace ([`crate::namespace`]).
+    /// Runs a command on the group's shards of a namespace ([`crate::namespace`]).
     Spread,
-    /// What INFO shows of a group: scripts that it stores, keys that it deleted because they had expired,
-    /// keys that commands were to read and were there, or not; then for each database its keys, and those
-    /// of them that expire; then for each database how long these have left, about, in ms.
+    /// Returns a group's statistics for INFO, in this order: stored scripts, expired keys, keyspace hits and
+    /// keyspace misses; for each database the number of keys and of keys with an expiry; for each database an
+    /// estimate of their remaining time to live in milliseconds.
     Figures,
 }
 
-/// Lua scripts, which call other commands.
+/// A command about Lua scripts or functions that a group's evaluator executes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScriptCommand {
-    /// EVAL, EVAL_RO
+    /// Runs a script given as source code (EVAL, EVAL_RO).
     Eval,
-    /// EVALSHA, EVALSHA_RO
+    /// Runs a stored script given by its SHA-1 digest (EVALSHA, EVALSHA_RO).
     EvalSha,
-    /// FCALL, FCALL_RO
+    /// Calls a library function (FCALL, FCALL_RO).
     Call,
-    /// This group's part of SCRIPT LOAD, EXISTS and FLUSH.
+    /// Stores a script in this group for SCRIPT LOAD. The next two variants serve SCRIPT EXISTS and SCRIPT
+    /// FLUSH.
     Store,
     Know,
     Drop,
-    /// FUNCTION LIST, DUMP and STATS: any group answers them.
+    /// Lists the libraries for FUNCTION LIST. Any group can serve this, and also FUNCTION DUMP and STATS.
     ListLibraries,
     DumpLibraries,
     LibraryStats,
-    /// This group's part of SCRIPT KILL and FUNCTION KILL.
+    /// Stops the script running in this group, for SCRIPT KILL and FUNCTION KILL.
     Stop,
-    /// What the code of a library registers, what the libraries in a payload do: for meta, which keeps
-    /// them.
+    /// Loads a library's code to learn which functions it registers, before meta stores the library. The next
+    /// variant does so for all libraries in a FUNCTION RESTORE payload.
     ReadLibrary,
     ReadLibraries,
 }
 
-/// How the proxy makes one reply of several.
+/// The way the proxy merges the replies of several groups into one reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Merge {
-    /// Array elements, put back into the order in which the keys were named.
+    /// The array elements are put back into the order of the keys in the request.
     ByKeyOrder,
-    /// Integers, added.
+    /// The integer replies are added.
     Sum,
-    /// OK if all are OK, else the first error.
+    /// The result is OK if all replies are OK, and the first error otherwise.
     AllOk,
-    /// Arrays, one behind the other.
+    /// The array replies are concatenated.
     Concat,
-    /// SCAN: one group at a time, in slot order. The proxy executes it with the arguments
-    /// `cursor end-slot [options]`, where the slots `cursor >> 39 .. end-slot` belong to one group;
-    /// cursor 0 in the reply means that this range is done.
+    /// SCAN visits one group at a time, in slot order. The proxy sends the arguments `cursor end-slot
+    /// [options]`, where the slots `cursor >> 39 .. end-slot` belong to one group; cursor 0 in the reply
+    /// means that this slot range is exhausted.
     Scan,
-    /// RANDOMKEY: a random non-null one.
+    /// The result is one of the non-null replies, chosen at random (for RANDOMKEY).
     RandomKey,
 }
 
-/// Commands that the proxy executes itself.
+/// A command that the proxy executes itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ProxyCommand {
-    /// It needs an answer from elsewhere.
+    /// The command waits for a reply from a storage node or from meta.
     Later(LaterCommand),
-    /// It shares no transaction with others.
+    /// The command is not queued in a transaction together with other commands.
     Apart(ApartCommand),
     AclCat,
     AclDryRun,
@@ -145,7 +149,8 @@ pub enum ProxyCommand {
     AclLog,
     AclUsers,
     AclWhoAmI,
-    /// Concerns a Redis that stands alone: refused, or little to tell.
+    /// The command applies only to a standalone Redis (SAVE, REPLICAOF, MODULE …); the proxy refuses it or
+    /// sends a fixed reply.
     Alone,
     Asking,
     Auth,
@@ -164,28 +169,28 @@ pub enum ProxyCommand {
     ClientTrackingInfo,
     ClientUnblock,
     ClientUnpause,
-    /// COMMAND without a subcommand: [`crate::introspect::all_info`].
+    /// COMMAND without a subcommand is answered by [`crate::introspect::all_info`].
     Command,
-    /// [`crate::introspect::count`]
+    /// COMMAND COUNT is answered by [`crate::introspect::count`].
     CommandCount,
-    /// [`crate::introspect::docs`]
+    /// COMMAND DOCS is answered by [`crate::introspect::docs`].
     CommandDocs,
-    /// [`crate::introspect::get_keys`]
+    /// COMMAND GETKEYS is answered by [`crate::introspect::get_keys`].
     CommandGetKeys,
-    /// [`crate::introspect::get_keys_and_flags`]
+    /// COMMAND GETKEYSANDFLAGS is answered by [`crate::introspect::get_keys_and_flags`].
     CommandGetKeysAndFlags,
-    /// [`crate::introspect::info`]
+    /// COMMAND INFO is answered by [`crate::introspect::info`].
     CommandInfo,
-    /// [`crate::introspect::list`]
+    /// COMMAND LIST is answered by [`crate::introspect::list`].
     CommandList,
     ConfigGet,
     ConfigSet,
-    /// Refused, as Redis does unless it is told otherwise.
+    /// DEBUG is always refused, as Redis does by default.
     Debug,
     Discard,
     Echo,
     Hello,
-    /// HELP of any container: [`crate::introspect::help`].
+    /// The HELP subcommand of any command is answered by [`crate::introspect::help`].
     Help,
     LatencyDoctor,
     LatencyGraph,
@@ -193,11 +198,11 @@ pub enum ProxyCommand {
     LatencyHistory,
     LatencyLatest,
     LatencyReset,
-    /// [`crate::memory::doctor`]
+    /// MEMORY DOCTOR is answered by [`crate::memory::doctor`].
     MemoryDoctor,
-    /// [`crate::memory::malloc_stats`]
+    /// MEMORY MALLOC-STATS is answered by [`crate::memory::malloc_stats`].
     MemoryMallocStats,
-    /// [`crate::memory::purge`]
+    /// MEMORY PURGE is answered by [`crate::memory::purge`].
     MemoryPurge,
     Multi,
     Ping,
@@ -214,28 +219,29 @@ pub enum ProxyCommand {
     Unwatch,
 }
 
-/// Commands of the proxy that need an answer from elsewhere. In a transaction they run behind those on keys.
-/// Rows that share one are told apart by their ids.
+/// A proxy command that waits for a reply from a storage node or from meta. In a transaction it runs after
+/// the commands on keys. Table rows that share a variant are distinguished by their ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum LaterCommand {
-    /// CLUSTER, where it changes nothing.
+    /// The variant for the CLUSTER subcommands that only read.
     ClusterQuestion,
     ConfigResetStat,
     ConfigRewrite,
-    /// FUNCTION, but for KILL.
+    /// The variant for all FUNCTION subcommands except KILL.
     Function,
     Info,
-    /// [`crate::memory::stats`]
+    /// MEMORY STATS is answered by [`crate::memory::stats`].
     MemoryStats,
-    /// PUBLISH, SUBSCRIBE, UNSUBSCRIBE and their kin, and PUBSUB.
+    /// The variant for all pub/sub commands, such as PUBLISH, SUBSCRIBE and PUBSUB.
     Message,
-    /// SCRIPT LOAD, EXISTS and FLUSH.
+    /// The variant for SCRIPT LOAD, SCRIPT EXISTS and SCRIPT FLUSH.
     Script,
-    /// WAIT and WAITAOF.
+    /// The variant for WAIT and WAITAOF.
     Wait,
 }
 
-/// Commands of the proxy that share no transaction with others.
+/// A proxy command that is not queued in a transaction. After MULTI, the proxy runs EXEC, WATCH and QUIT at
+/// once and refuses the others, except for topology changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ApartCommand {
     AclDelUser,
@@ -244,10 +250,11 @@ pub enum ApartCommand {
     AclSetUser,
     ClientReply,
     ClientTracking,
-    /// A subcommand that changes the topology: several of them can be one transaction.
+    /// The variant for CLUSTER subcommands that change the topology. A transaction may consist of several of
+    /// them.
     ClusterChange,
     ClusterMetaRaft,
-    /// A subcommand that moves slots to another node, or tells of such moves.
+    /// The variant for CLUSTER subcommands that migrate slots to another node or report on such migrations.
     ClusterMigration,
     Exec,
     FunctionKill,
@@ -258,63 +265,64 @@ pub enum ApartCommand {
     Watch,
 }
 
-/// One row: all that is known about one command.
+/// One row of the command table: the complete definition of a command.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {
     pub id: Id,
-    /// Lower case; `container|name` for a subcommand.
+    /// The command's name in lower case; `container|name` for a subcommand.
     pub full_name: &'static str,
-    /// As Redis counts: the name included, negative for "at least".
+    /// The number of arguments including the command's name, as in Redis; a negative number is a minimum.
     pub arity: i32,
     pub flags: Flags,
     pub keys: &'static [KeySpec],
     pub kind: Kind,
-    /// Keys may lie in several groups: one part for each, merged like this.
+    /// The way to merge the replies if the proxy may split the command by the groups of its keys; `None` if
+    /// it must not be split.
     pub split: Option<Merge>,
-    /// How it works on a namespace; `None`: not at all.
+    /// The way the command is routed on a namespace; `None` if namespaces do not support the command.
     pub spread: Option<Spread>,
-    /// For a command that may wait: how long.
+    /// The position of the timeout argument, if the command can block.
     pub timeout: Option<Timeout>,
-    /// And for what.
+    /// The type of value that a blocking command waits for.
     pub awaits: Option<Type>,
-    /// It is also told when a key goes that it waits for.
+    /// True if the blocked command is also woken when a key that it waits for is deleted.
     pub on_nokey: bool,
-    /// Categories that do not follow from the flags.
+    /// The command's ACL categories that its flags do not imply.
     pub explicit_categories: u32,
     pub tips: &'static [&'static str],
     pub doc: Doc,
     pub subcommands: &'static [Spec],
-    /// Clients cannot name it.
+    /// True for a command that only proxies send to storage nodes; clients cannot call it.
     pub internal: bool,
 }
 
 impl Spec {
-    /// The command's own name: what follows the container's.
+    /// Returns the command's name; for a subcommand, only the part after the `|`.
     pub fn name(&self) -> &'static str {
         self.full_name.split_once('|').map_or(self.full_name, |(_, name)| name)
     }
 
-    /// The word that it begins with: the container's name, or its own if it is no subcommand.
+    /// Returns the name of the top-level command, such as `config` for `config|get`.
     pub fn container(&self) -> &'static str {
         self.full_name.split_once('|').map_or(self.full_name, |(container, _)| container)
     }
 
-    /// Whether `argc` words, the name included, are an acceptable number.
+    /// Returns true if `argc` arguments, including the command's name, satisfy the arity.
     #[inline]
     pub fn accepts(&self, argc: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
         if self.arity >= 0 { argc == arity } else { argc >= arity }
     }
 
-    /// Whether each key of a series comes with all that belongs to it: MSET's values. (What stands
-    /// between two keys goes with the key before it, also when a command is split.)
+    /// Returns false if the last key of a command such as MSET lacks its value; `argc` excludes the command's
+    /// name.
     pub fn completes_pairs(&self, argc: usize) -> bool {
         let series = self.keys.iter().find_map(KeySpec::open_step);
         series.is_none_or(|(first, step)| (argc + 1 - first).is_multiple_of(step))
     }
 
-    /// For a command that can be split: how many arguments, key included, come with each key, and
-    /// how many behind the last key belong to all.
+    /// Returns, for a command that can be split, the number of arguments per key (including the key) and the
+    /// number of trailing arguments that all keys share.
     pub fn split_shape(&self) -> (usize, usize) {
         let Some(KeySpec { find: Find::Range { last, step, .. }, .. }) = self.keys.first() else {
             return (1, 0);
@@ -322,25 +330,27 @@ impl Spec {
         (usize::from(*step), usize::from(last.unsigned_abs().saturating_sub(1)))
     }
 
-    /// Indices of the keys in `args` (the command's name excluded).
+    /// Returns the indices of the keys in `args`, which exclude the command's name.
     pub fn key_positions<'a>(&self, args: &'a [&'a [u8]]) -> impl Iterator<Item = usize> + use<'a> {
         self.keys.iter().flat_map(move |spec| spec.indices(args))
     }
 
-    /// Likewise, of those for which the command may wait: the ones that it reads.
+    /// Returns the indices in `args` of the keys that a blocking command waits for, which are the keys that
+    /// it reads.
     pub fn awaited_positions<'a>(&self, args: &'a [&'a [u8]]) -> impl Iterator<Item = usize> + use<'a> {
         let awaited = self.keys.iter().filter(|spec| spec.flags & key_flag::ACCESS != 0);
         awaited.flat_map(move |spec| spec.indices(args))
     }
 
-    /// The slot that all keys in `args` share; `None` if there are no keys.
+    /// Returns the slot of the keys in `args`: `None` if there are no keys, and CROSSSLOT if they are in
+    /// different slots.
     pub fn slot(&self, args: &[&[u8]]) -> Result<Option<Slot>, CommandError> {
         let mut slots = self.key_positions(args).map(|at| slot_of(args[at]));
         let Some(first) = slots.next() else { return Ok(None) };
         if slots.all(|slot| slot == first) { Ok(Some(first)) } else { Err(CommandError::CrossSlot) }
     }
 
-    /// Why a cluster, which has one database, refuses the command.
+    /// Returns an error if the command uses a second database, which cluster mode does not have.
     pub fn check_one_database(&self, args: &[&[u8]]) -> Result<(), CommandError> {
         match self.id {
             Id::Move | Id::Swapdb => Err(CommandError::NotInCluster(self.full_name)),
@@ -349,7 +359,7 @@ impl Spec {
         }
     }
 
-    /// What a storage node executes, if it executes this command at all.
+    /// Returns the handler with which a storage node executes the command, if the command has one.
     #[inline]
     pub fn handler(&self) -> Option<Handler> {
         match self.kind {
@@ -360,17 +370,18 @@ impl Spec {
         }
     }
 
-    /// Whether it is about all keys of a database, and not about those that it names.
+    /// Returns true if the command applies to all keys of a database, like DBSIZE, instead of keys in its
+    /// arguments.
     pub fn is_about_all_keys(&self) -> bool {
         matches!(self.kind, Kind::Broadcast { .. })
     }
 
-    /// Whether one that was sent with these flags waits until it can be served.
+    /// Returns true if this is a blocking command and the wire `flags` tell the storage node to block it.
     pub fn waits(&self, flags: u8) -> bool {
         self.timeout.is_some() && flags & FLAG_WAIT != 0
     }
 
-    /// What a group's evaluator executes itself, if it is such a command.
+    /// Returns the [`GroupCommand`] if a group's evaluator executes this command itself.
     #[inline]
     pub fn group_command(&self) -> Option<GroupCommand> {
         match self.kind {
@@ -389,7 +400,7 @@ impl Spec {
         Categories::implied(self.flags, self.explicit_categories)
     }
 
-    /// The subcommand called `name`, in any case.
+    /// Returns the row of the subcommand `name`, ignoring case.
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
         self.subcommands.iter().find(|sub| sub.name().as_bytes().eq_ignore_ascii_case(name))
     }
@@ -509,20 +520,21 @@ const fn new(id: Id, full_name: &'static str, arity: i32, kind: Kind) -> Spec {
 }
 
 impl Spec {
-    /// Adds bits of [`flag`].
+    /// Adds command flags, given as [`flag`] bits, to the row.
     pub(crate) const fn flags(mut self, bits: u32) -> Self {
         self.flags = Flags(self.flags.0 | bits);
         self
     }
 
-    /// A write that Redis counts among the reads: what it writes is nothing that a reader would miss.
+    /// Reports a write command as read-only, as Redis does for a command that writes only a cached result
+    /// (PFCOUNT).
     pub(crate) const fn shown_as_read(mut self) -> Self {
         self.flags = Flags(self.flags.0 & !flag::WRITE | flag::READONLY);
         self
     }
 
-    /// May wait until a key is of the type that it awaits: its handler tries once, and answers
-    /// [`CommandError::WouldBlock`] if it cannot be served now.
+    /// Marks the command as blocking until a key holds a value of type `awaits`. The handler tries once and
+    /// returns [`CommandError::WouldBlock`] if there is no data yet.
     pub const fn blocking(mut self, timeout: Timeout, awaits: Type) -> Self {
         self.timeout = Some(timeout);
         self.awaits = Some(awaits);
@@ -534,13 +546,13 @@ impl Spec {
         self
     }
 
-    /// Adds bits of [`crate::flags::category`].
+    /// Adds ACL categories, given as [`crate::flags::category`] bits, to the row.
     pub(crate) const fn acl(mut self, bits: u32) -> Self {
         self.explicit_categories |= bits;
         self
     }
 
-    /// Keys of a command whose constructor takes none.
+    /// Sets the key specs of a row whose constructor does not take them.
     pub(crate) const fn keys(mut self, keys: &'static [KeySpec]) -> Self {
         self.keys = keys;
         self

@@ -1,4 +1,4 @@
-//! All rows, by family.
+//! The rows of the command table, in one module for each command family.
 
 mod acl;
 mod alone;
@@ -52,7 +52,7 @@ static FAMILIES: &[&[Spec]] = &[
     internal::ROWS,
 ];
 
-/// Number of rows, subcommands not counted.
+/// The number of rows in the command table, not counting subcommands.
 pub(crate) const ROWS: usize = {
     let mut rows = 0;
     let mut family = 0;
@@ -63,7 +63,7 @@ pub(crate) const ROWS: usize = {
     rows
 };
 
-/// The row at `index`, counted through all families.
+/// Returns the top-level row at `index`, counting through all command families in order.
 pub(crate) const fn row(index: usize) -> &'static Spec {
     let mut rest = index;
     let mut family = 0;
@@ -74,12 +74,12 @@ pub(crate) const fn row(index: usize) -> &'static Spec {
     &FAMILIES[family][rest]
 }
 
-/// The rows that clients can name, subcommands not included.
+/// Returns the rows of the top-level commands that clients can call.
 pub fn commands() -> impl Iterator<Item = &'static Spec> {
     FAMILIES.iter().copied().flatten().filter(|spec| !spec.internal)
 }
 
-/// All rows: commands, subcommands and internal commands.
+/// Returns all rows of the table: commands, subcommands and internal commands.
 pub fn all() -> impl Iterator<Item = &'static Spec> {
     FAMILIES.iter().copied().flatten().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }

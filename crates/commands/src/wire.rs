@@ -1,4 +1,4 @@
-//! How commands and replies travel between proxy and storage node.
+//! The encoding of commands and replies between proxy and storage node.
 //!
 //! A batch is the concatenation of its commands:
 //!
@@ -16,34 +16,38 @@ use resp::Protocol;
 use smallvec::SmallVec;
 use topology::Slot;
 
-/// Bit 0 of `flags`: the client speaks RESP3.
+/// Flag bit 0: the client speaks RESP3.
 pub const FLAG_RESP3: u8 = 1;
 
-/// Bit 1: a command that cannot be served now answers nothing, or a zero and its arguments as they are
-/// to be sent again, to wait. A script whose first key another group has answers [`elsewhere`].
+/// Flag bit 1: a blocking command that has no data replies with an empty string, or with a zero byte and the
+/// arguments with which to resend it. A script whose first key is in another group replies with
+/// [`elsewhere`].
 pub const FLAG_TRY: u8 = 2;
 
-/// Bit 2 of a command that can wait: alone in its batch, it waits until it can be served.
+/// Flag bit 2 of a blocking command: the command is alone in its batch and blocks until it has data.
 pub const FLAG_WAIT: u8 = 4;
-/// Bit 2 of any other command: it came through the plain listener, whose clients know of databases and not of slots.
-/// It may touch keys of any slots that its group has; if it is about a whole database, it means all slots, and not
-/// only those that are announced for its proxy.
+/// Flag bit 2 of a non-blocking command: its client uses the plain listener and knows no slots. The command
+/// may access keys in any slot of its group, and a command on an entire database covers all slots instead of
+/// those announced for its proxy.
 pub const FLAG_ANY_SLOTS: u8 = FLAG_WAIT;
 
-/// Bit 3: the key is that of a namespace's shard.
+/// Flag bit 3: the command's key is a shard of a namespace.
 pub const FLAG_SHARD: u8 = 8;
-/// Bit 4: a script runs with the rights of a user, who is the last argument. Without it, there are no limits.
+/// Flag bit 4: the last argument is the ACL user with whose permissions a script runs. Without this bit the
+/// script is unrestricted.
 pub const FLAG_USER: u8 = 16;
 
-/// Bit 5: the client is to be told when what it reads changes. `reads` in the reply of a batch names the
-/// keys that are remembered for that, each with the number of its command in the batch.
+/// Flag bit 5: the client uses client-side caching and must be notified when a key that it reads changes. The
+/// `reads` in the batch's reply list the tracked keys, each with the index of its command in the batch.
 pub const FLAG_TRACKED: u8 = 32;
-/// Bit 6: eight bytes behind the head name the client, which is not to be told what it changes itself.
+/// Flag bit 6: the command's header is followed by the 8-byte id of a client that must not get invalidations
+/// for its own writes (NOLOOP).
 pub const FLAG_WRITER: u8 = 64;
-/// Bit 7: for OBJECT IDLETIME the command uses no key, unless it is TOUCH.
+/// Flag bit 7: the command does not reset the idle time of its keys (CLIENT NO-TOUCH), unless the command is
+/// TOUCH.
 pub const FLAG_NO_TOUCH: u8 = 128;
 
-/// The flags of a command for a client that speaks `protocol`.
+/// Returns the flag bits that encode the client's protocol version.
 #[inline]
 pub fn flags(protocol: Protocol) -> u8 {
     match protocol {
@@ -52,26 +56,26 @@ pub fn flags(protocol: Protocol) -> u8 {
     }
 }
 
-/// Arguments of one command, borrowed from the batch.
+/// The arguments of one command, borrowed from the encoded batch.
 pub type ArgVec<'a> = SmallVec<[&'a [u8]; 8]>;
 
-/// One decoded command.
+/// One command decoded from a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub struct WireCommand<'a> {
     pub id: u16,
     pub flags: u8,
     pub db: u8,
-    /// See [`FLAG_WRITER`]; 0 without it.
+    /// The id of the client that gets no invalidations for this command's writes ([`FLAG_WRITER`]), or 0.
     pub writer: u64,
     pub args: ArgVec<'a>,
 }
 
-/// The batch is not well formed.
+/// The error for a batch of commands that cannot be decoded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed command batch")]
 pub struct Malformed;
 
-/// Starts a command; `argc` calls of [`put_bytes`] must follow.
+/// Appends the header of a command; the caller must then append `argc` arguments with [`put_bytes`].
 pub fn put_command_head(out: &mut Vec<u8>, id: u16, flags: u8, db: u8, argc: usize) {
     out.extend_from_slice(&id.to_le_bytes());
     out.push(flags);
@@ -79,7 +83,7 @@ pub fn put_command_head(out: &mut Vec<u8>, id: u16, flags: u8, db: u8, argc: usi
     put_varint(out, argc);
 }
 
-/// Appends a whole command.
+/// Appends a command with its header and all its arguments to a batch.
 #[inline]
 pub fn put_command(out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]) {
     put_command_head(out, id, flags, db, args.len());
@@ -88,7 +92,8 @@ pub fn put_command(out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]
     }
 }
 
-/// Likewise, for a client that is not to be told what it changes itself; 0: it is.
+/// Appends a command like [`put_command`], together with the id `writer` of a client that must not get
+/// invalidations for its own writes. The id 0 is omitted.
 #[inline]
 pub fn put_command_of(writer: u64, out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]) {
     if writer == 0 {
@@ -102,25 +107,25 @@ pub fn put_command_of(writer: u64, out: &mut Vec<u8>, id: u16, flags: u8, db: u8
     args.iter().for_each(|arg| put_bytes(out, arg));
 }
 
-/// The id of the first command of a batch.
+/// Returns the id of the first command in an encoded batch.
 #[inline]
 pub fn first_id(batch: &[u8]) -> Option<u16> {
     batch.first_chunk().copied().map(u16::from_le_bytes)
 }
 
-/// Whether an encoded command is of a client that tracks.
+/// Returns true if an encoded command comes from a client that uses client-side caching.
 #[inline]
 pub fn is_tracked(command: &[u8]) -> bool {
     command.get(2).is_some_and(|flags| flags & FLAG_TRACKED != 0)
 }
 
-/// Appends a key that the `command`th of a batch has read.
+/// Appends to the `reads` of a batch that the command with index `command` has read `key`.
 pub fn put_read(out: &mut Vec<u8>, command: usize, key: &[u8]) {
     put_varint(out, command);
     put_bytes(out, key);
 }
 
-/// Iterates over what [`put_read`] wrote; stops at what is malformed.
+/// Iterates over the (command index, key) pairs that [`put_read`] encoded; stops at malformed input.
 pub fn reads(mut rest: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     std::iter::from_fn(move || {
         let command = take_varint(&mut rest).ok()?;
@@ -135,13 +140,14 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// The answer of a script that has changed nothing, and is to be sent again to the group of this slot.
+/// Encodes the reply with which a storage node redirects a script that has changed nothing to the group of
+/// `slot`.
 pub fn elsewhere(slot: Slot) -> [u8; 3] {
     let [low, high] = slot.number().to_le_bytes();
     [0, low, high]
 }
 
-/// Reads [`elsewhere`]; `None`: the reply is for the client.
+/// Decodes the slot of a redirect encoded by [`elsewhere`]; returns `None` for an ordinary reply.
 pub fn read_elsewhere(reply: &[u8]) -> Option<Slot> {
     let &[0, low, high] = reply else { return None };
     Slot::new(u16::from_le_bytes([low, high]))
@@ -153,13 +159,13 @@ pub fn put_varint(out: &mut Vec<u8>, value: usize) {
     varint::put(out, value as u64);
 }
 
-/// Takes an unsigned LEB128 number off the front of `input`.
+/// Decodes an unsigned LEB128 number from the front of `input` and advances `input`.
 #[inline]
 pub fn take_varint(input: &mut &[u8]) -> Result<usize, Malformed> {
     varint::take(input).and_then(|value| usize::try_from(value).ok()).ok_or(Malformed)
 }
 
-/// Takes a length-prefixed byte string off the front of `input`.
+/// Decodes a length-prefixed byte string from the front of `input` and advances `input`.
 #[inline]
 pub fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     let len = take_varint(input)?;
@@ -187,24 +193,24 @@ pub fn commands(batch: &[u8]) -> impl Iterator<Item = Result<WireCommand<'_>, Ma
     })
 }
 
-/// A key of a transaction that must not have changed since it was looked at.
+/// A key that was watched with WATCH; the transaction is aborted if the key has changed since.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Watched<'a> {
     pub db: u8,
-    /// What the group answered when the watching began.
+    /// The token that the key's group returned for WATCH, from which it detects changes.
     pub token: &'a [u8],
     pub key: &'a [u8],
 }
 
-/// Appends a watched key to the first argument of a transaction. (The second one holds its commands,
-/// in the form of a batch.)
+/// Appends a watched key to the first argument of an encoded transaction. The second argument holds the
+/// transaction's commands, encoded as a batch.
 pub fn put_watched(out: &mut Vec<u8>, watched: &Watched<'_>) {
     out.push(watched.db);
     put_bytes(out, watched.token);
     put_bytes(out, watched.key);
 }
 
-/// Iterates over watched keys; stops after the first malformed one.
+/// Iterates over the watched keys of an encoded transaction; stops after the first malformed one.
 pub fn watched(mut rest: &[u8]) -> impl Iterator<Item = Result<Watched<'_>, Malformed>> {
     std::iter::from_fn(move || {
         if rest.is_empty() {

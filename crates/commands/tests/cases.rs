@@ -1,4 +1,4 @@
-//! The scripts on the store in memory, and that they execute every row.
+//! Runs the case scripts in `tests/cases` on the in-memory store and checks that they cover every table row.
 
 mod support;
 
@@ -89,7 +89,7 @@ fn names_and_ids_are_unique_and_rows_are_whole() {
         );
         assert!(spec.split.is_none() || !spec.keys.is_empty());
         let elsewhere = matches!(spec.kind, Kind::Local(_) | Kind::Group { .. });
-        // Redis calls PFCOUNT a read, though it keeps what it has computed.
+        // Redis flags PFCOUNT as read-only although it writes its cached estimate.
         let writes = spec.flags.has(commands::flags::flag::WRITE) || spec.id == Id::Pfcount;
         assert!(elsewhere || spec.is_write() == writes, "{}", spec.full_name);
     }

@@ -1,4 +1,4 @@
-//! docs/commands.md is what the table says.
+//! Checks that docs/commands.md matches the command table.
 
 #[test]
 fn the_command_reference_is_up_to_date() {

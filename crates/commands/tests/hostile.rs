@@ -1,4 +1,4 @@
-//! Random arguments never panic, and never leave the store inconsistent.
+//! Checks that random arguments never cause a panic or leave the store inconsistent.
 
 #[path = "../../resp/tests/noise/mod.rs"]
 mod noise;
@@ -11,12 +11,14 @@ use proptest::prelude::*;
 use resp::Reply;
 use support::shard::Shard;
 
-/// Containers cannot be executed, and what is about other commands only by an evaluator.
+/// Returns true if the command can run without a group's evaluator and is not just a container of
+/// subcommands.
 fn is_executed_alone(spec: &commands::Spec) -> bool {
     !matches!(spec.kind, commands::Kind::Container | commands::Kind::Group { .. })
 }
 
-/// Arguments that get past the first checks.
+/// Generates arguments that are mostly valid keywords and numbers, so that commands get past their first
+/// checks.
 fn argument() -> impl Strategy<Value = Vec<u8>> {
     let word = prop::sample::select(vec![
         "k",
@@ -152,7 +154,7 @@ fn argument() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// The start of a HyperLogLog, dense or sparse.
+/// Generates random strings, most of which begin with the header of a dense or sparse HyperLogLog.
 fn hyperloglog() -> impl Strategy<Value = Vec<u8>> {
     let noise = |len: usize| prop::collection::vec(any::<u8>(), len);
     let sparse =
@@ -168,7 +170,8 @@ fn hyperloglog() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(1000), failure_persistence: None, ..Default::default() })]
 
-    /// Whatever is stored, the commands answer, or refuse it in Redis's words and leave it alone.
+    /// Checks that HyperLogLog commands on any stored bytes either succeed, or fail with Redis's error and
+    /// leave the value unchanged.
     #[test]
     fn any_bytes_as_hyperloglog_are_answered_or_refused(value in hyperloglog(), other in hyperloglog()) {
         let refusals: [&[u8]; 2] = [
@@ -209,15 +212,16 @@ proptest! {
     ) {
         let rows: Vec<_> = table::all().filter(|spec| is_executed_alone(spec)).collect();
         let mut shard = Shard::default();
-        // So that collections grow large.
+        // Tiny limits make sorted sets switch to the large encoding.
         shard.cx.limits.sorted_set = SmallLimits { entries: 1, value_bytes: 4 };
         for (row, args, pause_ms) in &calls {
             let spec = *row.get(&rows);
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             shard.cx.now_ms += pause_ms;
-            // SETRANGE far out is fine, but costs half a gigabyte each time.
+            // Skip SETRANGE with a huge offset: it is valid but allocates half a gigabyte each time.
             let huge = spec.full_name == "setrange" && args.get(1).is_some_and(|offset| offset.len() > 6);
-            // The proxy checks arity; a storage node must survive a proxy that does not.
+            // The arity is deliberately unchecked: a storage node must survive a proxy that does not check
+            // it.
             if !huge {
                 let _ = shard.execute(spec, &args);
             }
@@ -234,8 +238,7 @@ proptest! {
     }
 }
 
-/// 64 MiB in all, the same in every run: as a batch from a proxy that lies, and as arguments of
-/// every row.
+/// Feeds 64 MiB of reproducible random bytes to the batch decoder and, as arguments, to every command.
 #[test]
 fn random_bytes_do_no_harm() {
     let rows: Vec<_> = table::all().filter(|spec| is_executed_alone(spec)).collect();
@@ -265,12 +268,12 @@ fn random_bytes_do_no_harm() {
     }
 }
 
-/// A command with arguments that repeat.
+/// Builds a command from `words` followed by `times` repetitions of `more`.
 fn repeated(words: &[&'static [u8]], more: &[&'static [u8]], times: usize) -> Vec<&'static [u8]> {
     [words, &more.repeat(times)[..]].concat()
 }
 
-/// A few bytes may ask for more than a node has, or for hours of its time.
+/// Checks that short commands whose result would exhaust a node's memory or time are refused up front.
 #[test]
 fn what_multiplies_what_is_stored_is_refused_before() {
     let mut shard = Shard::default();

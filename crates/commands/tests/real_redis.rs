@@ -1,6 +1,6 @@
-//! The scripts and the table against a real redis-server, if there is one on this machine.
+//! Compares the case scripts and the command table with a real redis-server, if one is installed.
 //!
-//! Debian's is 7.0: what 7.2 changed or added is left out here by name.
+//! Debian ships Redis 7.0, so commands that later versions added or changed are excluded.
 
 mod support;
 
@@ -25,12 +25,14 @@ fn real_redis_answers_the_scripts_alike() {
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
-/// What is announced at another moment here: an expired key when it is deleted. Since Redis 7.2 a consumer is made where there is nothing to read, too.
+/// Returns false for keyspace events whose timing differs from Redis 7.0: `expired` is emitted here when the
+/// key is deleted, and since 7.2 a consumer is created even if it reads nothing.
 fn is_comparable((_, event, _): &(u8, String, Bytes)) -> bool {
     !["expired", "xgroup-createconsumer"].contains(&&event[..])
 }
 
-/// The same keys, events and order, of every step of every script.
+/// Checks that every step of every case script emits the same keyspace events, in the same order, as a real
+/// Redis.
 #[test]
 fn real_redis_announces_the_same_events() {
     let Some(mut server) = Server::start() else { return };
@@ -55,7 +57,8 @@ fn real_redis_announces_the_same_events() {
             shard.cx.now_ms = server.now_ms();
             let failed = matches!(shard.run(&argv), Reply::Error(_));
             server.run(&argv);
-            // What fails announces nothing here, not even what it missed; and a key is missed once.
+            // Here a failed command emits no events, not even `keymiss`, and repeated misses of one key emit
+            // one event.
             let is_comparable =
                 |event: &(u8, String, Bytes)| is_comparable(event) && !(failed && event.1 == "keymiss");
             let ours = shard.kv.take_announced().into_iter();
@@ -124,7 +127,8 @@ fn dumped_hashes_travel_both_ways() {
     }
 }
 
-/// 7.0 does not read a set in a listpack: that form came with 7.2.
+/// Checks DUMP and RESTORE of sets in both directions. Listpack sets are not sent to Redis, because 7.0
+/// cannot read them.
 #[test]
 fn dumped_sets_travel_both_ways() {
     let Some(mut server) = Server::start() else { return };
@@ -270,7 +274,7 @@ fn dumped_streams_travel_both_ways() {
     }
 }
 
-/// A reply without what XINFO STREAM tells about Redis's radix tree.
+/// Formats a reply without the radix-tree fields of XINFO STREAM, which depend on Redis's internals.
 fn without_tree(reply: Reply) -> String {
     let text = show(&reply);
     let Some((before, rest)) = text.split_once("\"radix-tree-keys\"") else { return text };
@@ -278,7 +282,7 @@ fn without_tree(reply: Reply) -> String {
     format!("{before}{after}")
 }
 
-/// A hash's fields and values, in order.
+/// Converts an HGETALL reply into a sorted map of fields and values.
 fn pairs(reply: Reply) -> BTreeMap<Bytes, Bytes> {
     let text = |reply: &Reply| bulk(reply.clone());
     match reply {
@@ -290,7 +294,8 @@ fn pairs(reply: Reply) -> BTreeMap<Bytes, Bytes> {
     }
 }
 
-/// Of every encoding: numbers at their limits, lengths at theirs, well and badly compressible.
+/// Returns test strings for every RDB encoding: integers and lengths at their boundaries, compressible and
+/// not.
 fn strings() -> Vec<Vec<u8>> {
     let numbers = [7, 15, 31, 63].into_iter().flat_map(|bits| {
         let limit = 1i128 << bits;
@@ -319,7 +324,7 @@ fn version_of(payload: &[u8]) -> u16 {
     u16::from_le_bytes([footer[0], footer[1]])
 }
 
-/// A payload under an older version, which a real Redis of that age takes.
+/// Rewrites a DUMP payload's footer with an older RDB version, so that an older Redis accepts the payload.
 fn for_version(payload: &[u8], version: u16) -> BytesMut {
     let mut resealed = BytesMut::from(rdb::unseal(payload).unwrap());
     rdb::seal(&mut resealed, version);
@@ -350,17 +355,17 @@ const NEWER: [&str; 20] = [
     "waitaof",
 ];
 
-/// Commands that only Miraft has.
+/// The commands that exist only in Miraft.
 const OURS: [&str; 1] = ["cluster|metaraft"];
 
-/// Commands that Redis has in modules, by the beginning of their names.
+/// The name prefixes of commands that Redis provides only through modules.
 const OF_MODULES: [&str; 1] = ["json."];
 
 fn is_absent(name: &str) -> bool {
     NEWER.contains(&name) || OURS.contains(&name) || OF_MODULES.iter().any(|module| name.starts_with(module))
 }
 
-/// Commands whose row 7.2 changed.
+/// The commands whose COMMAND INFO changed in Redis 7.2.
 const CHANGED: [&str; 13] = [
     "blmove",
     "blpop",
@@ -376,7 +381,7 @@ const CHANGED: [&str; 13] = [
     "zrank",
     "zrevrank",
 ];
-/// Commands whose documented arguments or history 7.2 or a later version changed.
+/// The commands whose COMMAND DOCS changed in Redis 7.2 or later.
 const REDOCUMENTED: [&str; 17] = [
     "bitop",
     "client|kill",
@@ -413,7 +418,8 @@ fn rows_agree_with_command_info() {
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
-/// Everything COMMAND tells but the tips, by full name; sets are sorted.
+/// Converts a COMMAND reply into a map from full command name to its fields, without tips and with sets
+/// sorted.
 fn rows(reply: Reply) -> BTreeMap<String, Vec<String>> {
     let Reply::Array(rows) = reply else { panic!("COMMAND answers an array") };
     let mut known = BTreeMap::new();
@@ -443,7 +449,7 @@ fn sorted(field: &Reply) -> String {
     }
 }
 
-/// Facts of COMMAND DOCS that 7.0 has too: since, group, deprecation, and the shape of arguments.
+/// Checks that COMMAND DOCS agrees with a real Redis on version, group, deprecation and argument structure.
 #[test]
 fn docs_agree_with_command_docs() {
     let Some(mut server) = Server::start() else { return };
@@ -469,7 +475,8 @@ fn facts(reply: Reply) -> BTreeMap<String, String> {
     fields.map(|(field, value)| (field, shape(&value))).collect()
 }
 
-/// Arguments without their names, many of which 7.2 changed, and without what it added.
+/// Formats documented arguments without their names, many of which Redis 7.2 changed, and without
+/// `display_text`, which it added.
 fn shape(value: &Reply) -> String {
     let Reply::Array(arguments) = value else { return show(value) };
     let argument = |argument: &Reply| {
@@ -485,7 +492,7 @@ fn shape(value: &Reply) -> String {
     arguments.iter().map(argument).collect::<Vec<_>>().join("; ")
 }
 
-/// The pairs of a map, which RESP2 flattens.
+/// Returns the key-value pairs of a map reply, which RESP2 sends as a flat array.
 fn entries(map: &Reply) -> Vec<(String, Reply)> {
     let name = |key: &Reply| show(key).trim_matches('"').to_owned();
     match map {

@@ -1,4 +1,4 @@
-//! What SORT and GEORADIUS store goes to a key that their key specs tell.
+//! Checks that SORT and GEORADIUS store their result only at the key that their key specs report.
 
 mod support;
 
@@ -7,10 +7,10 @@ use proptest::prelude::*;
 use resp::Reply;
 use support::shard::Shard;
 
-/// Words that are options, and keys too: a source shares its slot with one of them.
+/// The option names that the tests also use as keys and hash tags, to confuse the option parser.
 const TAGS: [&str; 8] = ["store", "storedist", "by", "get", "limit", "count", "asc", "alpha"];
 
-/// Executes a command without the check of slots that precedes it elsewhere.
+/// Executes a write command without checking that its keys are in one slot.
 fn unchecked(shard: &mut Shard, words: &[&str]) -> Result<Reply, CommandError> {
     let argv: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let Some(Handler::Write(write)) = resolve(&argv)?.handler() else { panic!("{words:?} does not write") };
@@ -18,7 +18,7 @@ fn unchecked(shard: &mut Shard, words: &[&str]) -> Result<Reply, CommandError> {
     shard.kv.transact(|kv| write(kv, &Args::new(&argv[1..]), &cx))
 }
 
-/// The keys of a command, as its specs tell.
+/// Returns the keys that the command's key specs find in `words`.
 fn keys<'a>(words: &[&'a str]) -> Vec<&'a str> {
     let argv: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let spec = resolve(&argv).unwrap();
@@ -29,8 +29,8 @@ fn exists(shard: &mut Shard, key: &str) -> bool {
     shard.run(&[b"EXISTS", key.as_bytes()]) == Reply::Int(1)
 }
 
-/// Executes a command on a source that is there; what it stores must be at the last key of its specs, and
-/// nothing anywhere else. Answers where it stored something.
+/// Creates the source key with `fill`, executes `words`, and asserts that only the last key of the key specs
+/// was written. Returns that key if a result was stored.
 fn stored<'a>(fill: &[&str], words: &[&'a str]) -> Option<&'a str> {
     let mut shard = Shard::default();
     let source = words[1];
@@ -45,13 +45,13 @@ fn stored<'a>(fill: &[&str], words: &[&'a str]) -> Option<&'a str> {
     stored.then(|| told[1])
 }
 
-/// An argument: an option's name or a key of its slot, or another.
+/// Generates an argument: the option name `tag`, a key in the slot of `tag`, or another option name.
 fn word(tag: &'static str) -> impl Strategy<Value = String> {
     let of_tag = prop::sample::select(vec![tag.to_owned(), format!("{{{tag}}}x"), format!("{{{tag}}}y")]);
     prop_oneof![6 => of_tag, 1 => prop::sample::select(&TAGS[..]).prop_map(str::to_owned)]
 }
 
-/// An option with its arguments, or (rarely) a word alone.
+/// Generates an option with its arguments or, rarely, a stray word.
 fn option(
     tag: &'static str,
     simple: &'static [&'static str],
@@ -63,7 +63,7 @@ fn option(
     prop_oneof![8 => simple, 24 => other, 1 => word(tag).prop_map(|word| vec![word])]
 }
 
-/// The tag of a command's source, and options.
+/// Generates a hash tag for the source key and a list of options.
 fn options(
     simple: &'static [&'static str],
     others: &'static [&'static str],
@@ -72,7 +72,7 @@ fn options(
         .prop_flat_map(move |tag| (Just(tag), prop::collection::vec(option(tag, simple, others), 0..6)))
 }
 
-/// Where the result goes; `None` if a word alone may have been taken for an option's argument.
+/// Returns the destination key that the options name, or `None` if a stray word makes that ambiguous.
 fn meant(options: &[Vec<String>]) -> Option<&str> {
     let is_plain = |option: &Vec<String>| option.len() > 1 || ["asc", "DESC", "alpha"].contains(&&*option[0]);
     let names_it = |option: &&Vec<String>| option.len() == 2 && option[0].to_lowercase().starts_with("store");
@@ -109,7 +109,7 @@ proptest! {
     }
 }
 
-/// What makes a source for `command`.
+/// Returns the command that creates a suitable source key for `command`.
 fn filled<'a>(command: &str, source: &'a str) -> Vec<&'a str> {
     match command {
         "SORT" => vec!["RPUSH", source, "1"],
@@ -136,7 +136,8 @@ fn the_last_of_several_targets_is_written() {
     }
 }
 
-/// Whoever routes a command knows by that whether one group has both keys.
+/// Checks that a destination key in another slot yields CROSSSLOT, which routing relies on to keep both keys
+/// in one group.
 #[test]
 fn a_target_in_another_slot_is_told() {
     for text in [

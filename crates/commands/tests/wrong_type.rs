@@ -1,4 +1,4 @@
-//! String commands on a key that holds something else.
+//! Tests commands on a key that holds a value of another type.
 
 mod support;
 

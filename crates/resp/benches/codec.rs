@@ -1,4 +1,4 @@
-//! Cost of decoding a request and of encoding a reply.
+//! Benchmarks of decoding a request and encoding a reply.
 
 use std::hint::black_box;
 

@@ -1,22 +1,22 @@
-//! Bulk strings in a row.
+//! A sequence of bulk strings that is encoded as it is built.
 
 use crate::encode::{put_bulk, put_double_bulk};
 use crate::number::parse_i64;
 
-/// Bulk strings, encoded one behind the other, which is the same in both versions of the protocol. What
-/// answers many elements needs no value for each of them.
+/// A sequence of bulk strings in encoded form, which is the same in RESP2 and RESP3. It lets a large reply
+/// avoid one allocation for each element.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bulks {
     count: usize,
     encoded: Vec<u8>,
 }
 
-/// What the bulk strings are together.
+/// The RESP aggregate type that a sequence of bulk strings is sent as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Aggregate {
     Array,
     Set,
-    /// Keys and values in turns.
+    /// The bulk strings are alternating keys and values of a map.
     Map,
 }
 
@@ -26,7 +26,7 @@ impl Bulks {
         self.count += 1;
     }
 
-    /// A number, as RESP2 has it.
+    /// Appends a double as a bulk string, which is its RESP2 encoding.
     pub fn push_double(&mut self, number: f64) {
         put_double_bulk(&mut self.encoded, number);
         self.count += 1;
@@ -59,7 +59,7 @@ impl Bulks {
     }
 }
 
-/// The bulk string at the front, and what is behind it.
+/// Splits the first bulk string off `encoded`; returns its content and the remaining bytes.
 fn split(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     let line_end = encoded.iter().position(|&byte| byte == b'\r')?;
     let length = usize::try_from(parse_i64(encoded.get(1..line_end)?)?).ok()?;

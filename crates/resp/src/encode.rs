@@ -1,8 +1,8 @@
-//! Replies as bytes.
+//! Encodes replies as RESP2 or RESP3.
 
 use crate::{Aggregate, Bulks, Protocol, Reply, number::put_double};
 
-/// Appends `reply` as a client of `protocol` expects it.
+/// Appends the encoding of `reply` in the given protocol version to `out`.
 pub fn encode(reply: &Reply, protocol: Protocol, out: &mut Vec<u8>) {
     let resp3 = protocol == Protocol::Resp3;
     match reply {
@@ -30,33 +30,33 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends `kind`, a count or length, and the line end.
+/// Appends a RESP header: the type byte `kind`, a count or length, and CRLF.
 pub fn put_head(out: &mut Vec<u8>, kind: u8, number: usize) {
     out.push(kind);
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a bulk string.
+/// Appends `bytes` encoded as a RESP bulk string.
 pub fn put_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     put_head(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a double as RESP2 has it.
+/// Appends a double as a bulk string, which is its RESP2 encoding.
 pub(crate) fn put_double_bulk(out: &mut Vec<u8>, value: f64) {
     put_bulk(out, &double(value));
 }
 
-/// Appends an integer.
+/// Appends `value` encoded as a RESP integer.
 pub fn put_int(out: &mut Vec<u8>, value: i64) {
     out.push(b':');
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a null.
+/// Appends a null: `$-1` in RESP2 and `_` in RESP3.
 pub fn put_null(out: &mut Vec<u8>, protocol: Protocol) {
     out.extend_from_slice(match protocol {
         Protocol::Resp2 => b"$-1\r\n",
@@ -64,7 +64,7 @@ pub fn put_null(out: &mut Vec<u8>, protocol: Protocol) {
     });
 }
 
-/// A line cannot hold line ends: they become blanks, as in Redis.
+/// Appends a single-line reply of type `kind`. CR and LF in the text are replaced with spaces, as in Redis.
 fn put_line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
     out.push(kind);
     let start = out.len();
@@ -77,7 +77,7 @@ fn put_line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The text of an error without line ends around it.
+/// Strips leading and trailing CR and LF from an error text.
 fn trimmed(text: &[u8]) -> &[u8] {
     let is_text = |byte: &u8| !matches!(byte, b'\r' | b'\n');
     let start = text.iter().position(is_text).unwrap_or(text.len());

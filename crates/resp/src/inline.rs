@@ -1,15 +1,16 @@
-//! Splitting of inline commands: the quoting rules of Redis's `sdssplitargs`.
+//! Splits inline commands into arguments by the quoting rules of Redis's `sdssplitargs`.
 
-/// The quotes of a line do not balance, or a closing quote is not followed by a blank.
+/// The error for a line with an unclosed quote, or with a closing quote that is not followed by whitespace.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Unbalanced;
 
-/// C's `isspace`.
+/// Returns true for the bytes that C's `isspace` treats as whitespace.
 fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
 }
 
-/// Splits `line`, unescaping into `text`; `ends` receives the end of each argument inside `text`.
+/// Splits `line` into arguments, appending their unescaped bytes to `text` and the end offset of each to
+/// `ends`.
 pub fn split(line: &[u8], text: &mut Vec<u8>, ends: &mut Vec<u32>) -> Result<(), Unbalanced> {
     let mut rest = line;
     loop {
@@ -23,7 +24,7 @@ pub fn split(line: &[u8], text: &mut Vec<u8>, ends: &mut Vec<u32>) -> Result<(),
     }
 }
 
-/// The arguments of `line`.
+/// Splits `line` into unescaped arguments and returns them.
 pub fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, Unbalanced> {
     let (mut text, mut ends) = (Vec::new(), Vec::new());
     split(line, &mut text, &mut ends)?;
@@ -32,7 +33,7 @@ pub fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, Unbalanced> {
     Ok(ends.map(|end| text[std::mem::replace(&mut start, end)..end].to_vec()).collect())
 }
 
-/// Unescapes the token at the front of `input` and returns what follows it.
+/// Unescapes the first argument of `input` into `text` and returns the remaining input.
 fn take_token<'a>(mut input: &'a [u8], text: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
     loop {
         match input {

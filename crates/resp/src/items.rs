@@ -1,11 +1,12 @@
-//! An array cut into its items, which stay encoded: nothing is lost, not even the order of a map.
+//! Splits an encoded RESP array into its items without decoding them, which preserves details such as the
+//! order of a map.
 
 use bytes::Bytes;
 use memchr::memchr;
 
 use crate::number::parse_i64;
 
-/// The items of `reply`; `None` if it is no array, or not all of one.
+/// Returns the encoded items of the array `reply`, or `None` if the reply is not an array or is incomplete.
 pub fn items(reply: &Bytes) -> Option<Vec<Bytes>> {
     let (head, mut at) = line(reply, 0)?;
     let count = usize::try_from(parse_i64(head.strip_prefix(b"*")?)?).ok()?;
@@ -17,7 +18,7 @@ pub fn items(reply: &Bytes) -> Option<Vec<Bytes>> {
     (0..count).map(cut).collect()
 }
 
-/// Where the reply that begins at `at` ends.
+/// Returns the end offset of the encoded reply that starts at offset `at`.
 fn end_of(encoded: &[u8], mut at: usize) -> Option<usize> {
     let mut left = 1u64;
     while left > 0 {
@@ -38,14 +39,14 @@ fn end_of(encoded: &[u8], mut at: usize) -> Option<usize> {
     Some(at)
 }
 
-/// The line that begins at `at`, and what is behind its end.
+/// Returns the line that starts at offset `at`, without its CRLF, and the offset of the next line.
 fn line(encoded: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let rest = encoded.get(at..)?;
     let end = memchr(b'\n', rest)?;
     Some((rest[..end].strip_suffix(b"\r")?, at + end + 1))
 }
 
-/// Of a text with its line end; a null has none.
+/// Parses a bulk length and returns the bytes that follow the header, including the CRLF; 0 for a null.
 fn text_bytes(length: &[u8]) -> Option<usize> {
     match parse_i64(length)? {
         -1 => Some(0),
@@ -53,7 +54,7 @@ fn text_bytes(length: &[u8]) -> Option<usize> {
     }
 }
 
-/// A null has no items.
+/// Parses the item count of an aggregate; a null (-1) has 0 items.
 fn count(text: &[u8]) -> Option<u64> {
     Some(parse_i64(text)?.max(0).cast_unsigned())
 }

@@ -1,11 +1,11 @@
-//! RESP2 and RESP3: requests in, replies out. Pure: bytes to values and back.
+//! Decodes requests and encodes replies in RESP2 and RESP3, without doing any I/O.
 //!
-//! - [`Decoder`]: requests of a client, in place over the connection's read buffer.
-//! - [`encode`]: replies to a client.
-//! - [`items`]: the parts of an array, still encoded.
-//! - [`parse`]: replies looked into (where the proxy acts by them, tests), on top of `redis-protocol`.
+//! - [`Decoder`] decodes a client's requests in place in the connection's read buffer.
+//! - [`encode`] encodes replies.
+//! - [`items`] splits an encoded array into its encoded items.
+//! - [`parse`] decodes replies with `redis-protocol`, for tests and for the proxy where it inspects them.
 //!
-//! Invariants: nothing is allocated from a declared count or length; no input panics.
+//! Invariants: no allocation is sized by a count or length from the input, and no input causes a panic.
 
 pub mod bulks;
 pub mod encode;

@@ -1,7 +1,7 @@
-//! Numbers as Redis reads and prints them.
+//! Parses and prints numbers exactly as Redis does.
 
-/// Reads a signed decimal number the way Redis does (`string2ll`): no sign but `-`, no leading
-/// zeros, no blanks, no `-0`.
+/// Parses a signed decimal integer like Redis's `string2ll`, which rejects `+`, leading zeros, whitespace and
+/// `-0`.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     if text == b"0" {
         return Some(0);
@@ -18,7 +18,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         if !digit.is_ascii_digit() {
             return None;
         }
-        // 19 digits fit into a u64.
+        // This cannot overflow: a number of at most 19 digits fits into a `u64`.
         magnitude = magnitude * 10 + u64::from(digit - b'0');
     }
     match negative {
@@ -27,7 +27,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Whole numbers up to here are printed without a fraction and without an exponent.
+/// The largest magnitude up to which an integral double is printed as a plain integer.
 const EXACT_INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
 /// Prints a double as Redis does (`d2string`): the shortest digits that read back to the same
@@ -46,7 +46,7 @@ pub fn put_double(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// `value` is finite and not zero.
+/// Prints a finite, non-zero double with the shortest digits that parse back to the same value.
 fn put_fraction(out: &mut Vec<u8>, value: f64) {
     if value < 0.0 {
         out.push(b'-');
@@ -56,7 +56,8 @@ fn put_fraction(out: &mut Vec<u8>, value: f64) {
     put_digits(out, &digits[..count], exponent, value < 0.0);
 }
 
-/// Digits without leading or trailing zeros and the power of ten to multiply them by.
+/// Writes the significant digits of `value` to `digits`; returns their count and the power of ten to multiply
+/// them by.
 fn shortest_digits(value: f64, digits: &mut [u8; 20]) -> (usize, i32) {
     let mut buffer = ryu::Buffer::new();
     let text = buffer.format_finite(value).as_bytes();
@@ -84,7 +85,8 @@ fn shortest_digits(value: f64, digits: &mut [u8; 20]) -> (usize, i32) {
     (count, exponent)
 }
 
-/// Layout of Redis's `fpconv_dtoa`.
+/// Prints `digits` times 10^`exponent` in plain or scientific notation, choosing as Redis's `fpconv_dtoa`
+/// does.
 fn put_digits(out: &mut Vec<u8>, digits: &[u8], exponent: i32, negative: bool) {
     let count = digits.len() as i32;
     let magnitude = (exponent + count - 1).abs();
@@ -98,7 +100,8 @@ fn put_digits(out: &mut Vec<u8>, digits: &[u8], exponent: i32, negative: bool) {
     }
 }
 
-/// `whole` digits stand before the point; negative: zeros follow it.
+/// Prints `digits` with the decimal point after the first `whole` digits; a negative `whole` puts that many
+/// zeros after the point.
 fn put_plain_fraction(out: &mut Vec<u8>, digits: &[u8], whole: i32) {
     if whole <= 0 {
         out.extend_from_slice(b"0.");

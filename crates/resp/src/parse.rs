@@ -1,5 +1,6 @@
-//! Replies looked into, by the `redis-protocol` crate: for the proxy, where it acts by them, and
-//! for tests. Not for untrusted peers: nesting costs stack, and a RESP3 map loses its order.
+//! Decodes replies with the `redis-protocol` crate, for tests and for the proxy where it inspects them.
+//!
+//! Do not use it on untrusted input, because nested replies consume stack. A RESP3 map loses its order.
 
 use bytes::Bytes;
 use redis_protocol::{
@@ -12,7 +13,7 @@ use redis_protocol::{
 
 use crate::{Protocol, Reply};
 
-/// The bytes are not a reply of that protocol.
+/// The error for bytes that are not a valid reply in the given protocol version.
 #[derive(Debug, thiserror::Error)]
 pub enum ParseError {
     #[error("malformed reply: {0}")]
@@ -21,8 +22,8 @@ pub enum ParseError {
     Unexpected,
 }
 
-/// Takes the reply at the front of `bytes`; `None` if it is not complete. Also returns how many
-/// bytes it takes.
+/// Decodes the first reply in `bytes` and returns it with its encoded length, or `None` if the reply is
+/// incomplete.
 pub fn parse(bytes: &Bytes, protocol: Protocol) -> Result<Option<(Reply, usize)>, ParseError> {
     if bytes.is_empty() {
         return Ok(None);

@@ -1,10 +1,10 @@
-//! Replies as values, before they are encoded for a protocol version.
+//! [`Reply`], the representation of a reply before it is encoded for a protocol version.
 
 use bytes::Bytes;
 
 use crate::{Aggregate, Bulks};
 
-/// Protocol version a client speaks.
+/// The RESP version that a client speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
     #[default]
@@ -12,36 +12,37 @@ pub enum Protocol {
     Resp3,
 }
 
-/// What is around the content of a reply, or a number.
+/// An upper estimate of the encoded bytes of a reply's header and CRLF, or of a number.
 const FRAME_BYTES_MAX: usize = 32;
 
-/// A reply. Types that RESP2 lacks are encoded there as Redis does (a map as a flat array, …).
+/// A reply to a command. RESP3 types are downgraded for RESP2 as in Redis; for example, a map becomes a flat
+/// array.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
-    /// `+OK` and the like; no CR or LF inside.
+    /// A status reply with constant text, such as `+OK`; the text must not contain CR or LF.
     Simple(&'static str),
     /// A status reply whose text is not known at compile time.
     Status(Bytes),
-    /// Error text without the leading `-`, code first: `ERR syntax error`.
+    /// An error reply; the text starts with the error code and has no leading `-`, as in `ERR syntax error`.
     Error(Bytes),
     Int(i64),
     Bulk(Bytes),
-    /// `$-1` / `_`
+    /// A null, encoded as `$-1` in RESP2 and `_` in RESP3.
     Null,
-    /// `*-1` / `_`
+    /// A null array, encoded as `*-1` in RESP2 and `_` in RESP3.
     NullArray,
     Array(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
     Set(Vec<Reply>),
     Push(Vec<Reply>),
-    /// An array, set or map of bulk strings alone, in short.
+    /// An array, set or map that contains only bulk strings, which are already encoded.
     Bulks(Aggregate, Bulks),
     Double(f64),
     Bool(bool),
     BigNumber(Bytes),
-    /// `=len txt:…` / a plain bulk string.
+    /// A RESP3 verbatim string with its format, such as `txt`; RESP2 gets a plain bulk string.
     Verbatim([u8; 3], Bytes),
-    /// Already encoded for the client's protocol version.
+    /// A reply that is already encoded for the client's protocol version.
     Raw(Bytes),
 }
 
@@ -56,7 +57,7 @@ impl Reply {
         Reply::Error(Bytes::from(text.into()))
     }
 
-    /// Bytes that it takes encoded, or a few more.
+    /// Returns a slight overestimate of the reply's encoded size in bytes.
     pub fn weight(&self) -> usize {
         let all = |replies: &[Reply]| replies.iter().map(Reply::weight).sum::<usize>();
         let inside = match self {

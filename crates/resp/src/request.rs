@@ -1,37 +1,35 @@
-//! Requests, decoded in place over the connection's read buffer.
+//! Decodes client requests in place in the connection's read buffer.
 //!
-//! The decoder keeps positions, never bytes: arguments are ranges of the buffer it was shown (those
-//! of inline commands, which are unescaped, lie in its own scratch space). It remembers how far it
-//! came, so a request that arrives in many pieces is scanned once.
+//! The decoder stores arguments as ranges of that buffer instead of copying them; only the unescaped
+//! arguments of inline commands go into its scratch buffer. It remembers its position, so a request that
+//! arrives in many pieces is scanned once.
 //!
-//! Protocol (`buf` always starts with the first byte of the request under way): call
-//! [`Decoder::decode`]; on [`Decoded::Incomplete`] call again with the same bytes and more behind
-//! them; on [`Decoded::Request`] use [`Decoder::args`], then go on at `buf[consumed..]`; after an
-//! error the connection is beyond repair.
+//! Call [`Decoder::decode`] with a `buf` that starts at the first byte of the current request. On
+//! [`Decoded::Incomplete`], call it again after appending more bytes. On [`Decoded::Request`], read
+//! [`Decoder::args`] and continue with `buf[consumed..]`. After an error, close the connection.
 //!
-//! Limits and texts are those of Redis 7.2 (`networking.c`), and so are its oddities: a NUL byte
-//! ends the search for a line end, and what stands in the place of the `\r\n` behind an argument
-//! is not looked at.
+//! Limits and error texts follow Redis 7.2 (`networking.c`), including two quirks: a NUL byte stops the
+//! search for a line end, and the two bytes after an argument are not checked to be CRLF.
 
 use crate::{
     inline::{self, Unbalanced},
     number::parse_i64,
 };
 
-/// Longest line: an inline command, or the head of a multibulk request or of an argument.
+/// The maximum length of a line: an inline command, or the header of a multibulk request or of an argument.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Default of `proto-max-bulk-len`.
+/// The default maximum length of an argument (`proto-max-bulk-len`).
 pub const BULK_BYTES_MAX: usize = 512 << 20;
-/// A read buffer may not be larger: positions are 32 bits wide.
+/// The maximum size of a read buffer, because the decoder stores 32-bit offsets.
 pub const BUFFER_BYTES_MAX: usize = u32::MAX as usize;
-/// Most arguments, and longest argument, before authentication.
+/// The maximum number of arguments before authentication; the next constant limits their length.
 const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
 const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16384;
-/// Argument positions kept allocated between requests.
+/// The number of argument ranges for which the decoder keeps memory between requests.
 const ARGS_KEPT: usize = 1024;
 const SCRATCH_BYTES_KEPT: usize = 4096;
 
-/// What a client sent that is not RESP. Displayed, it is the error text for the client.
+/// A violation of RESP in a client's request. Its `Display` output is the error text for the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     #[error("ERR Protocol error: too big inline request")]
@@ -56,19 +54,19 @@ pub enum ProtocolError {
     RequestTooBig,
 }
 
-/// Error replies are one line.
+/// Converts a byte for an error text, replacing CR and LF with a space because an error reply is one line.
 fn printable(byte: u8) -> char {
     if byte == b'\r' || byte == b'\n' { ' ' } else { char::from(byte) }
 }
 
-/// Outcome of a look at the buffer.
+/// The result of one call of [`Decoder::decode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decoded {
-    /// More bytes are needed; at least `need_hint` of them, as far as is known (a declared length:
-    /// never allocate it at once).
+    /// The request needs at least `need_hint` more bytes. The client declares that number, so never allocate
+    /// it at once.
     Incomplete { need_hint: usize },
-    /// A request is complete; it takes the first `consumed` bytes. No arguments: nothing to do and
-    /// nothing to answer (`*0`, a blank line).
+    /// The first `consumed` bytes form a complete request. A request without arguments (`*0` or a blank line)
+    /// gets no reply.
     Request { consumed: usize },
 }
 
@@ -80,11 +78,11 @@ struct Range {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Nothing of the request is decoded yet.
+    /// No part of the request has been decoded yet.
     Start,
-    /// So many arguments are to come; the next one's head is to be read.
+    /// The `$len` header of an argument comes next, and `left` arguments remain.
     Head { left: u32 },
-    /// The next argument has this length, and lies at `pos`.
+    /// The `len` bytes of an argument come next, at offset `pos`, and `left` arguments remain.
     Body { left: u32, len: u32 },
 }
 
@@ -92,15 +90,15 @@ enum State {
 #[derive(Debug)]
 pub struct Decoder {
     state: State,
-    /// Where to go on, from the start of the request.
+    /// The offset from the start of the request at which decoding resumes.
     pos: usize,
-    /// No line end lies before it.
+    /// The offset up to which the current line has been searched for its end.
     scanned: usize,
     args: Vec<Range>,
-    /// Unescaped arguments of an inline command.
+    /// The unescaped arguments of an inline command.
     scratch: Vec<u8>,
     is_inline: bool,
-    /// A request was handed out: the next call starts a new one.
+    /// True after a complete request was returned, so the next call starts a new request.
     done: bool,
     authenticated: bool,
     bulk_bytes_max: usize,
@@ -113,7 +111,7 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// `authenticated`: whether the client may send requests of any size.
+    /// Creates a decoder. Unless `authenticated` is true, it accepts only a few short arguments per request.
     pub fn new(bulk_bytes_max: usize, authenticated: bool) -> Self {
         Self {
             state: State::Start,
@@ -136,12 +134,12 @@ impl Decoder {
         self.bulk_bytes_max = bytes.min(BUFFER_BYTES_MAX);
     }
 
-    /// Bytes allocated.
+    /// Returns the bytes of heap memory that the decoder holds.
     pub fn memory(&self) -> usize {
         self.args.capacity() * size_of::<Range>() + self.scratch.capacity()
     }
 
-    /// Frees what is kept for the next request; only between requests.
+    /// Frees the decoder's reusable buffers; does nothing while a request is partly decoded.
     pub fn release(&mut self) {
         if self.done || (self.state == State::Start && self.pos == 0) {
             self.restart();
@@ -150,7 +148,8 @@ impl Decoder {
         }
     }
 
-    /// Looks for a request at the front of `buf` (see the module's documentation).
+    /// Decodes the request at the front of `buf`, resuming where the previous call stopped if the request was
+    /// incomplete.
     pub fn decode(&mut self, buf: &[u8]) -> Result<Decoded, ProtocolError> {
         if self.done {
             self.restart();
@@ -165,7 +164,7 @@ impl Decoder {
         }
     }
 
-    /// Number of arguments of the request, the command's name included.
+    /// Returns the number of arguments of the decoded request, including the command's name.
     pub fn len(&self) -> usize {
         self.args.len()
     }
@@ -174,7 +173,7 @@ impl Decoder {
         self.args.is_empty()
     }
 
-    /// The arguments; `buf` is what [`Decoder::decode`] was called with.
+    /// Returns the arguments of the decoded request; `buf` must be the buffer given to [`Decoder::decode`].
     pub fn args<'a>(&'a self, buf: &'a [u8]) -> Args<'a> {
         let buf = if self.is_inline { self.scratch.as_slice() } else { buf };
         Args { buf, ranges: self.args.iter() }
@@ -265,7 +264,8 @@ impl Decoder {
         }
     }
 
-    /// Reads `$len\r\n` at `pos`; `None`: incomplete.
+    /// Decodes the `$len` header of an argument at `pos` and returns the length, or `None` if the header is
+    /// incomplete.
     fn decode_head(&mut self, buf: &[u8]) -> Result<Option<u32>, ProtocolError> {
         if let Some(len) = self.decode_short_head(buf) {
             return Ok(Some(len));
@@ -285,7 +285,7 @@ impl Decoder {
         Ok(Some(len as u32))
     }
 
-    /// The usual head: one or two digits, all there.
+    /// Decodes an argument header on the fast path: a complete header whose length has one or two digits.
     #[inline]
     fn decode_short_head(&mut self, buf: &[u8]) -> Option<u32> {
         let head = buf.get(self.pos..self.pos + 5)?;
@@ -300,7 +300,8 @@ impl Decoder {
         Some(len)
     }
 
-    /// End (position of the `\r`) of the line that starts at `pos`; `None`: incomplete.
+    /// Returns the offset of the CR that ends the line starting at `pos`, or `None` if the line is
+    /// incomplete.
     fn find_line(&mut self, buf: &[u8], too_long: ProtocolError) -> Result<Option<usize>, ProtocolError> {
         match self.find(buf, b'\r') {
             Some(end) if end - self.pos > LINE_BYTES_MAX => Err(too_long),
@@ -310,7 +311,8 @@ impl Decoder {
         }
     }
 
-    /// First `needle` from `scanned` on, unless a NUL comes first.
+    /// Returns the offset of the first `needle` at or after `scanned`, or `None` if there is none or a NUL
+    /// byte comes first.
     fn find(&mut self, buf: &[u8], needle: u8) -> Option<usize> {
         let found = memchr::memchr2(needle, 0, &buf[self.scanned..]).map(|at| self.scanned + at);
         self.scanned = found.unwrap_or(buf.len());
@@ -323,7 +325,7 @@ impl Decoder {
     }
 }
 
-/// Arguments of one request.
+/// An iterator over the arguments of one decoded request.
 #[derive(Debug, Clone)]
 pub struct Args<'a> {
     buf: &'a [u8],

@@ -1,4 +1,4 @@
-//! The request decoder against Redis's rules, at every split of the input.
+//! Tests that the request decoder follows Redis's rules wherever the input is split.
 
 mod noise;
 
@@ -8,7 +8,7 @@ use resp::{Decoded, Decoder, ProtocolError};
 
 type Outcome = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
-/// Decodes everything in `pieces`, as a connection would that receives them one by one.
+/// Decodes all requests in `pieces`, feeding the pieces one by one as a connection would receive them.
 fn decode_pieces<'a>(decoder: &mut Decoder, pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
     let mut buf: Vec<u8> = Vec::new();
     let mut requests = Vec::new();
@@ -118,7 +118,7 @@ fn memory_shrinks_after_a_wide_request() {
     assert_eq!(decoder.memory(), 0);
 }
 
-/// 64 MiB in all; half of it made to look like RESP now and then.
+/// Feeds the decoder 64 MiB of random bytes, half of them biased to look like RESP, and expects no panic.
 #[test]
 fn random_bytes_never_panic() {
     let alphabet = b"*$\r\n0123456789-\"'\\x \0aP";

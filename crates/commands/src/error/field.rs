@@ -1,4 +1,4 @@
-//! Why a command on fields that expire was refused.
+//! The errors of the commands for hash field expiry, such as HEXPIRE and HSETEX.
 
 use std::borrow::Cow;
 
@@ -7,13 +7,13 @@ use super::{CommandError, one_line, shown};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FieldError {
     NoFields,
-    /// What stands behind FIELDS is not a positive number, as most commands say it.
+    /// `numfields` is not a positive integer, in the wording of HTTL, HGETEX and most other commands.
     NoCount,
-    /// Likewise, as HEXPIRE and its kin say it.
+    /// `numfields` is not a positive integer, in the wording of the HEXPIRE family.
     NoNumFields,
-    /// Likewise, as HSETEX says it.
+    /// `numfields` is not a positive integer, in the wording of HSETEX.
     InvalidCount,
-    /// Not as many fields as it was said.
+    /// The number of fields differs from `numfields`.
     Count,
     NegativeExpire,
     NoExpiry,

@@ -1,4 +1,4 @@
-//! Why SINTERCARD was refused.
+//! The errors of SINTERCARD.
 
 use super::CommandError;
 

@@ -1,4 +1,4 @@
-//! The texts of errors of JSON commands, which are RedisJSON's: some without a code.
+//! The error texts of the JSON commands. They are copied from RedisJSON, so some lack an error code.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Why a command was refused on a namespace.
+//! The errors of commands on namespaces, which are hashes distributed over shards.
 
 use std::borrow::Cow;
 
@@ -6,11 +6,11 @@ use super::CommandError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NamespaceError {
-    /// Rules come or go, or shards move. Nothing was executed; a moment later it will be.
+    /// Namespace rules or shards are changing. The command was not executed, and the client should retry.
     Changing,
-    /// Full name of a command that no namespace knows.
+    /// Namespaces do not support the command whose full name this holds.
     Refused(&'static str),
-    /// Full name of a command that would need several shards within a transaction.
+    /// The command, whose full name this holds, is in a transaction but needs several shards.
     InTransaction(&'static str),
 }
 

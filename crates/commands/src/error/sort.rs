@@ -1,12 +1,12 @@
-//! Why SORT was refused.
+//! The errors of SORT.
 
 use super::CommandError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SortError {
-    /// The pattern may lead to another slot.
+    /// The BY pattern may refer to keys in another slot.
     By,
-    /// Likewise.
+    /// A GET pattern may refer to keys in another slot.
     Get,
     NotNumbers,
 }

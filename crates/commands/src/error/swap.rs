@@ -1,4 +1,4 @@
-//! Why SWAPDB was refused.
+//! The errors of SWAPDB.
 
 use super::CommandError;
 
@@ -6,7 +6,7 @@ use super::CommandError;
 pub enum SwapError {
     First,
     Second,
-    /// The databases hold more than one entry of the log should.
+    /// The two databases hold too much data to be swapped in one log entry.
     TooLarge,
 }
 

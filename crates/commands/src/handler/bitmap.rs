@@ -1,6 +1,6 @@
-//! Strings as bitmaps.
+//! The handlers of the bitmap commands, which treat strings as arrays of bits.
 //!
-//! A write that changes nothing leaves the key alone: no entry grows by it.
+//! A write that changes no bit does not rewrite the key, so it adds nothing to the log entry.
 
 mod bit;
 mod bitfield;

@@ -1,9 +1,9 @@
-//! What commands on hashes, sets and sorted sets share.
+//! The scanning and random sampling that hashes, sets and sorted sets share.
 //!
-//! HSCAN and its kin iterate without state. The cursor is the position of the next element, and an
-//! element's position follows from its name alone. An element that is there all the time is returned,
-//! whatever happens to others, also when the collection grows large meanwhile or is renamed. A small
-//! collection is answered whole.
+//! HSCAN, SSCAN and ZSCAN keep no state. The cursor is the position of the next element, and an element's
+//! position depends only on its name. So an element that exists during the entire iteration is returned, even
+//! if other elements change or the collection becomes large or is renamed. A small collection is returned in
+//! one step.
 
 use datatypes::{Element, Elements, Kv, Random, Type};
 use resp::Reply;
@@ -12,10 +12,12 @@ use super::keyspace::scan::Options;
 use crate::args::{cursor, is};
 use crate::{Args, CommandError, Cx};
 
-/// Elements that are answered although they repeat. Redis knows no limit, and runs out of memory.
+/// The maximum number of random elements returned for a negative count, which allows repeats. Redis has no
+/// limit and can run out of memory.
 const REPEATED_MAX: usize = 1 << 20;
 
-/// Reads `key count [word]` of HRANDFIELD and its kin: the count, and whether the word is there.
+/// Parses `key count [word]` of HRANDFIELD or ZRANDMEMBER; returns the count, and true if the option `word`
+/// was given.
 pub fn random_count(args: &Args<'_>, word: &str) -> Result<(i64, bool), CommandError> {
     let count = args.int(1)?;
     if count == i64::MIN {
@@ -30,8 +32,8 @@ pub fn random_count(args: &Args<'_>, word: &str) -> Result<(i64, bool), CommandE
     }
 }
 
-/// `count` different elements at random, or with a negative count exactly that many, the same one more
-/// than once perhaps.
+/// Returns up to `count` distinct random elements or, for a negative count, exactly `-count` elements that
+/// may repeat.
 pub fn choose(
     kv: &mut dyn Kv,
     elements: &Elements,
@@ -47,18 +49,19 @@ pub fn choose(
     })
 }
 
-/// One step of an iteration.
+/// The result of one HSCAN, SSCAN or ZSCAN step.
 #[derive(Default)]
 pub struct Page {
-    /// Where it goes on; 0: it is done.
+    /// The cursor for the next step; 0 when the iteration is complete.
     pub next: u32,
-    /// Those that match.
+    /// The elements of this step that match the MATCH pattern.
     pub found: Vec<Element>,
-    /// Fields are wanted without their values.
+    /// True if NOVALUES was given, so fields are returned without their values.
     pub names_only: bool,
 }
 
-/// Arguments behind the key: cursor [MATCH pattern] [COUNT n], and of a hash [NOVALUES]
+/// Runs one scan step over a collection. The arguments after the key are `cursor [MATCH pattern] [COUNT n]`
+/// and, for a hash, `[NOVALUES]`.
 pub fn page(
     kv: &mut dyn Kv,
     args: &Args<'_>,

@@ -1,9 +1,9 @@
-//! Hashes: fields and their values, as [`datatypes::collection`] holds them.
+//! The handlers of the hash commands; [`datatypes::collection`] defines the storage layout.
 //!
-//! A small hash is in the record of its key, fields in order of insertion; a large one has a part for
-//! each field. HGET reads one or two pairs of the store and HSET writes one or two, either way.
+//! A small hash is stored in its key's record, with fields in insertion order. A large hash has one stored
+//! key-value pair for each field. Either way HGET reads, and HSET writes, one or two pairs.
 //!
-//! Fields may expire, each by itself; one that has is nowhere to be seen.
+//! Each field can have its own expiry, and no command sees an expired field.
 
 mod expire;
 mod getex;
@@ -35,12 +35,12 @@ const DELETED: Event = Event::hash("hdel");
 const EXPIRE: Event = Event::hash("hexpire");
 const PERSIST: Event = Event::hash("hpersist");
 
-/// The fields of the hash that the first argument names; none if the key is missing.
+/// Returns the fields of the hash whose key is the first argument; none if the key is missing.
 fn fields(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Result<Elements, CommandError> {
     super::elements(kv, args.at(0)?, Type::Hash, cx)
 }
 
-/// The hash that the first argument names, to change it; a new one if the key is missing.
+/// Opens the hash whose key is the first argument for writing, or a new hash if the key is missing.
 fn edit<'a, 'kv>(
     keyspace: &'a mut Keyspace<'kv>,
     args: &Args<'_>,

@@ -1,4 +1,4 @@
-//! HyperLogLogs.
+//! The handlers of the HyperLogLog commands.
 
 use datatypes::hyperloglog::{self, HyperLogLog, REGISTERS, Registers, Sketch};
 use datatypes::{Entry, Event, Keyspace, KvMut, Record, StringForm};
@@ -11,7 +11,7 @@ use crate::{Args, CommandError, Cx};
 
 const PFADD: Event = Event::string("pfadd");
 
-/// PFADD key [element …]: whether the estimate may have changed.
+/// Executes `PFADD key [element …]` and returns 1 if the estimated cardinality may have changed.
 pub fn pfadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
@@ -30,7 +30,8 @@ pub fn pfadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(flag(changed))
 }
 
-/// PFCOUNT key [key …]: a write, because the estimate of a single key is kept in its value.
+/// Executes `PFCOUNT key [key …]`. It is a write command because it caches the estimate of a single key in
+/// that key's value.
 pub fn pfcount(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() > 1 {
         return Ok(integer(hyperloglog::estimate(&union(kv, args.all(), cx)?.registers)));
@@ -49,7 +50,8 @@ pub fn pfcount(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(integer(estimate))
 }
 
-/// PFMERGE destination [source …]: the destination counts too, and becomes dense if any of them is.
+/// Executes `PFMERGE destination [source …]`. The destination is one of the inputs, and it becomes dense if
+/// any input is dense.
 pub fn pfmerge(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let union = union(kv, args.all(), cx)?;
     let mut keyspace = keyspace(kv, cx);
@@ -68,8 +70,8 @@ pub fn pfmerge(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key. Whoever asks for the registers makes the value
-/// dense, as in Redis.
+/// Executes `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`. GETREG also converts the value to the dense
+/// encoding, as in Redis.
 pub fn pfdebug(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (subcommand, key) = (args.at(0)?, args.at(1)?);
     let mut keyspace = keyspace(kv, cx);
@@ -104,7 +106,7 @@ struct Union {
     any_dense: bool,
 }
 
-/// Of the keys that exist.
+/// Merges the registers of the HyperLogLogs at `keys`, skipping missing keys.
 fn union(kv: &mut dyn KvMut, keys: &[&[u8]], cx: &Cx) -> Result<Union, CommandError> {
     let mut union = Union { registers: [0; REGISTERS], any_dense: false };
     for key in keys {

@@ -1,8 +1,8 @@
-//! JSON documents.
+//! The handlers of the JSON commands.
 //!
-//! Commands take JSONPath, and answer an array with an element for each value that the path leads to;
-//! or a path in the older form, and answer about one value ([`Path::is_legacy`]). What such a command
-//! changes, it changes wherever the path leads to, and answers for the last place.
+//! With a JSONPath, a command returns an array with one element for each match. With a legacy path
+//! ([`Path::is_legacy`]) it returns a single value: a write still changes every match and returns the result
+//! for the last one.
 
 mod array;
 mod as_resp;
@@ -35,7 +35,7 @@ use resp::Reply;
 use super::{Outcome, keyspace, reader};
 use crate::{Args, CommandError, Cx};
 
-/// The text of the document under `key`.
+/// Returns the stored JSON text of the document at `key`, or `None` if the key is missing.
 fn text(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Bytes>, CommandError> {
     match reader(kv, cx).lookup(key)? {
         Some(record) if record.kind != Type::Json => Err(JsonError::NotJson.into()),
@@ -43,12 +43,12 @@ fn text(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Bytes>, CommandEr
     }
 }
 
-/// The document under `key`.
+/// Returns the parsed JSON document at `key`, or `None` if the key is missing.
 fn document(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Document>, CommandError> {
     Ok(text(kv, key, cx)?.map(|text| Document::read(&text)).transpose()?)
 }
 
-/// The path at `index`, or the root in the older form.
+/// Parses the path argument at `index`; a missing argument means the root as a legacy path.
 fn path<'a>(args: &Args<'a>, index: usize) -> Result<Path<'a>, JsonError> {
     Path::new(args.all().get(index).copied().unwrap_or(Path::ROOT))
 }
@@ -57,7 +57,8 @@ fn integer(text: &[u8]) -> Result<i64, JsonError> {
     parse_i64(text).ok_or(JsonError::NotInteger)
 }
 
-/// JSON that a command needs only when it found something to change: it is told otherwise.
+/// Parses a JSON argument of a command such as JSON.NUMINCRBY, for which RedisJSON words syntax errors
+/// differently than for JSON.SET.
 fn operand(text: &[u8]) -> Result<Json, JsonError> {
     Json::parse(text).map_err(|error| match error {
         JsonError::Syntax(reason) => JsonError::BadOperand(reason),
@@ -77,8 +78,8 @@ fn or_null<T>(found: Option<T>, reply: impl FnOnce(T) -> Reply) -> Reply {
     found.map_or(Reply::Null, reply)
 }
 
-/// A path may find a part of a document many times. Refuses a reply that would take more memory than
-/// the largest document.
+/// A running total of a reply's memory, which fails once it exceeds the maximum document size. The limit is
+/// needed because a path can match the same value many times.
 #[derive(Default)]
 struct ReplyBound {
     bytes: usize,
@@ -95,7 +96,7 @@ impl ReplyBound {
     }
 }
 
-/// A key that was looked up to change its document.
+/// A key that was looked up for writing, with its JSON document if the key exists.
 struct Opened {
     entry: Entry,
     document: Option<Document>,
@@ -112,49 +113,49 @@ impl Opened {
         Ok(Self { entry, document })
     }
 
-    /// The document, for a command that needs one.
+    /// Returns the key's entry and document, or an error if the key is missing.
     fn existing(self) -> Result<(Entry, Document), CommandError> {
         let document = self.document.ok_or(JsonError::NoKey)?;
         Ok((self.entry, document))
     }
 }
 
-/// Stores the document under the entry's key, which keeps its expiry.
+/// Stores the document at the entry's key and keeps the key's expiry.
 fn put(keyspace: &mut Keyspace<'_>, entry: Entry, document: &Document) -> Result<(), CommandError> {
     let record = document.record(entry.live().and_then(|record| record.expiry_ms))?;
     keyspace.put(entry, &record);
     Ok(())
 }
 
-/// In which order the values that a path leads to are changed.
+/// The order in which the values that match a path are changed.
 #[derive(Clone, Copy)]
 enum Order {
     AsFound,
-    /// For changes that move other places.
+    /// Nested values are changed first, because the change can shift the positions of other matches.
     DeepestFirst,
 }
 
-/// A command that changes every value of a type that its path leads to.
+/// A JSON command that changes every value of one type that its path matches.
 struct Change<'a> {
-    /// Of the command, and its event.
+    /// The name of the command, which is also the name of its keyspace event.
     name: &'static str,
     key: &'a [u8],
     path: &'a Path<'a>,
     wanted: fn(&Json) -> bool,
     order: Order,
-    /// How much memory is added to each value, about.
+    /// An estimate of the bytes of memory that the change adds to each matched value.
     added_bytes: usize,
 }
 
-/// What came of a change, for each value that the path led to: `None` if it was not of the type.
+/// The results of a change, one for each matched value; `None` for a value of the wrong type.
 struct Changed<T> {
     results: Vec<Option<T>>,
-    /// Which was changed last.
+    /// The index of the result for the value that was changed last.
     last: Option<usize>,
 }
 
 impl Change<'_> {
-    /// Changes the values, and stores the document if there were any.
+    /// Applies `change` to each matched value and stores the document if any value was changed.
     fn apply<T>(
         self,
         kv: &mut dyn KvMut,
@@ -190,7 +191,8 @@ impl Change<'_> {
 }
 
 impl<T> Changed<T> {
-    /// For a path in the older form: the result of the last change.
+    /// Returns the result of the last change, which is the reply for a legacy path, or the error `nothing` if
+    /// no value was changed.
     fn single(mut self, nothing: impl FnOnce() -> JsonError) -> Result<T, JsonError> {
         self.last.and_then(|at| self.results[at].take()).ok_or_else(nothing)
     }
@@ -199,7 +201,8 @@ impl<T> Changed<T> {
         Reply::Array(self.results.into_iter().map(|result| or_null(result, &reply)).collect())
     }
 
-    /// The reply for a path of either form.
+    /// Builds the reply: a single value for a legacy path, and an array with one element per match for a
+    /// JSONPath.
     fn reply(
         self,
         path: &Path<'_>,

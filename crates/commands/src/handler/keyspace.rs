@@ -1,4 +1,4 @@
-//! Keys of any type.
+//! The handlers of the commands on keys of any type and on entire databases.
 
 mod basic;
 mod dump;

@@ -1,7 +1,7 @@
-//! Lists, as [`datatypes::list`] holds them.
+//! The handlers of the list commands; [`datatypes::list`] defines the storage layout.
 //!
-//! A small list is in the record of its key; of a large one the record has the elements at both ends,
-//! so that pushing and popping costs one read and one write, either way.
+//! A small list is stored in its key's record, and the record of a large list holds the elements at both
+//! ends. Either way a push or pop costs one read and one write.
 
 mod blocking;
 mod insert;
@@ -25,7 +25,7 @@ use datatypes::{Entry, Event, Keyspace, Kv, List, ListEdit, Type};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
-/// The list that the first argument names; none if the key is missing.
+/// Returns the list whose key is the first argument, or `None` if the key is missing.
 fn list(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Result<Option<List>, CommandError> {
     let key = args.at(0)?;
     match super::reader(kv, cx).lookup(key)? {
@@ -35,7 +35,7 @@ fn list(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Result<Option<List>, Comma
     }
 }
 
-/// What is under `key`, which must be a list if there is anything.
+/// Looks up `key` for writing; fails with WRONGTYPE if it holds a value that is not a list.
 fn entry(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Entry, CommandError> {
     let entry = keyspace.entry(key)?;
     match entry.live() {
@@ -44,7 +44,7 @@ fn entry(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Entry, CommandError>
     }
 }
 
-/// The list under `key`, to change it; a new one if the key is missing.
+/// Opens the list at `key` for writing, or a new list if the key is missing.
 fn edit<'a, 'kv>(
     keyspace: &'a mut Keyspace<'kv>,
     key: &[u8],
@@ -54,17 +54,17 @@ fn edit<'a, 'kv>(
     Ok(keyspace.edit_list(entry, cx.limits.list)?)
 }
 
-/// The event of an element that was added there.
+/// Returns the keyspace event (`lpush` or `rpush`) for pushing to this end of a list.
 fn pushed(end: End) -> Event {
     Event::list(if end == End::Front { "lpush" } else { "rpush" })
 }
 
-/// The event of an element that was taken from there.
+/// Returns the keyspace event (`lpop` or `rpop`) for popping from this end of a list.
 fn popped(end: End) -> Event {
     Event::list(if end == End::Front { "lpop" } else { "rpop" })
 }
 
-/// LEFT or RIGHT.
+/// Parses LEFT or RIGHT into an end of a list.
 fn end(word: &[u8]) -> Result<End, CommandError> {
     match word {
         _ if is(word, "LEFT") => Ok(End::Front),
@@ -73,12 +73,14 @@ fn end(word: &[u8]) -> Result<End, CommandError> {
     }
 }
 
-/// What an index means in a list of `len` elements: negative ones count from the back.
+/// Converts a list index, which counts from the tail if negative, into an offset from the head of a list of
+/// `len` elements.
 fn absolute(index: i64, len: u64) -> i64 {
     if index < 0 { len.cast_signed().saturating_add(index) } else { index }
 }
 
-/// The index that is meant; `None` if it is before the first element.
+/// Converts a list index into an offset from the head; returns `None` if a negative index points before the
+/// first element.
 fn position(index: i64, len: u64) -> Option<u64> {
     u64::try_from(absolute(index, len)).ok()
 }

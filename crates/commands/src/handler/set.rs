@@ -1,7 +1,7 @@
-//! Sets: members, as [`datatypes::collection`] holds them; a member is an element without a value.
+//! The handlers of the set commands; [`datatypes::collection`] stores a member as an element without a value.
 //!
-//! A small set is in the record of its key, in ascending order while all members are integers, else
-//! in order of insertion; a large one has a part for each member.
+//! A small set is stored in its key's record, in ascending order while all members are integers and in
+//! insertion order otherwise. A large set has one stored key-value pair for each member.
 
 mod algebra;
 mod cardinality;
@@ -21,18 +21,18 @@ use datatypes::{Edit, Elements, Keyspace, Kv, Type};
 
 use crate::{Args, CommandError, Cx};
 
-/// The members of the set that the first argument names; none if the key is missing.
+/// Returns the members of the set whose key is the first argument; none if the key is missing.
 fn members(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Result<Elements, CommandError> {
     super::elements(kv, args.at(0)?, Type::Set, cx)
 }
 
-/// Likewise, to find what is to be changed.
+/// Returns the members of the set at `key` for a write command, without counting the lookup as a read access.
 fn members_to_change(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Elements, CommandError> {
     let record = super::reader(kv, cx).peek(key)?;
     super::elements_of(record, key, Type::Set, cx)
 }
 
-/// The set under `key`, to change it; a new one if the key is missing.
+/// Opens the set at `key` for writing, or a new set if the key is missing.
 fn edit<'a, 'kv>(
     keyspace: &'a mut Keyspace<'kv>,
     key: &[u8],

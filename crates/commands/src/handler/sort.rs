@@ -1,7 +1,7 @@
-//! SORT: the elements of a list, a set or a sorted set, in another order.
+//! The handlers of SORT and SORT_RO, which sort the elements of a list, set or sorted set.
 //!
-//! What a pattern of BY or GET leads to must be within [`reach`](crate::Reach), whatever the element: Redis refuses the others in a
-//! cluster, and a command is executed by one group.
+//! One group executes the command, so every key that a BY or GET pattern can produce must be within its
+//! [`Reach`](crate::Reach). Other patterns are refused, as in Redis Cluster.
 
 mod options;
 mod order;
@@ -20,13 +20,14 @@ use self::source::Source;
 use super::{Outcome, RESULT_BYTES_MAX, bulk_or_null, count, keyspace, remove};
 use crate::{Args, CommandError, Cx};
 
-/// SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern …]] [ASC | DESC] [ALPHA]
+/// Executes `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern …]] [ASC | DESC]
+/// [ALPHA]`.
 pub fn sort_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, false, cx.reach)?;
     answer(kv, args.at(0)?, &options, cx)
 }
 
-/// SORT: as SORT_RO, and with STORE the result becomes a list.
+/// Executes SORT, which works like SORT_RO and can also STORE the result as a list.
 pub fn sort(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, true, cx.reach)?;
     let Some(target) = options.store else { return answer(kv.as_kv(), args.at(0)?, &options, cx) };
@@ -42,7 +43,7 @@ fn answer(kv: &mut dyn Kv, key: &[u8], options: &Options<'_>, cx: &Cx) -> Outcom
     Ok(Reply::Array(found.into_iter().map(bulk_or_null).collect()))
 }
 
-/// A list of the elements; without any, no key.
+/// Stores the sorted elements as a list at `target`; an empty result deletes the key.
 fn store(
     keyspace: &mut Keyspace<'_>,
     target: &[u8],
@@ -61,7 +62,8 @@ fn store(
     Ok(())
 }
 
-/// What is answered for the elements within the limit, in their order.
+/// Returns the result of SORT: the sorted elements within LIMIT, or the values that the GET patterns yield
+/// for them.
 fn sorted(
     kv: &mut dyn Kv,
     key: &[u8],
@@ -72,7 +74,7 @@ fn sorted(
     if options.get.is_empty() {
         return Ok(chosen.into_iter().map(Some).collect());
     }
-    // A few patterns multiply what is found.
+    // Each GET pattern multiplies the size of the result, so check the size limit first.
     let places = chosen.len().saturating_mul(options.get.len()).saturating_mul(size_of::<Option<Bytes>>());
     let mut room = RESULT_BYTES_MAX.checked_sub(places).ok_or(CommandError::TooMuchAtOnce)?;
     let mut found = Vec::new();
@@ -87,20 +89,21 @@ fn sorted(
     Ok(found)
 }
 
-/// The elements within the limit, in their order.
+/// Returns the sorted elements that LIMIT selects.
 fn chosen(kv: &mut dyn Kv, key: &[u8], options: &Options<'_>, cx: &Cx) -> Result<Vec<Bytes>, CommandError> {
     let source = Source::open(kv, key, cx)?;
     let (is_set, len) = (source.is_set(), source.len()?);
     let window = window(options.limit, len);
     if options.keeps_order() && !is_set {
-        // Nothing is sorted, so nothing else is read.
+        // Without sorting, only the elements within LIMIT need to be read.
         return Ok(match options.descending {
             false => source.read(kv, window)?,
             true => source.read(kv, len - window.end..len - window.start)?.into_iter().rev().collect(),
         });
     }
     let mut elements = source.read(kv, 0..len)?;
-    // What is stored, or seen by a script, must not depend on the order in which a set happens to be held.
+    // A result that is stored or seen by a script must not depend on a set's internal order, so sort it
+    // anyway.
     let forced = options.keeps_order() && (options.store.is_some() || cx.in_script);
     if !options.keeps_order() || forced {
         elements = order::sort(kv, elements, options, forced, cx)?;
@@ -109,7 +112,8 @@ fn chosen(kv: &mut dyn Kv, key: &[u8], options: &Options<'_>, cx: &Cx) -> Result
     Ok(elements.into_iter().skip(skipped).take(taken).collect())
 }
 
-/// The elements that LIMIT means: an offset before the first is the first, a negative count is all.
+/// Converts LIMIT into a range of indices. A negative offset counts as 0, and a negative count selects all
+/// remaining elements.
 fn window((offset, count): (i64, i64), len: u64) -> Range<u64> {
     let start = offset.max(0).unsigned_abs().min(len);
     let count = u64::try_from(count).unwrap_or(u64::MAX);

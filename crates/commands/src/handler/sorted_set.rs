@@ -1,7 +1,7 @@
-//! Sorted sets: members in the order of their scores, as [`datatypes::collection::sorted`] holds them.
+//! The handlers of the sorted-set commands; [`datatypes::collection::sorted`] defines the storage layout.
 //!
-//! A small sorted set is in the record of its key; a large one has a part for each member and an index
-//! in the order of scores that counts, so that ranks and ranges cost logarithmic time from either end.
+//! A small sorted set is stored in its key's record. A large one has one stored key-value pair for each
+//! member, and an index by score with counts, so ranks and ranges take logarithmic time from either end.
 
 mod add;
 mod algebra;
@@ -38,12 +38,12 @@ use resp::{Aggregate, Bulks, Protocol, Reply};
 use super::{Outcome, count, keyspace, reader, remove};
 use crate::{CommandError, Cx};
 
-/// The sorted set under `key`; an empty one if the key is missing.
+/// Returns the sorted set at `key`, or an empty one if the key is missing.
 pub(super) fn sorted_set(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<SortedSet, CommandError> {
     sorted_set_of(reader(kv, cx).lookup(key)?, key, cx)
 }
 
-/// Likewise, to find what is to be changed.
+/// Returns the sorted set at `key` for a write command, without counting the lookup as a read access.
 fn sorted_set_to_change(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<SortedSet, CommandError> {
     sorted_set_of(reader(kv, cx).peek(key)?, key, cx)
 }
@@ -56,7 +56,7 @@ fn sorted_set_of(record: Option<Record>, key: &[u8], cx: &Cx) -> Result<SortedSe
     }
 }
 
-/// The sorted set under `key`, to change it; a new one if the key is missing.
+/// Opens the sorted set at `key` for writing, or a new one if the key is missing.
 fn edit<'a, 'kv>(
     keyspace: &'a mut Keyspace<'kv>,
     key: &[u8],
@@ -69,8 +69,8 @@ fn edit<'a, 'kv>(
     Ok(keyspace.edit_sorted(entry, cx.limits.sorted_set)?)
 }
 
-/// Replaces whatever is under `key` by a sorted set of different members, and answers how many they are;
-/// an empty set is no key. `name` is that of the event.
+/// Replaces the value at `key` with a sorted set of the distinct `elements` and returns their number. An
+/// empty result deletes the key. `name` is the keyspace event to emit.
 pub(super) fn store(
     kv: &mut dyn KvMut,
     key: &[u8],
@@ -102,15 +102,15 @@ fn score_arg(text: &[u8]) -> Result<f64, CommandError> {
     parse_f64(text).ok_or(CommandError::NotFloat)
 }
 
-/// Elements as an array: members alone, or with their scores, one behind the other in RESP2 and in pairs
-/// in RESP3.
+/// Builds the array reply for sorted-set elements. With scores, RESP2 gets a flat array and RESP3 gets
+/// member-score pairs.
 fn listed(elements: Vec<Scored>, with_scores: bool, cx: &Cx) -> Reply {
     let mut listing = Listing::new(with_scores, cx);
     elements.iter().for_each(|element| listing.push(&element.member, element.score));
     listing.into_reply()
 }
 
-/// What [`listed`] answers, in the making.
+/// A builder for an array reply of sorted-set members, with or without their scores.
 enum Listing {
     Members(Bulks),
     WithScores(Bulks),

@@ -1,7 +1,8 @@
-//! Streams: entries, and groups of consumers that read them, as [`datatypes::stream`] holds them.
+//! The handlers of the commands on streams and consumer groups; [`datatypes::stream`] defines the storage
+//! layout.
 //!
-//! Commands of a group write what they change of it, of the consumer and of what is pending; only
-//! what changes entries, ids or the number of groups writes the stream's head record.
+//! Consumer-group commands write only the group, the consumer and the pending entries that they change. The
+//! stream's head record is written only when entries, ids or the number of groups change.
 
 mod ack;
 mod add;
@@ -42,7 +43,7 @@ use resp::Reply;
 use super::reader;
 use crate::{CommandError, Cx};
 
-/// The stream under `key`, if there is a key.
+/// Returns the stream at `key`, or `None` if the key is missing.
 fn open(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Stream>, CommandError> {
     match reader(kv, cx).lookup(key)? {
         None => Ok(None),
@@ -51,7 +52,7 @@ fn open(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Stream>, CommandE
     }
 }
 
-/// The key looked up to change it, which must be a stream if it is there.
+/// Looks up `key` for writing; fails with WRONGTYPE if it holds a value that is not a stream.
 fn entry(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Entry, CommandError> {
     let entry = keyspace.entry(key)?;
     match entry.live() {
@@ -60,7 +61,7 @@ fn entry(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Entry, CommandError>
     }
 }
 
-/// The stream under `key` to change it, if there is a key.
+/// Opens the stream at `key` for writing, or returns `None` if the key is missing.
 fn edit<'a, 'kv>(
     keyspace: &'a mut Keyspace<'kv>,
     key: &[u8],
@@ -69,8 +70,8 @@ fn edit<'a, 'kv>(
     Ok(keyspace.stream(entry)?)
 }
 
-/// Changes a group of the stream under `key`; `None` if there is no such key or group. Who watches the
-/// key learns of it.
+/// Runs `work` on the consumer group `name` of the stream at `key`, and marks the key as modified (for WATCH
+/// and blocked clients) if the group changed. Returns `None` if the key or the group is missing.
 fn in_group<T>(
     kv: &mut dyn KvMut,
     key: &[u8],
@@ -85,8 +86,8 @@ fn in_group<T>(
     Ok(Some(answer))
 }
 
-/// [`in_group`] of who reads, which nobody has to learn of: those who wait for the key have tried
-/// before, or will. Also whether the group changed.
+/// Runs `work` like [`in_group`] but does not mark the key as modified, because a read by XREADGROUP cannot
+/// unblock other clients. Also returns true if the consumer group changed.
 fn read_in_group<T>(
     kv: &mut dyn KvMut,
     key: &[u8],
@@ -101,10 +102,10 @@ fn read_in_group<T>(
     Ok(Some((answer, changed)))
 }
 
-/// The event of a consumer that is new.
+/// The keyspace event for the creation of a consumer.
 const CONSUMER_CREATED: Event = Event::stream("xgroup-createconsumer");
 
-/// Notes that a consumer, which may be new, asks for something.
+/// Updates a consumer's seen time, creating the consumer and emitting its keyspace event if it is new.
 fn see_consumer(
     kv: &mut dyn KvMut,
     key: &[u8],
@@ -118,7 +119,7 @@ fn see_consumer(
     Ok(())
 }
 
-/// Reads an id that is written in full, or without its second half, which is 0 then.
+/// Parses a stream id; a missing sequence number defaults to 0.
 fn parse_id(text: &[u8]) -> Result<StreamId, CommandError> {
     StreamId::parse(text, 0).ok_or(CommandError::Stream(StreamError::InvalidId))
 }
@@ -127,14 +128,14 @@ fn parse_ids(texts: &[&[u8]]) -> Result<Vec<StreamId>, CommandError> {
     texts.iter().map(|text| parse_id(text)).collect()
 }
 
-/// Reads the start of an interval; `(` excludes the id itself.
+/// Parses the start id of a stream range; a leading `(` makes it exclusive.
 fn parse_start(text: &[u8]) -> Result<StreamId, CommandError> {
     let (id, excluded) = parse_interval(text, 0)?;
     let start = if excluded { id.next() } else { Some(id) };
     start.ok_or(CommandError::Stream(StreamError::InvalidStart))
 }
 
-/// Likewise its end.
+/// Parses the end id of a stream range; a leading `(` makes it exclusive.
 fn parse_end(text: &[u8]) -> Result<StreamId, CommandError> {
     let (id, excluded) = parse_interval(text, u64::MAX)?;
     let end = if excluded { id.previous() } else { Some(id) };
@@ -149,7 +150,7 @@ fn parse_interval(text: &[u8], missing_seq: u64) -> Result<(StreamId, bool), Com
     parsed.ok_or(CommandError::Stream(StreamError::InvalidId))
 }
 
-/// How many: a count below 1 stands for all.
+/// Converts a COUNT argument into a maximum number of entries; a count below 1 means no limit.
 fn unlimited(count: i64) -> usize {
     usize::try_from(count).ok().filter(|&count| count > 0).unwrap_or(usize::MAX)
 }

@@ -1,4 +1,4 @@
-//! Strings.
+//! The handlers of the string commands.
 
 mod get;
 mod lcs;

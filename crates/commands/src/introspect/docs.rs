@@ -1,4 +1,4 @@
-//! COMMAND DOCS.
+//! Builds the reply of COMMAND DOCS from the command table.
 
 use resp::Reply;
 
@@ -6,7 +6,7 @@ use super::{asked, by_full_name};
 use crate::doc::Arg;
 use crate::{Args, CommandError, Spec, table};
 
-/// COMMAND DOCS [name …]; leaves out what is not in the table.
+/// Executes `COMMAND DOCS [name …]`; unknown names are omitted from the reply.
 pub fn docs(args: &Args<'_>) -> Result<Reply, CommandError> {
     Ok(match asked(args)? {
         [] => documented(table::commands()),
@@ -70,7 +70,7 @@ fn argument(arg: &Arg) -> Reply {
     Reply::Map(fields)
 }
 
-/// Those that are set.
+/// Returns the names of the flags that are set, as status replies.
 fn words(flags: &[(bool, &'static str)]) -> Vec<Reply> {
     flags.iter().filter(|(set, _)| *set).map(|(_, name)| Reply::Simple(name)).collect()
 }

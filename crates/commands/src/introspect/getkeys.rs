@@ -1,4 +1,4 @@
-//! COMMAND GETKEYS and GETKEYSANDFLAGS.
+//! Builds the replies of COMMAND GETKEYS and COMMAND GETKEYSANDFLAGS from the key specs.
 
 use resp::Reply;
 
@@ -6,12 +6,12 @@ use super::info::key_flags;
 use crate::keyspec::{KeySpec, key_flag, variable_flags};
 use crate::{Args, CommandError, flags::flag, lookup::named};
 
-/// COMMAND GETKEYS command [arg …]
+/// Executes `COMMAND GETKEYS command [arg …]`.
 pub fn get_keys(args: &Args<'_>) -> Result<Reply, CommandError> {
     keys_of(args.from(1), |key, _| Reply::bulk(key))
 }
 
-/// COMMAND GETKEYSANDFLAGS command [arg …]
+/// Executes `COMMAND GETKEYSANDFLAGS command [arg …]`.
 pub fn get_keys_and_flags(args: &Args<'_>) -> Result<Reply, CommandError> {
     keys_of(args.from(1), |key, spec| Reply::Array(vec![Reply::bulk(key), key_flags(spec)]))
 }
@@ -27,11 +27,11 @@ fn keys_of(argv: &[&[u8]], show: impl Fn(&[u8], &KeySpec) -> Reply) -> Result<Re
     }
     let args = &argv[1..];
     let of_spec = |keys: &'static KeySpec| {
-        // Redis goes by what it tells, unless that is incomplete.
+        // Redis extracts keys with the key spec that it reports to clients, unless that spec is incomplete.
         let asked = if keys.flags & key_flag::INCOMPLETE == 0 { keys.told() } else { *keys };
         asked.indices(args).map(move |at| (at, keys))
     };
-    // Whose number of keys is wrong has none.
+    // A command with an invalid `numkeys` argument has no keys.
     let is_right = !spec.keys.iter().any(|keys| keys.falls_short(args));
     let keys = spec.keys.iter().filter(|keys| is_right && is_key(keys));
     let in_use =

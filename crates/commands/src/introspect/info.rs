@@ -1,4 +1,4 @@
-//! COMMAND and COMMAND INFO.
+//! Builds the replies of COMMAND and COMMAND INFO from the command table.
 
 use resp::Reply;
 
@@ -7,12 +7,12 @@ use crate::flags::flag;
 use crate::keyspec::{Begin, Find, KeySpec, legacy_range};
 use crate::{Args, CommandError, Spec, table};
 
-/// COMMAND without a subcommand.
+/// Executes COMMAND without a subcommand, which describes all commands.
 pub fn all_info() -> Reply {
     Reply::Array(table::commands().map(describe).collect())
 }
 
-/// COMMAND INFO [name …]; null for what is not in the table.
+/// Executes `COMMAND INFO [name …]`; an unknown name yields null.
 pub fn info(args: &Args<'_>) -> Result<Reply, CommandError> {
     Ok(match asked(args)? {
         [] => all_info(),
@@ -33,7 +33,7 @@ fn describe(spec: &Spec) -> Reply {
         Reply::Set(spec.categories().names().map(|name| Reply::Status(format!("@{name}").into())).collect()),
         Reply::Set(spec.tips.iter().map(Reply::bulk).collect()),
         Reply::Set(spec.keys.iter().map(|keys| key_spec(&keys.told())).collect()),
-        // Redis has an empty set where there are none.
+        // Redis replies with an empty set, not an array, for a command without subcommands.
         match spec.subcommands {
             [] => Reply::Set(Vec::new()),
             subcommands => Reply::Array(subcommands.iter().map(describe).collect()),
@@ -99,7 +99,7 @@ fn of_type(kind: &str, spec: Vec<(Reply, Reply)>) -> Reply {
     Reply::Map(vec![(Reply::bulk("type"), Reply::bulk(kind)), (Reply::bulk("spec"), Reply::Map(spec))])
 }
 
-/// How a key is used, as a set of status replies.
+/// Returns the flags of a key spec as a set of status replies.
 pub(super) fn key_flags(spec: &KeySpec) -> Reply {
     Reply::Set(spec.flag_names().map(Reply::Simple).collect())
 }

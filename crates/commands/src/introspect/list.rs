@@ -1,4 +1,4 @@
-//! COMMAND COUNT and COMMAND LIST.
+//! Builds the replies of COMMAND COUNT and COMMAND LIST from the command table.
 
 use datatypes::glob;
 use resp::Reply;
@@ -7,12 +7,13 @@ use crate::args::is;
 use crate::flags::Categories;
 use crate::{Args, CommandError, Spec, table};
 
-/// COMMAND COUNT: subcommands are not counted.
+/// Executes COMMAND COUNT, which does not count subcommands.
 pub fn count() -> Reply {
     Reply::Int(table::commands().count() as i64)
 }
 
-/// COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern], subcommands included.
+/// Executes `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`, which also lists
+/// subcommands.
 pub fn list(args: &Args<'_>) -> Result<Reply, CommandError> {
     match args.from(1) {
         [] => Ok(names(|_| true)),

@@ -1,4 +1,4 @@
-//! docs/commands.md.
+//! Generates docs/commands.md from the command table.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use crate::doc::{Deprecated, Group};
 use crate::spec::{Kind, Spec};
 use crate::table;
 
-/// The text of docs/commands.md.
+/// Returns the text of docs/commands.md.
 pub fn markdown() -> String {
     let mut out = String::from(
         "# Commands\n\n\
@@ -37,7 +37,7 @@ fn section(out: &mut String, group: Group) {
 fn row(spec: &Spec) -> String {
     let doc = &spec.doc;
     let replaced = doc.deprecated.as_ref();
-    // A `!` keeps what builds Redis's own pages from making a link of a word.
+    // Redis puts `!` before a word to keep its own site from linking it; remove that marker.
     let instead = |d: &Deprecated| d.replaced_by.replace("`!", "`");
     let note =
         replaced.map(|d| format!(" *Deprecated since {}: {}.*", d.since, instead(d))).unwrap_or_default();

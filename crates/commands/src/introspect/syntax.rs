@@ -1,11 +1,11 @@
-//! How a command is written: for HELP and the generated documentation.
+//! Formats the syntax of commands for HELP replies and the generated documentation.
 
 use resp::Reply;
 
 use crate::Spec;
 use crate::doc::{Arg, ArgType};
 
-/// `SET key value [NX | XX] …`
+/// Returns the syntax of a command, such as `SET key value [NX | XX] …`.
 pub fn syntax(spec: &Spec) -> String {
     let name = spec.full_name.to_ascii_uppercase().replace('|', " ");
     words(&name, spec.doc.args)
@@ -40,7 +40,8 @@ fn join(args: &[Arg], separator: &str) -> String {
     args.iter().map(argument).collect::<Vec<_>>().join(separator)
 }
 
-/// HELP of the container of subcommands that `help` (the row of its HELP) belongs to.
+/// Builds the reply of a HELP subcommand, whose row is `help`: the syntax and summary of its sibling
+/// subcommands.
 pub fn help(help: &Spec) -> Reply {
     let container = help.container();
     let subcommands = crate::lookup(container.as_bytes()).map_or(&[][..], |spec| spec.subcommands);

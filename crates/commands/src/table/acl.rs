@@ -1,4 +1,4 @@
-//! Users and what they may do. The proxy executes these itself.
+//! The table rows of the ACL subcommands, which the proxy executes itself.
 
 use crate::doc::{Group, integer, one_of, string, word};
 use crate::flags::flag::{ADMIN, LOADING, NOSCRIPT, STALE};

@@ -1,5 +1,7 @@
-//! What concerns a Redis that stands alone: saving, replicas, modules. Every write is durable here and
-//! replicas are the cluster's own, so the proxy refuses these in Redis's words, or has nothing to do.
+//! The table rows of commands that apply only to a standalone Redis: persistence, replication and modules.
+//!
+//! The cluster persists and replicates every write on its own, so the proxy refuses these commands with
+//! Redis's error texts or replies without doing anything.
 
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;

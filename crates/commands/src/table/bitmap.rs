@@ -1,4 +1,4 @@
-//! Bitmaps.
+//! The table rows of the bitmap commands.
 
 use crate::doc::{Arg, Group, block, integer, key_arg, one_of, string, word};
 use crate::flags::category;

@@ -1,4 +1,4 @@
-//! The cluster as clients see it. The proxy executes all of these itself.
+//! The table rows of the cluster commands, which the proxy executes itself.
 
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;
@@ -6,7 +6,7 @@ use crate::flags::flag::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE
 use crate::spec::{apart, at_least, container, exactly, later, local};
 use crate::{ApartCommand, Id, LaterCommand, ProxyCommand, Spec};
 
-/// Flags of what changes the topology.
+/// The command flags of the CLUSTER subcommands that change the topology.
 const CHANGE: u32 = NO_ASYNC_LOADING | ADMIN | STALE;
 
 pub static ROWS: &[Spec] = &[

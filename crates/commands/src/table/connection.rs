@@ -1,4 +1,4 @@
-//! Connections. The proxy executes all of these itself.
+//! The table rows of the connection commands, which the proxy executes itself.
 
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;

@@ -1,4 +1,4 @@
-//! Places: sorted sets whose scores are places on earth.
+//! The table rows of the geospatial commands.
 
 use crate::doc::{Arg, Group, block, double, integer, key_arg, one_of, string, word};
 use crate::flags::category;
@@ -25,7 +25,7 @@ const FROM: &[Arg] =
 const CIRCLE: &[Arg] = &[double("radius").token("BYRADIUS"), one_of("unit", UNIT)];
 const BOX: &[Arg] = &[double("width").token("BYBOX"), double("height"), one_of("unit", UNIT)];
 const BY: &[Arg] = &[block("circle", CIRCLE), block("box", BOX)];
-/// Of GEORADIUS.
+/// The documented arguments of GEORADIUS.
 const AROUND_POINT: &[Arg] = &[
     key_arg("key", 0),
     double("longitude"),
@@ -39,7 +39,7 @@ const AROUND_POINT: &[Arg] = &[
     one_of("order", ORDER).optional(),
     one_of("store", STORE).optional(),
 ];
-/// Of GEORADIUSBYMEMBER.
+/// The documented arguments of GEORADIUSBYMEMBER.
 const AROUND_MEMBER: &[Arg] = &[
     key_arg("key", 0),
     string("member"),
@@ -53,12 +53,12 @@ const AROUND_MEMBER: &[Arg] = &[
     one_of("store", STORE).optional(),
 ];
 
-/// The key of what is stored.
+/// Creates the key spec for the destination key of the option `word` (STORE or STOREDIST).
 const fn result(word: &'static str, start: i8) -> KeySpec {
     target(word, start, &options::GEORADIUS, OW | UPDATE)
 }
 
-/// The arguments of the form that only reads: all but the last.
+/// Returns the documented arguments without the last one (STORE), for the read-only variant of a command.
 const fn without_store(args: &'static [Arg]) -> &'static [Arg] {
     match args.split_last() {
         Some((_, rest)) => rest,

@@ -1,4 +1,4 @@
-//! Hashes.
+//! The table rows of the hash commands.
 
 use crate::doc::{Arg, Group, block, double, integer, key_arg, pattern, string, word};
 use crate::flags::category;

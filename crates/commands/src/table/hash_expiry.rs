@@ -1,4 +1,4 @@
-//! Hashes whose fields expire.
+//! The table rows of the commands for hash field expiry, such as HEXPIRE.
 
 use crate::doc::{Arg, Group, block, integer, key_arg, one_of, string, unix_time, word};
 use crate::flags::category;

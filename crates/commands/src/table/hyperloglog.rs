@@ -1,4 +1,4 @@
-//! HyperLogLogs.
+//! The table rows of the HyperLogLog commands.
 
 use crate::doc::{Group, key_arg, string};
 use crate::flags::category;

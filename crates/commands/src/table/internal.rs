@@ -1,4 +1,4 @@
-//! Commands between proxy and storage node that clients cannot name.
+//! The table rows of internal commands, which proxies send to storage nodes and clients cannot call.
 
 use crate::doc::{Group, integer};
 use crate::handler::keyspace;

@@ -1,4 +1,4 @@
-//! JSON documents. Redis has them as a module; versions are those of RedisJSON.
+//! The table rows of the JSON commands. Their `since` versions are those of the RedisJSON module.
 
 use crate::doc::{Arg, Group, block, double, integer, key_arg, one_of, string, word};
 use crate::flags::category;

@@ -1,4 +1,4 @@
-//! Keys of any type, and the keyspace as a whole.
+//! The table rows of the commands on keys of any type and on entire databases.
 
 use crate::doc::{Arg, Group, block, integer, key_arg, one_of, pattern, string, unix_time, word};
 use crate::flags::category;

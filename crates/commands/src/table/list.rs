@@ -1,4 +1,4 @@
-//! Lists.
+//! The table rows of the list commands.
 
 use datatypes::Type;
 
@@ -12,7 +12,7 @@ use crate::keyspec::{KeySpec, counted_keys, key, keys};
 use crate::spec::{at_least, exactly, read, write};
 use crate::{Id, Spec};
 
-/// An element leaves the first list and joins the second.
+/// The key specs of commands that move an element from the first list to the second.
 const FROM_TO: &[KeySpec] = &[key(1, RW | ACCESS | DELETE), key(2, RW | INSERT)];
 const KEY_ELEMENTS: &[Arg] = &[key_arg("key", 0), string("element").multiple()];
 const KEY_COUNT: &[Arg] = &[key_arg("key", 0), integer("count").optional().since("6.2.0")];

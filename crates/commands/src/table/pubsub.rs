@@ -1,4 +1,5 @@
-//! Publish and subscribe. The proxy executes all of these; messages meet in the storage nodes.
+//! The table rows of the pub/sub commands. The proxy executes them and exchanges messages through storage
+//! nodes.
 
 use crate::doc::{Group, pattern, string};
 use crate::flags::flag::{FAST, LOADING, NOSCRIPT, PUBSUB, STALE};

@@ -1,4 +1,4 @@
-//! Scripts and functions.
+//! The table rows of the commands for Lua scripts and functions.
 
 use crate::doc::{Arg, Group, integer, key_arg, one_of, string, word};
 use crate::flags::category;
@@ -20,7 +20,7 @@ const MAY_WRITE: u32 = NOSCRIPT | SKIP_MONITOR | NO_MANDATORY_KEYS | STALE;
 const READS: u32 = NOSCRIPT | SKIP_MONITOR | NO_MANDATORY_KEYS | STALE | READONLY;
 const DEPENDS: &str = "Depends on the script that is executed.";
 
-/// Arguments of EVAL and its kin; `script` names the first one.
+/// Returns the documented arguments of EVAL, EVALSHA or FCALL, which differ only in the `first` one.
 const fn arguments(first: Arg) -> [Arg; 4] {
     [first, integer("numkeys"), key_arg("key", 0).optional().multiple(), string("arg").optional().multiple()]
 }

@@ -1,4 +1,4 @@
-//! The server: commands about commands, configuration, figures. The proxy executes these itself, but for
+//! The table rows of server commands such as COMMAND, CONFIG and INFO. The proxy executes all of them except
 //! MEMORY USAGE.
 
 use crate::doc::{Group, block, integer, key_arg, one_of, pattern, string};

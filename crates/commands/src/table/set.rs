@@ -1,4 +1,4 @@
-//! Sets.
+//! The table rows of the set commands.
 
 use crate::doc::{Group, integer, key_arg, pattern, string};
 use crate::flags::category;

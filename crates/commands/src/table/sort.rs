@@ -1,4 +1,4 @@
-//! SORT.
+//! The table rows of SORT and SORT_RO.
 
 use crate::doc::{Arg, Group, block, integer, key_arg, one_of, pattern, word};
 use crate::flags::category;

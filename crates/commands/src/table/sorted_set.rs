@@ -1,4 +1,4 @@
-//! Sorted sets: members, ends, and what several sets have.
+//! The table rows of the sorted-set commands that add, remove, pop and combine members.
 
 use datatypes::Type;
 

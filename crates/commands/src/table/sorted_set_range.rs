@@ -1,4 +1,4 @@
-//! Sorted sets: ranks and ranges.
+//! The table rows of the sorted-set commands on ranks and ranges.
 
 use crate::doc::{Arg, Group, block, double, integer, key_arg, one_of, string, word};
 use crate::flags::category;

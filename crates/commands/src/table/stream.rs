@@ -1,4 +1,4 @@
-//! Streams and groups of consumers.
+//! The table rows of the commands on streams and consumer groups.
 
 use datatypes::Type;
 

@@ -1,4 +1,4 @@
-//! Strings.
+//! The table rows of the string commands.
 
 use crate::doc::{Group, block, double, integer, key_arg, one_of, string, unix_time, word};
 use crate::flags::category;

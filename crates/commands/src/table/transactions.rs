@@ -1,4 +1,4 @@
-//! Transactions. The proxy queues their commands.
+//! The table rows of the transaction commands. The proxy queues the commands between MULTI and EXEC.
 
 use crate::doc::{Group, key_arg};
 use crate::flags::category::TRANSACTION;

@@ -1,4 +1,4 @@
-//! All families at once.
+//! Compares random commands of all families, mixed together, with a real redis-server.
 
 use crate::support::{families::compare, shard::Shard};
 

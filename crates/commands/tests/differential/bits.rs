@@ -1,4 +1,4 @@
-//! Random commands on bitmaps and HyperLogLogs, here and on a real redis-server.
+//! Compares random bitmap and HyperLogLog commands with a real redis-server.
 
 use crate::support::differential::compare;
 use crate::support::server::Server;
@@ -27,7 +27,7 @@ fn words<const N: usize>(name: &str, rest: [Vec<u8>; N]) -> Words {
     std::iter::once(name.as_bytes().to_vec()).chain(rest).collect()
 }
 
-/// Near both ends of small strings, and at the limits of what Redis can do.
+/// Generates indices near both ends of short strings and at the limits of 64-bit integers.
 fn index() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         4 => (-40..0i64).prop_map(number),
@@ -49,7 +49,7 @@ fn bit() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![9 => one_of(&["0", "1"]), 1 => one_of(&["2", "-1", "x"])]
 }
 
-/// Runs of equal bytes, numbers, and noise.
+/// Generates string values: runs of equal bytes, numbers, and random bytes.
 fn value() -> impl Strategy<Value = Vec<u8>> {
     let run = (select(vec![0u8, 0xFF, 0xFE, 0x80, 1]), 1..24usize).prop_map(|(byte, len)| vec![byte; len]);
     prop_oneof![
@@ -140,12 +140,12 @@ fn random_bitmaps_are_answered_as_by_redis() {
 
 const HEADER: &[u8] = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80";
 
-/// A sparse value, often one whose runs cover all registers and no more.
+/// Generates a sparse HyperLogLog, often one whose opcodes cover exactly all registers.
 fn sparse() -> impl Strategy<Value = Vec<u8>> {
     let opcode = prop_oneof![
         2 => (0..64u8).prop_map(|zeros| vec![zeros]),
         4 => (0x80..=0xFFu8).prop_map(|val| vec![val]),
-        // Neighbours that could be one.
+        // Generate adjacent opcodes of equal value, which could be merged into one.
         2 => (0x80..=0xFFu8, 1..6usize).prop_map(|(val, times)| vec![val & 0xFC; times]),
         1 => (0x40..0x48u8, any::<u8>()).prop_map(|(high, low)| vec![high, low]),
     ];
@@ -173,7 +173,7 @@ fn dense() -> impl Strategy<Value = Vec<u8>> {
         |(noise, len, low)| {
             let mut value = HEADER.to_vec();
             value[4] = 0;
-            // Low registers are those that elements still raise.
+            // Keep the registers low, so that added elements can still raise them.
             let mask = if low { 0b0100_0001 } else { 0xFF };
             value.extend(noise.iter().map(|byte| byte & mask).cycle().take(len));
             value
@@ -218,7 +218,7 @@ fn random_hyperloglogs_are_answered_as_by_redis() {
     compare(hyperloglog_command(), 400, 25, &KEYS);
 }
 
-/// Element by element from empty to dense: the value that no longer fits is the same one.
+/// Adds elements one by one and checks that a HyperLogLog turns dense at the same element as in Redis.
 #[test]
 fn each_step_to_dense_is_that_of_redis() {
     let Some(mut server) = Server::start() else { return };

@@ -1,5 +1,4 @@
-//! Random places and searches, here and on a real redis-server: the replies must be equal, but for the
-//! order of what has none.
+//! Compares random geospatial commands with a real redis-server, ignoring order where it is unspecified.
 
 use proptest::prelude::*;
 use std::cell::RefCell;
@@ -16,7 +15,7 @@ fn words(text: &[&str]) -> Words {
     text.iter().map(|&word| word.to_owned()).collect()
 }
 
-/// Places all over the map, many at its edges and in one town.
+/// Generates coordinates all over the map, with many at its edges and many within one town.
 fn place() -> impl Strategy<Value = Words> {
     let longitude = prop_oneof![
         -180.0..=180.0,
@@ -82,7 +81,7 @@ fn question() -> impl Strategy<Value = Words> {
     ]
 }
 
-/// Members at the same distance are in no particular order.
+/// Formats a reply with GEOSEARCH results sorted, because members at equal distance have no defined order.
 fn unordered(argv: &Words, reply: &Reply) -> String {
     match reply {
         Reply::Array(items) if argv[0] == "GEOSEARCH" => {

@@ -1,5 +1,5 @@
-//! Random commands on hashes, here and on a real redis-server, with limits so small that hashes grow
-//! large all the time: the replies must be equal, but for the order of what has none.
+//! Compares random hash commands with a real redis-server, ignoring order where it is unspecified. Tiny
+//! encoding limits make hashes switch to the large encoding often.
 
 use std::cell::RefCell;
 
@@ -39,14 +39,14 @@ fn words(words: &'static [&'static str], count: std::ops::Range<usize>) -> Boxed
     prop::collection::vec(prop::sample::select(words), count).boxed()
 }
 
-/// A command line: its name, a key, and more words.
+/// Generates a hash command with its key and arguments.
 fn command() -> impl Strategy<Value = Vec<&'static str>> {
     let on_key = |names: &'static [&'static str], rest: BoxedStrategy<Vec<&'static str>>| {
         (prop::sample::select(names), prop::sample::select(&KEYS[..]), rest)
             .prop_map(|(name, key, rest)| [vec![name, key], rest].concat())
     };
     let pair = || (prop::sample::select(&FIELDS[..]), prop::sample::select(&VALUES[..]));
-    // No more pairs than entries: 7.2 takes it that all are different, which 7.0 does not.
+    // Stay within the entry limit: Redis 7.2 converts a hash by the number of pairs given, and 7.0 does not.
     let pairs = prop::collection::vec(pair(), 1..=ENTRIES as usize)
         .prop_map(|pairs| pairs.into_iter().flat_map(|(field, value)| [field, value]).collect());
     let other = prop::sample::select(&KEYS[..]);
@@ -70,7 +70,7 @@ fn command() -> impl Strategy<Value = Vec<&'static str>> {
     ]
 }
 
-/// What a reply says when the order of a large hash's fields does not count.
+/// Formats a reply with the fields sorted, because a large hash has no defined order.
 fn unordered(argv: &[&str], reply: &Reply) -> String {
     let Reply::Array(items) = reply.clone() else { return show(reply) };
     match (argv[0], &items[..]) {
@@ -91,7 +91,7 @@ fn sorted(mut texts: Vec<String>) -> String {
     texts.join(" ")
 }
 
-/// RESP2, in which a map is an array.
+/// Converts a map reply into the flat array that RESP2 sends.
 fn flat(reply: Reply) -> Reply {
     match reply {
         Reply::Map(pairs) => Reply::Array(pairs.into_iter().flat_map(|(key, value)| [key, value]).collect()),
@@ -116,12 +116,13 @@ fn random_commands_on_hashes_are_answered_as_by_redis() {
             let large = show(&shard.run(&[b"OBJECT", b"ENCODING", argv[1]])) == "\"hashtable\"";
             let (ours, theirs) = (flat(shard.run(&argv)), server.run(&argv));
             match words[..] {
-                // 7.2 counts what one HSET names, also where it names a field twice; 7.0 does not.
+                // The encoding may differ: Redis 7.2 counts a field that one HSET repeats twice, and 7.0 does
+                // not.
                 ["OBJECT", ..] if large => {}
-                // At random: only that there is one.
+                // The field is random, so compare only whether one was returned.
                 ["HRANDFIELD", _] => prop_assert_eq!(ours == Reply::Null, theirs == Reply::Null),
                 ["HRANDFIELD", ..] => {}
-                // A cursor that the other server did not give.
+                // Skip non-zero cursors on a large hash, because the two servers interpret them differently.
                 ["HSCAN", _, cursor, ..] if cursor != "0" && large => {}
                 _ if large => prop_assert_eq!(unordered(words, &ours), unordered(words, &theirs), "{:?}", commands),
                 _ => prop_assert_eq!(show(&ours), show(&theirs), "{:?}", commands),

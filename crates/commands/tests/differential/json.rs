@@ -1,5 +1,5 @@
-//! Random changes of documents, here and by an implementation of RFC 9535 with serde_json: what they
-//! leave must be equal. (There is no real server to compare with.)
+//! Compares random changes of JSON documents with a model built on serde_json and an RFC 9535 JSONPath
+//! library, because no RedisJSON server is available.
 
 use crate::support::shard::Shard;
 use crate::support::text::show;
@@ -8,7 +8,7 @@ use resp::Reply;
 use serde_json::{Value, json};
 use serde_json_path::JsonPath;
 
-/// A change of every value that a path leads to.
+/// A change that a JSON command applies to every value that its path matches.
 #[derive(Debug, Clone)]
 enum Change {
     Set(Value),
@@ -40,7 +40,7 @@ impl Change {
         [name, "d", path].into_iter().map(str::to_owned).chain(operands).collect()
     }
 
-    /// The same to one value; those below it are changed before it.
+    /// Applies the change to one value of the model; callers change nested values first.
     fn apply(&self, value: &mut Value) {
         match (self, value) {
             (Self::Set(new), value) => *value = new.clone(),
@@ -82,7 +82,7 @@ fn merge(value: &mut Value, patch: &Value) {
     }
 }
 
-/// The places that `path` leads to, as JSON pointers; longer ones and later elements first.
+/// Returns the matches of `path` as JSON pointers, with deeper matches and later array elements first.
 fn places(document: &Value, path: &str) -> Vec<String> {
     let found = JsonPath::parse(path).unwrap();
     let mut places: Vec<_> = found.query_located(document).locations().map(|l| l.to_json_pointer()).collect();
@@ -133,7 +133,7 @@ fn any_value() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Paths to several places, or to one; none of the values found is inside another.
+/// Generates JSONPaths with one or several matches, none of which is nested in another.
 fn any_path() -> impl Strategy<Value = String> {
     let step = prop::sample::select(vec![
         ".a",
@@ -195,7 +195,7 @@ proptest! {
         run(&mut shard, &argv);
         let mut document = document;
         for (path, change) in changes {
-            // What is not there could be added: that is in the scripts.
+            // Skip SET and MERGE on a missing path, which may create it; the case scripts cover that.
             let found = !places(&document, &path).is_empty();
             if !found && matches!(change, Change::Set(_) | Change::Merge(_)) {
                 continue;

@@ -1,5 +1,5 @@
-//! Random commands on lists, here and on a real redis-server, with limits so small that lists become
-//! large and small all the time: the replies must be equal.
+//! Compares random list commands with a real redis-server. Tiny encoding limits make lists switch between the
+//! small and the large encoding often.
 
 use std::cell::RefCell;
 

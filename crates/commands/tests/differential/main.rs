@@ -1,4 +1,5 @@
-//! Random commands, here and on a real redis-server: the replies must be equal. One file a family.
+//! Differential tests that send random commands to the handlers and to a real redis-server and compare the
+//! replies, with one module for each command family.
 
 mod all;
 mod bits;

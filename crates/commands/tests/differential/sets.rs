@@ -1,6 +1,6 @@
-//! Random commands on sets, here and on a real redis-server, with limits so small that sets grow large
-//! all the time: the replies must be equal, but for the order of what has none. (7.0, which may be
-//! here, has no listpacks of members: what is one here is a hash table there.)
+//! Compares random set commands with a real redis-server, ignoring order where it is unspecified. Tiny
+//! encoding limits make sets switch to the large encoding often. Redis 7.0 has no listpack sets and uses a
+//! hash table instead.
 
 use std::cell::RefCell;
 

@@ -1,4 +1,4 @@
-//! Random SORT commands, here and on a real redis-server.
+//! Compares random SORT commands with a real redis-server.
 
 use crate::support::differential::compare;
 use proptest::prelude::*;
@@ -15,7 +15,7 @@ fn words(line: &str) -> Words {
 }
 
 fn text() -> impl Strategy<Value = Vec<u8>> {
-    // Mostly numbers, so that sorting by them works out.
+    // Generate mostly numbers, so that numeric sorting usually succeeds.
     prop_oneof![8 => select(&TEXTS[..6]), 1 => select(&TEXTS[..])].prop_map(|text| text.as_bytes().to_vec())
 }
 
@@ -62,7 +62,7 @@ fn command() -> impl Strategy<Value = Words> {
         1 => select(&KEYS[..]).prop_map(|key| words(&format!("DEL {key}"))),
     ]
     .prop_filter("equal texts may come in any order", |argv| {
-        // Redis sorts by ALPHA BY unstably.
+        // Skip ALPHA combined with BY, because Redis orders equal weights unpredictably there.
         let has = |word: &[u8]| argv.iter().any(|arg| arg.eq_ignore_ascii_case(word));
         !(has(b"ALPHA") && has(b"BY"))
     })

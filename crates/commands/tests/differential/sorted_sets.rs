@@ -1,5 +1,5 @@
-//! Random commands on sorted sets, here and on a real redis-server, with limits so small that they grow
-//! large all the time: the replies must be equal.
+//! Compares random sorted-set commands with a real redis-server. Tiny encoding limits make sorted sets switch
+//! to the large encoding often.
 
 use std::cell::RefCell;
 
@@ -14,12 +14,12 @@ use resp::Reply;
 const ENTRIES: u64 = 4;
 const MEMBER_BYTES: usize = 8;
 
-/// Scores of any kind; the third key and the fourth hold members of equal score only.
+/// The keys whose members have arbitrary scores; the keys in `EQUALS` hold only members of equal score.
 const KEYS: [&str; 2] = ["{k}1", "{k}2"];
 const EQUALS: [&str; 2] = ["{k}3", "{k}4"];
 const MEMBERS: [&str; 12] =
     ["a", "b", "c", "d", "ab", "", "12", "-0", "eight888", "nine99999", "nine99998", "\u{e9}"];
-/// All of them are printed alike by 7.0 and 7.2.
+/// The valid test scores, all of which Redis 7.0 and 7.2 print identically.
 const SCORES: [&str; 14] =
     ["0", "-0", "1", "1", "2", "-3", "2.5", "-0.25", "1e3", "inf", "-inf", "+5", "0x10", "1e22"];
 const BAD_SCORES: [&str; 5] = ["nan", "x", "", " 1", "1e400"];
@@ -53,13 +53,14 @@ fn command(names: &'static [&'static str], rest: Vec<Words>) -> Words {
     joined(parts)
 }
 
-/// Pairs of score and member. No more than entries: 7.2 takes it that all are different.
+/// Generates score-member pairs within the entry limit, because Redis 7.2 converts a set by the number of
+/// pairs given and 7.0 does not.
 fn pairs(scores: &'static [&'static str]) -> Words {
     let pair = (one(scores), one(&MEMBERS)).prop_map(|(score, member)| vec![score, member]);
     prop::collection::vec(pair, 1..=ENTRIES as usize).prop_map(|pairs| pairs.concat()).boxed()
 }
 
-/// A number of keys, keys, and what may follow.
+/// Generates `numkeys`, the keys and the options for a command of the ZUNION family.
 fn operands() -> Words {
     let counted = some(&["{k}1", "{k}2", "{k}3", "{k}set", "{k}none"], 1..4).prop_map(|keys| {
         let count = ["0", "1", "2", "3"][keys.len()];
@@ -128,8 +129,8 @@ fn any_command() -> impl Strategy<Value = Vec<&'static str>> {
     prop_oneof![changes, questions]
 }
 
-/// A reply, without the order of what has none. Which 0 a score is depends on when Redis turns one form
-/// of a set into the other.
+/// Formats a reply, ignoring unspecified order and the sign of a zero score, which depends on when Redis
+/// changes the set's encoding.
 fn comparable(argv: &[&str], reply: &Reply) -> String {
     let text = match (argv[0], reply) {
         ("ZRANDMEMBER", Reply::Array(items)) => sorted_pairs(items),

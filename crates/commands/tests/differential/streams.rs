@@ -1,5 +1,5 @@
-//! Random commands on streams and groups, here and on a real redis-server, with nodes so small that
-//! there are many: the replies must be equal, but for times.
+//! Compares random stream and consumer-group commands with a real redis-server, ignoring times. Tiny node
+//! limits give each stream many nodes.
 
 use std::cell::RefCell;
 
@@ -66,7 +66,7 @@ fn fields() -> Words {
         .boxed()
 }
 
-/// A command line on a key.
+/// Generates a stream command with its key and arguments.
 fn command() -> Words {
     let (key, group, consumer) = (|| one_of(&KEYS), || one_of(&GROUPS), || one_of(&CONSUMERS));
     let words = |words: &'static [&'static str]| one_of(words);
@@ -104,7 +104,7 @@ fn command() -> Words {
     .boxed()
 }
 
-/// A reply without what depends on the clock, or on how Redis holds a stream.
+/// Formats a reply without the values that depend on the clock or on Redis's internal stream layout.
 fn comparable(argv: &[String], reply: Reply) -> String {
     let reply = flat(reply);
     match (argv[0].as_str(), argv.len(), reply) {
@@ -123,7 +123,7 @@ fn without_idle_time(row: Reply) -> String {
     }
 }
 
-/// RESP2, in which a map is an array.
+/// Converts a map reply into the flat array that RESP2 sends.
 fn flat(reply: Reply) -> Reply {
     match reply {
         Reply::Map(pairs) => Reply::Array(pairs.into_iter().flat_map(|(key, value)| [key, value]).collect()),
@@ -144,7 +144,8 @@ fn random_commands_on_streams_are_answered_as_by_redis() {
         for words in &commands {
             let argv = argv(words);
             shard.cx.now_ms = server.now_ms();
-            // 7.2 creates the consumer in any case, 7.0 when it gets something.
+            // Create the consumer on both sides first: Redis 7.2 always creates it, but 7.0 only if it
+            // receives entries.
             let place = match words[0].as_str() {
                 "XCLAIM" | "XAUTOCLAIM" => Some([argv[1], argv[2], argv[3]]),
                 "XREADGROUP" => Some([argv[argv.len() - 2], argv[2], argv[3]]),
@@ -157,7 +158,7 @@ fn random_commands_on_streams_are_answered_as_by_redis() {
             }
             let (ours, theirs) = (shard.run(&argv), server.run(&argv));
             if show(&ours).contains("smaller than current max_deleted_entry_id") {
-                // 7.0 does not mind.
+                // Redis 7.0 accepts this command although 7.2 refuses it, so reset the key on both sides.
                 shard.run(&[b"DEL", argv[1]]);
                 server.run(&[b"DEL", argv[1]]);
                 continue;

@@ -1,10 +1,10 @@
-//! Random commands, here and on a real redis-server: the replies must be equal.
+//! Compares random string and keyspace commands with a real redis-server.
 
 use crate::support::differential::compare;
 use proptest::prelude::*;
 
-/// Commands whose replies follow from their arguments and what came before alone. (Not DBSIZE: Redis
-/// counts what has expired until it comes across it.)
+/// The commands to test, whose replies are deterministic. DBSIZE is excluded because Redis counts expired
+/// keys until it deletes them.
 const COMMANDS: [&str; 37] = [
     "GET",
     "SET",
@@ -104,7 +104,7 @@ fn command() -> impl Strategy<Value = Vec<String>> {
     })
 }
 
-/// Replaces small amounts of time: a key that expires within the test would make it a race.
+/// Replaces short expire times, because a key that expires during the test would make the comparison racy.
 fn without_short_lives(mut argv: Vec<String>) -> Vec<String> {
     let timed = |word: &String| {
         let word = word.to_ascii_uppercase();

@@ -1,4 +1,4 @@
-//! Hashes whose fields expire, against a model: no server at hand knows them.
+//! Tests hash field expiry against a model, because the available Redis 7.0 does not support it.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Fields with value and expiry, and when the key goes.
+/// The model of one hash: each field's value and expiry, and the key's expiry.
 #[derive(Default)]
 struct Model {
     fields: BTreeMap<&'static str, (i64, Option<u64>)>,
@@ -62,7 +62,7 @@ struct Model {
 struct World {
     shard: Shard,
     model: Model,
-    /// Each value is another.
+    /// The counter that gives every written value a distinct number.
     next: i64,
 }
 
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// What HEXPIRE answers and does.
+    /// Applies HEXPIRE to one field of the model and returns the expected result code.
     fn expire(&mut self, field: &'static str, condition: &str, when: u64) -> i64 {
         let Some((_, expiry_ms)) = self.model.fields.get_mut(field) else { return -2 };
         let met = match (condition, *expiry_ms) {

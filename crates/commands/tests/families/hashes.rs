@@ -1,4 +1,4 @@
-//! What scripts cannot show of hashes: iterations of large ones, chance, and RESP3.
+//! Tests of hashes that case scripts cannot express: scanning large hashes, randomness, and RESP3.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,8 @@ fn hscan(shard: &mut Shard, cursor: &str, options: &[&str]) -> (String, Vec<Stri
     (text(next), found.iter().step_by(2).map(text).collect())
 }
 
-/// A whole iteration, and the most fields of one step; `between` runs after each step.
+/// Runs a full HSCAN iteration, calling `between` after each step. Returns all fields and the size of the
+/// largest step.
 fn hscan_all(
     shard: &mut Shard,
     options: &[&str],
@@ -71,7 +72,7 @@ fn hscan_returns_what_stays_while_other_fields_come_and_go() {
         round += 1;
         shard.run(&[b"HSET", b"h", format!("new:{round}").as_bytes(), b"v"]);
         shard.run(&[b"HDEL", b"h", format!("field:{}", round * 7).as_bytes()]);
-        // Another collection, but the same fields.
+        // Replace the hash with a copy that has the same fields.
         shard.run(&[b"COPY", b"h", b"{h}copy", b"REPLACE"]);
         shard.run(&[b"RENAME", b"{h}copy", b"h"]);
     });

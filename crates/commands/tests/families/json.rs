@@ -1,4 +1,4 @@
-//! What scripts cannot show of documents: the forms of RESP3, and bounds.
+//! Tests of JSON commands that case scripts cannot express: RESP3 replies and size limits.
 
 use crate::support::shard::Shard;
 use crate::support::text::show;
@@ -17,7 +17,8 @@ fn with(document: &str) -> Shard {
     shard
 }
 
-/// Asks in RESP3; bulk strings are shown in quotes, everything else as Rust shows it.
+/// Runs a command in RESP3 and formats the reply: bulk strings in quotes, other scalars in Rust's debug
+/// format.
 fn ask(shard: &mut Shard, line: &str) -> String {
     shard.cx.protocol = Protocol::Resp3;
     told(&run(shard, &line.split(' ').collect::<Vec<_>>()))
@@ -100,7 +101,7 @@ fn a_path_that_finds_a_part_often_does_not_multiply_it() {
     assert_eq!(show(&run(&mut shard, &["JSON.GET", "d", "FORMAT", "EXPAND", &often])), widest);
     let mut shard = with(&format!("[{}[]]", "[],".repeat(20_000)));
     let largest = "-ERR too much would be written, answered or held in memory at once";
-    // Long, or a short text that takes much memory.
+    // Try a long value, and a short text that takes much memory once parsed.
     for value in [format!("\"{}\"", "x".repeat(100_000)), format!("[{}0]", "{\"a\":1},".repeat(200))] {
         assert_eq!(show(&run(&mut shard, &["JSON.SET", "d", "$[*]", &value])), largest);
         assert_eq!(show(&run(&mut shard, &["JSON.ARRAPPEND", "d", "$[*]", &value])), largest);

@@ -1,4 +1,4 @@
-//! What scripts cannot show of lists: large ones, their encoding, and what they are dumped as.
+//! Tests of lists that case scripts cannot express: large lists, their encoding, and their DUMP payloads.
 
 use crate::support::shard::Shard;
 use crate::support::text::show;
@@ -48,7 +48,7 @@ fn a_list_grows_large_where_redis_has_a_quicklist() {
         ] {
             create(&mut shard, "l", &abc, SMALL);
             run(&mut shard, grow);
-            // As Redis, which makes room before it looks which element goes.
+            // Like Redis, convert to the large encoding before checking which element is replaced.
             assert_eq!(encoding(&mut shard, "l"), LARGE, "{option} {grow:.30?}");
         }
         create(&mut shard, "{l}1", &["a", "b", "c", large], LARGE);
@@ -98,7 +98,7 @@ fn limits_that_redis_corrects_are_corrected() {
     create(&mut shard, "l", &[&"x".repeat(60_000), &"x".repeat(5536)], LARGE);
 }
 
-/// 20,000 elements, under real sizes of blocks and nodes.
+/// Compares a list of 20,000 elements with a `Vec`, using the default block and node sizes.
 #[test]
 fn a_large_list_is_what_a_vector_would_be() {
     let mut shard = Shard::default();

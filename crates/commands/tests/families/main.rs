@@ -1,4 +1,5 @@
-//! What a family promises that no script of commands shows: costs, growth, models. One file a family.
+//! Tests that case scripts cannot express, such as costs, large values and models, with one module for each
+//! command family.
 
 mod hash_expiry;
 mod hashes;

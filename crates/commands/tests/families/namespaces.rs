@@ -1,4 +1,5 @@
-//! A namespace and a hash that hold the same answer the same, whichever groups have its shards.
+//! Checks that a namespace replies like a plain hash with the same fields, however its shards are divided
+//! among groups.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use topology::namespace::{shard_key, shard_of, shards};
 
 use crate::support::shard::{Shard, spelt_out};
 
-/// A store of all shards.
+/// An in-memory store that holds all shards of one namespace.
 struct Namespace {
     store: Shard,
 }
@@ -29,7 +30,7 @@ impl Namespace {
         Self { store }
     }
 
-    /// As a group that has `shards` executes it.
+    /// Executes `command` as the group that holds `shards` would.
     fn task(&mut self, command: &str, shards: &[Slot]) -> Reply {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let spec = lookup(words[0]).unwrap();
@@ -41,7 +42,7 @@ impl Namespace {
         spelt_out(task.run(&mut self.store.kv, &cx).unwrap())
     }
 
-    /// As the proxy joins what three groups answer.
+    /// Executes `command` as three groups would and merges their replies as the proxy does.
     fn ask(&mut self, command: &str) -> Reply {
         let spec = lookup(command.split(' ').next().unwrap().as_bytes()).unwrap();
         let Some(Spread::Whole(join)) = spec.spread else { panic!("{command} is not about the whole") };

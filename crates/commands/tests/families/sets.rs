@@ -1,4 +1,4 @@
-//! What scripts cannot show of sets: large ones, chance, and limits.
+//! Tests of sets that case scripts cannot express: large sets, randomness, and limits.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! What scripts cannot show of sorted sets: large ones, chance, commands that would wait, and RESP3.
+//! Tests of sorted sets that case scripts cannot express: large sets, randomness, blocking commands, and
+//! RESP3.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use resp::{Protocol, Reply};
 fn filled(count: usize) -> Shard {
     let mut shard = Shard::default();
     for number in 0..count {
-        // In another order than they are added.
+        // Permute the scores, so that score order differs from insertion order.
         let score = (number * 7919 % count).to_string();
         shard.run(&[b"ZADD", b"z", score.as_bytes(), format!("m{score}").as_bytes()]);
     }

@@ -1,4 +1,4 @@
-//! Streams: what scripts do not show.
+//! Tests of streams that case scripts cannot express.
 
 use std::collections::BTreeMap;
 
@@ -138,7 +138,7 @@ fn what_is_pending_is_found_among_many() {
     shard.check_invariants();
 }
 
-/// How many pairs a command stores and deletes.
+/// Executes a command and returns how many key-value pairs it writes and how many it deletes in the store.
 fn cost(shard: &mut Shard, line: &str) -> (usize, usize) {
     let before = shard.kv.clone();
     ask(shard, line);
@@ -218,7 +218,7 @@ fn word() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..Default::default() })]
 
-    /// Words in any order, behind those that get past the first checks.
+    /// Checks that no stream command panics on random arguments that follow a valid beginning.
     #[test]
     fn no_stream_command_panics_on_any_arguments(
         calls in prop::collection::vec((any::<prop::sample::Index>(), any::<bool>(), prop::collection::vec(word(), 0..9), 0..5u64), 1..30)
@@ -251,7 +251,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 30, failure_persistence: None, ..Default::default() })]
 
-    /// XREVRANGE is XRANGE backwards, across nodes and whatever was deleted.
+    /// Checks that XREVRANGE returns the reverse of XRANGE across stream nodes and deleted entries.
     #[test]
     fn backwards_is_the_reverse(deleted in prop::collection::btree_set(1..400usize, 0..300), from in 0..410usize, to in 0..410usize) {
         let mut shard = filled(399);

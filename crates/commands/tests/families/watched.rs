@@ -1,5 +1,5 @@
-//! Who watches a key, or waits for it, learns of every change of its value: the head record is written,
-//! or the store is told ([`KvMut::modified`]), also where only parts of a large value change.
+//! Checks that every change of a value is visible to WATCH and to blocked clients. A command must write the
+//! key's head record or call [`KvMut::modified`], even if it changes only part of a large value.
 
 use crate::support::shard::Shard;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use datatypes::kv::{StoreError, Visit};
 use datatypes::mem::MemKv;
 use datatypes::{Kv, KvMut, ListLimit, Slot, key};
 
-/// A store that knows which head records were written, or said to have changed.
+/// A store wrapper that records which head records were written or marked as modified.
 struct Telling<'a> {
     kv: &'a mut MemKv,
     told: Vec<Bytes>,
@@ -69,7 +69,7 @@ impl KvMut for Telling<'_> {
     }
 }
 
-/// Executes a command on the key `k`; whether those who watch it learn of a change.
+/// Executes a command and returns true if it signals a change of the key `k` to watchers.
 fn tells(shard: &mut Shard, line: &str) -> bool {
     let argv: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let spec = resolve(&argv).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -82,8 +82,8 @@ fn tells(shard: &mut Shard, line: &str) -> bool {
     told
 }
 
-/// Runs a script: lines that begin with `+` must tell of a change, those with `-` must not, others
-/// prepare.
+/// Runs a script of commands. A line starting with `+` must signal a change, one with `-` must not, and other
+/// lines are setup.
 fn check(script: &str) {
     let mut shard = Shard::default();
     let small = SmallLimits { entries: 2, value_bytes: 64 };

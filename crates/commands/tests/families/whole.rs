@@ -1,4 +1,5 @@
-//! Walks over many keys: SCAN, KEYS, RANDOMKEY, and the proxy's questions about one slot.
+//! Tests of the commands that iterate over many keys: SCAN, KEYS, RANDOMKEY, and the internal commands on one
+//! slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use proptest::prelude::*;
 use resp::Reply;
 use topology::SlotSet;
 
-/// 2,000 keys all over, and 3,000 in one slot.
+/// Creates a store with 2,000 keys spread over all slots and 3,000 keys in one slot.
 fn filled() -> (Shard, BTreeSet<String>) {
     let mut shard = Shard::default();
     let spread = (0..2000).map(|i| format!("key:{i}"));
@@ -29,7 +30,8 @@ fn scan(shard: &mut Shard, cursor: &str, options: &[&str]) -> (String, Vec<Strin
     (text(next), keys.iter().map(|key| show(key).trim_matches('"').to_owned()).collect())
 }
 
-/// A whole iteration; `between` runs after each step.
+/// Runs a full SCAN iteration, calling `between` after each step. Returns all keys and the size of the
+/// largest step.
 fn scan_all(
     shard: &mut Shard,
     options: &[&str],
@@ -99,8 +101,8 @@ fn keys_and_dbsize_see_everything() {
     assert_eq!(shard.run(&[b"DBSIZE"]), Reply::Int(names.len() as i64));
 }
 
-/// What a master of the announced cluster does leaves the keys of the others alone, and all of them together have
-/// all keys.
+/// Checks that a database-wide command limited to one proxy's slots leaves other slots alone, and that all
+/// proxies together cover every key.
 #[test]
 fn commands_concern_the_slots_in_scope() {
     let (mut shard, names) = filled();
@@ -142,7 +144,7 @@ fn random_keys_differ() {
     assert!(seen.iter().all(|key| names.contains(key.trim_matches('"'))));
 }
 
-/// How often each of the keys is drawn, in `draws` per key.
+/// Runs RANDOMKEY `draws` times per key and returns how often each key was returned.
 fn drawn(names: &[String], draws: usize) -> Vec<usize> {
     let mut shard = Shard::default();
     let mut times = BTreeMap::new();
@@ -162,11 +164,11 @@ fn random_keys_are_drawn_fairly() {
     let named = |count: usize, tag: &str| (0..count).map(|i| format!("{tag}key:{i}")).collect::<Vec<_>>();
     let few = drawn(&named(10, ""), 100);
     assert!(few.iter().all(|times| (60..150).contains(times)), "{few:?}");
-    // Drawn by slot, of which some are found only as the next one.
+    // Keys spread over slots are picked by slot, and some slots are reached only as the next non-empty slot.
     let many = drawn(&named(3000, ""), 20);
     let (never, most) = (many.iter().filter(|times| **times == 0).count(), many.iter().max());
     assert!(never < 10 && most < Some(&200), "{never} never, one {most:?} times");
-    // More of one slot than are looked at.
+    // One slot holds more keys than RANDOMKEY samples at a time.
     let tagged = drawn(&named(5000, "{t}"), 20);
     let (never, most) = (tagged.iter().filter(|times| **times == 0).count(), tagged.iter().max());
     assert!(never < 50 && most < Some(&1000), "{never} never, one {most:?} times");

@@ -1,4 +1,4 @@
-//! Scripts of random commands, here and on a real redis-server: the replies must be equal.
+//! Runs random command sequences on the in-memory store and on a real redis-server and compares the replies.
 
 use std::cell::RefCell;
 
@@ -10,7 +10,7 @@ use super::server::Server;
 use super::shard::Shard;
 use super::text::show;
 
-/// So many cases, or more if proptest is told to.
+/// Returns a proptest configuration that runs `cases` cases, or more if the environment asks for more.
 pub fn at_least(cases: u32) -> ProptestConfig {
     let cases = ProptestConfig::default().cases.max(cases);
     ProptestConfig { cases, failure_persistence: None, ..Default::default() }
@@ -20,8 +20,8 @@ pub fn argv(words: &[impl AsRef<str>]) -> Vec<&[u8]> {
     words.iter().map(|word| word.as_ref().as_bytes()).collect()
 }
 
-/// Runs at least `cases` scripts of up to `steps` commands. After each script the `watched` keys must
-/// hold the same strings.
+/// Compares at least `cases` random sequences of up to `steps` commands with a real Redis. After each
+/// sequence, the `watched` keys must hold the same strings on both sides.
 pub fn compare(
     command: impl Strategy<Value = Vec<Vec<u8>>>,
     cases: u32,
@@ -34,13 +34,13 @@ pub fn compare(
         let mut server = server.borrow_mut();
         server.run(&[b"FLUSHALL"]);
         let mut shard = Shard::default();
-        // As for a client of the plain listener.
+        // Allow access to all keys, as for a client of the plain listener.
         shard.cx.reach = Reach::All;
         for argv in &commands {
             let argv: Vec<&[u8]> = argv.iter().map(Vec::as_slice).collect();
             shard.cx.now_ms = server.now_ms();
             let ours = show(&shard.run(&argv));
-            // A single server has no slots to cross.
+            // Skip commands that fail with CROSSSLOT, which a standalone Redis would execute.
             if ours.starts_with("-CROSSSLOT") {
                 continue;
             }
@@ -48,7 +48,8 @@ pub fn compare(
             if !(ours.starts_with("-INVALIDOBJ") && ends_inside_an_opcode(&mut shard, argv[1])) {
                 prop_assert_eq!(&ours, &theirs, "{}", script(&commands));
             }
-            // What Redis had done before it met the damage, it leaves.
+            // Redis keeps the changes that it made before it detected the corruption, so delete the key on
+            // both sides.
             if ours.starts_with("-INVALIDOBJ") {
                 shard.run(&[b"DEL", argv[1]]);
                 server.run(&[b"DEL", argv[1]]);
@@ -67,8 +68,8 @@ pub fn compare(
     });
 }
 
-/// Whether `key` holds a sparse HyperLogLog whose last XZERO is cut off. Redis takes its other half from
-/// behind the end of the value, where anything can be after a change.
+/// Returns true if `key` holds a sparse HyperLogLog that ends in the middle of an XZERO opcode. Redis then
+/// reads past the end of the value, so its reply is unpredictable.
 fn ends_inside_an_opcode(shard: &mut Shard, key: &[u8]) -> bool {
     const HEADER_BYTES: usize = 16;
     let Reply::Bulk(value) = shard.run(&[b"GET", key]) else { return false };

@@ -1,8 +1,8 @@
-//! Random commands of all families on a few keys, here and on a real redis-server: the replies must be
-//! equal, byte for byte; where Redis promises no order, in any order. Every other round speaks RESP3.
+//! Compares random commands of all families on a few keys with a real redis-server. Replies must be
+//! identical, except for order where Redis promises none. Every other round uses RESP3.
 //!
-//! The commands are made from the table's own documentation, so a new row takes part by itself.
-//! `MIRAFT_FUZZ_COMMANDS` says how many, `MIRAFT_FUZZ_SEED` where to begin.
+//! Commands are generated from the documented arguments in the command table, so a new row is covered
+//! automatically. `MIRAFT_FUZZ_COMMANDS` sets the number of commands and `MIRAFT_FUZZ_SEED` the seed.
 
 use std::collections::VecDeque;
 
@@ -15,14 +15,14 @@ use super::server::{Client, Server};
 use super::shard::Shard;
 use super::text::{show, show_typed};
 
-/// All keys are removed after so many commands.
+/// The number of commands after which all keys are deleted.
 const ROUND: u64 = 400;
-/// Commands shown when one is answered differently.
+/// The number of preceding commands that are printed when a reply differs.
 const SHOWN: usize = 60;
 
-/// What has a test of its own, or cannot be compared: places that were not written as such; chance, time
-/// and the encoding of values in the replies, or in which order they come; what a single server has and a
-/// cluster has not; XSETID, which refuses more since 7.2.
+/// The commands that are excluded because they have their own tests or cannot be compared: geo commands on
+/// arbitrary scores; replies that depend on randomness, time, encoding or order; features of a standalone
+/// server; and XSETID, which is stricter since Redis 7.2.
 const LEFT_OUT: [&str; 39] = [
     "copy",
     "dump",
@@ -130,7 +130,7 @@ const IDS: [&str; 12] = [
 struct Words {
     random: Random,
     out: Vec<Vec<u8>>,
-    /// How often the next argument that may be repeated is: what a number before it has said.
+    /// The number of repetitions of the next repeatable argument, as set by a preceding `numkeys`.
     times: Option<usize>,
 }
 
@@ -144,7 +144,7 @@ impl Words {
     }
 
     fn any(&mut self, words: &[&str]) {
-        // The first words are the ones that lead somewhere.
+        // Prefer the first half of the list, which holds the values most likely to be valid.
         let end = if self.below(4) > 0 { words.len().div_ceil(2) } else { words.len() };
         let word = words[self.below(end as u64) as usize];
         self.push(word);
@@ -189,12 +189,12 @@ impl Words {
                 self.push(&told.to_string());
             }
             ArgType::Integer if arg.name == "offset" || arg.name == "timeout" => self.any(&INTEGERS[..8]),
-            // Nothing expires while it is looked at.
+            // Use long or invalid expire times, so that no key expires during the test.
             ArgType::Integer if ["seconds", "milliseconds", "increment-ms"].contains(&arg.name) => {
                 self.any(&["100000", "50000", "-1", "0", "x", "9223372036854775807"]);
             }
             ArgType::Integer => self.any(&INTEGERS),
-            // Far in the future, long ago, or nonsense: nothing expires while it is looked at.
+            // Use times far in the future, long past or invalid, so that no key expires during the test.
             ArgType::UnixTime => self.any(&["99999999999", "9999999999999", "1", "-5", "x"]),
             ArgType::Double => self.any(&DOUBLES),
             ArgType::Pattern => self.any(&["*", "a*", "?", "[a-c]", "foo", ""]),
@@ -218,9 +218,9 @@ fn takes_part(spec: &Spec) -> bool {
         && spec.doc.since < "7.0.99"
 }
 
-/// Ids that follow from the time, and moments that are compared with those of a command before, which may
-/// have come in the same millisecond; a rank that 7.2 refuses and 7.0 does not; orders of bytes among members
-/// of different scores, of which Redis promises nothing.
+/// Returns true for a command whose reply cannot be compared: ids generated from the clock, GT and LT on
+/// expiries that may be in the same millisecond, an LPOS rank that only Redis 7.2 refuses, and lexicographic
+/// ranges over members of different scores.
 fn is_left_out(spec: &Spec, argv: &[&[u8]]) -> bool {
     let has = |word: &str| argv[1..].contains(&word.as_bytes());
     spec.full_name.contains("lex")
@@ -230,7 +230,7 @@ fn is_left_out(spec: &Spec, argv: &[&[u8]]) -> bool {
         || spec.full_name == "lpos" && has("-9223372036854775808")
 }
 
-/// With the elements in order, where Redis promises none.
+/// Formats a reply, sorting its elements if Redis promises no order for the command.
 fn shown(spec: &Spec, reply: &Reply, protocol: Protocol) -> String {
     let show = if protocol == Protocol::Resp3 { show_typed } else { show };
     let disordered = spec.tips.contains(&"nondeterministic_output_order");
@@ -243,7 +243,8 @@ fn shown(spec: &Spec, reply: &Reply, protocol: Protocol) -> String {
     }
 }
 
-/// Equal, but for how many digits of a score are shown: 7.0 shows more of them than 7.2.
+/// Returns true if two formatted replies are equal apart from the digits of scores, of which Redis 7.0 prints
+/// more than 7.2.
 fn alike(ours: &str, real: &str) -> bool {
     let words = |text: &str| text.split([',', '[', ']', '"']).map(str::to_owned).collect::<Vec<_>>();
     let number = |word: &str| word.parse::<f64>().ok();
@@ -267,20 +268,20 @@ fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// What is compared with Redis.
+/// An implementation whose replies are compared with those of a real Redis.
 pub trait Candidate {
     fn run(&mut self, argv: &[&[u8]]) -> Reply;
 
     fn speak(&mut self, protocol: Protocol);
 
-    /// The time on Redis's clock.
+    /// Sets the implementation's clock to Redis's time, in Unix milliseconds.
     fn tell_time(&mut self, _now_ms: u64) {}
 
     fn check(&self) {}
 }
 
 impl Candidate for Shard {
-    /// As it comes out of the wire.
+    /// Runs a command and returns the reply after encoding and parsing it, as a client would see it.
     fn run(&mut self, argv: &[&[u8]]) -> Reply {
         let (reply, mut bytes) = (Self::run(self, argv), Vec::new());
         resp::encode(&reply, self.cx.protocol, &mut bytes);
@@ -310,7 +311,7 @@ impl Candidate for Client {
     }
 }
 
-/// Commands that the real server knows.
+/// Returns the rows of the comparable commands that the real Redis server knows.
 fn known(server: &mut Client) -> Vec<&'static Spec> {
     let mut is_known = |spec: &&Spec| {
         let known = server.run(&[b"COMMAND", b"INFO", spec.container().as_bytes()]);
@@ -319,7 +320,8 @@ fn known(server: &mut Client) -> Vec<&'static Spec> {
     table::all().filter(|spec| takes_part(spec)).filter(|spec| is_known(spec)).collect()
 }
 
-/// Sends `commands` to `ours` and to a real redis-server, if there is one.
+/// Sends `commands` random commands to `ours` and to a real redis-server, if one is installed, and compares
+/// the replies.
 pub fn compare(ours: &mut impl Candidate, commands: u64) {
     let Some(mut server) = Server::start() else { return };
     let theirs = known(&mut server);
@@ -357,7 +359,7 @@ pub fn compare(ours: &mut impl Candidate, commands: u64) {
         if history.len() > SHOWN {
             history.pop_front();
         }
-        // A single server has no slots to cross.
+        // Skip commands that fail with CROSSSLOT, which a standalone Redis executes.
         if our.starts_with("-CROSSSLOT") {
             empty(ours, &mut server, &mut history);
             continue;
@@ -368,7 +370,7 @@ pub fn compare(ours: &mut impl Candidate, commands: u64) {
                 differences.push(format!("seed {seed}, {protocol:?}, after\n{}", history.join("\n")));
             }
             differences.push(format!("{}\n  ours {our}\n  real {real}", line(&words.out)));
-            // From here on the two are not alike.
+            // The two stores may have diverged, so empty both.
             empty(ours, &mut server, &mut history);
         }
         assert!(differences.len() < 40, "{}", differences.join("\n"));

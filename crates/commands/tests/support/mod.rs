@@ -1,4 +1,4 @@
-//! Scripts of commands and expected replies, and the store they run on.
+//! Test support: case scripts, an in-memory store to run commands on, and a real Redis to compare with.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 pub mod differential;

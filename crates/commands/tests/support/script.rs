@@ -1,7 +1,7 @@
-//! Scripts: `tests/cases/*.txt`.
+//! Parses and runs the case scripts in `tests/cases/*.txt`, which list commands and their expected replies.
 //!
 //! ```text
-//! == what is shown          a scenario on an empty store; `[here]` at the end: not on real Redis
+//! == scenario name          starts a scenario on an empty store; a trailing `[here]` skips real Redis
 //! > SET key "a value"       a command, quoted as in redis-cli
 //! +OK                       its reply, as `text::show` writes it
 //! @advance 500              lets 500 ms pass
@@ -15,7 +15,8 @@ use super::text::show;
 
 pub struct Scenario {
     pub name: String,
-    /// Depends on time or on a later version: real Redis would answer otherwise.
+    /// True if the scenario must not run on a real Redis, because it depends on the clock or on a newer Redis
+    /// version.
     pub only_here: bool,
     pub steps: Vec<Step>,
 }
@@ -26,7 +27,7 @@ pub enum Step {
     Database(u8),
 }
 
-/// All scenarios of all files.
+/// Returns the scenarios of all case scripts.
 pub fn all() -> Vec<Scenario> {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     let of_commands = package.ancestors().map(|root| root.join("crates/commands/tests/cases"));
@@ -37,7 +38,7 @@ pub fn all() -> Vec<Scenario> {
     files.iter().flat_map(|file| parse(&std::fs::read_to_string(file).unwrap())).collect()
 }
 
-/// What a server answers that is not expected.
+/// Runs a scenario on `server` and describes each reply that differs from the expected one.
 pub fn failures_of(server: &mut Client, scenario: &Scenario) -> Vec<String> {
     server.run(&[b"SELECT", b"0"]);
     server.run(&[b"FLUSHALL"]);

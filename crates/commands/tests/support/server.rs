@@ -1,4 +1,4 @@
-//! A real redis-server to compare with, and a client of anything that speaks RESP.
+//! Starts a real redis-server to compare with, and provides a minimal blocking RESP client.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use bytes::{Bytes, BytesMut};
 use resp::{Protocol, Reply};
 
-/// A redis-server in a directory of its own, without a port.
+/// A redis-server process that listens on a Unix socket in a temporary directory.
 pub struct Server {
     process: Child,
     client: Client,
@@ -33,7 +33,7 @@ impl DerefMut for Server {
 trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
-/// A connection.
+/// A blocking connection to a RESP server.
 pub struct Client {
     stream: Box<dyn Stream>,
     received: BytesMut,
@@ -48,7 +48,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// `None` if there is no redis-server.
+    /// Starts a redis-server, or returns `None` if none is installed.
     pub fn start() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket");
@@ -66,7 +66,7 @@ impl Server {
         Some(Self { process, client: Client::of(connect(&dir)), dir })
     }
 
-    /// What is announced about keys, from here on.
+    /// Enables keyspace notifications and returns a subscriber to all events from now on.
     pub fn events(&mut self) -> Events {
         self.run(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"Eg$lshzetdnm"]);
         let mut client = Client::of(connect(&self.dir));
@@ -82,13 +82,13 @@ impl Server {
     }
 }
 
-/// Listens to what is announced about keys.
+/// A connection that is subscribed to the keyspace events of a real Redis.
 pub struct Events(Client);
 
 impl Events {
     const END: &[u8] = b"end of the events";
 
-    /// Database, event and key of what was announced since the last call.
+    /// Returns the database, name and key of each keyspace event since the last call.
     pub fn take(&mut self, server: &mut Server) -> Vec<(u8, String, Bytes)> {
         server.run(&[b"PUBLISH", Self::END, b""]);
         let mut events = Vec::new();
@@ -107,7 +107,7 @@ fn text(reply: Reply) -> Option<Bytes> {
     if let Reply::Bulk(text) = reply { Some(text) } else { None }
 }
 
-/// `__keyevent@<db>__:<event>`
+/// Parses a channel name of the form `__keyevent@<db>__:<event>`.
 fn parse_event(channel: &[u8], key: &Bytes) -> (u8, String, Bytes) {
     let channel = std::str::from_utf8(channel).unwrap();
     let (db, event) = channel.split_once('@').and_then(|(_, rest)| rest.split_once("__:")).unwrap();
@@ -123,23 +123,23 @@ impl Client {
         Self { stream: Box::new(stream), received: BytesMut::new(), protocol: Protocol::Resp2 }
     }
 
-    /// Of a server at host:port.
+    /// Connects to the server at `address` (`host:port`).
     pub fn dial(address: &str) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
         Self::of(stream)
     }
 
-    /// Changes the protocol of the connection.
+    /// Switches the connection to another RESP version with HELLO.
     pub fn speak(&mut self, protocol: Protocol) {
-        // The answer comes in the new one.
+        // The reply to HELLO already uses the new protocol version.
         self.protocol = protocol;
         let version: &[u8] = if protocol == Protocol::Resp3 { b"3" } else { b"2" };
         let reply = self.run(&[b"HELLO", version]);
         assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
     }
 
-    /// The server's clock.
+    /// Returns the server's time in Unix milliseconds.
     pub fn now_ms(&mut self) -> u64 {
         let Reply::Array(parts) = self.run(&[b"TIME"]) else { panic!("TIME answers an array") };
         let number = |part: &Reply| match part {

@@ -1,4 +1,4 @@
-//! One group's store with what a storage node adds: group time, databases, undo of failed commands.
+//! An in-memory stand-in for a storage group, with a clock, databases, and rollback of failed commands.
 
 use commands::{
     Args, CommandError, Cx, Handler, Kind, LaterCommand, ProxyCommand, Reach, Spec, introspect, memory,
@@ -29,13 +29,13 @@ impl Default for Shard {
 }
 
 impl Shard {
-    /// Executes a command as client, proxy and storage node together would.
+    /// Resolves and executes a command and returns the reply that a client would get.
     pub fn run(&mut self, argv: &[&[u8]]) -> Reply {
         let result = resolve(argv).and_then(|spec| self.execute(spec, &argv[1..]));
         result.map_or_else(Reply::from, spelt_out)
     }
 
-    /// Executes one row; what fails leaves no trace.
+    /// Executes the command of one table row; the writes of a failed command are rolled back.
     pub fn execute(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, CommandError> {
         self.cx.seed = self.cx.seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         spec.slot(args)?;
@@ -53,20 +53,20 @@ impl Shard {
             Handler::Read(read) => read(&mut self.kv, &args, &cx),
             Handler::Write(write) => self.kv.transact(|kv| write(kv, &args, &cx)),
         };
-        // As within a transaction, nothing is waited for.
+        // A blocking command returns null instead of blocking, as it does in a transaction.
         match result {
             Err(CommandError::WouldBlock(null)) => Ok(null.into()),
             result => result,
         }
     }
 
-    /// What is stored about each key agrees.
+    /// Asserts that the records stored for each key are consistent with each other.
     pub fn check_invariants(&self) {
         datatypes::check::check_invariants(&self.kv);
     }
 }
 
-/// The commands of the proxy that the table itself answers.
+/// Executes the proxy commands whose replies this crate builds, such as COMMAND INFO.
 fn local(command: ProxyCommand, spec: &Spec, args: &[&[u8]]) -> Result<Reply, CommandError> {
     let args = Args::new(args);
     Ok(match command {
@@ -98,7 +98,8 @@ fn local(command: ProxyCommand, spec: &Spec, args: &[&[u8]]) -> Result<Reply, Co
     })
 }
 
-/// As a client reads it: with a value for each item.
+/// Expands a reply of pre-encoded bulk strings into a reply with one value for each item, as a client would
+/// parse it.
 pub fn spelt_out(reply: Reply) -> Reply {
     let Reply::Bulks(aggregate, bulks) = reply else { return reply };
     let mut items = bulks.iter().map(Reply::bulk);

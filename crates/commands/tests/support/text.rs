@@ -1,8 +1,8 @@
-//! Replies as one line of text, maps flat as RESP2 has them.
+//! Formats replies as one line of text, for comparisons in tests.
 
 use resp::Reply;
 
-/// `+status`, `-error`, `:1`, `"bulk"`, `nil`, `[a, b]`.
+/// Formats a reply as `+status`, `-error`, `:1`, `"bulk"`, `nil` or `[a, b]`; maps are flattened as in RESP2.
 pub fn show(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) => format!("+{text}"),
@@ -24,7 +24,7 @@ pub fn show(reply: &Reply) -> String {
     }
 }
 
-/// Likewise, telling the types of RESP3 apart.
+/// Formats a reply like [`show`] but marks the RESP3 types set, map and double.
 pub fn show_typed(reply: &Reply) -> String {
     match reply {
         Reply::Array(items) => format!("[{}]", joined(items.iter().map(show_typed))),
@@ -32,7 +32,7 @@ pub fn show_typed(reply: &Reply) -> String {
         Reply::Map(pairs) => {
             let pair = |(key, value): &(Reply, Reply)| format!("{}: {}", show_typed(key), show_typed(value));
             let mut pairs: Vec<String> = pairs.iter().map(pair).collect();
-            // The order is nobody's promise, and the parser's whim.
+            // Sort the pairs, because a map's order is unspecified and the parser does not preserve it.
             pairs.sort();
             format!("map [{}]", joined(pairs.into_iter()))
         }

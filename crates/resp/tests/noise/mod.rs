@@ -1,6 +1,6 @@
-//! Bytes for fuzzing, here and in the tests of what decodes next.
+//! Generates reproducible random bytes for the fuzz tests of this crate and of the commands crate.
 
-/// xorshift64*: enough noise, the same in every run.
+/// Returns `len` pseudo-random bytes from xorshift64*; the same seed gives the same bytes.
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed;
     std::iter::repeat_with(|| {

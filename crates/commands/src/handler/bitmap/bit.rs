@@ -1,4 +1,4 @@
-//! Single bits.
+//! The handlers of GETBIT and SETBIT.
 
 use datatypes::number::parse_i64;
 use datatypes::{Kv, KvMut, bits};
@@ -15,7 +15,8 @@ pub fn getbit(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(flag(bits::get(&value, offset)))
 }
 
-/// SETBIT key offset bit: answers the bit that was there; zero bytes fill the gap.
+/// Executes `SETBIT key offset bit` and returns the previous bit. A string that is too short is padded with
+/// zero bytes.
 pub fn setbit(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = offset(args.at(1)?)?;
     let on = match parse_i64(args.at(2)?) {

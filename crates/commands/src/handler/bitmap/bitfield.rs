@@ -1,4 +1,4 @@
-//! BITFIELD: several reads and writes of integers in one string.
+//! The handlers of BITFIELD and BITFIELD_RO, which read and write integers inside a string.
 
 use datatypes::bits::{FieldType, Overflow, bytes_for};
 use datatypes::number::parse_i64;
@@ -12,7 +12,7 @@ use crate::args::{int, is};
 use crate::error::BitError;
 use crate::{Args, CommandError, Cx};
 
-/// What to do with one field.
+/// The operation that BITFIELD performs on one field.
 #[derive(Debug, Clone, Copy)]
 enum Action {
     Get,
@@ -27,7 +27,8 @@ struct Operation {
     action: Action,
 }
 
-/// BITFIELD key [GET type offset | [OVERFLOW how] SET type offset value | … INCRBY type offset amount] …
+/// Executes `BITFIELD key [GET type offset | [OVERFLOW mode] SET type offset value | … INCRBY type offset
+/// amount] …`.
 pub fn bitfield(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let operations = parse(args.from(1))?;
     let Some(last_bit) = last_bit_written(&operations) else {
@@ -38,7 +39,7 @@ pub fn bitfield(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let old = expect_string(entry.live())?;
     let expiry_ms = old.and_then(|record| record.expiry_ms);
     let old = old.map(|record| record.payload.clone()).unwrap_or_default();
-    // A write makes room even if it then fails.
+    // A write operation extends the string even if it then fails with an overflow.
     let len = old.len().max(bytes_for(last_bit));
     if len == old.len() && operations.iter().all(|operation| operation.keeps(&old)) {
         return Ok(Reply::Array(operations.iter().map(|operation| operation.preview(&old)).collect()));
@@ -57,7 +58,7 @@ pub fn bitfield(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(replies))
 }
 
-/// BITFIELD_RO key [GET type offset] …
+/// Executes `BITFIELD_RO key [GET type offset] …`.
 pub fn bitfield_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let operations = parse(args.from(1))?;
     if last_bit_written(&operations).is_some() {
@@ -71,14 +72,14 @@ fn read(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, operations: &[Operation]) -> 
     Ok(Reply::Array(operations.iter().map(|operation| operation.preview(&value)).collect()))
 }
 
-/// `None`: none of the operations writes.
+/// Returns the offset of the last bit that any operation writes, or `None` if all operations only read.
 fn last_bit_written(operations: &[Operation]) -> Option<u64> {
     let writes = operations.iter().filter(|operation| !matches!(operation.action, Action::Get));
     writes.map(|operation| operation.kind.last_bit(operation.offset)).max()
 }
 
 impl Operation {
-    /// Executes the operation on `bytes`, which have room for it, and answers.
+    /// Applies the operation to `bytes`, which must be long enough for the field, and returns its reply.
     fn run(&self, bytes: &mut [u8]) -> Reply {
         let reply = self.preview(bytes);
         if let Some(value) = self.result(bytes) {
@@ -87,7 +88,8 @@ impl Operation {
         reply
     }
 
-    /// What the operation answers on `bytes`: SET the old value, the others what is there then.
+    /// Returns the operation's reply without changing `bytes`: the old value for GET and SET, and the new
+    /// value for INCRBY.
     fn preview(&self, bytes: &[u8]) -> Reply {
         let old = self.kind.get(bytes, self.offset);
         let answer = match self.action {
@@ -98,7 +100,7 @@ impl Operation {
         answer.map_or(Reply::Null, Reply::Int)
     }
 
-    /// The value to write; `None` if there is none.
+    /// Returns the value that the operation writes, or `None` for GET and for an overflow in FAIL mode.
     fn result(&self, bytes: &[u8]) -> Option<i64> {
         match self.action {
             Action::Get => None,
@@ -109,7 +111,7 @@ impl Operation {
         }
     }
 
-    /// Whether the operation would leave `bytes` as they are.
+    /// Returns true if the operation would leave `bytes` unchanged.
     fn keeps(&self, bytes: &[u8]) -> bool {
         let old = self.kind.get(bytes, self.offset);
         self.result(bytes).is_none_or(|value| value == old)
@@ -146,7 +148,8 @@ fn parse(words: &[&[u8]]) -> Result<Vec<Operation>, CommandError> {
     }
 }
 
-/// The action is read last: the first mistake is the one that is told.
+/// Parses one BITFIELD operation. The action's value is parsed last, so that the first invalid argument is
+/// the one reported.
 fn operation(
     kind: &[u8],
     offset: &[u8],
@@ -165,7 +168,7 @@ fn overflow_named(word: &[u8]) -> Result<Overflow, CommandError> {
     }
 }
 
-/// `i1` to `i64`, `u1` to `u63`.
+/// Parses a BITFIELD type: `i1` to `i64`, or `u1` to `u63`.
 fn field_type(text: &[u8]) -> Result<FieldType, CommandError> {
     let (signed, digits) = match text {
         [b'i', digits @ ..] => (true, digits),

@@ -1,4 +1,4 @@
-//! BITOP. It needs its keys in one group.
+//! The handler of BITOP, whose keys must all be in one group.
 
 use bytes::Bytes;
 use datatypes::bits::{self, Operation};
@@ -9,11 +9,12 @@ use crate::args::is;
 use crate::error::BitError;
 use crate::{Args, CommandError, Cx};
 
-/// Bytes of all sources, one that is named again counted again: to go over so many takes seconds.
+/// The maximum total size of BITOP's source strings, counting a repeated key each time. Processing this much
+/// takes seconds.
 const SOURCES_BYTES_MAX: usize = 8 << 30;
 
-/// BITOP AND | OR | XOR | NOT destination key [key …]: a missing key is an empty string, shorter
-/// strings are followed by zeros, and an empty result removes the destination.
+/// Executes `BITOP AND | OR | XOR | NOT destination key [key …]`. A missing key counts as an empty string,
+/// shorter strings are padded with zeros, and an empty result deletes the destination.
 pub fn bitop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let operation = operation(args.at(0)?)?;
     if operation == Operation::Not && args.len() != 3 {

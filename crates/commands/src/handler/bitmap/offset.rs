@@ -1,4 +1,4 @@
-//! Offsets of bits (Redis `getBitOffsetFromArgument`).
+//! Parses bit offsets like Redis's `getBitOffsetFromArgument`.
 
 use datatypes::number::parse_i64;
 
@@ -6,15 +6,15 @@ use super::super::STRING_BYTES_MAX;
 use crate::CommandError;
 use crate::error::BitError;
 
-/// An offset that a string may have: less than 2^32.
+/// Parses a bit offset, which must be less than 2^32 to lie within the longest string.
 pub(super) fn offset(text: &[u8]) -> Result<u64, CommandError> {
     parse_i64(text).and_then(within).ok_or(CommandError::Bit(BitError::Offset))
 }
 
-/// An offset of a field of `bits` bits; `#n` is the one of the `n`th such field.
+/// Parses the bit offset of a BITFIELD field that is `bits` wide; `#n` means `n * bits`.
 pub(super) fn field_offset(text: &[u8], bits: u32) -> Result<u64, CommandError> {
     let Some(number) = text.strip_prefix(b"#") else { return offset(text) };
-    // Redis's product wraps around too.
+    // The multiplication wraps on overflow, as it does in Redis.
     let bits_before = parse_i64(number).map(|fields| fields.wrapping_mul(i64::from(bits)));
     bits_before.and_then(within).ok_or(CommandError::Bit(BitError::Offset))
 }

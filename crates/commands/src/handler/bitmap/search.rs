@@ -1,6 +1,6 @@
-//! Reading a range of bits.
+//! The handlers of BITCOUNT and BITPOS.
 //!
-//! As up to Redis 7.2, a missing key is answered before the range is looked at.
+//! As in Redis up to 7.2, a missing key gets its reply before the range arguments are validated.
 
 use datatypes::Kv;
 use datatypes::bits::{self, BitRange, Unit};
@@ -11,14 +11,14 @@ use crate::args::is;
 use crate::error::BitError;
 use crate::{Args, CommandError, Cx};
 
-/// BITCOUNT key [start end [BYTE | BIT]]
+/// Executes `BITCOUNT key [start end [BYTE | BIT]]`.
 pub fn bitcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let Some(value) = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)? else { return Ok(Reply::Int(0)) };
     let range = match args.len() {
         1 => BitRange::whole(value.len()),
         3 | 4 => {
             let (start, end) = (args.int(1)?, args.int(2)?);
-            // Redis answers this before it looks at the unit.
+            // Redis returns 0 for this empty range before it validates the BYTE or BIT argument.
             if start < 0 && end < 0 && start > end {
                 return Ok(Reply::Int(0));
             }
@@ -29,7 +29,7 @@ pub fn bitcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Int(range.map_or(0, |range| bits::count(&value, range)).cast_signed()))
 }
 
-/// BITPOS key bit [start [end [BYTE | BIT]]]
+/// Executes `BITPOS key bit [start [end [BYTE | BIT]]]`.
 pub fn bitpos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let bit = match args.int(1)? {
         0 => false,
@@ -51,7 +51,7 @@ pub fn bitpos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
         _ => return Err(CommandError::Syntax),
     };
     let found = range.and_then(|range| bits::find(&value, range, bit));
-    // A string without an end is followed by zeros.
+    // Without an explicit end, the string counts as padded with zero bits.
     let behind = || if bit || end_given || range.is_none() { -1 } else { value.len() as i64 * 8 };
     Ok(Reply::Int(found.map_or_else(behind, u64::cast_signed)))
 }

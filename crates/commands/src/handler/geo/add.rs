@@ -1,4 +1,4 @@
-//! GEOADD.
+//! The handler of GEOADD.
 
 use datatypes::KvMut;
 use datatypes::geo::score_of;
@@ -7,7 +7,7 @@ use super::{Outcome, Rules, add, point};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
-/// GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]
+/// Executes `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`.
 pub fn geoadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut rules = Rules::default();
     let mut take = |word: &&&[u8]| {

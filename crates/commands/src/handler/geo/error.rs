@@ -1,10 +1,10 @@
-//! Why a command on places was refused.
+//! The errors of the geospatial commands.
 
 use std::borrow::Cow;
 
 use datatypes::geo::Point;
 
-/// What only commands on places are refused for.
+/// The reason why a geospatial command failed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum GeoError {
     NotOnTheMap(Point),
@@ -17,13 +17,13 @@ pub enum GeoError {
     NoSuchMember,
     Count,
     AnyWithoutCount,
-    /// GEORADIUS and GEORADIUSBYMEMBER.
+    /// GEORADIUS or GEORADIUSBYMEMBER combines STORE with WITHDIST, WITHHASH or WITHCOORD.
     StoreWithOthers,
-    /// GEOSEARCHSTORE.
+    /// GEOSEARCHSTORE was given WITHDIST, WITHHASH or WITHCOORD.
     SearchStoreWithOthers,
-    /// Full name of the command.
+    /// The command, whose name this holds, needs exactly one of FROMMEMBER and FROMLONLAT.
     From(&'static str),
-    /// Full name of the command.
+    /// The command, whose name this holds, needs exactly one of BYRADIUS and BYBOX.
     By(&'static str),
 }
 

@@ -1,4 +1,4 @@
-//! What GEOSEARCH and its kin ask for.
+//! Parses the arguments of the GEOSEARCH and GEORADIUS command families.
 
 use datatypes::geo::{Point, Shape};
 use datatypes::number::parse_f64;
@@ -9,12 +9,12 @@ use crate::CommandError;
 use crate::args::{int, is};
 use crate::options::GEORADIUS;
 
-/// How a command names what is searched, and what it may do with it.
+/// The variant of a geospatial search command, which determines its syntax.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// GEORADIUS; whether it may store.
+    /// GEORADIUS (true: it accepts STORE) or GEORADIUS_RO (false).
     Radius(bool),
-    /// GEORADIUSBYMEMBER; whether it may store.
+    /// GEORADIUSBYMEMBER (true: it accepts STORE) or GEORADIUSBYMEMBER_RO (false).
     RadiusByMember(bool),
     Search,
     SearchStore,
@@ -30,35 +30,35 @@ impl Form {
     }
 }
 
-/// Order of the distances.
+/// The order in which search results are sorted by distance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sort {
     Ascending,
     Descending,
 }
 
-/// What is asked for.
+/// The parsed arguments of a geospatial search.
 #[derive(Debug, Default)]
 pub struct Query<'a> {
     pub middle: Option<Point>,
     pub shape: Option<Shape>,
-    /// FROMMEMBER was given; the key may be missing.
+    /// True if FROMMEMBER was given, even if the key is missing and the search has no centre.
     from_member: bool,
     from_point: bool,
     pub with_distance: bool,
     pub with_hash: bool,
     pub with_coordinates: bool,
-    /// Any of them do, not the nearest.
+    /// True if ANY was given: the search stops after COUNT matches instead of finding the nearest ones.
     pub any: bool,
     pub count: Option<usize>,
     pub sort: Option<Sort>,
-    /// The key of STORE or STOREDIST.
+    /// The destination key given with STORE or STOREDIST.
     pub store: Option<&'a [u8]>,
     pub store_distance: bool,
 }
 
 impl<'a> Query<'a> {
-    /// Reads what follows the key that is searched.
+    /// Parses the arguments that follow the source key of a geospatial search.
     pub fn parse(
         kv: &mut dyn Kv,
         set: &SortedSet,
@@ -72,7 +72,7 @@ impl<'a> Query<'a> {
                 query.shape = Some(circle(radius, unit)?);
                 options
             }
-            // Of a key that is missing, Redis looks at the options only.
+            // For a missing key, Redis validates only the options, not the member, radius and unit.
             (Form::RadiusByMember(_), [_, _, _, options @ ..]) if set.is_missing() => options,
             (Form::RadiusByMember(_), [member, radius, unit, options @ ..]) => {
                 query.middle = Some(place_of(kv, set, member)?);
@@ -100,7 +100,7 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
-    /// Whether the word is an option that stands alone.
+    /// Applies `word` and returns true if it is an option without arguments, such as WITHDIST.
     fn take_flag(&mut self, word: &[u8], form: Form) -> bool {
         let flags = [
             ("WITHDIST", &mut self.with_distance),
@@ -122,7 +122,8 @@ impl<'a> Query<'a> {
         true
     }
 
-    /// Takes an option with what belongs to it; answers what is left.
+    /// Applies the option `word`, whose arguments are at the front of `others`, and returns the remaining
+    /// arguments.
     fn take_option(
         &mut self,
         kv: &mut dyn Kv,

@@ -1,4 +1,4 @@
-//! Asking for places, geohashes and distances of members.
+//! The handlers of GEOPOS, GEOHASH and GEODIST.
 
 use datatypes::Kv;
 use datatypes::geo::{self, Point, distance_m};
@@ -7,12 +7,12 @@ use resp::Reply;
 use super::{Outcome, coordinates, distance, sorted_set, unit_m};
 use crate::{Args, CommandError, Cx};
 
-/// GEOPOS key [member …]
+/// Executes `GEOPOS key [member …]`.
 pub fn geopos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     each_member(kv, args, cx, Reply::NullArray, |point| coordinates(point, cx))
 }
 
-/// GEOHASH key [member …]
+/// Executes `GEOHASH key [member …]`.
 pub fn geohash(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     each_member(kv, args, cx, Reply::Null, |point| Reply::bulk(geo::geohash(point)))
 }
@@ -33,7 +33,7 @@ fn each_member(
     Ok(Reply::Array(shown))
 }
 
-/// GEODIST key member1 member2 [M | KM | FT | MI]
+/// Executes `GEODIST key member1 member2 [M | KM | FT | MI]`.
 pub fn geodist(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let unit_m = match args.from(3) {
         [] => 1.0,

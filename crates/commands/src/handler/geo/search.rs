@@ -1,4 +1,4 @@
-//! GEOSEARCH, and the older GEORADIUS.
+//! The handlers of GEOSEARCH, GEOSEARCHSTORE and the older GEORADIUS commands.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -12,42 +12,43 @@ use super::query::{Form, Query, Sort};
 use super::{Outcome, ScoreRange, coordinates, distance, sorted_set, store};
 use crate::{Args, CommandError, Cx};
 
-/// A member that was found.
+/// A member that lies inside the search area.
 struct Found {
     member: Bytes,
     score: f64,
     point: Point,
-    /// From the middle.
+    /// The member's distance from the centre of the search, in metres.
     distance_m: f64,
 }
 
-/// GEORADIUS key longitude latitude radius unit [options]
+/// Executes `GEORADIUS key longitude latitude radius unit [options]`.
 pub fn georadius(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     answer_or_store(kv, args, cx, Form::Radius(true))
 }
 
-/// GEORADIUS_RO key longitude latitude radius unit [options]
+/// Executes `GEORADIUS_RO key longitude latitude radius unit [options]`.
 pub fn georadius_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     answer(kv, args, cx, Form::Radius(false))
 }
 
-/// GEORADIUSBYMEMBER key member radius unit [options]
+/// Executes `GEORADIUSBYMEMBER key member radius unit [options]`.
 pub fn georadiusbymember(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     answer_or_store(kv, args, cx, Form::RadiusByMember(true))
 }
 
-/// GEORADIUSBYMEMBER_RO key member radius unit [options]
+/// Executes `GEORADIUSBYMEMBER_RO key member radius unit [options]`.
 pub fn georadiusbymember_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     answer(kv, args, cx, Form::RadiusByMember(false))
 }
 
-/// GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius unit |
-/// BYBOX width height unit> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
+/// Executes `GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius unit | BYBOX
+/// width height unit> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`.
 pub fn geosearch(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     answer(kv, args, cx, Form::Search)
 }
 
-/// GEOSEARCHSTORE destination source and what GEOSEARCH takes, and [STOREDIST]
+/// Executes `GEOSEARCHSTORE destination source …`, which takes the search options of GEOSEARCH and
+/// `[STOREDIST]`.
 pub fn geosearchstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let set = sorted_set(kv.as_kv(), args.at(1)?, cx)?;
     let query = Query::parse(kv.as_kv(), &set, args.from(2), Form::SearchStore)?;
@@ -71,7 +72,7 @@ fn answer_or_store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, form: Form) -> 
     }
 }
 
-/// The members inside the shape, sorted and cut as asked.
+/// Returns the members inside the search area, sorted and limited as the query requests.
 fn find(kv: &mut dyn Kv, set: &SortedSet, query: &Query<'_>) -> Result<Vec<Found>, CommandError> {
     let (Some(middle), Some(shape)) = (query.middle, query.shape) else { return Ok(Vec::new()) };
     let limit = query.count.filter(|_| query.any).unwrap_or(usize::MAX);

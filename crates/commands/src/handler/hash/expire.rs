@@ -1,4 +1,4 @@
-//! HEXPIRE and its kin: when fields expire.
+//! The handlers of HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT, which set the expiry of hash fields.
 
 use datatypes::{Edit, KvMut};
 use resp::Reply;
@@ -31,7 +31,7 @@ pub fn hpexpireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::UNIX_MILLISECONDS, "hpexpireat")
 }
 
-/// When a new expiry is taken.
+/// The condition (NX, XX, GT or LT) under which a field's expiry is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     None,
@@ -47,7 +47,8 @@ impl Condition {
         known.into_iter().find(|(name, _)| is(word, name)).map_or(Self::None, |(_, condition)| condition)
     }
 
-    /// `current` is the expiry now; none counts as infinite.
+    /// Returns true if the condition allows replacing the expiry `current` with `when`. No expiry counts as
+    /// infinitely late.
     fn allows(self, current: Option<u64>, when: u64) -> bool {
         match self {
             Self::None => true,
@@ -59,7 +60,8 @@ impl Condition {
     }
 }
 
-/// key amount [NX | XX | GT | LT] FIELDS numfields field [field …]
+/// Executes a command of the HEXPIRE family: `key amount [NX | XX | GT | LT] FIELDS numfields field [field
+/// …]`.
 fn set_expiry(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;

@@ -1,4 +1,4 @@
-//! HGETEX and HGETDEL: values of fields, and what becomes of the fields.
+//! The handlers of HGETEX and HGETDEL, which return hash fields and then change their expiry or delete them.
 
 use datatypes::KvMut;
 use resp::Reply;
@@ -10,7 +10,7 @@ use crate::args::is;
 use crate::error::FieldError;
 use crate::{Args, CommandError, Cx};
 
-/// HGETDEL key FIELDS numfields field [field …]
+/// Executes `HGETDEL key FIELDS numfields field [field …]`.
 pub fn hgetdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
@@ -26,15 +26,15 @@ pub fn hgetdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(values))
 }
 
-/// What becomes of the expiry of the fields.
+/// The change that HGETEX makes to the expiry of its fields.
 #[derive(Debug, Clone, Copy)]
 enum Change {
     Nothing,
-    /// An expiry, or none.
+    /// The expiry is set to this Unix time in milliseconds, or removed if `None`.
     Set(Option<u64>),
 }
 
-/// HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field …]
+/// Executes `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field …]`.
 pub fn hgetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;

@@ -1,13 +1,14 @@
-//! What commands on fields that expire have in common: the fields named behind FIELDS, and moments.
+//! Parses the arguments that the commands for hash field expiry share: the FIELDS list and expire times.
 
 use crate::args::is;
 use crate::error::FieldError;
 use crate::{Args, CommandError, Cx};
 
-/// Latest expiry of a field.
+/// The latest allowed expiry of a hash field, in Unix milliseconds.
 pub const EXPIRY_MS_MAX: i64 = (1 << 46) - 1;
 
-/// The fields of `FIELDS numfields field [field …]`, which stands at `at` and is the last.
+/// Parses `FIELDS numfields field [field …]`, which starts at index `at` and must end the command, and
+/// returns the fields.
 pub fn fields<'a>(args: &Args<'a>, at: usize, no_count: FieldError) -> Result<&'a [&'a [u8]], CommandError> {
     if !is(args.at(at)?, "FIELDS") {
         return Err(FieldError::NoFields.into());

@@ -1,4 +1,4 @@
-//! Fields as counters. They expire when they did before.
+//! The handlers of HINCRBY and HINCRBYFLOAT. Both keep the field's expiry.
 
 use bytes::Bytes;
 use datatypes::number::{LongDouble, parse_i64};
@@ -9,7 +9,7 @@ use super::super::{Outcome, keyspace};
 use super::edit;
 use crate::{Args, CommandError, Cx};
 
-/// HINCRBY key field increment: a missing field counts as 0.
+/// Executes `HINCRBY key field increment`; a missing field counts as 0.
 pub fn hincrby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (field, amount) = (args.at(1)?, args.int(2)?);
     let mut keyspace = keyspace(kv, cx);
@@ -27,7 +27,7 @@ pub fn hincrby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Int(sum))
 }
 
-/// HINCRBYFLOAT key field increment: a missing field counts as 0.
+/// Executes `HINCRBYFLOAT key field increment`; a missing field counts as 0.
 pub fn hincrbyfloat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (field, amount) = (args.at(1)?, LongDouble::parse(args.at(2)?).ok_or(CommandError::NotFloat)?);
     if !amount.is_finite() {

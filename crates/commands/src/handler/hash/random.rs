@@ -1,4 +1,4 @@
-//! HRANDFIELD.
+//! The handler of HRANDFIELD.
 
 use datatypes::{Element, Kv, Random};
 use resp::{Protocol, Reply};
@@ -7,8 +7,8 @@ use super::super::{Outcome, bulk_or_null, elements};
 use super::fields;
 use crate::{Args, Cx};
 
-/// HRANDFIELD key [count [WITHVALUES]]: one field, `count` different ones, or with a negative count
-/// exactly that many, the same one more than once perhaps.
+/// Executes `HRANDFIELD key [count [WITHVALUES]]`. A positive count returns distinct fields; a negative count
+/// returns exactly `-count` fields that may repeat.
 pub fn hrandfield(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() == 1 {
         let field = fields(kv, args, cx)?.counted(kv)?.pick(kv, &mut Random::new(cx.seed))?;

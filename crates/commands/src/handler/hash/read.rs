@@ -1,4 +1,4 @@
-//! Reading fields.
+//! The handlers of the commands that read hash fields, such as HGET and HGETALL.
 
 use std::ops::ControlFlow;
 

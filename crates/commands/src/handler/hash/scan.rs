@@ -1,4 +1,4 @@
-//! HSCAN.
+//! The handler of HSCAN.
 
 use datatypes::{Kv, Type};
 use resp::Reply;
@@ -7,7 +7,7 @@ use super::super::{Outcome, elements};
 use super::fields;
 use crate::{Args, Cx};
 
-/// HSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES]
+/// Executes `HSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES]`.
 pub fn hscan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let page = elements::page(kv, args, Type::Hash, |kv| fields(kv, args, cx))?;
     let found = page.found.into_iter();

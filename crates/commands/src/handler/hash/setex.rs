@@ -1,4 +1,4 @@
-//! HSETEX: setting fields and their expiry at once.
+//! The handler of HSETEX, which sets hash fields together with their expiry.
 
 use datatypes::{Edit, KvMut};
 
@@ -9,14 +9,14 @@ use crate::args::is;
 use crate::error::FieldError;
 use crate::{Args, CommandError, Cx};
 
-/// Which fields must be there for any to be set.
+/// The condition under which HSETEX sets its fields: none of them exists (FNX), or all of them do (FXX).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     AllMissing,
     AllThere,
 }
 
-/// When the fields that are set expire.
+/// The expiry that HSETEX gives its fields: their current one (KEEPTTL), or a Unix time in milliseconds.
 #[derive(Debug, Clone, Copy)]
 enum Expiry {
     Kept,
@@ -30,8 +30,8 @@ struct Options<'a> {
     pairs: &'a [[&'a [u8]; 2]],
 }
 
-/// HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields field value
-/// [field value …]: answers whether the fields were set. A moment in the past deletes them.
+/// Executes `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields field value
+/// [field value …]` and returns 1 if the fields were set. An expiry in the past deletes the fields.
 pub fn hsetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, cx)?;
     let mut keyspace = keyspace(kv, cx);
@@ -117,7 +117,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// `numfields field value [field value …]` from `at` on.
+/// Parses `numfields field value [field value …]`, which starts at index `at`, into field-value pairs.
 fn pairs<'a>(args: &Args<'a>, at: usize) -> Result<&'a [[&'a [u8]; 2]], CommandError> {
     let wrong_arity = || CommandError::WrongArity("hsetex");
     if args.len() < at + 3 {

@@ -1,4 +1,4 @@
-//! HTTL and its kin, and HPERSIST: asking for expiries, and removing them.
+//! The handlers of the HTTL family and HPERSIST, which read and remove the expiry of hash fields.
 
 use datatypes::{Kv, KvMut};
 use resp::Reply;
@@ -29,7 +29,8 @@ pub fn hpexpiretime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     tell_expiry(kv, args, cx, Unit::UNIX_MILLISECONDS)
 }
 
-/// key FIELDS numfields field [field …]
+/// Executes a command of the HTTL family (`key FIELDS numfields field [field …]`), reporting each expiry in
+/// `unit`.
 fn tell_expiry(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, unit: Unit) -> Outcome {
     let hash = fields(kv, args, cx)?;
     let mut results = Vec::new();
@@ -43,7 +44,7 @@ fn tell_expiry(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, unit: Unit) -> Outcome
     Ok(Reply::Array(results))
 }
 
-/// HPERSIST key FIELDS numfields field [field …]
+/// Executes `HPERSIST key FIELDS numfields field [field …]`.
 pub fn hpersist(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;

@@ -1,4 +1,4 @@
-//! Setting and deleting fields.
+//! The handlers of the commands that set and delete hash fields, such as HSET and HDEL.
 
 use datatypes::KvMut;
 use resp::Reply;
@@ -7,7 +7,7 @@ use super::super::{Outcome, count, flag, keyspace};
 use super::{DELETED, SET, edit};
 use crate::{Args, CommandError, Cx};
 
-/// HSET key field value [field value …]: answers how many fields are new.
+/// Executes `HSET key field value [field value …]` and returns the number of new fields.
 pub fn hset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(set_fields(kv, args, cx, "hset")?))
 }
@@ -26,7 +26,7 @@ fn set_fields(
     let (pairs, []) = args.from(1).as_chunks() else { return Err(CommandError::WrongArity(name)) };
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
-    // As Redis, which takes it that all are different.
+    // Like Redis, switch to the large encoding up front, assuming that all given fields are distinct.
     if pairs.len() as u64 > cx.limits.hash.entries {
         hash.grow()?;
     }
@@ -39,7 +39,7 @@ fn set_fields(
     Ok(created)
 }
 
-/// HSETNX key field value
+/// Executes `HSETNX key field value`.
 pub fn hsetnx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (field, value) = (args.at(1)?, args.at(2)?);
     let mut keyspace = keyspace(kv, cx);
@@ -53,7 +53,7 @@ pub fn hsetnx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(flag(true))
 }
 
-/// HDEL key field [field …]: the key goes with its last field.
+/// Executes `HDEL key field [field …]`; deleting the last field deletes the key.
 pub fn hdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;

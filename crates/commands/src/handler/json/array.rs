@@ -1,4 +1,4 @@
-//! Arrays.
+//! The handlers of the JSON.ARR… commands on JSON arrays.
 
 use datatypes::json::{Json, JsonError, Path, first_index, held_bytes, insert, pop, trim};
 use datatypes::{Kv, KvMut};
@@ -12,7 +12,7 @@ use crate::{Args, CommandError, Cx};
 
 const NOT_AN_ARRAY: &str = "not an array";
 
-/// JSON.ARRAPPEND key path value [value …]: the new lengths.
+/// Executes `JSON.ARRAPPEND key path value [value …]` and returns the new length of each array.
 pub fn arrappend(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path) = (args.at(0)?, path(args, 1)?);
     let (values, added_bytes) = values(args.from(2), "json.arrappend")?;
@@ -32,7 +32,7 @@ pub fn arrappend(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     changed.reply(&path, || no_path_or(path.original(), NOT_AN_ARRAY), count)
 }
 
-/// JSON.ARRINSERT key path index value [value …]: the new lengths.
+/// Executes `JSON.ARRINSERT key path index value [value …]` and returns the new length of each array.
 pub fn arrinsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path, index) = (args.at(0)?, path(args, 1)?, integer(args.at(2)?)?);
     let (values, added_bytes) = values(args.from(3), "json.arrinsert")?;
@@ -52,7 +52,7 @@ pub fn arrinsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     changed.reply(&path, || no_path_or(path.text(), NOT_AN_ARRAY), count)
 }
 
-/// JSON.ARRTRIM key path start stop: the new lengths.
+/// Executes `JSON.ARRTRIM key path start stop` and returns the new length of each array.
 pub fn arrtrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path) = (args.at(0)?, path(args, 1)?);
     let (start, stop) = (integer(args.at(2)?)?, integer(args.at(3)?)?);
@@ -67,8 +67,8 @@ pub fn arrtrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     changed.reply(&path, || no_path_or(path.text(), NOT_AN_ARRAY), count)
 }
 
-/// JSON.ARRPOP key [FORMAT STRINGS | EXPAND1 | EXPAND] [path [index]]: the elements; nil of an empty
-/// array.
+/// Executes `JSON.ARRPOP key [FORMAT STRINGS | EXPAND1 | EXPAND] [path [index]]` and returns the popped
+/// elements, with null for an empty array.
 pub fn arrpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (format, rest) = pop_format(args.from(1), cx)?;
     let path = Path::new(rest.first().copied().unwrap_or(Path::ROOT))?;
@@ -77,7 +77,7 @@ pub fn arrpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Err(JsonError::FormatNeedsPath.into());
     }
     let (key, order) = (args.at(0)?, Order::DeepestFirst);
-    // An empty array is changed, as RedisJSON sees it, if the path is of the older form.
+    // With a legacy path, RedisJSON counts popping from an empty array as a change.
     let wanted = if path.is_legacy() { Json::is_array } else { has_items };
     let change = Change { name: "json.arrpop", key, path: &path, wanted, order, added_bytes: 0 };
     let popped = change.apply(kv, cx, |value| match pop(items_mut(value)?, index) {
@@ -91,7 +91,7 @@ fn has_items(value: &Json) -> bool {
     items(value).is_some_and(|items| !items.is_empty())
 }
 
-/// JSON.ARRLEN key [path]
+/// Executes `JSON.ARRLEN key [path]`.
 pub fn arrlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let len = |value: &Json| items(value).map(|items| count(items.len()));
@@ -109,7 +109,8 @@ pub fn arrlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
 }
 
-/// JSON.ARRINDEX key path value [start [stop]]: -1 if it is not there.
+/// Executes `JSON.ARRINDEX key path value [start [stop]]`; returns -1 for an array that does not contain the
+/// value.
 pub fn arrindex(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let bound = |at: usize| args.all().get(at).map_or(Ok(0), |text| integer(text));
@@ -151,7 +152,7 @@ fn items_mut(value: &mut Json) -> Result<&mut Vec<Json>, JsonError> {
     }
 }
 
-/// The values, at least one, and how much memory they take.
+/// Parses one or more JSON arguments; returns the values and the bytes of memory that they take.
 fn values(texts: &[&[u8]], name: &'static str) -> Result<(Vec<Json>, usize), CommandError> {
     if texts.is_empty() {
         return Err(CommandError::WrongArity(name));
@@ -160,7 +161,8 @@ fn values(texts: &[&[u8]], name: &'static str) -> Result<(Vec<Json>, usize), Com
     Ok((values, texts.iter().map(|text| held_bytes(text)).sum()))
 }
 
-/// The format, and what follows it. FORMAT alone is a path.
+/// Parses the FORMAT option of JSON.ARRPOP and returns it with the remaining arguments. `FORMAT` without a
+/// value is taken as a path.
 fn pop_format<'a, 'b>(words: &'b [&'a [u8]], cx: &Cx) -> Result<(Format, &'b [&'a [u8]]), JsonError> {
     match words {
         [word, format, rest @ ..] if is(word, "FORMAT") => match Format::parse(format)? {

@@ -1,4 +1,4 @@
-//! JSON.RESP: values as RedisJSON 1 put them into RESP2.
+//! The handler of JSON.RESP, which maps JSON values to RESP2 types as RedisJSON 1 did.
 
 use datatypes::Kv;
 use datatypes::json::{Json, JsonError};
@@ -8,7 +8,8 @@ use super::super::Outcome;
 use super::{ReplyBound, document, path};
 use crate::{Args, Cx};
 
-/// JSON.RESP key [path]: containers are arrays that begin with their bracket.
+/// Executes `JSON.RESP key [path]`. A JSON array or object becomes a RESP array whose first element is `[` or
+/// `{`.
 pub fn resp(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let Some(document) = document(kv, args.at(0)?, cx)? else { return Ok(Reply::Null) };

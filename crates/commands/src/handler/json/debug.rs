@@ -1,4 +1,4 @@
-//! JSON.DEBUG.
+//! The handler of JSON.DEBUG MEMORY.
 
 use datatypes::Kv;
 use datatypes::json::{Json, JsonError};
@@ -8,10 +8,11 @@ use super::super::{Outcome, count};
 use super::{document, path};
 use crate::{Args, Cx};
 
-/// What an element takes at least.
+/// The minimum number of bytes of memory that one JSON value takes.
 const WORD_BYTES: usize = 8;
 
-/// JSON.DEBUG MEMORY key [path]: how much memory RedisJSON takes for such values.
+/// Executes `JSON.DEBUG MEMORY key [path]` and returns the bytes that RedisJSON would use for the matched
+/// values.
 pub fn memory(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 2)?;
     let bytes = |value: &Json| count(value.memory_bytes());

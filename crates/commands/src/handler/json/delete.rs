@@ -1,4 +1,4 @@
-//! JSON.DEL, which is JSON.FORGET too, and JSON.CLEAR.
+//! The handlers of JSON.DEL (also called JSON.FORGET) and JSON.CLEAR.
 
 use datatypes::json::{clear as empty, is_clearable, outermost};
 use datatypes::{Event, KvMut};
@@ -10,7 +10,7 @@ use crate::{Args, Cx};
 
 const DELETED: Event = Event::module("json.del");
 
-/// JSON.DEL key [path]: the key goes with the root, and with the last element of the root.
+/// Executes `JSON.DEL key [path]`. Deleting the root, or the last element of the root, deletes the key.
 pub fn del(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let mut keyspace = keyspace(kv, cx);
@@ -34,7 +34,7 @@ pub fn del(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(removed))
 }
 
-/// JSON.CLEAR key [path]: how many containers were emptied and numbers made 0.
+/// Executes `JSON.CLEAR key [path]` and returns the number of containers emptied and numbers set to 0.
 pub fn clear(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let mut keyspace = keyspace(kv, cx);
@@ -42,7 +42,7 @@ pub fn clear(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let places = document.places(&path, is_clearable)?;
     let mut cleared = 0;
     for place in places.into_iter().flatten() {
-        // It may have been inside another one.
+        // The value may be gone because an enclosing container was already cleared.
         if let Some(value) = document.root.at_mut(&place) {
             empty(value);
             cleared += 1;

@@ -1,4 +1,4 @@
-//! JSON.GET and JSON.MGET: documents as text, or as values of RESP3.
+//! The handlers of JSON.GET and JSON.MGET, which return JSON as text or as RESP3 values.
 
 use datatypes::Kv;
 use datatypes::json::{Document, Json, JsonError, Layout, Path, Writer};
@@ -10,7 +10,7 @@ use super::{ReplyBound, document, text};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
-/// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path …]
+/// Executes `JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path …]`.
 pub fn get(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args.from(1), cx)?;
     let key = args.at(0)?;
@@ -29,7 +29,7 @@ pub fn get(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Bulk(writer.finish().into()))
 }
 
-/// JSON.MGET key [key …] path: nil for what is no document, or has no such path.
+/// Executes `JSON.MGET key [key …] path`; returns null for a key that holds no document or lacks the path.
 pub fn mget(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let Some((path, keys)) = args.all().split_last().filter(|(_, keys)| !keys.is_empty()) else {
         return Err(CommandError::WrongArity("json.mget"));
@@ -57,8 +57,8 @@ fn put_single(writer: &mut Writer<'_>, document: &Document, path: &Path<'_>) -> 
     if path.is_legacy() { writer.value(document.first(path)?) } else { writer.array(document.values(path)?) }
 }
 
-/// An object with what each path leads to: one value if all are in the older form, else arrays. Paths
-/// that are none are left out.
+/// Writes a JSON object that maps each path to its matches: to one value if all paths are legacy paths, and
+/// to an array otherwise. Invalid paths are omitted.
 fn put_many(writer: &mut Writer<'_>, document: &Document, paths: &[Path<'_>]) -> Result<(), JsonError> {
     let legacy = paths.iter().all(Path::is_legacy);
     let mut found = IndexMap::new();
@@ -82,7 +82,7 @@ fn put_many(writer: &mut Writer<'_>, document: &Document, paths: &[Path<'_>]) ->
     })
 }
 
-/// For each path an array of what it leads to.
+/// Builds the RESP3 reply of JSON.GET: one array of matched values for each path.
 fn values(document: &Document, options: &Options<'_>) -> Outcome {
     let mut replies = Vec::with_capacity(options.paths.len());
     let mut bound = ReplyBound::default();
@@ -100,16 +100,16 @@ fn values(document: &Document, options: &Options<'_>) -> Outcome {
     Ok(Reply::Array(replies))
 }
 
-/// In which form values are answered.
+/// The reply format that the FORMAT option of a JSON command selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
-    /// One text for everything that a path leads to.
+    /// STRING returns one JSON text that contains all matches of a path.
     Text,
-    /// A text for each value.
+    /// STRINGS returns one JSON text for each matched value.
     Texts,
-    /// Scalars as values of RESP3, a text for each container. (And for each string.)
+    /// EXPAND1 returns numbers, booleans and null as RESP3 values, and containers and strings as JSON text.
     Scalars,
-    /// Values of RESP3.
+    /// EXPAND returns all JSON values as RESP3 values.
     Values,
 }
 
@@ -152,7 +152,7 @@ impl Format {
 struct Options<'a> {
     format: Format,
     layout: Layout<'a>,
-    /// At least one.
+    /// The requested paths; never empty, because the root is the default.
     paths: Vec<Path<'a>>,
 }
 
@@ -186,7 +186,8 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The whole document, compact.
+    /// Returns true if JSON.GET asks for the entire document in compact form, so the stored text can be
+    /// returned unparsed.
     fn wants_text_as_stored(&self) -> bool {
         let compact =
             [self.layout.indent, self.layout.newline, self.layout.space].iter().all(|x| x.is_empty());

@@ -1,4 +1,4 @@
-//! JSON.NUMINCRBY and JSON.NUMMULTBY.
+//! The handlers of JSON.NUMINCRBY and JSON.NUMMULTBY.
 
 use datatypes::KvMut;
 use datatypes::json::{Arithmetic, Json, JsonError, Writer, arithmetic};
@@ -17,7 +17,8 @@ pub fn nummultby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     change(kv, args, cx, Arithmetic::Multiply, "json.nummultby")
 }
 
-/// In RESP3 an array of numbers; in RESP2 one text, JSON itself.
+/// Applies `operation` to each matched number and returns the new values: as an array of numbers in RESP3,
+/// and as one JSON text in RESP2.
 fn change(
     kv: &mut dyn KvMut,
     args: &Args<'_>,
@@ -26,7 +27,7 @@ fn change(
     name: &'static str,
 ) -> Outcome {
     let (key, path, number) = (args.at(0)?, path(args, 1)?, args.at(2)?);
-    // It is needed only if there is something to change.
+    // An invalid number is reported only if the path matches a number to change.
     let number = operand(number);
     let change =
         Change { name, key, path: &path, wanted: Json::is_number, order: Order::AsFound, added_bytes: 0 };

@@ -1,4 +1,4 @@
-//! JSON.OBJKEYS and JSON.OBJLEN.
+//! The handlers of JSON.OBJKEYS and JSON.OBJLEN.
 
 use datatypes::Kv;
 use datatypes::json::{Fields, Json, JsonError};
@@ -8,10 +8,10 @@ use super::super::{Outcome, count};
 use super::{ReplyBound, document, no_path_or, or_null, path, wrong_type};
 use crate::{Args, Cx};
 
-/// What an element of a reply takes in memory, about.
+/// The approximate bytes of memory that one element of a reply takes.
 const PART_BYTES: usize = size_of::<Reply>();
 
-/// JSON.OBJKEYS key [path]
+/// Executes `JSON.OBJKEYS key [path]`.
 pub fn objkeys(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let names =
@@ -37,7 +37,7 @@ pub fn objkeys(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
 }
 
-/// JSON.OBJLEN key [path]
+/// Executes `JSON.OBJLEN key [path]`.
 pub fn objlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let len = |fields: &Fields| count(fields.len());

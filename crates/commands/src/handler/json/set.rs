@@ -1,4 +1,4 @@
-//! JSON.SET, JSON.MSET and JSON.MERGE.
+//! The handlers of JSON.SET, JSON.MSET and JSON.MERGE.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{Args, CommandError, Cx};
 const SET: Event = Event::module("json.set");
 const MERGED: Event = Event::module("json.merge");
 
-/// JSON.SET key path value [NX | XX] [FORMAT STRING | JSON]
+/// Executes `JSON.SET key path value [NX | XX] [FORMAT STRING | JSON]`.
 pub fn set(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = Path::new(args.at(1)?)?;
     let condition = options(args, "json.set", true)?;
@@ -47,7 +47,7 @@ pub fn set(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// JSON.MERGE key path value [FORMAT STRING | JSON]
+/// Executes `JSON.MERGE key path value [FORMAT STRING | JSON]`.
 pub fn merge(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = Path::new(args.at(1)?)?;
     options(args, "json.merge", false)?;
@@ -69,15 +69,15 @@ pub fn merge(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// JSON.MSET key path value [key path value …]
+/// Executes `JSON.MSET key path value [key path value …]`.
 ///
-/// Each path is looked up in what was there before the command.
+/// All paths are resolved against the documents as they were before the command.
 pub fn mset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (triplets, []) = args.all().as_chunks() else { return Err(CommandError::WrongArity("json.mset")) };
     let mut keyspace = keyspace(kv, cx);
     let mut opened = BTreeMap::new();
     let mut writes = Vec::new();
-    // All documents, values and places are there at once.
+    // All documents, values and matches are in memory at the same time, so they share one memory limit.
     let mut held = Held::default();
     for [key, path, text] in triplets {
         if !opened.contains_key(key) {
@@ -110,12 +110,12 @@ pub fn mset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// A new document.
+/// Creates the document for a missing key, which is allowed only if `path` is the root.
 fn created(path: &Path<'_>, value: Json) -> Result<Document, JsonError> {
     if path.is_root() { Ok(Document::new(value)) } else { Err(JsonError::NotAtRoot) }
 }
 
-/// What follows the value.
+/// Parses the options after the value: FORMAT and, if `conditional` is true, NX or XX.
 fn options(args: &Args<'_>, name: &'static str, conditional: bool) -> Result<Condition, CommandError> {
     let mut condition = Condition::None;
     let mut rest = args.from(3).iter();

@@ -1,4 +1,4 @@
-//! JSON.STRLEN and JSON.STRAPPEND.
+//! The handlers of JSON.STRLEN and JSON.STRAPPEND.
 
 use datatypes::json::{Json, JsonError, Path};
 use datatypes::{Kv, KvMut};
@@ -8,7 +8,7 @@ use super::super::{Outcome, count};
 use super::{Change, Order, document, no_path_or, operand, path, wrong_type};
 use crate::{Args, Cx};
 
-/// JSON.STRLEN key [path]: in bytes.
+/// Executes `JSON.STRLEN key [path]`; lengths are in bytes.
 pub fn strlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let len = |value: &Json| match value {
@@ -29,14 +29,14 @@ pub fn strlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
 }
 
-/// JSON.STRAPPEND key [path] value: the new lengths.
+/// Executes `JSON.STRAPPEND key [path] value` and returns the new length of each string.
 pub fn strappend(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let key = args.at(0)?;
     let (path, text) = match args.all() {
         [_, path, text, ..] => (Path::new(path)?, *text),
         _ => (Path::new(Path::ROOT)?, args.at(1)?),
     };
-    // It is needed only if there is something to change.
+    // An invalid suffix is reported only if the path matches a string to change.
     let suffix = suffix(text);
     let added_bytes = text.len();
     let change = Change {

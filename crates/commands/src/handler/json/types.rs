@@ -1,4 +1,4 @@
-//! JSON.TYPE and JSON.TOGGLE.
+//! The handlers of JSON.TYPE and JSON.TOGGLE.
 
 use datatypes::json::{Json, JsonError};
 use datatypes::{Kv, KvMut};
@@ -8,7 +8,7 @@ use super::super::Outcome;
 use super::{Change, Order, document, no_path_or, or_null, path};
 use crate::{Args, Cx};
 
-/// JSON.TYPE key [path]: in RESP3, within an array.
+/// Executes `JSON.TYPE key [path]`; RESP3 wraps the reply in an extra array.
 pub fn type_of(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let name = |value: &Json| Reply::bulk(value.type_name());
@@ -20,7 +20,8 @@ pub fn type_of(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(if cx.protocol == Protocol::Resp3 { Reply::Array(vec![reply]) } else { reply })
 }
 
-/// JSON.TOGGLE key path: the new values, as 0 and 1; of the older form, as text.
+/// Executes `JSON.TOGGLE key path` and returns the new values: 0 or 1 for a JSONPath, and `true` or `false`
+/// for a legacy path.
 pub fn toggle(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path) = (args.at(0)?, path(args, 1)?);
     let change = Change {

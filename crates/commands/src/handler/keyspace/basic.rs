@@ -1,4 +1,4 @@
-//! Presence and type.
+//! The handlers of DEL, UNLINK, EXISTS, TOUCH and TYPE.
 
 use datatypes::{Kv, KvMut, Record, StoreError};
 use resp::Reply;
@@ -6,7 +6,7 @@ use resp::Reply;
 use super::super::{Outcome, count, keyspace, reader, remove};
 use crate::{Args, Cx};
 
-/// DEL and UNLINK: removing is two writes, whatever the size, so both are the same.
+/// Executes DEL or UNLINK. They are the same here, because deleting a key takes two writes whatever its size.
 pub fn del(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut removed = 0;
@@ -18,12 +18,12 @@ pub fn del(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(removed))
 }
 
-/// A key named twice counts twice.
+/// Executes EXISTS; a key that is given twice counts twice.
 pub fn exists(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     count_found(args, |key| reader(kv, cx).glance(key))
 }
 
-/// Like EXISTS, and uses the keys.
+/// Executes TOUCH, which counts keys like EXISTS and also resets their idle time.
 pub fn touch(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     count_found(args, |key| reader(kv, cx).lookup(key))
 }

@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: values in the form of Redis's RDB files.
+//! The handlers of DUMP and RESTORE, which serialize values in Redis's RDB format.
 
 use datatypes::json::Document;
 use datatypes::rdb::{self, Members, RdbError, Value};
@@ -37,9 +37,9 @@ pub fn dump(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     }))
 }
 
-/// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s | FREQ n]
+/// Executes `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s | FREQ n]`.
 ///
-/// RESTORE-ASKING too: what it may do in a cluster is decided before.
+/// RESTORE-ASKING uses this handler too; it differs only in how the proxy routes it.
 pub fn restore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args.from(3))?;
     let mut keyspace = keyspace(kv, cx);
@@ -112,7 +112,8 @@ fn restore_elements(mut collection: Edit<'_, '_>, elements: &[Element]) -> Resul
     Ok(())
 }
 
-/// Fields that have expired meanwhile stay away, and the key too if all have.
+/// Restores a hash whose fields have expiries. Fields that have already expired are skipped, and no key is
+/// created if all have.
 fn restore_expiring(mut hash: Edit<'_, '_>, fields: &[Field], cx: &Cx) -> Result<(), CommandError> {
     for Field { name, value, expiry_ms } in fields {
         let lives = expiry_ms.is_none_or(|when| when > cx.now_ms);
@@ -129,7 +130,7 @@ fn restore_members(mut set: Edit<'_, '_>, members: &Members, cx: &Cx) -> Result<
     if members.listpack {
         set.forget_integers();
     }
-    // As Redis, which decides by their number before it looks at them.
+    // Like Redis, choose the large encoding from the number of members before adding any.
     if members.members.len() as u64 > limit {
         set.grow()?;
     }
@@ -142,11 +143,11 @@ fn restore_members(mut set: Edit<'_, '_>, members: &Members, cx: &Cx) -> Result<
     Ok(())
 }
 
-/// Access times and frequencies are not kept: their options are checked and change nothing.
+/// The options of RESTORE. IDLETIME and FREQ are validated but have no effect.
 #[derive(Debug, Default)]
 struct Options {
     replace: bool,
-    /// The time to live is a moment.
+    /// True if ABSTTL was given, so the TTL argument is a Unix time in milliseconds.
     absolute: bool,
 }
 
@@ -179,7 +180,7 @@ impl Options {
         Ok(options)
     }
 
-    /// 0: none.
+    /// Converts RESTORE's TTL argument into an expiry in Unix milliseconds; a TTL of 0 means no expiry.
     fn expiry(&self, ttl: u64, now_ms: u64) -> Option<u64> {
         match ttl {
             0 => None,
@@ -189,5 +190,5 @@ impl Options {
     }
 }
 
-/// Later ones could not be told.
+/// The latest expiry in Unix milliseconds; a later one would not fit into an integer reply.
 const EXPIRY_MS_MAX: u64 = i64::MAX as u64;

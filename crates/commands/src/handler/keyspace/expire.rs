@@ -1,4 +1,5 @@
-//! Expiry: setting, asking, removing.
+//! The handlers of the commands that set, read and remove the expiry of a key, such as EXPIRE, TTL and
+//! PERSIST.
 
 use datatypes::{Kv, KvMut, event};
 use resp::Reply;
@@ -23,7 +24,7 @@ pub fn pexpireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, 0, 1, "pexpireat")
 }
 
-/// When the new expiry is taken.
+/// The conditions (NX, XX, GT, LT) under which a key's expiry is replaced.
 #[derive(Debug, Default)]
 struct Conditions {
     nx: bool,
@@ -53,7 +54,8 @@ impl Conditions {
         if conditions.gt && conditions.lt { Err(CommandError::ExpireGtWithLt) } else { Ok(conditions) }
     }
 
-    /// `current` is the expiry now; none counts as infinite.
+    /// Returns true if the conditions allow replacing the expiry `current` with `when`. No expiry counts as
+    /// infinitely late.
     fn allow(&self, current: Option<u64>, when: i64) -> bool {
         let current = current.map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
         !(self.nx && current.is_some()
@@ -63,7 +65,8 @@ impl Conditions {
     }
 }
 
-/// Expiry at `base_ms` plus the amount in units of `scale` milliseconds.
+/// Executes a command of the EXPIRE family: the key expires at `base_ms` plus the argument times `scale`
+/// milliseconds.
 fn set_expiry(
     kv: &mut dyn KvMut,
     args: &Args<'_>,
@@ -115,7 +118,8 @@ pub fn pexpiretime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     time_left(kv, args, cx, |when| when)
 }
 
-/// -2 without a key, -1 without an expiry, else what `show` makes of it.
+/// Executes a command of the TTL family: returns -2 for a missing key, -1 for a key without expiry, and
+/// otherwise the expiry converted by `show`.
 fn time_left(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, show: impl Fn(u64) -> u64) -> Outcome {
     Ok(Reply::Int(match reader(kv, cx).glance(args.at(0)?)? {
         None => -2,

@@ -1,4 +1,4 @@
-//! MEMORY USAGE: what is stored about a key, in bytes.
+//! The handler of MEMORY USAGE, which reports the bytes stored for a key.
 
 use datatypes::Kv;
 use datatypes::size::stored_bytes;
@@ -8,10 +8,10 @@ use super::super::{Outcome, reader};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
-/// Elements that are looked at, as Redis does.
+/// The number of elements that MEMORY USAGE samples by default, as in Redis.
 const SAMPLES_DEFAULT: u64 = 5;
 
-/// MEMORY USAGE key [SAMPLES count]: 0 means all.
+/// Executes `MEMORY USAGE key [SAMPLES count]`; a count of 0 samples all elements.
 pub fn usage(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, samples) = (args.at(1)?, samples(args.from(2))?);
     match reader(kv, cx).peek(key)? {

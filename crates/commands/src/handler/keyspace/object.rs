@@ -1,4 +1,4 @@
-//! OBJECT: how Redis would hold a value.
+//! The handlers of the OBJECT subcommands, which report how Redis would store a value.
 
 use datatypes::collection::{is_expiring, is_of_integers};
 use datatypes::number::parse_i64;
@@ -8,7 +8,7 @@ use resp::Reply;
 use super::super::{Outcome, reader};
 use crate::{Args, CommandError, Cx};
 
-/// Longest string that Redis embeds in its object.
+/// The length of the longest string for which Redis uses the `embstr` encoding.
 const EMBSTR_BYTES_MAX: usize = 44;
 
 const SHARED_INTEGERS: std::ops::Range<i64> = 0..10_000;
@@ -41,7 +41,8 @@ fn string_encoding(record: &Record) -> &'static str {
     }
 }
 
-/// Redis holds small integers once for all keys, and says so with this count.
+/// Executes OBJECT REFCOUNT. It returns `i32::MAX` for small integers, which Redis shares between keys, and 1
+/// otherwise.
 pub fn refcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     with_record(kv, args, cx, |record| {
         let shared = record.kind == Type::String && record.form == StringForm::Natural;
@@ -59,7 +60,8 @@ pub fn freq(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     with_record(kv, args, cx, |_| Err(CommandError::FrequencyNotTracked))
 }
 
-/// The key is the second argument, behind the subcommand.
+/// Looks up the key of an OBJECT subcommand (the second argument) and returns `answer` for its record, or
+/// null if the key is missing.
 fn with_record(
     kv: &mut dyn Kv,
     args: &Args<'_>,

@@ -1,7 +1,7 @@
-//! RANDOMKEY.
+//! The handler of RANDOMKEY.
 //!
-//! A slot is drawn, each as likely as it has keys, and then a key of it. Where the store has not counted them yet,
-//! all slots are as likely.
+//! It picks a random slot, weighted by its number of keys, and then a random key of that slot. Until the
+//! store has counted the keys per slot, all slots have the same weight.
 
 use std::ops::ControlFlow;
 
@@ -12,11 +12,12 @@ use resp::Reply;
 use super::super::Outcome;
 use crate::{Args, CommandError, Cx};
 
-/// Slots that are drawn before the next one with a key will do.
+/// The number of random slots to try before falling back to the next slot that has a key.
 const DRAWS: usize = 16;
-/// Keys of a slot that are looked at one by one.
+/// The maximum number of consecutive keys of a slot from which one is sampled.
 const SAMPLE_MAX: u64 = 128;
-/// How often a key is drawn that others begin with, instead of these.
+/// The odds (one in this many) of picking a key that is a prefix of other keys instead of descending to those
+/// keys.
 const ENDS_ONE_IN: u64 = 256;
 
 pub fn randomkey(kv: &mut dyn Kv, _: &Args<'_>, cx: &Cx) -> Outcome {
@@ -27,7 +28,7 @@ pub fn randomkey(kv: &mut dyn Kv, _: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(draw.key.map_or(Reply::Null, Reply::Bulk))
 }
 
-/// Draws one of the live keys that it sees, each as likely.
+/// A reservoir sampler that picks one of the unexpired keys that it visits, each with equal probability.
 struct Draw<'a> {
     kv: &'a mut dyn Kv,
     cx: &'a Cx,
@@ -72,7 +73,8 @@ impl Draw<'_> {
         Ok(())
     }
 
-    /// Draws a key of a slot; whether there is one. Where there are many, from those behind a random one.
+    /// Picks a random key of `slot` and returns true if there is one. In a slot with many keys, it samples
+    /// from a random starting key.
     fn of_slot(&mut self, slot: Slot) -> Result<bool, CommandError> {
         if self.look(slot, b"")? == SAMPLE_MAX
             && let Some(start) = descend(self.kv, slot, &mut self.random, self.cx)?
@@ -85,7 +87,8 @@ impl Draw<'_> {
         Ok(self.key.is_some())
     }
 
-    /// Looks at the keys of a slot from `start` on, but not at too many; at how many.
+    /// Samples at most [`SAMPLE_MAX`] keys of `slot`, beginning at the key `start`, and returns how many it
+    /// visited.
     fn look(&mut self, slot: Slot, start: &[u8]) -> Result<u64, CommandError> {
         let Self { kv, cx, random, key: drawn, seen } = self;
         let before = *seen;
@@ -100,8 +103,8 @@ impl Draw<'_> {
     }
 }
 
-/// A key of a slot with many, live or not: byte by byte, each drawn between those of the first and the
-/// last key that begin alike.
+/// Finds a random starting key, possibly expired, in a slot with many keys. It extends a prefix byte by byte,
+/// choosing each byte between those of the first and the last key with that prefix.
 fn descend(kv: &mut dyn Kv, slot: Slot, random: &mut Random, cx: &Cx) -> Result<Option<Bytes>, CommandError> {
     let mut prefix = Vec::new();
     loop {
@@ -110,7 +113,7 @@ fn descend(kv: &mut dyn Kv, slot: Slot, random: &mut Random, cx: &Cx) -> Result<
         let (Some(first), Some(last)) = (first, last) else { return Ok(None) };
         let common = first.iter().zip(&last).take_while(|(one, other)| one == other).count();
         let Some(&high) = last.get(common) else { return Ok(Some(first)) };
-        // The first one may end where others go on.
+        // The first key may be a prefix of the other keys and so have no byte at this position.
         let low = match first.get(common) {
             Some(&low) => low,
             None if random.below(ENDS_ONE_IN) == 0 => return Ok(Some(first)),

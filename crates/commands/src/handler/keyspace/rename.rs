@@ -1,4 +1,5 @@
-//! Moving and copying a key, to another name or database. Both keys are in one group, the proxy sees to that.
+//! The handlers of RENAME, RENAMENX, COPY and MOVE. The proxy ensures that source and destination are in one
+//! group.
 
 use datatypes::{Event, KvMut};
 use resp::Reply;
@@ -16,7 +17,7 @@ pub fn renamenx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(flag(move_key(kv, args, cx, false)?))
 }
 
-/// Whether the key was moved. Its expiry goes with it.
+/// Renames a key, keeping its expiry, and returns true if the key was renamed.
 fn move_key(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, replace: bool) -> Result<bool, CommandError> {
     let (from, to) = (args.at(0)?, args.at(1)?);
     let mut keyspace = keyspace(kv, cx);
@@ -37,7 +38,7 @@ fn move_key(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, replace: bool) -> Resu
     Ok(true)
 }
 
-/// COPY source destination [DB n] [REPLACE]
+/// Executes `COPY source destination [DB n] [REPLACE]`.
 pub fn copy(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (from, to) = (args.at(0)?, args.at(1)?);
     let (db, replace) = copy_options(args)?;
@@ -59,12 +60,13 @@ pub fn copy(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(flag(true))
 }
 
-/// Whether COPY with these arguments names a database that a cluster does not have.
+/// Returns true if these COPY arguments name a destination database other than 0, which cluster mode does not
+/// have.
 pub fn copies_elsewhere(args: &Args<'_>) -> bool {
     copy_options(args).is_ok_and(|(db, _)| db.is_some_and(|db| db != 0))
 }
 
-/// Reads `[DB n] [REPLACE]`.
+/// Parses the COPY options `[DB n] [REPLACE]`.
 fn copy_options(args: &Args<'_>) -> Result<(Option<u8>, bool), CommandError> {
     let (mut db, mut replace) = (None, false);
     let mut rest = args.from(2).iter();
@@ -80,7 +82,8 @@ fn copy_options(args: &Args<'_>) -> Result<(Option<u8>, bool), CommandError> {
     Ok((db, replace))
 }
 
-/// MOVE key db: not over a key that is there. Its expiry goes with it.
+/// Executes `MOVE key db`. The key keeps its expiry, and an existing key in the destination is never
+/// overwritten.
 pub fn move_to_database(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, db) = (args.at(0)?, database(args.at(1)?)?);
     if db == cx.db {

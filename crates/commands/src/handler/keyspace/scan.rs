@@ -1,9 +1,10 @@
-//! SCAN without state: the cursor says where to go on.
+//! The handler of SCAN, whose cursor alone is enough to resume an iteration.
 //!
-//! A cursor is `slot << 39 | position`: 53 bits, for clients that hold it as a floating-point number. Small slots
-//! are returned whole; in a large one, `position` is a hash of the key that comes next, or 0 at the start. Whoever
-//! holds the keys remembers for a while which one that was; else it is looked for. So a step costs what it returns,
-//! and a key that is there all the time is returned, whatever happens to others or to the slot's place.
+//! A cursor is `slot << 39 | position`. It has 53 bits, so clients can hold it in a floating-point number. A
+//! small slot is returned in one step. In a large slot, `position` is a hash of the next key, or 0 at the
+//! start. The storage node caches that key for a while and otherwise searches the slot for it. So a step
+//! costs as much as it returns, and a key that exists during the entire iteration is returned, even if other
+//! keys change or the slot moves.
 
 use std::ops::ControlFlow;
 
@@ -15,21 +16,21 @@ use super::super::Outcome;
 use crate::args::{cursor, int, is};
 use crate::{Args, CommandError, Cx};
 
-/// Keys that a slot may hold to be returned whole.
+/// The number of keys up to which SCAN returns a slot in one step, whatever COUNT says.
 const SMALL_SLOT_KEYS: usize = 64;
 const POSITION_BITS: u32 = 39;
 const COUNT_DEFAULT: usize = 10;
 
-/// Where an iteration goes on. The default is the start, and on the wire also the end.
+/// A decoded SCAN cursor. The default (0) starts an iteration and, in a reply, ends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cursor {
     pub slot: u16,
-    /// That of the next key in `slot`.
+    /// The hash of the next key to return from `slot`, or 0 at the start of the slot.
     pub position: u64,
 }
 
 impl Cursor {
-    /// Reads a cursor. Its slot may be past the last one: such an iteration is done.
+    /// Parses a SCAN cursor. Its slot may be beyond the last slot, in which case the iteration is complete.
     pub fn parse(text: &[u8]) -> Result<Self, CommandError> {
         let number = cursor(text)?;
         let position = number & ((1 << POSITION_BITS) - 1);
@@ -41,23 +42,24 @@ impl Cursor {
     }
 }
 
-/// Options of SCAN, and of HSCAN and its kin.
+/// The options of SCAN, HSCAN, SSCAN and ZSCAN.
 #[derive(Debug)]
 pub struct Options<'a> {
     pattern: Option<&'a [u8]>,
     pub(crate) count: usize,
     kind: Option<&'a [u8]>,
-    /// Fields are wanted without their values.
+    /// True if NOVALUES was given, so fields are returned without their values.
     pub(crate) names_only: bool,
 }
 
 impl<'a> Options<'a> {
-    /// Reads `[MATCH pattern] [COUNT n] [TYPE name]`.
+    /// Parses the SCAN options `[MATCH pattern] [COUNT n] [TYPE name]`.
     pub fn parse(words: &[&'a [u8]]) -> Result<Self, CommandError> {
         Self::parse_some(words, None)
     }
 
-    /// Reads `[MATCH pattern] [COUNT n]`, and of a hash `[NOVALUES]`.
+    /// Parses the options for scanning a collection: `[MATCH pattern] [COUNT n]` and, for a hash,
+    /// `[NOVALUES]`.
     pub(crate) fn of_elements(words: &[&'a [u8]], collection: Type) -> Result<Self, CommandError> {
         Self::parse_some(words, Some(collection))
     }
@@ -65,7 +67,7 @@ impl<'a> Options<'a> {
     fn parse_some(words: &[&'a [u8]], collection: Option<Type>) -> Result<Self, CommandError> {
         let mut options = Self { pattern: None, count: COUNT_DEFAULT, kind: None, names_only: false };
         let mut words = words.iter().copied();
-        // What comes first is refused first.
+        // Validate the options in order, so that the first invalid one is reported.
         while let Some(word) = words.next() {
             if is(word, "NOVALUES") && collection == Some(Type::Hash) {
                 options.names_only = true;
@@ -95,8 +97,8 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Arguments: cursor, end slot (exclusive), options. The answer's cursor is 0 once the slots before
-/// the end are done.
+/// Executes one SCAN step with the arguments `cursor end-slot [options]`. The returned cursor is 0 once all
+/// slots before `end-slot` are exhausted.
 pub fn scan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut cursor = Cursor::parse(args.at(0)?)?;
     let end = u16::try_from(args.int(1)?).map_err(|_| CommandError::InvalidSlot)?.min(SLOT_COUNT);
@@ -129,15 +131,15 @@ pub fn scan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(vec![next, Reply::Array(found)]))
 }
 
-/// Some keys of a slot, in their order.
+/// A run of consecutive keys of one slot, read in one SCAN step.
 struct Part {
     keys: Vec<(Bytes, Type)>,
-    /// The key that follows, if there is one.
+    /// The slot's next key after this run, if there is one.
     next: Option<Bytes>,
 }
 
 impl Part {
-    /// `most` keys from a position on, fewer only at the end.
+    /// Reads `most` keys of `slot` from the cursor's position; fewer only if the slot ends.
     fn collect(
         kv: &mut dyn Kv,
         slot: Slot,
@@ -160,8 +162,8 @@ impl Part {
     }
 }
 
-/// The key that a cursor was made of. If nobody knows it any more, and it is not there, the slot begins anew: keys
-/// may be returned twice, but none is left out.
+/// Returns the key at which `cursor` resumes. If that key is neither cached nor stored any more, the slot is
+/// scanned from its start again: keys may be returned twice, but none is skipped.
 fn key_at(kv: &mut dyn Kv, slot: Slot, cursor: Cursor, cx: &Cx) -> Result<Bytes, CommandError> {
     if cursor.position == 0 {
         return Ok(Bytes::new());
@@ -180,7 +182,8 @@ fn key_at(kv: &mut dyn Kv, slot: Slot, cursor: Cursor, cx: &Cx) -> Result<Bytes,
     Ok(found)
 }
 
-/// What a cursor tells of a key: FNV-1a, folded. Part of the cursor's meaning, so it never changes.
+/// Returns the cursor position of a key: its FNV-1a hash folded to 39 bits. Clients hold such cursors, so
+/// this function must never change.
 fn position(key: &[u8]) -> u64 {
     let hash = key
         .iter()

@@ -1,4 +1,5 @@
-//! Keys of one slot, for the proxy's CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT.
+//! The handlers of the internal commands with which the proxy serves CLUSTER COUNTKEYSINSLOT and
+//! GETKEYSINSLOT.
 
 use std::ops::ControlFlow;
 
@@ -9,7 +10,7 @@ use topology::SlotSet;
 use super::super::Outcome;
 use crate::{Args, CommandError, Cx};
 
-/// Arguments: slot. A shard of a namespace counts as a key.
+/// Returns the number of keys in the slot given as the argument. Each shard of a namespace counts as one key.
 pub fn count_keys_in_slot(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let slot = slot(args.int(0)?).ok_or(CommandError::InvalidSlot)?;
     let slot = SlotSet::from_slots([slot]);
@@ -17,7 +18,7 @@ pub fn count_keys_in_slot(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome 
     Ok(Reply::Int(keys.cast_signed()))
 }
 
-/// Arguments: slot, greatest number of keys.
+/// Returns keys of a slot; the arguments are the slot and the maximum number of keys.
 pub fn get_keys_in_slot(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (number, most) = (args.int(0)?, args.int(1)?);
     let slot = slot(number).ok_or(CommandError::InvalidKeyCount)?;

@@ -1,4 +1,4 @@
-//! SWAPDB.
+//! The handler of SWAPDB.
 
 use datatypes::KvMut;
 use datatypes::kv::SHARDS;
@@ -10,7 +10,7 @@ use super::super::Outcome;
 use crate::error::SwapError;
 use crate::{Args, CommandError, Cx, DATABASES};
 
-/// SWAPDB index1 index2: this group's part.
+/// Executes `SWAPDB index1 index2` on the keys of this group.
 pub fn swapdb(kv: &mut dyn KvMut, args: &Args<'_>, _: &Cx) -> Outcome {
     let first = index(args.at(0)?, SwapError::First)?;
     let second = index(args.at(1)?, SwapError::Second)?;

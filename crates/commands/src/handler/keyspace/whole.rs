@@ -1,4 +1,5 @@
-//! Commands over all keys that a group has in the slots that they concern; the proxy merges the groups' answers.
+//! The handlers of DBSIZE, KEYS, FLUSHDB and FLUSHALL. Each group executes them on its slots that the client
+//! sees, and the proxy merges the replies.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,8 @@ pub fn dbsize(kv: &mut dyn Kv, _: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Int(slots::key_count(kv, &slots, cx.db)?.cast_signed()))
 }
 
-/// KEYS pattern; a proxy asks for the keys of some slots at a time, and names the first and the end (exclusive).
+/// Executes `KEYS pattern`. The proxy may append a first slot and an exclusive end slot to fetch the keys
+/// range by range.
 pub fn keys(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pattern = args.at(0)?;
     let slot_arg = |at| u16::try_from(args.int(at)?).map_err(|_| CommandError::InvalidSlot);
@@ -33,7 +35,7 @@ pub fn keys(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(found))
 }
 
-/// FLUSHDB [ASYNC | SYNC]: removing ranges is cheap, so both are the same.
+/// Executes `FLUSHDB [ASYNC | SYNC]`. Both modes are the same here, because deleting a key range is cheap.
 pub fn flushdb(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     check_flush_mode(args)?;
     let slots = kv.scope();

@@ -1,4 +1,5 @@
-//! Commands that wait for an element: each tries once.
+//! The handlers of the blocking list commands, such as BLPOP. Each tries once and returns `WouldBlock` if
+//! there is no element.
 
 use datatypes::KvMut;
 use datatypes::list::End;
@@ -19,7 +20,7 @@ pub fn brpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     pop(kv, args, cx, End::Back)
 }
 
-/// BLPOP key [key …] timeout: the key and its element.
+/// Executes BLPOP or BRPOP (`key [key …] timeout`) and returns the key with the popped element.
 fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
     let (timeout, keys) = args.all().split_last().ok_or(CommandError::Syntax)?;
     timeout_ms(timeout, cx.now_ms)?;
@@ -33,21 +34,21 @@ fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
     Ok(Reply::Array(vec![Reply::bulk(key), Reply::Bulk(element)]))
 }
 
-/// BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]
+/// Executes `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`.
 pub fn blmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pop = PopFirst::parse(args.from(1))?;
     timeout_ms(args.at(0)?, cx.now_ms)?;
     pop.execute(kv, cx)?.ok_or(CommandError::WouldBlock(Null::Array))
 }
 
-/// BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout
+/// Executes `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`.
 pub fn blmove(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let transfer = Transfer::parse(args)?;
     timeout_ms(args.at(4)?, cx.now_ms)?;
     wait_for(transfer, kv, cx)
 }
 
-/// BRPOPLPUSH source destination timeout
+/// Executes `BRPOPLPUSH source destination timeout`.
 pub fn brpoplpush(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     timeout_ms(args.at(2)?, cx.now_ms)?;
     wait_for(Transfer::right_to_left(args)?, kv, cx)

@@ -1,4 +1,4 @@
-//! Changing elements in the middle.
+//! The handlers of LINSERT, LSET and LREM, which change elements inside a list.
 
 use std::ops::ControlFlow;
 
@@ -12,7 +12,8 @@ use crate::args::is;
 use crate::error::ListError;
 use crate::{Args, CommandError, Cx};
 
-/// LINSERT key BEFORE|AFTER pivot element: answers the length, -1 without a pivot.
+/// Executes `LINSERT key BEFORE|AFTER pivot element` and returns the new length, or -1 if the pivot is not
+/// found.
 pub fn linsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let behind = match args.at(1)? {
         word if is(word, "AFTER") => 1,
@@ -33,7 +34,7 @@ pub fn linsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Int(len.cast_signed()))
 }
 
-/// LSET key index element
+/// Executes `LSET key index element`.
 pub fn lset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut list = edit(&mut keyspace, args.at(0)?, cx)?;
@@ -49,8 +50,8 @@ pub fn lset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// LREM key count element: the first ones, with a negative count the last ones, with 0 all. Answers
-/// how many were removed.
+/// Executes `LREM key count element` and returns the number of removed elements. A positive count removes
+/// from the head, a negative count from the tail, and 0 removes all matches.
 pub fn lrem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let number = args.int(1)?;
     let direction = if number < 0 { End::Back } else { End::Front };
@@ -67,7 +68,8 @@ pub fn lrem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(found.len()))
 }
 
-/// Where up to `limit` elements are that equal `element`, in the order in which they are met.
+/// Returns the indices of up to `limit` list elements that equal `element`, searching from the end
+/// `direction`.
 fn indices(
     list: &mut ListEdit<'_, '_>,
     element: &[u8],

@@ -1,4 +1,4 @@
-//! Taking elements from the ends.
+//! The handlers of LPOP, RPOP and LMPOP.
 
 use datatypes::list::End;
 use datatypes::number::parse_i64;
@@ -19,7 +19,7 @@ pub fn rpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     pop(kv, args, cx, End::Back, "rpop")
 }
 
-/// LPOP key [count]: with a count, an array.
+/// Executes LPOP or RPOP (`key [count]`); with a count, the reply is an array.
 fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End, name: &'static str) -> Outcome {
     let count = match args.from(1) {
         [] => None,
@@ -47,13 +47,13 @@ fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End, name: &'static st
     Ok(Reply::Array(elements.into_iter().map(Reply::Bulk).collect()))
 }
 
-/// LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]
+/// Executes `LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]`.
 pub fn lmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pop = PopFirst::parse(args.all())?;
     Ok(pop.execute(kv, cx)?.unwrap_or(Reply::NullArray))
 }
 
-/// Takes elements from the first of some lists that is not empty.
+/// The arguments of LMPOP and BLMPOP, which pop elements from the first non-empty list.
 pub(super) struct PopFirst<'a> {
     keys: &'a [&'a [u8]],
     end: End,
@@ -61,7 +61,7 @@ pub(super) struct PopFirst<'a> {
 }
 
 impl<'a> PopFirst<'a> {
-    /// numkeys key [key …] LEFT|RIGHT [COUNT count]
+    /// Parses `numkeys key [key …] LEFT|RIGHT [COUNT count]`.
     pub fn parse(words: &'a [&'a [u8]]) -> Result<Self, CommandError> {
         let (number, rest) = words.split_first().ok_or(CommandError::Syntax)?;
         let number = at_least(number, 1, ListError::NoKeys.into())?;
@@ -78,7 +78,8 @@ impl<'a> PopFirst<'a> {
         if more.is_empty() { Ok(Self { keys, end, count }) } else { Err(CommandError::Syntax) }
     }
 
-    /// The key and its elements; `None` if there is no list.
+    /// Pops from the first non-empty list and returns its key with the elements, or `None` if all keys are
+    /// missing.
     pub fn execute(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Option<Reply>, CommandError> {
         let mut keyspace = keyspace(kv, cx);
         let Some(key) = first_list(&mut keyspace, self.keys, cx)? else { return Ok(None) };
@@ -91,7 +92,7 @@ impl<'a> PopFirst<'a> {
     }
 }
 
-/// The first key that holds a list; all before it must be missing.
+/// Returns the first of `keys` that holds a list; fails with WRONGTYPE if an earlier key holds another type.
 pub(super) fn first_list<'a>(
     keyspace: &mut Keyspace<'_>,
     keys: &'a [&'a [u8]],
@@ -105,7 +106,7 @@ pub(super) fn first_list<'a>(
     Ok(None)
 }
 
-/// A number that is not less than `least`; anything else is `refused`.
+/// Parses an integer that is at least `least`; any other argument fails with the error `refused`.
 pub(super) fn at_least(word: &[u8], least: i64, refused: CommandError) -> Result<u64, CommandError> {
     parse_i64(word).filter(|&number| number >= least).map(i64::cast_unsigned).ok_or(refused)
 }

@@ -1,4 +1,4 @@
-//! Adding elements at the ends.
+//! The handlers of LPUSH, RPUSH, LPUSHX and RPUSHX.
 
 use datatypes::KvMut;
 use datatypes::list::End;
@@ -24,8 +24,8 @@ pub fn rpushx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     push(kv, args, cx, End::Back, false)
 }
 
-/// Pushes one element after the other, onto a list that is missing only if it may be created. Answers
-/// the length.
+/// Pushes the elements one by one and returns the new length. A missing list is created only if `create` is
+/// true.
 fn push(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End, create: bool) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut list = edit(&mut keyspace, args.at(0)?, cx)?;

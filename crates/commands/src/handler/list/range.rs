@@ -1,4 +1,4 @@
-//! Elements by their indices.
+//! The handlers of LLEN, LINDEX, LRANGE and LTRIM.
 
 use std::ops::{ControlFlow, Range};
 
@@ -15,14 +15,14 @@ pub fn llen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Int(len.cast_signed()))
 }
 
-/// LINDEX key index: a key that is missing is answered whatever the index is, as by Redis.
+/// Executes `LINDEX key index`. As in Redis, a missing key returns null even if the index is invalid.
 pub fn lindex(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let Some(mut list) = list(kv, args, cx)? else { return Ok(Reply::Null) };
     let Some(index) = position(args.int(1)?, list.len()) else { return Ok(Reply::Null) };
     Ok(bulk_or_null(list.get(kv, index)?))
 }
 
-/// LRANGE key start stop: both ends inclusive.
+/// Executes `LRANGE key start stop`; both ends are inclusive.
 pub fn lrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (start, stop) = (args.int(1)?, args.int(2)?);
     let Some(mut list) = list(kv, args, cx)? else { return Ok(Reply::Array(Vec::new())) };
@@ -37,7 +37,7 @@ pub fn lrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Bulks(Aggregate::Array, found))
 }
 
-/// LTRIM key start stop: both ends inclusive.
+/// Executes `LTRIM key start stop`; both ends are inclusive.
 pub fn ltrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (start, stop) = (args.int(1)?, args.int(2)?);
     let mut keyspace = keyspace(kv, cx);
@@ -54,7 +54,8 @@ pub fn ltrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// The indices of a list of `len` elements that are meant; of no element if there are none.
+/// Converts inclusive `start` and `stop` indices into a range of offsets in a list of `len` elements, which
+/// may be empty.
 fn range(start: i64, stop: i64, len: u64) -> Range<u64> {
     let start = absolute(start, len).max(0).cast_unsigned();
     let stop = absolute(stop, len).min(len.cast_signed() - 1);

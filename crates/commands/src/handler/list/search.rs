@@ -1,4 +1,4 @@
-//! LPOS.
+//! The handler of LPOS.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +13,7 @@ use crate::args::{int, is};
 use crate::error::ListError;
 use crate::{Args, CommandError, Cx};
 
-/// LPOS key element [RANK rank] [COUNT count] [MAXLEN len]: with a count, an array.
+/// Executes `LPOS key element [RANK rank] [COUNT count] [MAXLEN len]`; with COUNT, the reply is an array.
 pub fn lpos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let search = Search::parse(args.from(2))?;
     let found = match list(kv, args, cx)? {
@@ -29,11 +29,11 @@ pub fn lpos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 struct Search {
     direction: End,
-    /// Matches that are passed over.
+    /// The number of matches to skip before returning any, derived from RANK.
     skipped: u64,
-    /// 0: all.
+    /// The number of matches to return (COUNT); 0 means all.
     count: Option<u64>,
-    /// Elements that are looked at; 0: all.
+    /// The maximum number of elements to compare (MAXLEN); 0 means all.
     compared_max: u64,
 }
 
@@ -55,7 +55,7 @@ impl Search {
         if odd.is_empty() { Ok(search) } else { Err(CommandError::Syntax) }
     }
 
-    /// 1 is the first match, -1 the last one.
+    /// Applies the RANK option of LPOS: 1 starts at the first match, and -1 at the last.
     fn rank(&mut self, rank: i64) -> Result<(), CommandError> {
         match rank {
             0 => return Err(ListError::ZeroRank.into()),

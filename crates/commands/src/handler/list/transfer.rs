@@ -1,4 +1,4 @@
-//! Moving an element from one list to another.
+//! The handlers of LMOVE and RPOPLPUSH, which move an element from one list to another.
 
 use bytes::Bytes;
 use datatypes::list::End;
@@ -8,19 +8,20 @@ use super::super::{Outcome, bulk_or_null, keyspace};
 use super::{edit, end, entry, popped, pushed};
 use crate::{Args, CommandError, Cx};
 
-/// LMOVE source destination LEFT|RIGHT LEFT|RIGHT
+/// Executes `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`.
 pub fn lmove(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let transfer = Transfer::parse(args)?;
     Ok(bulk_or_null(transfer.execute(kv, cx)?))
 }
 
-/// RPOPLPUSH source destination
+/// Executes `RPOPLPUSH source destination`.
 pub fn rpoplpush(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let transfer = Transfer::right_to_left(args)?;
     Ok(bulk_or_null(transfer.execute(kv, cx)?))
 }
 
-/// From an end of a list to an end of a list, the same one perhaps.
+/// A move of one element from an end of the source list to an end of the destination list, which may be the
+/// same list.
 pub(super) struct Transfer<'a> {
     source: &'a [u8],
     destination: &'a [u8],
@@ -29,7 +30,7 @@ pub(super) struct Transfer<'a> {
 }
 
 impl<'a> Transfer<'a> {
-    /// source destination LEFT|RIGHT LEFT|RIGHT
+    /// Parses `source destination LEFT|RIGHT LEFT|RIGHT`.
     pub fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
         let (from, to) = (end(args.at(2)?)?, end(args.at(3)?)?);
         Ok(Self { from, to, ..Self::right_to_left(args)? })
@@ -39,7 +40,7 @@ impl<'a> Transfer<'a> {
         Ok(Self { source: args.at(0)?, destination: args.at(1)?, from: End::Back, to: End::Front })
     }
 
-    /// The element that was moved; `None` without a source.
+    /// Moves the element and returns it, or returns `None` if the source key is missing.
     pub fn execute(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Option<Bytes>, CommandError> {
         let mut keyspace = keyspace(kv, cx);
         if entry(&mut keyspace, self.source)?.live().is_none() {
@@ -48,7 +49,7 @@ impl<'a> Transfer<'a> {
         if self.source == self.destination {
             return self.rotate(&mut keyspace, cx);
         }
-        // Before anything is taken: it must be a list too.
+        // Check the destination's type before popping from the source.
         entry(&mut keyspace, self.destination)?;
         let mut source = edit(&mut keyspace, self.source, cx)?;
         let Some(element) = source.pop(self.from)? else { return Ok(None) };
@@ -69,7 +70,7 @@ impl<'a> Transfer<'a> {
         Ok(Some(element))
     }
 
-    /// In Redis's order.
+    /// Emits the keyspace events of the move in Redis's order: the push, then the pop.
     fn announce(&self, keyspace: &mut Keyspace<'_>) -> Result<(), CommandError> {
         keyspace.announce(self.destination, pushed(self.to));
         Ok(keyspace.announce_taken(self.source, popped(self.from))?)

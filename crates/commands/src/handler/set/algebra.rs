@@ -1,4 +1,5 @@
-//! Intersection, union and difference. All keys are in one group, the proxy sees to that.
+//! The handlers of SINTER, SUNION, SDIFF and their STORE variants. The proxy ensures that all keys are in one
+//! group.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -10,10 +11,10 @@ use resp::Reply;
 use super::super::{Outcome, count, elements, keyspace, remove};
 use crate::{Args, CommandError, Cx};
 
-/// Members that are read at a time, to be looked for in other sets.
+/// The number of members read at a time from the smallest set of an intersection.
 const PAGE_MEMBERS: usize = 256;
 
-/// What becomes of the sets that are named.
+/// A function that computes the intersection, union or difference of sets.
 type Combine = fn(&mut dyn Kv, &[Elements]) -> Result<Vec<Bytes>, CommandError>;
 
 pub fn sinter(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
@@ -45,7 +46,7 @@ fn answer(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, combine: Combine) -> Outcom
     Ok(Reply::Set(combine(kv, &sets)?.into_iter().map(Reply::Bulk).collect()))
 }
 
-/// Replaces whatever is under the first key; an empty set is no key.
+/// Stores the combined sets at the first key, replacing its value; an empty result deletes the key.
 fn store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, combine: Combine, stored: Event) -> Outcome {
     let sets = sets(kv.as_kv(), args.from(1), cx)?;
     let members = combine(kv.as_kv(), &sets)?;
@@ -77,7 +78,8 @@ fn intersection(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, Comman
     Ok(common)
 }
 
-/// Goes through the smallest set and asks the others, until `visit` breaks.
+/// Calls `visit` for each member of the intersection until it breaks, by looking up the smallest set's
+/// members in the other sets.
 pub(super) fn each_common(
     kv: &mut dyn Kv,
     sets: &[Elements],
@@ -98,7 +100,7 @@ pub(super) fn each_common(
     Ok(())
 }
 
-/// The sets and their sizes, the smallest first.
+/// Returns the sets with their sizes, sorted from smallest to largest.
 fn by_size(sets: &[Elements]) -> Result<Vec<(u64, &Elements)>, CommandError> {
     let mut by_size = Vec::with_capacity(sets.len());
     for set in sets {
@@ -132,7 +134,7 @@ fn union(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError>
     Ok(all)
 }
 
-/// Members of the first set that no other has.
+/// Returns the members of the first set that are in none of the other sets.
 fn difference(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {
     let Some((first, others)) = sets.split_first() else { return Ok(Vec::new()) };
     let mut left = Vec::new();

@@ -1,4 +1,4 @@
-//! SINTERCARD.
+//! The handler of SINTERCARD.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use crate::args::is;
 use crate::error::IntersectionError;
 use crate::{Args, CommandError, Cx};
 
-/// SINTERCARD numkeys key [key …] [LIMIT limit]: counts no further than the limit; 0 is none.
+/// Executes `SINTERCARD numkeys key [key …] [LIMIT limit]`. Counting stops at the limit; 0 means no limit.
 pub fn sintercard(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let count = args.int(0).ok().and_then(|count| usize::try_from(count).ok()).filter(|&count| count > 0);
     let count = count.ok_or(IntersectionError::NoKeys)?;

@@ -1,4 +1,4 @@
-//! SRANDMEMBER and SPOP.
+//! The handlers of SRANDMEMBER and SPOP.
 
 use datatypes::number::parse_i64;
 use datatypes::{Element, Event, Kv, KvMut, Random};
@@ -8,8 +8,8 @@ use super::super::{Outcome, bulk_or_null, elements, keyspace};
 use super::{edit, members};
 use crate::{Args, CommandError, Cx};
 
-/// SRANDMEMBER key [count]: one member, `count` different ones, or with a negative count exactly that
-/// many, the same one more than once perhaps.
+/// Executes `SRANDMEMBER key [count]`. A positive count returns distinct members; a negative count returns
+/// exactly `-count` members that may repeat.
 pub fn srandmember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() == 1 {
         let member = members(kv, args, cx)?.pick(kv, &mut Random::new(cx.seed))?;
@@ -27,7 +27,7 @@ pub fn srandmember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(names(chosen)))
 }
 
-/// SPOP key [count]
+/// Executes `SPOP key [count]`.
 pub fn spop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let count = match args.len() {
         1 => None,

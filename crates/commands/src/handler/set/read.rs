@@ -1,4 +1,4 @@
-//! Asking for members.
+//! The handlers of SCARD, SISMEMBER, SMISMEMBER and SMEMBERS.
 
 use std::ops::ControlFlow;
 

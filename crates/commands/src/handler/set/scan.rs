@@ -1,4 +1,4 @@
-//! SSCAN.
+//! The handler of SSCAN.
 
 use datatypes::{Kv, Type};
 use resp::Reply;
@@ -7,7 +7,7 @@ use super::super::{Outcome, elements};
 use super::members;
 use crate::{Args, Cx};
 
-/// SSCAN key cursor [MATCH pattern] [COUNT n]
+/// Executes `SSCAN key cursor [MATCH pattern] [COUNT n]`.
 pub fn sscan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let page = elements::page(kv, args, Type::Set, |kv| members(kv, args, cx))?;
     let shown = page.found.into_iter().map(|member| Reply::Bulk(member.name)).collect();

@@ -1,4 +1,4 @@
-//! Adding, removing and moving members.
+//! The handlers of SADD, SREM and SMOVE.
 
 use datatypes::number::parse_i64;
 use datatypes::{Event, KvMut};
@@ -10,11 +10,11 @@ use crate::{Args, Cx};
 const ADDED: Event = Event::set("sadd");
 const REMOVED: Event = Event::set("srem");
 
-/// SADD key member [member …]: answers how many are new.
+/// Executes `SADD key member [member …]` and returns the number of new members.
 pub fn sadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut set = edit(&mut keyspace, args.at(0)?, cx)?;
-    // As Redis, which takes it that all are different.
+    // Like Redis, switch to the large encoding up front, assuming that all given members are distinct.
     let integers = if set.is_empty() { parse_i64(args.at(1)?).is_some() } else { set.is_of_integers() };
     let limit = if integers { cx.limits.set_integers } else { cx.limits.set.entries };
     if args.from(1).len() as u64 > limit {
@@ -31,7 +31,7 @@ pub fn sadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(added))
 }
 
-/// SREM key member [member …]: the key goes with its last member.
+/// Executes `SREM key member [member …]`; removing the last member deletes the key.
 pub fn srem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut set = edit(&mut keyspace, args.at(0)?, cx)?;
@@ -46,14 +46,14 @@ pub fn srem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(removed))
 }
 
-/// SMOVE source destination member
+/// Executes `SMOVE source destination member`.
 pub fn smove(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (from, to, member) = (args.at(0)?, args.at(1)?, args.at(2)?);
     let mut keyspace = keyspace(kv, cx);
     if keyspace.entry(from)?.live().is_none() {
         return Ok(flag(false));
     }
-    // Both must be sets, also if nothing is moved.
+    // Check that both keys are sets even if no member is moved.
     let is_there = edit(&mut keyspace, from, cx)?.get(member)?.is_some();
     let _ = edit(&mut keyspace, to, cx)?.len();
     if !is_there || from == to {

@@ -1,4 +1,4 @@
-//! What is asked of SORT.
+//! Parses the options of SORT.
 
 use datatypes::slot_of;
 
@@ -10,10 +10,10 @@ use crate::{Args, CommandError, Reach};
 
 #[derive(Debug)]
 pub struct Options<'a> {
-    /// Where the weights are; the elements themselves if nothing is named.
+    /// The BY pattern that yields each element's sort weight; without it, elements are their own weights.
     pub by: Option<Pattern<'a>>,
     pub get: Vec<Pattern<'a>>,
-    /// Offset and count.
+    /// The offset and the count of the LIMIT option.
     pub limit: (i64, i64),
     pub descending: bool,
     pub alpha: bool,
@@ -52,7 +52,7 @@ impl<'a> Options<'a> {
                 }
                 [_, behind @ ..] if is(word, "STORE") && may_store => behind,
                 [text, behind @ ..] if is(word, "BY") => {
-                    // It means the element for GET alone.
+                    // `#` stands for the element only in GET; in BY it is a constant pattern.
                     let by =
                         if *text == b"#" { Pattern::Constant } else { within_reach(text, SortError::By)? };
                     options.by = Some(by);
@@ -68,7 +68,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Whether nothing is sorted: all elements have the same weight.
+    /// Returns true if the BY pattern has no `*`, which tells SORT to skip sorting.
     pub fn keeps_order(&self) -> bool {
         matches!(self.by, Some(Pattern::Constant))
     }

@@ -1,4 +1,4 @@
-//! Which element comes before which.
+//! Orders the elements of SORT by their weights.
 
 use std::cmp::Ordering;
 
@@ -11,7 +11,7 @@ use super::pattern::Pattern;
 use crate::error::SortError;
 use crate::{CommandError, Cx};
 
-/// The elements by their weights; by their own texts if `forced`, whatever the options say.
+/// Sorts the elements by their weights. If `forced` is true, sorts them lexicographically and ignores BY.
 pub fn sort(
     kv: &mut dyn Kv,
     elements: Vec<Bytes>,
@@ -22,17 +22,18 @@ pub fn sort(
     let by = options.by.filter(|_| !forced);
     if options.alpha || forced {
         let texts = weigh(kv, elements, by, cx, Ok)?;
-        // An element without a weight comes before the others.
+        // An element whose weight key is missing sorts before all others.
         return Ok(arrange(texts, options.descending, Ord::cmp));
     }
     let numbers = weigh(kv, elements, by, cx, |text| text.map_or(Ok(0.0), |text| number(&text)))?;
-    // Of the same weight, by their own texts.
+    // Elements of equal weight are ordered lexicographically.
     Ok(arrange(numbers, options.descending, |(a, left), (b, right)| {
         a.partial_cmp(b).unwrap_or(Ordering::Equal).then_with(|| left.cmp(right))
     }))
 }
 
-/// Each element behind what `read` makes of its weight, which may be missing.
+/// Looks up each element's weight, which may be missing, converts it with `read`, and returns (weight,
+/// element) pairs.
 fn weigh<W>(
     kv: &mut dyn Kv,
     elements: Vec<Bytes>,
@@ -57,7 +58,7 @@ fn arrange<W>(
     weighed.into_iter().map(|(_, element)| element).collect()
 }
 
-/// As C's `strtod` reads a text whole; what it says is out of range is no number.
+/// Parses a sort weight like C's `strtod`. Trailing characters and out-of-range values are errors.
 fn number(text: &[u8]) -> Result<f64, CommandError> {
     parse_f64_in_range(text).ok_or(CommandError::Sort(SortError::NotNumbers))
 }

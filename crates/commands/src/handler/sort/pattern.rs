@@ -1,4 +1,4 @@
-//! Patterns of BY and GET: which key, or field of a hash, belongs to an element.
+//! The BY and GET patterns of SORT, which map an element to a key or to a hash field.
 
 use bytes::Bytes;
 use datatypes::{Elements, Kv, Slot, Type, slot_of};
@@ -8,11 +8,11 @@ use crate::{CommandError, Cx};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pattern<'a> {
-    /// `#`: the element itself.
+    /// The pattern `#` yields the element itself.
     Element,
-    /// Without `*`: nothing belongs to an element.
+    /// A pattern without `*` yields no value for any element.
     Constant,
-    /// The element between two texts is the name of a key.
+    /// The pattern yields the key `before + element + behind`, or the hash field `field` of that key.
     Key { before: &'a [u8], behind: &'a [u8], field: Option<&'a [u8]> },
 }
 
@@ -30,7 +30,8 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Whether what belongs to an element is in `slot`, whatever the element: a hash tag stands before it.
+    /// Returns true if every key that the pattern can produce is in `slot`, which requires a hash tag before
+    /// the `*`.
     pub fn stays_in(&self, slot: Slot) -> bool {
         match self {
             Self::Element | Self::Constant => true,
@@ -38,7 +39,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// The string, or the value of the field, that belongs to `element`.
+    /// Returns the string or hash field value that the pattern yields for `element`, if it exists.
     pub fn lookup(&self, kv: &mut dyn Kv, element: &Bytes, cx: &Cx) -> Result<Option<Bytes>, CommandError> {
         let (key, field) = match self {
             Self::Element => return Ok(Some(element.clone())),
@@ -56,7 +57,8 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Whether the first `{` is followed by a `}` with something between them.
+/// Returns true if `text` contains a hash tag: a first `{` and a later `}` with at least one byte between
+/// them.
 fn has_tag(text: &[u8]) -> bool {
     let behind = text.iter().position(|&byte| byte == b'{').map(|at| &text[at + 1..]);
     let tag = behind.and_then(|behind| behind.iter().position(|&byte| byte == b'}'));

@@ -1,4 +1,4 @@
-//! What is sorted.
+//! Reads the list, set or sorted set that SORT sorts.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use datatypes::{Elements, Kv, List, SortedSet, Type};
 use super::super::reader;
 use crate::{CommandError, Cx};
 
-/// The elements under a key, in their own order; a key that is missing is an empty list.
+/// The collection that SORT reads its elements from; a missing key counts as an empty list.
 pub enum Source {
     List(List),
     Set(Elements),
@@ -39,7 +39,7 @@ impl Source {
         })
     }
 
-    /// The elements at these places; of a set, all.
+    /// Returns the elements at the indices `places`. A set has no order, so all its members are returned.
     pub fn read(self, kv: &mut dyn Kv, places: Range<u64>) -> Result<Vec<Bytes>, CommandError> {
         Ok(match self {
             Self::List(mut list) => list.range(kv, places.start, End::Front, places.end - places.start)?,

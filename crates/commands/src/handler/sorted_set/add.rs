@@ -1,4 +1,4 @@
-//! ZADD and ZINCRBY.
+//! The handlers of ZADD and ZINCRBY.
 
 use datatypes::{Event, KvMut};
 use resp::Reply;
@@ -9,29 +9,29 @@ use super::{SortedSetError, edit, score_arg};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
-/// Which members get their scores, and what is answered.
+/// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rules {
-    /// New members only.
+    /// NX adds new members but never updates existing ones.
     pub nx: bool,
-    /// Members that are there only.
+    /// XX updates existing members but never adds new ones.
     pub xx: bool,
-    /// Only to a greater score.
+    /// GT updates a member only if the new score is greater.
     pub gt: bool,
-    /// Only to a lesser score.
+    /// LT updates a member only if the new score is less.
     pub lt: bool,
-    /// Counts members that have changed too.
+    /// CH makes the reply count updated members as well as added ones.
     pub ch: bool,
-    /// Adds to the score, and answers the sum.
+    /// INCR adds to the member's score and returns the new score.
     pub incr: bool,
 }
 
-/// ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]
+/// Executes `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`.
 pub fn zadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     add_with(kv, args, Rules::default(), cx)
 }
 
-/// ZINCRBY key increment member: a missing member counts as 0.
+/// Executes `ZINCRBY key increment member`; a missing member starts with score 0.
 pub fn zincrby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     add_with(kv, args, Rules { incr: true, ..Rules::default() }, cx)
 }
@@ -50,11 +50,12 @@ fn add_with(kv: &mut dyn KvMut, args: &Args<'_>, mut rules: Rules, cx: &Cx) -> O
     add(kv, args.at(0)?, rules, &elements, cx)
 }
 
-/// Adds members with their scores, or changes those that are there.
+/// Adds members to the sorted set at `key` or updates their scores, as the ZADD options allow, and returns
+/// ZADD's reply.
 pub fn add(kv: &mut dyn KvMut, key: &[u8], rules: Rules, elements: &[(f64, &[u8])], cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut set = edit(&mut keyspace, key, cx)?;
-    // As Redis, which takes it that all are different.
+    // Like Redis, switch to the large encoding up front, assuming that all given members are distinct.
     if elements.len() as u64 > cx.limits.sorted_set.entries {
         set.grow()?;
     }
@@ -80,7 +81,7 @@ pub fn add(kv: &mut dyn KvMut, key: &[u8], rules: Rules, elements: &[(f64, &[u8]
 }
 
 impl Rules {
-    /// Whether the word is an option.
+    /// Applies `word` and returns true if it is an option of ZADD.
     fn take(&mut self, word: &[u8]) -> bool {
         let known = [
             ("NX", &mut self.nx),
@@ -107,7 +108,7 @@ impl Rules {
         Ok(())
     }
 
-    /// The score that a member gets; `None`: it is left alone.
+    /// Returns a member's new score, or `None` if the options leave the member unchanged.
     fn decide(&self, old: Option<f64>, score: f64) -> Result<Option<f64>, SortedSetError> {
         let Some(old) = old else { return Ok(Some(score).filter(|_| !self.xx)) };
         if self.nx {

@@ -1,4 +1,5 @@
-//! Union, intersection and difference. All keys are in one group, the proxy sees to that.
+//! The handlers of ZUNION, ZINTER, ZDIFF and their variants. The proxy ensures that all keys are in one
+//! group.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -11,43 +12,47 @@ use super::operands::{Known, Operands, zero_for_nan};
 use super::{listed, store};
 use crate::{Args, CommandError, Cx};
 
-/// Members that are read at a time, to be looked for in other sets.
+/// The number of members read at a time from the smallest set of an intersection.
 const PAGE_MEMBERS: usize = 256;
 
-/// What becomes of the sets that are named.
+/// A function that computes the union, intersection or difference of sorted sets.
 type Combine = fn(&mut dyn Kv, Operands) -> Result<Vec<Scored>, CommandError>;
 
-/// ZUNION numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]
+/// Executes `ZUNION numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
+/// [WITHSCORES]`.
 pub fn zunion(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     answer(kv, args, cx, "zunion", union)
 }
 
-/// ZINTER numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]
+/// Executes `ZINTER numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
+/// [WITHSCORES]`.
 pub fn zinter(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     answer(kv, args, cx, "zinter", intersection)
 }
 
-/// ZDIFF numkeys key [key …] [WITHSCORES]
+/// Executes `ZDIFF numkeys key [key …] [WITHSCORES]`.
 pub fn zdiff(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     answer(kv, args, cx, "zdiff", difference)
 }
 
-/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
+/// Executes `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN |
+/// MAX>]`.
 pub fn zunionstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_into(kv, args, cx, "zunionstore", union)
 }
 
-/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
+/// Executes `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN |
+/// MAX>]`.
 pub fn zinterstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_into(kv, args, cx, "zinterstore", intersection)
 }
 
-/// ZDIFFSTORE destination numkeys key [key …]
+/// Executes `ZDIFFSTORE destination numkeys key [key …]`.
 pub fn zdiffstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_into(kv, args, cx, "zdiffstore", difference)
 }
 
-/// ZINTERCARD numkeys key [key …] [LIMIT limit]
+/// Executes `ZINTERCARD numkeys key [key …] [LIMIT limit]`.
 pub fn zintercard(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let known = Known { weights: false, with_scores: false, limit: true };
     let operands = Operands::parse(kv, args.all(), "zintercard", known, cx)?;
@@ -79,7 +84,7 @@ fn in_order(mut elements: Vec<Scored>) -> Vec<Scored> {
     elements
 }
 
-/// The smallest set first: so scores are added in the same order as in Redis.
+/// Sorts the input sets from smallest to largest, so that scores are added in the same order as in Redis.
 fn by_size(operands: &mut Operands) -> Result<(), CommandError> {
     let mut sized = Vec::with_capacity(operands.sets.len());
     for set in operands.sets.drain(..) {
@@ -106,7 +111,8 @@ fn union(kv: &mut dyn Kv, mut operands: Operands) -> Result<Vec<Scored>, Command
     Ok(scores.into_iter().map(|(member, score)| Scored { member, score }).collect())
 }
 
-/// Goes through the smallest set and asks the others, up to the limit.
+/// Computes the intersection, up to LIMIT members, by looking up the smallest set's members in the other
+/// sets.
 fn intersection(kv: &mut dyn Kv, mut operands: Operands) -> Result<Vec<Scored>, CommandError> {
     by_size(&mut operands)?;
     let Some((smallest, others)) = operands.sets.split_first() else { return Ok(Vec::new()) };
@@ -129,7 +135,7 @@ fn intersection(kv: &mut dyn Kv, mut operands: Operands) -> Result<Vec<Scored>, 
     Ok(common)
 }
 
-/// Members of the first set that no other has.
+/// Returns the members of the first set that are in none of the other sets.
 fn difference(kv: &mut dyn Kv, operands: Operands) -> Result<Vec<Scored>, CommandError> {
     let Some((first, others)) = operands.sets.split_first() else { return Ok(Vec::new()) };
     let mut left = Vec::new();

@@ -1,20 +1,20 @@
-//! Why a command on sorted sets was refused.
+//! The errors of the sorted-set commands.
 
 use std::borrow::Cow;
 
-/// What only commands on sorted sets are refused for.
+/// The reason why a sorted-set command failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SortedSetError {
     XxWithNx,
     GtLtNx,
     IncrTakesOne,
-    /// The sum of infinite scores of different signs.
+    /// An increment added positive and negative infinity, which gives NaN.
     NotANumber,
     ScoreRange,
     LexRange,
     LimitOfRanks,
     ScoresOfLex,
-    /// Full name of the command.
+    /// `numkeys` is less than 1; holds the full name of the command.
     NoInputKey(&'static str),
     Weight,
     NegativeLimit,

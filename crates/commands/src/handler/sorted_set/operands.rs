@@ -1,4 +1,4 @@
-//! What ZUNION, ZINTER and ZDIFF are given: sets and sorted sets, weights, and options.
+//! Parses the input sets, weights and options of ZUNION, ZINTER and ZDIFF.
 
 use std::ops::ControlFlow;
 
@@ -12,7 +12,7 @@ use super::SortedSetError;
 use crate::args::{int, is};
 use crate::{CommandError, Cx};
 
-/// How the scores of one member in several sets become one.
+/// The AGGREGATE option, which combines a member's scores from several sets into one score.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Aggregate {
     Sum,
@@ -35,29 +35,29 @@ pub fn zero_for_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// Which options a command knows.
+/// The options that a command of the ZUNION family accepts.
 #[derive(Debug, Clone, Copy)]
 pub struct Known {
-    /// WEIGHTS and AGGREGATE.
+    /// True if the command accepts WEIGHTS and AGGREGATE.
     pub weights: bool,
     pub with_scores: bool,
     pub limit: bool,
 }
 
-/// The sets that are named, and the options.
+/// The input sets and the options of a command of the ZUNION family.
 #[derive(Debug)]
 pub struct Operands {
     pub sets: Vec<Operand>,
     pub aggregate: Aggregate,
     pub with_scores: bool,
-    /// 0: none.
+    /// The LIMIT option of ZINTERCARD; 0 means no limit.
     pub limit: u64,
 }
 
-/// Members with their scores, and where it goes on.
+/// A page of members with their scores, and the position of the next page if there is one.
 type Page = (Vec<(Bytes, f64)>, Option<u64>);
 
-/// A set, or a sorted set.
+/// One input of ZUNION, ZINTER or ZDIFF: a set or a sorted set, with its weight.
 #[derive(Debug)]
 pub struct Operand {
     elements: Elements,
@@ -66,7 +66,7 @@ pub struct Operand {
 }
 
 impl Operands {
-    /// Reads `numkeys key [key …] [options]` of the command called `name`.
+    /// Parses `numkeys key [key …] [options]` of the command `name` and opens the input sets.
     pub fn parse(
         kv: &mut dyn Kv,
         words: &[&[u8]],
@@ -133,7 +133,7 @@ impl Operand {
         self.elements.len()
     }
 
-    /// The score of a member, not weighed; the members of a set have 1.
+    /// Returns a member's score before weighting; every member of a plain set has score 1.
     pub fn score(&self, kv: &mut dyn Kv, member: &[u8]) -> Result<Option<f64>, StoreError> {
         self.elements.get(kv, member)?.map(|value| self.score_of(&value)).transpose()
     }
@@ -151,15 +151,15 @@ impl Operand {
         failed.map_or(Ok(()), Err)
     }
 
-    /// At least `count` members with their scores from a position on, and where it goes on; all that are left
-    /// if there are few.
+    /// Returns at least `count` members with their scores from position `from` (or all that remain), and the
+    /// position of the next page.
     pub fn page(&self, kv: &mut dyn Kv, from: u64, count: usize) -> Result<Page, StoreError> {
         let page = self.elements.page(kv, from, count)?;
         let scored = page.elements.into_iter().map(|member| Ok((member.name, self.score_of(&member.value)?)));
         Ok((scored.collect::<Result<_, _>>()?, page.next.map(u64::from)))
     }
 
-    /// All members with their scores.
+    /// Returns all members of the input set with their scores.
     pub fn all(&self, kv: &mut dyn Kv) -> Result<Vec<(Bytes, f64)>, StoreError> {
         let mut all = Vec::new();
         self.each(kv, &mut |member, score| {

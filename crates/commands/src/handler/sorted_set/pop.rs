@@ -1,4 +1,4 @@
-//! Taking the elements with the least or greatest scores.
+//! The handlers of ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 
 use datatypes::number::parse_i64;
 use datatypes::{Event, KvMut, Scored};
@@ -12,40 +12,40 @@ use crate::blocking::timeout_ms;
 use crate::error::Null;
 use crate::{Args, CommandError, Cx};
 
-/// From which end elements are taken.
+/// The end of a sorted set to pop from: the lowest or the highest scores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Min,
     Max,
 }
 
-/// ZPOPMIN key [count]
+/// Executes `ZPOPMIN key [count]`.
 pub fn zpopmin(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     zpop(kv, args, cx, End::Min)
 }
 
-/// ZPOPMAX key [count]
+/// Executes `ZPOPMAX key [count]`.
 pub fn zpopmax(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     zpop(kv, args, cx, End::Max)
 }
 
-/// BZPOPMIN key [key …] timeout
+/// Executes `BZPOPMIN key [key …] timeout`.
 pub fn bzpopmin(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     bzpop(kv, args, cx, End::Min)
 }
 
-/// BZPOPMAX key [key …] timeout
+/// Executes `BZPOPMAX key [key …] timeout`.
 pub fn bzpopmax(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     bzpop(kv, args, cx, End::Max)
 }
 
-/// ZMPOP numkeys key [key …] <MIN | MAX> [COUNT count]
+/// Executes `ZMPOP numkeys key [key …] <MIN | MAX> [COUNT count]`.
 pub fn zmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let wanted = Wanted::parse(args.all())?;
     Ok(wanted.pop(kv, cx)?.unwrap_or(Reply::NullArray))
 }
 
-/// BZMPOP timeout numkeys key [key …] <MIN | MAX> [COUNT count]
+/// Executes `BZMPOP timeout numkeys key [key …] <MIN | MAX> [COUNT count]`.
 pub fn bzmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let wanted = Wanted::parse(args.from(1))?;
     timeout_ms(args.at(0)?, cx.now_ms)?;
@@ -78,7 +78,7 @@ fn bzpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
     Err(CommandError::WouldBlock(Null::Array))
 }
 
-/// What ZMPOP asks for.
+/// The arguments of ZMPOP and BZMPOP.
 struct Wanted<'a> {
     keys: &'a [&'a [u8]],
     end: End,
@@ -86,7 +86,7 @@ struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    /// Reads `numkeys key [key …] <MIN | MAX> [COUNT count]`.
+    /// Parses `numkeys key [key …] <MIN | MAX> [COUNT count]`.
     fn parse(words: &'a [&'a [u8]]) -> Result<Self, CommandError> {
         let (numkeys, rest) = words.split_first().ok_or(CommandError::Syntax)?;
         let numkeys = positive(numkeys).ok_or(SortedSetError::KeyCount)?;
@@ -108,7 +108,8 @@ impl<'a> Wanted<'a> {
         Ok(Self { keys, end, count })
     }
 
-    /// The first key that has elements, and those taken from it.
+    /// Pops from the first non-empty sorted set and returns its key with the elements, or `None` if all keys
+    /// are missing.
     fn pop(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Option<Reply>, CommandError> {
         for key in self.keys {
             let popped = pop(kv, key, self.count, self.end, cx)?;
@@ -124,7 +125,8 @@ fn positive(text: &[u8]) -> Option<u64> {
     parse_i64(text).and_then(|number| u64::try_from(number).ok()).filter(|&number| number > 0)
 }
 
-/// Takes up to `limit` elements, the outermost first.
+/// Pops up to `limit` elements from one end of the sorted set and returns them in the order in which they
+/// were popped.
 fn pop(kv: &mut dyn KvMut, key: &[u8], limit: u64, end: End, cx: &Cx) -> Result<Vec<Scored>, CommandError> {
     let set = sorted_set_to_change(kv.as_kv(), key, cx)?;
     let len = set.len()?;

@@ -1,4 +1,4 @@
-//! ZRANGE and its kin: what they ask for, and the elements that answer it.
+//! Parses and runs the range queries of the ZRANGE command family.
 
 use std::ops::Range;
 
@@ -10,10 +10,10 @@ use super::span::{LexRange, RankRange, ScoreRange, Span};
 use crate::args::{int, is};
 use crate::{Args, CommandError};
 
-/// As many elements are passed over one by one; more are counted.
+/// The largest LIMIT offset that is skipped element by element; a larger offset is resolved through ranks.
 const SKIPPED_MAX: u64 = 128;
 
-/// How `min` and `max` are meant.
+/// The meaning of a range's `min` and `max`: ranks, scores or members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum By {
     Rank,
@@ -21,35 +21,37 @@ pub enum By {
     Lex,
 }
 
-/// What the name of a command says; the rest is said by options.
+/// The settings that a range command fixes by its name, as ZREVRANGEBYSCORE does; `None` leaves a setting to
+/// the options.
 #[derive(Debug, Clone, Copy)]
 pub struct Form {
     pub by: Option<By>,
     pub reverse: Option<bool>,
-    /// The result is stored, so WITHSCORES is no option.
+    /// True if the command stores its result, in which case WITHSCORES is not allowed.
     pub stores: bool,
 }
 
-/// Which elements of a set are meant, in its order.
+/// The part of a sorted set that a range query selects.
 enum Extent {
-    /// Between two places: how many are passed over, and how many are meant at most.
+    /// The elements between two positions, with the number of elements to skip and the maximum number to
+    /// return.
     Places(Range<Place>, u64, u64),
     Ranks(Range<u64>),
 }
 
-/// What is asked for.
+/// The parsed range and options of a command of the ZRANGE family.
 #[derive(Debug)]
 pub struct Query {
     span: Span,
     reverse: bool,
     pub with_scores: bool,
     offset: i64,
-    /// Negative: no limit.
+    /// The count of the LIMIT option; a negative count means no limit.
     limit: i64,
 }
 
 impl Query {
-    /// Reads `min max [options]`, which stand at `at`.
+    /// Parses `min max [options]`, starting at argument index `at`.
     pub fn parse(args: &Args<'_>, at: usize, form: Form) -> Result<Self, CommandError> {
         let (mut by, mut reverse) = (form.by, form.reverse);
         let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
@@ -85,12 +87,12 @@ impl Query {
         Ok(Self { span, reverse, with_scores, offset, limit })
     }
 
-    /// The elements, in the order in which they are answered.
+    /// Returns the elements that the query selects, in reply order.
     pub fn run(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Vec<Scored>, CommandError> {
         collect(|visit| self.each(kv, set, visit))
     }
 
-    /// Visits them.
+    /// Calls `visit` for each element that the query selects, in reply order.
     pub fn each(
         &self,
         kv: &mut dyn Kv,
@@ -120,7 +122,7 @@ impl Query {
             Span::Scores(range) => range.places(),
             Span::Lex(range) => range.places(kv, set)?,
         };
-        // Passing over fewer than none never ends.
+        // A negative LIMIT offset selects no elements, as in Redis.
         let Ok(offset) = u64::try_from(self.offset) else { return Ok(Extent::Ranks(0..0)) };
         let limit = u64::try_from(self.limit).unwrap_or(u64::MAX);
         if !self.reverse && offset <= SKIPPED_MAX {

@@ -1,4 +1,4 @@
-//! ZRANDMEMBER.
+//! The handler of ZRANDMEMBER.
 
 use datatypes::collection::sorted::decode_score;
 use datatypes::{Kv, Random, Scored};
@@ -7,8 +7,8 @@ use super::super::{Outcome, RESULT_BYTES_MAX, bulk_or_null, elements};
 use super::{listed, sorted_set};
 use crate::{Args, CommandError, Cx};
 
-/// ZRANDMEMBER key [count [WITHSCORES]]: one member, `count` different ones, or with a negative count
-/// exactly that many, the same one more than once perhaps.
+/// Executes `ZRANDMEMBER key [count [WITHSCORES]]`. A positive count returns distinct members; a negative
+/// count returns exactly `-count` members that may repeat.
 pub fn zrandmember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() == 1 {
         let set = sorted_set(kv, args.at(0)?, cx)?;
@@ -21,7 +21,7 @@ pub fn zrandmember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     for element in elements::choose(kv, set.elements(), count, cx)? {
         chosen.push(Scored { score: decode_score(&element.value)?, member: element.name });
     }
-    // Up to here, those that repeat share their bytes.
+    // Repeated members have shared their bytes so far, but the reply copies them, so check its size first.
     if chosen.iter().map(|element| element.member.len()).sum::<usize>() > RESULT_BYTES_MAX {
         return Err(CommandError::TooMuchAtOnce);
     }

@@ -1,4 +1,5 @@
-//! Asking for members, scores, ranks and counts.
+//! The handlers of the commands that read scores, ranks and counts of a sorted set, such as ZSCORE, ZRANK and
+//! ZCOUNT.
 
 use datatypes::{Kv, Place};
 use resp::Reply;
@@ -28,14 +29,14 @@ pub fn zmscore(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(scores))
 }
 
-/// ZCOUNT key min max
+/// Executes `ZCOUNT key min max`.
 pub fn zcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = ScoreRange::parse(args.at(1)?, args.at(2)?)?;
     let set = sorted_set(kv, args.at(0)?, cx)?;
     count_between(kv, &set, &range.places())
 }
 
-/// ZLEXCOUNT key min max
+/// Executes `ZLEXCOUNT key min max`.
 pub fn zlexcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = LexRange::parse(args.at(1)?, args.at(2)?)?;
     let set = sorted_set(kv, args.at(0)?, cx)?;
@@ -48,12 +49,12 @@ fn count_between(kv: &mut dyn Kv, set: &datatypes::SortedSet, places: &std::ops:
     Ok(Reply::Int(end.saturating_sub(start).cast_signed()))
 }
 
-/// ZRANK key member [WITHSCORE]
+/// Executes `ZRANK key member [WITHSCORE]`.
 pub fn zrank(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     rank(kv, args, cx, "zrank", |rank, _| rank)
 }
 
-/// ZREVRANK key member [WITHSCORE]
+/// Executes `ZREVRANK key member [WITHSCORE]`.
 pub fn zrevrank(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     rank(kv, args, cx, "zrevrank", |rank, len| len.saturating_sub(rank + 1))
 }

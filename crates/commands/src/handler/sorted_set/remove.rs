@@ -1,4 +1,4 @@
-//! Removing members, by name or in ranges.
+//! The handlers of ZREM and the ZREMRANGEBY… commands.
 
 use datatypes::{Event, KvMut, Scored};
 
@@ -7,7 +7,7 @@ use super::span::{LexRange, RankRange, ScoreRange};
 use super::{edit, sorted_set_to_change};
 use crate::{Args, CommandError, Cx};
 
-/// ZREM key member [member …]: the key goes with its last member.
+/// Executes `ZREM key member [member …]`; removing the last member deletes the key.
 pub fn zrem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut set = edit(&mut keyspace, args.at(0)?, cx)?;
@@ -22,7 +22,7 @@ pub fn zrem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(removed))
 }
 
-/// ZREMRANGEBYRANK key start stop
+/// Executes `ZREMRANGEBYRANK key start stop`.
 pub fn zremrangebyrank(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = RankRange::parse(args.at(1)?, args.at(2)?)?;
     let set = sorted_set_to_change(kv.as_kv(), args.at(0)?, cx)?;
@@ -30,7 +30,7 @@ pub fn zremrangebyrank(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome 
     remove(kv, args.at(0)?, &run, "zremrangebyrank", cx)
 }
 
-/// ZREMRANGEBYSCORE key min max
+/// Executes `ZREMRANGEBYSCORE key min max`.
 pub fn zremrangebyscore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = ScoreRange::parse(args.at(1)?, args.at(2)?)?;
     let set = sorted_set_to_change(kv.as_kv(), args.at(0)?, cx)?;
@@ -38,7 +38,7 @@ pub fn zremrangebyscore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome
     remove(kv, args.at(0)?, &run, "zremrangebyscore", cx)
 }
 
-/// ZREMRANGEBYLEX key min max
+/// Executes `ZREMRANGEBYLEX key min max`.
 pub fn zremrangebylex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = LexRange::parse(args.at(1)?, args.at(2)?)?;
     let set = sorted_set_to_change(kv.as_kv(), args.at(0)?, cx)?;
@@ -52,7 +52,7 @@ fn remove(kv: &mut dyn KvMut, key: &[u8], run: &[Scored], name: &'static str, cx
     Ok(count(run.len()))
 }
 
-/// Removes elements that are there and follow one another.
+/// Removes `run`, a sequence of adjacent existing elements, from the sorted set at `key` and emits `event`.
 pub(super) fn remove_run(
     kv: &mut dyn KvMut,
     key: &[u8],

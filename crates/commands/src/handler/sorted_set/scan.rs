@@ -1,4 +1,4 @@
-//! ZSCAN.
+//! The handler of ZSCAN.
 
 use datatypes::collection::sorted::decode_score;
 use datatypes::number::print_f64_long;
@@ -9,9 +9,10 @@ use super::super::{Outcome, elements, print_score};
 use super::sorted_set;
 use crate::{Args, Cx};
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT n]
+/// Executes `ZSCAN key cursor [MATCH pattern] [COUNT n]`.
 ///
-/// As Redis, which prints the scores of a large set with all the digits a double can have.
+/// Like Redis, it prints the scores of a large sorted set with full precision instead of in their shortest
+/// form.
 pub fn zscan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut large = false;
     let open = |kv: &mut dyn Kv| {

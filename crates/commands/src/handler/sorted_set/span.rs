@@ -1,4 +1,4 @@
-//! Which elements a range names: by rank, by score, or by the bytes of members.
+//! Ranges of a sorted set by rank, by score, or by member in lexicographic order.
 
 use std::ops::{ControlFlow, Range};
 
@@ -10,7 +10,7 @@ use super::SortedSetError;
 use crate::CommandError;
 use crate::args::int;
 
-/// The elements that `min` and `max` name.
+/// The range of a sorted set that the `min` and `max` arguments describe.
 #[derive(Debug)]
 pub enum Span {
     Ranks(RankRange),
@@ -18,7 +18,7 @@ pub enum Span {
     Lex(LexRange),
 }
 
-/// Ranks from the first on, from 0, or from the last on, from -1.
+/// An inclusive range of ranks, where 0 is the first element and -1 is the last.
 #[derive(Debug, Clone, Copy)]
 pub struct RankRange {
     start: i64,
@@ -30,7 +30,7 @@ impl RankRange {
         Ok(Self { start: int(start)?, stop: int(stop)? })
     }
 
-    /// The ranks among `len` elements.
+    /// Resolves the range into absolute ranks of a sorted set with `len` elements.
     pub fn of(self, len: u64) -> Range<u64> {
         let absolute = |rank: i64| match u64::try_from(rank) {
             Ok(rank) => Some(rank),
@@ -42,7 +42,7 @@ impl RankRange {
     }
 }
 
-/// Scores between two, which belong to it unless they are left out.
+/// A range of scores. Each bound has a flag that is true if the bound is exclusive.
 #[derive(Debug, Clone, Copy)]
 pub struct ScoreRange {
     min: (f64, bool),
@@ -54,7 +54,7 @@ impl ScoreRange {
         Ok(Self { min: score_bound(min)?, max: score_bound(max)? })
     }
 
-    /// Those with `min <= score < max`.
+    /// Creates the range of scores with `min <= score < max`.
     pub fn half_open(min: f64, max: f64) -> Self {
         Self { min: (min, false), max: (max, true) }
     }
@@ -67,7 +67,7 @@ impl ScoreRange {
     }
 }
 
-/// A score, and whether it is left out: written with a `(`.
+/// Parses a score bound; returns the score, and true if a leading `(` makes the bound exclusive.
 fn score_bound(text: &[u8]) -> Result<(f64, bool), SortedSetError> {
     let (text, left_out) = match text {
         [b'(', text @ ..] => (text, true),
@@ -77,7 +77,7 @@ fn score_bound(text: &[u8]) -> Result<(f64, bool), SortedSetError> {
     Ok((score, left_out))
 }
 
-/// Members between two, in the order of their bytes. It is meant for elements of one score.
+/// A lexicographic range of members, intended for sorted sets in which all scores are equal.
 #[derive(Debug)]
 pub struct LexRange {
     min: LexBound,
@@ -86,11 +86,11 @@ pub struct LexRange {
 
 #[derive(Debug, PartialEq, Eq)]
 enum LexBound {
-    /// Before all members.
+    /// The bound `-` sorts before all members.
     Least,
-    /// Behind all members.
+    /// The bound `+` sorts after all members.
     Greatest,
-    /// A member, and whether it is left out.
+    /// A member as a bound, with a flag that is true if the bound is exclusive.
     Member(Bytes, bool),
 }
 
@@ -99,8 +99,8 @@ impl LexRange {
         Ok(Self { min: LexBound::parse(min)?, max: LexBound::parse(max)? })
     }
 
-    /// Where the elements are. They follow one another: from the first that is not too little, up to
-    /// the next that is too great.
+    /// Returns the positions that the range covers: from the first member that satisfies `min` to the next
+    /// member that exceeds `max`.
     pub fn places(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Range<Place>, CommandError> {
         let nothing = Place::start()..Place::start();
         if self.min == LexBound::Greatest || self.max == LexBound::Least {
@@ -115,7 +115,7 @@ impl LexRange {
         self.walk(kv, set)
     }
 
-    /// Elements of different scores: one after the other.
+    /// Finds the range's positions by a linear scan, which is needed when the scores differ.
     fn walk(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Range<Place>, CommandError> {
         let (mut start, mut end) = (None, None);
         set.scan(kv, &Place::start(), &mut |member, score| {
@@ -136,7 +136,7 @@ impl LexRange {
 impl LexBound {
     fn parse(text: &[u8]) -> Result<Self, SortedSetError> {
         match text {
-            // Redis looks no further than the next zero byte.
+            // Redis ignores everything after a zero byte that follows `-` or `+`.
             [b'-'] | [b'-', 0, ..] => Ok(Self::Least),
             [b'+'] | [b'+', 0, ..] => Ok(Self::Greatest),
             [b'(', member @ ..] => Ok(Self::Member(Bytes::copy_from_slice(member), true)),
@@ -145,7 +145,8 @@ impl LexBound {
         }
     }
 
-    /// The place of this bound among elements of one score, as the lower or the upper one.
+    /// Returns the position of this bound among elements that all have `score`; `lower` is true for the lower
+    /// bound.
     fn place(&self, score: f64, lower: bool) -> Place {
         match self {
             Self::Least => Place::start(),
@@ -155,12 +156,12 @@ impl LexBound {
         }
     }
 
-    /// Whether the bound lies behind a member.
+    /// Returns true if the position of this bound comes after `member`; `lower` is true for the lower bound.
     fn is_behind(&self, member: &[u8], lower: bool) -> bool {
         match self {
             Self::Least => false,
             Self::Greatest => true,
-            // The lower bound lies behind what it leaves out, the upper one behind what it does not.
+            // An exclusive lower bound and an inclusive upper bound both lie after their own member.
             Self::Member(bound, left_out) if *left_out == lower => member <= &bound[..],
             Self::Member(bound, _) => member < &bound[..],
         }

@@ -1,4 +1,4 @@
-//! XACK.
+//! The handler of XACK.
 
 use datatypes::KvMut;
 
@@ -6,7 +6,7 @@ use super::super::{Outcome, count};
 use super::{in_group, parse_ids};
 use crate::{Args, Cx};
 
-/// XACK key group id [id …]: how many of them were pending.
+/// Executes `XACK key group id [id …]` and returns how many of the ids were pending.
 pub fn xack(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let released = in_group(kv, args.at(0)?, args.at(1)?, cx, |_, group, kv| {
         let mut released = 0;

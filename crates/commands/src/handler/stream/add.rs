@@ -1,4 +1,4 @@
-//! XADD.
+//! The handler of XADD.
 
 use datatypes::stream::{NewId, StreamId};
 use datatypes::{Event, KvMut};
@@ -9,10 +9,11 @@ use super::trim::{Options, TRIMMED};
 use super::{StreamError, entry, show_id};
 use crate::{Args, CommandError, Cx};
 
-/// Bytes of an entry's texts: what fits into a listpack of Redis.
+/// The maximum total size of a stream entry's fields and values, which is the capacity of a Redis listpack.
 const ENTRY_BYTES_MAX: usize = 1 << 30;
 
-/// XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value …
+/// Executes `XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value
+/// …`.
 pub fn xadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let refused = |error| Err(CommandError::Stream(error));
     let (options, fields_at) = Options::parse(args, true)?;

@@ -1,4 +1,4 @@
-//! XAUTOCLAIM.
+//! The handler of XAUTOCLAIM.
 
 use bytes::Bytes;
 use datatypes::KvMut;
@@ -13,11 +13,11 @@ use crate::{Args, CommandError, Cx};
 
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
-/// Pending entries looked at for each that is wanted.
+/// The number of pending entries that XAUTOCLAIM examines for each entry requested with COUNT.
 const ATTEMPTS: usize = 10;
 
-/// XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]: where to go on, what was claimed,
-/// and the ids of what was deleted meanwhile.
+/// Executes `XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]`. Returns the next start
+/// id, the claimed entries, and the ids of pending entries that were deleted from the stream.
 pub fn xautoclaim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(0)?, args.at(1)?);
     let options = Options::parse(args)?;
@@ -60,7 +60,7 @@ fn claim(stream: &Stream, group: &mut GroupEdit, kv: &mut dyn KvMut, options: &O
 
 struct Options {
     consumer: Bytes,
-    /// At most 0: however long.
+    /// The minimum idle time of an entry to claim; `i64::MIN` accepts any idle time.
     min_idle_ms: i64,
     start: StreamId,
     count: usize,

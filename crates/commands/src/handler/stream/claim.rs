@@ -1,4 +1,4 @@
-//! XCLAIM.
+//! The handler of XCLAIM.
 
 use bytes::Bytes;
 use datatypes::KvMut;
@@ -11,8 +11,8 @@ use super::{StreamError, in_group, parse_id, see_consumer, show_entry, show_id};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
-/// XCLAIM key group consumer min-idle-time id … [IDLE ms] [TIME unix-ms] [RETRYCOUNT n] [FORCE] [JUSTID]
-/// [LASTID id]
+/// Executes `XCLAIM key group consumer min-idle-time id … [IDLE ms] [TIME unix-ms] [RETRYCOUNT n] [FORCE]
+/// [JUSTID] [LASTID id]`.
 pub fn xclaim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(0)?, args.at(1)?);
     let consumer = Bytes::copy_from_slice(args.at(2)?);
@@ -30,7 +30,8 @@ pub fn xclaim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(claimed))
 }
 
-/// What is shown of an entry that the consumer has now.
+/// Claims the entry `id` for `consumer` and returns its part of the reply, or `None` if the entry is not
+/// claimed.
 fn claim(
     stream: &Stream,
     group: &mut GroupEdit,
@@ -62,7 +63,7 @@ fn claim(
 }
 
 struct Options {
-    /// At most 0: however long.
+    /// The minimum idle time of an entry to claim; `i64::MIN` accepts any idle time.
     min_idle_ms: i64,
     ids: Vec<StreamId>,
     delivered_ms: i64,
@@ -73,13 +74,14 @@ struct Options {
 }
 
 impl Options {
-    /// Ids end where one cannot be read: there options begin.
+    /// Parses the arguments of XCLAIM. The options begin at the first argument that is not a valid stream id.
     fn parse(args: &Args<'_>, now_ms: u64) -> Result<Self, CommandError> {
         let now = now_ms.cast_signed();
         let ids: Vec<_> = args.from(4).iter().map_while(|text| StreamId::parse(text, 0)).collect();
         let min_idle_ms =
             parse_i64(args.at(3)?).ok_or(CommandError::Stream(StreamError::MinIdle("XCLAIM")))?;
-        // An entry may be delivered in the future, by TIME of another clock; 0 asks for none of it.
+        // A delivery time from another clock can lie in the future, so a minimum of 0 must also accept
+        // negative idle times.
         let min_idle_ms = if min_idle_ms <= 0 { i64::MIN } else { min_idle_ms };
         let (mut delivered, mut deliveries) = (None, None);
         let (mut force, mut just_id, mut last) = (false, false, StreamId::MIN);
@@ -106,7 +108,8 @@ impl Options {
                 return Err(CommandError::Stream(StreamError::UnknownClaimOption(word.to_vec())));
             }
         }
-        // A time that cannot be is now: clocks differ.
+        // Replace a negative or future delivery time with the current time, because the client's clock may
+        // differ.
         let delivered_ms = delivered.filter(|ms| (0..=now).contains(ms)).unwrap_or(now);
         Ok(Self { min_idle_ms, ids, delivered_ms, deliveries, force, just_id, last })
     }

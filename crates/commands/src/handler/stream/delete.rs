@@ -1,4 +1,4 @@
-//! XDEL.
+//! The handler of XDEL.
 
 use datatypes::{Event, KvMut};
 use resp::Reply;
@@ -7,7 +7,7 @@ use super::super::{Outcome, count, keyspace};
 use super::{edit, parse_ids};
 use crate::{Args, Cx};
 
-/// XDEL key id [id …]: answers how many entries there were. A stream stays when it is empty.
+/// Executes `XDEL key id [id …]` and returns the number of deleted entries. An emptied stream keeps its key.
 pub fn xdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let Some(mut edit) = edit(&mut keyspace, args.at(0)?)? else { return Ok(Reply::Int(0)) };

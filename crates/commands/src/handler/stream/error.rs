@@ -1,4 +1,4 @@
-//! Why a command on streams was refused.
+//! The errors of the stream commands.
 
 use std::borrow::Cow;
 
@@ -9,11 +9,11 @@ pub enum StreamError {
     InvalidId,
     InvalidStart,
     InvalidEnd,
-    /// XADD with the id 0-0.
+    /// XADD was given the id 0-0.
     ZeroId,
-    /// XADD with an id that is not greater than the last one.
+    /// XADD was given an id that is not greater than the stream's last id.
     SmallId,
-    /// There is no id behind the last one.
+    /// The stream's last id is the greatest possible id, so no entry can be added.
     Exhausted,
     TooLarge,
     TwoStrategies,
@@ -22,7 +22,7 @@ pub enum StreamError {
     LimitWithoutStrategy,
     LimitWithoutTilde,
     NoStrategy,
-    /// Full name of the command.
+    /// XREAD or XREADGROUP was given different numbers of keys and ids.
     Unbalanced {
         command: &'static str,
         symbol: char,
@@ -36,7 +36,7 @@ pub enum StreamError {
         key: Vec<u8>,
         group: Vec<u8>,
     },
-    /// The same, of XREADGROUP.
+    /// XREADGROUP names a key or a consumer group that does not exist.
     NothingToRead {
         key: Vec<u8>,
         group: Vec<u8>,
@@ -54,11 +54,11 @@ pub enum StreamError {
     LastBelowTop,
     AddedBelowLength,
     MinIdle(&'static str),
-    /// Name of the option.
+    /// The XCLAIM option whose name this holds has an invalid value.
     ClaimOption(&'static str),
     UnknownClaimOption(Vec<u8>),
     CountNotPositive,
-    /// The container, and the subcommand as it came.
+    /// The subcommand `name` of XGROUP or XINFO (`container`) was given invalid arguments.
     Subcommand {
         container: &'static str,
         name: Vec<u8>,

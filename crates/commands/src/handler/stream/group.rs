@@ -1,4 +1,5 @@
-//! XGROUP. The first argument is the subcommand, then come the key and the group.
+//! The handlers of the XGROUP subcommands, whose arguments begin with the subcommand, the key and the
+//! consumer group.
 
 use datatypes::stream::{StreamEdit, StreamId};
 use datatypes::{Event, KvMut};
@@ -9,7 +10,7 @@ use super::{CONSUMER_CREATED, StreamError, edit, entry, in_group, open, parse_id
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
-/// XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD n]
+/// Executes `XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD n]`.
 pub fn create(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, true)?;
     let mut keyspace = keyspace(kv, cx);
@@ -38,7 +39,7 @@ pub fn create(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// XGROUP SETID key group <id | $> [ENTRIESREAD n]
+/// Executes `XGROUP SETID key group <id | $> [ENTRIESREAD n]`.
 pub fn set_id(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, false)?;
     change(kv, args, cx, |kv, key, name| {
@@ -57,7 +58,7 @@ pub fn set_id(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     })
 }
 
-/// XGROUP DESTROY key group: whether there was one.
+/// Executes `XGROUP DESTROY key group` and returns 1 if the consumer group existed.
 pub fn destroy(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let edit = edit(&mut keyspace, args.at(1)?)?;
@@ -71,7 +72,7 @@ pub fn destroy(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(flag(destroyed))
 }
 
-/// XGROUP CREATECONSUMER key group consumer: whether it is new.
+/// Executes `XGROUP CREATECONSUMER key group consumer` and returns 1 if the consumer is new.
 pub fn create_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let consumer = args.at(3)?;
     change(kv, args, cx, |kv, key, name| {
@@ -85,7 +86,8 @@ pub fn create_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome 
     })
 }
 
-/// XGROUP DELCONSUMER key group consumer: how much was pending for it.
+/// Executes `XGROUP DELCONSUMER key group consumer` and returns the number of entries that were pending for
+/// the consumer.
 pub fn delete_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let consumer = args.at(3)?;
     change(kv, args, cx, |kv, key, name| {
@@ -100,7 +102,8 @@ pub fn delete_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome 
     })
 }
 
-/// Works on a group that must be there, as must its key.
+/// Runs `work` for an XGROUP subcommand and returns Redis's error if the key or the consumer group is
+/// missing.
 fn change(
     kv: &mut dyn KvMut,
     args: &Args<'_>,

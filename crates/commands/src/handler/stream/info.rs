@@ -1,4 +1,4 @@
-//! XINFO. The first argument is the subcommand, then comes the key.
+//! The handlers of the XINFO subcommands, whose arguments begin with the subcommand and the key.
 
 use datatypes::Kv;
 use datatypes::stream::{Group, State, Stream, StreamId};
@@ -11,7 +11,7 @@ use crate::{Args, CommandError, Cx};
 
 const FULL_COUNT_DEFAULT: i64 = 10;
 
-/// XINFO STREAM key [FULL [COUNT n]]
+/// Executes `XINFO STREAM key [FULL [COUNT n]]`.
 pub fn stream(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let stream = open(kv, args.at(1)?, cx)?.ok_or(CommandError::NoSuchKey)?;
     let count = match args.from(2) {
@@ -45,7 +45,7 @@ fn state_fields(state: &State) -> Vec<Field> {
     vec![
         field("length", number(state.len)),
         field("radix-tree-keys", number(state.leaves())),
-        // There is no tree; as many nodes as one of a single level would have.
+        // Streams are not stored in a radix tree here; report the node count of a tree with one level.
         field("radix-tree-nodes", number(state.leaves() + 1)),
         field("last-generated-id", show_id(state.last)),
         field("max-deleted-entry-id", show_id(state.max_deleted)),
@@ -66,7 +66,7 @@ fn summary(kv: &mut dyn Kv, stream: &Stream) -> Result<Vec<Field>, CommandError>
     Ok(fields)
 }
 
-/// XINFO GROUPS key
+/// Executes `XINFO GROUPS key`.
 pub fn groups(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let stream = open(kv, args.at(1)?, cx)?.ok_or(CommandError::NoSuchKey)?;
     let groups = stream.groups(kv)?.into_iter().map(|(name, group)| {
@@ -81,7 +81,7 @@ pub fn groups(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(groups.collect()))
 }
 
-/// How far a group has read.
+/// Returns the XINFO fields that show how far a consumer group has read the stream.
 pub(super) fn progress(state: &State, group: &Group) -> [Field; 3] {
     [
         field("last-delivered-id", show_id(group.last)),
@@ -90,7 +90,7 @@ pub(super) fn progress(state: &State, group: &Group) -> [Field; 3] {
     ]
 }
 
-/// XINFO CONSUMERS key group
+/// Executes `XINFO CONSUMERS key group`.
 pub fn consumers(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(1)?, args.at(2)?);
     let stream = open(kv, key, cx)?.ok_or(CommandError::NoSuchKey)?;

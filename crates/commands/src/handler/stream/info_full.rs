@@ -1,4 +1,5 @@
-//! XINFO STREAM … FULL: entries, groups, consumers and what is pending, up to a count of each.
+//! Builds the reply of XINFO STREAM … FULL, which lists entries, consumer groups, consumers and pending
+//! entries.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +12,8 @@ use super::info::{Field, field, number, progress};
 use super::{show_entries, show_id};
 use crate::CommandError;
 
-/// What FULL tells beside the stream's own fields.
+/// Returns the `entries` and `groups` fields of XINFO STREAM FULL, with at most `most` entries in each list
+/// of entries.
 pub(super) fn fields(kv: &mut dyn Kv, stream: &Stream, most: usize) -> Result<[Field; 2], CommandError> {
     let entries = stream.range(kv, StreamId::MIN, StreamId::MAX, most)?;
     let mut groups = Vec::new();

@@ -1,4 +1,4 @@
-//! XPENDING.
+//! The handler of XPENDING.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use super::{StreamError, open, parse_end, parse_start, show_id};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
-/// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
+/// Executes `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`.
 pub fn xpending(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(0)?, args.at(1)?);
     let filter = Filter::parse(args)?;
@@ -26,7 +26,8 @@ pub fn xpending(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
 }
 
-/// How many are pending, from which to which, and for whom.
+/// Builds the summary reply of XPENDING: the number of pending entries, their lowest and highest id, and the
+/// count for each consumer.
 fn summary(kv: &mut dyn Kv, stream: &Stream, group: &Group) -> Outcome {
     let first = stream.pending_ids(kv, group, StreamId::MIN, 1)?;
     let (Some(&first), Some(last)) = (first.first(), stream.last_pending(kv, group)?) else {
@@ -40,9 +41,9 @@ fn summary(kv: &mut dyn Kv, stream: &Stream, group: &Group) -> Outcome {
     Ok(Reply::Array(vec![Reply::Int(group.pending.cast_signed()), show_id(first), show_id(last), consumers]))
 }
 
-/// Which pending entries are asked for.
+/// The arguments of the extended form of XPENDING, which select pending entries.
 struct Filter<'a> {
-    /// At most 0: any.
+    /// The minimum idle time given with IDLE; 0 selects entries with any idle time.
     min_idle_ms: i64,
     start: StreamId,
     end: StreamId,
@@ -51,7 +52,8 @@ struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Words behind the consumer are passed over, as by Redis.
+    /// Parses the filter of XPENDING, or returns `None` for the summary form. Like Redis, it ignores
+    /// arguments after the consumer.
     fn parse(args: &Args<'a>) -> Result<Option<Self>, CommandError> {
         if args.len() == 2 {
             return Ok(None);

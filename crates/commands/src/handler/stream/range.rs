@@ -1,4 +1,4 @@
-//! XLEN, XRANGE and XREVRANGE.
+//! The handlers of XLEN, XRANGE and XREVRANGE.
 
 use datatypes::Kv;
 use resp::Reply;
@@ -13,12 +13,12 @@ pub fn xlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Int(len.cast_signed()))
 }
 
-/// XRANGE key start end [COUNT n]
+/// Executes `XRANGE key start end [COUNT n]`.
 pub fn xrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     range(kv, args, cx, false)
 }
 
-/// XREVRANGE key end start [COUNT n]
+/// Executes `XREVRANGE key end start [COUNT n]`.
 pub fn xrevrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     range(kv, args, cx, true)
 }
@@ -38,7 +38,7 @@ fn range(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, back: bool) -> Outcome {
     Ok(show_entries(found))
 }
 
-/// The last COUNT counts.
+/// Parses the COUNT option of XRANGE; if it is repeated, the last one wins.
 fn parse_count(words: &[&[u8]]) -> Result<Option<i64>, CommandError> {
     let mut count = None;
     let (pairs, rest) = words.as_chunks();

@@ -1,4 +1,4 @@
-//! XREAD, and the arguments that XREADGROUP shares with it.
+//! The handler of XREAD, and the argument parser that it shares with XREADGROUP.
 
 use datatypes::Kv;
 use datatypes::stream::StreamId;
@@ -11,7 +11,7 @@ use crate::blocking::block_ms;
 use crate::error::Null;
 use crate::{Args, CommandError, Cx};
 
-/// XREAD [COUNT n] [BLOCK ms] STREAMS key … id …
+/// Executes `XREAD [COUNT n] [BLOCK ms] STREAMS key … id …`.
 pub fn xread(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, "xread", cx.now_ms)?;
     let mut wanted = Vec::new();
@@ -35,8 +35,8 @@ pub fn xread(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     options.answer(found, cx)
 }
 
-/// The arguments of an XREAD that is going to wait, with the last id of its stream for each `$`: what is
-/// added from now on counts. `None` if there is no `$`.
+/// Returns the arguments of an XREAD that is about to block with each `$` replaced by its stream's last id,
+/// so that a retry returns the entries added since now. Returns `None` if there is no `$`.
 pub fn resolve_last_ids(
     kv: &mut dyn Kv,
     args: &Args<'_>,
@@ -57,13 +57,13 @@ pub fn resolve_last_ids(
     Ok(Some(resolved))
 }
 
-/// Arguments of XREAD and XREADGROUP.
+/// The parsed arguments of XREAD or XREADGROUP.
 pub(super) struct Options<'a> {
-    /// Entries of each stream.
+    /// The maximum number of entries to return from each stream (COUNT).
     pub most: usize,
     waits: bool,
     pub noack: bool,
-    /// Group and consumer, of XREADGROUP.
+    /// The consumer group and the consumer given to XREADGROUP.
     pub group: Option<(&'a [u8], &'a [u8])>,
     keys: &'a [&'a [u8]],
     ids: &'a [&'a [u8]],
@@ -112,12 +112,13 @@ impl<'a> Options<'a> {
         if options.keys.is_empty() { Err(CommandError::Syntax) } else { Ok(options) }
     }
 
-    /// Keys, and the ids after which they are read.
+    /// Iterates over the stream keys, each with the id after which it is read.
     pub fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         self.keys.iter().copied().zip(self.ids.iter().copied())
     }
 
-    /// What was found, by key.
+    /// Builds the reply from the entries found for each key. If there are none, returns null or, with BLOCK,
+    /// `WouldBlock`.
     pub fn answer(&self, found: Vec<(Reply, Reply)>, cx: &Cx) -> Outcome {
         let pair = |(key, entries)| Reply::Array(vec![key, entries]);
         match cx.protocol {

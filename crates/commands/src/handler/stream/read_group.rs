@@ -1,4 +1,4 @@
-//! XREADGROUP.
+//! The handler of XREADGROUP.
 
 use bytes::Bytes;
 use datatypes::KvMut;
@@ -10,9 +10,9 @@ use super::read::Options;
 use super::{StreamError, open, parse_id, read_in_group, see_consumer, show_entries, show_entry, show_id};
 use crate::{Args, CommandError, Cx};
 
-/// XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …
+/// Executes `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …`.
 ///
-/// `>` delivers new entries; an id answers again what is pending for the consumer after it.
+/// The id `>` delivers new entries; any other id redelivers the consumer's pending entries after that id.
 pub fn xreadgroup(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, "xreadgroup", cx.now_ms)?;
     let (name, consumer) = options.group.ok_or(CommandError::Stream(StreamError::MissingGroup))?;
@@ -44,7 +44,8 @@ pub fn xreadgroup(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     options.answer(found, cx)
 }
 
-/// The id after which the history is read; `None`: new entries. (The greatest id is as good as `>`.)
+/// Parses the id after which XREADGROUP redelivers pending entries. Returns `None` for `>` and for the
+/// greatest id, which both ask for new entries.
 fn parse_after(id: &[u8]) -> Result<Option<StreamId>, CommandError> {
     match id {
         b"$" => Err(CommandError::Stream(StreamError::LastOfXreadgroup)),
@@ -53,7 +54,7 @@ fn parse_after(id: &[u8]) -> Result<Option<StreamId>, CommandError> {
     }
 }
 
-/// `None` if there is nothing new.
+/// Delivers entries that the consumer group has not read yet; returns `None` if there are none.
 fn deliver_new(
     stream: &Stream,
     group: &mut GroupEdit,
@@ -81,7 +82,8 @@ fn deliver_new(
     Ok(Some(show_entries(entries)))
 }
 
-/// What was deleted meanwhile is shown without fields.
+/// Redelivers the consumer's pending entries after the id `after`. An entry that was deleted from the stream
+/// is returned without fields.
 fn deliver_again(
     stream: &Stream,
     group: &mut GroupEdit,

@@ -1,4 +1,4 @@
-//! XSETID.
+//! The handler of XSETID.
 
 use datatypes::stream::StreamId;
 use datatypes::{Event, KvMut};
@@ -9,7 +9,7 @@ use super::{StreamError, edit, parse_id};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
-/// XSETID key last-id [ENTRIESADDED n] [MAXDELETEDID id]
+/// Executes `XSETID key last-id [ENTRIESADDED n] [MAXDELETEDID id]`.
 pub fn xsetid(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let refused = |error| Err(CommandError::Stream(error));
     let last = parse_id(args.at(1)?)?;

@@ -1,4 +1,4 @@
-//! XTRIM, and the options that XADD shares with it.
+//! The handler of XTRIM, and the trimming options that it shares with XADD.
 
 use datatypes::stream::{Bound, NewId, StreamLimits, Trim};
 use datatypes::{Event, KvMut};
@@ -9,14 +9,15 @@ use super::{StreamError, edit, parse_id};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
-/// Leaves that `~` trims at once, unless LIMIT says otherwise.
+/// The maximum number of stream nodes that approximate trimming (`~`) removes per command unless LIMIT is
+/// given.
 const LEAVES_MAX: u64 = 100;
 const LIMIT_DEFAULT: u64 = 10_000;
 const LIMIT_MAX: u64 = 1_000_000;
 
 pub(super) const TRIMMED: Event = Event::stream("xtrim");
 
-/// XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]
+/// Executes `XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]`.
 pub fn xtrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (options, _) = Options::parse(args, false)?;
     let no_strategy = || CommandError::Stream(StreamError::NoStrategy);
@@ -35,19 +36,19 @@ pub fn xtrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Int(deleted.cast_signed()))
 }
 
-/// What stands between the key and, of XADD, the fields.
+/// The options of XTRIM or XADD that follow the key; for XADD they end with the entry's id.
 #[derive(Default)]
 pub(super) struct Options {
     bound: Option<Bound>,
     approximate: bool,
     limit: Option<u64>,
     pub no_mkstream: bool,
-    /// Of XADD, which takes the first word that is no option for it.
+    /// The id of the new entry for XADD, which is the first argument that is not an option.
     pub id: Option<NewId>,
 }
 
 impl Options {
-    /// The options, and where what follows them begins.
+    /// Parses the options of XTRIM or XADD; returns them with the index of the next argument.
     pub fn parse(args: &Args<'_>, of_xadd: bool) -> Result<(Self, usize), CommandError> {
         let mut options = Self::default();
         let mut at = 1;
@@ -76,7 +77,7 @@ impl Options {
         Ok((options, at))
     }
 
-    /// Reads the strategy at `at`; where its threshold stands.
+    /// Parses the MAXLEN or MINID option at index `at` and returns the index of its threshold argument.
     fn strategy(&mut self, args: &Args<'_>, at: usize) -> Result<usize, CommandError> {
         if self.bound.is_some() {
             return Err(CommandError::Stream(StreamError::TwoStrategies));
@@ -99,7 +100,7 @@ impl Options {
         self.bound.is_none() && self.limit.unwrap_or(0) == 0
     }
 
-    /// What is to be trimmed, if anything.
+    /// Validates the trimming options and returns the requested trim, or `None` if none was requested.
     pub fn trim(&self, limits: StreamLimits) -> Result<Option<Trim>, CommandError> {
         let refused = |error| Err(CommandError::Stream(error));
         match (self.bound, self.limit) {

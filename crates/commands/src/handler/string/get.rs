@@ -1,4 +1,4 @@
-//! Reading strings, and the reads that also change the key.
+//! The handlers of the commands that read a string, including GETDEL and GETEX, which also change the key.
 
 use datatypes::{Kv, KvMut, event};
 use resp::Reply;
@@ -27,7 +27,7 @@ pub fn getdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Bulk(value))
 }
 
-/// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
+/// Executes `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
 pub fn getex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let change = Change::parse(args)?;
     let mut keyspace = keyspace(kv, cx);
@@ -51,7 +51,7 @@ pub fn getex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Bulk(value))
 }
 
-/// What GETEX does to the expiry.
+/// The change that GETEX makes to the key's expiry.
 enum Change<'a> {
     None,
     Persist,
@@ -82,7 +82,8 @@ impl<'a> Change<'a> {
     }
 }
 
-/// GETRANGE key start end: both ends inclusive, negative ones count from the end.
+/// Executes `GETRANGE key start end`. Both ends are inclusive, and negative indices count from the end of the
+/// string.
 pub fn getrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (start, end) = (args.int(1)?, args.int(2)?);
     let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Longest common subsequence: the textbook table, walked back from its end.
+//! The handler of LCS, which finds the longest common subsequence by dynamic programming and backtracking.
 
 use bytes::Bytes;
 use datatypes::{Kv, Reader, Type};
@@ -8,7 +8,7 @@ use super::super::{Outcome, STRING_BYTES_MAX, count, reader};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
-/// Options of LCS.
+/// The options of LCS.
 #[derive(Default)]
 struct Options {
     len: bool,
@@ -39,7 +39,7 @@ impl Options {
     }
 }
 
-/// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]
+/// Executes `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]`.
 pub fn lcs(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut reader = reader(kv, cx);
     let a = text(&mut reader, args.at(0)?)?;
@@ -69,7 +69,8 @@ fn text(reader: &mut Reader<'_>, key: &[u8]) -> Result<Bytes, CommandError> {
     }
 }
 
-/// Lengths of the common subsequences of all prefixes.
+/// The dynamic-programming table of LCS: the length of the longest common subsequence for each pair of
+/// prefixes.
 struct Table<'a> {
     a: &'a [u8],
     b: &'a [u8],
@@ -103,7 +104,8 @@ impl<'a> Table<'a> {
         self.at(self.a.len(), self.b.len())
     }
 
-    /// From the end to the start, as Redis goes: ranges come out last first.
+    /// Backtracks through the table to recover the subsequence. The matching ranges come out last first, as
+    /// in Redis.
     fn walk(&self) -> Walk {
         let (mut i, mut j) = (self.a.len(), self.b.len());
         let mut common = Vec::with_capacity(self.total() as usize);
@@ -133,7 +135,7 @@ struct Walk {
     ranges: Vec<MatchRange>,
 }
 
-/// A stretch of equal bytes: where it starts in both strings.
+/// A run of bytes that is equal in both strings: its start in each string, and its length.
 struct MatchRange {
     a: usize,
     b: usize,

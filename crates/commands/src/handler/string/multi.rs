@@ -1,4 +1,5 @@
-//! Several strings at once. The proxy splits MGET and MSET; MSETNX needs its keys in one group.
+//! The handlers of the commands on several strings. The proxy splits MGET and MSET by group; the others are
+//! atomic and need all keys in one group.
 
 use datatypes::{Kv, KvMut, Type};
 use resp::Reply;
@@ -7,7 +8,7 @@ use super::super::{Outcome, flag, keyspace, reader};
 use super::set::SET;
 use crate::{Args, CommandError, Cx};
 
-/// A key of another type reads as missing.
+/// Executes MGET; a key that holds another type yields null, like a missing key.
 pub fn mget(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut reader = reader(kv, cx);
     let mut values = Vec::with_capacity(args.len());
@@ -25,7 +26,7 @@ pub fn mset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// Sets all or, if any key exists, none.
+/// Executes MSETNX, which sets all keys, or none if any of them exists.
 pub fn msetnx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pairs = pairs(args, "msetnx")?;
     for [key, _] in pairs {

@@ -1,4 +1,4 @@
-//! Strings as counters.
+//! The handlers of the commands that increment and decrement strings as numbers, such as INCR.
 
 use datatypes::number::{LongDouble, parse_i64};
 use datatypes::{Event, KvMut, Record, StringForm};

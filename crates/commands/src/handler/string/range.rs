@@ -1,4 +1,4 @@
-//! Strings edited in place.
+//! The handlers of APPEND and SETRANGE, which change part of a string.
 
 use datatypes::{Event, KvMut};
 
@@ -26,7 +26,7 @@ pub fn append(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(len))
 }
 
-/// SETRANGE key offset value: zero bytes fill the gap.
+/// Executes `SETRANGE key offset value`. A string shorter than the offset is padded with zero bytes.
 pub fn setrange(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = usize::try_from(args.int(1)?).map_err(|_| CommandError::OffsetOutOfRange)?;
     let patch = args.at(2)?;

@@ -1,4 +1,4 @@
-//! SET and its relatives.
+//! The handlers of SET, SETNX, SETEX, PSETEX and GETSET.
 
 use datatypes::event::{self, Event};
 use datatypes::{Keyspace, KvMut, Record};
@@ -65,7 +65,7 @@ enum Condition {
     Present,
 }
 
-/// Options of SET.
+/// The options of SET.
 #[derive(Default)]
 struct Options<'a> {
     condition: Option<Condition>,
@@ -75,7 +75,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Repeating an option is fine, contradicting one is not.
+    /// Parses the options of SET. An option may be repeated, but conflicting options are a syntax error.
     fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut at = 2;
@@ -104,7 +104,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
+/// Executes `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
 pub fn set(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, value) = (args.at(0)?, args.at(1)?);
     let options = Options::parse(args)?;
@@ -130,7 +130,8 @@ pub fn set(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(old_reply.unwrap_or(Reply::OK))
 }
 
-/// The key has a new value, and perhaps a new expiry.
+/// Emits the keyspace events of SET: `set`, then `expire` if there is a deadline, then `expired` if the
+/// deadline has passed.
 fn announce_set(keyspace: &mut Keyspace<'_>, key: &[u8], deadline: Option<u64>, cx: &Cx) {
     keyspace.announce(key, SET);
     if let Some(deadline) = deadline {
