@@ -1,5 +1,5 @@
-//! Generated protobuf messages and gRPC stubs. They are for the wire: what is stored has forms of its own.
-//! And what every call says beside its message: [where it comes from](OwnCluster).
+//! Generated protobuf messages and gRPC stubs, used only on the wire and never for storage, and the [cluster
+//! id](OwnCluster) that every call carries.
 
 mod own_cluster;
 
@@ -10,5 +10,5 @@ pub mod v1 {
     tonic::include_proto!("miraft.v1");
 }
 
-/// Encoded `FileDescriptorSet`, for gRPC reflection.
+/// The encoded `FileDescriptorSet` of all services, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/miraft_descriptor.bin"));

@@ -1,8 +1,7 @@
-//! Which cluster a call comes from.
+//! Attaches the caller's cluster id to gRPC calls, and refuses calls from other clusters.
 //!
-//! Groups, replicas and meta nodes have the same numbers in every cluster, and an address may come to belong
-//! to another one. So whoever calls a node says to which cluster it belongs, and a node of another one refuses.
-//! Who does not know yet says nothing and refuses nobody: a process learns it when it joins.
+//! Every cluster uses the same group, replica and meta ids, and an address may be taken over by another
+//! cluster. A process learns its cluster id when it joins; until then it sends none and refuses no caller.
 
 use std::sync::{
     Arc, OnceLock,
@@ -11,12 +10,12 @@ use std::sync::{
 
 use tonic::{Request, Status, metadata::AsciiMetadataValue, service::Interceptor};
 
-/// Metadata entry with the cluster of the caller; in a refusal, with that of the node that refuses.
+/// The gRPC metadata key for the caller's cluster id, and in a refusal for that of the refusing node.
 const METADATA: &str = "miraft-cluster";
-/// One refusal of so many is logged: who is refused calls again and again.
+/// The number of refusals for each one that is logged, because a refused node keeps retrying.
 const REFUSALS_PER_LOG: u64 = 1_000;
 
-/// The cluster that this process belongs to, once that is known. Clones are the same.
+/// The id of this process's cluster, once it is known. Clones share the value.
 #[derive(Debug, Clone, Default)]
 pub struct OwnCluster(Arc<Inner>);
 
@@ -26,12 +25,13 @@ struct Inner {
     refusals: AtomicU64,
 }
 
-/// Who opened a stream that was accepted. With its cluster, if this process did not know its own by then.
+/// The caller of an accepted stream. It keeps the caller's cluster id if this process did not know its own
+/// yet, for a later check.
 #[derive(Debug, Default)]
 pub struct Caller(Option<(OwnCluster, AsciiMetadataValue)>);
 
 impl Caller {
-    /// By now this process knows that it belongs to another cluster than the caller.
+    /// Returns true if this process has since learned that it belongs to a different cluster than the caller.
     pub fn is_foreign(&self) -> bool {
         let differs = |(own, theirs): &(OwnCluster, AsciiMetadataValue)| {
             own.0.id.get().is_some_and(|own| own != theirs)
@@ -41,26 +41,27 @@ impl Caller {
 }
 
 impl OwnCluster {
-    /// Empty: not known yet.
+    /// Creates the value from a cluster id; an empty `id` means that it is not known yet.
     pub fn of(id: &str) -> Self {
         let own = Self::default();
         own.learn(id);
         own
     }
 
-    /// The first id stays, for a process never changes to another cluster. Empty: not known yet.
+    /// Sets the cluster id unless one is already set, because a process never changes its cluster. An empty
+    /// `id` is ignored.
     pub fn learn(&self, id: &str) {
         if id.is_empty() || self.0.id.get().is_some() {
             return;
         }
-        // Ids are hex digits, which metadata can hold.
+        // Cluster ids are hex digits, so they are always valid metadata.
         if let Ok(id) = id.parse::<AsciiMetadataValue>() {
-            // Another thread may have been first.
+            // Another thread may have set the id first.
             let _ = self.0.id.set(id);
         }
     }
 
-    /// The request of a client, saying where it comes from.
+    /// Adds this process's cluster id, if known, to an outgoing request.
     pub fn signed<T>(&self, mut request: Request<T>) -> Request<T> {
         if let Some(id) = self.0.id.get() {
             request.metadata_mut().insert(METADATA, id.clone());
@@ -68,7 +69,7 @@ impl OwnCluster {
         request
     }
 
-    /// Refuses what comes from another cluster.
+    /// Checks an incoming request, and refuses it with PERMISSION_DENIED if it names another cluster.
     pub fn admit<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
         match (self.0.id.get(), request.metadata().get(METADATA)) {
             (Some(own), Some(theirs)) if own != theirs => Err(self.refusal(own, theirs)),
@@ -81,20 +82,20 @@ impl OwnCluster {
         let mut status = Status::permission_denied(format!("this is cluster {own:?}, not {theirs:?}"));
         status.metadata_mut().insert(METADATA, own.clone());
         if self.0.refusals.fetch_add(1, Ordering::Relaxed).is_multiple_of(REFUSALS_PER_LOG) {
-            tracing::warn!(reason = status.message(), "refuses a node that looks for another cluster here");
+            tracing::warn!(reason = status.message(), "refused a call from a node of another cluster");
         }
         status
     }
 }
 
-/// Signs all that a client sends.
+/// Adds the cluster id to every request of a gRPC client.
 impl Interceptor for OwnCluster {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         Ok(self.signed(request))
     }
 }
 
-/// Whether a call was refused because the node belongs to another cluster.
+/// Returns true if a call was refused because the called node belongs to another cluster.
 pub fn is_of_another_cluster(refusal: &Status) -> bool {
     refusal.metadata().get(METADATA).is_some()
 }

@@ -1,4 +1,4 @@
-//! The command line of each member: the one description both modes start from.
+//! Builds each member's command line, which is the same whether it runs as a thread or as a process.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -7,10 +7,10 @@ use crate::{
     layout::{Layout, Listener, Member, Role},
 };
 
-/// Replicas per group, where there are nodes enough.
+/// The number of replicas for each group, if there are that many storage nodes.
 const REPLICATION: u32 = 3;
 
-/// Flags of `member`, program name not included.
+/// Returns the command line flags of `member`, without the program name.
 pub(crate) fn of(member: &Member, layout: &Layout, config: &Config, dir: &Path) -> Vec<String> {
     let mut flags = Flags::default();
     let local = |listener| member.address(listener).unwrap_or_default();
@@ -49,7 +49,7 @@ pub(crate) fn of(member: &Member, layout: &Layout, config: &Config, dir: &Path) 
     flags.0.into_iter().map(|(name, value)| format!("--{name}={value}")).collect()
 }
 
-/// Names and values; what is set last counts.
+/// Command line flags by name. Setting a flag again replaces its value.
 #[derive(Default)]
 struct Flags(BTreeMap<String, String>);
 

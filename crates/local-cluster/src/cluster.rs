@@ -1,4 +1,4 @@
-//! The running cluster.
+//! Starts, controls and stops the members of a local cluster.
 
 use std::{
     fs::File,
@@ -29,15 +29,15 @@ const STOP_PATIENCE: Duration = Duration::from_secs(20);
 const PORT_PATIENCE: Duration = Duration::from_secs(3);
 const META_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Dropping it stops every thread and kills every child process.
+/// A running local cluster. Dropping it stops every thread and kills every child process.
 pub struct LocalCluster {
     config: Config,
-    /// `config.dir`, absolute.
+    /// The cluster's directory (`config.dir`) as an absolute path.
     dir: PathBuf,
     layout: Layout,
-    /// Parallel to `layout.members`.
+    /// The thread or process of each member, in the order of `layout.members`.
     running: Vec<Running>,
-    /// Held for the life of the cluster.
+    /// The reservations of the members' ports, held as long as the cluster runs.
     ports: Ports,
     _lock: File,
 }
@@ -56,7 +56,7 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Starts every member; none is ready yet.
+    /// Starts all members without waiting for them to be ready.
     pub async fn launch(config: Config) -> anyhow::Result<Self> {
         let (dir, lock) = open_dir(&config.dir)?;
         Manifest::remove(&dir)?;
@@ -74,12 +74,13 @@ impl LocalCluster {
         &self.layout.members
     }
 
-    /// Where the cluster keeps everything, absolute.
+    /// Returns the absolute path of the directory that holds the cluster's data and logs.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Addresses of all listeners of one kind: every proxy's plain listener, say.
+    /// Returns the address of one kind of listener for each member of a role, such as every proxy's plain
+    /// listener.
     pub fn addresses(&self, role: Role, listener: Listener) -> Vec<String> {
         self.layout.of_role(role).filter_map(|member| member.address(listener)).collect()
     }
@@ -96,12 +97,12 @@ impl LocalCluster {
         arguments::meta_addresses(&self.layout)
     }
 
-    /// A client of this cluster's meta group.
+    /// Returns a client of this cluster's meta group.
     pub fn meta_client(&self) -> MetaClient {
         MetaClient::new(Env::real(), self.meta_addresses())
     }
 
-    /// The replicated state, read linearizably.
+    /// Fetches the cluster state from meta, with a linearizable read.
     pub async fn state(&self) -> anyhow::Result<ClusterState> {
         let client = self.meta_client();
         let asked = client.admin(async |mut admin| admin.get_state(GetStateRequest {}).await);
@@ -109,7 +110,8 @@ impl LocalCluster {
         serde_json::from_slice(&answer.state).context("meta's state cannot be read")
     }
 
-    /// The state, and how many proxies go by it: asked in this order, so that none is counted too early.
+    /// Fetches the cluster state, and then counts the proxies that have acknowledged it. In this order, no
+    /// proxy is counted too early.
     async fn topology(&self) -> anyhow::Result<Topology> {
         let state = self.state().await?;
         let client = self.meta_client();
@@ -120,18 +122,18 @@ impl LocalCluster {
         Ok(Topology { state, informed })
     }
 
-    /// Where the member keeps its data; proxies keep none.
+    /// Returns the member's data directory, or `None` for a proxy.
     pub fn data_dir(&self, id: MemberId) -> Option<PathBuf> {
         (id.role != Role::Proxy).then(|| self.dir.join(id.to_string()))
     }
 
-    /// Where a cluster in `dir` keeps its logs.
+    /// Returns the log directory of the cluster in `dir`.
     pub fn log_dir(dir: &Path) -> PathBuf {
         dir.join("logs")
     }
 
-    /// Where the member's log lines go. Threads share this process's log, wherever it is; `miraft
-    /// dev` puts it here.
+    /// Returns the path of the member's log file. Members that are threads share this process's log, which
+    /// `miraft dev` writes to that path.
     pub fn log(&self, id: MemberId) -> PathBuf {
         let name = match self.config.mode {
             Mode::Processes { .. } => id.to_string(),
@@ -140,7 +142,7 @@ impl LocalCluster {
         Self::log_dir(&self.dir).join(format!("{name}.log"))
     }
 
-    /// Process id, while it runs. Threads have that of this process.
+    /// Returns the process id of a running member. For a thread, that is this process's id.
     pub fn pid(&self, id: MemberId) -> Option<u32> {
         match self.running.get(self.position(id).ok()?)? {
             Running::Not => None,
@@ -149,7 +151,7 @@ impl LocalCluster {
         }
     }
 
-    /// SIGKILL. Only child processes can be killed.
+    /// Kills a member with SIGKILL. The member must be a child process.
     pub fn kill(&mut self, id: MemberId) -> anyhow::Result<()> {
         self.process(id)?.kill().with_context(|| format!("cannot kill {id}"))?;
         let at = self.position(id)?;
@@ -157,24 +159,24 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// SIGSTOP: frozen until [`LocalCluster::resume`].
+    /// Freezes a member with SIGSTOP until [`LocalCluster::resume`] is called.
     pub fn pause(&mut self, id: MemberId) -> anyhow::Result<()> {
         self.process(id)?.signal(Signal::STOP).with_context(|| format!("cannot pause {id}"))
     }
 
-    /// SIGCONT.
+    /// Resumes a paused member with SIGCONT.
     pub fn resume(&mut self, id: MemberId) -> anyhow::Result<()> {
         self.process(id)?.signal(Signal::CONT).with_context(|| format!("cannot resume {id}"))
     }
 
-    /// Starts a member that does not run, with the data it left.
+    /// Restarts a stopped member with its existing data.
     pub fn restart(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
         ensure!(matches!(self.running[at], Running::Not), "{id} runs already");
         self.start_at(at)
     }
 
-    /// Adds a storage node, which starts at once.
+    /// Adds a storage node to the cluster and starts it.
     pub fn add_storage(&mut self) -> anyhow::Result<MemberId> {
         let at = self.layout.add(Role::Storage, &self.config, &mut self.ports)?;
         self.running.insert(at, Running::Not);
@@ -183,8 +185,8 @@ impl LocalCluster {
         Ok(self.layout.members[at].id)
     }
 
-    /// Gives a meta or storage node that does not run another address, as a machine may get one. Members that start
-    /// later are told where the meta nodes are now.
+    /// Gives a stopped meta or storage node a new address, as if its machine had moved. Members that start
+    /// later get the new meta addresses.
     pub fn change_address(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
         ensure!(matches!(self.running[at], Running::Not), "{id} still runs");
@@ -193,7 +195,7 @@ impl LocalCluster {
         self.layout.save(&self.dir)
     }
 
-    /// Deletes the data of a member that does not run.
+    /// Deletes the data directory of a stopped member.
     pub fn wipe(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
         ensure!(matches!(self.running[at], Running::Not), "{id} still runs");
@@ -208,7 +210,8 @@ impl LocalCluster {
         self.wait_ended(at, Instant::now() + STOP_PATIENCE).await
     }
 
-    /// Members that ended by themselves since the last call, and how.
+    /// Returns the members that have exited on their own since the last call, each with its exit status or
+    /// error.
     pub fn take_dead(&mut self) -> Vec<(MemberId, String)> {
         let mut dead = Vec::new();
         for (member, running) in self.layout.members.iter().zip(&mut self.running) {
@@ -220,8 +223,8 @@ impl LocalCluster {
         dead
     }
 
-    /// Waits until every member is ready, and tells `progress` on the way. Answers what is not as one
-    /// would expect, though the cluster serves. Fails when a member ends, or at `config.start_timeout`.
+    /// Waits until the cluster is ready, reporting to `progress` meanwhile, and returns any warnings about
+    /// it. Fails if a member exits or `config.start_timeout` expires.
     pub async fn wait_ready(&mut self, mut progress: impl FnMut(&Progress)) -> anyhow::Result<Vec<String>> {
         let deadline = Instant::now() + self.config.start_timeout;
         loop {
@@ -238,7 +241,7 @@ impl LocalCluster {
         }
     }
 
-    /// How far the start has come; and what to warn of once it is complete.
+    /// Checks the startup progress once. Also returns warnings about the cluster when all members are up.
     async fn look(&self) -> (Progress, Vec<String>) {
         let (mut seen, is_denied) = readiness::look(&self.layout.members).await;
         if !seen.is_complete() {
@@ -271,7 +274,7 @@ impl LocalCluster {
         warnings
     }
 
-    /// Stops everything gracefully: proxies, then storage nodes, then meta.
+    /// Stops all members gracefully: first proxies, then storage nodes, then meta nodes.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         Manifest::remove(&self.dir)?;
         let deadline = Instant::now() + STOP_PATIENCE;
@@ -353,7 +356,7 @@ impl LocalCluster {
     }
 }
 
-/// How it ended, if it did.
+/// Returns a description of how a member exited, or `None` if it is still running or was not started.
 fn ended(running: &mut Running) -> Option<String> {
     match running {
         Running::Not => None,
@@ -368,8 +371,8 @@ fn ended(running: &mut Running) -> Option<String> {
     }
 }
 
-/// The layout, with its ports claimed. Children of a cluster that was killed in this directory may
-/// be about to die: their ports are waited for.
+/// Loads or creates the layout and reserves its ports. It retries briefly, because children of a killed
+/// cluster in this directory may still hold them.
 async fn lay_out(config: &Config, dir: &Path) -> anyhow::Result<(Layout, Ports)> {
     let known = Layout::load(dir)?;
     known.check(config)?;
@@ -385,7 +388,7 @@ async fn lay_out(config: &Config, dir: &Path) -> anyhow::Result<(Layout, Ports)>
     }
 }
 
-/// Creates the directory and takes its lock.
+/// Creates the cluster's directory and locks it. Returns its absolute path and the lock file.
 fn open_dir(dir: &Path) -> anyhow::Result<(PathBuf, File)> {
     let create = |dir: &Path| {
         std::fs::create_dir_all(dir).with_context(|| format!("cannot create the directory {}", dir.display()))

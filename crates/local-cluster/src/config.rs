@@ -1,4 +1,4 @@
-//! What cluster to start.
+//! The configuration of a local cluster.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::layout::{MemberId, Role};
 
-/// How members run.
+/// The way in which a local cluster's members run: as threads or as processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mode {
-    /// A thread of this process each.
+    /// Each member runs as a thread of this process.
     Threads,
-    /// A child process each, of the server binaries in this directory.
+    /// Each member runs as a child process, started from the server binaries in `binaries`.
     Processes { binaries: PathBuf },
 }
 
 impl Mode {
-    /// Child processes of the binaries that were built with the running executable: beside it, or
-    /// (for tests, which cargo puts into `deps`) one directory up.
+    /// Returns the process mode with the server binaries beside the running executable, or one directory up
+    /// (cargo puts tests into `deps`).
     pub fn processes() -> std::io::Result<Self> {
         let executable = std::env::current_exe()?;
         let beside = executable.parent().map(PathBuf::from).unwrap_or_default();
@@ -37,13 +37,13 @@ impl Mode {
     }
 }
 
-/// Who decides which proxy has which slots.
+/// The mode in which slots are assigned to proxies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Bootstrap {
-    /// Meta: all proxies share them.
+    /// Meta distributes the slots among all proxies.
     Auto,
-    /// The operator (`redis-cli --cluster create`).
+    /// The operator assigns the slots, with `redis-cli --cluster create`.
     Manual,
 }
 
@@ -56,30 +56,30 @@ impl Bootstrap {
     }
 }
 
-/// A cluster to start.
+/// The description of a local cluster to start.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Everything the cluster keeps lives here.
+    /// The directory for all data and logs of the cluster.
     pub dir: PathBuf,
     pub meta: u32,
     pub nodes: u32,
     pub proxies: u32,
-    /// First port of the cluster listeners. `Some(0)`: free ports, remembered. `None`: what the
-    /// directory remembers, else the default.
+    /// The first port of the cluster listeners. `Some(0)` picks free ports and remembers them; `None` uses
+    /// the remembered ports, or else the default.
     pub port: Option<u16>,
-    /// First port of the plain listeners; as `port`.
+    /// The first port of the plain listeners, with the same special values as `port`.
     pub plain_port: Option<u16>,
-    /// Address that client listeners bind. All others bind the loopback address.
+    /// The address that the client listeners bind. All other listeners bind the loopback address.
     pub bind: String,
-    /// Address that cluster clients are told.
+    /// The address announced to cluster clients.
     pub announce: String,
     pub mode: Mode,
     pub bootstrap: Bootstrap,
-    /// Further options of all members of a role, by key, as given on their command line.
+    /// Extra options as (role, key, value), passed as flags to all members of that role.
     pub options: Vec<(Role, String, String)>,
-    /// Further environment variables of single members, by name. Only child processes have variables of their own.
+    /// Extra environment variables as (member, name, value). They apply only to child processes.
     pub variables: Vec<(MemberId, String, String)>,
-    /// Give up when the cluster is not ready by then.
+    /// The time after which starting the cluster fails if it is not ready.
     pub start_timeout: Duration,
 }
 
@@ -87,7 +87,8 @@ impl Config {
     pub const DEFAULT_PORT: u16 = 7000;
     pub const DEFAULT_PLAIN_PORT: u16 = 7100;
 
-    /// Three of each as threads, bootstrapped automatically, on the default ports.
+    /// Returns the default configuration: three members of each role as threads, automatic slot assignment,
+    /// and the default ports.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -106,7 +107,7 @@ impl Config {
         }
     }
 
-    /// As [`Config::new`], on free ports.
+    /// Returns the default configuration of [`Config::new`], but with free ports.
     pub fn on_free_ports(dir: impl Into<PathBuf>) -> Self {
         Self { port: Some(0), plain_port: Some(0), ..Self::new(dir) }
     }

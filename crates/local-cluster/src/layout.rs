@@ -1,4 +1,4 @@
-//! Who the members are and on which ports: decided at the first start, kept in `layout.json`.
+//! The members of a local cluster and their ports, chosen at the first start and saved in `layout.json`.
 
 use std::{collections::BTreeMap, fmt, io, path::Path};
 
@@ -13,7 +13,7 @@ use crate::{
 
 const LOOPBACK: &str = "127.0.0.1";
 
-/// What a member does.
+/// The kind of server that a member is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -33,7 +33,7 @@ impl Role {
         }
     }
 
-    /// File name of the server's executable.
+    /// Returns the file name of the role's server binary.
     pub fn binary(self) -> &'static str {
         match self {
             Role::Meta => "miraft-meta",
@@ -50,17 +50,17 @@ impl Role {
     }
 }
 
-/// What a port is for.
+/// The kind of a member's listening port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Listener {
-    /// RESP, as a node of a Redis Cluster.
+    /// The RESP port on which a proxy acts as a Redis Cluster node.
     Cluster,
-    /// RESP, as a single Redis.
+    /// The RESP port on which a proxy acts as a standalone Redis.
     Plain,
-    /// gRPC.
+    /// The gRPC port of a meta or storage node.
     Rpc,
-    /// Health and metrics.
+    /// The HTTP port for health checks and metrics.
     Http,
 }
 
@@ -75,7 +75,7 @@ impl Listener {
     }
 }
 
-/// Names a member: `storage-2`. Numbers count from 1.
+/// The name of a member, such as `storage-2`: a role and a number that counts from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberId {
     pub role: Role,
@@ -102,21 +102,21 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// One server of the cluster.
+/// One server of a local cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     #[serde(flatten)]
     pub id: MemberId,
-    /// Ports it listens on.
+    /// The member's port for each of its listeners.
     pub ports: BTreeMap<Listener, u16>,
-    /// Where a client on this machine finds the client listeners; all others are on the loopback
-    /// address.
+    /// The host at which local clients reach the member's RESP listeners. Its other listeners use the
+    /// loopback address.
     #[serde(skip)]
     client_host: String,
 }
 
 impl Member {
-    /// host:port a client on this machine dials.
+    /// Returns the host:port at which a local client reaches one of the member's listeners.
     pub fn address(&self, listener: Listener) -> Option<String> {
         let host = match listener {
             Listener::Cluster | Listener::Plain => &self.client_host,
@@ -125,7 +125,7 @@ impl Member {
         self.ports.get(&listener).map(|port| format!("{host}:{port}"))
     }
 
-    /// Gives it the ports that it had, or new ones.
+    /// Reserves a port for each of the member's listeners, reusing its previous ports where possible.
     fn settle(&mut self, config: &Config, ports: &mut Ports) -> anyhow::Result<()> {
         reachable(&config.bind).clone_into(&mut self.client_host);
         for &listener in self.id.role.listeners() {
@@ -135,24 +135,24 @@ impl Member {
         Ok(())
     }
 
-    /// Other members reach it at another address from its next start on.
+    /// Picks a new gRPC port for the member, which takes effect at its next start.
     pub(crate) fn change_address(&mut self, ports: &mut Ports) -> anyhow::Result<()> {
         self.ports.insert(Listener::Rpc, ports.free(LOOPBACK).context("no free port")?);
         Ok(())
     }
 }
 
-/// All members, metas first, each role in order of numbers.
+/// All members of a local cluster, sorted by role (meta first) and number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Layout {
     pub members: Vec<Member>,
-    /// For the whole life of the cluster.
+    /// The slot assignment mode of the first start, which cannot be changed later.
     #[serde(default)]
     bootstrap: Option<Bootstrap>,
 }
 
 impl Layout {
-    /// What `dir` remembers, or nothing.
+    /// Loads the layout saved in `dir`, or returns an empty one if there is none.
     pub fn load(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join("layout.json");
         match std::fs::read(&path) {
@@ -178,7 +178,8 @@ impl Layout {
         self.of_role(role).count() as u32
     }
 
-    /// Adds the members that `config` asks for, and moves proxies to the ports it asks for.
+    /// Adds the members that `config` asks for and that do not exist yet, and reserves the ports of all
+    /// members.
     pub fn grow(&mut self, config: &Config, ports: &mut Ports) -> anyhow::Result<()> {
         self.check(config)?;
         self.bootstrap = Some(config.bootstrap);
@@ -197,7 +198,7 @@ impl Layout {
         Ok(())
     }
 
-    /// Adds one member to those that there are. Answers its place among them.
+    /// Adds one member of `role`, and returns its index in `members`.
     pub fn add(&mut self, role: Role, config: &Config, ports: &mut Ports) -> anyhow::Result<usize> {
         let id = MemberId { role, number: self.count(role) + 1 };
         let mut member = Member { id, ports: BTreeMap::new(), client_host: String::new() };
@@ -207,8 +208,8 @@ impl Layout {
         Ok(at)
     }
 
-    /// Proxies and storage nodes may be added at a later start; nothing may be left out, and the
-    /// meta group is fixed.
+    /// Checks that `config` fits the saved layout: proxies and storage nodes may be added but not dropped,
+    /// and the number of meta nodes is fixed.
     pub fn check(&self, config: &Config) -> anyhow::Result<()> {
         ensure!(
             config.meta >= 1 && config.nodes >= 1 && config.proxies >= 1,
@@ -236,7 +237,7 @@ impl Layout {
     }
 }
 
-/// Where to dial what was bound to `host`.
+/// Returns the host to connect to for a listener bound to `host`: the loopback address for a wildcard.
 fn reachable(host: &str) -> &str {
     match host {
         "0.0.0.0" | "::" => LOOPBACK,
@@ -270,7 +271,7 @@ fn choose_port(
     };
     let claimed = ports.claim(host, port);
     if claimed.is_err() && listener == Listener::Http {
-        // No member depends on where another shows its health.
+        // An HTTP port that is taken can be replaced, because no other member connects to it.
         return ports.free(host).context("no free port");
     }
     let use_other = if flag.is_empty() { String::new() } else { format!("; choose other ports with {flag}") };
@@ -286,7 +287,8 @@ mod tests {
 
     use super::*;
 
-    /// A layout that is only written holds no port: one test at a time draws them.
+    /// Takes a lock that lets only one test at a time pick ports, because a layout that is not running does
+    /// not reserve them.
     fn drawing() -> MutexGuard<'static, ()> {
         static DRAWING: Mutex<()> = Mutex::new(());
         DRAWING.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,4 +1,5 @@
-//! `cluster.json`: what runs, for tools. Exists only while the cluster is ready.
+//! `cluster.json`, which describes a running local cluster to tools. It exists only while the cluster is
+//! ready.
 
 use std::{collections::BTreeMap, io, path::Path};
 
@@ -14,25 +15,26 @@ use crate::{
 
 const FILE: &str = "cluster.json";
 
-/// The whole cluster.
+/// The content of `cluster.json`: the cluster's id and its members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub cluster_id: String,
     pub nodes: Vec<ManifestNode>,
 }
 
-/// One running member.
+/// The description of one running member in `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestNode {
     pub role: Role,
-    /// `storage-2`.
+    /// The member's name, such as `storage-2`.
     pub name: String,
-    /// Meta: its number. Storage: its store id. Proxy: its 40-digit node id.
+    /// The member's id in the cluster: a meta node's number, a storage node's store id, or a proxy's 40-digit
+    /// node id.
     pub id: String,
     pub pid: u32,
-    /// host:port by listener: `cluster`, `plain`, `rpc`, `http`.
+    /// The host:port of each of the member's listeners: `cluster`, `plain`, `rpc`, `http`.
     pub addresses: BTreeMap<Listener, String>,
-    /// Absent for proxies, which keep no data.
+    /// The member's data directory; absent for proxies, which keep no data.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub data_dir: Option<String>,
     pub log: String,
@@ -43,7 +45,7 @@ impl Manifest {
         serde_json::from_slice(&std::fs::read(dir.join(FILE))?).map_err(io::Error::other)
     }
 
-    /// A reader sees all of it or none.
+    /// Writes `cluster.json` into `dir` atomically.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         files::replace(&dir.join(FILE), files::DEFAULT_MODE, &serde_json::to_vec_pretty(self)?)
     }
@@ -57,14 +59,14 @@ impl Manifest {
 }
 
 impl LocalCluster {
-    /// Describes the running cluster; asks meta for what only it knows.
+    /// Builds the manifest of the running cluster, fetching the cluster id and store ids from meta.
     pub async fn manifest(&self) -> anyhow::Result<Manifest> {
         let state = self.state().await?;
         let nodes = self.members().iter().map(|member| self.describe(member, &state)).collect();
         Ok(Manifest { cluster_id: state.cluster_id, nodes })
     }
 
-    /// Writes `cluster.json` into the directory.
+    /// Writes `cluster.json` into the cluster's directory.
     pub async fn write_manifest(&self) -> anyhow::Result<()> {
         Ok(self.manifest().await?.write(self.dir())?)
     }

@@ -1,4 +1,4 @@
-//! The few calls that the standard library does not have.
+//! System calls for child processes that the standard library lacks.
 
 use std::{io, os::unix::process::CommandExt as _, process::Command};
 
@@ -19,7 +19,7 @@ pub(crate) fn die_with_spawner(command: &mut Command) {
     let parent = rustix::process::getpid();
     let prepare = move || -> io::Result<()> {
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        // Died before the call above: nobody would kill us any more.
+        // If the parent died before the call above, the signal will never come, so fail instead.
         if getppid() == Some(parent) { Ok(()) } else { Err(Errno::SRCH.into()) }
     };
     // SAFETY: `prepare` only makes two system calls, which may be made between fork and exec, and allocates

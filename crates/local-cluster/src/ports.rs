@@ -1,8 +1,8 @@
-//! Ports that stay ours.
+//! Picks and reserves TCP ports for a local cluster.
 //!
-//! Free ports are drawn from below the range the kernel gives to outgoing connections, so that a
-//! member finds its port free again after a restart, and held by an abstract socket of that name, so that
-//! clusters started at the same time do not draw the same one. It is gone with the process, whoever ran it.
+//! Free ports are chosen below the kernel's ephemeral range, so that a member's port is still free after a
+//! restart. Each is reserved by an abstract Unix socket named after it, so that concurrent clusters do not
+//! pick the same one. The reservation ends with the process.
 
 use std::{
     io,
@@ -23,7 +23,7 @@ const ATTEMPTS: usize = 1_000;
 
 pub(crate) struct Ports {
     entropy: Arc<dyn Entropy>,
-    /// Of the ports that were claimed.
+    /// The abstract sockets that reserve the claimed ports.
     held: Vec<UnixListener>,
 }
 
@@ -32,7 +32,7 @@ impl Ports {
         Self { entropy: Env::real().entropy, held: Vec::new() }
     }
 
-    /// A port nobody uses.
+    /// Picks a random unused port and reserves it.
     pub fn free(&mut self, host: &str) -> anyhow::Result<u16> {
         for _ in 0..ATTEMPTS {
             let port = FIRST + (self.entropy.next_u64() % u64::from(LAST - FIRST)) as u16;
@@ -43,7 +43,7 @@ impl Ports {
         anyhow::bail!("{ATTEMPTS} ports between {FIRST} and {LAST} are all taken")
     }
 
-    /// Makes sure that nobody uses this port, and that no other local cluster takes it.
+    /// Checks that the port is unused, and reserves it against other local clusters.
     pub fn claim(&mut self, host: &str, port: u16) -> anyhow::Result<()> {
         let lock = lock(port).context("another local cluster has it")?;
         can_bind(host, port).context("it cannot be bound")?;

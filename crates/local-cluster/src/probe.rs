@@ -1,4 +1,4 @@
-//! Greets a proxy as a Redis client would.
+//! Checks that a proxy is up by sending it PING.
 
 use std::{io, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio::{
 const PATIENCE: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: u64 = 4 << 10;
 
-/// What it answers to PING: `+PONG`, or the error for a client that it does not let in.
+/// Sends PING and returns the reply line: `+PONG`, or an error such as NOAUTH.
 pub(crate) async fn ping(address: &str) -> io::Result<String> {
     timeout(PATIENCE, exchange(address)).await?
 }

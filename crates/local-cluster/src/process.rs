@@ -1,4 +1,4 @@
-//! A member as a child process.
+//! Runs a member as a child process.
 
 use std::{
     fs::File,
@@ -14,12 +14,12 @@ use rustix::process::Signal;
 
 use crate::os;
 
-/// A running member.
+/// A member's child process, which is killed when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Process(Child);
 
 impl Process {
-    /// Starts `binary` with `variables` beside those of this process, its output appended to `log`.
+    /// Starts `binary` with the extra environment `variables`, appending its output to `log`.
     pub fn start(
         binary: &Path,
         arguments: &[String],
@@ -29,7 +29,8 @@ impl Process {
         let out = File::options().create(true).append(true).open(log)?;
         let mut command = Command::new(binary);
         command.args(arguments).envs(variables).stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
-        // Not in our process group: Ctrl-C is for us, and we tell the members.
+        // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the
+        // members in order.
         command.process_group(0);
         os::die_with_spawner(&mut command);
         spawn(command).map(Self).with_context(|| format!("cannot start {}", binary.display()))
@@ -47,7 +48,7 @@ impl Process {
         os::send(self.pid(), signal)
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Kills the process with SIGKILL and waits until it has exited.
     pub fn kill(&mut self) -> io::Result<()> {
         self.0.kill()?;
         self.0.wait().map(drop)
@@ -56,22 +57,22 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already: then there is nothing left to do.
+        // Ignore the error: the process may have exited already.
         let _ = self.kill();
     }
 }
 
 type Order = (Command, mpsc::SyncSender<io::Result<Child>>);
 
-/// Spawns on a thread that lives as long as the process: children die with the thread that spawned
-/// them, and that must not be a test's or a runtime's.
+/// Spawns a child from a dedicated thread that lives as long as this process, because children are killed
+/// when their spawning thread ends.
 fn spawn(command: Command) -> io::Result<Child> {
     static SPAWNER: OnceLock<mpsc::SyncSender<Order>> = OnceLock::new();
     let spawner = SPAWNER.get_or_init(|| {
         let (orders, inbox) = mpsc::sync_channel::<Order>(1);
         std::thread::spawn(move || {
             for (mut command, answer) in inbox {
-                // The asker waits for the answer.
+                // Sending cannot fail, because the caller is waiting for the result.
                 let _ = answer.send(command.spawn());
             }
         });

@@ -1,7 +1,7 @@
-//! When a cluster is ready: every member listens, every proxy has the newest topology in force and its share of
-//! the slots, and every group has formed.
+//! Decides when a local cluster is ready: every member listens, every proxy has the newest topology and its
+//! share of the slots, and every group has formed.
 //!
-//! Proxies are only greeted: they may want a password, and serve all the same. What they know, meta tells.
+//! Proxies are only pinged, because they may require a password. Their topology version is taken from meta.
 
 use std::{collections::BTreeSet, io, time::Duration};
 
@@ -16,13 +16,13 @@ use crate::{
 
 const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How far the start has come.
+/// The progress of a local cluster's startup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Members that are ready.
+    /// The number of members that accept connections.
     pub ready: usize,
     pub members: usize,
-    /// What the first of the others lacks; empty when all are ready.
+    /// A description of what the startup is waiting for; empty when the cluster is ready.
     pub waiting_for: String,
 }
 
@@ -32,15 +32,16 @@ impl Progress {
     }
 }
 
-/// What meta knows.
+/// The cluster state from meta, with the number of proxies that have it.
 #[derive(Debug)]
 pub(crate) struct Topology {
     pub state: ClusterState,
-    /// Proxies that have this state in force.
+    /// The number of proxies that have acknowledged this version of the state.
     pub informed: usize,
 }
 
-/// Looks at all members once. Also answers whether proxies are in protected mode, and turn us away.
+/// Probes every member once. Returns the progress, and true if a proxy refuses clients because of protected
+/// mode.
 pub(crate) async fn look(members: &[Member]) -> (Progress, bool) {
     let mut seen = Progress { members: members.len(), ..Progress::default() };
     let mut is_denied = false;
@@ -59,7 +60,7 @@ pub(crate) async fn look(members: &[Member]) -> (Progress, bool) {
     (seen, is_denied)
 }
 
-/// What a proxy answers on each side. Of others it is enough that they listen.
+/// Checks that a member accepts connections. For a proxy, returns the reply to PING from each RESP listener.
 async fn greet(member: &Member) -> io::Result<Vec<String>> {
     if let Some(address) = member.address(Listener::Rpc) {
         timeout(CONNECT_PATIENCE, TcpStream::connect(address)).await??;
@@ -74,7 +75,8 @@ async fn greet(member: &Member) -> io::Result<Vec<String>> {
 }
 
 impl Topology {
-    /// What it lacks of one that `proxies` proxies serve.
+    /// Returns what is still missing before a cluster with `proxies` proxies is ready, or `None` if it is
+    /// ready.
     pub fn lacks(&self, proxies: usize, bootstrap: Bootstrap) -> Option<String> {
         let there = self.informed.min(self.state.live_proxies().count());
         if there < proxies {
@@ -83,11 +85,13 @@ impl Topology {
         if self.state.groups.is_empty() {
             return Some("there are no groups yet".to_owned());
         }
-        // Until then a single store that dies may leave a group without anybody who forms it for a while.
+        // Wait for every group to form: before that, losing a single store can delay its formation for a
+        // while.
         if let Some((id, _)) = self.state.groups.iter().find(|(_, group)| !group.formed) {
             return Some(format!("group {id} has not formed"));
         }
-        // Whoever assigns the slots by hand does it through these proxies.
+        // In manual mode, do not wait for slots: the operator assigns them through these proxies once they
+        // are ready.
         let is_even = bootstrap == Bootstrap::Manual || self.state.slots_by_hand || self.all_have_slots();
         (!is_even).then(|| "a proxy has no share of the slots yet".to_owned())
     }
@@ -97,7 +101,8 @@ impl Topology {
         masters.all(|(id, _)| !self.state.announced_slots(id).is_empty())
     }
 
-    /// What somebody took away: by itself, meta has all slots announced, by proxies that know each other.
+    /// Returns warnings about unassigned slots and proxies that do not know each other. In automatic mode,
+    /// only CLUSTER commands cause these.
     pub fn missing(&self) -> Vec<String> {
         let realms: BTreeSet<u64> = self.state.live_proxies().map(|(_, proxy)| proxy.realm).collect();
         let assigned: Vec<SlotSet> = realms.iter().map(|&realm| self.state.realm_slots(realm)).collect();
@@ -114,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// Two proxies before one group.
+    /// Returns a ready topology with two proxies and one group.
     fn whole() -> Topology {
         let proxy = |index| {
             let proxy = Proxy { live: true, slots: SlotSet::share(index, 2), ..Proxy::default() };

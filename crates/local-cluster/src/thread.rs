@@ -1,4 +1,4 @@
-//! A server as a thread of this process.
+//! Runs a server as a thread of this process.
 
 use std::{ffi::OsString, future::Future, io, thread};
 
@@ -11,10 +11,10 @@ use daemon::{
 
 use crate::layout::{MemberId, Role};
 
-/// As much as the main thread of a process has.
+/// The stack size of a server's thread, equal to that of a process's main thread.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Dropping it tells the server to stop.
+/// A server running on its own thread. Dropping this asks the server to stop.
 #[derive(Debug)]
 pub struct Thread {
     stop: CancellationToken,
@@ -33,7 +33,7 @@ impl Thread {
         Ok(Self { stop, handle: Some(handle) })
     }
 
-    /// A member, with its command line.
+    /// Starts a cluster member on a new thread, with the given command line.
     pub(crate) fn start_member(id: MemberId, arguments: Vec<String>) -> io::Result<Self> {
         Self::start(&id.to_string(), move |stop| run(id.role, arguments, stop))
     }
@@ -46,7 +46,7 @@ impl Thread {
         self.handle.as_ref().is_some_and(|handle| !handle.is_finished())
     }
 
-    /// How it ended, if it did and nobody has asked yet.
+    /// Returns the server's result if its thread has finished. The result is returned only once.
     pub fn ended(&mut self) -> Option<anyhow::Result<()>> {
         if !self.handle.as_ref()?.is_finished() {
             return None;

@@ -1,4 +1,4 @@
-//! Compiled scripts by digest: as many as [`crate::Limits`] allows, the least recently used leave first.
+//! An LRU cache of compiled scripts by SHA1 digest, bounded by [`crate::Limits`].
 
 use std::collections::HashMap;
 
@@ -6,11 +6,11 @@ use mlua::Function;
 
 use crate::flags::ScriptFlags;
 
-/// A compiled script.
+/// A compiled script with the flags that it declares.
 #[derive(Clone)]
 pub struct Script {
     pub function: Function,
-    /// `None`: it declares nothing, Redis's rules of old apply.
+    /// The flags of the script's shebang line; `None` without one, in which case Redis's legacy rules apply.
     pub flags: Option<ScriptFlags>,
 }
 

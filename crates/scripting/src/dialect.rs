@@ -1,9 +1,10 @@
-//! Messages of Luau in the words of Lua 5.1, which clients look for.
+//! Translates Luau's error messages into those of Lua 5.1, which Redis clients expect.
 //!
-//! What Luau does not tell stays away: which variable it was.
+//! Variable names, which Lua 5.1 includes and Luau does not report, are left out.
 
-/// The words that Lua 5.1 has for `message`, which may begin with a place (`source:line: `). What the
-/// prelude has called for a script failed `here`. `name` is that of the function that failed, or empty.
+/// Returns the Lua 5.1 form of a Luau error `message`, or `None` if it needs no change. A `source:line: `
+/// prefix is kept, but one inside the prelude is replaced by `here`. `name` is the failed function's name, or
+/// empty.
 pub fn translate(message: &str, here: &str, name: &str) -> Option<String> {
     let at = place_end(message);
     let (place, text) = message.split_at(at);
@@ -22,7 +23,7 @@ pub fn translate(message: &str, here: &str, name: &str) -> Option<String> {
     }
 }
 
-/// What an error of the machine says, without what mlua puts around it.
+/// Returns the message of a VM error in Lua 5.1's wording, without mlua's wrappers and stack traceback.
 pub fn message(error: &mlua::Error) -> String {
     match error {
         mlua::Error::RuntimeError(text) | mlua::Error::SyntaxError { message: text, .. } => {
@@ -35,7 +36,7 @@ pub fn message(error: &mlua::Error) -> String {
     }
 }
 
-/// Where the text begins behind `source:line: `.
+/// Returns the length of a message's `source:line: ` prefix, or 0 if it has none.
 fn place_end(message: &str) -> usize {
     let Some((source, rest)) = message.split_once(':') else { return 0 };
     let Some((line, _)) = rest.split_once(": ") else { return 0 };
@@ -56,7 +57,7 @@ fn arithmetic(text: &str) -> Option<String> {
     let (_, operands) = text.strip_prefix("attempt to perform arithmetic (")?.split_once(") on ")?;
     let kind = match operands.split_once(" and ").unwrap_or((operands, operands)) {
         ("number", other) | (other, "number") => other,
-        // The text may be a number.
+        // A string operand may be convertible to a number, so blame the other operand.
         ("string", right) => right,
         (left, _) => left,
     };
@@ -105,8 +106,8 @@ fn argument(text: &str, name: &str) -> Option<String> {
     Some(format!("bad argument #{head} ({expected} expected, got no value)"))
 }
 
-/// An argument is missing, and Luau does not say to which function. A script that calls `error` may say the
-/// same.
+/// Translates Luau's "missing argument" error that names no function. It is left alone if it came from
+/// `error`, because a script may raise the same text.
 fn unnamed(number: &str, name: &str) -> Option<String> {
     let reason = match name {
         "" | "error" => return None,
@@ -116,7 +117,7 @@ fn unnamed(number: &str, name: &str) -> Option<String> {
     Some(format!("bad argument #{number} to '{name}' ({reason})"))
 }
 
-/// What concatenation may take.
+/// Returns true if values of this Lua type can be concatenated.
 fn is_operand(kind: &str) -> bool {
     matches!(kind, "number" | "string")
 }

@@ -1,4 +1,4 @@
-//! What a caller holds: runs scripts and functions.
+//! The scripting engine: compiles and runs scripts and functions.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -20,25 +20,25 @@ use crate::pulse::Watch;
 use crate::to_reply::{field, text};
 use crate::{sha1_hex, shebang};
 
-/// Arguments of a command.
+/// The arguments of a command, as byte strings.
 type Words<'a> = &'a [&'a [u8]];
 
-/// One run, as its caller asks for it.
+/// The parameters of one script or function call.
 #[derive(Clone)]
 pub struct Request<'a> {
     pub keys: Words<'a>,
     pub args: Words<'a>,
-    /// Called by a command that does not write: EVAL_RO and the like.
+    /// True if the call is read-only: EVAL_RO, EVALSHA_RO or FCALL_RO.
     pub read_only: bool,
-    /// The server is a cluster: scripts that declare `no-cluster` are refused.
+    /// True if the client uses cluster mode, in which scripts that declare `no-cluster` are refused.
     pub cluster: bool,
-    /// What `math.random` begins with.
+    /// The initial seed of `math.random`.
     pub seed: u64,
     pub watch: Rc<dyn Watch>,
 }
 
 impl<'a> Request<'a> {
-    /// Keys and arguments of EVAL or FCALL: `words` are `numkeys [key ...] [arg ...]`.
+    /// Splits `numkeys [key ...] [arg ...]` of EVAL or FCALL into the keys and the arguments.
     pub fn split(words: Words<'a>) -> Result<(Words<'a>, Words<'a>), ScriptError> {
         let (count, rest) = words.split_first().ok_or(ScriptError::NotInteger)?;
         let count = parse_i64(count).ok_or(ScriptError::NotInteger)?;
@@ -50,35 +50,35 @@ impl<'a> Request<'a> {
     }
 }
 
-/// A script or a function that has begun; it goes on in the engine where it began.
+/// A script or function call in progress. It must be resumed on the engine that started it.
 pub struct Run {
     course: Course,
     purpose: Purpose,
-    /// Digest of the script, or name of the function.
+    /// The script's SHA1 digest, or the function's name.
     name: String,
 }
 
 impl Run {
-    /// Digest of the script, or name of the function.
+    /// Returns the script's SHA1 digest, or the function's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 }
 
-/// Executes scripts, one at a time: while one is under way, no other is begun. Belongs to one thread.
+/// Runs scripts and functions on one thread. The caller must finish one run before it starts another.
 pub struct Engine {
     limits: Limits,
     scripts: Machine,
     cache: Cache,
-    /// Made when the first function is needed.
+    /// The Lua VM for functions, created when the first function is needed.
     functions: Option<Machine>,
-    /// Libraries whose code has run in it, by name.
+    /// The libraries that are loaded into the VM for functions, by name.
     compiled: HashMap<Vec<u8>, Compiled>,
 }
 
-/// The functions of one library.
+/// The compiled functions of one library.
 struct Compiled {
-    /// Of its code.
+    /// The SHA1 digest of the library's code, to detect that it was replaced.
     digest: String,
     functions: HashMap<Vec<u8>, Function>,
 }
@@ -94,7 +94,7 @@ impl Engine {
         })
     }
 
-    /// Compiles a script and keeps it. Answers its digest.
+    /// Compiles a script into the cache, and returns its SHA1 digest.
     pub fn load(&mut self, body: &[u8]) -> Result<String, ScriptError> {
         let digest = sha1_hex(body);
         if !self.cache.contains(&digest) {
@@ -104,23 +104,23 @@ impl Engine {
         Ok(digest)
     }
 
-    /// Whether the script of a digest (lower-case) is known.
+    /// Returns true if the script with this lower-case digest is in the cache.
     pub fn knows(&self, digest: &str) -> bool {
         self.cache.contains(digest)
     }
 
-    /// How many scripts are known.
+    /// Returns the number of cached scripts.
     pub fn scripts(&self) -> usize {
         self.cache.len()
     }
 
-    /// Forgets all scripts.
+    /// Removes all scripts from the cache and frees their memory.
     pub fn forget_scripts(&mut self) {
         self.cache.clear();
         self.scripts.collect_garbage();
     }
 
-    /// Runs a script to its end, and keeps it compiled.
+    /// Compiles and caches a script, and runs it to completion.
     pub fn eval(
         &mut self,
         host: &mut dyn Host,
@@ -131,7 +131,7 @@ impl Engine {
         self.finish(run, host)
     }
 
-    /// Runs the script of a digest, in any case, to its end.
+    /// Runs a cached script to completion. The digest may be in either letter case.
     pub fn eval_sha(
         &mut self,
         host: &mut dyn Host,
@@ -150,13 +150,13 @@ impl Engine {
         }
     }
 
-    /// Begins to run a script, and keeps it compiled.
+    /// Compiles and caches a script, and prepares a run of it.
     pub fn begin(&mut self, body: &[u8], request: &Request<'_>) -> Result<Run, ScriptError> {
         let digest = self.load(body)?;
         self.begin_script(digest, request)
     }
 
-    /// Begins to run the script of a digest, in any case.
+    /// Prepares a run of a cached script. The digest may be in either letter case.
     pub fn begin_known(&mut self, digest: &[u8], request: &Request<'_>) -> Result<Run, ScriptError> {
         let digest = std::str::from_utf8(digest).map_err(|_| ScriptError::NoScript)?;
         self.begin_script(digest.to_ascii_lowercase(), request)
@@ -177,7 +177,8 @@ impl Engine {
         }
     }
 
-    /// Lets a run go on; `None`: its slice is over ([`Watch::slice_is_over`]).
+    /// Runs the next time slice of a run. Returns its result, or `None` if it was suspended
+    /// ([`Watch::slice_is_over`]).
     pub fn go_on(&mut self, run: &mut Run, host: &mut dyn Host) -> Option<Result<Reply, ScriptError>> {
         match run.purpose {
             Purpose::Scripts => self.go_on_with_script(run, host),
@@ -219,7 +220,8 @@ impl Engine {
         Ok(Script { function, flags })
     }
 
-    /// What runs leave is garbage; if that is not it, there are too many scripts.
+    /// Collects garbage when the script VM uses over half its memory limit, and empties the script cache if
+    /// that is not enough.
     fn make_room(&mut self) {
         let much = self.limits.memory_bytes / 2;
         if self.scripts.used_bytes() > much {
@@ -230,7 +232,7 @@ impl Engine {
         }
     }
 
-    /// Runs the code of a library to learn its functions. It can do nothing else.
+    /// Runs a library's code to find out which functions it registers. The code cannot call commands.
     pub fn read_library(&mut self, body: &[u8], watch: Rc<dyn Watch>) -> Result<Library, LibraryError> {
         let (name, code) = shebang::of_library(body)?;
         let (functions, compiled) = self.run_library(body, code, watch)?;
@@ -280,7 +282,7 @@ impl Engine {
         Ok(self.functions.as_ref().expect("made above"))
     }
 
-    /// Calls a function of one of the libraries.
+    /// Finds a function by name in any of the libraries, and runs it to completion.
     pub fn call_function(
         &mut self,
         libraries: &Libraries,
@@ -292,7 +294,7 @@ impl Engine {
         self.call_library(library, host, &info.name, request)
     }
 
-    /// Calls a function of a library.
+    /// Runs a function of the given library to completion.
     pub fn call_library(
         &mut self,
         library: &Library,
@@ -304,7 +306,7 @@ impl Engine {
         self.finish(run, host)
     }
 
-    /// Begins to call a function of a library.
+    /// Prepares a run of a function of the given library.
     pub fn begin_call(
         &mut self,
         library: &Library,
@@ -324,7 +326,8 @@ impl Engine {
         Ok(Run { course, purpose: Purpose::Functions, name })
     }
 
-    /// Likewise for libraries: they are compiled again when they are called.
+    /// Collects garbage when the function VM uses over half its memory limit, and drops the compiled
+    /// libraries if that is not enough.
     fn make_room_for_functions(&mut self) {
         let much = self.limits.memory_bytes / 2;
         let Some(machine) = self.functions.as_ref().filter(|machine| machine.used_bytes() > much) else {
@@ -336,7 +339,8 @@ impl Engine {
         }
     }
 
-    /// The function in this machine, which may not have seen the library, or a former one of its name.
+    /// Returns a library's compiled function, first loading the library if this engine lacks it or has an
+    /// older version.
     fn compiled_function(
         &mut self,
         library: &Library,
@@ -352,14 +356,15 @@ impl Engine {
         compiled.and_then(|compiled| compiled.functions.get(name)).cloned().ok_or(ScriptError::NoFunction)
     }
 
-    /// Forgets what it has compiled of libraries; they are compiled again when they are called.
+    /// Drops the function VM with all compiled libraries. They are compiled again when they are next called.
     fn forget_functions(&mut self) {
         self.compiled.clear();
         self.functions = None;
     }
 }
 
-/// What the flags of a script mean for its commands. Without flags, Redis's rules of old apply.
+/// Checks a script's flags against the request, and returns the restrictions on its commands. A script
+/// without flags gets Redis's legacy rules.
 fn settings(flags: Option<ScriptFlags>, request: &Request<'_>) -> Result<CallSettings, ScriptError> {
     let Some(flags) = flags else {
         return Ok(CallSettings { read_only: request.read_only, cross_slot: true });
@@ -390,7 +395,7 @@ fn reply(machine: &Machine, ran: Ran, name: &str, bytes_max: usize) -> Result<Re
     }))
 }
 
-/// What an error says, its code first.
+/// Returns the text of a Lua error value as a Redis error, beginning with the error code.
 fn failure_text(failure: &Value) -> Vec<u8> {
     let said = match failure {
         Value::Table(table) => text(&field(table, "err")),
@@ -399,14 +404,14 @@ fn failure_text(failure: &Value) -> Vec<u8> {
     said.unwrap_or_else(|| b"ERR unknown error".to_vec())
 }
 
-/// `source:line` of an error.
+/// Returns the `source:line` position stored in a Lua error table.
 fn place(failure: &Value) -> Option<String> {
     let table = failure.as_table()?;
     let (source, line) = (text(&field(table, "source"))?, text(&field(table, "line"))?);
     Some(format!("{}:{}", String::from_utf8_lossy(&source), String::from_utf8_lossy(&line)))
 }
 
-/// The server as the code of a library sees it: there is none.
+/// The host used while a library is loaded, which refuses every command.
 struct Nobody;
 
 impl Host for Nobody {

@@ -1,55 +1,55 @@
-//! Why a script was not run, or not to its end.
+//! Errors that prevent a script from starting or completing.
 
 use std::borrow::Cow;
 
 use resp::Reply;
 
-/// What leaves no effects. (A script that fails by itself answers an error reply instead, and what it
-/// had done before stays, as in Redis.)
+/// An error after which a script must leave no effects. A script that raises a Lua error instead returns an
+/// error reply and keeps its earlier writes, as in Redis.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", String::from_utf8_lossy(&self.text()))]
 pub enum ScriptError {
-    /// No script of this digest is known.
+    /// No script with this digest is cached.
     NoScript,
     NoFunction,
     InvalidShebang,
     InvalidEngine,
-    /// The first word of the script.
+    /// The shebang names an engine other than Lua; holds that word.
     UnexpectedEngine(Vec<u8>),
     UnexpectedFlag(Vec<u8>),
     UnknownOption(Vec<u8>),
-    /// The compiler's message.
+    /// The script does not compile; holds the compiler's message.
     Compile(Vec<u8>),
     NegativeKeys,
     TooManyKeys,
-    /// FCALL's number of keys is none.
+    /// FCALL's number of keys is not an integer.
     BadKeys,
-    /// EVAL's is none.
+    /// EVAL's number of keys is not an integer.
     NotInteger,
-    /// Declared `no-cluster`.
+    /// The script declares `no-cluster` but was called in cluster mode.
     NoCluster,
-    /// May write, but was called by a command that does not.
+    /// The script does not declare `no-writes` but was called by a read-only command.
     MayWrite,
     Stopped(Stopped),
-    /// The machine itself failed.
+    /// The Lua VM itself failed, for example by running out of memory.
     Machine(String),
 }
 
-/// A run was ended from outside; the caller must discard what it wrote.
+/// The details of a run that was killed or hit a limit. The caller must discard its writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stopped {
     pub why: StopReason,
-    /// Digest of the script, or name of the function.
+    /// The script's SHA1 digest, or the function's name.
     pub name: String,
-    /// `source:line`, if it is known.
+    /// The `source:line` at which the script was stopped, if known.
     pub place: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {
-    /// [`crate::Watch::keep_going`] said no.
+    /// The script was killed: [`crate::Watch::keep_going`] returned false.
     Killed,
-    /// More steps than [`crate::Limits::steps_max`], or more time than its caller has.
+    /// The script exceeded [`crate::Limits::steps_max`] or the caller's time limit.
     Limit,
 }
 
@@ -75,7 +75,7 @@ impl From<mlua::Error> for ScriptError {
 }
 
 impl ScriptError {
-    /// The text of the error reply, without the leading `-` and without line breaks.
+    /// Returns the text of the error reply, without the leading `-` and without line breaks.
     pub fn text(&self) -> Cow<'static, [u8]> {
         let text: &'static str = match self {
             Self::UnexpectedEngine(word) => {
@@ -112,14 +112,14 @@ impl Stopped {
     }
 }
 
-/// One line of both.
+/// Concatenates a fixed text and a quoted value into one line, replacing line breaks by spaces.
 pub(crate) fn quoting(text: &str, quoted: &[u8]) -> Cow<'static, [u8]> {
     let mut line = [text.as_bytes(), quoted].concat();
     flatten(&mut line);
     Cow::Owned(line)
 }
 
-/// Line ends become blanks.
+/// Replaces CR and LF bytes by spaces.
 pub(crate) fn flatten(line: &mut [u8]) {
     for byte in line {
         if matches!(byte, b'\r' | b'\n') {

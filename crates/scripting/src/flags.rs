@@ -1,10 +1,10 @@
-//! What a script or function declares about itself.
+//! The flags that a script or function can declare, such as `no-writes`.
 
-/// A set of flags.
+/// A set of script flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScriptFlags(u8);
 
-/// Names in the order in which FUNCTION LIST shows them.
+/// The name of each flag, in the order in which FUNCTION LIST shows them.
 const NAMES: [(ScriptFlags, &str); 5] = [
     (ScriptFlags::NO_WRITES, "no-writes"),
     (ScriptFlags::ALLOW_OOM, "allow-oom"),
@@ -33,13 +33,13 @@ impl ScriptFlags {
         self.0
     }
 
-    /// `None` if there are bits of no flag.
+    /// Builds a flag set from its stored bits, or returns `None` if an unknown bit is set.
     pub(crate) fn from_bits(bits: u8) -> Option<Self> {
         let known = NAMES.into_iter().fold(Self::default(), |known, (flag, _)| known.with(flag));
         (bits & !known.0 == 0).then_some(Self(bits))
     }
 
-    /// The flag called `name`, exactly so.
+    /// Returns the flag with exactly this name (case-sensitive).
     pub fn named(name: &[u8]) -> Option<Self> {
         NAMES.into_iter().find(|(_, known)| known.as_bytes() == name).map(|(flag, _)| flag)
     }

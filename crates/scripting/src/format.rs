@@ -1,6 +1,6 @@
-//! Numbers as C prints them.
+//! Formats and converts numbers the way C does, for compatibility with Lua 5.1.
 
-/// `%.<precision>g`; `precision` is at least 1.
+/// Formats a number like C's `%.<precision>g`; `precision` must be at least 1.
 pub fn general(value: f64, precision: usize) -> String {
     if value.is_nan() {
         return if value.is_sign_negative() { "-nan" } else { "nan" }.to_owned();
@@ -19,7 +19,7 @@ pub fn general(value: f64, precision: usize) -> String {
     trimmed(&format!("{value:.decimals$}")).to_owned()
 }
 
-/// Without zeros at the end of the fraction.
+/// Removes trailing zeros, and then a trailing point, from a decimal fraction.
 fn trimmed(text: &str) -> &str {
     if !text.contains('.') {
         return text;
@@ -27,12 +27,12 @@ fn trimmed(text: &str) -> &str {
     text.trim_end_matches('0').trim_end_matches('.')
 }
 
-/// A number as Lua 5.1 makes a string of it.
+/// Formats a number as Lua 5.1's `tostring` does (`%.14g`).
 pub fn lua_number(value: f64) -> String {
     general(value, 14)
 }
 
-/// A number as an argument of a command, or as a part of a reply: whole numbers with all digits.
+/// Formats a Lua number as a command argument. Integers keep all their digits.
 pub fn argument(value: f64) -> Vec<u8> {
     let mut text = Vec::new();
     if value.trunc() == value && value.abs() <= i64::MAX as f64 / 2.0 {
@@ -43,19 +43,19 @@ pub fn argument(value: f64) -> Vec<u8> {
     text
 }
 
-/// C's conversion to a 64-bit integer, as x86 does it.
+/// Converts a float to `i64` like a C cast on x86: out-of-range values and NaN give `i64::MIN`.
 pub fn to_integer(value: f64) -> i64 {
     const BOUND: f64 = 9_223_372_036_854_775_808.0;
     if (-BOUND..BOUND).contains(&value) { value as i64 } else { i64::MIN }
 }
 
-/// Likewise to an unsigned one.
+/// Converts a float to `u64` like a C cast on x86.
 pub fn to_unsigned(value: f64) -> u64 {
     const HALF: f64 = 9_223_372_036_854_775_808.0;
     if value >= HALF { to_integer(value - HALF) as u64 ^ 1 << 63 } else { to_integer(value) as u64 }
 }
 
-/// Likewise to 32 bits, by way of 64.
+/// Converts a float to `i32` by converting it to `i64` and keeping the low 32 bits.
 pub fn to_int(value: f64) -> i32 {
     to_integer(value) as i32
 }

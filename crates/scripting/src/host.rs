@@ -1,39 +1,40 @@
-//! What a script sees of the server.
+//! The interfaces through which a script calls the server.
 
 use commands::Spec;
 use resp::{Protocol, Reply};
 
-/// The server, as one run sees it.
+/// The server that executes a running script's commands.
 pub trait Host {
-    /// Executes a command and answers its reply. A command that is refused or fails answers
-    /// [`Reply::Error`] and leaves no effects of its own; those of earlier commands stay.
+    /// Executes a command and returns its reply. A refused or failed command returns [`Reply::Error`] and has
+    /// no effects; the effects of earlier commands stay.
     fn call(&mut self, argv: &[&[u8]], call: Call) -> Reply;
 
-    /// Whether the caller may execute the command; `None` if there is no such command.
+    /// Returns whether the script's user may run the command, or `None` if there is no such command.
     fn may_call(&mut self, argv: &[&[u8]]) -> Option<bool>;
 
     fn log(&mut self, level: LogLevel, text: &[u8]);
 }
 
-/// What the user may do for whom a script runs.
+/// The ACL permissions of the user on whose behalf a script runs.
 pub trait Rights {
-    /// The text of the error if the command is not allowed; `args` exclude its name.
+    /// Checks that the user may run the command, or returns the error text; `args` exclude the command's
+    /// name.
     fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>>;
 
-    /// The script tried, and was told that text.
+    /// Reports that the script called a command that `check` denied, so that it can be logged.
     fn refused(&self, spec: &Spec, args: &[&[u8]]) {
         let _ = (spec, args);
     }
 }
 
-/// Circumstances of one command of a script.
+/// The options under which one command of a script is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Call {
-    /// What the script has chosen by `redis.setresp`; not what its client speaks.
+    /// The RESP version that the script chose with `redis.setresp`, which may differ from its client's.
     pub protocol: Protocol,
-    /// Commands that write are refused.
+    /// True if write commands must be refused.
     pub read_only: bool,
-    /// Keys of several slots may be touched.
+    /// True if the script may access keys of several slots.
     pub cross_slot: bool,
 }
 

@@ -1,21 +1,22 @@
-//! Redis's scripts and functions: Lua, run inside the evaluator.
+//! Redis's Lua scripts and functions, run on Luau inside a storage node's evaluator.
 //!
 //! ```text
-//! engine        what a caller holds: scripts by digest, functions of libraries; runs them
-//! library       code with the functions that it registered, as a value that can be stored
-//! libraries     all that are loaded: what is dumped and listed
-//! host          what a script sees of the server; table_host is one over a view and the command table
-//! machine       one Lua machine: protected globals, limits, how a run is stopped
-//! prelude.luau  between scripts and the functions in Rust
-//! api/          what scripts can call: redis, cjson, cmsgpack, struct, bit, math.random
-//! to_lua, to_reply, dialect   between replies and values, and between Luau's words and Lua 5.1's
+//! engine        the entry point: caches scripts by digest, and runs scripts and functions
+//! library       a library's code and registered functions, in a form that can be stored
+//! libraries     the set of loaded libraries, for FUNCTION DUMP and LIST
+//! host          the interface by which a script calls commands; table_host implements it on a store
+//! machine       one sandboxed Lua VM: read-only globals, limits, time slices
+//! prelude.luau  Lua glue between scripts and the native functions
+//! api/          the libraries that scripts can call: redis, cjson, cmsgpack, struct, bit, math.random
+//! to_lua, to_reply, dialect   convert between replies and Lua values, and Luau's messages to Lua 5.1's
 //! ```
 //!
-//! Pure: no clock, no randomness, no I/O. Time comes in through a [`Watch`], seeds through a [`Request`].
+//! The crate is pure: it has no clock, randomness or I/O. Time comes from a [`Watch`], and seeds from a
+//! [`Request`].
 //!
-//! Invariants: a run that answers `Ok` keeps its effects, whatever the reply; one that answers `Err` must
-//! leave none. No state of a client outlives its run: globals are read-only, settings are reset. Memory,
-//! steps, nesting and size of the reply are bounded by [`Limits`].
+//! Invariants: a run that returns `Ok` keeps its effects, even with an error reply; one that returns `Err`
+//! must leave none. No state outlives a run: globals are read-only, and settings are reset. [`Limits`] bounds
+//! memory, steps and reply size, and nesting is bounded too.
 
 mod api;
 mod cache;
@@ -50,7 +51,7 @@ pub use pulse::Watch;
 pub use table_host::{Publish, Show, Standing, TableHost};
 pub use tally::{Called, Tally};
 
-/// The digest that scripts are known by, in lower-case hexadecimal.
+/// Returns the SHA1 digest of `text` in lower-case hex, which is how scripts are identified.
 pub fn sha1_hex(text: &[u8]) -> String {
     use sha1::Digest;
     sha1::Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()

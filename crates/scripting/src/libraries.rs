@@ -1,7 +1,7 @@
-//! The functions that are loaded, as a value: what is replicated, dumped and listed.
+//! The set of loaded function libraries, which is replicated, dumped and listed.
 //!
-//! Invariants: names of libraries are unique, and so are those of functions over all libraries, in any case;
-//! each library has a function. A change that is refused changes nothing.
+//! Invariants: library names are unique; function names are unique across all libraries, ignoring case; each
+//! library has at least one function. A refused change changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -16,11 +16,11 @@ use crate::library::{FunctionInfo, Library};
 use crate::library_error::LibraryError;
 use crate::pulse::Watch;
 
-/// All libraries, in the order of their names.
+/// All loaded function libraries, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Libraries {
     libraries: BTreeMap<Bytes, Library>,
-    /// Function, in lower case, to its library and its name there.
+    /// An index from each lower-cased function name to its library's name and its exact name.
     owners: BTreeMap<Vec<u8>, (Bytes, Bytes)>,
 }
 
@@ -37,14 +37,14 @@ impl Libraries {
         self.libraries.is_empty()
     }
 
-    /// The function called `name`, in any case, and its library.
+    /// Finds a function by name, ignoring case, and returns it with its library.
     pub fn function(&self, name: &[u8]) -> Option<(&Library, &FunctionInfo)> {
         let (library, name) = self.owners.get(&name.to_ascii_lowercase())?;
         let library = self.libraries.get(library)?;
         Some((library, library.function(name)?))
     }
 
-    /// FUNCTION LOAD: runs the code to learn its functions. Answers the library's name.
+    /// Implements FUNCTION LOAD: runs the code to find its functions, adds the library, and returns its name.
     pub fn load(
         &mut self,
         engine: &mut Engine,
@@ -62,7 +62,8 @@ impl Libraries {
         Ok(name)
     }
 
-    /// Takes a library in, in place of one of the same name.
+    /// Adds a library, replacing one with the same name. Fails if another library has one of its function
+    /// names.
     pub fn add(&mut self, library: Library) -> Result<(), LibraryError> {
         let other = |info: &&FunctionInfo| {
             let owner = self.owners.get(&info.name.to_ascii_lowercase());
@@ -83,12 +84,12 @@ impl Libraries {
         Ok(())
     }
 
-    /// FUNCTION DUMP: all libraries in Redis's form.
+    /// Implements FUNCTION DUMP: serialises all libraries in Redis's RDB format.
     pub fn dump(&self) -> Bytes {
         rdb::dump_libraries(self.libraries.values().map(|library| &library.code[..]))
     }
 
-    /// The libraries of a payload.
+    /// Loads the libraries of a FUNCTION DUMP payload.
     pub fn read(engine: &mut Engine, payload: &[u8], watch: &Rc<dyn Watch>) -> Result<Self, LibraryError> {
         let codes = rdb::restore_libraries(payload).map_err(|error| match error {
             NotLibrary::Rdb(error) => LibraryError::Payload(error),
@@ -102,7 +103,7 @@ impl Libraries {
         Ok(read)
     }
 
-    /// FUNCTION LIST: those whose names match the pattern.
+    /// Implements FUNCTION LIST: describes the libraries whose names match the glob `pattern`.
     pub fn list(&self, pattern: Option<&[u8]>, with_code: bool) -> Reply {
         let matches = |library: &&Library| {
             pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, &library.name))
@@ -110,7 +111,7 @@ impl Libraries {
         Reply::Array(self.iter().filter(matches).map(|library| library.describe(with_code)).collect())
     }
 
-    /// What FUNCTION STATS says of the engines.
+    /// Returns the `engines` part of FUNCTION STATS: the numbers of libraries and functions.
     pub fn engines(&self) -> Reply {
         let count = |number: usize| Reply::Int(number as i64);
         Reply::Map(vec![(
@@ -122,7 +123,7 @@ impl Libraries {
         )])
     }
 
-    /// Whether the invariants hold.
+    /// Returns true if the index of function names matches the libraries.
     pub fn is_consistent(&self) -> bool {
         let owned: BTreeSet<_> = self
             .iter()

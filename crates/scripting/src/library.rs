@@ -1,11 +1,12 @@
-//! One library: its code, and what that has registered. Code need not run again to know it.
+//! A function library: its code and the functions it registers, stored together so that listing them runs no
+//! code.
 //!
 //! ```text
 //! stored   := 1:u8  name  code  functions:varint  function*
 //! function := name  flags:u8  ( 0:u8 | 1:u8 description )
 //! ```
 //!
-//! with texts and varints as in [`commands::wire`].
+//! Strings and varints are encoded as in [`commands::wire`].
 
 use bytes::Bytes;
 use commands::wire::{Malformed, put_bytes, put_varint, take_bytes, take_varint};
@@ -14,10 +15,10 @@ use resp::Reply;
 use crate::flags::ScriptFlags;
 use crate::sha1_hex;
 
-/// The form of what is stored.
+/// The version byte at the start of a stored library.
 const FORM: u8 = 1;
 
-/// What a library has registered under one name.
+/// The name, description and flags of one function that a library registers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FunctionInfo {
     pub name: Bytes,
@@ -28,10 +29,10 @@ pub struct FunctionInfo {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Library {
     pub name: Bytes,
-    /// All of it, the first line included.
+    /// The library's complete source code, including the shebang line.
     pub code: Bytes,
     pub functions: Vec<FunctionInfo>,
-    /// Of the code.
+    /// The SHA1 digest of the library's code.
     pub(crate) digest: String,
 }
 
@@ -41,12 +42,12 @@ impl Library {
         Self { name, code, functions, digest }
     }
 
-    /// The function called `name`.
+    /// Returns the library's function with exactly this name.
     pub fn function(&self, name: &[u8]) -> Option<&FunctionInfo> {
         self.functions.iter().find(|info| info.name == name)
     }
 
-    /// The form in which it can be stored.
+    /// Serialises the library in its stored form.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![FORM];
         put_bytes(&mut out, &self.name);
@@ -66,7 +67,7 @@ impl Library {
         out.into()
     }
 
-    /// What was stored.
+    /// Parses a library from its stored form.
     pub fn decode(stored: &[u8]) -> Result<Self, Malformed> {
         let mut rest = stored;
         if take_byte(&mut rest)? != FORM {
@@ -81,7 +82,7 @@ impl Library {
         if rest.is_empty() { Ok(Self::new(name, code, functions)) } else { Err(Malformed) }
     }
 
-    /// One element of what FUNCTION LIST answers.
+    /// Describes the library as one element of the FUNCTION LIST reply.
     pub fn describe(&self, with_code: bool) -> Reply {
         let functions = self.functions.iter().map(FunctionInfo::describe).collect();
         let mut fields = vec![

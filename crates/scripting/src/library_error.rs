@@ -1,4 +1,4 @@
-//! Why a library was not loaded, or a command on libraries not done.
+//! Errors of loading and restoring function libraries.
 
 use std::borrow::Cow;
 
@@ -16,21 +16,21 @@ pub enum LibraryError {
     NamedTwice,
     NoName,
     InvalidName,
-    /// The engine asked for.
+    /// The shebang names an unknown engine; holds that name.
     NoEngine(Vec<u8>),
-    /// A library of this name is loaded.
+    /// A library with this name is already loaded.
     Exists(Vec<u8>),
-    /// Another library has a function of this name.
+    /// Another library already has a function with this name.
     FunctionExists(Vec<u8>),
     NoFunctions,
-    /// The compiler's message.
+    /// The library does not compile; holds the compiler's message.
     Compile(Vec<u8>),
-    /// What the code of the library failed with.
+    /// The library's code raised an error while it was loaded; holds the error text.
     Register(Vec<u8>),
-    /// A payload of FUNCTION DUMP.
+    /// The payload of FUNCTION RESTORE is corrupt.
     Payload(RdbError),
     PreGa,
-    /// The payload holds something else.
+    /// The payload of FUNCTION RESTORE holds something other than function libraries.
     NotFunction,
     Run(ScriptError),
 }
@@ -54,7 +54,7 @@ impl From<mlua::Error> for LibraryError {
 }
 
 impl LibraryError {
-    /// The text of the error reply, without the leading `-` and without line breaks.
+    /// Returns the text of the error reply, without the leading `-` and without line breaks.
     pub fn text(&self) -> Cow<'static, [u8]> {
         let named = |before: &str, name: &[u8], after: &str| {
             quoting("ERR ", &[before.as_bytes(), name, after.as_bytes()].concat())

@@ -1,7 +1,7 @@
-//! One Lua machine: what scripts find in it, what they may use of it, how one run goes.
+//! A sandboxed Lua VM: its globals, its limits, and how it runs a script.
 //!
-//! Globals are those of Redis and of Lua 5.1, and nothing of them can be changed: every table that can be
-//! reached is read-only, metatables included. A machine runs one script at a time, in slices, to its end.
+//! The globals are those of Redis and Lua 5.1, and scripts cannot change them: every reachable table is
+//! read-only, including metatables. A VM runs one script at a time to completion, in time slices.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -20,15 +20,15 @@ use crate::pulse::Watch;
 use crate::session::{Registered, Session};
 use crate::to_reply;
 
-/// Bounds of what scripts may use.
+/// The resource limits of scripts.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Of each of the two machines: one for scripts, one for functions.
+    /// The memory limit in bytes of each of the two Lua VMs: one for scripts, one for functions.
     pub memory_bytes: usize,
-    /// Loops and calls of one run.
+    /// The maximum number of steps (loop iterations and calls) of one run.
     pub steps_max: u64,
     pub reply_bytes_max: usize,
-    /// Compiled scripts that are kept.
+    /// The maximum number of compiled scripts in the cache.
     pub scripts_max: usize,
 }
 
@@ -38,16 +38,16 @@ impl Default for Limits {
     }
 }
 
-/// What a machine is for. The two differ in their globals.
+/// The kind of code that a Lua VM runs, which decides its globals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// EVAL: `KEYS` and `ARGV` are globals.
+    /// The VM runs EVAL scripts, which get `KEYS` and `ARGV` as globals.
     Scripts,
-    /// FCALL: code of libraries, which sees little more than `redis.register_function` while it is loaded.
+    /// The VM runs function libraries, which see little more than `redis.register_function` while they load.
     Functions,
 }
 
-/// Globals that are kept of Luau's.
+/// The Luau globals that stay visible to scripts.
 const GLOBALS: &[&str] = &[
     "_VERSION",
     "assert",
@@ -70,7 +70,7 @@ const GLOBALS: &[&str] = &[
     "type",
 ];
 
-/// What is kept of Luau's libraries.
+/// The members of Luau's standard libraries that stay visible to scripts.
 const LIBRARIES: &[(&str, &[&str])] = &[
     ("coroutine", &["create", "resume", "running", "status", "wrap", "yield"]),
     (
@@ -91,48 +91,50 @@ const LIBRARIES: &[(&str, &[&str])] = &[
     ("table", &["concat", "foreach", "foreachi", "getn", "insert", "maxn", "remove", "sort"]),
 ];
 
-/// Names of Lua 5.0 that Lua 5.1 still had.
+/// Lua 5.0 function names that Lua 5.1 kept as aliases: (library, old name, new name).
 const ALIASES: [(&str, &str, &str); 2] = [("math", "mod", "fmod"), ("string", "gfind", "gmatch")];
 
 const PRELUDE: &str = include_str!("prelude.luau");
 
-/// Longest source. What the compiler needs for it, up to fifty times as much, is in nobody's account.
+/// The maximum size of Lua source code in bytes. The compiler needs up to fifty times as much memory, which
+/// no other limit covers.
 const SOURCE_BYTES_MAX: usize = 8 << 20;
 const SOURCE_TOO_LONG: &str = "the source is too long";
 
 pub struct Machine {
     lua: Lua,
     session: Rc<Session>,
-    /// Where the prelude finds the host of the current run.
+    /// The table through which the prelude calls into Rust, including the current run's host.
     bridge: Table,
-    /// Runs a function, and answers whether it came to its end and what it returned.
+    /// The prelude's `run` function, which calls a function and returns a success flag and its result.
     runner: Function,
-    /// The environment of code: for scripts the globals themselves.
+    /// The environment table of compiled code. For scripts it is the globals table itself.
     environment: Table,
     loading: Option<Loading>,
-    /// The thread of a run that came to its end.
+    /// The Lua coroutine of the last completed run, kept for reuse.
     spare: Cell<Option<Thread>>,
 }
 
-/// What a machine for functions exchanges while a library is loaded.
+/// The two sets of globals between which a function VM switches: one for loading libraries, one for calling
+/// functions.
 struct Loading {
     metatable: Table,
     globals: Table,
     load_globals: Table,
 }
 
-/// What became of a run: the value returned, or an error's, which is a table with `err` and its place.
+/// The result of a run: the returned Lua value, or an error table with `err` and the source position.
 pub type Ran = std::result::Result<Value, Value>;
 
-/// A run that has begun. It is a thread of the machine, so that it can be left and entered again.
+/// A run in progress, held as a Lua coroutine so that it can be suspended and resumed.
 pub struct Course {
     thread: Thread,
     settings: CallSettings,
-    /// What the thread begins with.
+    /// The function and arguments for the coroutine's first resume; `None` after that.
     call: Option<MultiValue>,
 }
 
-/// Code that was not accepted: the compiler's message.
+/// A compilation failure, with the compiler's message.
 pub struct NotCompiled(pub Vec<u8>);
 
 impl Machine {
@@ -146,14 +148,14 @@ impl Machine {
         let pulse = Rc::clone(&session);
         lua.set_interrupt(move |lua| match pulse.pulse.beat(|| is_code_of_clients(lua)) {
             Ok(false) => Ok(VmState::Continue),
-            // Where nothing can be left and entered again, it just goes on.
+            // Luau ignores the yield where it cannot suspend, such as inside a metamethod.
             Ok(true) => Ok(VmState::Yield),
             Err(reason) => Err(mlua::Error::runtime(reason.text())),
         });
         Builder::new(&lua, &session)?.build(purpose)
     }
 
-    /// Compiles code that is not run yet; `source` stands in messages.
+    /// Compiles Lua code without running it; `source` is the chunk name shown in error messages.
     pub fn compile(&self, code: &[u8], source: &str) -> std::result::Result<Function, NotCompiled> {
         if code.len() > SOURCE_BYTES_MAX {
             return Err(NotCompiled(SOURCE_TOO_LONG.into()));
@@ -166,12 +168,13 @@ impl Machine {
         chunk.into_function().map_err(|error| NotCompiled(dialect::message(&error).into_bytes()))
     }
 
-    /// Sets the globals of EVAL.
+    /// Sets the globals `KEYS` and `ARGV` for a script.
     pub fn set_arguments(&self, keys: &[&[u8]], args: &[&[u8]]) -> Result<()> {
         self.set_globals(Value::Table(self.strings(keys)?), Value::Table(self.strings(args)?))
     }
 
-    /// Takes them away. (While a script is compiled they must not be there: Luau would remember them.)
+    /// Removes the globals `KEYS` and `ARGV`. They must be unset while a script is compiled, or Luau would
+    /// cache their values.
     pub fn clear_arguments(&self) -> Result<()> {
         self.set_globals(Value::Nil, Value::Nil)
     }
@@ -193,13 +196,13 @@ impl Machine {
         Ok(table)
     }
 
-    /// A new run begins.
+    /// Resets the per-run state, and starts counting steps for a new run.
     pub fn start(&self, seed: u64, watch: Rc<dyn Watch>, steps_max: u64) {
         self.session.reset(seed);
         self.session.pulse.start(watch, steps_max);
     }
 
-    /// A run of a function with the arguments behind it in `call`.
+    /// Creates the coroutine for a run. `call` holds the Lua function followed by its arguments.
     pub fn begin(&self, settings: CallSettings, call: MultiValue) -> Result<Course> {
         let thread = match self.spare.take() {
             Some(thread) => {
@@ -211,7 +214,7 @@ impl Machine {
         Ok(Course { thread, settings, call: Some(call) })
     }
 
-    /// Lets a run go on; `None`: its slice is over.
+    /// Runs the next time slice of a run. Returns its result, or `None` if it was suspended.
     pub fn go_on(&self, course: &mut Course, host: &mut dyn Host) -> Result<Option<Ran>> {
         self.session.pulse.begin_slice();
         let call = course.call.take().unwrap_or_default();
@@ -226,7 +229,7 @@ impl Machine {
         self.ran(results).map(Some)
     }
 
-    /// Serves what runs meanwhile with the commands of a host.
+    /// Runs `work` with `host` installed as the target of `redis.call` and the other host functions.
     fn serving(
         &self,
         host: &mut dyn Host,
@@ -248,7 +251,7 @@ impl Machine {
 
     fn ran(&self, results: Result<MultiValue>) -> Result<Ran> {
         let results = match results {
-            // Stopped where no handler was: in the prelude itself.
+            // The run was stopped inside the prelude, outside any error handler.
             Err(_) if self.session.pulse.is_stopped() => MultiValue::new(),
             results => results?,
         };
@@ -258,12 +261,13 @@ impl Machine {
         Ok(if done { Ok(value) } else { Err(value) })
     }
 
-    /// Runs the code of a library; what it registered, if it came to its end.
+    /// Runs a library's code, and returns its result with the functions that it registered.
     pub fn register(&self, host: &mut dyn Host, code: Function) -> Result<(Ran, Vec<Registered>)> {
         let settings = CallSettings { read_only: true, cross_slot: false };
         self.session.registering.replace(Some(Vec::new()));
         self.expose(true)?;
-        // At once, and not in a thread: nothing else sees what is exposed now.
+        // Run it without a coroutine, so that it cannot be suspended while the restricted globals are in
+        // place.
         let ran = self.ran(self.serving(host, settings, || self.runner.call(code)));
         let exposed = self.expose(false);
         let registered = self.session.registering.take().unwrap_or_default();
@@ -271,7 +275,7 @@ impl Machine {
         Ok((ran?, registered))
     }
 
-    /// What code of libraries sees: little while it is loaded, everything when it is called.
+    /// Switches the libraries' globals: a restricted set while one is `loading`, or else the full set.
     fn expose(&self, loading: bool) -> Result<()> {
         let Some(parts) = &self.loading else { return Ok(()) };
         let globals = if loading { &parts.load_globals } else { &parts.globals };
@@ -281,7 +285,8 @@ impl Machine {
         result
     }
 
-    /// The reply of a run, and whether that was stopped before it was built. Ends the run.
+    /// Ends a run and converts its value to a reply. Also returns the reason if the run was stopped, even
+    /// during the conversion.
     pub fn finish(
         &self,
         bytes_max: usize,
@@ -299,12 +304,13 @@ impl Machine {
     }
 
     pub fn collect_garbage(&self) {
-        // A failure here is one of memory; whoever needs it next fails with it.
+        // This can fail only for lack of memory, which the next allocation reports anyway.
         let _ = self.lua.gc_collect();
     }
 }
 
-/// Not in the prelude, which may be about to call a host that is of this slice alone.
+/// Returns true if the VM is executing the script's own code. A run must not be suspended in the prelude,
+/// which may be about to call the current slice's host.
 fn is_code_of_clients(lua: &Lua) -> bool {
     let is_prelude = |debug: &mlua::Debug<'_>| debug.source().short_src.as_deref() == Some("prelude");
     lua.inspect_stack(0, is_prelude).is_some_and(|is_prelude| !is_prelude)
@@ -318,13 +324,13 @@ fn compiler() -> Compiler {
         .set_disabled_builtins(["tostring", "math.log"])
 }
 
-/// Builds what a machine has in it.
+/// Sets up the globals and libraries of a new Lua VM.
 struct Builder<'a> {
     lua: &'a Lua,
     session: &'a Rc<Session>,
     bridge: Table,
     libraries: Table,
-    /// `redis`
+    /// The table that becomes the global `redis`.
     api: Table,
     prelude: Table,
 }
@@ -338,7 +344,8 @@ impl<'a> Builder<'a> {
         bridge.raw_set("find_plain", api::find_plain(lua)?)?;
         let libraries = api::libraries(lua, session)?;
         let api = lua.create_table()?;
-        // Set before the prelude runs, exchanged for one with the right environment later.
+        // The prelude needs `compile` to exist; a function VM later replaces it by one with the libraries'
+        // environment.
         bridge.raw_set("compile", compile_function(lua, session, None)?)?;
         let prelude = lua.load(PRELUDE).set_name("=prelude").into_function()?;
         let prelude = prelude.call((&bridge, &libraries, &api))?;
@@ -369,7 +376,7 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Puts the globals of Redis in place of Luau's.
+    /// Replaces Luau's globals by those that Redis offers to scripts.
     fn install(&self, globals: &Table, purpose: Purpose) -> Result<()> {
         keep(globals, GLOBALS)?;
         for (library, names) in LIBRARIES {
@@ -406,14 +413,15 @@ impl<'a> Builder<'a> {
             .try_for_each(|(name, value)| self.api.raw_set(*name, *value))
     }
 
-    /// Reading what is not there is an error.
+    /// Makes reading a missing field of `table` an error, as Redis does for undefined globals.
     fn refuse_unknown(&self, table: &Table) -> Result<()> {
         let metatable = self.lua.create_table()?;
         metatable.raw_set("__index", self.prelude.raw_get::<Function>("nonexistent")?)?;
         table.set_metatable(Some(metatable))
     }
 
-    /// The environment of libraries, and what they see while they are loaded.
+    /// Builds the environment table of function libraries, and the restricted globals that they see while
+    /// loading.
     fn loading(&self, globals: Table) -> Result<(Table, Loading)> {
         let api: Table = self.libraries.raw_get("loading")?;
         api.raw_set("log", self.api.raw_get::<Function>("log")?)?;
@@ -434,7 +442,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// `loadstring`, without the checks: a function, or nil and a message.
+/// Builds the compiler behind `loadstring` and `load`, which returns a function, or nil and an error message.
 fn compile_function(lua: &Lua, session: &Rc<Session>, environment: Option<&Table>) -> Result<Function> {
     let (session, environment) = (Rc::clone(session), environment.cloned());
     lua.create_function(move |lua, (code, name): (mlua::String, Option<mlua::String>)| {
@@ -442,7 +450,7 @@ fn compile_function(lua: &Lua, session: &Rc<Session>, environment: Option<&Table
             return Ok((Value::Nil, Value::String(lua.create_string(SOURCE_TOO_LONG)?)));
         }
         let name = name.as_ref().unwrap_or(&code).to_string_lossy();
-        // C's strings end at a zero byte.
+        // The chunk name ends at a zero byte, as it does in C.
         let name = name.split('\0').next().unwrap_or_default().to_owned();
         let code = code.as_bytes().to_vec();
         session.pulse.goes_over(code.len());
@@ -458,10 +466,11 @@ fn compile_function(lua: &Lua, session: &Rc<Session>, environment: Option<&Table
     })
 }
 
-/// An error value; where the script is, and the name of the function that failed, if that is known.
+/// The arguments of `explain`: an error value, the script's source position, and the failed function's name.
 type Failed = (Value, Option<mlua::String>, Option<mlua::String>);
 
-/// An error value as a script sees it: texts in Lua's words.
+/// Converts an error value to what a script should see: a message in Lua 5.1's wording. Other values are
+/// unchanged.
 fn explain(lua: &Lua, (failure, here, name): Failed) -> Result<Value> {
     let known = |text: Option<mlua::String>| text.map(|text| text.to_string_lossy()).unwrap_or_default();
     let (here, name) = (known(here), known(name));
@@ -476,7 +485,7 @@ fn explain(lua: &Lua, (failure, here, name): Failed) -> Result<Value> {
     }
 }
 
-/// Removes all fields but those in `names`.
+/// Removes all fields of `table` except those in `names`.
 fn keep(table: &Table, names: &[&str]) -> Result<()> {
     let mut others = Vec::new();
     table.for_each(|key: Value, _: Value| {
@@ -494,7 +503,7 @@ fn copy(from: &Table, to: &Table) -> Result<()> {
     from.for_each(|key: Value, value: Value| to.raw_set(key, value))
 }
 
-/// Makes a table read-only, and everything that can be reached from it.
+/// Makes a table read-only, with all tables and metatables that are reachable from it.
 fn protect(table: &Table) -> Result<()> {
     if table.is_readonly() {
         return Ok(());

@@ -1,10 +1,10 @@
--- What stands between scripts and the functions in Rust: functions that raise, and Lua 5.1's words.
+-- The Lua glue between scripts and the native Rust functions: it raises their errors, and emulates Lua 5.1.
 --
--- Runs once for each machine, before anything of a client. What it needs of Luau's globals it takes at
--- once, because most of them go away.
+-- It runs once for each VM, before any client code. It copies the Luau globals that it needs into locals,
+-- because most of them are removed afterwards.
 --
--- A function in Rust answers `failure, results...` and never raises; `settle` raises its failure with the
--- place of the caller, as luaL_error does.
+-- A native function returns `failure, results...` and never raises. `settle` raises the failure with the
+-- caller's source position, as luaL_error does.
 
 local bridge, lib, api = ...
 
@@ -19,8 +19,8 @@ local compile = bridge.compile
 
 local HOST_CALL, HOST_PCALL, HOST_ACL, HOST_LOG = 1, 2, 3, 4
 local HERE = "prelude"
--- What Lua 5.1 lets a function of C have of results, and what a call has room for beside them. Rust holds each by
--- a reference.
+-- The maximum number of results of a C function in Lua 5.1, and the slightly higher limit on the arguments of
+-- a native call. Rust holds a reference for each value, so they must be bounded.
 local VALUES_MAX = 8000
 local ARGUMENTS_MAX = VALUES_MAX + 250
 
@@ -53,13 +53,13 @@ for _, natives in pairs(lib) do
 	guard_all(natives)
 end
 
--- cjson.new: a module with settings of its own.
+-- cjson.new returns a new cjson instance with its own settings.
 local new_json = bridge.new_json
 lib.cjson.new = function()
 	return guard_all(new_json())
 end
 
--- Lua 5.1 knows natural logarithms only.
+-- Lua 5.1's math.log takes no base, so a second argument is ignored.
 local log = math.log
 lib.math.log = function(...)
 	if select("#", ...) > 1 then
@@ -68,7 +68,7 @@ lib.math.log = function(...)
 	return log(...)
 end
 
--- The commands of the server.
+-- The functions of `redis` that call the server: call, pcall, acl_check_cmd and log.
 
 local function host(wanted)
 	return guard(function(...)
@@ -81,11 +81,11 @@ api.pcall = host(HOST_PCALL)
 api.acl_check_cmd = host(HOST_ACL)
 api.log = host(HOST_LOG)
 
--- Lua 5.1, where Luau differs.
+-- Replacements for the Luau functions that differ from Lua 5.1's.
 
 local globals = {}
 
--- What pcall shows of an error: its text if it is one of Redis's.
+-- Converts pcall's results: a Redis error table becomes its text, and a Luau message gets Lua 5.1's wording.
 local function caught(done, ...)
 	if done then
 		return true, ...
@@ -134,7 +134,7 @@ local function bad_argument(index, name, expected, value)
 	error("bad argument #" .. index .. " to '" .. name .. "' (" .. expected .. " expected, got " .. got .. ")", 3)
 end
 
--- Luau's own cuts long messages off.
+-- Replaces Luau's assert, which truncates long messages.
 function globals.assert(...)
 	if select("#", ...) == 0 then
 		error("bad argument #1 to 'assert' (value expected)", 2)
@@ -170,7 +170,8 @@ function globals.unpack(values, first, last)
 	return unpack(values, from, to)
 end
 
--- Memory is the machine's affair: a script could stop the collector for all that come after it.
+-- collectgarbage only pretends to work, because a script could otherwise stop the collector for all later
+-- scripts.
 function globals.collectgarbage(option)
 	if option == "count" then
 		return collectgarbage("count")
@@ -214,7 +215,7 @@ end
 
 local strings, tables = {}, {}
 
--- What it answers cannot be loaded, as in Redis.
+-- string.dump returns a stub. As in Redis, bytecode cannot be loaded anyway.
 function strings.dump(f)
 	if type(f) ~= "function" then
 		bad_argument(1, "dump", "function", f)
@@ -222,8 +223,8 @@ function strings.dump(f)
 	return "\27Lua"
 end
 
--- Luau looks for plain text, and for all that are in a set (`[...]*`), in a time that is the product of both
--- lengths, without asking whether to go on.
+-- Luau's plain search and its matching of a set (`[...]*`) take time proportional to the product of both
+-- lengths, and cannot be interrupted. So large searches are done in Rust or refused.
 local find = string.find
 local PLAIN_COST_MAX, SET_COST_MAX = 1e7, 1e9
 
@@ -237,7 +238,7 @@ local function check_sets(text, pattern)
 	end
 end
 
--- In Lua 5.1 a search that is to begin behind a text begins at its end.
+-- In Lua 5.1, a search whose start is past the end of the text starts at the end.
 local function is_behind(text, init)
 	return type(text) == "string" and type(init) == "number" and init > #text
 end
@@ -270,7 +271,7 @@ end
 
 local gsub = string.gsub
 
--- In Lua 5.1 a % in a replacement before what is no digit stands for that.
+-- In a Lua 5.1 replacement string, a % followed by a non-digit stands for that character.
 local function escaped(mark)
 	return mark == "" and "\0" or not find(mark, "[%d%%]") and mark
 end
@@ -285,7 +286,8 @@ function strings.gsub(...)
 	return gsub(...)
 end
 
--- What `format` is given, with 14 digits of each number that becomes text.
+-- Returns the arguments of `format`, with each number for a %s converted to 14 significant digits as in Lua
+-- 5.1.
 local gmatch = string.gmatch
 
 local function with_short_numbers(...)
@@ -308,7 +310,7 @@ function strings.format(...)
 	if type(text) == "string" and find(text, "s", 1, true) then
 		for index = 2, select("#", ...) do
 			local value = select(index, ...)
-			-- Smaller whole numbers have no more digits.
+			-- Integers below 1e14 print the same in Luau and Lua 5.1, so they need no conversion.
 			if type(value) == "number" and (value % 1 ~= 0 or value >= 1e14 or value <= -1e14) then
 				return format(with_short_numbers(...))
 			end
@@ -317,7 +319,8 @@ function strings.format(...)
 	return format(...)
 end
 
--- Texts that are long and begin alike are compared by a function, which is asked whether to go on.
+-- Long strings are sorted with a Lua comparison function, because that can be interrupted and the built-in
+-- one cannot.
 local sort = table.sort
 local LONG = 1000
 
@@ -337,7 +340,8 @@ local function has_long(values)
 	return false
 end
 
--- Whether a value comes before itself, as it does by `<=`. Luau refuses such an order for more than three values.
+-- Returns true if the comparison function is non-strict, like `<=`. Luau refuses such an order for more than
+-- three values.
 local function is_before_itself(values, order)
 	local first = rawget(values, 1)
 	return first ~= nil and rawget(values, 4) ~= nil and order(first, first)
@@ -361,13 +365,13 @@ function tables.setn()
 	error("'setn' is obsolete", 2)
 end
 
--- Coroutines of scripts. The machine may leave a run anywhere, as if every coroutine that is resumed had
--- yielded nothing: then whoever resumed it yields as well, and goes on with it later. What a script yields
--- itself begins with a mark.
+-- Coroutines for scripts. The VM may suspend a run at any point, which looks like the running coroutine
+-- yielding nothing. Its resumer then yields too, and resumes it later. A script's own yields begin with MARK
+-- to tell them apart.
 
 local coroutines = {}
 local MARK = {}
--- The coroutine that the run is.
+-- The coroutine in which the current script runs, which the script sees as the main thread.
 local main
 
 function coroutines.running()
@@ -435,7 +439,7 @@ function coroutines.wrap(f)
 	end
 end
 
--- Reading what a protected table does not have.
+-- The __index handler of protected tables: raises Redis's error for an undefined global.
 local function nonexistent(_, name)
 	if type(name) ~= "string" and type(name) ~= "number" then
 		error("Second argument to luaProtectedTableError must be a string or number", 2)
@@ -443,8 +447,8 @@ local function nonexistent(_, name)
 	error("Script attempted to access nonexistent global variable '" .. name .. "'", 2)
 end
 
--- The error of a run as a table with its place: that of the function that failed, or of its caller if
--- that is none of the script's.
+-- The error handler of a run: returns a table with the error and the source position of the innermost frame
+-- that belongs to the script.
 local function locate(failure)
 	local place, here = {}, nil
 	for level = 2, 8 do

@@ -1,50 +1,50 @@
-//! How a run is stopped: Luau asks at each loop and call whether it may go on, and so does what takes long
-//! in Rust.
+//! Stops and suspends running scripts. Luau calls an interrupt handler at each loop iteration and call, and
+//! so do long-running native functions.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use crate::error::StopReason;
 
-/// The world outside, as far as a run depends on it.
+/// The caller's control over a running script: stopping it, suspending it, and its clock.
 pub trait Watch {
-    /// Asked again and again while a script runs; `false` stops it.
+    /// Returns false to stop the script. It is polled frequently while the script runs.
     fn keep_going(&self) -> bool;
 
-    /// What to call it when [`keep_going`](Self::keep_going) has said no.
+    /// Returns the reason for the stop, after [`keep_going`](Self::keep_going) has returned false.
     fn reason(&self) -> StopReason {
         StopReason::Killed
     }
 
-    /// Others are to have their turn: the run goes on when its caller says so.
+    /// Returns true if the script's time slice is used up, which suspends it until the caller resumes it.
     fn slice_is_over(&self) -> bool {
         false
     }
 
-    /// What `os.clock` answers: seconds, from any moment on.
+    /// Returns the value of `os.clock`: seconds since an arbitrary moment.
     fn seconds(&self) -> f64 {
         0.0
     }
 }
 
-/// The watch is asked once for this many steps.
+/// The number of steps between two polls of the caller's [`Watch`].
 const STEPS_PER_LOOK: u64 = 16;
-/// What goes over so many bytes in one step takes long enough for the watch to be asked behind it.
+/// The input size in bytes from which a single native operation is slow enough to force a poll after it.
 const LONG_BYTES: usize = 16 << 10;
-/// After a stop, the error is raised anew after fewer and fewer steps: a script that catches it does not
-/// come far, and the handler that finds its place does.
+/// The number of steps before a stopped script gets the stop error again; it shrinks each time. This lets the
+/// error handler find the source position, while a script that catches the error cannot get far.
 const GRACE_STEPS: u64 = 64;
 
-/// The heartbeat of one machine. Between runs nothing is stopped.
+/// The step counter and the stop and suspend state of one Lua VM. It stops nothing between runs.
 pub struct Pulse {
     watch: RefCell<Option<Rc<dyn Watch>>>,
     steps: Cell<u64>,
     steps_max: Cell<u64>,
     stopped: Cell<Option<StopReason>>,
     grace: Cell<u64>,
-    /// A slice is over, and its place to pause has not come.
+    /// True if the time slice is over but the script has not reached a point where it can be suspended.
     is_due: Cell<bool>,
-    /// No place to pause was passed in this slice.
+    /// True until the script passes its first suspension point in this slice.
     is_fresh: Cell<bool>,
     next_raise: Cell<u64>,
 }
@@ -75,7 +75,7 @@ impl Pulse {
         self.next_raise.set(0);
     }
 
-    /// The run is over: whether it was stopped.
+    /// Ends the run, and returns the reason if it was stopped.
     pub fn end(&self) -> Option<StopReason> {
         self.watch.replace(None);
         self.steps_max.set(u64::MAX);
@@ -90,7 +90,7 @@ impl Pulse {
         self.watch.borrow().as_ref().map_or(0.0, |watch| watch.seconds())
     }
 
-    /// One step; the reason if the script must not go on.
+    /// Counts one step. Returns the stop reason as an error if the script must stop.
     pub fn step(&self) -> Result<(), StopReason> {
         let steps = self.steps.get() + 1;
         self.steps.set(steps);
@@ -110,15 +110,17 @@ impl Pulse {
         self.again(steps, reason)
     }
 
-    /// Something goes over so many bytes without a step.
+    /// Notes that a native function processes `bytes` bytes in one step. A large amount forces a poll at the
+    /// next step.
     pub fn goes_over(&self, bytes: usize) {
         if bytes >= LONG_BYTES {
-            // The next step is one at which the watch is asked.
+            // Round the step count up, so that the next step polls the caller.
             self.steps.set(self.steps.get() | (STEPS_PER_LOOK - 1));
         }
     }
 
-    /// One step of Lua's own; whether to pause there. Where that is not possible, the next step asks again.
+    /// Counts one step of Lua code, and returns true if the script should be suspended here. If `can_pause`
+    /// refuses, the next step tries again.
     pub fn beat(&self, can_pause: impl FnOnce() -> bool) -> Result<bool, StopReason> {
         self.step()?;
         let looks = self.is_due.get() || self.steps.get().is_multiple_of(STEPS_PER_LOOK);
@@ -126,13 +128,14 @@ impl Pulse {
         if !looks || self.is_stopped() || !is_over() {
             return Ok(false);
         }
-        // The step where the run was left is taken again: passing over one place, it comes on.
+        // A resumed script repeats the step at which it was suspended, so skip the first suspension point to
+        // guarantee progress.
         let pauses = can_pause() && !self.is_fresh.take();
         self.is_due.set(!pauses);
         Ok(pauses)
     }
 
-    /// A slice begins.
+    /// Resets the suspension state at the start of a time slice.
     pub fn begin_slice(&self) {
         self.is_fresh.set(true);
         self.is_due.set(false);

@@ -1,10 +1,10 @@
-//! `math.random`'s numbers: the 48-bit linear congruential generator of `lrand48`, as Redis has it.
+//! The generator behind `math.random`: the 48-bit linear congruential generator of `lrand48`, as in Redis.
 
 const FACTOR: u64 = 0x5_DEEC_E66D;
 const ADDEND: u64 = 0xB;
 const MASK: u64 = (1 << 48) - 1;
 const SEED_LOW: u64 = 0x330E;
-/// One more than the greatest number.
+/// The exclusive upper bound of the generator's output.
 const BOUND: u32 = 1 << 31;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ impl Random48 {
         (self.0 >> 17) as u32
     }
 
-    /// At least 0, below 1.
+    /// Returns the next random number in the range `0.0..1.0`.
     pub fn fraction(&mut self) -> f64 {
         let max = BOUND - 1;
         f64::from(self.next() % max) / f64::from(max)

@@ -1,4 +1,4 @@
-//! What the functions of one machine share, and what is reset for each run.
+//! The per-run state that the native functions of one Lua VM share.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,19 +11,19 @@ use crate::flags::ScriptFlags;
 use crate::pulse::Pulse;
 use crate::random::Random48;
 
-/// Shared by the functions of one machine.
+/// The state that all native functions of one Lua VM share. It is reset for each run.
 pub struct Session {
     pub pulse: Pulse,
-    /// What `redis.setresp` has chosen.
+    /// The RESP version that the script chose with `redis.setresp`.
     pub protocol: Cell<Protocol>,
     pub random: Cell<Random48>,
-    /// The settings of the global `cjson`.
+    /// The settings of the global `cjson` instance.
     pub json: Rc<JsonSettings>,
-    /// What a library registers while it is loaded; `None` at any other time.
+    /// The functions registered so far by the library being loaded; `None` when no library is loading.
     pub registering: RefCell<Option<Vec<Registered>>>,
 }
 
-/// A function that a library has registered.
+/// A function that a library has registered with `redis.register_function`.
 pub struct Registered {
     pub name: Vec<u8>,
     pub description: Option<Vec<u8>>,
@@ -32,7 +32,7 @@ pub struct Registered {
 }
 
 impl Registered {
-    /// What it takes, about.
+    /// Returns the approximate memory size of this registration in bytes.
     pub fn bytes(&self) -> usize {
         size_of::<Self>() + self.name.len() + self.description.as_ref().map_or(0, Vec::len)
     }
@@ -49,7 +49,7 @@ impl Session {
         }
     }
 
-    /// A new run begins: nothing is left of the one before.
+    /// Resets all state for a new run, and seeds `math.random`.
     pub fn reset(&self, seed: u64) {
         self.protocol.set(Protocol::Resp2);
         self.random.set(Random48::seeded(seed as i32));

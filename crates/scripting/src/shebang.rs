@@ -1,4 +1,4 @@
-//! The first line of a script or library: `#!lua name=… flags=…`.
+//! Parses the shebang line of a script or library: `#!lua name=… flags=…`.
 
 use resp::inline;
 
@@ -6,10 +6,10 @@ use crate::error::ScriptError;
 use crate::flags::ScriptFlags;
 use crate::library_error::LibraryError;
 
-/// A script's first line: what it declares, and where its code begins.
+/// Parses a script's shebang line, and returns its flags and the code after it.
 ///
-/// The line end stays with the code, so that lines are counted right. Without a first line of this kind
-/// there are no flags, and Redis's rules of old apply.
+/// The newline stays with the code, so that line numbers are right. A script without a shebang has no flags
+/// and gets Redis's legacy rules.
 pub fn of_script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), ScriptError> {
     if !body.starts_with(b"#!") {
         return Ok((None, body));
@@ -37,7 +37,7 @@ pub fn of_script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), ScriptErro
     Ok((Some(flags), code))
 }
 
-/// A library's first line: its name, and where its code begins.
+/// Parses a library's shebang line, and returns the library's name and the code after it.
 pub fn of_library(body: &[u8]) -> Result<(Vec<u8>, &[u8]), LibraryError> {
     if !body.starts_with(b"#!") {
         return Err(LibraryError::NoMetadata);
@@ -58,19 +58,19 @@ pub fn of_library(body: &[u8]) -> Result<(Vec<u8>, &[u8]), LibraryError> {
     if !is_name(&name) {
         return Err(LibraryError::InvalidName);
     }
-    // The name of the engine is not cased.
+    // A library's engine name is case-insensitive.
     if !engine[2..].eq_ignore_ascii_case(b"lua") {
         return Err(LibraryError::NoEngine(engine[2..].to_vec()));
     }
     Ok((name, code))
 }
 
-/// Whether a library or function may be called so.
+/// Returns true if `name` is a valid library or function name: one or more letters, digits or underscores.
 pub fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|&byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-/// C's strings end at a zero byte; there is no line end behind it.
+/// Returns the position of the first newline, or `None` if a zero byte, which ends a C string, comes first.
 fn line_end(body: &[u8]) -> Option<usize> {
     body.iter().position(|&byte| byte == b'\n' || byte == 0).filter(|&at| body[at] == b'\n')
 }

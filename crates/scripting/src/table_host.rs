@@ -1,4 +1,4 @@
-//! The server as a script sees it, over a view and the command table.
+//! The [`Host`] that executes a script's commands on a key-value store, using the command table.
 
 use std::time::Duration;
 
@@ -16,51 +16,54 @@ use crate::api::VERSION;
 use crate::host::{Call, Host, LogLevel, Rights};
 use crate::tally::Tally;
 
-/// Bytes of the arguments of one command. A single string of a script may be thousands of them.
+/// The maximum total size in bytes of one command's arguments. A script can pass the same large string
+/// thousands of times.
 const ARGUMENTS_BYTES_MAX: usize = 1 << 30;
 
-/// Is shown a command before it is executed, and the database.
+/// A callback for MONITOR that receives the database and arguments of each command before it is executed.
 pub type Show<'a> = dyn FnMut(u8, &[&[u8]]) + 'a;
 
-/// Is told a key that was read.
+/// A callback for client-side caching that receives each key that the script reads.
 pub type NoteRead<'a> = &'a dyn Fn(&[u8]);
 
-/// Executes rows of the command table. A command that fails leaves no effects of its own.
+/// Executes a script's commands through the command table. A failed command is rolled back.
 pub struct TableHost<'a> {
     kv: &'a mut dyn Savepoints,
     cx: Cx,
-    /// Whether keys of a slot may be touched here.
+    /// Returns true if this group serves a slot, so that the script may access its keys.
     serves: &'a dyn Fn(Slot) -> bool,
-    /// Commands that may need more room are refused.
+    /// True if the disk is full, so that commands that may need more space are refused.
     is_full: bool,
-    /// Whether a key is a namespace, or about to be one: scripts do not touch those.
+    /// Returns true if a key is, or is becoming, a namespace. Scripts may not access such keys.
     is_namespace: &'a dyn Fn(&[u8]) -> bool,
-    /// The client knows of no slots: keys of any that are here go together, and there are databases.
+    /// True for clients of the plain listener, whose scripts may mix all slots of this group and use any
+    /// database.
     any_slots: bool,
-    /// That of the first key that was declared, or else touched here.
+    /// The script's slot: that of its first declared key, or else of the first key it accessed.
     slot: Option<Slot>,
-    /// See [`Standing::elsewhere`].
+    /// The slot of the script's first key if another group serves it (see [`Standing::elsewhere`]).
     elsewhere: Option<Slot>,
     log: &'a mut dyn FnMut(LogLevel, &[u8]),
-    /// `None`: it may do everything.
+    /// The ACL permissions of the script's user; `None` if the user may do everything.
     rights: Option<&'a dyn Rights>,
-    /// Is told the keys of commands that only read.
+    /// The callback that receives the keys of read-only commands, for client-side caching.
     note_read: Option<NoteRead<'a>>,
-    /// `None`: nothing can be published.
+    /// The callback that takes published messages; `None` if the script may not publish.
     publish: Option<&'a mut Publish<'a>>,
     show: Option<&'a mut Show<'a>>,
-    /// `None`: nobody knows of replicas.
+    /// The source of the replication progress for WAIT; `None` if WAIT is not allowed.
     progress: Option<&'a dyn Fn() -> Progress>,
-    /// By how much TIME is ahead of the moment at which the script began.
+    /// The offset that TIME adds to the moment at which the script started.
     late_by: Duration,
     tally: Tally,
 }
 
-/// Takes a message: whether its channel is one of shards, the channel, the message. Answers to how many
-/// clients it goes, as far as is known; `None`: it is not taken.
+/// A callback that publishes a message: (is a shard channel, channel, payload). It returns the known number
+/// of receivers, or `None` if it refuses the message.
 pub type Publish<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Option<u64> + 'a;
 
-/// Where a script is between two slices.
+/// The part of a script's host state that must survive between two time slices: the command context and the
+/// script's slot.
 #[derive(Debug, Clone, Copy)]
 pub struct Standing {
     cx: Cx,
@@ -69,18 +72,18 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// Of a script that begins; `slot` is that of the keys that it has declared.
+    /// Creates the state of a new script; `slot` is the slot of its declared keys, if any.
     pub fn new(cx: Cx, slot: Option<Slot>) -> Self {
         Self { cx: Cx { in_script: true, ..cx }, slot, elsewhere: None }
     }
 
-    /// The slot of the first key that was touched, if none was declared and that one is not here.
+    /// Returns the slot of the script's first key if it declared no keys and another group serves that slot.
     pub fn elsewhere(&self) -> Option<Slot> {
         self.elsewhere
     }
 }
 
-/// Why a script may not execute a command.
+/// The reason why a script's command is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Refusal {
     Unknown,
@@ -116,7 +119,8 @@ impl From<Refusal> for Reply {
 }
 
 impl<'a> TableHost<'a> {
-    /// `slot` is that of the keys that the script has declared; `serves` says which slots are here.
+    /// Creates a host for a new script. `slot` is the slot of its declared keys; `serves` says which slots
+    /// this group has.
     pub fn new(
         kv: &'a mut dyn Savepoints,
         cx: Cx,
@@ -127,7 +131,7 @@ impl<'a> TableHost<'a> {
         Self::standing(kv, Standing::new(cx, slot), serves, log)
     }
 
-    /// For a script that goes on.
+    /// Creates a host for the next time slice of a script, from the state that the previous slice left.
     pub fn standing(
         kv: &'a mut dyn Savepoints,
         Standing { cx, slot, elsewhere }: Standing,
@@ -154,65 +158,66 @@ impl<'a> TableHost<'a> {
         }
     }
 
-    /// Where the script is now.
+    /// Returns the script's current state, to be passed to the host of its next time slice.
     pub fn stands(&self) -> Standing {
         Standing { cx: self.cx, slot: self.slot, elsewhere: self.elsewhere }
     }
 
-    /// What it has called so far.
+    /// Consumes the host, and returns the statistics of the commands that the script called.
     pub fn tally(self) -> Tally {
         self.tally
     }
 
-    /// Messages go there.
+    /// Allows PUBLISH and SPUBLISH, and passes their messages to `publish`.
     pub fn publishing(mut self, publish: &'a mut Publish<'a>) -> Self {
         self.publish = Some(publish);
         self
     }
 
-    /// `show` is shown what MONITOR would.
+    /// Passes each executed command to `show`, for MONITOR.
     pub fn showing(mut self, show: Option<&'a mut Show<'a>>) -> Self {
         self.show = show;
         self
     }
 
-    /// WAIT tells how far what the script found there has come to the replicas.
+    /// Allows WAIT, which returns at once with the replication progress that `progress` reports.
     pub fn replicated(mut self, progress: &'a dyn Fn() -> Progress) -> Self {
         self.progress = Some(progress);
         self
     }
 
-    /// TIME tells a later moment than that at which the script began; nothing else does.
+    /// Makes TIME return a moment `late_by` after the script's start. All other commands, and expiry, keep
+    /// the start time.
     pub fn late_by(mut self, late_by: Duration) -> Self {
         self.late_by = late_by;
         self
     }
 
-    /// Refuses commands that may need more room, if there is none.
+    /// Sets whether the disk is full, in which case commands that may need more space are refused.
     pub fn full(mut self, is_full: bool) -> Self {
         self.is_full = is_full;
         self
     }
 
-    /// Lets commands touch keys of any slots that are here, and of any database. A cluster has one.
+    /// Sets whether commands may mix all slots of this group and use any database, as on the plain listener.
     pub fn across_slots(mut self, any_slots: bool) -> Self {
         self.any_slots = any_slots;
         self
     }
 
-    /// Refuses commands on keys that are namespaces.
+    /// Refuses commands on the keys for which `is_namespace` returns true.
     pub fn without(mut self, is_namespace: &'a dyn Fn(&[u8]) -> bool) -> Self {
         self.is_namespace = is_namespace;
         self
     }
 
-    /// The script runs for someone who may do only so much.
+    /// Restricts the script's commands to an ACL user's permissions.
     pub fn limited_to(mut self, rights: Option<&'a dyn Rights>) -> Self {
         self.rights = rights;
         self
     }
 
-    /// `note` is told the keys of commands that only read.
+    /// Passes the keys of read-only commands to `note`, for client-side caching.
     pub fn telling_reads(mut self, note: Option<NoteRead<'a>>) -> Self {
         self.note_read = note;
         self
@@ -253,7 +258,7 @@ impl<'a> TableHost<'a> {
         Ok(())
     }
 
-    /// Why a command is not executed.
+    /// Checks that the script may run a command, or returns the error reply that refuses it.
     fn admit(&mut self, spec: &'static Spec, argv: &[&[u8]], call: Call) -> Result<(), Reply> {
         let args = &argv[1..];
         if spec.flags.has(flag::NOSCRIPT) {
@@ -277,14 +282,16 @@ impl<'a> TableHost<'a> {
         if args.iter().map(|arg| arg.len()).sum::<usize>() > ARGUMENTS_BYTES_MAX {
             return Err(CommandError::TooMuchAtOnce.into());
         }
-        // Messages go to wherever their channel is.
+        // PUBLISH and SPUBLISH skip the slot check, because messages are routed to their channel's group
+        // later.
         if !tells_others && let Err(refusal) = self.check_slots(spec, args, call.cross_slot) {
             return Err(refusal.into());
         }
         if !self.any_slots {
             spec.check_one_database(args)?;
         }
-        // Commands that take their timeout always are tried once; one that asks to wait is wrong here.
+        // Commands like BLPOP are tried once without blocking, but an explicit BLOCK option (XREAD) is an
+        // error, as in Redis.
         if let Some(timeout @ Timeout::Option { .. }) = spec.timeout
             && matches!(timeout.of(&Args::new(args), self.cx.now_ms), Ok(Some(_)))
         {
@@ -298,7 +305,8 @@ impl<'a> TableHost<'a> {
     fn execute(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Reply {
         let Some(handler) = spec.handler() else { return self.local(spec.id, args) };
         self.cx.seed = next_seed(self.cx.seed);
-        // A proxy tells SCAN which slots are in one place: here they all are.
+        // SCAN's handler expects a slot bound from the proxy after the cursor; a script scans all of the
+        // group's slots.
         let every_slot = SLOT_COUNT.to_string();
         let mut args = args.to_vec();
         if spec.id == Id::Scan && !args.is_empty() {
@@ -329,7 +337,7 @@ impl<'a> TableHost<'a> {
         }
     }
 
-    /// Commands of the proxy that mean something inside a script.
+    /// Executes the few proxy-local commands that scripts may call, such as PING, TIME and SELECT.
     fn local(&mut self, command: Id, args: &[&[u8]]) -> Reply {
         let text = |at: usize| args.get(at).map_or(Reply::Null, Reply::bulk);
         match command {
@@ -351,7 +359,8 @@ impl<'a> TableHost<'a> {
         }
     }
 
-    /// Scripts ask for the version. What other sections tell is known to proxies: here they are empty.
+    /// Executes INFO for a script. Only the server section has fields, because scripts ask for the version;
+    /// the rest is known only to proxies.
     fn info(&self, sections: &[&[u8]]) -> Reply {
         let with_server = ["server", "default", "all", "everything"];
         let is_known = |name: &&[u8]| with_server.iter().any(|word| is(name, word));
@@ -363,7 +372,7 @@ impl<'a> TableHost<'a> {
         Reply::Verbatim(*b"txt", text.into())
     }
 
-    /// Tells what holds now: a script does not wait.
+    /// Executes WAIT for a script: returns the current number of replicas without blocking.
     fn wait(&self, args: &[&[u8]]) -> Reply {
         let Some(progress) = self.progress else { return Refusal::NotAllowed.into() };
         Wish::wait(&Args::new(args), self.cx.now_ms)
@@ -380,7 +389,7 @@ impl<'a> TableHost<'a> {
         }
     }
 
-    /// Holds until the script ends; its client does not notice.
+    /// Executes SELECT for a script. It lasts until the script ends and does not affect the client.
     fn select(&mut self, args: &[&[u8]]) -> Reply {
         let db = match int32(args[0]) {
             Ok(db) if db != 0 && !self.any_slots => Err(CommandError::NotInCluster("select")),
@@ -435,7 +444,7 @@ impl Host for TableHost<'_> {
     }
 }
 
-/// The row of a command, its arity checked.
+/// Looks a command up in the command table and checks its arity.
 fn find(argv: &[&[u8]]) -> Result<&'static Spec, Refusal> {
     let spec = named(argv).ok_or(Refusal::Unknown)?;
     if spec.accepts(argv.len()) { Ok(spec) } else { Err(Refusal::Arity) }

@@ -1,28 +1,28 @@
-//! What a script has called, for whoever keeps figures of commands.
+//! Counts the commands that a script calls and the errors it gets, for INFO commandstats and errorstats.
 
 use commands::{Id, Spec};
 use resp::Reply;
 
-/// Codes of errors that are told apart.
+/// The maximum number of distinct error codes counted for one script.
 const CODES_MAX: usize = 64;
-/// Errors are counted by their first word, up to so long.
+/// The maximum length in bytes of an error code (the first word of an error).
 const CODE_BYTES_MAX: usize = 64;
 
-/// One command.
+/// The counts of a script's calls to one command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Called {
     pub id: Id,
     pub calls: u64,
-    /// Refused before they were executed; not among `calls`.
+    /// The number of calls refused before execution, which `calls` does not include.
     pub rejected: u64,
     pub failed: u64,
 }
 
-/// See the module's documentation.
+/// The counts of the commands that a script called and of the errors that they returned.
 #[derive(Debug, Default)]
 pub struct Tally {
     pub commands: Vec<Called>,
-    /// Errors by their first word.
+    /// The number of errors for each error code.
     pub errors: Vec<(Vec<u8>, u64)>,
 }
 
@@ -39,7 +39,7 @@ impl Tally {
         self.error(reply);
     }
 
-    /// Adds what another one has.
+    /// Adds the counts of `other` to these.
     pub fn add(&mut self, other: Self) {
         for Called { id, calls, rejected, failed } in other.commands {
             let called = self.of(id.spec());
@@ -51,7 +51,7 @@ impl Tally {
     }
 
     fn of(&mut self, spec: &Spec) -> &mut Called {
-        // The last one is most often the next.
+        // Search from the end, because a script often repeats its latest command.
         let at = self.commands.iter().rposition(|called| called.id == spec.id).unwrap_or_else(|| {
             self.commands.push(Called { id: spec.id, calls: 0, rejected: 0, failed: 0 });
             self.commands.len() - 1
@@ -65,7 +65,8 @@ impl Tally {
         }
     }
 
-    /// What its client is told. An error that a command answered is counted there.
+    /// Uncounts one error if the script's final `reply` has its code, because the proxy counts that reply
+    /// itself.
     pub fn told(&mut self, reply: &Reply) {
         if let Reply::Error(text) = reply
             && let Some((_, count)) = self.errors.iter_mut().find(|(known, _)| known == code(text))
@@ -85,7 +86,7 @@ impl Tally {
     }
 }
 
-/// The first word and the blank behind it.
+/// Returns an error's first word with the space after it, or nothing if there is no such word.
 fn code(text: &[u8]) -> &[u8] {
     let end = text.iter().take(CODE_BYTES_MAX).position(|&byte| byte == b' ');
     &text[..end.map_or(0, |end| end + 1)]

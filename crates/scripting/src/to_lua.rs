@@ -1,12 +1,12 @@
-//! Replies of commands as values of a script.
+//! Converts command replies to Lua values.
 //!
-//! RESP2 has a null that is `false` in Lua, and no maps, sets, doubles or booleans of its own; RESP3 has
-//! them as tables with one field that tells what they are, and its null is `nil`.
+//! In RESP2, null becomes `false`, and there are no maps, sets, doubles or booleans. In RESP3, null becomes
+//! `nil`, and maps, sets and doubles become tables with one field that names their type.
 
 use mlua::{Lua, Result, Table, Value};
 use resp::{Aggregate, Protocol, Reply};
 
-/// The value of a reply that is no error.
+/// Converts a reply to the Lua value that `redis.call` returns.
 pub fn value(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Value> {
     let resp3 = protocol == Protocol::Resp3;
     let inner = |item| value(lua, item, protocol);
@@ -52,14 +52,15 @@ pub fn value(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Value> {
     }
 }
 
-/// A table that stands for an error: `text` begins with its code.
+/// Builds the Lua table `{err = text}` for an error; `text` begins with the error code.
 pub fn error(lua: &Lua, text: &[u8]) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("err", lua.create_string(text)?)?;
     Ok(table)
 }
 
-/// The same for the reply of a command, which has been counted as an error already.
+/// Builds the error table for a command's error reply, marked so that the error statistics do not count it
+/// twice.
 pub fn reply_error(lua: &Lua, text: &[u8]) -> Result<Table> {
     let table = error(lua, text)?;
     table.raw_set("ignore_error_stats_update", true)?;
@@ -84,7 +85,7 @@ fn array(lua: &Lua, len: usize, items: impl Iterator<Item = Result<Value>>) -> R
     Ok(Value::Table(table))
 }
 
-/// Of keys and values in turns.
+/// Builds the Lua form of a RESP3 map from alternating keys and values.
 fn map(lua: &Lua, len: usize, mut items: impl Iterator<Item = Result<Value>>) -> Result<Value> {
     let table = lua.create_table_with_capacity(0, len / 2)?;
     while let (Some(key), Some(item)) = (items.next(), items.next()) {

@@ -1,8 +1,8 @@
-//! What a script returns, as a reply.
+//! Converts a script's return value to a reply.
 //!
-//! A table is what its first known field says (`err`, `ok`, `double`, …), else an array up to its first
-//! `nil`. Metatables are not asked. Depth and size are bounded: what lies deeper is an error in its place,
-//! and a reply that is too large is one error.
+//! A table's type is given by its first known field (`err`, `ok`, `double`, …); any other table is an array
+//! up to its first `nil`. Metatables are ignored. A value that is nested too deeply is replaced by an error,
+//! and a reply that is too large becomes one error.
 
 use bytes::Bytes;
 use mlua::{Table, Value};
@@ -12,21 +12,21 @@ use crate::error::flatten;
 use crate::format::{lua_number, to_integer};
 use crate::pulse::Pulse;
 
-/// How deep tables may lie in each other.
+/// The maximum nesting depth of tables in a script's reply.
 const DEPTH_MAX: usize = 255;
-/// What an element costs besides its text.
+/// The bytes that each element counts towards the reply size limit, in addition to its text.
 const ELEMENT_BYTES: usize = 64;
 
-/// Builds the reply of one run.
+/// Converts the return value of one run to a reply, within a size limit.
 pub struct Builder<'a> {
     pulse: &'a Pulse,
-    /// Of the script, not of its client.
+    /// The RESP version that the script chose, which may differ from its client's.
     protocol: Protocol,
     bytes_left: usize,
     depth: usize,
 }
 
-/// There is no reply: the script returned too much, or was stopped.
+/// Error: the reply exceeded the size limit, or the script was stopped while it was built.
 struct TooLarge;
 
 type Built = Result<Reply, TooLarge>;
@@ -36,7 +36,7 @@ impl<'a> Builder<'a> {
         Self { pulse, protocol, bytes_left: bytes_max, depth: 0 }
     }
 
-    /// The whole reply.
+    /// Converts `value` to a reply, or to an error reply if it is too large.
     pub fn build(mut self, value: &Value) -> Reply {
         let refused = |_| Reply::error("ERR the reply of the script is too large");
         self.value(value).unwrap_or_else(refused)
@@ -147,7 +147,7 @@ impl<'a> Builder<'a> {
         Ok(Bytes::copy_from_slice(text))
     }
 
-    /// A text on one line.
+    /// Copies a text for a single-line reply, replacing line breaks by spaces.
     fn line(&mut self, text: &[u8]) -> Result<Bytes, TooLarge> {
         self.spend(text.len())?;
         let mut text = text.to_vec();
@@ -161,7 +161,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// A field, without asking a metatable.
+/// Returns a table's field without consulting its metatable, or nil.
 pub fn field(table: &Table, name: &str) -> Value {
     table.raw_get(name).unwrap_or(Value::Nil)
 }
@@ -174,7 +174,7 @@ pub fn number(value: &Value) -> Option<f64> {
     }
 }
 
-/// The bytes of a string, or of a number as Lua prints it.
+/// Returns the bytes of a Lua string, or of a number as Lua prints it; `None` for other types.
 pub fn text(value: &Value) -> Option<Vec<u8>> {
     match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),

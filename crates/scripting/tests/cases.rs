@@ -1,4 +1,4 @@
-//! The scripts on the store in memory, and on a real redis-server.
+//! Runs the script test cases against the in-memory store and against a real redis-server.
 
 mod support;
 

@@ -1,5 +1,5 @@
-//! Random arguments of Redis's libraries, here and on a real redis-server; and bytes of any kind, which do
-//! no harm.
+//! Compares Redis's Lua libraries with a real redis-server on random arguments, and checks that arbitrary
+//! bytes do no harm.
 
 mod support;
 
@@ -15,7 +15,7 @@ fn config(cases: u32) -> ProptestConfig {
     ProptestConfig { cases: default.cases.max(cases), failure_persistence: None, ..default }
 }
 
-/// A Lua expression.
+/// Generates a Lua expression for a number.
 fn number() -> impl Strategy<Value = String> {
     prop_oneof![
         (-200i64..200).prop_map(|number| number.to_string()),
@@ -37,7 +37,8 @@ fn text() -> impl Strategy<Value = String> {
     })
 }
 
-/// Tables have at most one key that is no index: the order of others is not promised.
+/// Generates a Lua expression for any value. A table has at most one non-index key, because the order of such
+/// keys is unspecified.
 fn value() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![
         number(),

@@ -1,4 +1,4 @@
-//! What scripts may not use up: time, memory, stack, the reply; and what nobody gets from another's run.
+//! Tests of the limits on scripts' time, memory, stack and reply size, and of the isolation between runs.
 
 mod support;
 
@@ -10,7 +10,7 @@ use scripting::{Limits, Watch};
 use support::here::Here;
 use support::text::show;
 
-/// Stops a script after some looks.
+/// A watch that kills the script after a given number of polls.
 struct Impatient(Cell<u32>);
 
 impl Watch for Impatient {
@@ -110,7 +110,7 @@ fn memory_is_bounded() {
         assert!(reply.contains("not enough memory") || reply.contains("too large"), "{script}: {reply}");
         assert_eq!(show(&here.eval("return 'alive'", &["0"])), "\"alive\"", "{script}");
     }
-    // Memory is freed when twice what is in use has been taken.
+    // The collector runs only when memory use has doubled, so this case needs a higher limit.
     let mut here = Here::with(Limits { memory_bytes: 16 << 20, ..Limits::default() });
     let garbage = "for i = 1, 1000 do local s = string.rep('x', 100000) end return 'done'";
     assert_eq!(show(&here.eval(garbage, &["0"])), "\"done\"");
@@ -131,7 +131,7 @@ fn replies_are_bounded() {
     assert!(show(&here.eval(endless, &["0"])).contains("-ERR reached lua stack limit"));
 }
 
-/// Nesting, long lists of arguments, recursion: errors, no crash.
+/// Checks that deep nesting, long argument lists and recursion give errors instead of crashing the process.
 #[test]
 fn no_script_takes_the_stack() {
     let mut here = Here::default();
@@ -174,7 +174,7 @@ fn no_script_takes_the_stack() {
     }
 }
 
-/// Text is looked for in linear time: this would take hours.
+/// Checks that a plain substring search takes linear time; a quadratic one would run for hours here.
 #[test]
 fn plain_text_is_found_at_once() {
     let mut here = Here::default();
@@ -184,7 +184,8 @@ fn plain_text_is_found_at_once() {
     assert_eq!(show(&here.eval(script, &["0"])), "[\"nil\", [], [:5, :2000004], [:2000001, :4000000], []]");
 }
 
-/// So are those of a set, and texts are compared by a function that can be stopped: these would take days.
+/// Checks that huge set patterns are refused and that sorting long strings can be killed; otherwise these
+/// would run for days.
 #[test]
 fn long_texts_keep_nobody_waiting() {
     let mut here = Here::default();
@@ -215,7 +216,7 @@ fn sources_are_bounded() {
     assert_eq!(show(&here.eval(loaded, &["0"])), "\"the source is too long\"");
 }
 
-/// A single string may be thousands of arguments.
+/// Checks the size limits where one large string is passed as thousands of arguments.
 #[test]
 fn what_is_copied_is_bounded() {
     let mut here = Here::default();
@@ -231,7 +232,8 @@ fn what_is_copied_is_bounded() {
     assert_eq!(reply, "-ERR Error registering functions: ERR the library registers too much");
 }
 
-/// References that Rust holds are few, however much there is.
+/// Checks that large tables can be converted without exhausting the limited number of references that Rust
+/// can hold.
 #[test]
 fn large_values_pass() {
     let mut here = Here::default();
@@ -295,7 +297,7 @@ fn log_lines_reach_the_host() {
     assert_eq!(here.log, ["a 1.5 b"]);
 }
 
-/// Types that only RESP3 has, as values.
+/// Checks that a script's RESP3 values, such as maps and doubles, become the corresponding replies.
 #[test]
 fn resp3_types_go_out_as_they_are() {
     let mut here = Here::default();

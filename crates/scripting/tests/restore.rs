@@ -1,4 +1,4 @@
-//! Libraries between this and a real redis-server, both ways.
+//! Tests FUNCTION DUMP and RESTORE between this engine and a real redis-server, in both directions.
 
 mod support;
 
@@ -35,7 +35,7 @@ fn what_redis_dumps_is_restored_and_the_other_way_round() {
     assert_eq!(show(&server.run(&[b"FCALL", b"f", b"0"])), show(&here.run(&[b"FCALL", b"f", b"0"])));
 }
 
-/// The engine compiles anew what changed behind its back: another node loaded it.
+/// Checks that the engine recompiles a library that another node has loaded or replaced.
 #[test]
 fn libraries_that_were_loaded_elsewhere_are_called() {
     let mut elsewhere = Here::default();

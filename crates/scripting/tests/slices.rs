@@ -1,4 +1,4 @@
-//! Scripts that are left and entered again, wherever that is possible.
+//! Tests of suspending and resuming scripts at every possible point.
 
 mod support;
 
@@ -15,7 +15,7 @@ use support::here::Here;
 use support::script::{self, Step};
 use support::text::show;
 
-/// Every look ends a slice.
+/// A watch that ends the time slice at every poll.
 #[derive(Default)]
 struct Busy {
     looks: Cell<u64>,
@@ -36,9 +36,9 @@ impl Watch for Busy {
 #[test]
 fn nobody_can_tell_that_a_script_ran_in_slices() {
     let mut failures = Vec::new();
-    // A look comes every 16 steps.
+    // The watch is polled every 16 steps, so try each of the 16 offsets.
     for phase in 0..16 {
-        // Its digests are of scripts as they are.
+        // Skip the scenario about digests, because the added prefix changes them.
         for scenario in script::all().iter().filter(|scenario| scenario.name != "digests") {
             let mut here = Here { watch: Rc::new(Busy::default()), ..Here::default() };
             for step in &scenario.steps {
@@ -49,7 +49,7 @@ fn nobody_can_tell_that_a_script_ran_in_slices() {
                 }
                 let argv: Vec<&[u8]> = argv.iter().map(Vec::as_slice).collect();
                 let got = show(&here.run(&argv));
-                // Digests of scripts, and what is told of the compiler, are others.
+                // Ignore the script's digest in error messages, because the added prefix changes it.
                 let shown = |text: &str| text.split(" script: ").next().unwrap_or_default().to_owned();
                 if shown(&got) != shown(expected) {
                     failures.push(format!(
@@ -63,8 +63,8 @@ fn nobody_can_tell_that_a_script_ran_in_slices() {
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
-/// What became of a script, and how many slices it took. After each slice `between` is asked, which may
-/// stop it.
+/// Runs a script in slices, calling `between` after each, which may kill it. Returns the result and the
+/// number of slices.
 fn sliced(script: &str, between: impl Fn(&Busy)) -> (Result<Reply, ScriptError>, u64) {
     let mut engine = Engine::new(Limits::default()).unwrap();
     let watch = Rc::new(Busy::default());
@@ -117,7 +117,7 @@ fn whoever_waits_for_a_moment_sees_it_come() {
     let script =
         "local t = redis.call('time') while tonumber(redis.call('time')[1]) < t[1] + 2 do end return t";
     let (got, slices) = told(script);
-    // From the fourth slice on, each is a second later.
+    // From the fourth slice on, TIME advances by one second for each slice.
     assert_eq!((got.as_str(), slices), (r#"["0", "1000"]"#, 5));
 }
 

@@ -1,4 +1,5 @@
-//! Commands of scripts over a store: what is refused, what stays, what is taken back.
+//! Tests of the commands that scripts run on a store: which are refused, and which effects are kept or rolled
+//! back.
 
 mod support;
 
@@ -24,7 +25,7 @@ fn cx() -> Cx {
     }
 }
 
-/// Runs a script whose keys all lie in the slot of `{t}`, on a node that serves `{t}` and `{u}`.
+/// Runs a script with the given keys on a host that serves only the slots of `{t}` and `{u}`.
 fn run(
     script: &str,
     keys: &[&[u8]],
@@ -84,7 +85,7 @@ fn keys_must_be_where_the_script_runs() {
     );
 }
 
-/// For clients that know of no slots.
+/// Checks that scripts from the plain listener may mix keys of all slots that the group serves.
 #[test]
 fn keys_of_all_slots_that_are_here_may_go_together() {
     let here = [slot_of(b"{t}"), slot_of(b"{u}")];

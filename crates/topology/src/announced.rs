@@ -1,24 +1,25 @@
-//! Which live proxy is announced as the master of which slots.
+//! Computes which live proxy is announced to clients as the master of which slots.
 //!
-//! The replicated state says whom each slot was given to ([`Proxy::slots`]). A proxy that is away keeps its
-//! slots: meanwhile one of its replicas stands in for it, or else the master with the fewest slots. That
-//! follows from the state alone, so all proxies come to the same roles without a change of the state.
+//! The replicated state assigns each slot to a proxy ([`Proxy::slots`]). A dead proxy keeps its slots, but
+//! one of its replicas, or else the master with the fewest slots, is announced for them until it returns.
+//! This follows from the state alone, so all proxies compute the same roles without a state change.
 
 use std::collections::BTreeMap;
 
 use crate::{ClusterState, Proxy, ProxyId, SlotSet};
 
-/// What a node of the announced cluster is.
+/// The role of a proxy in the announced cluster: its slots, or its master.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Announced {
-    /// Slots that it is the master of, those included for whose master it stands in.
+    /// The slots that the proxy is announced for, including those it serves in place of a dead proxy.
     pub slots: SlotSet,
-    /// The master that it replicates, if it is a replica.
+    /// The master that the proxy replicates, if it is announced as a replica.
     pub master: Option<ProxyId>,
 }
 
 impl ClusterState {
-    /// The roles of the live proxies of `realm`; `asked`, too, counts as live.
+    /// Returns the announced roles of the live proxies of `realm`. The proxy `asked` counts as live even
+    /// without a lease.
     pub fn announced(&self, realm: u64, asked: Option<&ProxyId>) -> BTreeMap<ProxyId, Announced> {
         let is_there = |id: &ProxyId, proxy: &Proxy| proxy.live || Some(id) == asked;
         let members = || self.proxies.iter().filter(|(_, proxy)| proxy.realm == realm);
@@ -56,12 +57,13 @@ impl ClusterState {
         roles
     }
 
-    /// Slots that `proxy` is announced as the master of at present: none while it is away.
+    /// Returns the slots that `proxy` is currently announced as the master of; none while it is dead.
     pub fn announced_slots(&self, proxy: &ProxyId) -> SlotSet {
         self.slots_seen_by(proxy, None)
     }
 
-    /// Slots that `proxy` announces itself as the master of: it is there, even if its lease has ended.
+    /// Returns the slots that `proxy` shows as its own. A proxy always counts itself as live, even after its
+    /// lease has expired.
     pub(crate) fn own_slots(&self, proxy: &ProxyId) -> SlotSet {
         self.slots_seen_by(proxy, Some(proxy))
     }
@@ -74,7 +76,7 @@ impl ClusterState {
         self.announced(known.realm, asked).remove(proxy).unwrap_or_default().slots
     }
 
-    /// Slots that the proxies of a realm announce, or will once one of them is live again.
+    /// Returns all slots that are assigned to the proxies of a realm, live or dead.
     pub fn realm_slots(&self, realm: u64) -> SlotSet {
         if self.is_first_format() {
             return self.first_realm_slots(realm);
@@ -83,13 +85,13 @@ impl ClusterState {
         SlotSet::union_of(members.map(|proxy| &proxy.slots))
     }
 
-    /// Slots that a proxy has, live or not.
+    /// Returns the slots that are assigned to a proxy, live or dead.
     pub(crate) fn given_slots(&self, proxy: &Proxy) -> SlotSet {
         if self.is_first_format() { self.fronted_slots(proxy) } else { proxy.slots.clone() }
     }
 
-    /// Shares the slots anew when the shares of the live masters are uneven or a slot belongs to nobody. Not once a
-    /// command has decided who has which.
+    /// Redistributes the slots if the live masters' shares are uneven or a slot is unassigned. Does nothing
+    /// once slots have been assigned by hand.
     pub(crate) fn keep_shares(&mut self) {
         if self.is_first_format() || self.slots_by_hand {
             return;
@@ -103,8 +105,8 @@ impl ClusterState {
         }
     }
 
-    /// Gives the live masters even shares of all slots, in the order of their addresses. Nothing changes while
-    /// there is none.
+    /// Divides all slots evenly among the live masters, in the order of their addresses. Does nothing if
+    /// there is no live master.
     pub(crate) fn share_evenly(&mut self) {
         let realm = self.largest_realm();
         let masters = self.live_proxies().filter(|(_, p)| p.realm == realm && p.master_id.is_none());
@@ -119,7 +121,7 @@ impl ClusterState {
         for (id, proxy) in &mut self.proxies {
             let share = shares.remove(id).unwrap_or_default();
             if !share.is_subset(&proxy.slots) {
-                // Who takes slots over outranks who had them, as after a failover in Redis.
+                // A proxy that gains slots gets a new, highest config epoch, as after a failover in Redis.
                 self.current_epoch += 1;
                 proxy.config_epoch = self.current_epoch;
             }
@@ -131,7 +133,8 @@ impl ClusterState {
         }
     }
 
-    /// The realm with the most live proxies, the lowest of several. Others are proxies that were forgotten.
+    /// Returns the realm with the most live proxies, the lowest on a tie. Other realms hold proxies that were
+    /// forgotten.
     fn largest_realm(&self) -> u64 {
         let mut sizes: BTreeMap<u64, usize> = BTreeMap::new();
         self.live_proxies().for_each(|(_, proxy)| *sizes.entry(proxy.realm).or_default() += 1);

@@ -1,10 +1,10 @@
-//! What CLUSTER commands ask for: changes made in the name of one announced node.
+//! The topology changes that CLUSTER commands request, each made on behalf of one proxy.
 //!
-//! They change which proxy is announced as the master of a slot, and never where its keys are: a slot that is
-//! taken from one node and given to another has the same keys, and so has one that belonged to nobody meanwhile.
+//! They change which proxy is announced as a slot's master, never where its keys are stored: a slot keeps its
+//! keys when it moves to another node or is unassigned for a while.
 //!
-//! Slots are announced by one proxy in the whole state, whoever knows whom: a proxy that nobody has met yet (an
-//! *island*) has its slots against every other one, so that MEET never finds two masters of a slot.
+//! A slot has at most one master in the whole state, even among proxies that have not met each other. So
+//! CLUSTER MEET never finds two masters of one slot. A proxy that knows no other is called an *island*.
 
 mod slots;
 
@@ -12,35 +12,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterState, Proxy, ProxyId, Refused, SlotSet, Version};
 
-/// Forgotten ids that are remembered: a repeated FORGET is not an error, and who comes back has to be met.
+/// The maximum number of forgotten node ids to remember, so that a repeated FORGET succeeds and a returning
+/// node must be met again.
 const TOMBSTONES_MAX: usize = 4096;
 
-/// One change, serialised as JSON (`{"change": "replicate", "master": "…"}`).
+/// One topology change requested by a CLUSTER command, serialised as JSON (`{"change": "replicate", "master":
+/// "…"}`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
 pub enum Change {
-    /// The node and everyone it knows, and `node` and everyone that one knows, know each other.
+    /// CLUSTER MEET: merges the realms of this proxy and `node`, so that all their proxies know each other.
     Meet {
         node: ProxyId,
     },
-    /// `node` becomes an island; its slots go to another of those who knew it, or to who asks.
+    /// CLUSTER FORGET: isolates `node` from all other proxies. Its slots go to a live proxy that knew it, or
+    /// else to the requesting one.
     Forget {
         node: String,
     },
     AddSlots {
         slots: SlotSet,
     },
-    /// Whoever owns them.
+    /// CLUSTER DELSLOTS: unassigns the slots, whichever proxy owns them.
     DelSlots {
         slots: SlotSet,
     },
-    /// Every slot that the node is the master of.
+    /// CLUSTER FLUSHSLOTS: unassigns all slots of the requesting proxy.
     FlushSlots,
     SetSlot {
         slot: u16,
         to: SlotMark,
     },
-    /// `node` becomes the master of all these slots, each of which has one.
+    /// Makes `node` the master of these slots, all of which must already be assigned.
     MoveSlots {
         slots: SlotSet,
         node: String,
@@ -48,7 +51,8 @@ pub enum Change {
     Replicate {
         master: String,
     },
-    /// The node drops its slots and its master, and becomes an island. Hard: under a new id.
+    /// CLUSTER RESET: the proxy drops its slots and its master, and leaves its realm. With `hard`, it also
+    /// gets a new node id.
     Reset {
         hard: bool,
     },
@@ -56,31 +60,32 @@ pub enum Change {
         epoch: u64,
     },
     BumpEpoch,
-    /// A replica takes the place of its master.
+    /// CLUSTER FAILOVER: a replica proxy swaps roles with its master.
     Failover {
-        /// Also of one that is not live.
+        /// True to fail over even if the master is dead (FORCE or TAKEOVER).
         force: bool,
     },
 }
 
-/// CLUSTER SETSLOT. Node ids as clients wrote them.
+/// The action of CLUSTER SETSLOT, with node ids as the client wrote them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "as", content = "node", rename_all = "snake_case")]
 pub enum SlotMark {
     Migrating(String),
     Importing(String),
     Stable,
-    /// Its master from here on.
+    /// SETSLOT NODE: the given node becomes the slot's master.
     Owner(String),
 }
 
-/// What a change answers: the text of a simple string.
+/// The text of the status reply to a successful topology change, such as `OK`.
 pub type Said = String;
 
 const OK: &str = "OK";
 
 impl ClusterState {
-    /// Makes `change` in the name of `at`, or refuses it; half-way done then: call it on a copy.
+    /// Applies `change` on behalf of proxy `at`. A refusal may leave the state partly changed, so call this
+    /// on a copy.
     pub(crate) fn change(&mut self, at: &ProxyId, change: &Change) -> Result<Said, Refused> {
         self.proxy(at)?;
         match change {
@@ -133,33 +138,36 @@ impl ClusterState {
         }
         self.hand_over(&known);
         if !self.has_nothing(&known) {
-            // All others are away: whoever was asked is there.
+            // No live proxy could take the slots, so the requesting proxy takes them: it is evidently
+            // running.
             self.succeed(&known, at)?;
         }
         self.leave(&known)?;
         if !self.proxy(&known)?.live {
             self.proxies.remove(&known);
-            // If it comes back, then under the id that follows from its address.
+            // If the dead proxy returns, it has the id derived from its address, so remember that id too.
             self.note_forgotten(known);
         }
         Ok(())
     }
 
-    /// One of the two was forgotten, and so neither knows the other.
+    /// Returns true if `at` or the node `shown` has already been forgotten, so that a FORGET between them has
+    /// nothing to do.
     fn are_parted(&self, at: &ProxyId, shown: &str) -> bool {
         let me = self.proxies.get(at).and_then(|me| me.alias.as_ref()).unwrap_or(at);
         let am_forgotten = self.forgotten.contains(me) && self.by_shown_id(shown).is_some();
         am_forgotten || ProxyId::parse(shown).is_some_and(|id| self.forgotten.contains(&id))
     }
 
-    /// A node that is not there, and nor is anybody who knows it: anyone may forget it, and gets what it fronts.
+    /// Returns the node with id `shown` if its whole realm is dead. Any proxy may forget such a node, and
+    /// takes over its slots.
     fn left_alone(&self, shown: &str) -> Option<ProxyId> {
         let (id, proxy) = self.by_shown_id(shown)?;
         let is_known = self.live_proxies().any(|(_, other)| other.realm == proxy.realm);
         (!is_known).then(|| id.clone())
     }
 
-    /// `id` is an island from here on, without a role.
+    /// Moves proxy `id` into a realm of its own, and clears its slots, its master and all references to it.
     fn leave(&mut self, id: &ProxyId) -> Result<(), Refused> {
         self.first_call_back(id);
         for other in self.proxies.values_mut() {
@@ -212,7 +220,7 @@ impl ClusterState {
     }
 
     fn reset(&mut self, at: &ProxyId, hard: bool) -> Result<(), Refused> {
-        // Slots of a master that it stands in for stay that one's.
+        // Unassign only the proxy's own slots, not those that it serves in place of a dead master.
         self.unassign(&self.given_slots(self.proxy(at)?));
         self.leave(at)?;
         let next = self.next_version();
@@ -254,7 +262,7 @@ impl ClusterState {
         self.succeed(&master, at)
     }
 
-    /// It is not live, and has slots or live replicas.
+    /// Returns true if the proxy is dead and still has slots or live replicas.
     pub(crate) fn is_to_be_succeeded(&self, id: &ProxyId) -> bool {
         let Some(left) = self.proxies.get(id).filter(|proxy| !proxy.live) else { return false };
         let follows = |other: &Proxy| other.master_id.as_ref() == Some(id) && other.realm == left.realm;
@@ -265,8 +273,8 @@ impl ClusterState {
         self.proxies.get(id).is_none_or(|proxy| proxy.fronts.is_empty() && proxy.slots.is_empty())
     }
 
-    /// The slots of `id` go to another that knows it: a replica of its, else the master with the fewest.
-    /// Nothing changes while there is nobody.
+    /// Passes the slots of `id` to a live proxy of its realm: one of its replicas, or else the master with
+    /// the fewest slots. Does nothing if there is none.
     pub(crate) fn hand_over(&mut self, id: &ProxyId) {
         let Some(left) = self.proxies.get(id) else { return };
         let realm = left.realm;
@@ -277,12 +285,13 @@ impl ClusterState {
             .min_by_key(|(_, p)| (p.fronts.len(), p.slots.len()));
         let successor = replica.or(master).or_else(|| others().next()).map(|(id, _)| id.clone());
         if let Some(successor) = successor {
-            // Both are known.
+            // This cannot fail, because both proxies exist.
             let _ = self.succeed(id, &successor);
         }
     }
 
-    /// `successor` is the master of the slots of `id` from here on, and `id` and its replicas follow it.
+    /// Makes `successor` the master of the slots of `id`, and makes `id` and its replicas replicas of
+    /// `successor`.
     pub(super) fn succeed(&mut self, id: &ProxyId, successor: &ProxyId) -> Result<(), Refused> {
         let groups = std::mem::take(&mut self.proxy_mut(id)?.fronts);
         let slots = std::mem::take(&mut self.proxy_mut(id)?.slots);
@@ -303,14 +312,14 @@ impl ClusterState {
         self.outrank(successor)
     }
 
-    /// As after a failover in Redis: who takes slots over outranks who had them.
+    /// Gives the proxy a new, highest config epoch, as Redis does for a node that takes over slots.
     pub(crate) fn outrank(&mut self, id: &ProxyId) -> Result<(), Refused> {
         self.current_epoch += 1;
         self.proxy_mut(id)?.config_epoch = self.current_epoch;
         Ok(())
     }
 
-    /// The version that this change makes, if it makes one.
+    /// Returns the version that the state will have if the current command changes it.
     pub(crate) fn next_version(&self) -> Version {
         Version(self.version.0 + 1)
     }
@@ -323,7 +332,7 @@ impl ClusterState {
         self.proxies.get_mut(id).ok_or_else(|| Refused::UnknownNode(id.to_string()))
     }
 
-    /// A node by the id that clients see, among those that `at` knows.
+    /// Finds a proxy in the realm of `at` by the node id that clients see.
     fn find(&self, at: &ProxyId, shown: &str) -> Result<ProxyId, Refused> {
         let realm = self.proxy(at)?.realm;
         let known = self.by_shown_id(shown).filter(|(_, proxy)| proxy.realm == realm);
@@ -340,7 +349,8 @@ impl ClusterState {
         if self.is_replica(&id)? { Err(Refused::TargetNotMaster) } else { Ok(id) }
     }
 
-    /// It is announced as a replica: not while it stands in for its master.
+    /// Returns true if the proxy is announced as a replica, which it is not while it stands in for its dead
+    /// master.
     fn is_replica(&self, id: &ProxyId) -> Result<bool, Refused> {
         let proxy = self.proxy(id)?;
         if self.is_first_format() || proxy.master_id.is_none() {
@@ -349,7 +359,7 @@ impl ClusterState {
         Ok(self.announced(proxy.realm, Some(id)).get(id).is_some_and(|role| role.master.is_some()))
     }
 
-    /// A node by the id that clients see, in any letter case.
+    /// Finds a proxy by the node id that clients see, ignoring letter case.
     pub fn by_shown_id(&self, shown: &str) -> Option<(&ProxyId, &Proxy)> {
         let is = |id: &ProxyId| id.as_str().eq_ignore_ascii_case(shown);
         self.proxies.iter().find(|(id, proxy)| is(proxy.alias.as_ref().unwrap_or(id)))

@@ -1,14 +1,14 @@
-//! Topology changes: what meta's Raft group replicates.
+//! The commands that meta's Raft group replicates to change the cluster state.
 //!
 //! Every change is a [`Command`], applied by the pure function [`ClusterState::apply`]. Invariants:
 //! - apply is total and deterministic: the same state and command (and silent stores, for
 //!   [`ClusterState::apply_avoiding`]) give the same result anywhere;
 //! - a refused command changes nothing;
-//! - a command that is applied again changes nothing and is not refused, if what it asks for holds
-//!   ([`Command::Cluster`] answers what Redis does: ADDSLOTS of a slot that one has is an error;
-//!   [`Command::ChangeUsers`] is refused, because it names what it was made from);
+//! - a command that is applied again changes nothing and is not refused, with two exceptions:
+//!   [`Command::Cluster`] replies as Redis does (a repeated ADDSLOTS is an error), and
+//!   [`Command::ChangeUsers`] is refused because its base revision is outdated;
 //! - the version grows by one exactly when the rest of the state changed;
-//! - no command leads to a state that [`check`](crate::check) objects to.
+//! - no command leads to a state that fails [`check`](crate::check).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,49 +19,52 @@ use crate::{
     SlotSet, Start, StoreId, UsersChange, Version, check,
 };
 
-/// One topology change. Serialised as JSON (`{"do": "group_formed", "group": 3}`).
+/// One change of the cluster state, serialised as JSON (`{"do": "group_formed", "group": 3}`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 pub enum Command {
-    /// First entry of a cluster's life; later ones change nothing.
+    /// Initialises a new cluster. On an initialised cluster it does nothing.
     Init {
         cluster_id: String,
         replication: u32,
-        /// See [`ClusterState::format`]. An earlier build leaves it out.
+        /// The cluster's initial data format ([`ClusterState::format`]). Older versions omit it, which means
+        /// 0.
         #[serde(default)]
         format: u32,
     },
-    /// A storage node introduces its data directory. Under the name of another store that has data, a new one waits
-    /// until that store is given up: its disk may only be missing. A known id takes nothing but the name.
+    /// Registers a storage node's data directory. A new store with the name of one that holds replicas waits
+    /// until that one is given up, because its disk may only be unmounted. A known store just takes the name.
     RegisterStore {
         store: StoreId,
         name: String,
         rpc_addr: String,
     },
-    /// A storage node has started from its data directory, or goes on with it. Refused if the directory has missed a
-    /// start: it is an older copy, without what was acknowledged since.
+    /// Records a start of a storage node from its data directory. Refused if the directory has missed a
+    /// start, which makes it an older copy that lacks acknowledged writes.
     StoreStarted {
         store: StoreId,
         start: Start,
     },
-    /// The next start of the store is accepted, however old its directory is. A person has decided that.
+    /// Records an operator's decision to accept the store's next start, even from an older copy of its
+    /// directory.
     AcceptStore {
         store: StoreId,
     },
-    /// The data of a store is lost, or an older copy: its replicas are replaced, and whoever waits for its place gets it.
+    /// Declares a store's data lost. Its replicas are rebuilt elsewhere, and a store that waits to replace it
+    /// takes its name.
     GiveUpStore {
         store: StoreId,
     },
-    /// A person removes a store: its replicas are moved elsewhere, for good.
+    /// Removes a store permanently at an operator's request. Its replicas are rebuilt elsewhere.
     RemoveStore {
         store: StoreId,
     },
-    /// The replicas of a store move to others, or no longer do.
+    /// Starts or cancels moving a store's replicas to other stores.
     DrainStore {
         store: StoreId,
         drain: bool,
     },
-    /// A proxy process introduces itself; it counts as live from here on.
+    /// Registers a proxy process, which counts as live from then on.
     RegisterProxy {
         proxy: ProxyId,
         announce_host: String,
@@ -69,63 +72,63 @@ pub enum Command {
         #[serde(default)]
         announce_hostname: String,
         incarnation: u64,
-        /// If it is new: it begins as an island, known to nobody. So does who was forgotten, in any case.
+        /// True if a new proxy starts in a realm of its own (manual setup). A forgotten proxy always does.
         #[serde(default)]
         apart: bool,
     },
-    /// The lease of that incarnation ran out.
+    /// Marks a proxy as dead because the lease of its process `incarnation` has expired.
     ProxyLeaseExpired {
         proxy: ProxyId,
         incarnation: u64,
     },
-    /// That incarnation is heard again.
+    /// Marks a proxy as live again because its process `incarnation` has resumed its heartbeats.
     ProxyAlive {
         proxy: ProxyId,
         incarnation: u64,
     },
-    /// Drops a proxy that is not live.
+    /// Removes a dead proxy from the state.
     ForgetProxy {
         proxy: ProxyId,
     },
-    /// Another that knows it takes the place of a proxy that is not live, for good: its slots and its replicas.
+    /// Permanently passes a dead proxy's slots and replicas to a live proxy of its realm.
     HandOver {
         proxy: ProxyId,
     },
-    /// What a client of `at` asks for. One after the other, each as a whole or not at all; what one
-    /// is refused does not undo those before it.
+    /// Applies CLUSTER changes that a client sent to proxy `at`, in order. Each is atomic, and a refused one
+    /// does not undo earlier ones.
     Cluster {
         at: ProxyId,
         changes: Vec<Change>,
     },
-    /// Every process reads that format: it is written from here on.
+    /// Switches the cluster to a newer data format, once every process can read it.
     RaiseFormat {
         format: u32,
     },
-    /// The live masters get even shares of all slots, and new proxies get theirs, until the next command that
-    /// says who has a slot.
+    /// Divides all slots evenly among the live masters, and keeps them balanced until slots are next assigned
+    /// by hand.
     ShareEvenly {},
-    /// Written in format 0 only: the leader of a group looked through the slots that it does not serve any more.
+    /// Reports which of a group's detached slots still hold keys. It occurs only in logs of format 0.
     #[serde(rename = "parked_found")]
     LookedThrough {
         group: GroupId,
         at: Version,
         in_use: SlotSet,
     },
-    /// Creates `groups` groups that share all slots, placed on the stores that are not gone. Changes
-    /// nothing where groups exist.
+    /// Creates `groups` groups that together store all slots, on the available stores. Does nothing if groups
+    /// exist.
     Bootstrap {
         groups: u32,
     },
-    /// A leader of the group was seen.
+    /// Records that a group has elected its first leader.
     GroupFormed {
         group: GroupId,
     },
-    /// Another group, on other stores, takes the place of one that can never form: too many of its stores
-    /// are gone. Changes nothing where that is not so.
+    /// Replaces a group that can never form, because too many of its stores are gone, by a new group on other
+    /// stores. Does nothing for any other group.
     RenewGroup {
         group: GroupId,
     },
-    /// A new replica on `new_store` takes the place of `old`.
+    /// Replaces the replica `old` of a group by a new replica on `new_store`.
     ReplaceReplica {
         group: GroupId,
         old: ReplicaId,
@@ -139,40 +142,43 @@ pub enum Command {
         group: GroupId,
         replica: ReplicaId,
     },
-    /// A replica that was replaced or removed is no member of the Raft group any more: its store deletes it.
+    /// Records that a replaced or removed replica has left the Raft membership, so that its store may delete
+    /// it.
     ReplicaLeft {
         group: GroupId,
         replica: ReplicaId,
     },
-    /// The store of a replica that has left has deleted it.
+    /// Records that a store has deleted a replica that had left its group.
     ReplicaDeleted {
         group: GroupId,
         replica: ReplicaId,
     },
-    /// Makes each of the named proxies the master of the slots that its groups have; the others keep theirs.
+    /// Makes each named proxy the master of the slots of the groups in its role. Other proxies keep their
+    /// slots.
     SetFronts {
         roles: BTreeMap<ProxyId, Role>,
     },
-    /// Refused if it was made from another revision; so, applied again, it changes nothing.
+    /// Changes the ACL users. Refused unless it is based on the current revision, so it never applies twice.
     ChangeUsers(UsersChange),
-    /// Changes the libraries of functions. They are no part of the state: meta applies this to
-    /// [`Libraries`](crate::Libraries), and to a state it means nothing.
+    /// Changes the function libraries. Meta applies this to [`Libraries`](crate::Libraries); the cluster
+    /// state ignores it.
     Libraries {
         libraries: LibraryChange,
     },
-    /// Which keyspace events are announced from here on.
+    /// Sets the enabled classes of keyspace notifications.
     SetNotifications {
         classes: Classes,
     },
-    /// Hashes that the rule covers are namespaces, once no keys are in the way.
+    /// Adds a namespace rule, which becomes active once the groups have found no existing keys that match it.
     AddNamespace {
         rule: String,
     },
-    /// They are not any more, once there are none.
+    /// Removes a namespace rule, once the groups have found no namespaces that match it.
     RemoveNamespace {
         rule: String,
     },
-    /// All groups have looked for keys in the way of the change that version `since` brought.
+    /// Completes or cancels the namespace rule change begun at version `since`, after all groups have checked
+    /// for conflicting keys.
     SettleNamespace {
         rule: String,
         since: Version,
@@ -180,28 +186,29 @@ pub enum Command {
     },
 }
 
-/// What a proxy is announced as.
+/// The role that [`Command::SetFronts`] gives to one proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Role {
-    /// Groups whose slots it has, ascending. Empty: a replica of `master`, or a master without slots.
+    /// The groups whose slots the proxy is the master of, ascending. Empty for a replica or a master without
+    /// slots.
     #[serde(default)]
     pub fronts: Vec<GroupId>,
     #[serde(default)]
     pub master: Option<ProxyId>,
 }
 
-/// What an accepted command did.
+/// The result of a command that was not refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// Of the state afterwards.
+    /// The version of the state after the command.
     pub version: Version,
-    /// False when what was asked for held already.
+    /// True if the command changed the state; false if the requested state already held.
     pub changed: bool,
-    /// Of [`Command::Cluster`]: what each change answers.
+    /// The reply to each change of a [`Command::Cluster`]; empty for other commands.
     pub replies: Vec<Result<Said, Refused>>,
 }
 
-/// Why a command was refused. The text is what a Redis client reads.
+/// The reason why a command was refused. Its text is the error reply that a Redis client gets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     #[error("ERR Slot {0} is already busy")]
@@ -284,7 +291,7 @@ pub enum Refused {
     NamespaceCount { max: usize },
     #[error("ERR Node {0} was started again since")]
     StaleIncarnation(ProxyId),
-    /// To be made again from the users as they are.
+    /// A change of users was based on an outdated revision, and must be computed again.
     #[error("ERR The users have changed meanwhile, try again")]
     UsersChanged,
     #[error("ERR There would be too many users")]
@@ -296,12 +303,13 @@ pub enum Refused {
 }
 
 impl ClusterState {
-    /// Applies `cmd`, or refuses it and changes nothing.
+    /// Applies `cmd` to the state. A refused command changes nothing.
     pub fn apply(&mut self, cmd: &Command) -> Result<Outcome, Refused> {
         self.apply_avoiding(cmd, &BTreeSet::new())
     }
 
-    /// The same, but new groups are placed on `silent` stores only as far as there are too few others.
+    /// Applies `cmd` like [`Self::apply`], but places new groups on `silent` (unreachable) stores only if
+    /// there are too few others.
     pub fn apply_avoiding(&mut self, cmd: &Command, silent: &BTreeSet<StoreId>) -> Result<Outcome, Refused> {
         let mut next = self.clone();
         let replies = next.transition(cmd)?;

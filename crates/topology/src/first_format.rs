@@ -1,12 +1,12 @@
-//! Format 0: how clusters of commit `0c22d61` kept slots, until every process reads the next format.
+//! Slot handling of data format 0 (commit `0c22d61`), which applies until every process reads format 1.
 //!
-//! There, a proxy *fronted* groups and was announced as the master of exactly their slots. So a slot could
-//! change its master only by changing its group: it was *detached* from the old one, which refused it, and
-//! given to the new one after the leader of the old one had found no key in it.
+//! In format 0 a proxy *fronted* groups and was announced as the master of exactly their slots. So a slot
+//! could change its master only by changing its group: it was *detached* from the old group, which then
+//! refused it, and was given to the new one once the old group's leader had found it empty.
 //!
-//! A log of meta may hold such commands, and nodes of that build apply them as well during a rolling upgrade.
-//! Each therefore changes the state exactly as it did there. [`ClusterState::leave_first_format`] is the end of
-//! it, and nothing here is used afterwards.
+//! Meta's log may still hold such commands, and old nodes apply them too during a rolling upgrade. So each
+//! must change the state exactly as it did then. Nothing here is used after
+//! [`ClusterState::leave_first_format`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +14,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterState, Group, GroupId, Proxy, ProxyId, Refused, Role, Slot, SlotSet, Version};
 
-/// Slots that a group does not serve any more and may still have keys of.
+/// The slots that a group no longer serves but may still hold keys of (format 0 only).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DetachedSlots {
     #[serde(rename = "parked", default, skip_serializing_if = "SlotSet::is_empty")]
     slots: SlotSet,
-    /// The version that detached some last.
+    /// The state version at which slots were last detached from the group.
     #[serde(rename = "parked_at", default, skip_serializing_if = "is_zero")]
     since: Version,
-    /// What `since` was when the group's leader last looked for keys in them.
+    /// The value of `since` when the group's leader last checked the detached slots for keys.
     #[serde(default, skip_serializing_if = "is_zero")]
     checked_at: Version,
 }
@@ -36,7 +36,8 @@ impl ClusterState {
         self.format == 0
     }
 
-    /// Turns the groups that proxies front into announced slots, and gives every slot a group.
+    /// Converts the state from format 0 to format 1: turns fronted groups into announced slots, and gives
+    /// every slot a group.
     pub(crate) fn leave_first_format(&mut self) {
         let given: BTreeMap<ProxyId, SlotSet> =
             self.proxies.iter().map(|(id, proxy)| (id.clone(), self.fronted_slots(proxy))).collect();
@@ -52,7 +53,8 @@ impl ClusterState {
                 proxy.slots = slots.difference(&leaving).union(&arriving);
                 proxy.fronts.clear();
                 if !self.slots_by_hand && !proxy.pinned {
-                    // It replicated another because there were fewer groups than proxies.
+                    // The proxy was a replica only because format 0 had fewer groups than proxies, so make it
+                    // a master.
                     proxy.master_id = None;
                 }
             }
@@ -68,12 +70,13 @@ impl ClusterState {
         self.format = 1;
     }
 
-    /// Slots of the groups that the proxy fronts, those included that are on their way to another one.
+    /// Returns the slots of the groups that the proxy fronts, including those that are moving to another
+    /// proxy.
     pub(crate) fn fronted_slots(&self, proxy: &Proxy) -> SlotSet {
         self.slots_and_moving(proxy.fronts.iter().filter_map(|group| self.groups.get(group)))
     }
 
-    /// Groups that nobody fronts yet count for realm 0.
+    /// Returns the slots of a realm in format 0. Groups that no proxy fronts yet count for realm 0.
     pub(crate) fn first_realm_slots(&self, realm: u64) -> SlotSet {
         let elsewhere: BTreeSet<GroupId> = self
             .proxies
@@ -147,7 +150,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Detaches what is owned of `slots`.
+    /// Unassigns slots in format 0, by detaching them from their groups.
     pub(crate) fn first_unassign(&mut self, slots: &SlotSet) {
         let version = self.next_version();
         for slot in slots.iter() {
@@ -161,7 +164,8 @@ impl ClusterState {
         }
     }
 
-    /// At once where nobody owns the slot; else it begins to move, and arrives when it is found empty.
+    /// Applies SETSLOT NODE in format 0. An unassigned slot is assigned at once; any other starts moving, and
+    /// arrives once it is found empty.
     pub(crate) fn first_set_owner(&mut self, slot: Slot, owner: &ProxyId) -> Result<(), Refused> {
         if let Some(target) = self.moving.get(&slot.number()) {
             return if target == owner { Ok(()) } else { Err(Refused::SlotBusy(slot.number())) };
@@ -179,7 +183,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Slots on their way to `target` are served again by the groups that have them.
+    /// Cancels the slot moves towards `target`, so that the slots' original groups serve them again.
     pub(crate) fn first_call_back(&mut self, target: &ProxyId) {
         let coming = self.moving.iter().filter(|(_, to)| *to == target);
         let coming = SlotSet::from_slots(coming.filter_map(|(&number, _)| Slot::new(number)));
@@ -192,8 +196,8 @@ impl ClusterState {
         }
     }
 
-    /// The leader of `id` looked through its detached slots, refusing all of them since a version not
-    /// older than `seen_at`: only `in_use` hold keys.
+    /// Applies the report of group `id`'s leader, made at version `seen_at`, that of its detached slots only
+    /// `in_use` hold keys. Empty slots complete their moves; the others' moves are cancelled.
     pub(crate) fn first_looked_through(
         &mut self,
         id: GroupId,
@@ -222,7 +226,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// An empty slot reaches its new owner; back to `from` if there is none any more.
+    /// Completes the move of an empty slot to `target`, or returns the slot to group `from` if `target` is no
+    /// longer a master.
     fn arrive(&mut self, from: GroupId, slot: Slot, target: &ProxyId) -> Result<(), Refused> {
         let slots = SlotSet::from_slots([slot]);
         if self.proxy(target).is_ok_and(|proxy| proxy.master_id.is_none()) {
@@ -236,7 +241,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Where new slots of `at` go: the first group it fronts, one that nobody uses, or a new one.
+    /// Returns the group that gets the new slots of proxy `at`: the first that it fronts, else an unused one,
+    /// else a new one.
     fn primary_group(&mut self, at: &ProxyId) -> Result<GroupId, Refused> {
         if let Some(&first) = self.proxy(at)?.fronts.first() {
             return Ok(first);

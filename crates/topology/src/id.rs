@@ -1,4 +1,4 @@
-//! Identifiers. Each is a newtype, so that one cannot be passed for another.
+//! Identifier types. Each is a newtype, so that one kind of id cannot be passed for another.
 
 use std::fmt;
 
@@ -20,40 +20,40 @@ macro_rules! number_id {
 }
 
 number_id!(
-    /// The slots served by one Raft group. Allocated by meta, never reused.
+    /// The id of a Raft group that stores a set of slots. Meta allocates it and never reuses it.
     GroupId
 );
 number_id!(
-    /// One member of a group's Raft; openraft's node id there. Allocated by meta, never reused: an
-    /// empty disk under an old replica id could elect itself.
+    /// The id of one replica of a group, used as openraft's node id. Meta never reuses it, because an empty
+    /// disk under an old id could elect itself.
     ReplicaId
 );
 number_id!(
-    /// One data directory of a storage node. Random, created with the directory.
+    /// The id of a storage node's data directory, chosen at random when the directory is created.
     StoreId
 );
 number_id!(
-    /// A member of the meta group.
+    /// The id of a meta node in meta's Raft group.
     MetaId
 );
 number_id!(
-    /// Version of a `ClusterState`; each change adds one.
+    /// The version of a `ClusterState`, incremented by each change.
     Version
 );
 
-/// A proxy as cluster clients know it: 40 lower-case hex digits.
+/// A proxy's node id as cluster clients see it: 40 lower-case hex digits.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ProxyId(String);
 
 impl ProxyId {
-    /// The id of the proxy that announces `host:port`: a digest, so it survives restarts without
-    /// the proxy keeping state.
+    /// Returns the id of the proxy that announces `host:port`. It is a hash of the address, so a stateless
+    /// proxy keeps it across restarts.
     pub fn of_address(host: &str, port: u16) -> Self {
         Self::digest(&format!("miraft-proxy/{host}:{port}"))
     }
 
-    /// Another id for the same proxy: `number` makes it a new one.
+    /// Returns a new id for the proxy at `host:port`, different for each `number` (for CLUSTER RESET HARD).
     pub fn renewed(host: &str, port: u16, number: u64) -> Self {
         Self::digest(&format!("miraft-proxy/{host}:{port}#{number}"))
     }
@@ -63,7 +63,7 @@ impl ProxyId {
         Self(Sha1::digest(text).iter().map(|b| format!("{b:02x}")).collect())
     }
 
-    /// Accepts exactly 40 lower-case hex digits.
+    /// Parses a proxy id, which must be exactly 40 lower-case hex digits.
     pub fn parse(text: &str) -> Option<Self> {
         let valid = text.len() == 40 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         valid.then(|| Self(text.to_owned()))

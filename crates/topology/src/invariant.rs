@@ -1,10 +1,10 @@
-//! What holds for every `ClusterState`, as code. `apply` runs it after each change.
+//! Checks the invariants of a `ClusterState`. `apply` runs the checks after each change.
 
 use std::collections::BTreeSet;
 
 use crate::{ClusterState, Group, GroupId, ProxyId, ReplicaId, SlotSet, StoreId};
 
-/// A violated invariant.
+/// A violated invariant of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
     #[error("the keys of slot {0} would be in two groups")]
@@ -33,7 +33,7 @@ pub enum Broken {
     NoMaster(ProxyId),
 }
 
-/// Checks every invariant.
+/// Checks all invariants of the cluster state, and returns the first violation.
 pub fn check(state: &ClusterState) -> Result<(), Broken> {
     once(state.groups.values().map(|group| &group.slots)).map_err(Broken::SlotOwnedTwice)?;
     once(state.proxies.values().map(|proxy| &proxy.slots)).map_err(Broken::SlotAnnouncedTwice)?;
@@ -46,7 +46,7 @@ pub fn check(state: &ClusterState) -> Result<(), Broken> {
     masters_are_masters(state)
 }
 
-/// Whether no slot is in two of the sets; the first that is.
+/// Checks that the slot sets are disjoint. The error is the first slot that is in two of them.
 fn once<'a>(sets: impl Iterator<Item = &'a SlotSet>) -> Result<(), u16> {
     let mut ranges: Vec<(u16, u16)> = sets.flat_map(|set| set.ranges().iter().copied()).collect();
     ranges.sort_unstable();

@@ -1,5 +1,5 @@
-//! What the cluster looks like: slots, groups, nodes, proxies, and the state that meta replicates; and the
-//! libraries of functions, which it keeps beside it.
+//! The cluster's topology (slots, groups, storage nodes, proxies), the state that meta replicates, and the
+//! function libraries that meta keeps beside it.
 
 mod announced;
 pub mod change;

@@ -1,57 +1,57 @@
-//! The libraries of functions: one value for the whole cluster, kept by meta beside the
-//! [`ClusterState`](crate::ClusterState), since they may be large and change at other times.
+//! The cluster's function libraries. Meta keeps them apart from the [`ClusterState`](crate::ClusterState),
+//! because they may be large and change independently.
 //!
-//! Invariants: names of libraries are unique, and so are names of functions over all libraries (in any
-//! case, as in Redis); a change that is refused changes nothing; the version grows by one exactly when
-//! the libraries changed; all together are at most [`LIBRARIES_BYTES_MAX`] long.
+//! Invariants: library names are unique; function names are unique across all libraries, ignoring case as in
+//! Redis; a refused change changes nothing; the version is incremented exactly when the libraries change;
+//! their total size is at most [`LIBRARIES_BYTES_MAX`].
 //!
-//! What a library's code does is not known here: names come from whoever has read it.
+//! This module does not read a library's code: a storage node has already extracted the names.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Length of all libraries as they are stored, together.
+/// The maximum total size in bytes of all libraries in their stored form.
 pub const LIBRARIES_BYTES_MAX: usize = 4 << 20;
 
-/// Names of deleted ones that are remembered.
+/// The number of recently deleted library names to remember, so that a repeated delete can succeed.
 const DELETED_MAX: usize = 64;
 
-/// A library, as whoever has read its code describes it.
+/// One function library: its name, its functions' names, and its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LibraryRecord {
     pub name: String,
-    /// Names of its functions.
+    /// The names of the functions that the library registers.
     pub functions: Vec<String>,
-    /// The whole library, in the form of those who execute it.
+    /// The complete library, in the encoding that storage nodes load.
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     pub stored: Vec<u8>,
 }
 
-/// What becomes of the libraries that are there when others are restored.
+/// The policy of FUNCTION RESTORE towards the existing libraries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestorePolicy {
-    /// They stay; one of the same name is an error.
+    /// Keeps the existing libraries; a name collision is an error.
     Append,
-    /// They stay, but for those of the same name.
+    /// Keeps the existing libraries, but replaces those with the same name.
     Replace,
-    /// They go.
+    /// Deletes all existing libraries first.
     Flush,
-    /// As `Append`, but what is there already, just the same, is no error: clients of a cluster restore
-    /// on every master.
+    /// Acts like `Append`, but accepts an identical existing library, because cluster clients restore on
+    /// every master.
     Join,
 }
 
-/// A change of the libraries, serialised as JSON (`{"change": "delete", "name": "…"}`).
+/// A change of the function libraries, serialised as JSON (`{"change": "delete", "name": "…"}`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
 pub enum LibraryChange {
     Load {
         library: LibraryRecord,
         replace: bool,
-        /// One that is there already, just the same, is no error.
+        /// True if loading a library that already exists with identical content is not an error.
         #[serde(default)]
         joins: bool,
     },
@@ -61,14 +61,14 @@ pub enum LibraryChange {
     },
     Delete {
         name: String,
-        /// One that was deleted already is no error.
+        /// True if deleting a recently deleted library is not an error.
         #[serde(default)]
         joins: bool,
     },
     Flush,
 }
 
-/// Why a change was refused, in Redis's words.
+/// The reason why a library change was refused, with Redis's error text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LibraryRefused {
     #[error("ERR Library '{0}' already exists")]
@@ -83,24 +83,24 @@ pub enum LibraryRefused {
     TooLarge,
 }
 
-/// All libraries.
+/// All function libraries of the cluster, with a version.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Libraries {
-    /// Adds one with each change.
+    /// A counter that is incremented by each change of the libraries.
     pub version: u64,
     by_name: BTreeMap<String, LibraryRecord>,
-    /// Names of those that were deleted last, the newest at the end.
+    /// The names of the most recently deleted libraries, oldest first.
     #[serde(default)]
     deleted: VecDeque<String>,
 }
 
 impl Libraries {
-    /// In the order of their names.
+    /// Returns the libraries, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = &LibraryRecord> {
         self.by_name.values()
     }
 
-    /// Makes the change, or refuses it and changes nothing. Answers whether anything changed.
+    /// Applies a change, and returns true if the libraries changed. A refused change changes nothing.
     pub fn apply(&mut self, change: &LibraryChange) -> Result<bool, LibraryRefused> {
         let mut next = self.clone();
         next.make(change)?;

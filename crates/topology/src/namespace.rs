@@ -1,13 +1,13 @@
 //! Namespaces: hashes whose fields are spread over all groups.
 //!
-//! A *rule* says which keys are namespaces. A namespace is kept as up to [`SHARDS`] ordinary hashes, its
-//! *shards*; a field is in the shard that CRC16 of its name, or of its `{tag}`, chooses. Each shard has
-//! one fixed slot, so shards move with their slots like keys.
+//! A *rule* says which keys are namespaces. A namespace is stored as up to [`SHARDS`] ordinary hashes, its
+//! *shards*. The CRC16 of a field's name, or of its `{tag}`, selects the shard. Each shard has a fixed slot,
+//! so it is routed like any key.
 //!
-//! While a rule comes or goes, its keys are closed to everyone until each group has looked for such that
-//! would be lost from sight.
+//! While a rule is being added or removed, commands on its keys are refused until every group has checked for
+//! existing keys that the change would hide.
 //!
-//! Part of what is on disk, so it never changes: the number of shards, their slots, and their keys.
+//! The number of shards, their slots and their keys are part of the format on disk, and must never change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,39 +18,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterState, Refused, SLOT_COUNT, Slot, Version, slot_of};
 
-/// Hashes that a namespace consists of.
+/// The number of shards (ordinary hashes) into which a namespace is split.
 pub const SHARDS: u16 = 1024;
-/// A shard is in the first slot of each so many.
+/// The distance between the slots of two neighbouring shards.
 const STRIDE: u16 = SLOT_COUNT / SHARDS;
-/// Rules there may be: every command compares its keys with all of them.
+/// The maximum number of namespace rules. Every command compares its keys with all of them.
 pub const RULES_MAX: usize = 64;
-/// Bytes of a rule.
+/// The maximum length of a namespace rule in bytes.
 pub const RULE_BYTES_MAX: usize = 256;
-/// Bytes between the braces of a shard's key.
+/// The length in bytes of the hash tag at the start of a shard's key.
 const TAG_BYTES: usize = 3;
 const TAG_LETTERS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// Where a rule stands.
+/// The lifecycle phase of a namespace rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// Groups refuse its keys and look for such that are there already.
+    /// The rule is being added: groups refuse its keys and check for existing ordinary keys that match.
     Adding,
     Active,
-    /// Groups refuse its keys and look for namespaces that are left.
+    /// The rule is being removed: groups refuse its keys and check for remaining namespaces.
     Removing,
 }
 
-/// One rule.
+/// The state of one namespace rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     pub phase: Phase,
-    /// The version that brought the phase; what groups found before does not count.
+    /// The state version at which the rule entered its phase. Groups' checks from before that version are
+    /// ignored.
     #[serde(default)]
     pub since: Version,
 }
 
-/// All rules, by their text: the name of a key, or the beginning of names and a `*`.
+/// All namespace rules by their text, which is a key name, or a prefix followed by `*`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Namespaces {
@@ -70,17 +71,17 @@ impl Namespaces {
         self.rules.get(text).copied()
     }
 
-    /// The rule that makes `key` a namespace.
+    /// Returns the rule that matches `key`, if any, with its text.
     pub fn of(&self, key: &[u8]) -> Option<(&str, Rule)> {
         self.rules().find(|(text, _)| covers(text, key))
     }
 
-    /// Where the rule of `key` stands; `None`: it is an ordinary key.
+    /// Returns the phase of the rule that matches `key`, or `None` for an ordinary key.
     pub fn phase_of(&self, key: &[u8]) -> Option<Phase> {
         self.of(key).map(|(_, rule)| rule.phase)
     }
 
-    /// Rules that come or go, and the version of the newest of them.
+    /// Returns the rules that are being added or removed.
     pub fn changing(&self) -> impl Iterator<Item = (&str, Rule)> {
         self.rules().filter(|(_, rule)| rule.phase != Phase::Active)
     }
@@ -93,7 +94,7 @@ fn covers(text: &str, key: &[u8]) -> bool {
     }
 }
 
-/// Some key is covered by both.
+/// Returns true if some key would match both rules.
 fn overlap(one: &str, other: &str) -> bool {
     match (one.strip_suffix('*'), other.strip_suffix('*')) {
         (Some(one), Some(other)) => one.starts_with(other) || other.starts_with(one),
@@ -103,39 +104,39 @@ fn overlap(one: &str, other: &str) -> bool {
     }
 }
 
-/// The slot of the shard that has `field`.
+/// Returns the slot of the shard that stores `field`.
 pub fn shard_of(field: &[u8]) -> Slot {
     shard_slot(slot_of(field).number() / STRIDE)
 }
 
-/// The slot of shard `number`.
+/// Returns the slot of shard `number`.
 fn shard_slot(number: u16) -> Slot {
     Slot::new(number % SHARDS * STRIDE).expect("a shard has a slot")
 }
 
-/// The slots of all shards, ascending.
+/// Returns the slots of all shards, in ascending order.
 pub fn shards() -> impl Iterator<Item = Slot> {
     (0..SHARDS).map(shard_slot)
 }
 
-/// The slots of shards among `first..end`, ascending.
+/// Returns the slots of the shards within `first..end`, in ascending order.
 pub fn shards_between(first: u16, end: u16) -> impl Iterator<Item = Slot> {
     (first.div_ceil(STRIDE)..end.min(SLOT_COUNT).div_ceil(STRIDE)).map(shard_slot)
 }
 
-/// The key of namespace `name`'s shard in `slot`: it hashes to that slot.
+/// Returns the key of the shard of namespace `name` in `slot`. Its hash tag maps it to that slot.
 pub fn shard_key(slot: Slot, name: &[u8]) -> Vec<u8> {
     let tag = &TAGS[usize::from(slot.number() / STRIDE)];
     [b"{", &tag[..], b"}", name].concat()
 }
 
-/// The name of the namespace that a shard's key belongs to.
+/// Returns the name of the namespace to which a shard's key belongs.
 pub fn name_of(shard_key: &[u8]) -> Option<&[u8]> {
     let tagged = shard_key.first() == Some(&b'{') && shard_key.get(TAG_BYTES + 1) == Some(&b'}');
     tagged.then(|| &shard_key[TAG_BYTES + 2..])
 }
 
-/// For each shard the first tag, in the order of letters, that hashes to its slot.
+/// The hash tag of each shard: the alphabetically first three-character tag that hashes to the shard's slot.
 static TAGS: LazyLock<Vec<[u8; TAG_BYTES]>> = LazyLock::new(|| {
     let mut tags = vec![[0; TAG_BYTES]; usize::from(SHARDS)];
     let mut missing = tags.len();
@@ -156,7 +157,8 @@ static TAGS: LazyLock<Vec<[u8; TAG_BYTES]>> = LazyLock::new(|| {
 });
 
 impl ClusterState {
-    /// A rule comes, unless it is there; it is in force once no group knows keys that it covers.
+    /// Starts adding a namespace rule, or cancels its removal. A new rule becomes active once no group has
+    /// matching keys.
     pub(crate) fn add_namespace(&mut self, text: &str) -> Result<(), Refused> {
         let prefix = text.strip_suffix('*').unwrap_or(text);
         let plain = |c: char| !c.is_control() && !c.is_whitespace() && c != '*';
@@ -180,7 +182,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// A rule goes once no group has a namespace of it; one that was never in force goes at once.
+    /// Starts removing a namespace rule, which completes once no group has a matching namespace. A rule that
+    /// is not active yet is removed at once.
     pub(crate) fn remove_namespace(&mut self, text: &str) {
         let since = Version(self.version.0 + 1);
         match self.namespaces.rules.get_mut(text) {
@@ -192,7 +195,8 @@ impl ClusterState {
         }
     }
 
-    /// All groups have looked: there are keys in the way of the change, or there are none.
+    /// Completes a rule's pending change after all groups have checked, or cancels it if they found
+    /// conflicting keys (`in_use`).
     pub(crate) fn settle_namespace(&mut self, text: &str, since: Version, in_use: bool) {
         let now = Version(self.version.0 + 1);
         match self.namespaces.get(text) {
@@ -208,12 +212,12 @@ impl ClusterState {
     }
 }
 
-/// What the leader of a group found.
+/// The result of a group leader's check for keys that conflict with pending namespace rule changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Found {
-    /// Of the rules by which it goes, as its log says; 0: it has not looked yet.
+    /// The state version of the rules that the leader checked; 0 if it has not checked yet.
     pub version: Version,
-    /// Changing rules for which it has keys.
+    /// The rules being added or removed for which the group has conflicting keys.
     pub in_use: BTreeSet<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Keyspace events: their classes, and which of them are announced (`notify-keyspace-events`).
+//! Keyspace notifications: their channels, and the event classes of `notify-keyspace-events`.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 const KEYSPACE: &str = "__keyspace@";
 const KEYEVENT: &str = "__keyevent@";
 
-/// Whether events are announced on such a channel. They arise at the leader of the key's group, so
-/// whoever wants them subscribes at every leader.
+/// Returns true if `channel` is a keyspace notification channel. Each group's leader emits its own events, so
+/// a subscription must go to every leader.
 pub fn announces_events(channel: &[u8]) -> bool {
     [KEYSPACE, KEYEVENT].iter().any(|prefix| channel.starts_with(prefix.as_bytes()))
 }
 
-/// The key that such a message is about; `None`: none of this kind.
+/// Returns the key that a keyspace notification refers to, or `None` if the message is not one.
 pub fn key_of<'a>(channel: &'a [u8], payload: &'a [u8]) -> Option<&'a [u8]> {
     if channel.starts_with(KEYEVENT.as_bytes()) {
         return Some(payload);
@@ -23,32 +23,32 @@ pub fn key_of<'a>(channel: &'a [u8], payload: &'a [u8]) -> Option<&'a [u8]> {
     place[digits..].strip_prefix(b"__:")
 }
 
-/// Where all that happens to a key is announced.
+/// Returns the `__keyspace@<db>__:<key>` channel, which carries all events of one key.
 pub fn keyspace_channel(db: u8, key: &[u8]) -> Vec<u8> {
     [format!("{KEYSPACE}{db}__:").as_bytes(), key].concat()
 }
 
-/// Where it is announced of which keys something happened to them.
+/// Returns the `__keyevent@<db>__:<event>` channel, which carries the keys to which one event happened.
 pub fn keyevent_channel(db: u8, event: &str) -> String {
     format!("{KEYEVENT}{db}__:{event}")
 }
 
-/// A set of classes of events, and of the channels that they are announced on, as Redis writes it:
-/// one letter each.
+/// A set of keyspace event classes and channel kinds, written with one letter each as in
+/// `notify-keyspace-events`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Classes(u16);
 
-/// A letter stands for no class.
+/// Error: a letter in `notify-keyspace-events` names no event class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")]
 pub struct UnknownClass;
 
 impl Classes {
     pub const NONE: Self = Self(0);
-    /// `__keyspace@<db>__:<key>`
+    /// The flag `K`: publish events on `__keyspace@<db>__:<key>`.
     pub const KEYSPACE: Self = Self(1);
-    /// `__keyevent@<db>__:<event>`
+    /// The flag `E`: publish events on `__keyevent@<db>__:<event>`.
     pub const KEYEVENT: Self = Self(1 << 1);
     pub const GENERIC: Self = Self(1 << 2);
     pub const STRING: Self = Self(1 << 3);
@@ -59,17 +59,17 @@ impl Classes {
     pub const EXPIRED: Self = Self(1 << 8);
     pub const EVICTED: Self = Self(1 << 9);
     pub const STREAM: Self = Self(1 << 10);
-    /// A key was read that is not there.
+    /// The class `m`: a command read a key that does not exist.
     pub const MISS: Self = Self(1 << 11);
-    /// Types that are modules in Redis.
+    /// The class `d`: events of types that are modules in Redis, such as JSON.
     pub const MODULE: Self = Self(1 << 12);
-    /// A key that was not there.
+    /// The class `n`: a new key was created.
     pub const NEW: Self = Self(1 << 13);
-    /// What `A` stands for.
+    /// The event classes that the letter `A` abbreviates.
     const ALL: Self = Self(0b1_0111_1111_1100);
 
-    /// What each letter stands for, in the order in which they are shown. Redis shows those before
-    /// `K` only where they are not all of `A`.
+    /// The class of each letter, in Redis's display order. If all of `A` is set, Redis omits the other
+    /// letters before `K`.
     const LETTERS: [(char, Self); 15] = [
         ('A', Self::ALL),
         ('g', Self::GENERIC),
@@ -102,12 +102,12 @@ impl Classes {
         Self(self.0 | other.0)
     }
 
-    /// Whether all of `other` is in here.
+    /// Returns true if this set includes every class of `other`.
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Whether any event is announced anywhere.
+    /// Returns true if any notification is published, which needs both an event class and `K` or `E`.
     pub const fn announces(self) -> bool {
         let channels = self.0 & (Self::KEYSPACE.0 | Self::KEYEVENT.0);
         channels != 0 && self.0 != channels
@@ -129,7 +129,7 @@ impl fmt::Display for Classes {
 
 impl From<Classes> for String {
     fn from(classes: Classes) -> Self {
-        // With every letter: what Redis does not show must not be lost.
+        // Serialise every letter, because Redis's display form can omit `n`.
         let letters = Classes::LETTERS.iter().skip(1);
         letters.filter(|(_, class)| classes.contains(*class)).map(|(letter, _)| *letter).collect()
     }

@@ -1,8 +1,8 @@
-//! What to change next, given the replicated state and what heartbeats say. Pure; meta's leader
-//! calls it again after each change and each observation, and proposes what it answers.
+//! The reconciler: a pure function from the replicated state and the heartbeats to the next commands. Meta's
+//! leader calls it after each change and each heartbeat, and proposes the result.
 //!
-//! Each command is idempotent and safe on its own, so nothing is remembered between two calls:
-//! a new leader goes on where the last one stopped.
+//! Each command is idempotent and safe on its own, so no state is kept between calls, and a new leader
+//! resumes where the last one stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,64 +10,65 @@ use crate::{
     ClusterState, Command, FORMAT, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId, StoreId, namespace,
 };
 
-/// Proxies that have left and may come back, as far as they need nobody to remember them.
+/// The maximum number of dead proxies without slots or other settings that stay in the state; the rest are
+/// removed.
 const ABSENT_PROXIES_MAX: usize = 64;
 
-/// What is to be reached without being asked.
+/// The configured goals towards which the reconciler works.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// How many stores must be there before groups are created.
+    /// The number of healthy storage nodes that must exist before groups are created.
     pub expected_stores: u32,
-    /// Groups to create; 0: one per store.
+    /// The number of groups to create; 0 means one for each storage node.
     pub groups: u32,
-    /// Replicas per group.
+    /// The number of replicas for each group.
     pub replication: u32,
 }
 
-/// What the leader of meta knows beyond the replicated state.
+/// The facts that meta's leader knows from heartbeats, beyond the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Observed {
-    /// Used if the cluster has no id yet.
+    /// A random id to give the cluster if it has none yet.
     pub fresh_cluster_id: String,
-    /// Stores whose heartbeats are current.
+    /// The stores whose heartbeats are current.
     pub healthy_stores: BTreeSet<StoreId>,
-    /// Per group, what its leader reported last. Not older than a few heartbeats.
+    /// The latest report of each group's leader, at most a few heartbeats old.
     pub leaders: BTreeMap<GroupId, LeaderReport>,
-    /// Stores that are not heard although they had time to speak.
+    /// The stores that have sent no recent heartbeat, although they have had time to.
     pub silent_stores: BTreeSet<StoreId>,
-    /// Healthy stores that go by this very state.
+    /// The healthy stores that have acknowledged the current version of the state.
     pub informed_stores: BTreeSet<StoreId>,
-    /// Replicas that these stores have.
+    /// The replicas that the stores in `informed_stores` report hosting.
     pub hosted: BTreeSet<ReplicaId>,
-    /// Those that hold nothing of their group yet.
+    /// The hosted replicas that hold no data of their group yet.
     pub blank: BTreeSet<ReplicaId>,
-    /// Stores that have been silent for so long that their replicas are to be made anew elsewhere.
+    /// The stores that have been silent for so long that their replicas should be rebuilt elsewhere.
     pub long_silent: BTreeSet<StoreId>,
-    /// The newest format that every process of the cluster reads; 0 while one of them has not been heard.
+    /// The newest data format that every process can read; 0 while some process has not reported one.
     pub format: u32,
-    /// Proxy processes whose lease ran out although the state calls them live.
+    /// The proxies, with their incarnation, whose lease has expired although the state lists them as live.
     pub expired_proxies: Vec<(ProxyId, u64)>,
-    /// Proxy processes that are heard from although the state calls them dead.
+    /// The proxies, with their incarnation, that send heartbeats although the state lists them as dead.
     pub returned_proxies: Vec<(ProxyId, u64)>,
 }
 
-/// A group as its leader sees it.
+/// The state of a group as its leader reports it in a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderReport {
     pub store: StoreId,
     pub replica: ReplicaId,
     pub term: u64,
-    /// Of the committed membership.
+    /// The voters of the group's committed Raft membership.
     pub voters: BTreeSet<ReplicaId>,
-    /// The replicas that follow without a vote.
+    /// The learners (non-voting members) of the group's committed Raft membership.
     pub learners: BTreeSet<ReplicaId>,
-    /// Replicas without which `miraft recover` has made the group go on: their data is not the group's any more.
+    /// The replicas that `miraft recover` excluded from the group. Their data must not be used again.
     pub cut_off: BTreeSet<ReplicaId>,
-    /// What it found in the way of rules for namespaces that come or go.
+    /// The result of the leader's check for keys that conflict with pending namespace rule changes.
     pub namespaces: namespace::Found,
 }
 
-/// The commands to propose now, in this order. Empty: nothing to do.
+/// Returns the commands that meta should propose now, in order; none if the cluster has reached its goal.
 pub fn next_step(state: &ClusterState, seen: &Observed, policy: &Policy) -> Vec<Command> {
     if state.cluster_id.is_empty() {
         let cluster_id = seen.fresh_cluster_id.clone();
@@ -114,7 +115,7 @@ fn proxy_liveness(state: &ClusterState, seen: &Observed) -> Vec<Command> {
         .collect()
 }
 
-/// How many storage nodes are there, while groups are to be created and these are too few.
+/// Returns the number of healthy storage nodes while it is too small to create the groups, or else `None`.
 pub fn too_few_stores(state: &ClusterState, seen: &Observed, policy: &Policy) -> Option<u32> {
     let ready = ready_stores(state, seen);
     (state.groups.is_empty() && ready < policy.expected_stores.max(1)).then_some(ready)
@@ -139,8 +140,8 @@ fn formed<'a>(state: &'a ClusterState, seen: &'a Observed) -> impl Iterator<Item
         .map(|(&group, _)| Command::GroupFormed { group })
 }
 
-/// Groups without a leader that can never form, once there is a store to begin anew on. One may have formed and
-/// lost its majority before meta heard of it: so what is left of it has to be known to hold nothing.
+/// Returns commands that recreate leaderless groups that can never form. The remaining replicas must be known
+/// to be blank, because a group may have formed and lost its majority before meta heard of it.
 fn renewed(state: &ClusterState, seen: &Observed) -> Vec<Command> {
     if ready_stores(state, seen) == 0 {
         return Vec::new();
@@ -154,8 +155,8 @@ fn renewed(state: &ClusterState, seen: &Observed) -> Vec<Command> {
     lost.map(|(&group, _)| Command::RenewGroup { group }).collect()
 }
 
-/// Stores whose place another one waits for, if every group can do without their data; and the copies that a person cut
-/// off from their group.
+/// Returns commands that give up silent stores for which a replacement waits, if no group needs their data,
+/// and that drop the replicas excluded by `miraft recover`.
 fn given_up(state: &ClusterState, seen: &Observed) -> Vec<Command> {
     let awaited = state.stores.values().filter_map(|node| node.waits_for);
     let missing: BTreeSet<StoreId> = awaited.filter(|store| seen.silent_stores.contains(store)).collect();
@@ -178,8 +179,8 @@ fn given_up(state: &ClusterState, seen: &Observed) -> Vec<Command> {
     steps
 }
 
-/// Whether the group loses nothing with the data of the `missing` stores: it has a leader, and its other replicas are
-/// well and enough to go on. One that has not formed has nothing to lose if the others hold nothing.
+/// Returns true if the group can lose the `missing` stores safely: it has a leader and a healthy majority
+/// without them, or it has not formed and its other replicas are blank.
 fn can_do_without(
     state: &ClusterState,
     seen: &Observed,
@@ -195,8 +196,8 @@ fn can_do_without(
     !missing.contains(&leader.store) && leader.voters.intersection(&healthy).count() > leader.voters.len() / 2
 }
 
-/// Replaces replicas of stores that are gone, silent for long, or to be emptied, adds those that replication lacks, and
-/// gives new stores their share: one at a time per group, and only while all others are well.
+/// Returns commands that replace replicas on lost or draining stores, add missing replicas, and balance
+/// replicas over stores. Each group changes one replica at a time, and only while its others are healthy.
 fn placement(state: &ClusterState, seen: &Observed) -> Vec<Command> {
     let mut load = replicas_per_store(state);
     let mut steps = Vec::new();
@@ -230,7 +231,8 @@ fn placement(state: &ClusterState, seen: &Observed) -> Vec<Command> {
     steps
 }
 
-/// Moves a replica from the store with the most to the one with the fewest, if they are two apart.
+/// Returns a command that moves one replica from the fullest store to the emptiest, if their counts differ by
+/// at least two.
 fn balance(state: &ClusterState, seen: &Observed, load: &BTreeMap<StoreId, usize>) -> Option<Command> {
     let (&fullest, &most) = load.iter().max_by_key(|(_, count)| **count)?;
     state.groups.iter().find_map(|(&id, group)| {
@@ -244,25 +246,25 @@ fn balance(state: &ClusterState, seen: &Observed, load: &BTreeMap<StoreId, usize
     })
 }
 
-/// Every replica but those to be replaced is on a healthy store.
+/// Returns true if all of a group's replicas, apart from the lost ones, are on healthy stores.
 fn others_well(state: &ClusterState, seen: &Observed, group: &Group) -> bool {
     let mut others = group.replicas.iter().filter(|r| !is_lost(state, seen, r));
     others.all(|r| seen.healthy_stores.contains(&r.store))
 }
 
-/// Its store is gone, or has been silent for long.
+/// Returns true if the replica's store is gone or has been silent for too long.
 fn is_lost(state: &ClusterState, seen: &Observed, replica: &Replica) -> bool {
     state.is_gone(replica) || seen.long_silent.contains(&replica.store)
 }
 
-/// The last change of the group is through: its membership is what the state asks for.
+/// Returns true if the group's last membership change is complete: its voters are the desired ones.
 fn is_settled(state: &ClusterState, leader: &LeaderReport, group: &Group) -> bool {
     let replicas: Vec<ReplicaId> = group.replicas.iter().map(|r| r.id).collect();
     leader.voters == Group::voters(&replicas, state.replication as usize, &leader.voters)
 }
 
-/// The replica to replace next. One that was lost before it had a vote comes first: the change that was to bring it
-/// would never be through.
+/// Returns the replica of a group to replace next. One that was lost before it became a voter comes first,
+/// because the change that added it can never complete.
 fn departing_replica<'a>(
     state: &ClusterState,
     seen: &Observed,
@@ -276,7 +278,7 @@ fn departing_replica<'a>(
     without_vote.or_else(|| others().filter(|_| is_settled(state, leader, group)))
 }
 
-/// Stores that may get replicas, with how many they hold.
+/// Returns the number of replicas on each store that may receive more.
 fn replicas_per_store(state: &ClusterState) -> BTreeMap<StoreId, usize> {
     let is_staying = |store: &StoreId| !state.stores[store].draining;
     let mut load: BTreeMap<StoreId, usize> =
@@ -295,13 +297,15 @@ fn emptiest_store(seen: &Observed, group: &Group, load: &BTreeMap<StoreId, usize
     candidates.min_by_key(|(_, count)| **count).map(|(&store, _)| store)
 }
 
-/// Replicas that were replaced or removed, once they are no members any more; then, once their store has deleted them.
+/// Returns commands that record when a replaced or removed replica has left the Raft membership, and when its
+/// store has deleted it.
 fn departures(state: &ClusterState, seen: &Observed) -> Vec<Command> {
     let mut steps = Vec::new();
     for (&group, members) in &state.groups {
         if let Some(leader) = seen.leaders.get(&group) {
             let is_out = |r: &&Replica| !leader.voters.contains(&r.id) && !leader.learners.contains(&r.id);
-            // Before the next membership is committed, the leader may still count on them.
+            // Wait until the new membership is committed, because the leader may still need the old replicas
+            // before that.
             let is_through = is_settled(state, leader, members);
             let out = members.leaving.iter().filter(|_| is_through).filter(is_out);
             steps.extend(out.map(|replica| Command::ReplicaLeft { group, replica: replica.id }));
@@ -314,7 +318,7 @@ fn departures(state: &ClusterState, seen: &Observed) -> Vec<Command> {
     steps
 }
 
-/// Rules that all groups have looked at since they began to come or go.
+/// Returns commands that settle each pending namespace rule change that all groups have checked.
 fn namespaces<'a>(state: &'a ClusterState, seen: &'a Observed) -> impl Iterator<Item = Command> + 'a {
     state.namespaces.changing().filter_map(|(text, rule)| {
         let mut in_use = false;
@@ -329,8 +333,8 @@ fn namespaces<'a>(state: &'a ClusterState, seen: &'a Observed) -> impl Iterator<
     })
 }
 
-/// Dead proxies whose place another one can take. Needed in format 0 only: proxies of that build know of no
-/// stand-ins.
+/// Returns commands that pass dead proxies' slots to live ones. This is needed only in format 0, whose
+/// proxies do not stand in for each other.
 fn left_behind(state: &ClusterState) -> Vec<Command> {
     if !state.is_first_format() {
         return Vec::new();
@@ -340,8 +344,8 @@ fn left_behind(state: &ClusterState) -> Vec<Command> {
     dead.map(|(id, _)| Command::HandOver { proxy: id.clone() }).collect()
 }
 
-/// A proxy whose address changes with every start is another one each time. Who comes back after all is
-/// new, and gets what anybody gets.
+/// Returns commands that remove surplus dead proxies without a role. They pile up when a proxy's address
+/// changes at each start; one that does return simply registers again.
 fn long_gone(state: &ClusterState) -> impl Iterator<Item = Command> {
     let has_role = |p: &Proxy| {
         p.live || !p.fronts.is_empty() || !p.slots.is_empty() || p.realm != 0 || p.pinned || p.alias.is_some()

@@ -1,8 +1,8 @@
-//! Hash slots and sets of them.
+//! Redis Cluster hash slots, and sets of slots.
 
 use serde::{Deserialize, Serialize};
 
-/// Number of hash slots of a Redis Cluster.
+/// The number of hash slots of a Redis Cluster.
 pub const SLOT_COUNT: u16 = 16384;
 
 /// A hash slot, `0..SLOT_COUNT`.
@@ -22,8 +22,8 @@ impl Slot {
     }
 }
 
-/// The slot of a key: CRC16 (XMODEM) of the hash tag, modulo 16384 (Redis Cluster specification,
-/// "Hash tags": the first `{` with a non-empty part before the next `}`).
+/// Returns the slot of a key: the CRC16 (XMODEM) of its hash tag, or of the whole key, modulo 16384. The tag
+/// is a non-empty part between the first `{` and the next `}` (Redis Cluster specification, "Hash tags").
 #[inline]
 pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16::State::<crc16::XMODEM>::calculate(hash_tag(key)) % SLOT_COUNT)
@@ -38,8 +38,8 @@ fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// A set of slots as maximal, ascending, inclusive ranges: the canonical form, so equal sets have
-/// equal text on every node.
+/// A set of slots, stored as maximal, ascending, inclusive ranges. The form is canonical, so equal sets
+/// serialise equally on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SlotSet {
@@ -51,7 +51,8 @@ impl SlotSet {
         Self { ranges: vec![(0, SLOT_COUNT - 1)] }
     }
 
-    /// `index`-th of `parts` contiguous shares of all slots, sized as evenly as possible.
+    /// Returns the `index`-th range when all slots are split into `parts` contiguous ranges of nearly equal
+    /// size.
     pub fn share(index: usize, parts: usize) -> Self {
         let bound = |i: usize| (i * usize::from(SLOT_COUNT) / parts) as u16;
         let (first, end) = (bound(index), bound(index + 1));
@@ -62,7 +63,7 @@ impl SlotSet {
         Self::from_ranges(slots.into_iter().map(|slot| (slot.0, slot.0)))
     }
 
-    /// Of inclusive ranges in any order, which may overlap.
+    /// Builds a slot set from inclusive ranges, which may be unordered and may overlap.
     pub fn from_ranges(parts: impl IntoIterator<Item = (u16, u16)>) -> Self {
         let mut parts: Vec<(u16, u16)> = parts.into_iter().collect();
         parts.sort_unstable();
@@ -76,7 +77,7 @@ impl SlotSet {
         Self { ranges }
     }
 
-    /// All of `sets`.
+    /// Returns the union of all `sets`.
     pub fn union_of<'a>(sets: impl IntoIterator<Item = &'a Self>) -> Self {
         Self::from_ranges(sets.into_iter().flat_map(|set| set.ranges.iter().copied()))
     }
@@ -88,7 +89,7 @@ impl SlotSet {
         self.ranges.get(at).is_some_and(|&(first, _)| first <= n)
     }
 
-    /// Maximal inclusive ranges, ascending.
+    /// Returns the slots as maximal inclusive ranges, in ascending order.
     pub fn ranges(&self) -> &[(u16, u16)] {
         &self.ranges
     }
@@ -113,7 +114,7 @@ impl SlotSet {
         Self::from_slots(self.iter().filter(|&s| other.contains(s)))
     }
 
-    /// Whether the two have a slot in common.
+    /// Returns true if the two sets have a slot in common.
     pub fn intersects(&self, other: &Self) -> bool {
         let mut others = other.ranges.iter().peekable();
         self.ranges.iter().any(|&(first, last)| {
@@ -122,7 +123,7 @@ impl SlotSet {
         })
     }
 
-    /// Whether every slot of this set is in `other`.
+    /// Returns true if every slot of this set is in `other`.
     pub fn is_subset(&self, other: &Self) -> bool {
         self.ranges.iter().all(|&(first, last)| {
             let at = other.ranges.partition_point(|&(_, end)| end < first);

@@ -1,12 +1,13 @@
-//! `ClusterState`: what meta's Raft group replicates, and what every other process caches.
+//! `ClusterState`: the state that meta's Raft group replicates and every other process caches.
 //!
-//! Hard state only: which nodes exist, which group has the keys of a slot ([`Group::slots`]), and which
-//! proxy is announced as its master ([`Proxy::slots`]). These two maps of the slots are independent: clients
-//! change the second by CLUSTER commands, and no key moves. Leaders, lags and loads are soft state and travel
-//! beside it.
+//! It holds only durable facts: which nodes exist, which group stores a slot's keys ([`Group::slots`]), and
+//! which proxy is announced as its master ([`Proxy::slots`]). These two slot maps are independent: CLUSTER
+//! commands change the second, and no key moves. Leaders, lag and load are not replicated and are sent
+//! separately.
 //!
-//! Serialised as JSON, so that processes of neighbouring builds understand one another: unknown fields are
-//! ignored, new ones have defaults. What an older build would misread waits for [`ClusterState::format`].
+//! The state is serialised as JSON so that neighbouring versions understand each other: unknown fields are
+//! ignored, and new ones have defaults. Anything that an older version would misread is gated by
+//! [`ClusterState::format`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,25 +18,26 @@ use crate::{
     first_format::DetachedSlots,
 };
 
-/// The newest format that this build reads and writes: of this state and its commands, and of the logs of
-/// storage nodes. 0 is the format of commit `0c22d61`. Format 2 knows where a storage node's data directory is an
-/// older copy, and which replicas have left their group.
+/// The newest data format that this build reads and writes, for the cluster state, its commands and the
+/// storage nodes' logs. Format 0 is that of commit `0c22d61`. Format 2 adds the detection of outdated data
+/// directories and the tracking of departing replicas.
 pub const FORMAT: u32 = 2;
 
 /// The replicated state of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
-    /// Adds one with each change that others can see.
+    /// The state's version, incremented by each command that changes it.
     pub version: Version,
-    /// Random, set by the first entry; empty before.
+    /// The cluster's random id; empty until the cluster is initialised.
     pub cluster_id: String,
-    /// The format that the cluster writes. Raised once every process has said that it reads the next one.
+    /// The data format that the cluster writes. It is raised once every process reports that it can read a
+    /// newer one.
     #[serde(default)]
     pub format: u32,
-    /// Next id to allocate for groups and replicas (one counter; ids are never reused).
+    /// The next id to allocate. Groups, replicas and realms share this counter, and ids are never reused.
     #[serde(default)]
     pub next_id: u64,
-    /// Replicas per group that placement aims at.
+    /// The desired number of replicas for each group.
     #[serde(default)]
     pub replication: u32,
     #[serde(default)]
@@ -44,31 +46,31 @@ pub struct ClusterState {
     pub groups: BTreeMap<GroupId, Group>,
     #[serde(default)]
     pub proxies: BTreeMap<ProxyId, Proxy>,
-    /// Redis's cluster epoch as announced.
+    /// The cluster epoch that CLUSTER INFO reports as `cluster_current_epoch`.
     #[serde(default)]
     pub current_epoch: u64,
-    /// A command has decided which proxy announces which slots, so shares are not evened out any more.
+    /// True once a command has assigned slots to proxies, which turns automatic slot balancing off.
     #[serde(default)]
     pub slots_by_hand: bool,
-    /// Used in format 0 only.
+    /// The target proxy of each slot that is moving between groups. Used in format 0 only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub moving: BTreeMap<u16, ProxyId>,
-    /// Which keys are namespaces.
+    /// The rules that say which keys are namespaces.
     #[serde(default)]
     pub namespaces: Namespaces,
-    /// Ids of nodes that were forgotten and not met again, as shown and as they come back. Bounded.
+    /// A bounded set of the node ids that CLUSTER FORGET or RESET removed and that were not met again.
     #[serde(default)]
     pub forgotten: BTreeSet<ProxyId>,
-    /// Who may use the cluster.
+    /// The cluster's ACL users.
     #[serde(default)]
     pub users: Users,
-    /// Which keyspace events are announced.
+    /// The enabled classes of keyspace notifications.
     #[serde(default)]
     pub notifications: Classes,
 }
 
 impl Default for ClusterState {
-    /// An empty state in the newest format.
+    /// Returns an empty state in the newest format.
     fn default() -> Self {
         Self {
             version: Version::default(),
@@ -93,57 +95,58 @@ impl Default for ClusterState {
 /// A registered storage node (one data directory).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StorageNode {
-    /// Stable name. The same name under a new `StoreId` means that the disk was lost.
+    /// The node's stable name. The same name with a new `StoreId` means that the data directory was replaced.
     pub name: String,
-    /// host:port of its RPC listener.
+    /// The host:port of the node's gRPC listener.
     pub rpc_addr: String,
-    /// Its disk is lost or it was removed: its replicas are to be replaced.
+    /// True if the node's data was given up or the node was removed, so that its replicas must be replaced.
     #[serde(default)]
     pub gone: bool,
-    /// A person removed it: it does not join again by itself.
+    /// True if an operator removed the node, which then cannot rejoin with this data directory.
     #[serde(default, skip_serializing_if = "is_false")]
     pub removed: bool,
-    /// Its replicas are to move to other storage nodes, so that it can be removed.
+    /// True while the node's replicas are being moved to other nodes so that it can be removed.
     #[serde(default, skip_serializing_if = "is_false")]
     pub draining: bool,
-    /// The store that had its name before, and that has data which may be needed. Until that one is gone, this one
-    /// waits and holds nothing.
+    /// The earlier store with the same name, whose data groups may still need. Until that store is gone, this
+    /// one holds no replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<StoreId>,
-    /// The last start of the node that owns the directory: an older copy of the directory does not know of it.
+    /// The node's last recorded start, by which meta recognises an older copy of the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<Start>,
 }
 
-/// A start of a storage node, as its data directory and meta remember it.
+/// A record of one start of a storage node, kept both in its data directory and in meta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Start {
-    /// Counts the starts of this directory.
+    /// The number of times that the node has started from this directory.
     pub number: u64,
-    /// Random: tells apart the starts of two copies of a directory. 0: whatever start comes next is accepted.
+    /// A random id that distinguishes the starts of two copies of a directory. In meta, 0 means that any next
+    /// start is accepted.
     pub id: u64,
-    /// The id of the start before.
+    /// The random id of the previous start.
     #[serde(default)]
     pub previous: u64,
 }
 
-/// A Raft group and the slots whose keys it has.
+/// A Raft group, with the slots whose keys it stores.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Group {
     pub slots: SlotSet,
-    /// Desired members. The group's leader drives its Raft membership towards this list.
+    /// The desired replicas. The group's leader changes its Raft membership to match this list.
     pub replicas: Vec<Replica>,
-    /// False until a leader was seen: the store of the first replica then initialises the Raft
-    /// membership with `replicas`. Once true, a replica without data waits to be added.
+    /// True once the group has had a leader. Before that, the first replica's store initialises the Raft
+    /// membership from `replicas`; afterwards, a replica without data waits to be added.
     #[serde(default)]
     pub formed: bool,
-    /// Replicas that were replaced or removed, and may still be members of the Raft group.
+    /// The replicas that were replaced or removed but may still be members of the Raft group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<Replica>,
-    /// Replicas that are no members any more: their stores delete them.
+    /// The replicas that have left the Raft group and that their stores have yet to delete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<Replica>,
-    /// Used in format 0 only.
+    /// The slots that the group no longer serves but may hold keys of. Used in format 0 only.
     #[serde(flatten)]
     pub detached: DetachedSlots,
 }
@@ -153,14 +156,14 @@ fn is_false(value: &bool) -> bool {
 }
 
 impl Group {
-    /// A group that has the keys of `slots` and no replica yet.
+    /// Returns a group that stores `slots` and has no replicas yet.
     pub fn of(slots: SlotSet) -> Self {
         Self { slots, ..Self::default() }
     }
 
-    /// The replicas that are to vote, of `replicas` in the order in which they came. An even number of voters survives
-    /// no more failures than one voter less, and needs one more for each write: while the group still grows, the last
-    /// replica of an even number follows without a vote. Nobody who votes already loses the vote by that.
+    /// Returns the desired voters among `replicas`, which are in the order they were added. While a group is
+    /// below its replication factor with an even count, the newest non-voter stays a learner: an even number
+    /// of voters tolerates no more failures but needs a larger quorum. No current voter is demoted.
     pub fn voters(
         replicas: &[ReplicaId],
         replication: usize,
@@ -176,68 +179,70 @@ impl Group {
         voters
     }
 
-    /// Whether the store holds a replica of the group, or still has what is left of one.
+    /// Returns true if the store holds a replica of the group, including one that is leaving or not yet
+    /// deleted.
     pub fn is_on(&self, store: StoreId) -> bool {
         self.replicas.iter().chain(&self.leaving).chain(&self.left).any(|replica| replica.store == store)
     }
 }
 
-/// A desired member of a group.
+/// A desired member of a group: a replica id and the store that hosts it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     pub id: ReplicaId,
     pub store: StoreId,
 }
 
-/// A proxy: one node of the announced Redis Cluster.
+/// A proxy, which clients see as one node of a Redis Cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Proxy {
     pub announce_host: String,
     pub announce_port: u16,
-    /// Announced host name, may be empty.
+    /// The host name announced to clients; empty if there is none.
     #[serde(default)]
     pub announce_hostname: String,
-    /// Slots that this proxy is announced as the master of. While it is away, another proxy stands in for it.
+    /// The slots assigned to this proxy. While it is dead, another proxy is announced for them.
     #[serde(default)]
     pub slots: SlotSet,
-    /// Used in format 0 only: the groups whose slots it is announced as the master of.
+    /// The groups whose slots the proxy is the master of. Used in format 0 only.
     #[serde(default)]
     pub fronts: Vec<GroupId>,
-    /// The proxy that it is announced as a replica of; `None`: it is a master.
+    /// The master of which this proxy is announced as a replica; `None` if it is a master itself.
     #[serde(default)]
     pub master_id: Option<ProxyId>,
     #[serde(default)]
     pub config_epoch: u64,
-    /// Its lease is in force.
+    /// True while the proxy holds a lease from meta.
     #[serde(default)]
     pub live: bool,
-    /// Of the process that registered last; heartbeats of an older one are ignored.
+    /// The random id of the proxy process that registered last. Heartbeats from older processes are ignored.
     #[serde(default)]
     pub incarnation: u64,
-    /// Proxies of one realm know each other. 0: where proxies begin unless they start apart.
+    /// The proxy's realm: proxies with the same number know each other. Proxies start in realm 0 unless slots
+    /// are set up manually.
     #[serde(default)]
     pub realm: u64,
-    /// The id under which it is announced since its last hard reset.
+    /// The node id that clients see since the proxy's last CLUSTER RESET HARD.
     #[serde(default)]
     pub alias: Option<ProxyId>,
-    /// Its master was chosen by a command.
+    /// True if the proxy's master was chosen with CLUSTER REPLICATE.
     #[serde(default)]
     pub pinned: bool,
-    /// CLUSTER SETSLOT … MIGRATING: slots and their targets.
+    /// The target node of each slot marked with CLUSTER SETSLOT … MIGRATING.
     #[serde(default)]
     pub migrating: BTreeMap<u16, ProxyId>,
-    /// CLUSTER SETSLOT … IMPORTING: slots and their sources.
+    /// The source node of each slot marked with CLUSTER SETSLOT … IMPORTING.
     #[serde(default)]
     pub importing: BTreeMap<u16, ProxyId>,
 }
 
 impl ClusterState {
-    /// The group that has the keys of `slot`.
+    /// Returns the group that stores the keys of `slot`.
     pub fn owner(&self, slot: Slot) -> Option<GroupId> {
         self.groups.iter().find(|(_, g)| g.slots.contains(slot)).map(|(&id, _)| id)
     }
 
-    /// The groups that have keys of any of `slots`, ascending by id.
+    /// Returns the groups that store any of `slots`, sorted by id.
     pub fn groups_of(&self, slots: &SlotSet) -> Vec<GroupId> {
         self.groups.iter().filter(|(_, group)| group.slots.intersects(slots)).map(|(&id, _)| id).collect()
     }

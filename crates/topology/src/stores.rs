@@ -1,16 +1,18 @@
-//! How storage nodes come, go, and are told from copies of themselves.
+//! State changes for storage nodes: registration, detection of outdated directory copies, draining and
+//! removal.
 //!
-//! A store is a data directory. One that a group may need is never given up because another directory appears under
-//! its name: the newcomer waits, and the old store can come back. Meta gives the old one up when its groups can do
-//! without it ([`reconcile`](crate::reconcile)), or a person does.
+//! A store is one data directory. When another directory appears under the name of a store that a group may
+//! need, the newcomer waits, so that the old store can come back. The old one is given up by an operator, or
+//! by meta when its groups can do without it ([`reconcile`](crate::reconcile)).
 
 use crate::{ClusterState, Refused, Start, StorageNode, StoreId};
 
 type Done = Result<(), Refused>;
 
 impl ClusterState {
-    /// Only a new store takes the place of another. A known one has its own disk: names may follow from addresses, and
-    /// nodes may exchange these. Whoever had the name then bears another until it registers again.
+    /// Registers a store under `name`. Only a new store can replace the one that had the name. A known store
+    /// just takes the name, because names may derive from addresses that nodes swap; the previous holder is
+    /// renamed until it registers again.
     pub(crate) fn register_store(&mut self, store: StoreId, name: &str, rpc_addr: &str) -> Done {
         let known = self.stores.get(&store).cloned();
         known.as_ref().map_or(Ok(()), |node| refuse_gone(store, node))?;
@@ -25,13 +27,13 @@ impl ClusterState {
                 self.store_mut(other)?.name = format!("{name}#{other}");
             } else if self.format >= 2 && self.holds_replicas(other) {
                 waits_for = Some(other);
-                // A directory that was lost a second time had nothing yet.
+                // Drop any earlier store that waited for the same place: it never held data.
                 self.stores.retain(|id, node| *id == store || node.waits_for != waits_for);
             } else {
                 self.store_mut(other)?.gone = true;
             }
         }
-        // It has come back: who waited for its place holds nothing.
+        // This store has come back, so drop the empty stores that waited to replace it.
         self.stores.retain(|_, node| node.waits_for != Some(store));
         let name = if waits_for.is_some() { format!("{name}#{store}") } else { name.to_owned() };
         let node =
@@ -40,8 +42,9 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The first start that is told is taken as it is, and so is one that is told again. Any other has to follow the last,
-    /// or to be so far ahead that meta has missed some: its own state may be an older copy.
+    /// Records a store's start, or refuses it as coming from an outdated directory. A start is accepted if it
+    /// is the first, a repeat, the successor of the last, or so far ahead that meta's own state must be
+    /// older.
     pub(crate) fn store_started(&mut self, store: StoreId, start: Start) -> Done {
         if self.format < 2 {
             return Ok(());
@@ -59,7 +62,8 @@ impl ClusterState {
         if !is_accepted && start.previous != last.id && start.number <= last.number + 1 {
             return Err(Refused::StoreOutdated(store));
         }
-        // Beside an accepted copy the newer directory may exist. It comes with the number behind its last one.
+        // After accepting an older copy, skip one start number, so that the newer directory is refused if it
+        // reappears.
         let number = start.number.max(last.number + if is_accepted { 2 } else { 1 });
         node.start = Some(Start { number, ..start });
         Ok(())
@@ -89,7 +93,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Who waits for its place takes it, with the name.
+    /// Marks a store as gone. A store that waited to replace it takes over its name.
     fn lose_store(&mut self, store: StoreId) -> Done {
         let lost = self.store_mut(store)?;
         lost.gone = true;
@@ -117,7 +121,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Whether any group counts on the store.
+    /// Returns true if the store is a desired replica of any group.
     pub fn holds_replicas(&self, store: StoreId) -> bool {
         self.groups.values().any(|group| group.replicas.iter().any(|replica| replica.store == store))
     }

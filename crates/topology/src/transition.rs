@@ -1,5 +1,5 @@
-//! How each [`Command`] changes a `ClusterState`. Called on a copy: a transition may return an error
-//! half-way. Versions and invariants are the caller's.
+//! Implements each [`Command`] on a `ClusterState`. A transition may fail half-way, so the caller runs it on
+//! a copy; the caller also increments the version and checks the invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +8,14 @@ use crate::{
     SLOT_COUNT, Said, SlotSet, StorageNode, StoreId, state::FORMAT,
 };
 
-/// A group for every slot is the most there can be.
+/// The maximum number of groups: one for each slot.
 const GROUPS_MAX: u32 = SLOT_COUNT as u32;
 
 type Done = Result<(), Refused>;
 
 impl ClusterState {
-    /// Answers what the changes of [`Command::Cluster`] say.
+    /// Applies `cmd` in place. Returns the reply to each change of a [`Command::Cluster`], and none for other
+    /// commands.
     pub(crate) fn transition(&mut self, cmd: &Command) -> Result<Vec<Result<Said, Refused>>, Refused> {
         if let Command::Cluster { at, changes } = cmd {
             return Ok(changes.iter().map(|change| self.change_whole(at, change)).collect());
@@ -22,7 +23,7 @@ impl ClusterState {
         self.step(cmd).map(|()| Vec::new())
     }
 
-    /// A change, or nothing at all.
+    /// Applies one CLUSTER change atomically: if it is refused, the state is unchanged.
     fn change_whole(&mut self, at: &ProxyId, change: &Change) -> Result<Said, Refused> {
         let mut next = self.clone();
         let said = next.change(at, change)?;
@@ -55,7 +56,8 @@ impl ClusterState {
                 apart,
             } => {
                 let new = !self.proxies.contains_key(proxy);
-                // Who was forgotten while it was away has to be met again.
+                // A proxy that was forgotten while it was dead starts in its own realm, and must be met
+                // again.
                 let is_forgotten = self.forgotten.contains(proxy);
                 let by_hand = *apart && !is_forgotten;
                 let apart = *apart || is_forgotten;
@@ -130,7 +132,7 @@ impl ClusterState {
             self.format = format;
             self.cluster_id = cluster_id.to_owned();
             self.replication = replication.max(1);
-            // 0 is meta's own group.
+            // Ids start at 1, because 0 is the id of meta's own Raft group.
             self.next_id = 1;
         }
     }
@@ -171,15 +173,14 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Replicas, and first leaders, are spread evenly over hosts. On a single host all groups are led
-    /// by one store: processes that share a machine gain nothing from a leader each, and groups that
-    /// are led together share messages and syncs.
+    /// Creates a group for `slots`. Replicas and initial leaders are spread evenly over hosts. On a single
+    /// host one store leads all groups, because groups with the same leader share messages and disk syncs.
     pub(crate) fn new_group(&mut self, slots: SlotSet) -> Result<GroupId, Refused> {
         self.insert_group(Group { slots, ..Group::default() }, self.groups.len())
     }
 
-    /// Groups with different places are led by different stores at first. A log that an earlier build wrote is
-    /// applied again when meta starts, so the order in which ids are allocated never changes.
+    /// Places a group's replicas and adds it to the state; `place` selects the initial leader's store. The
+    /// order of id allocation must never change, because meta replays logs written by older versions.
     fn insert_group(&mut self, group: Group, place: usize) -> Result<GroupId, Refused> {
         let stores: Vec<StoreId> = self.present_stores().collect();
         if stores.is_empty() {
@@ -196,7 +197,8 @@ impl ClusterState {
         Ok(id)
     }
 
-    /// Moves groups from `first_new` on, which nobody has heard of yet, away from silent stores.
+    /// Moves the replicas of the groups just created (ids from `first_new`) off silent stores, before any
+    /// node has seen them.
     pub(crate) fn avoid(&mut self, silent: &BTreeSet<StoreId>, first_new: GroupId) {
         if silent.is_empty() {
             return;
@@ -212,7 +214,8 @@ impl ClusterState {
         }
     }
 
-    /// All that are heard, and silent ones only as far as these are too few for the replicas of a group.
+    /// Returns the stores for new groups: all that are not silent, plus as many silent ones as the
+    /// replication factor needs.
     fn stores_for_groups(&self, silent: &BTreeSet<StoreId>) -> Vec<StoreId> {
         let mut stores: Vec<StoreId> = self.present_stores().collect();
         stores.sort_by_key(|store| silent.contains(store));
@@ -222,7 +225,8 @@ impl ClusterState {
         stores
     }
 
-    /// Under a new id: what is left of the old group, and may come back, has nothing to do with the new one.
+    /// Replaces a group that can never form. The new group gets a new id, so that returning replicas of the
+    /// old one cannot join it.
     fn renew_group(&mut self, old: GroupId) -> Done {
         let Some(lost) = self.groups.get(&old).filter(|group| self.can_never_form(group)) else {
             return Ok(());
@@ -233,19 +237,20 @@ impl ClusterState {
             replicas: lost.replicas.clone(),
             ..Group::default()
         };
-        // The number of groups stays the same while one after the other is renewed; the version does not.
+        // Use the version to vary the placement, because the number of groups does not change between
+        // renewals.
         let new = self.insert_group(successor, self.version.0 as usize)?;
         self.groups.remove(&old);
         for proxy in self.proxies.values_mut().filter(|proxy| proxy.fronts.contains(&old)) {
-            // The newest id is the highest.
+            // The list stays sorted, because the new id is the highest.
             proxy.fronts.retain(|group| *group != old);
             proxy.fronts.push(new);
         }
         Ok(())
     }
 
-    /// Its first members are what they are until it has formed, and no majority of them is left. Of a group that has
-    /// formed, every copy has been given up: the last one only by a person.
+    /// Returns true if the group can never elect a leader: it has not formed and a majority of its initial
+    /// members is impossible, or it has formed and all its replicas were given up.
     pub(crate) fn can_never_form(&self, group: &Group) -> bool {
         let gone = group.replicas.iter().filter(|replica| self.is_gone(replica)).count();
         match group.formed {
@@ -254,7 +259,7 @@ impl ClusterState {
         }
     }
 
-    /// The data of the replica's store is lost, or given up.
+    /// Returns true if the replica's store is gone: its data was given up, or it was removed.
     pub(crate) fn is_gone(&self, replica: &Replica) -> bool {
         self.stores.get(&replica.store).is_none_or(|node| node.gone)
     }
@@ -293,8 +298,8 @@ impl ClusterState {
         removed.map_or(Ok(()), |removed| self.let_go(group, removed))
     }
 
-    /// Remembers a replica that is to leave its group, until its store has deleted it. What a lost store has needs no
-    /// deleting.
+    /// Records a replica as leaving its group, until its store has deleted it. A replica on a gone store
+    /// needs no cleanup.
     fn let_go(&mut self, group: GroupId, replica: Replica) -> Done {
         if self.format >= 2 && !self.is_gone(&replica) {
             self.group_mut(group)?.leaving.push(replica);
@@ -311,9 +316,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// A fresh replica of `group` on `store`. Not before the group has formed: the store of the
-    /// first replica initialises the Raft membership from the list, which must not differ from one
-    /// process to the next until that is done.
+    /// Allocates a new replica of `group` on `store`. Refused until the group has formed, because all stores
+    /// must see the same initial membership.
     fn place(&mut self, group: GroupId, store: StoreId) -> Result<Replica, Refused> {
         let target = self.group_mut(group)?;
         if !target.formed {
@@ -329,7 +333,7 @@ impl ClusterState {
         }
     }
 
-    /// Each of the named proxies becomes the master of the slots of its groups.
+    /// Makes each named proxy the master of the slots of the groups in its role.
     fn set_fronts(&mut self, roles: &BTreeMap<ProxyId, Role>) -> Done {
         if self.is_first_format() {
             return self.first_set_fronts(roles);
@@ -377,7 +381,7 @@ impl ClusterState {
         id
     }
 
-    /// Stores that may hold replicas.
+    /// Returns the stores that may hold replicas: those that are neither gone nor waiting to replace another.
     pub fn present_stores(&self) -> impl Iterator<Item = StoreId> + '_ {
         let present = |node: &StorageNode| !node.gone && node.waits_for.is_none();
         self.stores.iter().filter(move |(_, node)| present(node)).map(|(&id, _)| id)

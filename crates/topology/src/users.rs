@@ -1,7 +1,7 @@
-//! Users: names and rules, as texts that this crate does not read.
+//! The cluster's ACL users: names, and rules as text that this crate does not parse.
 //!
-//! A change names the revision that it was made from, and is refused if there is a newer one: whoever
-//! asks for it makes it again. Rules never hold a password, only digests.
+//! A change names the revision it is based on and is refused if that is outdated; the caller then computes it
+//! again. Rules contain only password hashes, never passwords.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -9,41 +9,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterState, Refused};
 
-/// Most users.
+/// The maximum number of ACL users.
 pub const USERS_MAX: usize = 10_000;
-/// Most bytes of all names and rules: every process gets them with each version.
+/// The maximum total size in bytes of all user names and rules, which are sent to every process with each
+/// state version.
 pub const USERS_BYTES_MAX: usize = 4 << 20;
 
-/// The users of the cluster.
+/// All ACL users of the cluster, with a revision number.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Users {
-    /// Adds one with each change; 0: nobody has ever changed them.
+    /// A counter that is incremented by each change of users; 0 if they were never changed.
     pub revision: u64,
     pub by_name: BTreeMap<String, User>,
 }
 
-/// One user.
+/// One ACL user's id and rules.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// The revision that made it: one that is deleted and made anew is another.
+    /// The revision at which the user was created. It distinguishes a recreated user from a deleted one of
+    /// the same name.
     pub id: u64,
     pub rules: String,
 }
 
-/// Digests of passwords are not to be shown.
+/// Omits the rules, so that password hashes do not appear in logs.
 impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("User").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
-/// A change of users, made from what `seen` was.
+/// A change of ACL users, based on the revision `seen`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsersChange {
     pub seen: u64,
-    /// New rules by name; none: the user goes.
+    /// The new rules of each affected user, by name; `None` deletes the user.
     pub rules: BTreeMap<String, Option<String>>,
-    /// These are all that there are from here on, and all are others than before, but for this one.
+    /// The name of the only user to keep, if all others are deleted before `rules` are applied (ACL LOAD).
     #[serde(default)]
     pub anew_but: Option<String>,
 }

@@ -1,10 +1,9 @@
-//! The topology as it is announced to Redis clients: each live proxy is a node of a Redis Cluster, a master
-//! or a replica of one.
+//! Renders the topology for Redis clients: each live proxy is a master or replica node of a Redis Cluster.
 //!
-//! Pure rendering of a [`ClusterState`] as seen by one proxy. Equal states give equal text on every
-//! proxy, but for the `myself` flag and the place of that line (the first), because clients compare
-//! what different nodes say. Dead proxies are not announced; there is no node without an address.
-//! There is no cluster bus: nothing listens on the bus port shown, and the figures about it are zero.
+//! The rendering is a pure function of a [`ClusterState`] and the viewing proxy. Clients compare the output
+//! of different nodes, so it is the same on every proxy except for the `myself` line, which comes first. Dead
+//! proxies are left out. There is no cluster bus: nothing listens on the bus port shown, and its counters are
+//! zero.
 
 #[cfg(test)]
 mod tests;
@@ -15,46 +14,47 @@ use sha1::{Digest, Sha1};
 
 use crate::{Announced, ClusterState, GroupId, Proxy, ProxyId, SLOT_COUNT, SlotSet, Version};
 
-/// Redis's convention: the bus port is the client port and so much.
+/// The offset from a node's client port to its cluster bus port, by Redis's convention.
 const BUS_PORT_OFFSET: u32 = 10_000;
 
-/// A proxy as announced.
+/// A proxy as it is shown to clients in CLUSTER NODES, SLOTS and SHARDS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node<'a> {
     pub id: &'a ProxyId,
     pub host: &'a str,
     pub port: u16,
-    /// Empty: none.
+    /// The announced host name; empty if there is none.
     pub hostname: &'a str,
-    /// The master it replicates, if it is a replica.
+    /// The id of the node's master, if the node is a replica.
     pub master: Option<&'a ProxyId>,
-    /// A replica shows its master's.
+    /// The node's config epoch. A replica shows that of its master.
     pub epoch: u64,
-    /// Empty for replicas.
+    /// The slots that the node is the master of; empty for a replica.
     pub slots: SlotSet,
     pub myself: bool,
-    /// Slots that its clients called migrating or importing, as CLUSTER NODES shows them.
+    /// The node's migrating and importing slots as CLUSTER NODES prints them. Only a node's own line has
+    /// them.
     pub marks: Vec<String>,
 }
 
-/// A maximal range of slots of one master.
+/// One item of CLUSTER SLOTS: a maximal range of slots that have the same master.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotRange<'v, 'a> {
     pub first: u16,
     pub last: u16,
-    /// The master, then its replicas by id.
+    /// The range's master, followed by its replicas sorted by id.
     pub nodes: Vec<&'v Node<'a>>,
 }
 
-/// A master and its replicas.
+/// One item of CLUSTER SHARDS: a master with its slots and replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shard<'v, 'a> {
     pub slots: &'v SlotSet,
-    /// The master, then its replicas by id.
+    /// The shard's master, followed by its replicas sorted by id.
     pub nodes: Vec<&'v Node<'a>>,
 }
 
-/// Why a question about a node has no answer.
+/// The error of a CLUSTER subcommand that names an unknown or unsuitable node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
     #[error("Unknown node {0}")]
@@ -64,8 +64,8 @@ pub enum NodeError {
 }
 
 impl ClusterState {
-    /// Slots whose keys cannot be read or written: their groups have not formed, or are among the `silent` ones,
-    /// which do not answer.
+    /// Returns the slots that cannot be served, because their groups have not formed or are among the
+    /// `silent` (unreachable) ones.
     pub fn unserved_slots(&self, silent: &BTreeSet<GroupId>) -> SlotSet {
         if self.groups.is_empty() {
             return SlotSet::all();
@@ -75,17 +75,17 @@ impl ClusterState {
     }
 }
 
-/// What one proxy announces.
+/// The announced cluster as one proxy shows it to its clients.
 #[derive(Debug)]
 pub struct View<'a> {
     state: &'a ClusterState,
-    /// This proxy first, the others by id.
+    /// The announced nodes: this proxy first, then the others sorted by id.
     nodes: Vec<Node<'a>>,
     realm: u64,
 }
 
 impl<'a> View<'a> {
-    /// The view of proxy `id`, which is announced as `myself` says while the state does not list it.
+    /// Builds the view of proxy `id`. `myself` describes that proxy if the state does not list it yet.
     pub fn new(state: &'a ClusterState, id: &'a ProxyId, myself: &'a Proxy) -> Self {
         let realm = state.proxies.get(id).unwrap_or(myself).realm;
         let roles = state.announced(realm, Some(id));
@@ -102,18 +102,18 @@ impl<'a> View<'a> {
         &self.nodes
     }
 
-    /// This proxy.
+    /// Returns the node of the proxy whose view this is.
     pub fn myself(&self) -> &Node<'a> {
         &self.nodes[0]
     }
 
-    /// `id` in any letter case, as clients may have it.
+    /// Finds a node by its id, ignoring letter case.
     pub fn node(&self, id: &[u8]) -> Result<&Node<'a>, NodeError> {
         let found = self.nodes.iter().find(|n| n.id.as_str().as_bytes().eq_ignore_ascii_case(id));
         found.ok_or_else(|| NodeError::Unknown(String::from_utf8_lossy(id).into_owned()))
     }
 
-    /// CLUSTER INFO. `silent`: groups that do not answer this proxy.
+    /// Returns the text of CLUSTER INFO; `silent` are the groups that this proxy cannot reach.
     pub fn info_text(&self, silent: &BTreeSet<GroupId>) -> String {
         let owned = self.state.realm_slots(self.realm);
         let served = owned.difference(&self.state.unserved_slots(silent));
@@ -137,12 +137,12 @@ impl<'a> View<'a> {
         out
     }
 
-    /// CLUSTER NODES: one line a node, each with its end.
+    /// Returns the text of CLUSTER NODES, with one newline-terminated line for each node.
     pub fn nodes_text(&self) -> String {
         self.nodes.iter().map(|n| n.line() + "\n").collect()
     }
 
-    /// CLUSTER SLOTS, ascending.
+    /// Returns the slot ranges of CLUSTER SLOTS, in ascending order.
     pub fn slot_ranges(&self) -> Vec<SlotRange<'_, 'a>> {
         let mut ranges: Vec<_> = self
             .masters()
@@ -153,7 +153,8 @@ impl<'a> View<'a> {
         ranges
     }
 
-    /// CLUSTER SHARDS: by first slot, masters without slots last, by id.
+    /// Returns the shards of CLUSTER SHARDS, sorted by first slot. Masters without slots come last, sorted by
+    /// id.
     pub fn shards(&self) -> Vec<Shard<'_, 'a>> {
         let mut shards: Vec<_> = self
             .masters()
@@ -163,7 +164,7 @@ impl<'a> View<'a> {
         shards
     }
 
-    /// CLUSTER REPLICAS: the lines of a master's replicas.
+    /// Returns the reply of CLUSTER REPLICAS: the CLUSTER NODES line of each replica of master `id`.
     pub fn replicas_of(&self, id: &[u8]) -> Result<Vec<String>, NodeError> {
         let master = self.node(id)?;
         if master.master.is_some() {
@@ -172,29 +173,29 @@ impl<'a> View<'a> {
         Ok(self.members(master)[1..].iter().map(|n| n.line()).collect())
     }
 
-    /// CLUSTER MYSHARDID: the same for a master and its replicas.
+    /// Returns the id of CLUSTER MYSHARDID, which a master shares with its replicas.
     pub fn my_shard_id(&self) -> String {
         let myself = self.myself();
         let digest = Sha1::digest(format!("miraft-shard/{}", myself.master.unwrap_or(myself.id)));
         digest.iter().map(|b| format!("{b:02x}")).collect()
     }
 
-    /// The master that this proxy replicates, if it is a replica.
+    /// Returns this proxy's master, if the proxy is a replica.
     pub fn my_master(&self) -> Option<&Node<'a>> {
         self.nodes.iter().find(|n| Some(n.id) == self.myself().master)
     }
 
-    /// The replicas of this proxy, by id.
+    /// Returns this proxy's replicas, sorted by id.
     pub fn my_replicas(&self) -> Vec<&Node<'a>> {
         self.members(self.myself()).split_off(1)
     }
 
-    /// Slots of the shard that this proxy belongs to.
+    /// Returns the slots of this proxy, or of its master if it is a replica.
     pub fn my_slots(&self) -> &SlotSet {
         &self.my_master().unwrap_or(self.myself()).slots
     }
 
-    /// What stands for Redis's replication offset: replicas here are never behind.
+    /// Returns the state's version, which is shown as the replication offset of every node.
     pub fn version(&self) -> Version {
         self.state.version
     }
@@ -203,7 +204,7 @@ impl<'a> View<'a> {
         self.nodes.iter().filter(|n| n.master.is_none())
     }
 
-    /// A master and its replicas, these by id.
+    /// Returns `master` followed by its replicas sorted by id.
     fn members<'v>(&'v self, master: &'v Node<'a>) -> Vec<&'v Node<'a>> {
         let mut members: Vec<_> =
             self.nodes.iter().filter(|n| n.id == master.id || n.master == Some(master.id)).collect();
@@ -243,7 +244,8 @@ impl Node<'_> {
         self.master.is_none()
     }
 
-    /// `<id> <host>:<port>@<bus port>[,hostname] <flags> <master|-> <ping> <pong> <epoch> <link> <slot>…`
+    /// Formats the node's line of CLUSTER NODES: `<id> <host>:<port>@<bus port>[,hostname] <flags> <master|->
+    /// <ping> <pong> <epoch> <link> <slot>…`.
     pub fn line(&self) -> String {
         let Self { id, host, port, epoch, .. } = self;
         let bus_port = u32::from(*port) + BUS_PORT_OFFSET;

@@ -1,5 +1,5 @@
-//! Random command sequences: every state that comes up keeps the invariants, and apply keeps its
-//! promises (idempotent, all or nothing, version by version).
+//! Tests of `ClusterState::apply`, partly with random command sequences: every state keeps the invariants,
+//! and commands are idempotent, atomic and increment the version by one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -299,7 +299,8 @@ fn register(n: u16) -> Command {
     }
 }
 
-/// SetFronts is a command of the first format that the admin service still takes.
+/// Checks that SetFronts, a command of format 0 that the admin service still accepts, works in the current
+/// format.
 #[test]
 fn the_slots_of_groups_can_be_given_to_a_proxy() {
     let mut state = initialised(3);

@@ -1,7 +1,7 @@
-//! Commands of the first format change the state as they did in the build that wrote them.
+//! Tests that commands of format 0 change the state exactly as they did in the version that wrote them.
 //!
-//! `first_format.json` was written by commit `0c22d61`: sequences of random commands, and for each command the
-//! first bytes of a digest of the state after it.
+//! Commit `0c22d61` wrote `first_format.json`: sequences of random commands, each with a short hash of the
+//! state after it.
 
 use serde_json::Value;
 use sha1::{Digest, Sha1};
@@ -13,7 +13,8 @@ struct Sequence {
     states: Vec<String>,
 }
 
-/// What is left of a value without fields that have their default: some are written by one build only.
+/// Strips fields with default values from a JSON value, because only one of the two versions writes some of
+/// them.
 fn significant(value: Value) -> Option<Value> {
     match value {
         Value::Null | Value::Bool(false) => None,
@@ -56,7 +57,7 @@ fn old_commands_lead_to_the_same_states() {
     }
 }
 
-/// Whatever was under way, every slot gets one home, and each proxy is announced with what it showed before.
+/// Checks that raising the format from any old state gives every slot a group and moves no keys.
 #[test]
 fn every_old_state_can_be_raised_to_the_present_format() {
     for Sequence { commands, .. } in sequences() {

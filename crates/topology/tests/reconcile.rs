@@ -1,5 +1,5 @@
-//! The reconciler against a model of the rest of the cluster: it reaches its goal in few steps, and
-//! then asks for nothing more.
+//! Tests the reconciler against a model of the cluster: it must reach its goal in a few steps and then
+//! propose nothing more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,18 +15,18 @@ fn policy(groups: u32) -> Policy {
     Policy { expected_stores: 3, groups, replication: 3 }
 }
 
-/// A cluster whose storage nodes do at once what the state asks for.
+/// A model cluster whose storage nodes instantly do what the state requires.
 struct Model {
     state: ClusterState,
     healthy: BTreeSet<StoreId>,
     policy: Policy,
-    /// Proxies begin without knowing each other.
+    /// True if new proxies start in realms of their own, as in manual setup.
     manual: bool,
-    /// Rules for which some group has keys.
+    /// The namespace rules for which the groups report conflicting keys.
     namespaces_in_use: BTreeSet<String>,
-    /// Groups that have not looked.
+    /// The groups that have not checked for conflicting keys yet.
     blind: BTreeSet<GroupId>,
-    /// Stores that have something of groups that formed before meta heard of it.
+    /// The stores that hold data of groups that formed before meta heard of it.
     holding: BTreeSet<StoreId>,
 }
 
@@ -110,7 +110,7 @@ impl Model {
         }
     }
 
-    /// Applies what the reconciler asks for until it asks for nothing; answers the commands.
+    /// Applies the reconciler's commands until it proposes no more, and returns them.
     fn settle(&mut self) -> Vec<Command> {
         self.settle_seeing(|_| {})
     }
@@ -133,7 +133,7 @@ impl Model {
         panic!("does not settle: {all:#?}");
     }
 
-    /// How many slots each live proxy is announced with, ascending.
+    /// Returns the number of announced slots of each live proxy, in ascending order.
     fn shares(&self) -> Vec<usize> {
         let mut shares: Vec<usize> =
             self.state.live_proxies().map(|(id, _)| self.state.announced_slots(id).len()).collect();
@@ -280,8 +280,8 @@ fn what_is_left_of_a_group_that_formed_unnoticed_is_kept() {
     assert_eq!(renewals(&model.settle_seeing(unled)), 1);
 }
 
-/// Two of three disks are not mounted. Whatever is started in their place, and in which order, holds nothing until they
-/// are back.
+/// Checks that when two of three disks are not mounted, the empty stores started in their place get no
+/// replicas until the disks are back.
 #[test]
 fn a_copy_that_a_group_needs_is_kept_for_the_store_that_has_it() {
     let mut model = ready(1, 0);
@@ -303,7 +303,7 @@ fn a_copy_that_a_group_needs_is_kept_for_the_store_that_has_it() {
     assert_eq!((model.state.stores.len(), &model.state.groups), (3, &before));
 }
 
-/// Nothing is taken from a group that has lost its only copy before a person says so; then it begins anew.
+/// Checks that a group's only replica is given up only by an operator, after which the group restarts empty.
 #[test]
 fn a_person_gives_up_the_last_copy() {
     let mut model = Model::with_policy(Policy { expected_stores: 1, ..policy(1) });
@@ -373,7 +373,8 @@ fn replicas_of_a_store_that_stays_silent_are_made_anew() {
     assert!(!model.state.holds_replicas(StoreId(3)));
 }
 
-/// `miraft recover` made the group go on with the copy of the first store.
+/// Checks that after `miraft recover` has restarted a group from the first store, the other replicas are
+/// replaced.
 #[test]
 fn what_a_person_cut_off_from_a_group_is_given_up() {
     let mut model = ready(1, 0);
@@ -498,7 +499,7 @@ fn manual() -> (Model, Vec<ProxyId>) {
 }
 
 impl Model {
-    /// What each change says, after everything that follows from it.
+    /// Applies one CLUSTER change, lets the reconciler settle, and returns the change's reply text.
     fn change(&mut self, at: &ProxyId, change: Change) -> String {
         let outcome = self.state.apply(&Command::Cluster { at: at.clone(), changes: vec![change] }).unwrap();
         self.settle();
@@ -710,7 +711,7 @@ fn what_a_forgotten_node_leaves_has_an_owner_and_is_not_open() {
     model.created(&proxies);
     let migrating = SlotMark::Migrating(proxies[1].to_string());
     assert_eq!(model.change(&proxies[0], Change::SetSlot { slot: 3, to: migrating }), "OK");
-    // Whoever is asked was taken for dead just now, and everybody else is.
+    // All proxies are marked as dead, including the one that receives the FORGET.
     for proxy in &proxies {
         model.state.apply(&Command::ProxyLeaseExpired { proxy: proxy.clone(), incarnation: 1 }).unwrap();
     }

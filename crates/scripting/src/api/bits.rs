@@ -1,4 +1,4 @@
-//! `bit`: operations on 32 bits, as Mike Pall's BitOp has them.
+//! The `bit` library for scripts: 32-bit operations, compatible with Mike Pall's Lua BitOp.
 
 use mlua::{Lua, Result, Table, Value};
 
@@ -54,9 +54,10 @@ fn to_hex(lua: &Lua, params: &Params<'_>) -> Outcome {
     one(Value::String(lua.create_string(&text[8 - count..])?))
 }
 
-/// The low 32 bits of a number, rounded to the nearest integer, ties to the even one.
+/// Converts an argument to the low 32 bits of its value, rounded to the nearest integer (ties to even).
 fn bits(params: &Params<'_>, index: usize) -> std::result::Result<u32, Failure> {
-    /// Adding it moves the integer into the low bits of the mantissa.
+    /// The constant 2^52 + 2^51. Adding it to a float moves the rounded integer into the low bits of the
+    /// mantissa.
     const SHIFTER: f64 = 6_755_399_441_055_744.0;
     match number_of(params.value(index)) {
         Some(number) => Ok((number + SHIFTER).to_bits() as u32),

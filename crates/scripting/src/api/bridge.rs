@@ -1,4 +1,4 @@
-//! The part of `redis` that needs the server: `call`, `pcall`, `acl_check_cmd` and `log`.
+//! The functions of the `redis` library that call the host: `call`, `pcall`, `acl_check_cmd` and `log`.
 
 use mlua::{Lua, Value};
 use resp::Reply;
@@ -12,17 +12,18 @@ use crate::to_lua;
 
 type Read<T> = std::result::Result<T, Failure>;
 
-/// A longer line of the log is cut off there.
+/// The length in bytes at which a line from `redis.log` is truncated.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// What holds for all commands of one run.
+/// The restrictions that apply to all commands of one script run.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
     pub read_only: bool,
     pub cross_slot: bool,
 }
 
-/// Serves the prelude: the first argument says what is wanted.
+/// Executes a host function for the Lua prelude. The first argument selects `call`, `pcall`, `acl_check_cmd`
+/// or `log`.
 pub fn dispatch(
     lua: &Lua,
     session: &Session,
@@ -67,7 +68,8 @@ fn may_call(host: &mut dyn Host, args: &[Value]) -> Outcome {
     }
 }
 
-/// Calls `use_words` with the arguments as bytes; all must be strings or numbers.
+/// Converts a Lua call's arguments to byte strings and passes them to `use_words`. All must be strings or
+/// numbers.
 fn with_words<T>(args: &[Value], use_words: impl FnOnce(&[&[u8]]) -> T) -> Read<T> {
     if args.is_empty() {
         return refused("Please specify at least one argument for this redis lib call");

@@ -1,6 +1,7 @@
-//! `cmsgpack`: values as MessagePack, as Salvatore Sanfilippo's library writes and reads it.
+//! The `cmsgpack` library for scripts: MessagePack encoding, compatible with Salvatore Sanfilippo's
+//! lua-cmsgpack.
 //!
-//! Tables deeper than 16 levels are written as nil. Nothing is allocated from a declared length.
+//! Tables nested deeper than 16 levels are encoded as nil. No memory is allocated from a declared length.
 
 use std::rc::Rc;
 
@@ -13,12 +14,12 @@ use crate::session::Session;
 use crate::to_reply::number;
 
 type Read<T> = std::result::Result<T, Failure>;
-/// How many values are to be read, and from where on.
+/// A function that reads the limit and the start offset from the arguments of an `unpack` variant.
 type Range = fn(&Params<'_>) -> Read<(i64, i64)>;
 
-/// Deeper tables are written as nil.
+/// The maximum nesting depth of packed tables. Deeper tables are encoded as nil.
 const WRITE_DEPTH_MAX: usize = 16;
-/// Deeper ones are not read.
+/// The maximum nesting depth of unpacked values. Deeper input is an error.
 const READ_DEPTH_MAX: usize = 128;
 
 const TOO_MANY: &str = "too many return values at once; use unpack_one or unpack_limit instead.";
@@ -147,7 +148,7 @@ fn put_integer(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(&number.to_be_bytes()[8 - bytes..]);
 }
 
-/// How many elements follow: in the head itself if that has room.
+/// Writes the header of an array or map with `count` elements, in one byte if the count is below 16.
 fn put_count(out: &mut Vec<u8>, count: usize, short: u8, long: u8) {
     match count {
         0..16 => out.push(short | count as u8),
@@ -155,7 +156,7 @@ fn put_count(out: &mut Vec<u8>, count: usize, short: u8, long: u8) {
     }
 }
 
-/// How many pairs a table has, and whether their keys are 1 and so on without a gap.
+/// Returns the number of pairs in a table, and whether it is an array (its keys are 1 to n without gaps).
 fn shape(table: &Table, pulse: &Pulse) -> Read<(usize, bool)> {
     let (mut pairs, mut greatest, mut indices) = (0usize, 0f64, true);
     for pair in table.pairs::<Value, Value>() {
@@ -169,7 +170,8 @@ fn shape(table: &Table, pulse: &Pulse) -> Read<(usize, bool)> {
     Ok((pairs, indices && greatest == pairs as f64))
 }
 
-/// `limit` and `start` 0: everything, and no offset is answered.
+/// Decodes up to `limit` values from offset `start`, and returns the next offset before them. If both are 0,
+/// decodes everything and returns no offset.
 fn unpack(lua: &Lua, params: &Params<'_>, (limit, start): (i64, i64), pulse: &Pulse) -> Outcome {
     let data = params.string(0)?;
     if start < 0 || limit < 0 {

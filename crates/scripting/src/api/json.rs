@@ -1,4 +1,4 @@
-//! `cjson`: values as JSON, as Mark Pulford's library writes and reads it.
+//! The `cjson` library for scripts: JSON encoding and decoding, compatible with Mark Pulford's lua-cjson.
 
 mod decode;
 mod encode;

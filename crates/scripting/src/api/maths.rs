@@ -1,4 +1,4 @@
-//! What must not depend on the machine: `math.random` and `math.randomseed`, and `os.clock`.
+//! Deterministic replacements for `math.random`, `math.randomseed` and `os.clock`.
 
 use std::rc::Rc;
 
@@ -21,7 +21,7 @@ pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
     Ok(library)
 }
 
-/// `os` has nothing but the clock, which belongs to the caller.
+/// Builds the `os` library, whose only function is `clock`. Its time comes from the engine's caller.
 pub fn clock(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
     let library = lua.create_table()?;
     let shared = Rc::clone(session);

@@ -1,7 +1,7 @@
-//! What scripts can call, besides Lua's own libraries.
+//! The libraries that scripts can call in addition to Lua's own.
 //!
-//! A [`native`] function answers `failure, results...` to the prelude, which raises the failure. It never
-//! raises itself: what mlua raises is not a string, and a script could tell.
+//! A [`native`] function returns `failure, results...` to the Lua prelude, which raises the failure. It never
+//! raises an error itself, because mlua's errors are not strings and a script could notice that.
 
 mod bits;
 mod bridge;
@@ -27,19 +27,20 @@ use mlua::{Function, Lua, MultiValue, Result, Table, Value};
 use crate::error::StopReason;
 use crate::session::Session;
 
-/// Most results of one call: what Lua 5.1 lets a function of C have.
+/// The maximum number of results of one native call, as for a C function in Lua 5.1.
 pub const RESULTS_MAX: usize = 7990;
 
-/// Why a function of the API fails.
+/// An error of a native function that a script has called.
 #[derive(Debug)]
 pub enum Failure {
-    /// A message that gets the caller's place in front.
+    /// A Lua error message, which is prefixed with the caller's source position.
     Message(String),
-    /// An error of Redis: a table with its text, code first.
+    /// A Redis error, raised as a table `{err = text}`. The text begins with the error code.
     Error(Vec<u8>),
-    /// Likewise, the reply of a command.
+    /// The error reply of a command, raised as a table `{err = text}` that is not counted again in the error
+    /// statistics.
     Reply(Vec<u8>),
-    /// The machine's own: no memory.
+    /// An error of the Lua VM itself, such as running out of memory.
     Machine(mlua::Error),
 }
 
@@ -61,7 +62,7 @@ pub fn fail<T>(message: impl Into<String>) -> std::result::Result<T, Failure> {
 
 pub type Outcome = std::result::Result<MultiValue, Failure>;
 
-/// One result.
+/// Wraps a single value as the results of a native function.
 pub fn one(value: Value) -> Outcome {
     Ok(MultiValue::from_vec(vec![value]))
 }
@@ -70,7 +71,7 @@ pub fn nothing() -> Outcome {
     Ok(MultiValue::new())
 }
 
-/// A function for the prelude, which knows it as `name` in messages.
+/// Wraps a Rust function as a Lua function for the prelude; `name` is its name in error messages.
 pub fn native(
     lua: &Lua,
     name: &'static str,
@@ -82,7 +83,7 @@ pub fn native(
     })
 }
 
-/// What the prelude expects of an outcome.
+/// Converts a native function's outcome to the `failure, results...` form that the prelude expects.
 pub fn settle(lua: &Lua, outcome: Outcome) -> Result<MultiValue> {
     let failure = match outcome {
         Ok(mut results) => {
@@ -97,14 +98,14 @@ pub fn settle(lua: &Lua, outcome: Outcome) -> Result<MultiValue> {
     Ok(MultiValue::from_vec(vec![failure]))
 }
 
-/// Whether a text that has so many bytes may grow. It is in nobody's account until it is a string of the
-/// script, and a single string may be copied into it thousands of times.
+/// Checks that an output buffer of size `bytes` may keep growing. The VM's memory limit does not cover such
+/// buffers, and one string may be copied into them thousands of times.
 pub fn check_growth(session: &Session, bytes: usize) -> std::result::Result<(), Failure> {
     session.pulse.step()?;
     if bytes > session.json.bytes_max.get() { fail("the result of pack is too large") } else { Ok(()) }
 }
 
-/// The libraries of Redis: each a table of native functions under its global name.
+/// Builds Redis's Lua libraries: a table that maps each global name to a table of native functions.
 pub fn libraries(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
     let libraries = lua.create_table()?;
     libraries.raw_set("bit", bits::library(lua)?)?;
@@ -118,7 +119,7 @@ pub fn libraries(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
     Ok(libraries)
 }
 
-/// A new `cjson` with settings of its own.
+/// Builds a new `cjson` instance with its own settings, for `cjson.new`.
 pub fn new_json(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
     let settings = JsonSettings::default();
     settings.bytes_max.set(session.json.bytes_max.get());

@@ -1,4 +1,5 @@
-//! The arguments of a function of the API, read as Lua's auxiliary library reads them.
+//! Reads the arguments of a native function with the conversions and error messages of Lua's auxiliary
+//! library.
 
 use mlua::Value;
 
@@ -9,7 +10,7 @@ use crate::to_reply::number;
 type Read<T> = Result<T, Failure>;
 
 pub struct Params<'a> {
-    /// The function's name in messages.
+    /// The called function's name, for error messages.
     name: &'static str,
     values: &'a [Value],
 }
@@ -27,17 +28,17 @@ impl<'a> Params<'a> {
         self.values
     }
 
-    /// The argument at `index`, counted from 0; nil if there are fewer.
+    /// Returns the argument at the zero-based `index`, or nil if there are fewer arguments.
     pub fn value(&self, index: usize) -> &'a Value {
         self.values.get(index).unwrap_or(&Value::Nil)
     }
 
-    /// A number, or a string that is one.
+    /// Returns an argument as a number, converting a numeric string.
     pub fn number(&self, index: usize) -> Read<f64> {
         number_of(self.value(index)).map_or_else(|| self.wrong_type(index, "number"), Ok)
     }
 
-    /// As C converts it.
+    /// Returns an argument as an integer, truncated as C does.
     pub fn integer(&self, index: usize) -> Read<i64> {
         self.number(index).map(to_integer)
     }
@@ -46,7 +47,7 @@ impl<'a> Params<'a> {
         if matches!(self.value(index), Value::Nil) { Ok(default) } else { self.integer(index) }
     }
 
-    /// The bytes of a string, or of a number as Lua prints it.
+    /// Returns an argument as a byte string, converting a number as Lua prints it.
     pub fn string(&self, index: usize) -> Read<Vec<u8>> {
         crate::to_reply::text(self.value(index)).map_or_else(|| self.wrong_type(index, "string"), Ok)
     }
@@ -59,13 +60,13 @@ impl<'a> Params<'a> {
         self.bad(index, &format!("{expected} expected, got {got}"))
     }
 
-    /// The argument is refused, for this reason.
+    /// Returns Lua's "bad argument" error for the argument at `index`, with `reason`.
     pub fn bad<T>(&self, index: usize, reason: &str) -> Read<T> {
         fail(format!("bad argument #{} to '{}' ({reason})", index + 1, self.name))
     }
 }
 
-/// A number, or what a string reads as.
+/// Converts a Lua number, or a numeric string, to a float.
 pub fn number_of(value: &Value) -> Option<f64> {
     match value {
         Value::String(text) => read_number(&text.as_bytes()),
@@ -73,7 +74,7 @@ pub fn number_of(value: &Value) -> Option<f64> {
     }
 }
 
-/// A number as Lua reads it: blanks around it, hexadecimal too.
+/// Parses a number as Lua does, allowing surrounding whitespace and hexadecimal.
 fn read_number(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?.trim_matches([' ', '\t', '\n', '\x0b', '\x0c', '\r']);
     let (sign, digits) = match text.strip_prefix('-') {

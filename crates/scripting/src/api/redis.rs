@@ -1,4 +1,4 @@
-//! The part of `redis` that needs no server: what needs one goes through the host.
+//! The functions of the `redis` library that do not need the host, such as `sha1hex` and `setresp`.
 
 use std::rc::Rc;
 
@@ -10,11 +10,11 @@ use super::{Failure, Outcome, Params, native, nothing, one};
 use crate::error::flatten;
 use crate::session::Session;
 
-/// The release whose behaviour this is.
+/// The Redis version that scripts see as `redis.REDIS_VERSION`.
 pub const VERSION: &str = "7.2.6";
 const VERSION_NUMBER: f64 = 0x0007_0206 as f64;
 
-/// Constants of log levels.
+/// The log level and version constants of the `redis` library, which are also visible while a library loads.
 pub const LOG_CONSTANTS: [(&str, f64); 5] = [
     ("LOG_DEBUG", 0.0),
     ("LOG_VERBOSE", 1.0),
@@ -23,7 +23,7 @@ pub const LOG_CONSTANTS: [(&str, f64); 5] = [
     ("REDIS_VERSION_NUM", VERSION_NUMBER),
 ];
 
-/// Where effects go: accepted, and of no consequence.
+/// The `redis.REPL_*` constants for `redis.set_repl`, which is accepted but has no effect.
 pub const API_CONSTANTS: [(&str, f64); 5] =
     [("REPL_NONE", 0.0), ("REPL_AOF", 1.0), ("REPL_SLAVE", 2.0), ("REPL_REPLICA", 2.0), ("REPL_ALL", 3.0)];
 
@@ -53,13 +53,13 @@ fn sha1_hex(lua: &Lua, params: &Params<'_>, session: &Session) -> Outcome {
     if params.len() != 1 {
         return error("wrong number of arguments");
     }
-    // Anything else than text counts as an empty one.
+    // An argument that is neither a string nor a number is hashed as the empty string.
     let text = crate::to_reply::text(params.value(0)).unwrap_or_default();
     session.pulse.goes_over(text.len());
     one(Value::String(lua.create_string(crate::sha1_hex(&text))?))
 }
 
-/// A single string, or an error as a value.
+/// Returns the only argument if it is a string, or else the error table that the function should return.
 fn single_string(lua: &Lua, params: &Params<'_>) -> Result<std::result::Result<Vec<u8>, MultiValue>> {
     if let [Value::String(text)] = params.all() {
         return Ok(Ok(text.as_bytes().to_vec()));
@@ -86,7 +86,8 @@ fn error_reply(lua: &Lua, params: &Params<'_>) -> Outcome {
     one(Value::Table(crate::to_lua::error(lua, &with_code(&text))?))
 }
 
-/// An error's text with its code, which is the first word if there are several. Cut where C's string ends.
+/// Formats the text of `redis.error_reply` as `CODE message`. A text of one word gets the code ERR; the text
+/// ends at a zero byte, as in C.
 fn with_code(text: &[u8]) -> Vec<u8> {
     let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
     let text = text.strip_prefix(b"-").unwrap_or(text);

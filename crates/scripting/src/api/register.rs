@@ -1,4 +1,4 @@
-//! `redis.register_function`: what the code of a library does with itself.
+//! Implements `redis.register_function`, by which a library's code declares its functions.
 
 use std::rc::Rc;
 
@@ -12,10 +12,10 @@ use crate::to_reply::text;
 
 type Read<T> = std::result::Result<T, Failure>;
 
-/// What one library may register: names and descriptions.
+/// The maximum total size in bytes of the function names and descriptions that one library may register.
 const REGISTERED_BYTES_MAX: usize = 4 << 20;
 
-/// What `redis` has besides constants while a library is loaded.
+/// Builds the `redis` table that a library sees while it is loaded, with `register_function` in it.
 pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
     let library = lua.create_table()?;
     let shared = Rc::clone(session);

@@ -1,10 +1,10 @@
-//! Looking for plain text in linear time.
+//! A linear-time substring search for `string.find`.
 
 use mlua::{Function, Lua, MultiValue, Result, Value};
 
 use super::{native, nothing, one};
 
-/// `string.find` for text that is no pattern: where it begins and ends, or nil.
+/// Builds the plain-text variant of `string.find`, which returns the start and end of the match, or nil.
 pub fn find_plain(lua: &Lua) -> Result<Function> {
     native(lua, "find", |_, params| {
         let (Value::String(text), Value::String(wanted)) = (params.value(0), params.value(1)) else {
@@ -23,7 +23,7 @@ pub fn find_plain(lua: &Lua) -> Result<Function> {
     })
 }
 
-/// Where a search begins: counted from 1, or back from the end if negative.
+/// Converts `string.find`'s start position (one-based, or from the end if negative) to a byte offset.
 fn start(init: i64, len: usize) -> usize {
     let start = if init < 0 { (len as i64).saturating_add(init) } else { init - 1 };
     usize::try_from(start.max(0)).map_or(len, |start| start.min(len))

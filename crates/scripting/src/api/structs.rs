@@ -1,4 +1,5 @@
-//! `struct`: C's structures as strings, as Roberto Ierusalimschy's library packs them.
+//! The `struct` library for scripts: packs values into binary strings, compatible with Roberto
+//! Ierusalimschy's.
 //!
 //! ```text
 //! >  <  !n     byte order, greatest alignment
@@ -31,14 +32,14 @@ pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
     Ok(library)
 }
 
-/// Reads a format, item by item.
+/// A parser of a `struct` format string, which yields its items one by one.
 struct Format<'a> {
     rest: &'a [u8],
     big_endian: bool,
     alignment: usize,
 }
 
-/// One item: its letter and how many bytes it takes, as far as the format says.
+/// One item of a `struct` format: its type letter, and its size in bytes (0 if it is variable).
 struct Item {
     letter: u8,
     size: usize,
@@ -46,7 +47,7 @@ struct Item {
 
 impl<'a> Format<'a> {
     fn new(text: &'a [u8]) -> Self {
-        // C's strings end at a zero byte.
+        // The format ends at a zero byte, as it does in the C library.
         let end = text.iter().position(|&byte| byte == 0).unwrap_or(text.len());
         Self { rest: &text[..end], big_endian: false, alignment: 1 }
     }
@@ -100,7 +101,8 @@ impl<'a> Format<'a> {
         Ok(())
     }
 
-    /// A number of C's `int`, or the default.
+    /// Parses the optional number after a format letter, which must fit a C `int`. Returns `default` if there
+    /// is none.
     fn count(&mut self, default: usize) -> Read<usize> {
         let digits = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         if digits == 0 {
@@ -115,7 +117,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// Bytes to skip before an item that begins at `at`.
+    /// Returns the number of padding bytes needed to align an item at offset `at`.
     fn padding(&self, at: usize, item: &Item) -> usize {
         if item.size == 0 || item.letter == b'c' {
             return 0;
@@ -126,7 +128,7 @@ impl<'a> Format<'a> {
 }
 
 fn pack(lua: &Lua, params: &Params<'_>, session: &Session) -> Outcome {
-    // Its model has a nil behind the arguments.
+    // The C library pushes a nil after the arguments, which shows in its error messages.
     let values: Vec<Value> = params.all().iter().cloned().chain([Value::Nil]).collect();
     let params = &if params.len() == 0 { Params::new("pack", &[]) } else { Params::new("pack", &values) };
     let text = params.string(0)?;
@@ -162,7 +164,7 @@ fn pack(lua: &Lua, params: &Params<'_>, session: &Session) -> Outcome {
     one(Value::String(lua.create_string(out)?))
 }
 
-/// A number as 32 bytes, the lowest first: 64 bits, and zeros.
+/// Converts a number to a little-endian 64-bit integer, zero-extended to 32 bytes.
 fn integer_bytes(number: f64) -> [u8; INTEGER_BYTES_MAX] {
     let bits = if number < 0.0 { to_integer(number) as u64 } else { to_unsigned(number) };
     let mut bytes = [0; INTEGER_BYTES_MAX];
@@ -227,7 +229,7 @@ fn unpack(lua: &Lua, params: &Params<'_>) -> Outcome {
     Ok(MultiValue::from_vec(results))
 }
 
-/// `c0`: the number before it is taken away, and is the length.
+/// Pops the previously unpacked value, which the format `c0` uses as the string's length.
 fn previous_size(results: &mut Vec<Value>) -> Read<usize> {
     match results.pop().as_ref().and_then(number) {
         Some(size) => Ok(usize::try_from(to_integer(size)).unwrap_or(usize::MAX)),
@@ -244,7 +246,7 @@ fn ordered<const N: usize>(bytes: &[u8], big_endian: bool) -> [u8; N] {
     ordered
 }
 
-/// The low 64 bits of an integer.
+/// Decodes a signed or unsigned integer from `bytes`, keeping only its low 64 bits.
 fn integer(bytes: &[u8], big_endian: bool, signed: bool) -> f64 {
     let mut little = [0; INTEGER_BYTES_MAX];
     little[..bytes.len()].copy_from_slice(bytes);

@@ -1,4 +1,4 @@
-//! What storage node and proxy are to scripts: the store in memory, an engine and libraries.
+//! A minimal server for script tests: an in-memory store, an engine and libraries.
 
 use std::rc::Rc;
 
@@ -17,7 +17,7 @@ pub struct Here {
     pub watch: Rc<dyn Watch>,
 }
 
-/// Nobody stops scripts.
+/// A watch that never stops a script.
 pub struct Patient;
 
 impl Watch for Patient {
@@ -53,14 +53,15 @@ impl Here {
         }
     }
 
-    /// Executes a command; what fails leaves no trace, but for a script that failed by itself.
+    /// Executes a command and returns its reply as a RESP2 client parses it. Failures are rolled back, except
+    /// a script's own errors.
     pub fn run(&mut self, argv: &[&[u8]]) -> Reply {
         let mut encoded = Vec::new();
         resp::encode(&self.reply(argv), Protocol::Resp2, &mut encoded);
         resp::parse(&encoded.into(), Protocol::Resp2).unwrap().unwrap().0
     }
 
-    /// The reply as a value, before it is encoded.
+    /// Executes a command and returns its reply without encoding it.
     pub fn reply(&mut self, argv: &[&[u8]]) -> Reply {
         let name = String::from_utf8_lossy(argv[0]).to_ascii_lowercase();
         match name.as_str() {
@@ -73,7 +74,7 @@ impl Here {
         }
     }
 
-    /// The same from words.
+    /// Executes EVAL with `script`, followed by `words` (numkeys, keys and arguments).
     pub fn eval(&mut self, script: &str, words: &[&str]) -> Reply {
         let mut argv: Vec<&[u8]> = vec![b"EVAL", script.as_bytes()];
         argv.extend(words.iter().map(|word| word.as_bytes()));

@@ -1,4 +1,5 @@
-//! Scripts of commands, and a server that executes them: the store in memory with an engine.
+//! Shared test support: command scenarios, an in-memory server with a scripting engine, and a real
+//! redis-server.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 pub mod here;

@@ -1,4 +1,5 @@
-//! CLUSTER ADDSLOTS, DELSLOTS, FLUSHSLOTS and SETSLOT: which proxy is announced as the master of a slot.
+//! Applies CLUSTER ADDSLOTS, DELSLOTS, FLUSHSLOTS and SETSLOT, which change the proxy announced as a slot's
+//! master.
 
 use crate::{ClusterState, ProxyId, Refused, Slot, SlotMark, SlotSet};
 
@@ -15,7 +16,8 @@ impl ClusterState {
             return Err(Refused::SlotBusy(busy.number()));
         }
         if self.groups.is_empty() {
-            // There are fewer storage nodes than an automatic start waits for.
+            // Meta has not created the groups yet because it is waiting for more storage nodes, so create one
+            // now.
             self.new_group(SlotSet::all())?;
         }
         self.assign(slots, at)?;
@@ -24,8 +26,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Nodes of a Redis Cluster have each their own table, and clients tell them all: where there are others, one of
-    /// them may have been first.
+    /// Applies CLUSTER DELSLOTS. An unassigned slot is an error only on a lone node: tools send DELSLOTS to
+    /// every node, and here the first call changes it for all.
     pub(super) fn del_slots(&mut self, at: &ProxyId, slots: &SlotSet) -> Result<(), Refused> {
         let realm = self.proxy(at)?.realm;
         let owned = self.realm_slots(realm);
@@ -37,7 +39,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The slots have no master from here on, and keep their keys.
+    /// Removes the slots from their masters. Their keys stay in their groups.
     pub(super) fn unassign(&mut self, slots: &SlotSet) {
         if self.is_first_format() {
             return self.first_unassign(slots);
@@ -93,7 +95,7 @@ impl ClusterState {
         self.move_to(slots, &owner)
     }
 
-    /// Marks of these slots are closed, too.
+    /// Makes `owner` the master of `slots`, and clears their migrating and importing marks.
     fn move_to(&mut self, slots: &SlotSet, owner: &ProxyId) -> Result<(), Refused> {
         if !slots.is_subset(&self.own_slots(owner)) {
             self.assign(slots, owner)?;
@@ -103,8 +105,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// `owner` is the master of `slots` from here on. If it stands in for its own master, it takes that one's
-    /// place for good.
+    /// Assigns `slots` to `owner`. If `owner` is a replica standing in for its dead master, it first replaces
+    /// that master permanently.
     fn assign(&mut self, slots: &SlotSet, owner: &ProxyId) -> Result<(), Refused> {
         if let Some(away) = self.proxy(owner)?.master_id.clone() {
             self.succeed(&away, owner)?;
@@ -116,7 +118,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Nobody calls the slots migrating or importing any more.
+    /// Clears the migrating and importing marks of `slots` on all proxies.
     pub(crate) fn close_slots(&mut self, slots: &SlotSet) {
         let is_closed = |number: &u16| Slot::new(*number).is_some_and(|slot| slots.contains(slot));
         for proxy in self.proxies.values_mut() {

@@ -1,4 +1,4 @@
-//! Golden outputs, and the rules of the format.
+//! Tests of the CLUSTER output against golden texts and the rules of its format.
 
 use proptest::prelude::*;
 
@@ -20,7 +20,7 @@ fn id(port: u16) -> ProxyId {
     ProxyId::of_address("10.0.0.1", port)
 }
 
-/// Two masters and a replica of the first; every slot assigned.
+/// Returns a state with two masters that own all slots, and one replica of the first.
 fn state() -> ClusterState {
     let mut state = ClusterState { version: Version(9), current_epoch: 3, ..ClusterState::default() };
     let two_thirds = SlotSet::share(0, 3).union(&SlotSet::share(1, 3));
@@ -42,7 +42,7 @@ fn view<'a>(state: &'a ClusterState, id: &'a ProxyId) -> View<'a> {
     View::new(state, id, &NOBODY)
 }
 
-/// CLUSTER INFO while every group answers.
+/// Returns a proxy's CLUSTER INFO text while all groups are reachable.
 fn info(state: &ClusterState, id: &ProxyId) -> String {
     view(state, id).info_text(&BTreeSet::new())
 }
@@ -188,7 +188,8 @@ fn one_unowned_slot_fails_the_cluster() {
     assert!(view(&state, me).nodes_text().contains(" 0-5999 6001-10921"));
 }
 
-/// Any state of up to six proxies, live or not: masters that share some of the slots, and replicas of theirs.
+/// Generates random states with a few live or dead proxies: masters that own some of the slots, and their
+/// replicas.
 fn any_state() -> impl Strategy<Value = ClusterState> {
     let proxies = proptest::collection::vec((any::<bool>(), 0u64..9, 0usize..12), 1..6);
     let owners = proptest::collection::vec(0usize..7, 40);

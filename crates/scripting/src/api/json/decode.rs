@@ -1,6 +1,7 @@
-//! JSON to values.
+//! Implements `cjson.decode`, which parses JSON into Lua values.
 //!
-//! Like its model it takes a zero byte for the end, and by default `inf`, `nan` and hexadecimal numbers.
+//! Like lua-cjson, it treats a zero byte as the end of the input, and by default accepts `inf`, `nan` and hex
+//! numbers.
 
 use mlua::{Lua, Table, Value};
 
@@ -53,23 +54,23 @@ struct Parser<'a> {
     settings: &'a Settings,
     pulse: &'a Pulse,
     lua: &'a Lua,
-    /// What the value that is read next lies in, the innermost last.
+    /// The stack of arrays and objects that enclose the next value, innermost last.
     open: Vec<Open>,
 }
 
-/// An array or object that is not complete.
+/// An array or object whose closing bracket has not been read yet.
 enum Open {
     Array { table: Table, next: usize },
     Object { table: Table, key: mlua::String },
 }
 
-/// What comes after a value was put into what it lies in.
+/// The parser's state after a value was added to its enclosing array or object.
 enum Attached {
-    /// That is complete too.
+    /// The enclosing array or object was closed, and is now a complete value itself.
     Complete(Value),
-    /// The first token of the next value.
+    /// The enclosing array or object continues; this is the first token of its next value.
     Next(Token),
-    /// It lies in nothing.
+    /// The value has no enclosing array or object, so it is the whole document.
     Whole(Value),
 }
 
@@ -92,7 +93,7 @@ fn expected<T>(what: &str, token: &Token) -> Read<T> {
 }
 
 impl Parser<'_> {
-    /// One value with all that is in it. Nesting takes no stack.
+    /// Parses one complete JSON value. It is iterative, so deep nesting cannot overflow the stack.
     fn document(&mut self) -> Read<Value> {
         let mut token = self.next()?;
         loop {
@@ -113,7 +114,8 @@ impl Parser<'_> {
         }
     }
 
-    /// A value, or the first token of the value that comes before it: what it begins with is open then.
+    /// Parses the value that begins with `token`. For a non-empty array or object, opens it and returns the
+    /// first token of its first element as `Err`.
     fn value(&mut self, token: Token) -> Read<Result<Value, Token>> {
         self.pulse.step()?;
         Ok(Ok(match token.kind {
@@ -165,7 +167,7 @@ impl Parser<'_> {
         Ok(self.lua.create_string(key)?)
     }
 
-    /// Puts a value where it belongs.
+    /// Adds a parsed value to the innermost open array or object, and reads the separator after it.
     fn attach(&mut self, value: Value) -> Read<Attached> {
         match self.open.pop() {
             None => Ok(Attached::Whole(value)),
@@ -196,7 +198,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The byte at a distance from here; zero at the end.
+    /// Returns the byte `distance` bytes after the current position, or zero past the end.
     fn peek(&self, distance: usize) -> u8 {
         self.text.get(self.at + distance).copied().unwrap_or(0)
     }
@@ -292,7 +294,8 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// An escaped character: `\u` and four hex digits, or two such that are a surrogate pair.
+    /// Decodes a `\u` escape with four hex digits, or a surrogate pair of two such escapes, and appends it as
+    /// UTF-8.
     fn unicode(&mut self, text: &mut Vec<u8>) -> Option<()> {
         let mut code = self.hex(2)?;
         let mut len = 6;
@@ -320,7 +323,7 @@ impl Parser<'_> {
     }
 }
 
-/// Numbers that C reads and JSON does not have.
+/// Returns true if `text` begins with a number that C accepts but JSON does not, such as hex, `inf` or `nan`.
 fn is_invalid_number(text: &[u8]) -> bool {
     if text.starts_with(b"+") {
         return true;
@@ -336,7 +339,7 @@ fn is_word(text: &[u8], word: &str) -> bool {
     text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// The number at the front of `text`, and how long it is; what C's `strtod` takes.
+/// Parses the number at the start of `text` as C's `strtod` does. Returns its value and its length in bytes.
 fn read_number(text: &[u8]) -> Option<(f64, usize)> {
     let signed = usize::from(matches!(text.first(), Some(b'-' | b'+')));
     let sign = if text.first() == Some(&b'-') { -1.0 } else { 1.0 };

@@ -1,4 +1,4 @@
-//! Values to JSON.
+//! Implements `cjson.encode`, which serialises Lua values as JSON.
 
 use mlua::{Function, Lua, Table, Value};
 
@@ -25,9 +25,9 @@ struct Encoder<'a> {
     out: Vec<u8>,
     settings: &'a Settings,
     pulse: &'a Pulse,
-    /// Lua's: what follows a key of a table.
+    /// Lua's `next` function, used to iterate over a table's keys.
     next: Function,
-    /// What is not complete, the innermost last.
+    /// The stack of arrays and objects that are still being written, innermost last.
     open: Vec<Open>,
 }
 
@@ -37,7 +37,7 @@ enum Open {
         at: usize,
         len: usize,
     },
-    /// `last`: the key that was written last.
+    /// A table being written as a JSON object; `last` is the key that was written last.
     Object {
         table: Table,
         last: Value,
@@ -49,7 +49,7 @@ fn refused<T>(value: &Value, reason: &str) -> Result<T, Failure> {
 }
 
 impl Encoder<'_> {
-    /// One value with all that is in it. Nesting takes no stack.
+    /// Encodes one complete value. It is iterative, so deep nesting cannot overflow the stack.
     fn document(&mut self, value: &Value) -> Done {
         self.begin(value)?;
         while let Some(open) = self.open.pop() {
@@ -85,7 +85,7 @@ impl Encoder<'_> {
         self.begin(&value)
     }
 
-    /// Writes a value, or what it begins with if others are in it.
+    /// Writes a scalar value, or the opening bracket of a table.
     fn begin(&mut self, value: &Value) -> Done {
         self.pulse.step()?;
         if self.out.len() > self.settings.bytes_max.get() {
@@ -123,7 +123,8 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// The greatest index, if the table has nothing but indices and is not too sparse.
+    /// Returns a table's highest index if it should be encoded as a JSON array: all keys are positive
+    /// integers, and it is not too sparse.
     fn array_length(&self, table: &Table) -> Result<Option<usize>, Failure> {
         let (mut greatest, mut items) = (0f64, 0f64);
         for pair in table.pairs::<Value, Value>() {

@@ -1,4 +1,4 @@
-//! What scripts can set about JSON, and the functions that set and tell it.
+//! The settings of `cjson`, and the Lua functions that read and change them.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,9 +11,9 @@ use crate::format::to_int;
 type Read<T> = std::result::Result<T, Failure>;
 type Field = fn(&Settings) -> &Cell<i32>;
 
-/// Deeper values are refused whatever is set.
+/// The hard limit on JSON nesting depth, whatever a script configures.
 pub const DEPTH_MAX: usize = 1000;
-/// Of encoded text.
+/// The default maximum size in bytes of the output of `cjson.encode`.
 const BYTES_MAX: usize = 64 << 20;
 
 const SWITCH: &[&str] = &["off", "on"];
@@ -25,10 +25,10 @@ pub struct Settings {
     pub sparse_safe: Cell<i32>,
     pub encode_depth: Cell<i32>,
     pub decode_depth: Cell<i32>,
-    /// 0: refused, 1: as they are, 2: as null.
+    /// The mode for encoding NaN and infinity: 0 is an error, 1 writes them as they are, 2 writes `null`.
     pub encode_invalid_numbers: Cell<i32>,
     pub decode_invalid_numbers: Cell<i32>,
-    /// Accepted, and of no consequence.
+    /// The value of `encode_keep_buffer`, which is accepted but has no effect.
     keep_buffer: Cell<i32>,
     pub precision: Cell<i32>,
     pub bytes_max: Cell<usize>,
@@ -52,7 +52,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// As they are at first; the bound on the size of what is encoded stays.
+    /// Restores the default `cjson` settings, except for the limit on the output size.
     pub fn reset(&self) {
         let first = Self::default();
         let fields: [Field; 9] = [
@@ -128,7 +128,8 @@ fn number(params: &Params<'_>, index: usize, setting: &Cell<i32>, least: i32, mo
     Ok(Value::Number(setting.get().into()))
 }
 
-/// A boolean, or one of the words.
+/// Sets an option from the first argument, a boolean or one of `words`, if given. Returns the option's
+/// current value.
 fn choice(lua: &Lua, params: &Params<'_>, setting: &Cell<i32>, words: &[&str]) -> Read<Value> {
     match params.value(0) {
         Value::Nil => {}
