@@ -73,6 +73,57 @@ const WORLD: &[&str] = &[
     "rand::",
 ];
 
+/// The words with which a doc comment must not begin, because they start a clause and not a statement.
+const BANNED_OPENINGS: &[&str] = &[
+    "What",
+    "Whatever",
+    "Whether",
+    "Whose",
+    "Who",
+    "Whoever",
+    "Which",
+    "Where",
+    "When",
+    "How",
+    "Why",
+    "Of",
+    "Likewise",
+    "As",
+    "So",
+    "The same",
+    "Up to",
+    "Not",
+    "If",
+    "It",
+    "Its",
+    "They",
+    "Their",
+    "That",
+    "Those",
+    "These",
+    "For",
+    "By",
+    "From",
+    "With",
+    "Without",
+    "In",
+    "At",
+    "To",
+    "And",
+    "Or",
+    "But",
+    "Also",
+    "Only",
+    "Just",
+    "Until",
+    "Since",
+    "Somebody",
+    "Something",
+    "Nobody",
+    "Nothing",
+    "See",
+];
+
 const LINES_MAX: usize = 800;
 const ARCHITECTURE_LINES_MAX: usize = 300;
 
@@ -119,15 +170,16 @@ fn array(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-fn sources(dir: &Path) -> Vec<PathBuf> {
+/// Returns the paths of all files under `dir` with this extension, skipping hidden and build directories.
+fn paths_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let (path, name) = (entry.path(), entry.file_name());
         if path.is_dir() {
             if name != "target" && !name.to_string_lossy().starts_with('.') {
-                found.extend(sources(&path));
+                found.extend(paths_with_extension(&path, extension));
             }
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        } else if path.extension().is_some_and(|own| own == extension) {
             found.push(path);
         }
     }
@@ -136,9 +188,17 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
 
 /// Returns every Rust source file of the repository as (path from the root, content).
 fn all_sources() -> Vec<(String, String)> {
+    all_files("rs")
+}
+
+/// Returns every file of the repository with this extension as (path from the root, content).
+fn all_files(extension: &str) -> Vec<(String, String)> {
     let root = root();
     let name = |path: &Path| path.strip_prefix(&root).unwrap().to_string_lossy().into_owned();
-    sources(&root).iter().map(|path| (name(path), fs::read_to_string(path).unwrap())).collect()
+    paths_with_extension(&root, extension)
+        .iter()
+        .map(|path| (name(path), fs::read_to_string(path).unwrap()))
+        .collect()
 }
 
 fn expect_none(rule: &str, offenders: Vec<String>) {
@@ -306,6 +366,153 @@ fn files_are_small_and_modules_introduce_themselves() {
 }
 
 #[test]
+fn doc_comments_begin_with_a_statement() {
+    let mut offenders = Vec::new();
+    for (extension, markers) in [("rs", &["///", "//!"][..]), ("proto", &["//"][..])] {
+        for (path, text) in all_files(extension) {
+            let banned = banned_openings(&text, markers);
+            offenders.extend(banned.iter().map(|(line, comment)| format!("{path}:{line}: {comment}")));
+        }
+    }
+    expect_none("comments that do not begin with what the item is or does (see CONTRIBUTING.md)", offenders);
+}
+
+/// Returns the line number and first line of each comment in `text` that begins with a banned word. A comment is
+/// a run of lines that start with one of `markers`.
+fn banned_openings<'a>(text: &'a str, markers: &[&str]) -> Vec<(usize, &'a str)> {
+    let is_banned = |comment: &str| {
+        let mut rests = BANNED_OPENINGS.iter().filter_map(|word| comment.strip_prefix(word));
+        rests.any(|rest| rest.starts_with([' ', ',', '.', ':', ';']))
+    };
+    let (mut found, mut in_comment) = (Vec::new(), false);
+    for (number, line) in (1..).zip(text.lines()) {
+        let comment = markers.iter().find_map(|marker| line.trim_start().strip_prefix(marker));
+        let opening = comment.filter(|_| !in_comment).map(str::trim_start);
+        found.extend(opening.filter(|opening| is_banned(opening)).map(|opening| (number, opening)));
+        in_comment = comment.is_some();
+    }
+    found
+}
+
+#[test]
+fn only_the_first_word_of_a_doc_comment_can_be_banned() {
+    let text = "/// Whether it runs.\nfn a() {}\n/// Iterates.\n/// If it can.\nfn b() {}\n// If not.\n";
+    assert_eq!(banned_openings(text, &["///"]), [(1, "Whether it runs.")]);
+}
+
+#[test]
+fn the_modules_of_the_proxy_have_no_cycle() {
+    let imports = module_imports(&all_sources(), "proxy/src/");
+    assert!(imports.values().any(|used| !used.is_empty()), "no import was found in proxy/src");
+    expect_none(
+        "imports that are part of a cycle between the modules of proxy/src",
+        cyclic_imports(&imports),
+    );
+}
+
+#[test]
+fn cycles_are_found_in_grouped_imports_but_not_in_tests_or_comments() {
+    let sources = [
+        ("src/a.rs", "use crate::{\n    b::{d, Thing},\n    c,\n};"),
+        ("src/b/mod.rs", "mod inner;"),
+        ("src/b/inner.rs", "#[cfg(test)]\nfn helper() {\n}\nfn run() { crate::a::run() }"),
+        (
+            "src/c/mod.rs",
+            "// crate::a\n#[cfg(test)]\nmod fake;\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}",
+        ),
+        ("src/c/fake.rs", "use crate::a;"),
+        ("src/d.rs", "use crate::a;"),
+    ];
+    let sources = sources.map(|(path, text)| (path.to_owned(), text.to_owned()));
+    assert_eq!(cyclic_imports(&module_imports(&sources, "src/")), ["a -> b", "b -> a"]);
+}
+
+/// A map from each top-level module of a crate to the other top-level modules that it uses.
+type Imports = BTreeMap<String, BTreeSet<String>>;
+
+/// Returns the imports between the top-level modules in `dir`, from their `crate::` paths outside tests and comments.
+fn module_imports(sources: &[(String, String)], dir: &str) -> Imports {
+    let (mut files, mut test_modules) = (Vec::new(), Vec::new());
+    for (path, text) in sources {
+        let Some(path) = path.strip_prefix(dir) else { continue };
+        // "a/b/" for both a/b.rs and a/b/mod.rs, and "" for the crate root.
+        let module = match path {
+            "lib.rs" | "main.rs" => String::new(),
+            _ => format!("{}/", path.trim_end_matches(".rs").trim_end_matches("/mod")),
+        };
+        let (code, declared) = split_off_tests(text);
+        test_modules.extend(declared.iter().map(|name| format!("{module}{name}/")));
+        files.push((module, code));
+    }
+    let mut imports = Imports::new();
+    for (module, code) in &files {
+        let Some((top, _)) = module.split_once('/') else { continue };
+        if !test_modules.iter().any(|test| module.starts_with(test)) {
+            let used = crate_paths(code).into_iter().filter(|used| *used != top);
+            imports.entry(top.to_owned()).or_default().extend(used.map(str::to_owned));
+        }
+    }
+    imports
+}
+
+/// Returns the code of a file without comments and `#[cfg(test)]` items, and the names of the modules that it declares
+/// only for tests. Relies on rustfmt's indentation to find the end of an item.
+fn split_off_tests(text: &str) -> (String, Vec<&str>) {
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let (mut code, mut test_modules) = (String::new(), Vec::new());
+    let mut lines = text.lines().map(|line| line.split("//").next().unwrap_or_default().trim_end());
+    while let Some(line) = lines.next() {
+        if line.trim_start() == "#[cfg(test)]" {
+            let last = lines.find(|next| indent(next) == indent(line) && next.ends_with([';', '}', ',']));
+            test_modules.extend(last.and_then(|last| Some(last.strip_suffix(';')?.split_once("mod ")?.1)));
+        } else {
+            code.push_str(line);
+            code.push('\n');
+        }
+    }
+    (code, test_modules)
+}
+
+/// Returns the first segment of every `crate::` path in `code`, including each path of a `crate::{…}` group.
+fn crate_paths(code: &str) -> Vec<&str> {
+    fn first_word(text: &str) -> Option<&str> {
+        text.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next()
+    }
+    let mut found = Vec::new();
+    for path in code.split("crate::").skip(1) {
+        if !path.starts_with('{') {
+            found.extend(first_word(path));
+            continue;
+        }
+        let mut depth = 0;
+        for (at, symbol) in path.match_indices(['{', '}', ',']) {
+            depth += i32::from(symbol == "{") - i32::from(symbol == "}");
+            match (depth, symbol) {
+                (0, _) => break,
+                (1, "{" | ",") => found.extend(first_word(&path[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    found
+}
+
+/// Returns each import `a -> b` for which `b` uses `a`, directly or indirectly.
+fn cyclic_imports(imports: &Imports) -> Vec<String> {
+    let reaches = |from: &String, to: &String| {
+        let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+        while let Some(module) = next.pop() {
+            if seen.insert(module) {
+                next.extend(imports.get(module).into_iter().flatten());
+            }
+        }
+        seen.contains(to)
+    };
+    let all = imports.iter().flat_map(|(user, used)| used.iter().map(move |used| (user, used)));
+    all.filter(|(user, used)| reaches(used, user)).map(|(user, used)| format!("{user} -> {used}")).collect()
+}
+
+#[test]
 fn the_documents_keep_up() {
     let root = root();
     let read = |name: &str| fs::read_to_string(root.join(name)).unwrap();
@@ -331,14 +538,6 @@ fn the_documents_keep_up() {
     if !read("README.md").replace(',', "").contains(&format!(" {passed} of {all} pass ")) {
         offenders.push(format!("README.md does not say that {passed} of {all} of Redis's tests pass"));
     }
-    for document in
-        ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "docs/adr/README.md", "docs/promises.md"]
-    {
-        let folder = root.join(document).parent().unwrap().to_owned();
-        let text = read(document);
-        let broken = links(&text).filter(|link| !folder.join(link).exists());
-        offenders.extend(broken.map(|link| format!("{document} links to {link}, which is not there")));
-    }
     expect_none("documents", offenders);
 }
 
@@ -347,37 +546,63 @@ fn the_documents_keep_up() {
 fn suite_of_redis(compatibility: &str) -> [u32; 2] {
     let mut sums = [0; 2];
     for row in compatibility.lines().filter(|line| line.starts_with("| `unit/")) {
-        // A unit without applicable tests has dashes instead of numbers.
-        let counts = row.split('|').skip(2).map(|cell| cell.trim().parse::<u32>().unwrap_or(0));
+        let counts = row.split('|').skip(2).map(|cell| cell.trim().parse::<u32>().unwrap());
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
     sums
 }
 
+#[test]
+fn links_in_documents_lead_somewhere() {
+    let mut offenders = Vec::new();
+    for (document, text) in all_files("md") {
+        let path = root().join(&document);
+        for link in links(&text) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            let has_anchor = || anchors(&fs::read_to_string(&target).unwrap()).any(|own| own == anchor);
+            if !(target.exists() && (anchor.is_empty() || has_anchor())) {
+                offenders.push(format!("{document} links to {link}"));
+            }
+        }
+    }
+    expect_none("links to a file or heading that does not exist", offenders);
+}
+
 /// Returns the targets of the relative links in a Markdown text.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')').map(|(link, _)| link));
-    targets.filter(|link| !link.contains("://") && !link.starts_with('#'))
+    targets.filter(|link| !link.contains("://"))
+}
+
+/// Returns the anchors that GitHub generates for the headings of a Markdown text.
+fn anchors(text: &str) -> impl Iterator<Item = String> {
+    let headings = text.lines().filter(|line| line.starts_with('#'));
+    headings.map(|heading| {
+        let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
+    })
 }
 
 #[test]
-fn every_promise_has_a_test() {
-    let list = fs::read_to_string(root().join("docs/promises.md")).unwrap();
-    // `| id | promise |`
-    let rows = list.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
-    let kept = rows.filter(|(_, promise)| !promise.starts_with("Not yet"));
-    let kept: BTreeSet<&str> = kept.map(|(id, _)| id).collect();
+fn every_guarantee_has_a_test() {
+    let page = fs::read_to_string(root().join("docs/COMPATIBILITY.md")).unwrap();
+    let (_, section) = page.split_once("\n## Guarantees\n").unwrap();
+    let section = section.split("\n## ").next().unwrap_or_default();
+    // Each row is `| id | guarantee |`, and the header of each table begins with `| id |` literally.
+    let rows = section.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
+    let guaranteed: BTreeSet<&str> = rows.map(|(id, _)| id).filter(|id| *id != "id").collect();
     let sources = all_sources();
     let (mut covered, mut offenders) = (BTreeSet::new(), Vec::new());
     for (path, text) in &sources {
         let tags = text.lines().filter_map(|line| line.trim_start().strip_prefix("// covers: "));
         for id in tags.flat_map(|ids| ids.split(", ")) {
-            if !kept.contains(id) {
-                offenders.push(format!("{path} covers {id}, which is not promised"));
+            if !guaranteed.contains(id) {
+                offenders.push(format!("{path} covers {id}, which is not a guarantee"));
             }
             covered.insert(id);
         }
     }
-    offenders.extend(kept.difference(&covered).map(|id| format!("no test covers {id}")));
-    expect_none("docs/promises.md", offenders);
+    offenders.extend(guaranteed.difference(&covered).map(|id| format!("no test covers {id}")));
+    expect_none("the guarantees of docs/COMPATIBILITY.md", offenders);
 }
