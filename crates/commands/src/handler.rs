@@ -4,6 +4,7 @@
 
 pub mod bitmap;
 mod elements;
+mod expiry;
 pub mod geo;
 pub mod hash;
 pub mod hyperloglog;

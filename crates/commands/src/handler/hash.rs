@@ -6,8 +6,8 @@
 //! Each field can have its own expiry, and no command sees an expired field.
 
 mod expire;
+mod field_args;
 mod getex;
-mod named;
 mod number;
 mod random;
 mod read;

@@ -4,6 +4,7 @@ mod get;
 mod lcs;
 mod multi;
 mod number;
+mod options;
 mod range;
 mod set;
 

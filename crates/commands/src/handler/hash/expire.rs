@@ -3,8 +3,9 @@
 use datatypes::{Edit, KvMut};
 use resp::Reply;
 
+use super::super::expiry::Unit;
 use super::super::{Outcome, keyspace};
-use super::named::{self, Unit};
+use super::field_args;
 use super::{EXPIRE, edit};
 use crate::args::is;
 use crate::error::FieldError;
@@ -16,19 +17,19 @@ const SET: i64 = 1;
 const DELETED: i64 = 2;
 
 pub fn hexpire(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    set_expiry(kv, args, cx, Unit::SECONDS, "hexpire")
+    set_expiry(kv, args, cx, Unit::Seconds, "hexpire")
 }
 
 pub fn hpexpire(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    set_expiry(kv, args, cx, Unit::MILLISECONDS, "hpexpire")
+    set_expiry(kv, args, cx, Unit::Milliseconds, "hpexpire")
 }
 
 pub fn hexpireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    set_expiry(kv, args, cx, Unit::UNIX_SECONDS, "hexpireat")
+    set_expiry(kv, args, cx, Unit::UnixSeconds, "hexpireat")
 }
 
 pub fn hpexpireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    set_expiry(kv, args, cx, Unit::UNIX_MILLISECONDS, "hpexpireat")
+    set_expiry(kv, args, cx, Unit::UnixMilliseconds, "hpexpireat")
 }
 
 /// The condition (NX, XX, GT or LT) under which a field's expiry is replaced.
@@ -65,11 +66,11 @@ impl Condition {
 fn set_expiry(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
-    let when = unit.moment(args.at(1)?, cx, name)?;
+    let when = field_args::deadline_ms(unit, args.at(1)?, name, cx.now_ms)?;
     let condition = Condition::parse(args.at(2)?);
     let at = if condition == Condition::None { 2 } else { 3 };
     let mut results = Vec::new();
-    for field in named::fields(args, at, FieldError::NoNumFields)? {
+    for field in field_args::fields(args, at, FieldError::NoNumFields)? {
         results.push(set_one(&mut hash, field, condition, when, cx)?);
     }
     hash.save();

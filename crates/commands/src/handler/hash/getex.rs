@@ -3,8 +3,9 @@
 use datatypes::KvMut;
 use resp::Reply;
 
+use super::super::expiry::ExpiryOption;
 use super::super::{Outcome, bulk_or_null, keyspace};
-use super::named::{self, Unit};
+use super::field_args;
 use super::{DELETED, EXPIRE, PERSIST, edit};
 use crate::args::is;
 use crate::error::FieldError;
@@ -15,7 +16,7 @@ pub fn hgetdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let (mut values, mut deleted) = (Vec::new(), false);
-    for field in named::fields(args, 1, FieldError::NoCount)? {
+    for field in field_args::fields(args, 1, FieldError::NoCount)? {
         values.push(bulk_or_null(hash.get(field)?));
         deleted |= hash.remove(field)?;
     }
@@ -64,24 +65,25 @@ pub fn hgetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 fn parse<'a>(args: &Args<'a>, cx: &Cx) -> Result<(&'a [&'a [u8]], Change), CommandError> {
-    let option = args.at(1)?;
-    let unit = Unit::parse(option);
-    let at = match unit {
-        Some(_) => 3,
-        None if is(option, "PERSIST") => 2,
-        None => 1,
-    };
+    let mut rest = args.from(2).iter();
+    let option = ExpiryOption::parse(args.at(1)?, &mut rest).map_err(|_| FieldError::NoFields)?;
+    let at = if option.is_some() { args.len() - rest.len() } else { 1 };
+    if option == Some(ExpiryOption::KeepTtl) {
+        return Err(FieldError::NoFields.into());
+    }
     let names = match args.at(at) {
         Ok(word) if is(word, "FIELDS") && args.len() < at + 3 => {
             return Err(CommandError::WrongArity("hgetex"));
         }
-        Ok(_) => named::fields(args, at, FieldError::NoCount)?,
+        Ok(_) => field_args::fields(args, at, FieldError::NoCount)?,
         Err(_) => return Err(FieldError::NoFields.into()),
     };
-    let change = match unit {
-        Some(unit) => Change::Set(Some(unit.moment(args.at(2)?, cx, "hgetex")?)),
-        None if at == 2 => Change::Set(None),
-        None => Change::Nothing,
+    let change = match option {
+        None | Some(ExpiryOption::KeepTtl) => Change::Nothing,
+        Some(ExpiryOption::Persist) => Change::Set(None),
+        Some(ExpiryOption::Time(unit, amount)) => {
+            Change::Set(Some(field_args::deadline_ms(unit, amount, "hgetex", cx.now_ms)?))
+        }
     };
     Ok((names, change))
 }

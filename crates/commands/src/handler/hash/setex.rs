@@ -2,8 +2,9 @@
 
 use datatypes::{Edit, KvMut};
 
+use super::super::expiry::{ExpiryOption, MissingAmount};
 use super::super::{Outcome, flag, keyspace};
-use super::named::Unit;
+use super::field_args::deadline_ms;
 use super::{DELETED, EXPIRE, SET, edit};
 use crate::args::is;
 use crate::error::FieldError;
@@ -13,7 +14,7 @@ use crate::{Args, CommandError, Cx};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     AllMissing,
-    AllThere,
+    AllExist,
 }
 
 /// The expiry that HSETEX gives its fields: their current one (KEEPTTL), or a Unix time in milliseconds.
@@ -73,33 +74,28 @@ pub fn hsetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 impl<'a> Options<'a> {
     fn parse(args: &Args<'a>, cx: &Cx) -> Result<Self, CommandError> {
         let mut options = Self::default();
-        let mut at = 1;
-        while let Ok(word) = args.at(at) {
-            at += 1;
+        let mut rest = args.from(1).iter();
+        while let Some(word) = rest.next() {
             if is(word, "FIELDS") {
-                options.pairs = pairs(args, at)?;
+                options.pairs = pairs(args, args.len() - rest.len())?;
                 return Ok(options);
             }
-            let condition = [("FNX", Condition::AllMissing), ("FXX", Condition::AllThere)];
+            let condition = [("FNX", Condition::AllMissing), ("FXX", Condition::AllExist)];
             if let Some((_, condition)) = condition.into_iter().find(|(name, _)| is(word, name)) {
                 if options.condition.replace(condition).is_some() {
                     return Err(FieldError::TwoConditions.into());
                 }
                 continue;
             }
-            let unit = Unit::parse(word);
-            if unit.is_none() && !is(word, "KEEPTTL") {
-                return Err(FieldError::UnknownArgument(word.to_vec()).into());
-            }
-            if options.expiry.is_some() {
-                return Err(FieldError::TwoExpiries.into());
-            }
-            options.expiry = Some(match unit {
-                None => Expiry::Kept,
-                Some(unit) => {
-                    let amount = args.at(at).map_err(|_| FieldError::NoExpiry)?;
-                    at += 1;
-                    Expiry::At(unit.moment(amount, cx, "hsetex")?)
+            options.expiry = Some(match ExpiryOption::parse(word, &mut rest) {
+                Ok(None | Some(ExpiryOption::Persist)) => {
+                    return Err(FieldError::UnknownArgument(word.to_vec()).into());
+                }
+                _ if options.expiry.is_some() => return Err(FieldError::TwoExpiries.into()),
+                Err(MissingAmount) => return Err(FieldError::NoExpiry.into()),
+                Ok(Some(ExpiryOption::KeepTtl)) => Expiry::Kept,
+                Ok(Some(ExpiryOption::Time(unit, amount))) => {
+                    Expiry::At(deadline_ms(unit, amount, "hsetex", cx.now_ms)?)
                 }
             });
         }
@@ -109,7 +105,7 @@ impl<'a> Options<'a> {
     fn is_met(&self, hash: &mut Edit<'_, '_>) -> Result<bool, CommandError> {
         let Some(condition) = self.condition else { return Ok(true) };
         for [field, _] in self.pairs {
-            if hash.get(field)?.is_some() != (condition == Condition::AllThere) {
+            if hash.get(field)?.is_some() != (condition == Condition::AllExist) {
                 return Ok(false);
             }
         }

@@ -3,8 +3,9 @@
 use datatypes::{Kv, KvMut};
 use resp::Reply;
 
+use super::super::expiry::Unit;
 use super::super::{Outcome, keyspace};
-use super::named::{self, Unit};
+use super::field_args;
 use super::{PERSIST, edit, fields};
 use crate::error::FieldError;
 use crate::{Args, Cx};
@@ -14,31 +15,31 @@ const NO_EXPIRY: i64 = -1;
 const REMOVED: i64 = 1;
 
 pub fn httl(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    tell_expiry(kv, args, cx, Unit::SECONDS)
+    read_expiry(kv, args, cx, Unit::Seconds)
 }
 
 pub fn hpttl(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    tell_expiry(kv, args, cx, Unit::MILLISECONDS)
+    read_expiry(kv, args, cx, Unit::Milliseconds)
 }
 
 pub fn hexpiretime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    tell_expiry(kv, args, cx, Unit::UNIX_SECONDS)
+    read_expiry(kv, args, cx, Unit::UnixSeconds)
 }
 
 pub fn hpexpiretime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    tell_expiry(kv, args, cx, Unit::UNIX_MILLISECONDS)
+    read_expiry(kv, args, cx, Unit::UnixMilliseconds)
 }
 
 /// Executes a command of the HTTL family (`key FIELDS numfields field [field …]`), reporting each expiry in
 /// `unit`.
-fn tell_expiry(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, unit: Unit) -> Outcome {
+fn read_expiry(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, unit: Unit) -> Outcome {
     let hash = fields(kv, args, cx)?;
     let mut results = Vec::new();
-    for field in named::fields(args, 1, FieldError::NoCount)? {
+    for field in field_args::fields(args, 1, FieldError::NoCount)? {
         results.push(Reply::Int(match hash.field(kv, field)? {
             None => NO_FIELD,
             Some((_, None)) => NO_EXPIRY,
-            Some((_, Some(when))) => unit.tell(when, cx),
+            Some((_, Some(when))) => unit.amount_until(when, cx.now_ms),
         }));
     }
     Ok(Reply::Array(results))
@@ -49,7 +50,7 @@ pub fn hpersist(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let mut results = Vec::new();
-    for field in named::fields(args, 1, FieldError::NoCount)? {
+    for field in field_args::fields(args, 1, FieldError::NoCount)? {
         results.push(match hash.field(field)? {
             None => NO_FIELD,
             Some((_, None)) => NO_EXPIRY,

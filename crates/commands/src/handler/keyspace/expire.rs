@@ -4,24 +4,25 @@
 use datatypes::{Kv, KvMut, event};
 use resp::Reply;
 
+use super::super::expiry::Unit;
 use super::super::{Outcome, flag, keyspace, reader};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
 pub fn expire(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    set_expiry(kv, args, cx, cx.now_ms, 1000, "expire")
+    set_expiry(kv, args, cx, Unit::Seconds, "expire")
 }
 
 pub fn pexpire(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    set_expiry(kv, args, cx, cx.now_ms, 1, "pexpire")
+    set_expiry(kv, args, cx, Unit::Milliseconds, "pexpire")
 }
 
 pub fn expireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    set_expiry(kv, args, cx, 0, 1000, "expireat")
+    set_expiry(kv, args, cx, Unit::UnixSeconds, "expireat")
 }
 
 pub fn pexpireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    set_expiry(kv, args, cx, 0, 1, "pexpireat")
+    set_expiry(kv, args, cx, Unit::UnixMilliseconds, "pexpireat")
 }
 
 /// The conditions (NX, XX, GT, LT) under which a key's expiry is replaced.
@@ -65,20 +66,10 @@ impl Conditions {
     }
 }
 
-/// Executes a command of the EXPIRE family: the key expires at `base_ms` plus the argument times `scale`
-/// milliseconds.
-fn set_expiry(
-    kv: &mut dyn KvMut,
-    args: &Args<'_>,
-    cx: &Cx,
-    base_ms: u64,
-    scale: i64,
-    name: &'static str,
-) -> Outcome {
+/// Executes a command of the EXPIRE family, whose time argument is in `unit`. A time in the past deletes the key.
+fn set_expiry(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
     let conditions = Conditions::parse(args.from(2))?;
-    let amount = args.int(1)?;
-    let when = amount.checked_mul(scale).and_then(|ms| ms.checked_add(base_ms.cast_signed()));
-    let when = when.ok_or(CommandError::InvalidExpire(name))?;
+    let when = unit.unix_ms(args.int(1)?, cx.now_ms).ok_or(CommandError::InvalidExpire(name))?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
     let Some(record) = entry.live() else { return Ok(flag(false)) };

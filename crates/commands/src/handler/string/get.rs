@@ -3,9 +3,9 @@
 use datatypes::{Kv, KvMut, event};
 use resp::Reply;
 
+use super::super::expiry::ExpiryOption;
 use super::super::{Outcome, bulk_or_null, count, expect_string, keyspace, reader, string_bytes};
-use super::set::{Expiry, expiry_option};
-use crate::args::is;
+use super::options::{Options, deadline_ms};
 use crate::{Args, CommandError, Cx};
 
 pub fn get(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
@@ -29,57 +29,29 @@ pub fn getdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
 pub fn getex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let change = Change::parse(args)?;
+    let Options { condition, get, expiry } = Options::parse(args.from(1))?;
+    if condition.is_some() || get || expiry == Some(ExpiryOption::KeepTtl) {
+        return Err(CommandError::Syntax);
+    }
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
     let Some(record) = expect_string(entry.live())? else { return Ok(Reply::Null) };
     let (value, old) = (record.payload.clone(), record.expiry_ms);
-    match change {
-        Change::None => {}
-        Change::Persist if old.is_none() => {}
-        Change::Persist => {
+    match expiry {
+        None | Some(ExpiryOption::KeepTtl) => {}
+        Some(ExpiryOption::Persist) if old.is_none() => {}
+        Some(ExpiryOption::Persist) => {
             keyspace.set_expiry(entry, None);
             keyspace.announce(args.at(0)?, event::PERSIST);
         }
-        Change::Expire(expiry) => {
-            let when = expiry.deadline("getex", cx.now_ms)?;
+        Some(ExpiryOption::Time(unit, amount)) => {
+            let when = deadline_ms(unit, amount, "getex", cx.now_ms)?;
             keyspace.set_expiry(entry, Some(when));
             let event = if when <= cx.now_ms { event::DEL } else { event::EXPIRE };
             keyspace.announce(args.at(0)?, event);
         }
     }
     Ok(Reply::Bulk(value))
-}
-
-/// The change that GETEX makes to the key's expiry.
-enum Change<'a> {
-    None,
-    Persist,
-    Expire(Expiry<'a>),
-}
-
-impl<'a> Change<'a> {
-    fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
-        let mut change = Self::None;
-        let mut at = 1;
-        while at < args.len() {
-            let option = args.at(at)?;
-            change = match (expiry_option(option), change) {
-                (Some(unit), Self::None) => {
-                    at += 1;
-                    Self::Expire(Expiry { unit, amount: args.at(at)? })
-                }
-                (Some(unit), Self::Expire(old)) if old.unit == unit => {
-                    at += 1;
-                    Self::Expire(Expiry { unit, amount: args.at(at)? })
-                }
-                (None, Self::None | Self::Persist) if is(option, "PERSIST") => Self::Persist,
-                _ => return Err(CommandError::Syntax),
-            };
-            at += 1;
-        }
-        Ok(change)
-    }
 }
 
 /// Executes `GETRANGE key start end`. Both ends are inclusive, and negative indices count from the end of the
