@@ -1,13 +1,14 @@
-//! The scanning and random sampling that hashes, sets and sorted sets share.
+//! The removal, scanning and random sampling that hashes, sets and sorted sets share.
 //!
 //! HSCAN, SSCAN and ZSCAN keep no state. The cursor is the position of the next element, and an element's
 //! position depends only on its name. So an element that exists during the entire iteration is returned, even
 //! if other elements change or the collection becomes large or is renamed. A small collection is returned in
 //! one step.
 
-use datatypes::{Element, Elements, Kv, Random, Type};
+use datatypes::{Edit, Element, Elements, Event, Keyspace, Kv, Random, SortedEdit, StoreError, Type};
 use resp::Reply;
 
+use super::Outcome;
 use super::keyspace::scan::Options;
 use crate::args::{cursor, is};
 use crate::{Args, CommandError, Cx};
@@ -15,6 +16,53 @@ use crate::{Args, CommandError, Cx};
 /// The maximum number of random elements returned for a negative count, which allows repeats. Redis has no
 /// limit and can run out of memory.
 const REPEATED_MAX: usize = 1 << 20;
+
+/// A hash, set or sorted set that is open for writing and whose elements can be removed by name.
+pub trait RemoveByName {
+    /// Removes the element `name` and returns true if it existed.
+    fn remove_element(&mut self, name: &[u8]) -> Result<bool, StoreError>;
+
+    /// Writes the changed collection to the store.
+    fn finish(self);
+}
+
+impl RemoveByName for Edit<'_, '_> {
+    fn remove_element(&mut self, name: &[u8]) -> Result<bool, StoreError> {
+        self.remove(name)
+    }
+
+    fn finish(self) {
+        self.save();
+    }
+}
+
+impl RemoveByName for SortedEdit<'_, '_> {
+    fn remove_element(&mut self, name: &[u8]) -> Result<bool, StoreError> {
+        self.remove(name)
+    }
+
+    fn finish(self) {
+        self.save();
+    }
+}
+
+/// Removes the elements `names` from a collection, saves it, and returns how many of them existed.
+pub fn remove_all(mut collection: impl RemoveByName, names: &[&[u8]]) -> Result<usize, StoreError> {
+    let mut removed = 0;
+    for name in names {
+        removed += usize::from(collection.remove_element(name)?);
+    }
+    collection.finish();
+    Ok(removed)
+}
+
+/// Returns the reply of HDEL, SREM or ZREM, and emits the keyspace `event` if any element was removed.
+pub fn removal_reply(keyspace: &mut Keyspace<'_>, key: &[u8], removed: usize, event: Event) -> Outcome {
+    if removed > 0 {
+        keyspace.announce_taken(key, event)?;
+    }
+    Ok(super::count(removed))
+}
 
 /// Parses `key count [word]` of HRANDFIELD or ZRANDMEMBER; returns the count, and true if the option `word`
 /// was given.

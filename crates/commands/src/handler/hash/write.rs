@@ -3,7 +3,7 @@
 use datatypes::KvMut;
 use resp::Reply;
 
-use super::super::{Outcome, count, flag, keyspace};
+use super::super::{Outcome, count, elements, flag, keyspace};
 use super::{DELETED, SET, edit};
 use crate::{Args, CommandError, Cx};
 
@@ -56,14 +56,6 @@ pub fn hsetnx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `HDEL key field [field …]`; deleting the last field deletes the key.
 pub fn hdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
-    let mut hash = edit(&mut keyspace, args, cx)?;
-    let mut deleted = 0;
-    for field in args.from(1) {
-        deleted += usize::from(hash.remove(field)?);
-    }
-    hash.save();
-    if deleted > 0 {
-        keyspace.announce_taken(args.at(0)?, DELETED)?;
-    }
-    Ok(count(deleted))
+    let removed = elements::remove_all(edit(&mut keyspace, args, cx)?, args.from(1))?;
+    elements::removal_reply(&mut keyspace, args.at(0)?, removed, DELETED)
 }

@@ -3,7 +3,7 @@
 use datatypes::number::parse_i64;
 use datatypes::{Event, KvMut};
 
-use super::super::{Outcome, count, flag, keyspace};
+use super::super::{Outcome, count, elements, flag, keyspace};
 use super::edit;
 use crate::{Args, Cx};
 
@@ -34,16 +34,8 @@ pub fn sadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `SREM key member [member …]`; removing the last member deletes the key.
 pub fn srem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
-    let mut set = edit(&mut keyspace, args.at(0)?, cx)?;
-    let mut removed = 0;
-    for member in args.from(1) {
-        removed += usize::from(set.remove(member)?);
-    }
-    set.save();
-    if removed > 0 {
-        keyspace.announce_taken(args.at(0)?, REMOVED)?;
-    }
-    Ok(count(removed))
+    let removed = elements::remove_all(edit(&mut keyspace, args.at(0)?, cx)?, args.from(1))?;
+    elements::removal_reply(&mut keyspace, args.at(0)?, removed, REMOVED)
 }
 
 /// Executes `SMOVE source destination member`.

@@ -2,7 +2,7 @@
 
 use datatypes::{Event, KvMut, Scored};
 
-use super::super::{Outcome, count, keyspace};
+use super::super::{Outcome, count, elements, keyspace};
 use super::span::{LexRange, RankRange, ScoreRange};
 use super::{edit, sorted_set_to_change};
 use crate::{Args, CommandError, Cx};
@@ -10,16 +10,8 @@ use crate::{Args, CommandError, Cx};
 /// Executes `ZREM key member [member …]`; removing the last member deletes the key.
 pub fn zrem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
-    let mut set = edit(&mut keyspace, args.at(0)?, cx)?;
-    let mut removed = 0;
-    for member in args.from(1) {
-        removed += usize::from(set.remove(member)?);
-    }
-    set.save();
-    if removed > 0 {
-        keyspace.announce_taken(args.at(0)?, Event::sorted_set("zrem"))?;
-    }
-    Ok(count(removed))
+    let removed = elements::remove_all(edit(&mut keyspace, args.at(0)?, cx)?, args.from(1))?;
+    elements::removal_reply(&mut keyspace, args.at(0)?, removed, Event::sorted_set("zrem"))
 }
 
 /// Executes `ZREMRANGEBYRANK key start stop`.
