@@ -2,10 +2,7 @@
 
 use commands::{
     Id, Spec,
-    keyspec::{
-        key_flag::{ACCESS, DELETE, INSERT, NOT_KEY, UPDATE},
-        variable_flags,
-    },
+    keyspec::key_flag::{ACCESS, DELETE, INSERT, NOT_KEY, UPDATE},
     options,
 };
 use smallvec::SmallVec;
@@ -23,7 +20,7 @@ pub fn keys(spec: &Spec, args: &[&[u8]]) -> Keys {
         if series.falls_short(args) {
             return Keys::new();
         }
-        let flags = variable_flags(spec.id, args).unwrap_or(series.flags);
+        let flags = spec.key_flags(series, args);
         keys.extend(series.indices(args).map(|at| (at, flags)));
     }
     keys

@@ -1,11 +1,9 @@
 //! The errors of all commands, with the exact reply text that clients see.
 
 mod field;
-mod intersection;
 mod json;
 mod namespace;
 mod sort;
-mod swap;
 
 use std::borrow::Cow;
 
@@ -16,10 +14,8 @@ use datatypes::rdb::RdbError;
 use resp::Reply;
 
 pub use field::FieldError;
-pub use intersection::IntersectionError;
 pub use namespace::NamespaceError;
 pub use sort::SortError;
-pub use swap::SwapError;
 
 use crate::blocking::TimeoutError;
 use crate::handler::geo::GeoError;
@@ -75,9 +71,9 @@ pub enum CommandError {
     ExpireNxWithOthers,
     ExpireGtWithLt,
     UnsupportedOption(Vec<u8>),
-    LcsNotStrings,
-    LcsLenWithIdx,
-    LcsTooLarge,
+    /// An error that belongs to one command and that no caller distinguishes; holds the complete reply text.
+    /// Each such error is a named constant next to its handler.
+    Specific(&'static str),
     /// The command's writes or reply would not fit into one log entry or one message.
     TooMuchAtOnce,
     /// The disk of the group's leader is nearly full.
@@ -115,9 +111,7 @@ pub enum CommandError {
     Payload(RdbError),
     Function(FunctionError),
     Field(FieldError),
-    Intersection(IntersectionError),
     Sort(SortError),
-    Swap(SwapError),
     SortedSet(SortedSetError),
     Geo(GeoError),
     Stream(StreamError),
@@ -256,9 +250,7 @@ impl CommandError {
                 return Cow::Owned(text.into_bytes());
             }
             Self::Function(error) => return error.text(),
-            Self::Intersection(error) => error.text(),
             Self::Sort(error) => error.text(),
-            Self::Swap(error) => error.text(),
             Self::Field(error) => return error.text(),
             Self::SortedSet(error) => return error.text(),
             Self::Geo(error) => return error.text(),
@@ -296,11 +288,7 @@ impl CommandError {
             Self::NotPositive => "ERR value is out of range, must be positive",
             Self::ExpireNxWithOthers => "ERR NX and XX, GT or LT options at the same time are not compatible",
             Self::ExpireGtWithLt => "ERR GT and LT options at the same time are not compatible",
-            Self::LcsNotStrings => "ERR The specified keys must contain string values",
-            Self::LcsLenWithIdx => "ERR If you want both the length and indexes, please just use IDX.",
-            Self::LcsTooLarge => {
-                "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"
-            }
+            Self::Specific(text) => text,
             Self::TooMuchAtOnce | Self::Payload(RdbError::TooLarge) => {
                 "ERR too much would be written, answered or held in memory at once"
             }

@@ -1,6 +1,6 @@
 //! Key specs, which locate the keys among a command's arguments.
 
-use crate::{Id, options::Options};
+use crate::options::Options;
 
 /// The bits of [`KeySpec::flags`], which table rows combine with `|`.
 pub mod key_flag {
@@ -99,6 +99,17 @@ pub struct KeySpec {
     pub notes: Option<&'static str>,
 }
 
+/// The division of a command's arguments into those before the keys, those of each key, and those after them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyShape {
+    /// The number of arguments before the first key, such as `numkeys`.
+    pub leading: usize,
+    /// The number of arguments that belong to each key, including the key.
+    pub per_key: usize,
+    /// The number of arguments after those of the last key, which apply to all keys.
+    pub trailing: usize,
+}
+
 /// Creates the key spec for a single key at position `first`.
 pub const fn key(first: u8, flags: u16) -> KeySpec {
     keys(first, 0, 1, flags)
@@ -149,6 +160,13 @@ impl KeySpec {
         self
     }
 
+    /// Sets the number of arguments from one key to the next, such as 2 for key-value pairs.
+    pub const fn step(mut self, arguments: u8) -> Self {
+        let (Find::Range { step, .. } | Find::Count { step, .. }) = &mut self.find;
+        *step = arguments;
+        self
+    }
+
     /// Returns the key spec in the simpler form that Redis reports in COMMAND INFO.
     pub fn told(&self) -> Self {
         match self.begin {
@@ -166,6 +184,12 @@ impl KeySpec {
     pub fn indices(&self, args: &[&[u8]]) -> impl Iterator<Item = usize> + use<> {
         let (keys, step) = self.series(args).unwrap_or((0..0, 1));
         keys.step_by(step)
+    }
+
+    /// Returns how this spec's keys divide `args`, or `None` if the spec cannot locate its keys in them.
+    pub fn shape(&self, args: &[&[u8]]) -> Option<KeyShape> {
+        let (keys, per_key) = self.series(args)?;
+        Some(KeyShape { leading: keys.start, per_key, trailing: args.len() - keys.end })
     }
 
     /// Returns true if the `numkeys` argument is invalid: not a number, zero, or greater than the number of
@@ -259,34 +283,6 @@ impl Begin {
     }
 }
 
-/// Returns the key flags of a command whose key access depends on its arguments; `args` exclude the command's
-/// name.
-pub fn variable_flags(id: Id, args: &[&[u8]]) -> Option<u16> {
-    use key_flag::{ACCESS, OW, RO, RW, UPDATE};
-    let is_get = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"get");
-    match id {
-        Id::Set if args.iter().skip(2).any(is_get) => Some(RW | ACCESS | UPDATE),
-        Id::Set => Some(OW | UPDATE),
-        Id::Bitfield if only_reads_bits(args) => Some(RO | ACCESS),
-        Id::Bitfield => Some(RW | ACCESS | UPDATE),
-        _ => None,
-    }
-}
-
-/// Returns true if all operations of a BITFIELD command only read. An invalid operation counts as a write, as
-/// in Redis.
-fn only_reads_bits(args: &[&[u8]]) -> bool {
-    let mut rest = args.get(1..).unwrap_or_default();
-    loop {
-        rest = match rest {
-            [] => return true,
-            [word, _, _, rest @ ..] if word.eq_ignore_ascii_case(b"get") => rest,
-            [word, _, rest @ ..] if word.eq_ignore_ascii_case(b"overflow") => rest,
-            _ => return false,
-        };
-    }
-}
-
 /// Returns the first key, last key and step for fields 4 to 6 of COMMAND INFO: the longest regular range that
 /// the key specs form from the first one on. The last value is true if the command may have keys outside that
 /// range.
@@ -349,6 +345,28 @@ mod tests {
         }
         assert!(found(counted_keys(1, 0), "18446744073709551615 a b").is_empty());
         assert!(found(counted_keys(3, 0), "a b").is_empty());
+    }
+
+    #[test]
+    fn counted_keys_may_have_a_step() {
+        let pairs = counted_keys(1, 0).step(2);
+        assert_eq!(found(pairs, "2 a 1 b 2 EX 5"), [1, 3]);
+        assert!(found(pairs, "2 a 1 b").is_empty());
+        assert!(pairs.falls_short(&[b"2", b"a", b"1", b"b"]));
+        assert!(!pairs.falls_short(&[b"1", b"a", b"1", b"NX"]));
+    }
+
+    #[test]
+    fn the_shape_separates_keys_from_other_arguments() {
+        let shape = |spec: KeySpec, words: &str| {
+            let args: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
+            spec.shape(&args).map(|shape| (shape.leading, shape.per_key, shape.trailing))
+        };
+        assert_eq!(shape(keys(1, -1, 1, 0), "a b c"), Some((0, 1, 0)));
+        assert_eq!(shape(keys(1, -1, 2, 0), "a 1 b 2"), Some((0, 2, 0)));
+        assert_eq!(shape(keys(1, -2, 1, 0), "a b path"), Some((0, 1, 1)));
+        assert_eq!(shape(counted_keys(1, 0).step(2), "2 a 1 b 2 NX EX 5"), Some((1, 2, 3)));
+        assert_eq!(shape(counted_keys(1, 0).step(2), "2 a 1"), None);
     }
 
     #[test]

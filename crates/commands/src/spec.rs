@@ -7,13 +7,15 @@ use crate::blocking::Timeout;
 use crate::doc::{Arg, Deprecated, Doc, Group};
 use crate::flags::{Categories, Flags, flag};
 use crate::handler::keyspace;
-use crate::keyspec::{Find, KeySpec, key_flag};
+use crate::keyspec::{Begin, Find, KeySpec, key_flag};
 use crate::namespace::Spread;
 use crate::wire::FLAG_WAIT;
 use crate::{Args, CommandError, Id};
 
 pub type ReadFn = fn(&mut dyn Kv, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
 pub type WriteFn = fn(&mut dyn KvMut, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
+/// A function that derives the [`key_flag`] bits of a command's keys from its arguments.
+pub type KeyFlagsFn = fn(&[&[u8]]) -> u16;
 
 /// The context in which a handler executes one command.
 #[derive(Debug, Clone, Copy)]
@@ -275,6 +277,8 @@ pub struct Spec {
     pub arity: i32,
     pub flags: Flags,
     pub keys: &'static [KeySpec],
+    /// The function that computes the key flags, if they depend on the arguments (`variable_flags` in Redis).
+    pub variable_key_flags: Option<KeyFlagsFn>,
     pub kind: Kind,
     /// The way to merge the replies if the proxy may split the command by the groups of its keys; `None` if
     /// it must not be split.
@@ -333,6 +337,11 @@ impl Spec {
     /// Returns the indices of the keys in `args`, which exclude the command's name.
     pub fn key_positions<'a>(&self, args: &'a [&'a [u8]]) -> impl Iterator<Item = usize> + use<'a> {
         self.keys.iter().flat_map(move |spec| spec.indices(args))
+    }
+
+    /// Returns the [`key_flag`] bits with which the command, given `args`, uses the keys of its key spec `keys`.
+    pub fn key_flags(&self, keys: &KeySpec, args: &[&[u8]]) -> u16 {
+        self.variable_key_flags.map_or(keys.flags, |flags_of| flags_of(args))
     }
 
     /// Returns the indices in `args` of the keys that a blocking command waits for, which are the keys that
@@ -497,6 +506,7 @@ const fn new(id: Id, full_name: &'static str, arity: i32, kind: Kind) -> Spec {
         arity,
         flags: Flags(0),
         keys: &[],
+        variable_key_flags: None,
         kind,
         split: None,
         spread: None,
@@ -558,7 +568,24 @@ impl Spec {
         self
     }
 
+    /// Makes the key flags depend on the arguments, for ACL checks and COMMAND GETKEYSANDFLAGS.
+    pub(crate) const fn variable_key_flags(mut self, flags_of: KeyFlagsFn) -> Self {
+        self.variable_key_flags = Some(flags_of);
+        self
+    }
+
+    /// Lets the proxy split the command by the groups of its keys and merge the replies.
+    ///
+    /// A part consists of some keys with their values and the trailing arguments. The proxy does not rewrite
+    /// leading arguments such as `numkeys`, so a row with any other key layout fails to compile.
     pub(crate) const fn split(mut self, merge: Merge) -> Self {
+        assert!(
+            matches!(
+                self.keys,
+                [KeySpec { begin: Begin::Index(1), find: Find::Range { last: ..0, .. }, .. }]
+            ),
+            "only a command whose arguments begin with an open range of keys can be split"
+        );
         self.split = Some(merge);
         self
     }

@@ -4,6 +4,7 @@ mod support;
 
 use std::collections::BTreeSet;
 
+use commands::keyspec::key_flag;
 use commands::{Id, Kind, LaterCommand, ProxyCommand, resolve, table};
 use support::script::{self, Scenario, Step};
 use support::shard::Shard;
@@ -40,7 +41,9 @@ fn failures_of(scenario: &Scenario) -> Vec<String> {
 
 #[test]
 fn every_row_is_executed_by_a_script() {
-    let mut executed = BTreeSet::from([Id::CountKeysInSlot, Id::GetKeysInSlot]); // see tests/families/whole.rs
+    // The first two are tested in tests/families/database.rs. COMMAND COUNT changes with each new command, so it
+    // is tested against the table in this file.
+    let mut executed = BTreeSet::from([Id::CountKeysInSlot, Id::GetKeysInSlot, Id::CommandCount]);
     for step in script::all().iter().flat_map(|scenario| &scenario.steps) {
         if let Step::Command { argv, expected, .. } = step
             && !expected.contains("wrong number of arguments")
@@ -88,6 +91,8 @@ fn names_and_ids_are_unique_and_rows_are_whole() {
             spec.full_name.bytes().all(|b| b.is_ascii_lowercase() || matches!(b, b'|' | b'-' | b'_' | b'.'))
         );
         assert!(spec.split.is_none() || !spec.keys.is_empty());
+        let is_variable = spec.keys.iter().any(|keys| keys.flags & key_flag::VARIABLE_FLAGS != 0);
+        assert_eq!(is_variable, spec.variable_key_flags.is_some(), "{}", spec.full_name);
         let elsewhere = matches!(spec.kind, Kind::Local(_) | Kind::Group { .. });
         // Redis flags PFCOUNT as read-only although it writes its cached estimate.
         let writes = spec.flags.has(commands::flags::flag::WRITE) || spec.id == Id::Pfcount;
@@ -99,6 +104,8 @@ fn names_and_ids_are_unique_and_rows_are_whole() {
 fn the_whole_table_can_be_told() {
     let mut shard = Shard::default();
     let count = show(&shard.run(&[b"COMMAND", b"COUNT"]));
+    assert_eq!(count, format!(":{}", table::commands().count()));
+    assert!(table::commands().count() >= 274, "a command was removed from the table");
     for argv in [&[&b"COMMAND"[..]][..], &[b"COMMAND", b"INFO"], &[b"COMMAND", b"DOCS"]] {
         let told = match shard.run(argv) {
             resp::Reply::Array(rows) => rows.len(),

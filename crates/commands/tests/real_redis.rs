@@ -1,13 +1,14 @@
 //! Compares the case scripts and the command table with a real redis-server, if one is installed.
 //!
-//! Debian ships Redis 7.0, so commands that later versions added or changed are excluded.
+//! Debian ships Redis 7.0, so a row whose `since` is later is skipped, and rows that later versions changed
+//! are excluded by name.
 
 mod support;
 
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use commands::{Args, introspect, table};
+use commands::{Args, Spec, introspect, table};
 use datatypes::rdb;
 use resp::Reply;
 use support::script::{self, Step};
@@ -331,38 +332,30 @@ fn for_version(payload: &[u8], version: u16) -> BytesMut {
     resealed
 }
 
-/// Commands that 7.2 and later versions brought.
-const NEWER: [&str; 20] = [
-    "client|no-touch",
-    "client|setinfo",
-    "cluster|cancelslotmigrations",
-    "cluster|getslotmigrations",
-    "cluster|migrateslots",
-    "cluster|migration",
-    "cluster|myshardid",
-    "hexpire",
-    "hexpireat",
-    "hexpiretime",
-    "hgetdel",
-    "hgetex",
-    "hpersist",
-    "hpexpire",
-    "hpexpireat",
-    "hpexpiretime",
-    "hpttl",
-    "hsetex",
-    "httl",
-    "waitaof",
-];
-
 /// The commands that exist only in Miraft.
 const OURS: [&str; 1] = ["cluster|metaraft"];
 
 /// The name prefixes of commands that Redis provides only through modules.
 const OF_MODULES: [&str; 1] = ["json."];
 
-fn is_absent(name: &str) -> bool {
-    NEWER.contains(&name) || OURS.contains(&name) || OF_MODULES.iter().any(|module| name.starts_with(module))
+/// Returns true if a real Redis of `version` is not expected to have the command: its row says that a later
+/// version introduced it, or it is not part of Redis itself.
+fn is_absent(spec: &Spec, version: &[u32]) -> bool {
+    let name = spec.full_name;
+    parse_version(spec.doc.since).as_slice() > version
+        || OURS.contains(&name)
+        || OF_MODULES.iter().any(|module| name.starts_with(module))
+}
+
+/// Returns the version of the real Redis as numbers, such as `[7, 0, 15]`.
+fn redis_version(server: &mut Server) -> Vec<u32> {
+    let info = bulk(server.run(&[b"INFO", b"server"]));
+    let mut lines = std::str::from_utf8(&info).unwrap().lines();
+    parse_version(lines.find_map(|line| line.strip_prefix("redis_version:")).expect("INFO has the version"))
+}
+
+fn parse_version(text: &str) -> Vec<u32> {
+    text.split('.').map(|number| number.parse().expect("a version consists of numbers")).collect()
 }
 
 /// The commands whose COMMAND INFO changed in Redis 7.2.
@@ -405,13 +398,14 @@ const REDOCUMENTED: [&str; 17] = [
 #[test]
 fn rows_agree_with_command_info() {
     let Some(mut server) = Server::start() else { return };
+    let version = redis_version(&mut server);
     let mut real = rows(server.run(&[b"COMMAND"]));
     let mut failures = Vec::new();
     for (name, ours) in rows(introspect::all_info()) {
         match real.remove(&name) {
             Some(theirs) if theirs == ours || CHANGED.contains(&name.as_str()) => {}
             Some(theirs) => failures.push(format!("{name}\n  ours {ours:?}\n  real {theirs:?}")),
-            None if is_absent(&name) => {}
+            None if is_absent(introspect::by_full_name(name.as_bytes()).unwrap(), &version) => {}
             None => failures.push(format!("{name} is unknown to real Redis")),
         }
     }
@@ -454,8 +448,9 @@ fn sorted(field: &Reply) -> String {
 fn docs_agree_with_command_docs() {
     let Some(mut server) = Server::start() else { return };
     let mut failures = Vec::new();
-    let skipped = |name| is_absent(name) || REDOCUMENTED.contains(&name);
-    for spec in table::all().filter(|spec| !spec.internal && !skipped(spec.full_name)) {
+    let version = redis_version(&mut server);
+    let skipped = |spec: &Spec| is_absent(spec, &version) || REDOCUMENTED.contains(&spec.full_name);
+    for spec in table::all().filter(|spec| !spec.internal && !skipped(spec)) {
         let name = spec.full_name.as_bytes();
         let real = facts(server.run(&[b"COMMAND", b"DOCS", name]));
         let ours = facts(introspect::docs(&Args::new(&[b"DOCS", name])).unwrap());

@@ -8,10 +8,10 @@ mod bitop;
 mod offset;
 mod search;
 
-pub use bit::{getbit, setbit};
-pub use bitfield::{bitfield, bitfield_ro};
-pub use bitop::bitop;
-pub use search::{bitcount, bitpos};
+pub use bit::*;
+pub use bitfield::*;
+pub use bitop::*;
+pub use search::*;
 
 use datatypes::Event;
 

@@ -7,12 +7,10 @@ mod query;
 mod read;
 mod search;
 
-pub use add::geoadd;
+pub use add::*;
 pub use error::GeoError;
-pub use read::{geodist, geohash, geopos};
-pub use search::{
-    georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore,
-};
+pub use read::*;
+pub use search::*;
 
 use bytes::Bytes;
 use datatypes::geo::Point;

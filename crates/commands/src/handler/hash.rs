@@ -16,15 +16,15 @@ mod setex;
 mod ttl;
 mod write;
 
-pub use expire::{hexpire, hexpireat, hpexpire, hpexpireat};
-pub use getex::{hgetdel, hgetex};
-pub use number::{hincrby, hincrbyfloat};
-pub use random::hrandfield;
-pub use read::{hexists, hget, hgetall, hkeys, hlen, hmget, hstrlen, hvals};
-pub use scan::hscan;
-pub use setex::hsetex;
-pub use ttl::{hexpiretime, hpersist, hpexpiretime, hpttl, httl};
-pub use write::{hdel, hmset, hset, hsetnx};
+pub use expire::*;
+pub use getex::*;
+pub use number::*;
+pub use random::*;
+pub use read::*;
+pub use scan::*;
+pub use setex::*;
+pub use ttl::*;
+pub use write::*;
 
 use datatypes::{Edit, Elements, Event, Keyspace, Kv, Type};
 

@@ -15,16 +15,16 @@ mod set;
 mod string;
 mod types;
 
-pub use array::{arrappend, arrindex, arrinsert, arrlen, arrpop, arrtrim};
-pub use as_resp::resp;
-pub use debug::memory;
-pub use delete::{clear, del};
-pub use get::{get, mget};
-pub use number::{numincrby, nummultby};
-pub use object::{objkeys, objlen};
-pub use set::{merge, mset, set};
-pub use string::{strappend, strlen};
-pub use types::{toggle, type_of};
+pub use array::*;
+pub use as_resp::*;
+pub use debug::*;
+pub use delete::*;
+pub use get::*;
+pub use number::*;
+pub use object::*;
+pub use set::*;
+pub use string::*;
+pub use types::*;
 
 use bytes::Bytes;
 use datatypes::json::{DOCUMENT_BYTES_MAX, Document, Held, Json, JsonError, Location, Path, deepest_first};

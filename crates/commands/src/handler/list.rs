@@ -11,13 +11,13 @@ mod range;
 mod search;
 mod transfer;
 
-pub use blocking::{blmove, blmpop, blpop, brpop, brpoplpush};
-pub use insert::{linsert, lrem, lset};
-pub use pop::{lmpop, lpop, rpop};
-pub use push::{lpush, lpushx, rpush, rpushx};
-pub use range::{lindex, llen, lrange, ltrim};
-pub use search::lpos;
-pub use transfer::{lmove, rpoplpush};
+pub use blocking::*;
+pub use insert::*;
+pub use pop::*;
+pub use push::*;
+pub use range::*;
+pub use search::*;
+pub use transfer::*;
 
 use datatypes::list::End;
 use datatypes::{Entry, Event, Keyspace, Kv, List, ListEdit, Type};

@@ -10,12 +10,12 @@ mod read;
 mod scan;
 mod write;
 
-pub use algebra::{sdiff, sdiffstore, sinter, sinterstore, sunion, sunionstore};
-pub use cardinality::sintercard;
-pub use random::{spop, srandmember};
-pub use read::{scard, sismember, smembers, smismember};
-pub use scan::sscan;
-pub use write::{sadd, smove, srem};
+pub use algebra::*;
+pub use cardinality::*;
+pub use random::*;
+pub use read::*;
+pub use scan::*;
+pub use write::*;
 
 use datatypes::{Edit, Elements, Keyspace, Kv, Type};
 

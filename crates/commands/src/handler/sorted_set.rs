@@ -17,16 +17,14 @@ mod scan;
 mod span;
 
 pub use add::{zadd, zincrby};
-pub use algebra::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
+pub use algebra::*;
 pub use error::SortedSetError;
-pub use pop::{bzmpop, bzpopmax, bzpopmin, zmpop, zpopmax, zpopmin};
-pub use random::zrandmember;
-pub use range::{
-    zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex, zrevrangebyscore,
-};
-pub use read::{zcard, zcount, zlexcount, zmscore, zrank, zrevrank, zscore};
-pub use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
-pub use scan::zscan;
+pub use pop::*;
+pub use random::*;
+pub use range::*;
+pub use read::*;
+pub use remove::*;
+pub use scan::*;
 
 pub(super) use add::{Rules, add};
 pub(super) use span::ScoreRange;

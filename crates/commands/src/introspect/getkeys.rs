@@ -3,7 +3,7 @@
 use resp::Reply;
 
 use super::info::key_flags;
-use crate::keyspec::{KeySpec, key_flag, variable_flags};
+use crate::keyspec::{KeySpec, key_flag};
 use crate::{Args, CommandError, flags::flag, lookup::named};
 
 /// Executes `COMMAND GETKEYS command [arg …]`.
@@ -34,8 +34,7 @@ fn keys_of(argv: &[&[u8]], show: impl Fn(&[u8], &KeySpec) -> Reply) -> Result<Re
     // A command with an invalid `numkeys` argument has no keys.
     let is_right = !spec.keys.iter().any(|keys| keys.falls_short(args));
     let keys = spec.keys.iter().filter(|keys| is_right && is_key(keys));
-    let in_use =
-        |keys: &KeySpec| KeySpec { flags: variable_flags(spec.id, args).unwrap_or(keys.flags), ..*keys };
+    let in_use = |keys: &KeySpec| KeySpec { flags: spec.key_flags(keys, args), ..*keys };
     let found: Vec<_> = keys.flat_map(of_spec).map(|(at, keys)| show(args[at], &in_use(keys))).collect();
     if found.is_empty() && !spec.flags.has(flag::NO_MANDATORY_KEYS) {
         return Err(CommandError::GetKeysInvalid);

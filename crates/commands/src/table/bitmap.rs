@@ -1,5 +1,6 @@
 //! The table rows of the bitmap commands.
 
+use crate::args::is;
 use crate::doc::{Arg, Group, block, integer, key_arg, one_of, string, word};
 use crate::flags::category;
 use crate::flags::flag::{DENYOOM, FAST};
@@ -30,6 +31,20 @@ const WRITE_FIELD: Arg = block(
     ],
 );
 
+/// Returns the key flags of BITFIELD, which are read-only if no operation writes. An invalid operation counts
+/// as a write, as in Redis.
+fn bitfield_key_flags(args: &[&[u8]]) -> u16 {
+    let mut rest = args.get(1..).unwrap_or_default();
+    loop {
+        rest = match rest {
+            [] => return RO | ACCESS,
+            [word, _, _, rest @ ..] if is(word, "GET") => rest,
+            [word, _, rest @ ..] if is(word, "OVERFLOW") => rest,
+            _ => return RW | ACCESS | UPDATE,
+        };
+    }
+}
+
 pub static ROWS: &[Spec] = &[
     read(Id::Bitcount, "bitcount", at_least(2), &[key(1, RO | ACCESS)], bitmap::bitcount)
         .acl(category::BITMAP)
@@ -48,6 +63,7 @@ pub static ROWS: &[Spec] = &[
             .notes("This command allows both access and modification of the key")],
         bitmap::bitfield,
     )
+    .variable_key_flags(bitfield_key_flags)
     .flags(DENYOOM)
     .acl(category::BITMAP)
     .doc(

@@ -1,5 +1,6 @@
 //! The table rows of the string commands.
 
+use crate::args::is;
 use crate::doc::{Group, block, double, integer, key_arg, one_of, string, unix_time, word};
 use crate::flags::category;
 use crate::flags::flag::{DENYOOM, FAST};
@@ -8,6 +9,11 @@ use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE, VARIA
 use crate::keyspec::{key, keys};
 use crate::spec::{at_least, exactly, read, write};
 use crate::{Id, Merge, Spec};
+
+/// Returns the key flags of SET, which reads the old value only with the GET option.
+fn set_key_flags(args: &[&[u8]]) -> u16 {
+    if args.iter().skip(2).any(|arg| is(arg, "GET")) { RW | ACCESS | UPDATE } else { OW | UPDATE }
+}
 
 pub static ROWS: &[Spec] = &[
     write(Id::Append, "append", exactly(3), &[key(1, RW | INSERT)], string::append)
@@ -178,6 +184,7 @@ pub static ROWS: &[Spec] = &[
             .notes("RW and ACCESS due to the optional `GET` argument")],
         string::set,
     )
+    .variable_key_flags(set_key_flags)
     .flags(DENYOOM)
     .acl(category::STRING)
     .doc(

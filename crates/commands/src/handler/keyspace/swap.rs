@@ -7,13 +7,17 @@ use datatypes::swap::swap_databases;
 use resp::Reply;
 
 use super::super::Outcome;
-use crate::error::SwapError;
 use crate::{Args, CommandError, Cx, DATABASES};
+
+const INVALID_FIRST: CommandError = CommandError::Specific("ERR invalid first DB index");
+const INVALID_SECOND: CommandError = CommandError::Specific("ERR invalid second DB index");
+/// The error for databases that hold too much data to be swapped in one log entry.
+const TOO_LARGE: CommandError = CommandError::Specific("ERR the databases hold too much to be swapped");
 
 /// Executes `SWAPDB index1 index2` on the keys of this group.
 pub fn swapdb(kv: &mut dyn KvMut, args: &Args<'_>, _: &Cx) -> Outcome {
-    let first = index(args.at(0)?, SwapError::First)?;
-    let second = index(args.at(1)?, SwapError::Second)?;
+    let first = index(args.at(0)?, INVALID_FIRST)?;
+    let second = index(args.at(1)?, INVALID_SECOND)?;
     let database = |index: i32| u8::try_from(index).ok().filter(|&db| db < DATABASES);
     let (Some(first), Some(second)) = (database(first), database(second)) else {
         return Err(CommandError::DatabaseOutOfRange);
@@ -22,10 +26,10 @@ pub fn swapdb(kv: &mut dyn KvMut, args: &Args<'_>, _: &Cx) -> Outcome {
     if swap_databases(kv, first, second)? && swap_databases(kv, shards, other_shards)? {
         Ok(Reply::OK)
     } else {
-        Err(SwapError::TooLarge.into())
+        Err(TOO_LARGE)
     }
 }
 
-fn index(text: &[u8], error: SwapError) -> Result<i32, CommandError> {
-    parse_i64(text).and_then(|number| i32::try_from(number).ok()).ok_or(error.into())
+fn index(text: &[u8], error: CommandError) -> Result<i32, CommandError> {
+    parse_i64(text).and_then(|number| i32::try_from(number).ok()).ok_or(error)
 }

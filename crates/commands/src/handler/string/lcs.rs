@@ -8,6 +8,12 @@ use super::super::{Outcome, STRING_BYTES_MAX, count, reader};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
+const NOT_STRINGS: CommandError = CommandError::Specific("ERR The specified keys must contain string values");
+const LEN_WITH_IDX: CommandError =
+    CommandError::Specific("ERR If you want both the length and indexes, please just use IDX.");
+const TOO_LARGE: CommandError =
+    CommandError::Specific("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
+
 /// The options of LCS.
 #[derive(Default)]
 struct Options {
@@ -35,7 +41,7 @@ impl Options {
                 return Err(CommandError::Syntax);
             }
         }
-        if options.len && options.idx { Err(CommandError::LcsLenWithIdx) } else { Ok(options) }
+        if options.len && options.idx { Err(LEN_WITH_IDX) } else { Ok(options) }
     }
 }
 
@@ -65,7 +71,7 @@ fn text(reader: &mut Reader<'_>, key: &[u8]) -> Result<Bytes, CommandError> {
     match reader.lookup(key)? {
         None => Ok(Bytes::new()),
         Some(record) if record.kind == Type::String => Ok(record.payload),
-        Some(_) => Err(CommandError::LcsNotStrings),
+        Some(_) => Err(NOT_STRINGS),
     }
 }
 
@@ -81,7 +87,7 @@ impl<'a> Table<'a> {
     fn new(a: &'a [u8], b: &'a [u8]) -> Result<Self, CommandError> {
         let size = (a.len() as u128 + 1) * (b.len() as u128 + 1);
         if size * 4 > STRING_BYTES_MAX as u128 {
-            return Err(CommandError::LcsTooLarge);
+            return Err(TOO_LARGE);
         }
         let mut table = Self { a, b, cells: vec![0; size as usize] };
         for i in 1..=a.len() {
