@@ -17,7 +17,7 @@ pub type Keys = SmallVec<[(usize, u16); 8]>;
 pub fn keys(spec: &Spec, args: &[&[u8]]) -> Keys {
     let mut keys = Keys::new();
     for series in spec.keys.iter().filter(|series| series.flags & NOT_KEY == 0) {
-        if series.falls_short(args) {
+        if series.has_invalid_count(args) {
             return Keys::new();
         }
         let flags = spec.key_flags(series, args);

@@ -9,14 +9,22 @@ use crate::RuleError;
 
 const WORDS: usize = Id::COUNT.div_ceil(64);
 
+/// The extent of a command set, which decides whether it includes commands that later versions add.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    /// The rules start with `-@all`, so only the commands and categories that they name are allowed.
+    Listed,
+    /// The rules start with `+@all` and then deny some commands.
+    AllExcept,
+    /// The rules start with `+@all`, and every command is still allowed.
+    All,
+}
+
 /// A set of allowed commands: one bit for each row of the command table, and the ACL rules that set the bits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandSet {
     bits: [u64; WORDS],
-    /// True if the rules start with `+@all` and every command is still allowed.
-    all: bool,
-    /// True if the rules start with `+@all`, so commands added by later versions are allowed too.
-    future: bool,
+    coverage: Coverage,
     /// The commands that are allowed only with a specific first argument, which is kept in lower case.
     first_args: Vec<(Id, Vec<u8>)>,
     /// The rules applied since the last `+@all` or `-@all`, in lower case, such as `+get`, `-@slow` or
@@ -26,21 +34,21 @@ pub struct CommandSet {
 
 impl CommandSet {
     pub fn nothing() -> Self {
-        Self { bits: [0; WORDS], all: false, future: false, first_args: Vec::new(), rules: Vec::new() }
+        Self { bits: [0; WORDS], coverage: Coverage::Listed, first_args: Vec::new(), rules: Vec::new() }
     }
 
     pub fn everything() -> Self {
-        Self { bits: [u64::MAX; WORDS], all: true, future: true, ..Self::nothing() }
+        Self { bits: [u64::MAX; WORDS], coverage: Coverage::All, ..Self::nothing() }
     }
 
     /// Returns true if the set allows every command, including commands added later.
     pub fn is_all(&self) -> bool {
-        self.all
+        self.coverage == Coverage::All
     }
 
     /// Returns true if the set allows the command; `args` exclude the command's name.
     pub fn allows(&self, spec: &Spec, args: &[&[u8]]) -> bool {
-        self.all || self.has(spec.id) || self.allows_first_arg(spec, args)
+        self.is_all() || self.has(spec.id) || self.allows_first_arg(spec, args)
     }
 
     fn allows_first_arg(&self, spec: &Spec, args: &[&[u8]]) -> bool {
@@ -105,7 +113,10 @@ impl CommandSet {
                 self.bits[word] &= !bit;
             }
         }
-        self.all = self.future && self.bits.iter().all(|&word| word == u64::MAX);
+        if self.coverage != Coverage::Listed {
+            let allows_all = self.bits.iter().all(|&word| word == u64::MAX);
+            self.coverage = if allows_all { Coverage::All } else { Coverage::AllExcept };
+        }
     }
 
     /// Records a rule, replacing earlier rules for the same command or category and for its subcommands.
@@ -125,7 +136,7 @@ impl CommandSet {
 
     /// Returns the ACL rules that recreate this command set from scratch.
     pub fn words(&self) -> impl Iterator<Item = &[u8]> {
-        let base: &[u8] = if self.future { b"+@all" } else { b"-@all" };
+        let base: &[u8] = if self.coverage == Coverage::Listed { b"-@all" } else { b"+@all" };
         std::iter::once(base).chain(self.rules.iter().map(Vec::as_slice))
     }
 }

@@ -34,23 +34,25 @@ fn parse_line(
     errors: &mut Vec<u8>,
 ) {
     let words: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
-    let mut note = |text: &[u8]| errors.extend_from_slice(text);
+    let mut report = |text: &[u8]| errors.extend_from_slice(text);
     let [b"user", name, rules @ ..] = &words[..] else {
-        return note(format!("{place} should start with user keyword followed by the username. ").as_bytes());
+        return report(
+            format!("{place} should start with user keyword followed by the username. ").as_bytes(),
+        );
     };
     if has_spaces(name) {
         let head = format!("'{place}: username '");
-        return note(&[head.as_bytes(), shown(name), b"' contains invalid characters. "].concat());
+        return report(&[head.as_bytes(), shown(name), b"' contains invalid characters. "].concat());
     }
     if users.contains_key(*name) {
         let tail = format!("' found on line {number}. ");
-        return note(&[b"WARNING: Duplicate user '", shown(name), tail.as_bytes()].concat());
+        return report(&[b"WARNING: Duplicate user '", shown(name), tail.as_bytes()].concat());
     }
     let mut user = User::new(channels);
     let Ok(rules) = text::merge_selectors(rules) else {
-        return note(format!("{place}: Unmatched parenthesis in selector definition.").as_bytes());
+        return report(format!("{place}: Unmatched parenthesis in selector definition.").as_bytes());
     };
-    let mut told = false;
+    let mut reported = false;
     for rule in rules {
         match user.apply(rule.trim_ascii(), channels) {
             Ok(()) => {}
@@ -58,11 +60,11 @@ fn parse_line(
             Err(RuleError::Unknown) => {
                 let head = format!("{place}: Error in applying operation '");
                 let tail = format!("': {}. ", RuleError::Unknown);
-                note(&[head.as_bytes(), shown(&rule), tail.as_bytes()].concat());
+                report(&[head.as_bytes(), shown(&rule), tail.as_bytes()].concat());
             }
-            Err(error) if !told => {
-                note(format!("{place}: {error}. ").as_bytes());
-                told = true;
+            Err(error) if !reported => {
+                report(format!("{place}: {error}. ").as_bytes());
+                reported = true;
             }
             Err(_) => {}
         }

@@ -122,7 +122,7 @@ impl Selector {
     }
 
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
-        self.all_channels || hears(&self.channels, channel, is_pattern)
+        self.all_channels || matches_channel(&self.channels, channel, is_pattern)
     }
 
     /// Returns the ACL rules that recreate this selector from scratch.
@@ -152,7 +152,7 @@ impl KeyPattern {
 
 /// Returns true if `patterns` allow `channel`. A channel must match a pattern; a PSUBSCRIBE pattern must
 /// equal one literally.
-fn hears(patterns: &[Vec<u8>], channel: &[u8], is_pattern: bool) -> bool {
+fn matches_channel(patterns: &[Vec<u8>], channel: &[u8], is_pattern: bool) -> bool {
     patterns.iter().any(|known| if is_pattern { known == channel } else { glob::matches(known, channel) })
 }
 

@@ -270,7 +270,7 @@ fn refusals_are_worded_as_in_redis() {
 }
 
 #[test]
-fn passwords_open_and_are_not_kept() {
+fn passwords_authenticate_and_only_hashes_are_kept() {
     let mut two = user("on >one >two >one");
     assert!(two.admits(b"one") && two.admits(b"two") && !two.admits(b"three") && !two.admits(b""));
     assert_eq!(two.passwords().count(), 2);
@@ -422,7 +422,7 @@ proptest! {
     }
 
     #[test]
-    fn hostile_rules_harm_nobody(rules in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..12), 0..8)) {
+    fn random_rules_never_panic(rules in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..12), 0..8)) {
         let mut user = User::new(Channels::None);
         let args: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
         let _ = user.set(&args, Channels::All);

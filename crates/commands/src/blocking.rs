@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_must_be_up_at_a_moment_that_can_be_told() {
+    fn the_deadline_must_fit_into_an_i64() {
         let ms = |text: &str| block_ms(text.as_bytes(), NOW_MS).map_err(|error| error.to_string());
         assert_eq!(ms("5"), Ok(5));
         let last = i64::MAX as u64 - NOW_MS;

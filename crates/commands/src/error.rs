@@ -470,7 +470,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_quote_what_came_and_stay_on_one_line() {
+    fn error_texts_quote_the_request_on_one_line() {
         let error = CommandError::unknown_command(b"fo\r\no", &[b"a", b"b\0c"]);
         assert_eq!(&error.text()[..], b"ERR unknown command 'fo  o', with args beginning with: 'a' 'b' ");
         let long = [b'x'; 300];

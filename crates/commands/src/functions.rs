@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_in_the_words_of_redis() {
+    fn invalid_arguments_get_the_errors_of_redis() {
         let listed = |args: &[&[u8]]| refused(listing(&Args::new(args)));
         assert_eq!(listed(&[b"list", b"LIBRARYNAME"]), "ERR library name argument was not given");
         assert_eq!(listed(&[b"list", b"WITHCODE", b"withcode"]), "ERR Unknown argument withcode");

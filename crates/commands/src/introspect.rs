@@ -20,7 +20,7 @@ use crate::{Args, CommandError, Spec, lookup, table};
 
 /// Returns the command names given to COMMAND DOCS or COMMAND INFO. A repeated name repeats its reply, so
 /// more names than the table has rows are refused.
-fn asked<'a>(args: &Args<'a>) -> Result<&'a [&'a [u8]], CommandError> {
+fn requested_names<'a>(args: &Args<'a>) -> Result<&'a [&'a [u8]], CommandError> {
     let names = args.from(1);
     if names.len() > table::all().count() { Err(CommandError::TooMuchAtOnce) } else { Ok(names) }
 }

@@ -54,7 +54,7 @@ pub enum Begin {
         options: &'static Options,
         start: u8,
         /// The position from which COMMAND INFO tells clients to search for the option's name.
-        told_start: i8,
+        reported_start: i8,
     },
     /// The key is the value of the last option that names a destination key, if that option is `word` (such
     /// as STORE). The `options` begin at position `start`.
@@ -64,7 +64,7 @@ pub enum Begin {
         options: &'static Options,
         /// True if COMMAND INFO reports the spec as a search for the keyword `word`; otherwise it reports
         /// `unknown`.
-        is_told: bool,
+        is_reported: bool,
     },
     /// The keys are not among the arguments; they depend on stored data.
     Unknown,
@@ -133,25 +133,25 @@ pub const fn key_or_empty(first: u8, flags: u16) -> KeySpec {
 
 /// Creates the key spec for all arguments after the final option, such as KEYS of MIGRATE. The `options`
 /// begin at position `start`.
-pub const fn rest(options: &'static Options, start: u8, told_start: i8, flags: u16) -> KeySpec {
-    KeySpec { begin: Begin::Rest { options, start, told_start }, ..keys(0, -1, 1, flags) }
+pub const fn rest(options: &'static Options, start: u8, reported_start: i8, flags: u16) -> KeySpec {
+    KeySpec { begin: Begin::Rest { options, start, reported_start }, ..keys(0, -1, 1, flags) }
 }
 
 /// Creates the key spec for the first half of the arguments after the final option, such as STREAMS of XREAD.
-pub const fn half_of_rest(options: &'static Options, start: u8, told_start: i8, flags: u16) -> KeySpec {
+pub const fn half_of_rest(options: &'static Options, start: u8, reported_start: i8, flags: u16) -> KeySpec {
     let find = Find::Range { last: -1, step: 1, limit: 2 };
-    KeySpec { find, ..rest(options, start, told_start, flags) }
+    KeySpec { find, ..rest(options, start, reported_start, flags) }
 }
 
 /// Creates the key spec for the destination key that the option `word` (such as STORE) names. Only the last
 /// destination option counts.
 pub const fn target(word: &'static str, start: i8, options: &'static Options, flags: u16) -> KeySpec {
-    KeySpec { begin: Begin::Target { word, start, options, is_told: true }, ..key(0, flags) }
+    KeySpec { begin: Begin::Target { word, start, options, is_reported: true }, ..key(0, flags) }
 }
 
 /// Creates a key spec like [`target`] whose location COMMAND INFO reports as `unknown`.
 pub const fn hidden_target(word: &'static str, start: i8, options: &'static Options, flags: u16) -> KeySpec {
-    KeySpec { begin: Begin::Target { word, start, options, is_told: false }, ..key(0, flags) }
+    KeySpec { begin: Begin::Target { word, start, options, is_reported: false }, ..key(0, flags) }
 }
 
 impl KeySpec {
@@ -168,12 +168,12 @@ impl KeySpec {
     }
 
     /// Returns the key spec in the simpler form that Redis reports in COMMAND INFO.
-    pub fn told(&self) -> Self {
+    pub fn reported(&self) -> Self {
         match self.begin {
-            Begin::Target { word, start, is_told: true, .. } => {
+            Begin::Target { word, start, is_reported: true, .. } => {
                 Self { begin: Begin::Keyword { word, start }, ..*self }
             }
-            Begin::Rest { options, told_start: start, .. } => {
+            Begin::Rest { options, reported_start: start, .. } => {
                 Self { begin: Begin::Keyword { word: options.last().unwrap_or_default(), start }, ..*self }
             }
             _ => *self,
@@ -194,7 +194,7 @@ impl KeySpec {
 
     /// Returns true if the `numkeys` argument is invalid: not a number, zero, or greater than the number of
     /// keys that follow.
-    pub fn falls_short(&self, args: &[&[u8]]) -> bool {
+    pub fn has_invalid_count(&self, args: &[&[u8]]) -> bool {
         let (Find::Count { at, first, step }, Some(begin)) = (self.find, self.begin.index(args)) else {
             return false;
         };
@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(found(counted_keys(2, 0), "script 2 a b c"), [2, 3]);
         assert_eq!(found(counted_keys(1, 0), "2 a b"), [1, 2]);
         for count in ["0", "-1", "x", "3", "99999999999999999999"] {
-            assert!(counted_keys(1, 0).falls_short(&[count.as_bytes(), b"a", b"b"]), "{count}");
+            assert!(counted_keys(1, 0).has_invalid_count(&[count.as_bytes(), b"a", b"b"]), "{count}");
             assert!(found(counted_keys(1, 0), &format!("{count} a b")).is_empty());
         }
         assert!(found(counted_keys(1, 0), "18446744073709551615 a b").is_empty());
@@ -352,8 +352,8 @@ mod tests {
         let pairs = counted_keys(1, 0).step(2);
         assert_eq!(found(pairs, "2 a 1 b 2 EX 5"), [1, 3]);
         assert!(found(pairs, "2 a 1 b").is_empty());
-        assert!(pairs.falls_short(&[b"2", b"a", b"1", b"b"]));
-        assert!(!pairs.falls_short(&[b"1", b"a", b"1", b"NX"]));
+        assert!(pairs.has_invalid_count(&[b"2", b"a", b"1", b"b"]));
+        assert!(!pairs.has_invalid_count(&[b"1", b"a", b"1", b"NX"]));
     }
 
     #[test]
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stand_behind_words() {
+    fn keys_follow_keywords() {
         let streams = half_of_rest(&XREAD, 1, 4, 0);
         assert_eq!(found(streams, "COUNT 2 streams a b 0 0"), [3, 4]);
         assert_eq!(found(streams, "streams a b 0"), [1]);
@@ -381,13 +381,13 @@ mod tests {
         assert_eq!(found(keys, "h 1 k 0 5 keys a"), [6]);
         assert_eq!(found(keys, "h 1 k 0 5 auth KEYS keys a b"), [8, 9]);
         assert_eq!(found(keys, "h 1 k 0 5 KEYS secret keys a"), [6, 7, 8]);
-        assert_eq!(found(keys.told(), "h 1 k 0 5 KEYS secret keys a"), [8]);
+        assert_eq!(found(keys.reported(), "h 1 k 0 5 KEYS secret keys a"), [8]);
         assert_eq!(key_or_empty(1, 0).indices(&[b"k"]).collect::<Vec<_>>(), [0]);
         assert_eq!(key_or_empty(1, 0).indices(&[b""]).count(), 0);
     }
 
     #[test]
-    fn the_key_of_a_result_stands_behind_the_last_option_that_names_one() {
+    fn the_last_destination_option_names_the_key() {
         let store = target("STORE", 6, &GEORADIUS, 0);
         let storedist = target("STOREDIST", 6, &GEORADIUS, 0);
         assert_eq!(found(store, "k 1 1 10 km store d"), [6]);
@@ -404,11 +404,11 @@ mod tests {
     }
 
     #[test]
-    fn redis_tells_of_the_first_word() {
+    fn the_reported_spec_finds_the_first_keyword() {
         let store = target("STORE", 6, &GEORADIUS, 0);
-        assert_eq!(found(store.told(), "k 1 1 10 km STORE x STORE other"), [6]);
+        assert_eq!(found(store.reported(), "k 1 1 10 km STORE x STORE other"), [6]);
         let sorted = hidden_target("STORE", 2, &SORT, 0);
-        assert_eq!(sorted.told(), sorted);
+        assert_eq!(sorted.reported(), sorted);
     }
 
     #[test]

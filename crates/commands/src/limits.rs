@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn each_limit_is_one_of_its_own() {
+    fn each_parameter_changes_the_limits() {
         for at in 0..COUNT {
             let mut numbers: Vec<i64> = LIMITS.iter().map(|limit| limit.default).collect();
             numbers[at] = 3;

@@ -37,7 +37,7 @@ pub fn by_id(id: u16) -> Option<&'static Spec> {
 impl Id {
     /// Returns the table row of the command with this id.
     pub fn spec(self) -> &'static Spec {
-        BY_ID[self as usize].expect("every id has a row: a test looks at all of them")
+        BY_ID[self as usize].expect("every id has a row in the command table")
     }
 }
 
@@ -111,7 +111,7 @@ const fn index_ids() -> [Option<&'static Spec>; Id::COUNT] {
 
 const fn enter(ids: &mut [Option<&'static Spec>; Id::COUNT], spec: &'static Spec) {
     let slot = &mut ids[spec.id as usize];
-    assert!(slot.is_none(), "two rows under one id");
+    assert!(slot.is_none(), "two rows of the command table have the same id");
     *slot = Some(spec);
 }
 

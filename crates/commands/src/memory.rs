@@ -86,9 +86,9 @@ pub fn purge() -> Reply {
 pub fn stats(process: &Process) -> Reply {
     let int = |number: u64| Reply::Int(number.cast_signed());
     let mut fields = zeros(&ABSENT);
-    let mut tell = |name: &str, value: Reply| fields.push((Reply::bulk(name), value));
-    tell("dataset.percentage", Reply::Double(0.0));
-    tell("clients.normal", int(process.clients_bytes));
+    let mut add = |name: &str, value: Reply| fields.push((Reply::bulk(name), value));
+    add("dataset.percentage", Reply::Double(0.0));
+    add("clients.normal", int(process.clients_bytes));
     if let Some(memory) = &process.memory {
         for (name, bytes) in [
             ("peak.allocated", memory.peak),
@@ -99,19 +99,19 @@ pub fn stats(process: &Process) -> Reply {
             ("allocator.active", memory.active),
             ("allocator.resident", memory.heap),
         ] {
-            tell(name, int(bytes));
+            add(name, int(bytes));
         }
         let peak_percentage = memory.allocated as f64 * 100.0 / memory.peak.max(1) as f64;
-        tell("peak.percentage", Reply::Double(peak_percentage));
+        add("peak.percentage", Reply::Double(peak_percentage));
         for ([ratio, bytes], over) in OVERHEADS.into_iter().zip(memory.overheads()) {
-            tell(ratio, Reply::Double(over.0));
-            tell(bytes, Reply::Int(over.1));
+            add(ratio, Reply::Double(over.0));
+            add(bytes, Reply::Int(over.1));
         }
     }
     if let Some(databases) = &process.keys {
-        tell("keys.count", int(databases.iter().map(|(_, keys)| keys).sum()));
+        add("keys.count", int(databases.iter().map(|(_, keys)| keys).sum()));
         for (db, _) in databases {
-            tell(&format!("db.{db}"), Reply::Map(zeros(&ABSENT_TABLES)));
+            add(&format!("db.{db}"), Reply::Map(zeros(&ABSENT_TABLES)));
         }
     }
     Reply::Map(fields)

@@ -103,29 +103,29 @@ impl<'a> Task<'a> {
     /// shards.
     pub fn run(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Reply, CommandError> {
         match self.spec.spread {
-            Some(Spread::Whole(join)) => self.whole(kv, cx, join),
+            Some(Spread::Whole(join)) => self.run_on_all(kv, cx, join),
             Some(Spread::Scan) => self.scan(kv.as_kv(), cx),
             _ => Err(NamespaceError::Refused(self.spec.full_name).into()),
         }
     }
 
-    fn whole(&self, kv: &mut dyn KvMut, cx: &Cx, join: Join) -> Result<Reply, CommandError> {
+    fn run_on_all(&self, kv: &mut dyn KvMut, cx: &Cx, join: Join) -> Result<Reply, CommandError> {
         let name = self.name().ok_or(CommandError::Syntax)?;
         let mut replies = Vec::new();
         for &slot in &self.shards {
             let key = shard_key(slot, name);
             if Reader::new(kv.as_kv(), cx.db, cx.now_ms).lookup(&key)?.is_some() {
-                replies.push(self.on(kv, &key, cx)?);
+                replies.push(self.run_on(kv, &key, cx)?);
             }
         }
         // If no shard exists, run the command on one missing shard to get its reply for a missing key.
         if let (true, Some(&slot)) = (replies.is_empty(), self.shards.first()) {
-            replies.push(self.on(kv, &shard_key(slot, name), cx)?);
+            replies.push(self.run_on(kv, &shard_key(slot, name), cx)?);
         }
         Ok(joined(join, replies))
     }
 
-    fn on(&self, kv: &mut dyn KvMut, key: &[u8], cx: &Cx) -> Result<Reply, CommandError> {
+    fn run_on(&self, kv: &mut dyn KvMut, key: &[u8], cx: &Cx) -> Result<Reply, CommandError> {
         let mut args: SmallVec<[&[u8]; 8]> = SmallVec::from_slice(&self.args);
         if let Some(at) = self.spec.key_positions(&self.args).next() {
             args[at] = key;
@@ -178,8 +178,8 @@ fn scan_shard(
     let mut buffer = itoa::Buffer::new();
     let mut own: SmallVec<[&[u8]; 8]> = SmallVec::from_slice(&[key, buffer.format(position).as_bytes()]);
     own.extend_from_slice(args.from(2));
-    let Reply::Array(answer) = hash::hscan(kv, &Args::new(&own), cx)? else { return Ok(0) };
-    match <[Reply; 2]>::try_from(answer) {
+    let Reply::Array(reply) = hash::hscan(kv, &Args::new(&own), cx)? else { return Ok(0) };
+    match <[Reply; 2]>::try_from(reply) {
         Ok([Reply::Bulk(next), Reply::Array(items)]) => {
             found.extend(items);
             Ok(Cursor::parse(&next)?.number())
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_joined() {
+    fn replies_are_merged() {
         let ints = |list: &[i64]| list.iter().map(|&n| Reply::Int(n)).collect::<Vec<_>>();
         assert_eq!(joined(Join::Sum, ints(&[1, 2])), Reply::Int(3));
         assert_eq!(joined(Join::Sum, vec![Reply::Null]), Reply::Null);

@@ -18,7 +18,7 @@ pub struct Options {
 
 /// One option as the client sent it, with its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Given<'a> {
+pub struct ParsedOption<'a> {
     /// The option's name, or `None` if the option is unknown.
     pub name: Option<&'static str>,
     pub arguments: &'a [&'a [u8]],
@@ -65,23 +65,23 @@ pub static MIGRATE: Options = Options {
 impl Options {
     /// Iterates over the options in `words`. Stops at an option that lacks its arguments, because the handler
     /// rejects such a command.
-    pub fn given<'a>(&'static self, words: &'a [&'a [u8]]) -> impl Iterator<Item = Given<'a>> {
-        self.walk(words).map(|(_, given)| given)
+    pub fn given<'a>(&'static self, words: &'a [&'a [u8]]) -> impl Iterator<Item = ParsedOption<'a>> {
+        self.with_indices(words).map(|(_, given)| given)
     }
 
     /// Returns the destination key named by the last STORE-like option in `words`.
     pub fn target<'a>(&'static self, words: &'a [&'a [u8]]) -> Option<Target<'a>> {
-        let target = |(at, Given { name, arguments }): (usize, Given<'a>)| {
+        let target = |(at, ParsedOption { name, arguments }): (usize, ParsedOption<'a>)| {
             let name = name.filter(|name| self.targets.contains(name))?;
             Some(Target { name, key: arguments.first()?, at })
         };
-        self.walk(words).filter_map(target).last()
+        self.with_indices(words).filter_map(target).last()
     }
 
     /// Returns the index of the first argument after the final option (such as STREAMS) in `words`.
     pub fn rest(&'static self, words: &[&[u8]]) -> Option<usize> {
         let last = self.last?;
-        self.walk(words).find(|(_, given)| given.name == Some(last)).map(|(at, _)| at)
+        self.with_indices(words).find(|(_, given)| given.name == Some(last)).map(|(at, _)| at)
     }
 
     /// Returns the name of the final option that takes all remaining arguments.
@@ -90,7 +90,10 @@ impl Options {
     }
 
     /// Iterates over the options in `words`, each with the index of its first argument.
-    fn walk<'a>(&'static self, words: &'a [&'a [u8]]) -> impl Iterator<Item = (usize, Given<'a>)> {
+    fn with_indices<'a>(
+        &'static self,
+        words: &'a [&'a [u8]],
+    ) -> impl Iterator<Item = (usize, ParsedOption<'a>)> {
         let mut end = 0;
         std::iter::from_fn(move || {
             let word = words.get(end)?;
@@ -98,7 +101,7 @@ impl Options {
             let (name, takes) = known.map_or((None, 0), |&(name, takes)| (Some(name), takes));
             let begin = end + 1;
             end = if name.is_some() && name == self.last { words.len() } else { begin + takes };
-            Some((begin, Given { name, arguments: words.get(begin..end)? }))
+            Some((begin, ParsedOption { name, arguments: words.get(begin..end)? }))
         })
     }
 }
@@ -124,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_of_others_are_no_options() {
+    fn option_values_are_not_taken_for_options() {
         assert_eq!(target(&SORT, "STORE a BY store"), Some(("STORE", 1)));
         assert_eq!(target(&SORT, "STORE a GET store GET b"), Some(("STORE", 1)));
         assert_eq!(target(&SORT, "LIMIT store 1 STORE store"), Some(("STORE", 4)));
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_or_too_short_is_passed_over() {
+    fn unknown_and_incomplete_options_are_skipped() {
         assert_eq!(target(&SORT, "what STORE a what"), Some(("STORE", 2)));
         assert_eq!(target(&SORT, "STORE a STORE"), Some(("STORE", 1)));
         assert_eq!(target(&SORT, "STORE a LIMIT STORE"), Some(("STORE", 1)));

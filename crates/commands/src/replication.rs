@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_group_that_is_behind_decides() {
+    fn the_slowest_group_decides() {
         let wish = Wish::wait(&Args::new(&[b"2", b"0"]), 0).unwrap();
         let groups = [at(2, true, true), at(1, true, true)];
         assert!(!wish.is_met(&groups) && wish.is_met(&groups[..1]) && !wish.is_met(&[]));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_synced_does_not_count() {
+    fn replicas_without_fsync_do_not_count() {
         let wish = Wish::wait_aof(&Args::new(&[b"1", b"1", b"5"]), 0).unwrap();
         assert_eq!(wish.timeout_ms, 5);
         assert!(wish.is_met(&[at(1, true, true)]) && !wish.is_met(&[at(2, false, true)]));

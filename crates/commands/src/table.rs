@@ -1,7 +1,6 @@
 //! The rows of the command table, in one module for each command family.
 
 mod acl;
-mod alone;
 mod bitmap;
 mod cluster;
 mod connection;
@@ -20,6 +19,7 @@ mod set;
 mod sort;
 mod sorted_set;
 mod sorted_set_range;
+mod standalone;
 mod stream;
 mod string;
 mod transactions;
@@ -47,7 +47,7 @@ static FAMILIES: &[&[Spec]] = &[
     connection::ROWS,
     acl::ROWS,
     server::ROWS,
-    alone::ROWS,
+    standalone::ROWS,
     cluster::ROWS,
     internal::ROWS,
 ];

@@ -16,6 +16,8 @@ use resp::Protocol;
 use smallvec::SmallVec;
 use topology::Slot;
 
+use crate::{Spec, by_id};
+
 /// Flag bit 0: the client speaks RESP3.
 pub const FLAG_RESP3: u8 = 1;
 
@@ -30,6 +32,9 @@ pub const FLAG_WAIT: u8 = 4;
 /// may access keys in any slot of its group, and a command on an entire database covers all slots instead of
 /// those announced for its proxy.
 pub const FLAG_ANY_SLOTS: u8 = FLAG_WAIT;
+
+/// Flag bit 2: the command has a [`Mode`] other than [`Mode::Normal`].
+const FLAG_MODE: u8 = 4;
 
 /// Flag bit 3: the command's key is a shard of a namespace.
 pub const FLAG_SHARD: u8 = 8;
@@ -46,6 +51,39 @@ pub const FLAG_WRITER: u8 = 64;
 /// Flag bit 7: the command does not reset the idle time of its keys (CLIENT NO-TOUCH), unless the command is
 /// TOUCH.
 pub const FLAG_NO_TOUCH: u8 = 128;
+
+/// The way a storage node runs a command.
+///
+/// The mode takes only one flag bit, because the command's table row tells the two special modes apart: only
+/// a blocking command can have [`Mode::Block`], and only another command can have [`Mode::AnySlots`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// The command replies at once and keeps to the slot of its keys, or to the slots announced for its proxy.
+    Normal,
+    /// The command is alone in its batch and blocks until it has data to return.
+    Block,
+    /// The command's client uses the plain listener and knows no slots. The command may access keys in any slot
+    /// of its group, and a command on an entire database covers all slots.
+    AnySlots,
+}
+
+impl Mode {
+    /// Returns the mode in which to send the command `spec` for a client of the plain listener. A blocking
+    /// command accesses only the keys in its arguments, so it needs no special mode.
+    #[inline]
+    pub fn for_plain_listener(spec: &Spec) -> Self {
+        if spec.timeout.is_some() { Self::Normal } else { Self::AnySlots }
+    }
+
+    /// Returns the flag bits that encode this mode.
+    #[inline]
+    pub const fn flags(self) -> u8 {
+        match self {
+            Self::Normal => 0,
+            Self::Block | Self::AnySlots => FLAG_MODE,
+        }
+    }
+}
 
 /// Returns the flag bits that encode the client's protocol version.
 #[inline]
@@ -68,6 +106,20 @@ pub struct WireCommand<'a> {
     /// The id of the client that gets no invalidations for this command's writes ([`FLAG_WRITER`]), or 0.
     pub writer: u64,
     pub args: ArgVec<'a>,
+}
+
+impl WireCommand<'_> {
+    /// Decodes the command's mode from its flags and its table row.
+    #[inline]
+    pub fn mode(&self) -> Mode {
+        if self.flags & FLAG_MODE == 0 {
+            Mode::Normal
+        } else if by_id(self.id).is_some_and(|spec| spec.timeout.is_some()) {
+            Mode::Block
+        } else {
+            Mode::AnySlots
+        }
+    }
 }
 
 /// The error for a batch of commands that cannot be decoded.
@@ -251,6 +303,7 @@ fn take_writer(input: &mut &[u8]) -> Result<u64, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Id;
 
     #[test]
     fn commands_survive_the_round_trip() {
@@ -267,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_goes_along_only_if_there_is_one() {
+    fn the_writer_id_is_encoded_only_if_set() {
         let (mut plain, mut none, mut named) = (Vec::new(), Vec::new(), Vec::new());
         put_command(&mut plain, 9, FLAG_RESP3, 1, &[b"key"]);
         put_command_of(0, &mut none, 9, FLAG_RESP3, 1, &[b"key"]);
@@ -280,11 +333,25 @@ mod tests {
     }
 
     #[test]
-    fn the_slot_of_a_key_elsewhere_is_no_reply() {
+    fn a_redirect_differs_from_every_reply() {
         let slot = Slot::new(16_383).unwrap();
         assert_eq!(read_elsewhere(&elsewhere(slot)), Some(slot));
         for reply in [&b""[..], b"+OK\r\n", b":1\r\n", b"_\r\n", b"\0\0\0\0"] {
             assert_eq!(read_elsewhere(reply), None);
+        }
+    }
+
+    #[test]
+    fn both_special_modes_use_bit_two_and_the_row_tells_them_apart() {
+        let decoded = |id: Id, mode: Mode| {
+            WireCommand { id: id as u16, flags: mode.flags(), db: 0, writer: 0, args: ArgVec::new() }.mode()
+        };
+        assert_eq!([Mode::Normal, Mode::Block, Mode::AnySlots].map(Mode::flags), [0, 4, 4]);
+        assert_eq!(decoded(Id::Blpop, Mode::Block), Mode::Block);
+        for spec in crate::table::all() {
+            for mode in [Mode::Normal, Mode::for_plain_listener(spec)] {
+                assert_eq!(decoded(spec.id, mode), mode, "{}", spec.full_name);
+            }
         }
     }
 

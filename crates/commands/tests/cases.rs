@@ -53,13 +53,13 @@ fn every_row_is_executed_by_a_script() {
         }
     }
     let forgotten: Vec<_> = table::all()
-        .filter(|spec| answered_here(spec.kind) && !executed.contains(&spec.id))
+        .filter(|spec| is_executed_here(spec.kind) && !executed.contains(&spec.id))
         .map(|spec| spec.full_name)
         .collect();
     assert!(forgotten.is_empty(), "no script executes {forgotten:?}");
 }
 
-fn answered_here(kind: Kind) -> bool {
+fn is_executed_here(kind: Kind) -> bool {
     use ProxyCommand::*;
     match kind {
         Kind::Container | Kind::Group { .. } => false,
@@ -82,7 +82,7 @@ fn answered_here(kind: Kind) -> bool {
 }
 
 #[test]
-fn names_and_ids_are_unique_and_rows_are_whole() {
+fn names_and_ids_are_unique_and_rows_are_consistent() {
     let (mut names, mut ids) = (BTreeSet::new(), BTreeSet::new());
     for spec in table::all() {
         assert!(names.insert(spec.full_name) && ids.insert(spec.id), "{} twice", spec.full_name);
@@ -101,18 +101,18 @@ fn names_and_ids_are_unique_and_rows_are_whole() {
 }
 
 #[test]
-fn the_whole_table_can_be_told() {
+fn command_and_help_describe_every_row() {
     let mut shard = Shard::default();
     let count = show(&shard.run(&[b"COMMAND", b"COUNT"]));
     assert_eq!(count, format!(":{}", table::commands().count()));
     assert!(table::commands().count() >= 274, "a command was removed from the table");
     for argv in [&[&b"COMMAND"[..]][..], &[b"COMMAND", b"INFO"], &[b"COMMAND", b"DOCS"]] {
-        let told = match shard.run(argv) {
+        let rows_returned = match shard.run(argv) {
             resp::Reply::Array(rows) => rows.len(),
             resp::Reply::Map(rows) => rows.len(),
             other => panic!("{other:?}"),
         };
-        assert_eq!(format!(":{told}"), count);
+        assert_eq!(format!(":{rows_returned}"), count);
     }
     for container in table::commands().filter(|spec| !spec.subcommands.is_empty()) {
         let help = show(&shard.run(&[container.full_name.as_bytes(), b"HELP"]));

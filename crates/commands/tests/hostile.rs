@@ -258,9 +258,9 @@ fn random_bytes_do_no_harm() {
             rest = &rest[12..];
             let mut args = Vec::new();
             for length in lengths {
-                let (arg, behind) = rest.split_at(length.min(rest.len()));
+                let (arg, tail) = rest.split_at(length.min(rest.len()));
                 args.push(arg);
-                rest = behind;
+                rest = tail;
             }
             let _ = shard.execute(spec, &args);
         }
@@ -275,7 +275,7 @@ fn repeated(words: &[&'static [u8]], more: &[&'static [u8]], times: usize) -> Ve
 
 /// Checks that short commands whose result would exhaust a node's memory or time are refused up front.
 #[test]
-fn what_multiplies_what_is_stored_is_refused_before() {
+fn commands_with_huge_results_are_refused_up_front() {
     let mut shard = Shard::default();
     shard.run(&[b"ZADD", b"z", b"0", &[b'x'; 100_000]]);
     shard.run(&[b"SETBIT", b"b", b"8388607", b"1"]);
@@ -293,12 +293,12 @@ fn what_multiplies_what_is_stored_is_refused_before() {
 }
 
 #[test]
-fn no_more_names_are_explained_than_there_are_rows() {
+fn command_info_accepts_no_more_names_than_rows() {
     let mut shard = Shard::default();
     let rows = table::all().count();
     for subcommand in [b"DOCS", b"INFO"] {
-        let mut told = |names| shard.run(&repeated(&[b"COMMAND", subcommand], &[b"get"], names));
-        assert!(!matches!(told(rows), Reply::Error(_)));
-        assert_eq!(told(rows + 1), Reply::from(CommandError::TooMuchAtOnce));
+        let mut describe = |names| shard.run(&repeated(&[b"COMMAND", subcommand], &[b"get"], names));
+        assert!(!matches!(describe(rows), Reply::Error(_)));
+        assert_eq!(describe(rows + 1), Reply::from(CommandError::TooMuchAtOnce));
     }
 }

@@ -36,13 +36,13 @@ fn stored<'a>(fill: &[&str], words: &[&'a str]) -> Option<&'a str> {
     let source = words[1];
     unchecked(&mut shard, fill).unwrap();
     let stored = matches!(unchecked(&mut shard, words), Ok(Reply::Int(1..)));
-    let told = keys(words);
-    assert!(!stored || told.len() == 2, "{words:?} stored without telling: {told:?}");
+    let reported = keys(words);
+    assert!(!stored || reported.len() == 2, "{words:?} stored without telling: {reported:?}");
     for word in &words[1..] {
-        let expected = *word == source || stored && told[1] == *word;
-        assert_eq!(exists(&mut shard, word), expected, "{words:?}: {word}, told {told:?}");
+        let expected = *word == source || stored && reported[1] == *word;
+        assert_eq!(exists(&mut shard, word), expected, "{words:?}: {word}, told {reported:?}");
     }
-    stored.then(|| told[1])
+    stored.then(|| reported[1])
 }
 
 /// Generates an argument: the option name `tag`, a key in the slot of `tag`, or another option name.
@@ -73,7 +73,7 @@ fn options(
 }
 
 /// Returns the destination key that the options name, or `None` if a stray word makes that ambiguous.
-fn meant(options: &[Vec<String>]) -> Option<&str> {
+fn expected_destination(options: &[Vec<String>]) -> Option<&str> {
     let is_plain = |option: &Vec<String>| option.len() > 1 || ["asc", "DESC", "alpha"].contains(&&*option[0]);
     let names_it = |option: &&Vec<String>| option.len() == 2 && option[0].to_lowercase().starts_with("store");
     options.iter().all(is_plain).then(|| options.iter().rfind(names_it))?.map(|option| &*option[1])
@@ -83,18 +83,18 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn sort_stores_where_its_specs_tell(
+    fn sort_stores_at_the_key_of_its_key_specs(
         (tag, options) in options(&["LIMIT 0 5", "asc", "DESC", "alpha"], &["STORE", "store", "BY", "get"])
     ) {
         let source = format!("{{{tag}}}");
         let mut words = vec!["SORT", source.as_str()];
         words.extend(options.iter().flatten().map(String::as_str));
         let stored = stored(&["RPUSH", &source, "1"], &words);
-        prop_assert!(stored.is_none() || meant(&options).is_none_or(|key| stored == Some(key)), "{words:?}");
+        prop_assert!(stored.is_none() || expected_destination(&options).is_none_or(|key| stored == Some(key)), "{words:?}");
     }
 
     #[test]
-    fn georadius_stores_where_its_specs_tell(
+    fn georadius_stores_at_the_key_of_its_key_specs(
         by_member: bool,
         (tag, options) in options(&["COUNT 5", "asc", "DESC", "count 1 any"], &["STORE", "store", "STOREDIST"])
     ) {
@@ -105,7 +105,7 @@ proptest! {
         };
         words.extend(options.iter().flatten().map(String::as_str));
         let stored = stored(&["GEOADD", &source, "1", "1", "m"], &words);
-        prop_assert!(stored.is_none() || meant(&options).is_none_or(|key| stored == Some(key)), "{words:?}");
+        prop_assert!(stored.is_none() || expected_destination(&options).is_none_or(|key| stored == Some(key)), "{words:?}");
     }
 }
 
@@ -139,7 +139,7 @@ fn the_last_of_several_targets_is_written() {
 /// Checks that a destination key in another slot yields CROSSSLOT, which routing relies on to keep both keys
 /// in one group.
 #[test]
-fn a_target_in_another_slot_is_told() {
+fn a_destination_in_another_slot_is_crossslot() {
     for text in [
         "GEORADIUS {k}g 1 1 10 km STORE {k}x STORE other0",
         "GEORADIUS {k}g 1 1 10 km STOREDIST other0",

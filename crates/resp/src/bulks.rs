@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_found_again() {
+    fn pushed_bulks_are_iterated_in_order() {
         let texts: [&[u8]; 4] = [b"a", b"", b"$1\r\n", &[7; 3000]];
         let mut bulks = Bulks::default();
         texts.iter().for_each(|text| bulks.push(text));

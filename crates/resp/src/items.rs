@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn an_array_falls_into_its_items() {
+    fn an_array_is_split_into_its_items() {
         let pair = |key: &str| (Reply::bulk(key), Reply::Array(vec![Reply::Null, Reply::Double(0.5)]));
         let parts = [
             Reply::OK,
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_array_has_no_items() {
+    fn other_replies_have_no_items() {
         for text in [
             "",
             "*",

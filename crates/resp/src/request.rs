@@ -84,6 +84,10 @@ enum State {
     Head { left: u32 },
     /// The `len` bytes of an argument come next, at offset `pos`, and `left` arguments remain.
     Body { left: u32, len: u32 },
+    /// A complete multibulk request was returned; its arguments are ranges of the read buffer.
+    Complete,
+    /// A complete inline command was returned; its arguments are ranges of the scratch buffer.
+    CompleteInline,
 }
 
 /// Decodes the requests of one connection.
@@ -97,9 +101,6 @@ pub struct Decoder {
     args: Vec<Range>,
     /// The unescaped arguments of an inline command.
     scratch: Vec<u8>,
-    is_inline: bool,
-    /// True after a complete request was returned, so the next call starts a new request.
-    done: bool,
     authenticated: bool,
     bulk_bytes_max: usize,
 }
@@ -119,8 +120,6 @@ impl Decoder {
             scanned: 0,
             args: Vec::new(),
             scratch: Vec::new(),
-            is_inline: false,
-            done: false,
             authenticated,
             bulk_bytes_max: bulk_bytes_max.min(BUFFER_BYTES_MAX),
         }
@@ -141,7 +140,7 @@ impl Decoder {
 
     /// Frees the decoder's reusable buffers; does nothing while a request is partly decoded.
     pub fn release(&mut self) {
-        if self.done || (self.state == State::Start && self.pos == 0) {
+        if self.is_complete() || (self.state == State::Start && self.pos == 0) {
             self.restart();
             self.args = Vec::new();
             self.scratch = Vec::new();
@@ -151,7 +150,7 @@ impl Decoder {
     /// Decodes the request at the front of `buf`, resuming where the previous call stopped if the request was
     /// incomplete.
     pub fn decode(&mut self, buf: &[u8]) -> Result<Decoded, ProtocolError> {
-        if self.done {
+        if self.is_complete() {
             self.restart();
         }
         match self.state {
@@ -175,7 +174,7 @@ impl Decoder {
 
     /// Returns the arguments of the decoded request; `buf` must be the buffer given to [`Decoder::decode`].
     pub fn args<'a>(&'a self, buf: &'a [u8]) -> Args<'a> {
-        let buf = if self.is_inline { self.scratch.as_slice() } else { buf };
+        let buf = if self.state == State::CompleteInline { self.scratch.as_slice() } else { buf };
         Args { buf, ranges: self.args.iter() }
     }
 
@@ -183,8 +182,6 @@ impl Decoder {
         self.state = State::Start;
         self.pos = 0;
         self.scanned = 0;
-        self.done = false;
-        self.is_inline = false;
         self.args.clear();
         self.scratch.clear();
         if self.args.capacity() > ARGS_KEPT {
@@ -195,9 +192,8 @@ impl Decoder {
         }
     }
 
-    fn finish(&mut self, consumed: usize) -> Result<Decoded, ProtocolError> {
-        self.done = true;
-        Ok(Decoded::Request { consumed })
+    fn is_complete(&self) -> bool {
+        matches!(self.state, State::Complete | State::CompleteInline)
     }
 
     fn decode_inline(&mut self, buf: &[u8]) -> Result<Decoded, ProtocolError> {
@@ -216,8 +212,8 @@ impl Decoder {
             self.args.push(Range { start, len: end - start });
             start = end;
         }
-        self.is_inline = true;
-        self.finish(newline + 1)
+        self.state = State::CompleteInline;
+        Ok(Decoded::Request { consumed: newline + 1 })
     }
 
     fn decode_count(&mut self, buf: &[u8]) -> Result<Decoded, ProtocolError> {
@@ -231,17 +227,17 @@ impl Decoder {
             return Err(ProtocolError::UnauthenticatedCount);
         }
         self.advance(end + 2);
-        if count <= 0 {
-            return self.finish(end + 2);
-        }
-        self.state = State::Head { left: count as u32 };
+        self.state = if count <= 0 { State::Complete } else { State::Head { left: count as u32 } };
         self.decode_arguments(buf)
     }
 
     fn decode_arguments(&mut self, buf: &[u8]) -> Result<Decoded, ProtocolError> {
         loop {
             match self.state {
-                State::Start => return self.finish(self.pos),
+                State::Complete => return Ok(Decoded::Request { consumed: self.pos }),
+                State::Start | State::CompleteInline => {
+                    unreachable!("only a multibulk request has arguments to decode")
+                }
                 State::Head { left } => {
                     let Some(len) = self.decode_head(buf)? else {
                         return Ok(Decoded::Incomplete { need_hint: 1 });
@@ -258,7 +254,7 @@ impl Decoder {
                     }
                     self.args.push(Range { start: self.pos as u32, len });
                     self.advance(end);
-                    self.state = if left == 1 { State::Start } else { State::Head { left: left - 1 } };
+                    self.state = if left == 1 { State::Complete } else { State::Head { left: left - 1 } };
                 }
             }
         }

@@ -82,7 +82,7 @@ fn errors_have_the_texts_of_redis() {
 }
 
 #[test]
-fn strangers_may_send_little() {
+fn unauthenticated_requests_are_limited() {
     for (input, text) in [
         (&b"*11\r\n"[..], "unauthenticated multibulk length"),
         (b"*1\r\n$16385\r\n", "unauthenticated bulk length"),

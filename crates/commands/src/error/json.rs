@@ -48,10 +48,10 @@ fn fixed(error: &JsonError) -> &'static str {
 
 fn path(error: &PathError) -> String {
     let PathError { path, at, expected } = error;
-    let (before, behind) = path.split_at_checked(*at).unwrap_or((path, ""));
-    let shown = match behind {
+    let (before, after) = path.split_at_checked(*at).unwrap_or((path, ""));
+    let shown = match after {
         "" => format!("{before} <<<<----"),
-        _ => format!("{before} ---->>>> {behind}"),
+        _ => format!("{before} ---->>>> {after}"),
     };
     format!("Error occurred on position {at}, \"{shown}\", expected one of the following: {expected}.")
 }

@@ -127,6 +127,6 @@ pub fn page(
     Ok(Page { next: page.next.unwrap_or(0), found: page.elements, names_only: options.names_only })
 }
 
-pub fn answer(next: u32, found: Vec<Reply>) -> Reply {
+pub fn page_reply(next: u32, found: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::bulk(itoa::Buffer::new().format(next)), Reply::Array(found)])
 }

@@ -18,7 +18,7 @@ use datatypes::number::parse_f64;
 use resp::{Protocol, Reply};
 
 use super::Outcome;
-use super::sorted_set::{Rules, ScoreRange, add, sorted_set, store};
+use super::sorted_set::{AddOptions, ScoreRange, add, sorted_set, store};
 use crate::args::is;
 use crate::{CommandError, Cx};
 
@@ -26,7 +26,7 @@ use crate::{CommandError, Cx};
 fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, CommandError> {
     let number = |text| parse_f64(text).ok_or(CommandError::NotFloat);
     let point = Point { longitude: number(longitude)?, latitude: number(latitude)? };
-    if point.is_valid() { Ok(point) } else { Err(GeoError::NotOnTheMap(point).into()) }
+    if point.is_valid() { Ok(point) } else { Err(GeoError::InvalidCoordinates(point).into()) }
 }
 
 /// Returns the length in metres of the distance unit `name` (m, km, ft or mi).

@@ -1,6 +1,7 @@
 //! The handlers of the commands on keys of any type and on entire databases.
 
 mod basic;
+mod database;
 mod dump;
 mod expire;
 mod memory;
@@ -10,9 +11,9 @@ mod rename;
 pub mod scan;
 mod slot;
 mod swap;
-mod whole;
 
 pub use basic::*;
+pub use database::*;
 pub use dump::*;
 pub use expire::*;
 pub use memory::*;
@@ -21,4 +22,3 @@ pub use random::*;
 pub use rename::*;
 pub use slot::*;
 pub use swap::*;
-pub use whole::*;

@@ -24,13 +24,13 @@ use crate::{Args, CommandError, Cx};
 /// [ALPHA]`.
 pub fn sort_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, false, cx.reach)?;
-    answer(kv, args.at(0)?, &options, cx)
+    sort_and_reply(kv, args.at(0)?, &options, cx)
 }
 
 /// Executes SORT, which works like SORT_RO and can also STORE the result as a list.
 pub fn sort(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, true, cx.reach)?;
-    let Some(target) = options.store else { return answer(kv.as_kv(), args.at(0)?, &options, cx) };
+    let Some(target) = options.store else { return sort_and_reply(kv.as_kv(), args.at(0)?, &options, cx) };
     let found = sorted(kv.as_kv(), args.at(0)?, &options, cx)?;
     let found: Vec<Bytes> = found.into_iter().map(Option::unwrap_or_default).collect();
     let mut keyspace = keyspace(kv, cx);
@@ -38,7 +38,7 @@ pub fn sort(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(count(found.len()))
 }
 
-fn answer(kv: &mut dyn Kv, key: &[u8], options: &Options<'_>, cx: &Cx) -> Outcome {
+fn sort_and_reply(kv: &mut dyn Kv, key: &[u8], options: &Options<'_>, cx: &Cx) -> Outcome {
     let found = sorted(kv, key, options, cx)?;
     Ok(Reply::Array(found.into_iter().map(bulk_or_null).collect()))
 }

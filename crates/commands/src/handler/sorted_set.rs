@@ -26,7 +26,7 @@ pub use read::*;
 pub use remove::*;
 pub use scan::*;
 
-pub(super) use add::{Rules, add};
+pub(super) use add::{AddOptions, add};
 pub(super) use span::ScoreRange;
 
 use datatypes::number::parse_f64;

@@ -79,11 +79,11 @@ fn in_group<T>(
     cx: &Cx,
     work: impl FnOnce(&Stream, &mut GroupEdit, &mut dyn KvMut) -> Result<T, CommandError>,
 ) -> Result<Option<T>, CommandError> {
-    let Some((answer, changed)) = read_in_group(kv, key, name, cx, work)? else { return Ok(None) };
+    let Some((result, changed)) = read_in_group(kv, key, name, cx, work)? else { return Ok(None) };
     if changed {
         kv.modified(&datatypes::key::head_buf(cx.db, key));
     }
-    Ok(Some(answer))
+    Ok(Some(result))
 }
 
 /// Runs `work` like [`in_group`] but does not mark the key as modified, because a read by XREADGROUP cannot
@@ -97,16 +97,16 @@ fn read_in_group<T>(
 ) -> Result<Option<(T, bool)>, CommandError> {
     let Some(stream) = open(kv.as_kv(), key, cx)? else { return Ok(None) };
     let Some(mut group) = GroupEdit::open(&stream, kv, name)? else { return Ok(None) };
-    let answer = work(&stream, &mut group, kv)?;
+    let result = work(&stream, &mut group, kv)?;
     let changed = group.save(kv);
-    Ok(Some((answer, changed)))
+    Ok(Some((result, changed)))
 }
 
 /// The keyspace event for the creation of a consumer.
 const CONSUMER_CREATED: Event = Event::stream("xgroup-createconsumer");
 
 /// Updates a consumer's seen time, creating the consumer and emitting its keyspace event if it is new.
-fn see_consumer(
+fn touch_consumer(
     kv: &mut dyn KvMut,
     key: &[u8],
     group: &mut GroupEdit,

@@ -2,13 +2,13 @@
 
 use resp::Reply;
 
-use super::{asked, by_full_name};
+use super::{by_full_name, requested_names};
 use crate::doc::Arg;
 use crate::{Args, CommandError, Spec, table};
 
 /// Executes `COMMAND DOCS [name …]`; unknown names are omitted from the reply.
 pub fn docs(args: &Args<'_>) -> Result<Reply, CommandError> {
-    Ok(match asked(args)? {
+    Ok(match requested_names(args)? {
         [] => documented(table::commands()),
         names => documented(names.iter().filter_map(|name| by_full_name(name))),
     })

@@ -28,12 +28,12 @@ fn keys_of(argv: &[&[u8]], show: impl Fn(&[u8], &KeySpec) -> Reply) -> Result<Re
     let args = &argv[1..];
     let of_spec = |keys: &'static KeySpec| {
         // Redis extracts keys with the key spec that it reports to clients, unless that spec is incomplete.
-        let asked = if keys.flags & key_flag::INCOMPLETE == 0 { keys.told() } else { *keys };
-        asked.indices(args).map(move |at| (at, keys))
+        let locator = if keys.flags & key_flag::INCOMPLETE == 0 { keys.reported() } else { *keys };
+        locator.indices(args).map(move |at| (at, keys))
     };
     // A command with an invalid `numkeys` argument has no keys.
-    let is_right = !spec.keys.iter().any(|keys| keys.falls_short(args));
-    let keys = spec.keys.iter().filter(|keys| is_right && is_key(keys));
+    let is_valid = !spec.keys.iter().any(|keys| keys.has_invalid_count(args));
+    let keys = spec.keys.iter().filter(|keys| is_valid && is_key(keys));
     let in_use = |keys: &KeySpec| KeySpec { flags: spec.key_flags(keys, args), ..*keys };
     let found: Vec<_> = keys.flat_map(of_spec).map(|(at, keys)| show(args[at], &in_use(keys))).collect();
     if found.is_empty() && !spec.flags.has(flag::NO_MANDATORY_KEYS) {

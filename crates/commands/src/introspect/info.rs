@@ -2,7 +2,7 @@
 
 use resp::Reply;
 
-use super::{asked, by_full_name};
+use super::{by_full_name, requested_names};
 use crate::flags::flag;
 use crate::keyspec::{Begin, Find, KeySpec, legacy_range};
 use crate::{Args, CommandError, Spec, table};
@@ -14,7 +14,7 @@ pub fn all_info() -> Reply {
 
 /// Executes `COMMAND INFO [name …]`; an unknown name yields null.
 pub fn info(args: &Args<'_>) -> Result<Reply, CommandError> {
-    Ok(match asked(args)? {
+    Ok(match requested_names(args)? {
         [] => all_info(),
         names => Reply::Array(names.iter().map(|n| by_full_name(n).map_or(Reply::Null, describe)).collect()),
     })
@@ -32,7 +32,7 @@ fn describe(spec: &Spec) -> Reply {
         Reply::Int(step),
         Reply::Set(spec.categories().names().map(|name| Reply::Status(format!("@{name}").into())).collect()),
         Reply::Set(spec.tips.iter().map(Reply::bulk).collect()),
-        Reply::Set(spec.keys.iter().map(|keys| key_spec(&keys.told())).collect()),
+        Reply::Set(spec.keys.iter().map(|keys| key_spec(&keys.reported())).collect()),
         // Redis replies with an empty set, not an array, for a command without subcommands.
         match spec.subcommands {
             [] => Reply::Set(Vec::new()),

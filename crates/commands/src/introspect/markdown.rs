@@ -25,7 +25,8 @@ pub fn markdown() -> String {
 
 fn section(out: &mut String, group: Group) {
     let title = group.name();
-    write!(out, "\n## {}{}\n\n", title[..1].to_ascii_uppercase(), &title[1..]).expect("a String takes all");
+    write!(out, "\n## {}{}\n\n", title[..1].to_ascii_uppercase(), &title[1..])
+        .expect("writing to a String cannot fail");
     out.push_str("| Command | What it does | Where | Since | Complexity | Flags | Categories |\n");
     out.push_str("|---|---|---|---|---|---|---|\n");
     let executable = |spec: &&Spec| !spec.internal && !matches!(spec.kind, Kind::Container);

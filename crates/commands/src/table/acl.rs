@@ -5,8 +5,8 @@ use crate::flags::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
 use crate::spec::{apart, at_least, container, exactly, local};
 use crate::{ApartCommand, Id, ProxyCommand, Spec};
 
-const ASKS: u32 = NOSCRIPT | LOADING | STALE;
-const ADMINISTERS: u32 = ASKS | ADMIN;
+const QUERY_FLAGS: u32 = NOSCRIPT | LOADING | STALE;
+const ADMIN_FLAGS: u32 = QUERY_FLAGS | ADMIN;
 const EACH_USER: &str = "O(N) where N is the number of users";
 
 pub static ROWS: &[Spec] = &[container(
@@ -14,7 +14,7 @@ pub static ROWS: &[Spec] = &[container(
     "acl",
     &[
         local(Id::AclCat, "acl|cat", at_least(2), ProxyCommand::AclCat)
-            .flags(ASKS)
+            .flags(QUERY_FLAGS)
             .doc(
                 Group::Server,
                 "6.0.0",
@@ -23,19 +23,19 @@ pub static ROWS: &[Spec] = &[container(
             )
             .args(&[string("category").optional()]),
         apart(Id::AclDeluser, "acl|deluser", at_least(3), ApartCommand::AclDelUser)
-            .flags(ADMINISTERS)
+            .flags(ADMIN_FLAGS)
             .doc(Group::Server, "6.0.0", EACH_USER, "Deletes users and closes their connections.")
             .args(&[string("username").multiple()]),
         local(Id::AclDryrun, "acl|dryrun", at_least(4), ProxyCommand::AclDryRun)
-            .flags(ADMINISTERS)
+            .flags(ADMIN_FLAGS)
             .doc(Group::Server, "7.0.0", "O(1)", "Tells whether a user may execute a command.")
             .args(&[string("username"), string("command"), string("arg").optional().multiple()]),
         local(Id::AclGenpass, "acl|genpass", at_least(2), ProxyCommand::AclGenPass)
-            .flags(ASKS)
+            .flags(QUERY_FLAGS)
             .doc(Group::Server, "6.0.0", "O(1)", "Makes up a password.")
             .args(&[integer("bits").optional()]),
         local(Id::AclGetuser, "acl|getuser", exactly(3), ProxyCommand::AclGetUser)
-            .flags(ADMINISTERS)
+            .flags(ADMIN_FLAGS)
             .doc(
                 Group::Server,
                 "6.0.0",
@@ -49,20 +49,20 @@ pub static ROWS: &[Spec] = &[container(
             "O(1)",
             "Lists the subcommands.",
         ),
-        local(Id::AclList, "acl|list", exactly(2), ProxyCommand::AclList).flags(ADMINISTERS).doc(
+        local(Id::AclList, "acl|list", exactly(2), ProxyCommand::AclList).flags(ADMIN_FLAGS).doc(
             Group::Server,
             "6.0.0",
             EACH_USER,
             "Lists users and their rules.",
         ),
-        apart(Id::AclLoad, "acl|load", exactly(2), ApartCommand::AclLoad).flags(ADMINISTERS).doc(
+        apart(Id::AclLoad, "acl|load", exactly(2), ApartCommand::AclLoad).flags(ADMIN_FLAGS).doc(
             Group::Server,
             "6.0.0",
             EACH_USER,
             "Replaces all users by those of the ACL file.",
         ),
         local(Id::AclLog, "acl|log", at_least(2), ProxyCommand::AclLog)
-            .flags(ADMINISTERS)
+            .flags(ADMIN_FLAGS)
             .doc(
                 Group::Server,
                 "6.0.0",
@@ -70,14 +70,14 @@ pub static ROWS: &[Spec] = &[container(
                 "Lists what was refused to users lately.",
             )
             .args(&[one_of("operation", &[integer("count"), word("reset", "RESET")]).optional()]),
-        apart(Id::AclSave, "acl|save", exactly(2), ApartCommand::AclSave).flags(ADMINISTERS).doc(
+        apart(Id::AclSave, "acl|save", exactly(2), ApartCommand::AclSave).flags(ADMIN_FLAGS).doc(
             Group::Server,
             "6.0.0",
             EACH_USER,
             "Writes all users to the ACL file.",
         ),
         apart(Id::AclSetuser, "acl|setuser", at_least(3), ApartCommand::AclSetUser)
-            .flags(ADMINISTERS)
+            .flags(ADMIN_FLAGS)
             .doc(
                 Group::Server,
                 "6.0.0",
@@ -85,13 +85,13 @@ pub static ROWS: &[Spec] = &[container(
                 "Creates a user or changes its rules.",
             )
             .args(&[string("username"), string("rule").optional().multiple()]),
-        local(Id::AclUsers, "acl|users", exactly(2), ProxyCommand::AclUsers).flags(ADMINISTERS).doc(
+        local(Id::AclUsers, "acl|users", exactly(2), ProxyCommand::AclUsers).flags(ADMIN_FLAGS).doc(
             Group::Server,
             "6.0.0",
             EACH_USER,
             "Lists the names of users.",
         ),
-        local(Id::AclWhoami, "acl|whoami", exactly(2), ProxyCommand::AclWhoAmI).flags(ASKS).doc(
+        local(Id::AclWhoami, "acl|whoami", exactly(2), ProxyCommand::AclWhoAmI).flags(QUERY_FLAGS).doc(
             Group::Server,
             "6.0.0",
             "O(1)",

@@ -21,17 +21,17 @@ const PX: Arg = integer("milliseconds").token("PX");
 const EXAT: Arg = unix_time("unix-time-seconds").token("EXAT");
 const PXAT: Arg = unix_time("unix-time-milliseconds").token("PXAT");
 const KEY_AND_FIELDS: &[Arg] = &[key_arg("key", 0), FIELDS];
-const ASKED: &[KeySpec] = &[key(1, RO | ACCESS)];
-const CHANGED: &[KeySpec] = &[key(1, RW | UPDATE)];
+const READ_KEY: &[KeySpec] = &[key(1, RO | ACCESS)];
+const WRITTEN_KEY: &[KeySpec] = &[key(1, RW | UPDATE)];
 const BY_FIELD: Spread = Spread::Counted { step: 1, merge: Some(Merge::ByKeyOrder) };
 const COST: &str = "O(N) where N is the number of fields named";
 
 const fn set(id: Id, name: &'static str, handler: WriteFn) -> Spec {
-    write(id, name, at_least(6), CHANGED, handler).flags(DENYOOM | FAST).acl(category::HASH)
+    write(id, name, at_least(6), WRITTEN_KEY, handler).flags(DENYOOM | FAST).acl(category::HASH)
 }
 
-const fn ask(id: Id, name: &'static str, handler: ReadFn, summary: &'static str) -> Spec {
-    read(id, name, at_least(5), ASKED, handler)
+const fn ttl_query(id: Id, name: &'static str, handler: ReadFn, summary: &'static str) -> Spec {
+    read(id, name, at_least(5), READ_KEY, handler)
         .flags(FAST)
         .acl(category::HASH)
         .doc(Group::Hash, "7.4.0", COST, summary)
@@ -47,7 +47,7 @@ pub static ROWS: &[Spec] = &[
         .spread(BY_FIELD)
         .doc(Group::Hash, "7.4.0", COST, "Sets the moment at which fields of a hash expire, in Unix seconds.")
         .args(&[key_arg("key", 0), unix_time("unix-time-seconds"), CONDITION, FIELDS]),
-    ask(
+    ttl_query(
         Id::Hexpiretime,
         "hexpiretime",
         hash::hexpiretime,
@@ -76,7 +76,7 @@ pub static ROWS: &[Spec] = &[
             one_of("expiration", &[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]).optional(),
             FIELDS,
         ]),
-    write(Id::Hpersist, "hpersist", at_least(5), CHANGED, hash::hpersist)
+    write(Id::Hpersist, "hpersist", at_least(5), WRITTEN_KEY, hash::hpersist)
         .spread(BY_FIELD)
         .flags(FAST)
         .acl(category::HASH)
@@ -95,14 +95,14 @@ pub static ROWS: &[Spec] = &[
             "Sets the moment at which fields of a hash expire, in Unix milliseconds.",
         )
         .args(&[key_arg("key", 0), unix_time("unix-time-milliseconds"), CONDITION, FIELDS]),
-    ask(
+    ttl_query(
         Id::Hpexpiretime,
         "hpexpiretime",
         hash::hpexpiretime,
         "Answers the moments at which fields of a hash expire, in Unix milliseconds.",
     )
     .spread(BY_FIELD),
-    ask(
+    ttl_query(
         Id::Hpttl,
         "hpttl",
         hash::hpttl,
@@ -110,7 +110,7 @@ pub static ROWS: &[Spec] = &[
     )
     .spread(BY_FIELD)
     .tips(&["nondeterministic_output"]),
-    write(Id::Hsetex, "hsetex", at_least(6), CHANGED, hash::hsetex)
+    write(Id::Hsetex, "hsetex", at_least(6), WRITTEN_KEY, hash::hsetex)
         .spread(Spread::Counted { step: 2, merge: None })
         .flags(DENYOOM | FAST)
         .acl(category::HASH)
@@ -121,7 +121,12 @@ pub static ROWS: &[Spec] = &[
             one_of("expiration", &[EX, PX, EXAT, PXAT, word("keepttl", "KEEPTTL")]).optional(),
             PAIRS,
         ]),
-    ask(Id::Httl, "httl", hash::httl, "Answers the remaining time to live of fields of a hash in seconds.")
-        .spread(BY_FIELD)
-        .tips(&["nondeterministic_output"]),
+    ttl_query(
+        Id::Httl,
+        "httl",
+        hash::httl,
+        "Answers the remaining time to live of fields of a hash in seconds.",
+    )
+    .spread(BY_FIELD)
+    .tips(&["nondeterministic_output"]),
 ];

@@ -186,7 +186,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(600), failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn changes_leave_what_they_should(
+    fn random_changes_match_the_model(
         document in any_value(),
         changes in prop::collection::vec((any_path(), any_change()), 1..8),
     ) {

@@ -251,7 +251,7 @@ fn dumped(shard: &mut Shard) -> Bytes {
 }
 
 #[test]
-fn a_payload_brings_expiries_along_but_no_fields_that_have_expired() {
+fn restore_keeps_field_expiries_and_skips_expired_fields() {
     for entries in [1, 100] {
         let mut world = World::new(entries);
         world.run("HSET h a 1 b 2 c 3");
@@ -300,7 +300,7 @@ fn fields_of_a_large_hash_leave_the_store_in_steps() {
 }
 
 #[test]
-fn what_expires_as_it_is_set_is_announced_as_set_and_taken() {
+fn a_field_set_with_a_past_expiry_emits_set_and_delete_events() {
     let mut shard = Shard::default();
     shard.kv.listen();
     for (line, events) in [

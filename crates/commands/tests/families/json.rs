@@ -21,15 +21,16 @@ fn with(document: &str) -> Shard {
 /// format.
 fn ask(shard: &mut Shard, line: &str) -> String {
     shard.cx.protocol = Protocol::Resp3;
-    told(&run(shard, &line.split(' ').collect::<Vec<_>>()))
+    show_resp3(&run(shard, &line.split(' ').collect::<Vec<_>>()))
 }
 
-fn told(reply: &Reply) -> String {
-    let list = |items: &[Reply]| items.iter().map(told).collect::<Vec<_>>().join(" ");
+fn show_resp3(reply: &Reply) -> String {
+    let list = |items: &[Reply]| items.iter().map(show_resp3).collect::<Vec<_>>().join(" ");
     match reply {
         Reply::Array(items) => format!("[{}]", list(items)),
         Reply::Map(fields) => {
-            let field = |(name, value): &(Reply, Reply)| format!("{}:{}", told(name), told(value));
+            let field =
+                |(name, value): &(Reply, Reply)| format!("{}:{}", show_resp3(name), show_resp3(value));
             format!("{{{}}}", fields.iter().map(field).collect::<Vec<_>>().join(" "))
         }
         Reply::Bool(flag) => format!("#{flag}"),
@@ -114,7 +115,7 @@ fn a_path_that_finds_a_part_often_does_not_multiply_it() {
 }
 
 #[test]
-fn a_value_that_is_found_often_does_not_take_for_ever() {
+fn repeated_matches_have_a_work_limit() {
     let mut shard = with(&format!("[[{}0]]", "0,".repeat(100_000)));
     let often = format!("$[{}0]", "0,".repeat(20_000));
     for argv in [

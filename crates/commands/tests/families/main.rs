@@ -1,6 +1,7 @@
 //! Tests that case scripts cannot express, such as costs, large values and models, with one module for each
 //! command family.
 
+mod database;
 mod hash_expiry;
 mod hashes;
 mod json;
@@ -12,4 +13,3 @@ mod streams;
 #[path = "../support/mod.rs"]
 mod support;
 mod watched;
-mod whole;

@@ -11,7 +11,7 @@ use datatypes::{Slot, kv::SHARDS};
 use resp::Reply;
 use topology::namespace::{shard_key, shard_of, shards};
 
-use crate::support::shard::{Shard, spelt_out};
+use crate::support::shard::{Shard, expand_bulks};
 
 /// An in-memory store that holds all shards of one namespace.
 struct Namespace {
@@ -39,7 +39,7 @@ impl Namespace {
         let task = Task::decode(&args).expect("a task");
         assert_eq!(task.name(), Some(words[1]));
         let cx: Cx = self.store.cx;
-        spelt_out(task.run(&mut self.store.kv, &cx).unwrap())
+        expand_bulks(task.run(&mut self.store.kv, &cx).unwrap())
     }
 
     /// Executes `command` as three groups would and merges their replies as the proxy does.
@@ -58,7 +58,7 @@ fn int(reply: &Reply) -> i64 {
 }
 
 #[test]
-fn the_whole_is_the_sum_of_its_shards() {
+fn a_namespace_replies_like_one_hash() {
     let mut namespace = Namespace::of_fields(3000);
     assert_eq!(int(&namespace.ask("HLEN users")), 3000);
     assert_eq!(int(&namespace.ask("EXISTS users")), 1);

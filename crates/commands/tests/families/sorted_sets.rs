@@ -130,7 +130,7 @@ fn every_member_has_its_chance() {
 }
 
 #[test]
-fn who_finds_nothing_is_answered_null_where_nobody_waits() {
+fn blocking_pops_return_null_when_they_cannot_block() {
     let mut shard = Shard::default();
     for line in ["BZPOPMIN {z}1 {z}2 0", "BZPOPMAX {z}1 1.5", "BZMPOP 0 1 {z}1 MIN"] {
         assert_eq!(ask(&mut shard, line), "nil", "{line}");

@@ -26,7 +26,7 @@ fn len(shard: &mut Shard) -> String {
 }
 
 #[test]
-fn about_so_many_means_whole_nodes_of_a_hundred() {
+fn approximate_trimming_removes_full_nodes() {
     let mut shard = filled(1050);
     assert_eq!(show(&ask(&mut shard, "XTRIM s MAXLEN ~ 1001")), ":0");
     assert_eq!(show(&ask(&mut shard, "XTRIM s MAXLEN ~ 850")), ":200");
@@ -103,7 +103,7 @@ fn resp3_has_maps() {
 }
 
 #[test]
-fn those_who_wait_say_so_and_know_from_where_on() {
+fn blocking_reads_would_block_and_resolve_the_last_id() {
     let mut shard = filled(3);
     let words = |line: &'static str| line.split(' ').map(str::as_bytes).collect::<Vec<&[u8]>>();
     let argv = words("XREAD BLOCK 0 COUNT 5 STREAMS s $ {s}2 $ 0-5 $");
@@ -120,7 +120,7 @@ fn those_who_wait_say_so_and_know_from_where_on() {
 }
 
 #[test]
-fn what_is_pending_is_found_among_many() {
+fn pending_entries_are_found_among_many() {
     let mut shard = filled(3000);
     ask(&mut shard, "XGROUP CREATE s g 0");
     ask(&mut shard, "XREADGROUP GROUP g a COUNT 2000 STREAMS s >");
@@ -253,7 +253,7 @@ proptest! {
 
     /// Checks that XREVRANGE returns the reverse of XRANGE across stream nodes and deleted entries.
     #[test]
-    fn backwards_is_the_reverse(deleted in prop::collection::btree_set(1..400usize, 0..300), from in 0..410usize, to in 0..410usize) {
+    fn xrevrange_is_the_reverse_of_xrange(deleted in prop::collection::btree_set(1..400usize, 0..300), from in 0..410usize, to in 0..410usize) {
         let mut shard = filled(399);
         deleted.iter().for_each(|ms| drop(ask(&mut shard, &format!("XDEL s {ms}-0"))));
         let Reply::Array(mut there) = ask(&mut shard, &format!("XRANGE s {from} {to}")) else { panic!("an array") };
@@ -264,7 +264,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_dumped_is_restored(entries in prop::collection::vec("[a-z0-9-]{0,70}", 0..250), deleted in prop::collection::vec(0..250usize, 0..30)) {
+    fn a_dumped_stream_is_restored(entries in prop::collection::vec("[a-z0-9-]{0,70}", 0..250), deleted in prop::collection::vec(0..250usize, 0..30)) {
         let mut shard = Shard::default();
         for (at, text) in entries.iter().enumerate() {
             let id = format!("{at}-1");

@@ -10,12 +10,12 @@ use datatypes::mem::MemKv;
 use datatypes::{Kv, KvMut, ListLimit, Slot, key};
 
 /// A store wrapper that records which head records were written or marked as modified.
-struct Telling<'a> {
+struct RecordingKv<'a> {
     kv: &'a mut MemKv,
-    told: Vec<Bytes>,
+    signalled: Vec<Bytes>,
 }
 
-impl Kv for Telling<'_> {
+impl Kv for RecordingKv<'_> {
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.kv.get(key)
     }
@@ -37,14 +37,14 @@ impl Kv for Telling<'_> {
     }
 }
 
-impl KvMut for Telling<'_> {
+impl KvMut for RecordingKv<'_> {
     fn put(&mut self, key: Bytes, value: Bytes) {
-        self.told.push(key.clone());
+        self.signalled.push(key.clone());
         self.kv.put(key, value);
     }
 
     fn delete(&mut self, key: Bytes) {
-        self.told.push(key.clone());
+        self.signalled.push(key.clone());
         self.kv.delete(key);
     }
 
@@ -53,7 +53,7 @@ impl KvMut for Telling<'_> {
     }
 
     fn modified(&mut self, head: &[u8]) {
-        self.told.push(Bytes::copy_from_slice(head));
+        self.signalled.push(Bytes::copy_from_slice(head));
     }
 
     fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64) {
@@ -70,16 +70,16 @@ impl KvMut for Telling<'_> {
 }
 
 /// Executes a command and returns true if it signals a change of the key `k` to watchers.
-fn tells(shard: &mut Shard, line: &str) -> bool {
+fn signals_change(shard: &mut Shard, line: &str) -> bool {
     let argv: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let spec = resolve(&argv).unwrap_or_else(|error| panic!("{line}: {error}"));
     let Some(Handler::Write(write)) = spec.handler() else { panic!("{line} writes nothing") };
     let args = Args::new(&argv[1..]);
-    let mut kv = Telling { kv: &mut shard.kv, told: Vec::new() };
+    let mut kv = RecordingKv { kv: &mut shard.kv, signalled: Vec::new() };
     write(&mut kv, &args, &shard.cx).unwrap_or_else(|error| panic!("{line}: {error}"));
-    let told = kv.told.contains(&key::head(shard.cx.db, b"k"));
+    let signalled = kv.signalled.contains(&key::head(shard.cx.db, b"k"));
     shard.check_invariants();
-    told
+    signalled
 }
 
 /// Runs a script of commands. A line starting with `+` must signal a change, one with `-` must not, and other
@@ -95,13 +95,13 @@ fn check(script: &str) {
             ("-", command) => (Some(false), command.trim()),
             _ => (None, line),
         };
-        let told = tells(&mut shard, command);
-        assert!(expected.is_none_or(|expected| expected == told), "{line}");
+        let signalled = signals_change(&mut shard, command);
+        assert!(expected.is_none_or(|expected| expected == signalled), "{line}");
     }
 }
 
 #[test]
-fn hashes_tell() {
+fn hash_writes_signal_watchers() {
     check(
         "HSET k a 1 b 2 c 3 d 4
         + HSET k b 5
@@ -116,7 +116,7 @@ fn hashes_tell() {
 }
 
 #[test]
-fn sets_tell() {
+fn set_writes_signal_watchers() {
     check(
         "SADD k a b c d
         - SADD k a
@@ -128,7 +128,7 @@ fn sets_tell() {
 }
 
 #[test]
-fn lists_tell() {
+fn list_writes_signal_watchers() {
     let elements: Vec<String> = (0..2000).map(|at| format!("element-{at}")).collect();
     check(&format!(
         "RPUSH k {}
@@ -149,7 +149,7 @@ fn lists_tell() {
 }
 
 #[test]
-fn sorted_sets_tell() {
+fn sorted_set_writes_signal_watchers() {
     check(
         "ZADD k 1 a 2 b 3 c 4 d
         + ZADD k 5 a
@@ -172,7 +172,7 @@ fn sorted_sets_tell() {
 }
 
 #[test]
-fn streams_tell() {
+fn stream_writes_signal_watchers() {
     check(
         "XADD k 1-1 f v
         + XADD k 2-1 f v

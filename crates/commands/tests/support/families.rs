@@ -185,8 +185,8 @@ impl Words {
             ArgType::Integer if arg.name == "numkeys" => {
                 let keys = 1 + self.below(3) as usize;
                 self.times = Some(keys);
-                let told = if self.below(20) == 0 { keys + 1 } else { keys };
-                self.push(&told.to_string());
+                let numkeys = if self.below(20) == 0 { keys + 1 } else { keys };
+                self.push(&numkeys.to_string());
             }
             ArgType::Integer if arg.name == "offset" || arg.name == "timeout" => self.any(&INTEGERS[..8]),
             // Use long or invalid expire times, so that no key expires during the test.
@@ -275,7 +275,7 @@ pub trait Candidate {
     fn speak(&mut self, protocol: Protocol);
 
     /// Sets the implementation's clock to Redis's time, in Unix milliseconds.
-    fn tell_time(&mut self, _now_ms: u64) {}
+    fn set_time(&mut self, _now_ms: u64) {}
 
     fn check(&self) {}
 }
@@ -292,7 +292,7 @@ impl Candidate for Shard {
         self.cx.protocol = protocol;
     }
 
-    fn tell_time(&mut self, now_ms: u64) {
+    fn set_time(&mut self, now_ms: u64) {
         self.cx.now_ms = now_ms;
     }
 
@@ -352,7 +352,7 @@ pub fn compare(ours: &mut impl Candidate, commands: u64) {
         if is_left_out(spec, &argv) {
             continue;
         }
-        ours.tell_time(server.now_ms());
+        ours.set_time(server.now_ms());
         let our = shown(spec, &ours.run(&argv), protocol);
         let real = shown(spec, &server.run(&argv), protocol);
         history.push_back(format!("{} => {our}", line(&words.out)));

@@ -32,7 +32,7 @@ impl Shard {
     /// Resolves and executes a command and returns the reply that a client would get.
     pub fn run(&mut self, argv: &[&[u8]]) -> Reply {
         let result = resolve(argv).and_then(|spec| self.execute(spec, &argv[1..]));
-        result.map_or_else(Reply::from, spelt_out)
+        result.map_or_else(Reply::from, expand_bulks)
     }
 
     /// Executes the command of one table row; the writes of a failed command are rolled back.
@@ -100,7 +100,7 @@ fn local(command: ProxyCommand, spec: &Spec, args: &[&[u8]]) -> Result<Reply, Co
 
 /// Expands a reply of pre-encoded bulk strings into a reply with one value for each item, as a client would
 /// parse it.
-pub fn spelt_out(reply: Reply) -> Reply {
+pub fn expand_bulks(reply: Reply) -> Reply {
     let Reply::Bulks(aggregate, bulks) = reply else { return reply };
     let mut items = bulks.iter().map(Reply::bulk);
     match aggregate {

@@ -41,7 +41,7 @@ pub fn bitfield(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let old = old.map(|record| record.payload.clone()).unwrap_or_default();
     // A write operation extends the string even if it then fails with an overflow.
     let len = old.len().max(bytes_for(last_bit));
-    if len == old.len() && operations.iter().all(|operation| operation.keeps(&old)) {
+    if len == old.len() && operations.iter().all(|operation| operation.leaves_unchanged(&old)) {
         return Ok(Reply::Array(operations.iter().map(|operation| operation.preview(&old)).collect()));
     }
     let mut replies = Vec::with_capacity(operations.len());
@@ -92,12 +92,12 @@ impl Operation {
     /// value for INCRBY.
     fn preview(&self, bytes: &[u8]) -> Reply {
         let old = self.kind.get(bytes, self.offset);
-        let answer = match self.action {
+        let value = match self.action {
             Action::Get => Some(old),
             Action::Set { .. } => self.result(bytes).map(|_| old),
             Action::IncrBy { .. } => self.result(bytes),
         };
-        answer.map_or(Reply::Null, Reply::Int)
+        value.map_or(Reply::Null, Reply::Int)
     }
 
     /// Returns the value that the operation writes, or `None` for GET and for an overflow in FAIL mode.
@@ -112,7 +112,7 @@ impl Operation {
     }
 
     /// Returns true if the operation would leave `bytes` unchanged.
-    fn keeps(&self, bytes: &[u8]) -> bool {
+    fn leaves_unchanged(&self, bytes: &[u8]) -> bool {
         let old = self.kind.get(bytes, self.offset);
         self.result(bytes).is_none_or(|value| value == old)
     }
@@ -125,23 +125,23 @@ fn parse(words: &[&[u8]]) -> Result<Vec<Operation>, CommandError> {
     loop {
         rest = match rest {
             [] => return Ok(operations),
-            [word, kind, offset, behind @ ..] if is(word, "GET") => {
+            [word, kind, offset, tail @ ..] if is(word, "GET") => {
                 operations.push(operation(kind, offset, || Ok(Action::Get))?);
-                behind
+                tail
             }
-            [word, kind, offset, value, behind @ ..] if is(word, "SET") => {
+            [word, kind, offset, value, tail @ ..] if is(word, "SET") => {
                 let set = || Ok(Action::Set { value: int(value)?, overflow });
                 operations.push(operation(kind, offset, set)?);
-                behind
+                tail
             }
-            [word, kind, offset, amount, behind @ ..] if is(word, "INCRBY") => {
+            [word, kind, offset, amount, tail @ ..] if is(word, "INCRBY") => {
                 let add = || Ok(Action::IncrBy { amount: int(amount)?, overflow });
                 operations.push(operation(kind, offset, add)?);
-                behind
+                tail
             }
-            [word, how, behind @ ..] if is(word, "OVERFLOW") => {
+            [word, how, tail @ ..] if is(word, "OVERFLOW") => {
                 overflow = overflow_named(how)?;
-                behind
+                tail
             }
             _ => return Err(CommandError::Syntax),
         };

@@ -52,8 +52,8 @@ pub fn bitpos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     };
     let found = range.and_then(|range| bits::find(&value, range, bit));
     // Without an explicit end, the string counts as padded with zero bits.
-    let behind = || if bit || end_given || range.is_none() { -1 } else { value.len() as i64 * 8 };
-    Ok(Reply::Int(found.map_or_else(behind, u64::cast_signed)))
+    let not_found = || if bit || end_given || range.is_none() { -1 } else { value.len() as i64 * 8 };
+    Ok(Reply::Int(found.map_or_else(not_found, u64::cast_signed)))
 }
 
 fn unit(args: &Args<'_>, index: usize) -> Result<Unit, CommandError> {

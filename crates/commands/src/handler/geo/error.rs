@@ -7,7 +7,7 @@ use datatypes::geo::Point;
 /// The reason why a geospatial command failed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum GeoError {
-    NotOnTheMap(Point),
+    InvalidCoordinates(Point),
     Unit,
     Radius,
     NegativeRadius,
@@ -30,7 +30,7 @@ pub enum GeoError {
 impl GeoError {
     pub(crate) fn text(self) -> Cow<'static, [u8]> {
         Cow::Borrowed(match self {
-            Self::NotOnTheMap(Point { longitude, latitude }) => {
+            Self::InvalidCoordinates(Point { longitude, latitude }) => {
                 let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
                 return Cow::Owned(text.into());
             }

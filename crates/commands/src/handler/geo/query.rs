@@ -12,17 +12,21 @@ use crate::options::GEORADIUS;
 /// The variant of a geospatial search command, which determines its syntax.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// GEORADIUS (true: it accepts STORE) or GEORADIUS_RO (false).
-    Radius(bool),
-    /// GEORADIUSBYMEMBER (true: it accepts STORE) or GEORADIUSBYMEMBER_RO (false).
-    RadiusByMember(bool),
+    /// The command is GEORADIUS, or GEORADIUS_RO if it may not store.
+    Radius {
+        may_store: bool,
+    },
+    /// The command is GEORADIUSBYMEMBER, or GEORADIUSBYMEMBER_RO if it may not store.
+    RadiusByMember {
+        may_store: bool,
+    },
     Search,
     SearchStore,
 }
 
 impl Form {
     fn may_store(self) -> bool {
-        matches!(self, Self::Radius(true) | Self::RadiusByMember(true))
+        matches!(self, Self::Radius { may_store: true } | Self::RadiusByMember { may_store: true })
     }
 
     fn is_search(self) -> bool {
@@ -37,14 +41,20 @@ pub enum Sort {
     Descending,
 }
 
+/// The option that gives the centre of a GEOSEARCH: FROMMEMBER or FROMLONLAT.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Member,
+    LonLat,
+}
+
 /// The parsed arguments of a geospatial search.
 #[derive(Debug, Default)]
 pub struct Query<'a> {
-    pub middle: Option<Point>,
+    pub center: Option<Point>,
     pub shape: Option<Shape>,
-    /// True if FROMMEMBER was given, even if the key is missing and the search has no centre.
-    from_member: bool,
-    from_point: bool,
+    /// The option that gave the centre of a GEOSEARCH. It is set even if the key is missing and `center` is not.
+    origin: Option<Origin>,
     pub with_distance: bool,
     pub with_hash: bool,
     pub with_coordinates: bool,
@@ -67,15 +77,15 @@ impl<'a> Query<'a> {
     ) -> Result<Self, CommandError> {
         let mut query = Self::default();
         let options = match (form, words) {
-            (Form::Radius(_), [longitude, latitude, radius, unit, options @ ..]) => {
-                query.middle = Some(point(longitude, latitude)?);
+            (Form::Radius { .. }, [longitude, latitude, radius, unit, options @ ..]) => {
+                query.center = Some(point(longitude, latitude)?);
                 query.shape = Some(circle(radius, unit)?);
                 options
             }
             // For a missing key, Redis validates only the options, not the member, radius and unit.
-            (Form::RadiusByMember(_), [_, _, _, options @ ..]) if set.is_missing() => options,
-            (Form::RadiusByMember(_), [member, radius, unit, options @ ..]) => {
-                query.middle = Some(place_of(kv, set, member)?);
+            (Form::RadiusByMember { .. }, [_, _, _, options @ ..]) if set.is_missing() => options,
+            (Form::RadiusByMember { .. }, [member, radius, unit, options @ ..]) => {
+                query.center = Some(position_of(kv, set, member)?);
                 query.shape = Some(circle(radius, unit)?);
                 options
             }
@@ -139,18 +149,20 @@ impl<'a> Query<'a> {
                 Ok(rest)
             }
             [_, rest @ ..] if form.may_store() && (is(word, "STORE") || is(word, "STOREDIST")) => Ok(rest),
-            [member, rest @ ..] if is(word, "FROMMEMBER") && form.is_search() && !self.from_point => {
+            [member, rest @ ..]
+                if is(word, "FROMMEMBER") && form.is_search() && self.origin != Some(Origin::LonLat) =>
+            {
                 if !set.is_missing() {
-                    self.middle = Some(place_of(kv, set, member)?);
+                    self.center = Some(position_of(kv, set, member)?);
                 }
-                self.from_member = true;
+                self.origin = Some(Origin::Member);
                 Ok(rest)
             }
             [longitude, latitude, rest @ ..]
-                if is(word, "FROMLONLAT") && form.is_search() && !self.from_member =>
+                if is(word, "FROMLONLAT") && form.is_search() && self.origin != Some(Origin::Member) =>
             {
-                self.middle = Some(point(longitude, latitude)?);
-                self.from_point = true;
+                self.center = Some(point(longitude, latitude)?);
+                self.origin = Some(Origin::LonLat);
                 Ok(rest)
             }
             [radius, unit, rest @ ..]
@@ -183,7 +195,7 @@ impl<'a> Query<'a> {
                 return Err(GeoError::StoreWithOthers);
             }
         }
-        if form.is_search() && !self.from_member && !self.from_point {
+        if form.is_search() && self.origin.is_none() {
             return Err(GeoError::From(name));
         }
         if form.is_search() && self.shape.is_none() {
@@ -196,7 +208,7 @@ impl<'a> Query<'a> {
     }
 }
 
-fn place_of(kv: &mut dyn Kv, set: &SortedSet, member: &[u8]) -> Result<Point, CommandError> {
+fn position_of(kv: &mut dyn Kv, set: &SortedSet, member: &[u8]) -> Result<Point, CommandError> {
     let score = set.score(kv, member)?.ok_or(GeoError::NoSuchMember)?;
     Ok(Point::of_score(score))
 }

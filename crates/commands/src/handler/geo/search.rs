@@ -23,28 +23,28 @@ struct Found {
 
 /// Executes `GEORADIUS key longitude latitude radius unit [options]`.
 pub fn georadius(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer_or_store(kv, args, cx, Form::Radius(true))
+    search_or_store(kv, args, cx, Form::Radius { may_store: true })
 }
 
 /// Executes `GEORADIUS_RO key longitude latitude radius unit [options]`.
 pub fn georadius_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, Form::Radius(false))
+    search(kv, args, cx, Form::Radius { may_store: false })
 }
 
 /// Executes `GEORADIUSBYMEMBER key member radius unit [options]`.
 pub fn georadiusbymember(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer_or_store(kv, args, cx, Form::RadiusByMember(true))
+    search_or_store(kv, args, cx, Form::RadiusByMember { may_store: true })
 }
 
 /// Executes `GEORADIUSBYMEMBER_RO key member radius unit [options]`.
 pub fn georadiusbymember_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, Form::RadiusByMember(false))
+    search(kv, args, cx, Form::RadiusByMember { may_store: false })
 }
 
 /// Executes `GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius unit | BYBOX
 /// width height unit> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`.
 pub fn geosearch(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, Form::Search)
+    search(kv, args, cx, Form::Search)
 }
 
 /// Executes `GEOSEARCHSTORE destination source …`, which takes the search options of GEOSEARCH and
@@ -56,13 +56,13 @@ pub fn geosearchstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     store_found(kv, args.at(0)?, found, &query, "geosearchstore", cx)
 }
 
-fn answer(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
+fn search(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
     let set = sorted_set(kv, args.at(0)?, cx)?;
     let query = Query::parse(kv, &set, args.from(1), form)?;
     Ok(show(find(kv, &set, &query)?, &query, cx))
 }
 
-fn answer_or_store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
+fn search_or_store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
     let set = sorted_set(kv.as_kv(), args.at(0)?, cx)?;
     let query = Query::parse(kv.as_kv(), &set, args.from(1), form)?;
     let found = find(kv.as_kv(), &set, &query)?;
@@ -74,10 +74,10 @@ fn answer_or_store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, form: Form) -> 
 
 /// Returns the members inside the search area, sorted and limited as the query requests.
 fn find(kv: &mut dyn Kv, set: &SortedSet, query: &Query<'_>) -> Result<Vec<Found>, CommandError> {
-    let (Some(middle), Some(shape)) = (query.middle, query.shape) else { return Ok(Vec::new()) };
+    let (Some(center), Some(shape)) = (query.center, query.shape) else { return Ok(Vec::new()) };
     let limit = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
     let mut found = Vec::new();
-    for cell in cells_around(shape, middle) {
+    for cell in cells_around(shape, center) {
         if found.len() >= limit {
             break;
         }
@@ -88,7 +88,7 @@ fn find(kv: &mut dyn Kv, set: &SortedSet, query: &Query<'_>) -> Result<Vec<Found
                 return ControlFlow::Break(());
             }
             let point = Point::of_score(score);
-            if let Some(distance_m) = shape.distance_inside_m(middle, point) {
+            if let Some(distance_m) = shape.distance_inside_m(center, point) {
                 let member = Bytes::copy_from_slice(member);
                 found.push(Found { member, score, point, distance_m });
             }

@@ -15,5 +15,5 @@ pub fn hscan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
         true => found.map(|field| Reply::Bulk(field.name)).collect(),
         false => found.flat_map(|field| [Reply::Bulk(field.name), Reply::Bulk(field.value)]).collect(),
     };
-    Ok(elements::answer(page.next, shown))
+    Ok(elements::page_reply(page.next, shown))
 }

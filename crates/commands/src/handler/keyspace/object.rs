@@ -60,16 +60,11 @@ pub fn freq(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     with_record(kv, args, cx, |_| Err(CommandError::FrequencyNotTracked))
 }
 
-/// Looks up the key of an OBJECT subcommand (the second argument) and returns `answer` for its record, or
+/// Looks up the key of an OBJECT subcommand (the second argument) and returns `reply` for its record, or
 /// null if the key is missing.
-fn with_record(
-    kv: &mut dyn Kv,
-    args: &Args<'_>,
-    cx: &Cx,
-    answer: impl FnOnce(&Record) -> Outcome,
-) -> Outcome {
+fn with_record(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, reply: impl FnOnce(&Record) -> Outcome) -> Outcome {
     match reader(kv, cx).peek(args.at(1)?)? {
-        Some(record) => answer(&record),
+        Some(record) => reply(&record),
         None => Ok(Reply::Null),
     }
 }

@@ -21,15 +21,15 @@ const SAMPLE_MAX: u64 = 128;
 const ENDS_ONE_IN: u64 = 256;
 
 pub fn randomkey(kv: &mut dyn Kv, _: &Args<'_>, cx: &Cx) -> Outcome {
-    let mut draw = Draw { kv, cx, random: Random::new(cx.seed), key: None, seen: 0 };
-    if draw.kv.key_count(cx.db) > 0 {
-        draw.by_slot()?;
+    let mut sampler = Sampler { kv, cx, random: Random::new(cx.seed), key: None, seen: 0 };
+    if sampler.kv.key_count(cx.db) > 0 {
+        sampler.sample()?;
     }
-    Ok(draw.key.map_or(Reply::Null, Reply::Bulk))
+    Ok(sampler.key.map_or(Reply::Null, Reply::Bulk))
 }
 
 /// A reservoir sampler that picks one of the unexpired keys that it visits, each with equal probability.
-struct Draw<'a> {
+struct Sampler<'a> {
     kv: &'a mut dyn Kv,
     cx: &'a Cx,
     random: Random,
@@ -37,8 +37,8 @@ struct Draw<'a> {
     seen: u64,
 }
 
-impl Draw<'_> {
-    fn by_slot(&mut self) -> Result<(), CommandError> {
+impl Sampler<'_> {
+    fn sample(&mut self) -> Result<(), CommandError> {
         let scope = self.kv.scope();
         let counts = self.kv.key_counts(self.cx.db);
         let weight =
@@ -56,15 +56,15 @@ impl Draw<'_> {
                 passed = passed.saturating_sub(keys);
                 is_here
             });
-            let slot = slot.expect("fewer than there are");
-            if self.of_slot(slot)? {
+            let slot = slot.expect("the drawn number is below the total weight of the slots");
+            if self.sample_slot(slot)? {
                 return Ok(());
             }
             drawn = slot.number();
         }
         for (mut from, end) in [(drawn, SLOT_COUNT), (0, drawn)] {
             while let Some(slot) = slots::next_used_slot_of(self.kv, &scope, from, end, self.cx.db)? {
-                if self.of_slot(slot)? {
+                if self.sample_slot(slot)? {
                     return Ok(());
                 }
                 from = slot.number() + 1;
@@ -75,13 +75,13 @@ impl Draw<'_> {
 
     /// Picks a random key of `slot` and returns true if there is one. In a slot with many keys, it samples
     /// from a random starting key.
-    fn of_slot(&mut self, slot: Slot) -> Result<bool, CommandError> {
-        if self.look(slot, b"")? == SAMPLE_MAX
+    fn sample_slot(&mut self, slot: Slot) -> Result<bool, CommandError> {
+        if self.sample_from(slot, b"")? == SAMPLE_MAX
             && let Some(start) = descend(self.kv, slot, &mut self.random, self.cx)?
         {
             let among_first = self.key.take();
             self.seen = 0;
-            self.look(slot, &start)?;
+            self.sample_from(slot, &start)?;
             self.key = self.key.take().or(among_first);
         }
         Ok(self.key.is_some())
@@ -89,7 +89,7 @@ impl Draw<'_> {
 
     /// Samples at most [`SAMPLE_MAX`] keys of `slot`, beginning at the key `start`, and returns how many it
     /// visited.
-    fn look(&mut self, slot: Slot, start: &[u8]) -> Result<u64, CommandError> {
+    fn sample_from(&mut self, slot: Slot, start: &[u8]) -> Result<u64, CommandError> {
         let Self { kv, cx, random, key: drawn, seen } = self;
         let before = *seen;
         slots::keys_of_slot_from(*kv, slot, cx.db, start, cx.now_ms, &mut |key, _| {

@@ -109,7 +109,7 @@ pub fn scan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
         if slot.number() != cursor.slot {
             cursor = Cursor { slot: slot.number(), position: 0 };
         }
-        let part = Part::collect(kv, slot, cursor, budget.max(SMALL_SLOT_KEYS), cx)?;
+        let part = KeyRun::collect(kv, slot, cursor, budget.max(SMALL_SLOT_KEYS), cx)?;
         budget = budget.saturating_sub(part.keys.len().max(1));
         let kept = part.keys.into_iter().filter(|(key, kind)| options.accepts(key, *kind));
         found.extend(kept.map(|(key, _)| Reply::Bulk(key)));
@@ -132,26 +132,26 @@ pub fn scan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// A run of consecutive keys of one slot, read in one SCAN step.
-struct Part {
+struct KeyRun {
     keys: Vec<(Bytes, Type)>,
     /// The slot's next key after this run, if there is one.
     next: Option<Bytes>,
 }
 
-impl Part {
-    /// Reads `most` keys of `slot` from the cursor's position; fewer only if the slot ends.
+impl KeyRun {
+    /// Reads `max_keys` keys of `slot` from the cursor's position; fewer only if the slot ends.
     fn collect(
         kv: &mut dyn Kv,
         slot: Slot,
         cursor: Cursor,
-        most: usize,
+        max_keys: usize,
         cx: &Cx,
     ) -> Result<Self, CommandError> {
         let first = key_at(kv, slot, cursor, cx)?;
         let mut part = Self { keys: Vec::new(), next: None };
         slots::keys_of_slot_from(kv, slot, cx.db, &first, cx.now_ms, &mut |key, kind| {
             let key = Bytes::copy_from_slice(key);
-            if part.keys.len() < most {
+            if part.keys.len() < max_keys {
                 part.keys.push((key, kind));
                 return ControlFlow::Continue(());
             }

@@ -6,7 +6,7 @@ use datatypes::list::End;
 use resp::Reply;
 
 use super::super::{Outcome, keyspace};
-use super::pop::{PopFirst, first_list};
+use super::pop::{MultiPop, first_list};
 use super::transfer::Transfer;
 use super::{edit, popped};
 use crate::blocking::timeout_ms;
@@ -36,7 +36,7 @@ fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
 
 /// Executes `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`.
 pub fn blmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let pop = PopFirst::parse(args.from(1))?;
+    let pop = MultiPop::parse(args.from(1))?;
     timeout_ms(args.at(0)?, cx.now_ms)?;
     pop.execute(kv, cx)?.ok_or(CommandError::WouldBlock(Null::Array))
 }

@@ -15,7 +15,7 @@ use crate::{Args, CommandError, Cx};
 /// Executes `LINSERT key BEFORE|AFTER pivot element` and returns the new length, or -1 if the pivot is not
 /// found.
 pub fn linsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let behind = match args.at(1)? {
+    let offset = match args.at(1)? {
         word if is(word, "AFTER") => 1,
         word if is(word, "BEFORE") => 0,
         _ => return Err(CommandError::Syntax),
@@ -27,7 +27,7 @@ pub fn linsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let found = indices(&mut list, args.at(2)?, End::Front, 1)?;
     let Some(pivot) = found.first() else { return Ok(Reply::Int(-1)) };
-    list.insert(pivot + behind, args.at(3)?)?;
+    list.insert(pivot + offset, args.at(3)?)?;
     let len = list.len();
     list.save()?;
     keyspace.announce(args.at(0)?, Event::list("linsert"));

@@ -49,18 +49,18 @@ fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End, name: &'static st
 
 /// Executes `LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]`.
 pub fn lmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let pop = PopFirst::parse(args.all())?;
+    let pop = MultiPop::parse(args.all())?;
     Ok(pop.execute(kv, cx)?.unwrap_or(Reply::NullArray))
 }
 
 /// The arguments of LMPOP and BLMPOP, which pop elements from the first non-empty list.
-pub(super) struct PopFirst<'a> {
+pub(super) struct MultiPop<'a> {
     keys: &'a [&'a [u8]],
     end: End,
     count: u64,
 }
 
-impl<'a> PopFirst<'a> {
+impl<'a> MultiPop<'a> {
     /// Parses `numkeys key [key …] LEFT|RIGHT [COUNT count]`.
     pub fn parse(words: &'a [&'a [u8]]) -> Result<Self, CommandError> {
         let (number, rest) = words.split_first().ok_or(CommandError::Syntax)?;

@@ -18,15 +18,15 @@ const PAGE_MEMBERS: usize = 256;
 type Combine = fn(&mut dyn Kv, &[Elements]) -> Result<Vec<Bytes>, CommandError>;
 
 pub fn sinter(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, intersection)
+    combine_and_reply(kv, args, cx, intersection)
 }
 
 pub fn sunion(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, union)
+    combine_and_reply(kv, args, cx, union)
 }
 
 pub fn sdiff(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, difference)
+    combine_and_reply(kv, args, cx, difference)
 }
 
 pub fn sinterstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
@@ -41,7 +41,7 @@ pub fn sdiffstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     store(kv, args, cx, difference, Event::set("sdiffstore"))
 }
 
-fn answer(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, combine: Combine) -> Outcome {
+fn combine_and_reply(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, combine: Combine) -> Outcome {
     let sets = sets(kv, args.all(), cx)?;
     Ok(Reply::Set(combine(kv, &sets)?.into_iter().map(Reply::Bulk).collect()))
 }

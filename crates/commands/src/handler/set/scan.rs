@@ -11,5 +11,5 @@ use crate::{Args, Cx};
 pub fn sscan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let page = elements::page(kv, args, Type::Set, |kv| members(kv, args, cx))?;
     let shown = page.found.into_iter().map(|member| Reply::Bulk(member.name)).collect();
-    Ok(elements::answer(page.next, shown))
+    Ok(elements::page_reply(page.next, shown))
 }

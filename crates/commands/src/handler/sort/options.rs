@@ -36,31 +36,31 @@ impl<'a> Options<'a> {
         let store = may_store.then(|| SORT.target(args.from(1))).flatten().map(|target| target.key);
         let mut options = Self { by, get, limit: (0, -1), descending: false, alpha: false, store };
         let mut rest = args.from(1);
-        while let [word, behind @ ..] = rest {
-            rest = match behind {
+        while let [word, tail @ ..] = rest {
+            rest = match tail {
                 _ if is(word, "ASC") || is(word, "DESC") => {
                     options.descending = is(word, "DESC");
-                    behind
+                    tail
                 }
                 _ if is(word, "ALPHA") => {
                     options.alpha = true;
-                    behind
+                    tail
                 }
-                [offset, count, behind @ ..] if is(word, "LIMIT") => {
+                [offset, count, tail @ ..] if is(word, "LIMIT") => {
                     options.limit = (crate::args::int(offset)?, crate::args::int(count)?);
-                    behind
+                    tail
                 }
-                [_, behind @ ..] if is(word, "STORE") && may_store => behind,
-                [text, behind @ ..] if is(word, "BY") => {
+                [_, tail @ ..] if is(word, "STORE") && may_store => tail,
+                [text, tail @ ..] if is(word, "BY") => {
                     // `#` stands for the element only in GET; in BY it is a constant pattern.
                     let by =
                         if *text == b"#" { Pattern::Constant } else { within_reach(text, SortError::By)? };
                     options.by = Some(by);
-                    behind
+                    tail
                 }
-                [text, behind @ ..] if is(word, "GET") => {
+                [text, tail @ ..] if is(word, "GET") => {
                     options.get.push(within_reach(text, SortError::Get)?);
-                    behind
+                    tail
                 }
                 _ => return Err(CommandError::Syntax),
             };

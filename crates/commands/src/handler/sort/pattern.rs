@@ -13,7 +13,7 @@ pub enum Pattern<'a> {
     /// A pattern without `*` yields no value for any element.
     Constant,
     /// The pattern yields the key `before + element + behind`, or the hash field `field` of that key.
-    Key { before: &'a [u8], behind: &'a [u8], field: Option<&'a [u8]> },
+    Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
 }
 
 impl<'a> Pattern<'a> {
@@ -25,8 +25,8 @@ impl<'a> Pattern<'a> {
         let (before, rest) = (&text[..star], &text[star + 1..]);
         let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
         match arrow {
-            Some(at) => Self::Key { before, behind: &rest[..at], field: Some(&rest[at + 2..]) },
-            None => Self::Key { before, behind: rest, field: None },
+            Some(at) => Self::Key { before, after: &rest[..at], field: Some(&rest[at + 2..]) },
+            None => Self::Key { before, after: rest, field: None },
         }
     }
 
@@ -44,7 +44,7 @@ impl<'a> Pattern<'a> {
         let (key, field) = match self {
             Self::Element => return Ok(Some(element.clone())),
             Self::Constant => return Ok(None),
-            Self::Key { before, behind, field } => ([before, &element[..], behind].concat(), field),
+            Self::Key { before, after, field } => ([before, &element[..], after].concat(), field),
         };
         let Some(record) = reader(kv, cx).lookup(&key)? else { return Ok(None) };
         match (field, record.kind) {
@@ -60,8 +60,8 @@ impl<'a> Pattern<'a> {
 /// Returns true if `text` contains a hash tag: a first `{` and a later `}` with at least one byte between
 /// them.
 fn has_tag(text: &[u8]) -> bool {
-    let behind = text.iter().position(|&byte| byte == b'{').map(|at| &text[at + 1..]);
-    let tag = behind.and_then(|behind| behind.iter().position(|&byte| byte == b'}'));
+    let after = text.iter().position(|&byte| byte == b'{').map(|at| &text[at + 1..]);
+    let tag = after.and_then(|after| after.iter().position(|&byte| byte == b'}'));
     tag.is_some_and(|len| len > 0)
 }
 
@@ -71,9 +71,9 @@ mod tests {
 
     #[test]
     fn patterns_are_read_as_redis_does() {
-        let key = |before: &'static str, behind: &'static str, field: Option<&'static str>| Pattern::Key {
+        let key = |before: &'static str, after: &'static str, field: Option<&'static str>| Pattern::Key {
             before: before.as_bytes(),
-            behind: behind.as_bytes(),
+            after: after.as_bytes(),
             field: field.map(str::as_bytes),
         };
         for (text, pattern) in [

@@ -11,7 +11,7 @@ use crate::{Args, CommandError, Cx};
 
 /// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Rules {
+pub struct AddOptions {
     /// NX adds new members but never updates existing ones.
     pub nx: bool,
     /// XX updates existing members but never adds new ones.
@@ -28,31 +28,37 @@ pub struct Rules {
 
 /// Executes `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`.
 pub fn zadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    add_with(kv, args, Rules::default(), cx)
+    add_with(kv, args, AddOptions::default(), cx)
 }
 
 /// Executes `ZINCRBY key increment member`; a missing member starts with score 0.
 pub fn zincrby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    add_with(kv, args, Rules { incr: true, ..Rules::default() }, cx)
+    add_with(kv, args, AddOptions { incr: true, ..AddOptions::default() }, cx)
 }
 
-fn add_with(kv: &mut dyn KvMut, args: &Args<'_>, mut rules: Rules, cx: &Cx) -> Outcome {
-    let options = args.from(1).iter().take_while(|word| rules.take(word)).count();
-    let (pairs, []) = args.from(1 + options).as_chunks() else { return Err(CommandError::Syntax) };
+fn add_with(kv: &mut dyn KvMut, args: &Args<'_>, mut options: AddOptions, cx: &Cx) -> Outcome {
+    let option_count = args.from(1).iter().take_while(|word| options.take(word)).count();
+    let (pairs, []) = args.from(1 + option_count).as_chunks() else { return Err(CommandError::Syntax) };
     if pairs.is_empty() {
         return Err(CommandError::Syntax);
     }
-    rules.check(pairs.len())?;
+    options.check(pairs.len())?;
     let mut elements: SmallVec<[(f64, &[u8]); 4]> = SmallVec::with_capacity(pairs.len());
     for [score, member] in pairs {
         elements.push((score_arg(score)?, *member));
     }
-    add(kv, args.at(0)?, rules, &elements, cx)
+    add(kv, args.at(0)?, options, &elements, cx)
 }
 
 /// Adds members to the sorted set at `key` or updates their scores, as the ZADD options allow, and returns
 /// ZADD's reply.
-pub fn add(kv: &mut dyn KvMut, key: &[u8], rules: Rules, elements: &[(f64, &[u8])], cx: &Cx) -> Outcome {
+pub fn add(
+    kv: &mut dyn KvMut,
+    key: &[u8],
+    options: AddOptions,
+    elements: &[(f64, &[u8])],
+    cx: &Cx,
+) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut set = edit(&mut keyspace, key, cx)?;
     // Like Redis, switch to the large encoding up front, assuming that all given members are distinct.
@@ -62,7 +68,7 @@ pub fn add(kv: &mut dyn KvMut, key: &[u8], rules: Rules, elements: &[(f64, &[u8]
     let (mut added, mut changed, mut sum) = (0, 0, None);
     for &(score, member) in elements {
         let old = set.score(member)?;
-        let Some(new) = rules.decide(old, score)? else { continue };
+        let Some(new) = options.decide(old, score)? else { continue };
         sum = Some(new);
         if old != Some(new) {
             set.replace(member, old, new)?;
@@ -71,16 +77,16 @@ pub fn add(kv: &mut dyn KvMut, key: &[u8], rules: Rules, elements: &[(f64, &[u8]
     }
     set.save();
     if added + changed > 0 {
-        keyspace.announce(key, Event::sorted_set(if rules.incr { "zincr" } else { "zadd" }));
+        keyspace.announce(key, Event::sorted_set(if options.incr { "zincr" } else { "zadd" }));
     }
     Ok(match sum {
-        _ if !rules.incr => count(if rules.ch { added + changed } else { added }),
+        _ if !options.incr => count(if options.ch { added + changed } else { added }),
         Some(sum) => Reply::Double(sum),
         None => Reply::Null,
     })
 }
 
-impl Rules {
+impl AddOptions {
     /// Applies `word` and returns true if it is an option of ZADD.
     fn take(&mut self, word: &[u8]) -> bool {
         let known = [

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use datatypes::{Kv, KvMut, Scored};
 
 use super::super::{Outcome, count};
-use super::operands::{Known, Operands, zero_for_nan};
+use super::operands::{AcceptedOptions, Operands, zero_for_nan};
 use super::{listed, store};
 use crate::{Args, CommandError, Cx};
 
@@ -21,18 +21,18 @@ type Combine = fn(&mut dyn Kv, Operands) -> Result<Vec<Scored>, CommandError>;
 /// Executes `ZUNION numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
 /// [WITHSCORES]`.
 pub fn zunion(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, "zunion", union)
+    combine_and_reply(kv, args, cx, "zunion", union)
 }
 
 /// Executes `ZINTER numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
 /// [WITHSCORES]`.
 pub fn zinter(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, "zinter", intersection)
+    combine_and_reply(kv, args, cx, "zinter", intersection)
 }
 
 /// Executes `ZDIFF numkeys key [key …] [WITHSCORES]`.
 pub fn zdiff(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, "zdiff", difference)
+    combine_and_reply(kv, args, cx, "zdiff", difference)
 }
 
 /// Executes `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN |
@@ -54,14 +54,20 @@ pub fn zdiffstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `ZINTERCARD numkeys key [key …] [LIMIT limit]`.
 pub fn zintercard(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let known = Known { weights: false, with_scores: false, limit: true };
-    let operands = Operands::parse(kv, args.all(), "zintercard", known, cx)?;
+    let accepted = AcceptedOptions { weights: false, with_scores: false, limit: true };
+    let operands = Operands::parse(kv, args.all(), "zintercard", accepted, cx)?;
     Ok(count(intersection(kv, operands)?.len()))
 }
 
-fn answer(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, name: &'static str, combine: Combine) -> Outcome {
-    let known = Known { weights: name != "zdiff", with_scores: true, limit: false };
-    let operands = Operands::parse(kv, args.all(), name, known, cx)?;
+fn combine_and_reply(
+    kv: &mut dyn Kv,
+    args: &Args<'_>,
+    cx: &Cx,
+    name: &'static str,
+    combine: Combine,
+) -> Outcome {
+    let accepted = AcceptedOptions { weights: name != "zdiff", with_scores: true, limit: false };
+    let operands = Operands::parse(kv, args.all(), name, accepted, cx)?;
     let with_scores = operands.with_scores;
     Ok(listed(in_order(combine(kv, operands)?), with_scores, cx))
 }
@@ -73,8 +79,8 @@ fn combine_into(
     name: &'static str,
     combine: Combine,
 ) -> Outcome {
-    let known = Known { weights: name != "zdiffstore", with_scores: false, limit: false };
-    let operands = Operands::parse(kv.as_kv(), args.from(1), name, known, cx)?;
+    let accepted = AcceptedOptions { weights: name != "zdiffstore", with_scores: false, limit: false };
+    let operands = Operands::parse(kv.as_kv(), args.from(1), name, accepted, cx)?;
     let elements = in_order(combine(kv.as_kv(), operands)?);
     store(kv, args.at(0)?, &elements, name, cx)
 }

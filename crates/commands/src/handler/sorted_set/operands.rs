@@ -37,7 +37,7 @@ pub fn zero_for_nan(score: f64) -> f64 {
 
 /// The options that a command of the ZUNION family accepts.
 #[derive(Debug, Clone, Copy)]
-pub struct Known {
+pub struct AcceptedOptions {
     /// True if the command accepts WEIGHTS and AGGREGATE.
     pub weights: bool,
     pub with_scores: bool,
@@ -71,7 +71,7 @@ impl Operands {
         kv: &mut dyn Kv,
         words: &[&[u8]],
         name: &'static str,
-        known: Known,
+        accepted: AcceptedOptions,
         cx: &Cx,
     ) -> Result<Self, CommandError> {
         let (numkeys, rest) = words.split_first().ok_or(CommandError::Syntax)?;
@@ -83,29 +83,29 @@ impl Operands {
         let (keys, options) = rest.split_at_checked(numkeys).ok_or(CommandError::Syntax)?;
         let sets = keys.iter().map(|key| Operand::open(kv, key, cx)).collect::<Result<_, _>>()?;
         let mut operands = Self { sets, aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
-        operands.read_options(options, known)?;
+        operands.read_options(options, accepted)?;
         Ok(operands)
     }
 
-    fn read_options(&mut self, mut rest: &[&[u8]], known: Known) -> Result<(), CommandError> {
+    fn read_options(&mut self, mut rest: &[&[u8]], accepted: AcceptedOptions) -> Result<(), CommandError> {
         while let [word, others @ ..] = rest {
             rest = others;
             match others {
-                _ if is(word, "WEIGHTS") && known.weights && others.len() >= self.sets.len() => {
+                _ if is(word, "WEIGHTS") && accepted.weights && others.len() >= self.sets.len() => {
                     let (weights, others) = others.split_at(self.sets.len());
                     for (set, weight) in self.sets.iter_mut().zip(weights) {
                         set.weight = parse_f64(weight).ok_or(SortedSetError::Weight)?;
                     }
                     rest = others;
                 }
-                [way, others @ ..] if is(word, "AGGREGATE") && known.weights => {
+                [way, others @ ..] if is(word, "AGGREGATE") && accepted.weights => {
                     let ways = [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max)];
                     let found = ways.into_iter().find(|(name, _)| is(way, name));
                     (_, self.aggregate) = found.ok_or(CommandError::Syntax)?;
                     rest = others;
                 }
-                _ if is(word, "WITHSCORES") && known.with_scores => self.with_scores = true,
-                [limit, others @ ..] if is(word, "LIMIT") && known.limit => {
+                _ if is(word, "WITHSCORES") && accepted.with_scores => self.with_scores = true,
+                [limit, others @ ..] if is(word, "LIMIT") && accepted.limit => {
                     let limit = parse_i64(limit).and_then(|limit| u64::try_from(limit).ok());
                     self.limit = limit.ok_or(SortedSetError::NegativeLimit)?;
                     rest = others;

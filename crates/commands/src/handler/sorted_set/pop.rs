@@ -41,15 +41,15 @@ pub fn bzpopmax(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `ZMPOP numkeys key [key …] <MIN | MAX> [COUNT count]`.
 pub fn zmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let wanted = Wanted::parse(args.all())?;
-    Ok(wanted.pop(kv, cx)?.unwrap_or(Reply::NullArray))
+    let request = MultiPop::parse(args.all())?;
+    Ok(request.pop(kv, cx)?.unwrap_or(Reply::NullArray))
 }
 
 /// Executes `BZMPOP timeout numkeys key [key …] <MIN | MAX> [COUNT count]`.
 pub fn bzmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let wanted = Wanted::parse(args.from(1))?;
+    let request = MultiPop::parse(args.from(1))?;
     timeout_ms(args.at(0)?, cx.now_ms)?;
-    wanted.pop(kv, cx)?.ok_or(CommandError::WouldBlock(Null::Array))
+    request.pop(kv, cx)?.ok_or(CommandError::WouldBlock(Null::Array))
 }
 
 fn zpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
@@ -79,13 +79,13 @@ fn bzpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
 }
 
 /// The arguments of ZMPOP and BZMPOP.
-struct Wanted<'a> {
+struct MultiPop<'a> {
     keys: &'a [&'a [u8]],
     end: End,
     count: u64,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> MultiPop<'a> {
     /// Parses `numkeys key [key …] <MIN | MAX> [COUNT count]`.
     fn parse(words: &'a [&'a [u8]]) -> Result<Self, CommandError> {
         let (numkeys, rest) = words.split_first().ok_or(CommandError::Syntax)?;

@@ -9,32 +9,32 @@ use crate::{Args, Cx};
 
 /// Executes `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
 pub fn zrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    answer(kv, args, cx, Form { by: None, reverse: None, stores: false })
+    range_reply(kv, args, cx, Form { by: None, reverse: None, stores: false })
 }
 
 /// Executes `ZREVRANGE key start stop [WITHSCORES]`.
 pub fn zrevrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    named(kv, args, cx, By::Rank, true)
+    fixed_range(kv, args, cx, By::Rank, true)
 }
 
 /// Executes `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
 pub fn zrangebyscore(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    named(kv, args, cx, By::Score, false)
+    fixed_range(kv, args, cx, By::Score, false)
 }
 
 /// Executes `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
 pub fn zrevrangebyscore(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    named(kv, args, cx, By::Score, true)
+    fixed_range(kv, args, cx, By::Score, true)
 }
 
 /// Executes `ZRANGEBYLEX key min max [LIMIT offset count]`.
 pub fn zrangebylex(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    named(kv, args, cx, By::Lex, false)
+    fixed_range(kv, args, cx, By::Lex, false)
 }
 
 /// Executes `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
 pub fn zrevrangebylex(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    named(kv, args, cx, By::Lex, true)
+    fixed_range(kv, args, cx, By::Lex, true)
 }
 
 /// Executes `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`.
@@ -45,11 +45,11 @@ pub fn zrangestore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     store(kv, args.at(0)?, &elements, "zrangestore", cx)
 }
 
-fn named(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, by: By, reverse: bool) -> Outcome {
-    answer(kv, args, cx, Form { by: Some(by), reverse: Some(reverse), stores: false })
+fn fixed_range(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, by: By, reverse: bool) -> Outcome {
+    range_reply(kv, args, cx, Form { by: Some(by), reverse: Some(reverse), stores: false })
 }
 
-fn answer(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
+fn range_reply(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
     let query = Query::parse(args, 1, form)?;
     let set = sorted_set(kv, args.at(0)?, cx)?;
     let mut listing = Listing::new(query.with_scores, cx);

@@ -27,5 +27,5 @@ pub fn zscan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
         let text = if large { print_f64_long(score).into_bytes() } else { print_score(score) };
         shown.extend([Reply::Bulk(element.name), Reply::bulk(text)]);
     }
-    Ok(elements::answer(page.next, shown))
+    Ok(elements::page_reply(page.next, shown))
 }

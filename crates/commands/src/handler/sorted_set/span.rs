@@ -69,12 +69,12 @@ impl ScoreRange {
 
 /// Parses a score bound; returns the score, and true if a leading `(` makes the bound exclusive.
 fn score_bound(text: &[u8]) -> Result<(f64, bool), SortedSetError> {
-    let (text, left_out) = match text {
+    let (text, exclusive) = match text {
         [b'(', text @ ..] => (text, true),
         text => (text, false),
     };
     let score = parse_f64_like_c(text).ok_or(SortedSetError::ScoreRange)?;
-    Ok((score, left_out))
+    Ok((score, exclusive))
 }
 
 /// A lexicographic range of members, intended for sorted sets in which all scores are equal.
@@ -112,17 +112,17 @@ impl LexRange {
         if first.score == last.score {
             return Ok(self.min.place(first.score, true)..self.max.place(first.score, false));
         }
-        self.walk(kv, set)
+        self.places_by_scan(kv, set)
     }
 
     /// Finds the range's positions by a linear scan, which is needed when the scores differ.
-    fn walk(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Range<Place>, CommandError> {
+    fn places_by_scan(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Range<Place>, CommandError> {
         let (mut start, mut end) = (None, None);
         set.scan(kv, &Place::start(), &mut |member, score| {
-            if start.is_none() && !self.min.is_behind(member, true) {
+            if start.is_none() && !self.min.is_after(member, true) {
                 start = Some(Place::before(score, member));
             }
-            if start.is_some() && !self.max.is_behind(member, false) {
+            if start.is_some() && !self.max.is_after(member, false) {
                 end = Some(Place::before(score, member));
                 return ControlFlow::Break(());
             }
@@ -151,18 +151,18 @@ impl LexBound {
         match self {
             Self::Least => Place::start(),
             Self::Greatest => Place::end(),
-            Self::Member(member, left_out) if *left_out == lower => Place::behind(score, member),
+            Self::Member(member, exclusive) if *exclusive == lower => Place::behind(score, member),
             Self::Member(member, _) => Place::before(score, member),
         }
     }
 
     /// Returns true if the position of this bound comes after `member`; `lower` is true for the lower bound.
-    fn is_behind(&self, member: &[u8], lower: bool) -> bool {
+    fn is_after(&self, member: &[u8], lower: bool) -> bool {
         match self {
             Self::Least => false,
             Self::Greatest => true,
             // An exclusive lower bound and an inclusive upper bound both lie after their own member.
-            Self::Member(bound, left_out) if *left_out == lower => member <= &bound[..],
+            Self::Member(bound, exclusive) if *exclusive == lower => member <= &bound[..],
             Self::Member(bound, _) => member < &bound[..],
         }
     }

@@ -37,7 +37,7 @@ pub enum StreamError {
         group: Vec<u8>,
     },
     /// XREADGROUP names a key or a consumer group that does not exist.
-    NothingToRead {
+    NoKeyOrGroupToRead {
         key: Vec<u8>,
         group: Vec<u8>,
     },
@@ -86,7 +86,7 @@ impl StreamError {
             Self::NoKeyOrGroup { key, group } => {
                 owned(&[b"NOGROUP No such key '", text(key), b"' or consumer group '", text(group), b"'"])
             }
-            Self::NothingToRead { key, group } => owned(&[
+            Self::NoKeyOrGroupToRead { key, group } => owned(&[
                 b"NOGROUP No such key '",
                 text(key),
                 b"' or consumer group '",
@@ -176,7 +176,7 @@ impl StreamError {
             Self::CountNotPositive => "ERR COUNT must be > 0",
             Self::Unbalanced { .. }
             | Self::NoKeyOrGroup { .. }
-            | Self::NothingToRead { .. }
+            | Self::NoKeyOrGroupToRead { .. }
             | Self::NoGroup { .. }
             | Self::MinIdle(_)
             | Self::ClaimOption(_)

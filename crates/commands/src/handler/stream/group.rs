@@ -20,7 +20,7 @@ pub fn create(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Err(CommandError::Stream(StreamError::NoKey));
     }
     if args.len() > 7 {
-        return Err(wrong_form(args));
+        return Err(invalid_arguments(args));
     }
     let mut edit: StreamEdit<'_, '_> = match is_new {
         true => keyspace.create_stream(entry, None)?,
@@ -45,7 +45,7 @@ pub fn set_id(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     change(kv, args, cx, |kv, key, name| {
         in_group(kv, key, name, cx, |stream, group, kv| {
             if !matches!(args.len(), 4 | 6) {
-                return Err(wrong_form(args));
+                return Err(invalid_arguments(args));
             }
             let last = match args.at(3)? {
                 b"$" => stream.state().last,
@@ -131,20 +131,20 @@ impl Options {
             if of_create && is(word, "MKSTREAM") {
                 options.mkstream = true;
             } else if is(word, "ENTRIESREAD") {
-                let number = int(words.next().ok_or_else(|| wrong_form(args))?)?;
+                let number = int(words.next().ok_or_else(|| invalid_arguments(args))?)?;
                 if number < -1 {
                     return Err(CommandError::Stream(StreamError::NegativeEntriesRead));
                 }
                 options.entries_read = u64::try_from(number).ok();
             } else {
-                return Err(wrong_form(args));
+                return Err(invalid_arguments(args));
             }
         }
         Ok(options)
     }
 }
 
-fn wrong_form(args: &Args<'_>) -> CommandError {
+fn invalid_arguments(args: &Args<'_>) -> CommandError {
     let name = args.at(0).unwrap_or_default().to_vec();
     CommandError::Stream(StreamError::Subcommand { container: "XGROUP", name })
 }

@@ -18,7 +18,7 @@ pub fn stream(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
         [] => return Ok(Reply::Map(summary(kv, &stream)?)),
         [full] if is(full, "FULL") => FULL_COUNT_DEFAULT,
         [full, word, _] if is(full, "FULL") && is(word, "COUNT") => args.int(4)?,
-        _ => return Err(wrong_form(args)),
+        _ => return Err(invalid_arguments(args)),
     };
     let count = if count < 0 { FULL_COUNT_DEFAULT } else { count };
     let mut fields = state_fields(stream.state());
@@ -26,7 +26,7 @@ pub fn stream(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Map(fields))
 }
 
-fn wrong_form(args: &Args<'_>) -> CommandError {
+fn invalid_arguments(args: &Args<'_>) -> CommandError {
     let name = args.at(0).unwrap_or_default().to_vec();
     CommandError::Stream(StreamError::Subcommand { container: "XINFO", name })
 }

@@ -12,13 +12,13 @@ use super::info::{Field, field, number, progress};
 use super::{show_entries, show_id};
 use crate::CommandError;
 
-/// Returns the `entries` and `groups` fields of XINFO STREAM FULL, with at most `most` entries in each list
+/// Returns the `entries` and `groups` fields of XINFO STREAM FULL, with at most `max_count` entries in each list
 /// of entries.
-pub(super) fn fields(kv: &mut dyn Kv, stream: &Stream, most: usize) -> Result<[Field; 2], CommandError> {
-    let entries = stream.range(kv, StreamId::MIN, StreamId::MAX, most)?;
+pub(super) fn fields(kv: &mut dyn Kv, stream: &Stream, max_count: usize) -> Result<[Field; 2], CommandError> {
+    let entries = stream.range(kv, StreamId::MIN, StreamId::MAX, max_count)?;
     let mut groups = Vec::new();
     for (name, group) in stream.groups(kv)? {
-        groups.push(show_group(kv, stream, name, &group, most)?);
+        groups.push(show_group(kv, stream, name, &group, max_count)?);
     }
     Ok([field("entries", show_entries(entries)), field("groups", Reply::Array(groups))])
 }
@@ -28,17 +28,17 @@ fn show_group(
     stream: &Stream,
     name: Bytes,
     group: &Group,
-    most: usize,
+    max_count: usize,
 ) -> Result<Reply, CommandError> {
     let mut pending = Vec::new();
     stream.each_pending(kv, group, StreamId::MIN, StreamId::MAX, &mut |id, delivery| {
         let [id, delivered, deliveries] = show_delivery(id, &delivery);
         pending.push(Reply::Array(vec![id, Reply::Bulk(delivery.consumer), delivered, deliveries]));
-        if pending.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if pending.len() < max_count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     let mut consumers = Vec::new();
     for (name, consumer) in stream.consumers(kv, group)? {
-        consumers.push(show_consumer(kv, stream, group, name, &consumer, most)?);
+        consumers.push(show_consumer(kv, stream, group, name, &consumer, max_count)?);
     }
     let mut fields = vec![field("name", Reply::Bulk(name))];
     fields.extend(progress(stream.state(), group));
@@ -56,13 +56,13 @@ fn show_consumer(
     group: &Group,
     name: Bytes,
     consumer: &Consumer,
-    most: usize,
+    max_count: usize,
 ) -> Result<Reply, CommandError> {
     let mut pending = Vec::new();
     let all = (StreamId::MIN, StreamId::MAX);
     stream.each_pending_of(kv, group, &name, all, &mut |id, delivery| {
         pending.push(Reply::Array(show_delivery(id, &delivery).into()));
-        if pending.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if pending.len() < max_count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     Ok(Reply::Map(vec![
         field("name", Reply::Bulk(name)),

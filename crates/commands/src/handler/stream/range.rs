@@ -28,13 +28,16 @@ fn range(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, back: bool) -> Outcome {
     let (start, end) = (parse_start(start)?, parse_end(end)?);
     let count = parse_count(args.from(3))?;
     let Some(stream) = open(kv, args.at(0)?, cx)? else { return Ok(Reply::Array(Vec::new())) };
-    let most = match count {
+    let max_count = match count {
         None => usize::MAX,
         Some(count) if count <= 0 => return Ok(Reply::NullArray),
         Some(count) => unlimited(count),
     };
-    let found =
-        if back { stream.range_back(kv, start, end, most)? } else { stream.range(kv, start, end, most)? };
+    let found = if back {
+        stream.range_back(kv, start, end, max_count)?
+    } else {
+        stream.range(kv, start, end, max_count)?
+    };
     Ok(show_entries(found))
 }
 

@@ -27,12 +27,12 @@ pub fn xread(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut found = Vec::new();
     for (key, stream, after) in wanted {
         let Some(start) = after.next() else { continue };
-        let entries = stream.range(kv, start, StreamId::MAX, options.most)?;
+        let entries = stream.range(kv, start, StreamId::MAX, options.max_count)?;
         if !entries.is_empty() {
             found.push((Reply::bulk(key), show_entries(entries)));
         }
     }
-    options.answer(found, cx)
+    options.reply(found, cx)
 }
 
 /// Returns the arguments of an XREAD that is about to block with each `$` replaced by its stream's last id,
@@ -60,7 +60,7 @@ pub fn resolve_last_ids(
 /// The parsed arguments of XREAD or XREADGROUP.
 pub(super) struct Options<'a> {
     /// The maximum number of entries to return from each stream (COUNT).
-    pub most: usize,
+    pub max_count: usize,
     waits: bool,
     pub noack: bool,
     /// The consumer group and the consumer given to XREADGROUP.
@@ -74,7 +74,7 @@ impl<'a> Options<'a> {
         let refused = |error| Err(CommandError::Stream(error));
         let of_group = command == "xreadgroup";
         let mut options =
-            Self { most: usize::MAX, waits: false, noack: false, group: None, keys: &[], ids: &[] };
+            Self { max_count: usize::MAX, waits: false, noack: false, group: None, keys: &[], ids: &[] };
         let mut at = 0;
         while at < args.len() {
             let (word, more) = (args.at(at)?, args.len() - at - 1);
@@ -84,7 +84,7 @@ impl<'a> Options<'a> {
                 options.waits = true;
             } else if is(word, "COUNT") && more > 0 {
                 at += 1;
-                options.most = unlimited(args.int(at)?);
+                options.max_count = unlimited(args.int(at)?);
             } else if is(word, "STREAMS") && more > 0 {
                 let streams = args.from(at + 1);
                 if !streams.len().is_multiple_of(2) {
@@ -119,7 +119,7 @@ impl<'a> Options<'a> {
 
     /// Builds the reply from the entries found for each key. If there are none, returns null or, with BLOCK,
     /// `WouldBlock`.
-    pub fn answer(&self, found: Vec<(Reply, Reply)>, cx: &Cx) -> Outcome {
+    pub fn reply(&self, found: Vec<(Reply, Reply)>, cx: &Cx) -> Outcome {
         let pair = |(key, entries)| Reply::Array(vec![key, entries]);
         match cx.protocol {
             _ if found.is_empty() && self.waits => Err(CommandError::WouldBlock(Null::Array)),

@@ -7,7 +7,7 @@ use resp::Reply;
 
 use super::super::Outcome;
 use super::read::Options;
-use super::{StreamError, open, parse_id, read_in_group, see_consumer, show_entries, show_entry, show_id};
+use super::{StreamError, open, parse_id, read_in_group, show_entries, show_entry, show_id, touch_consumer};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …`.
@@ -24,7 +24,7 @@ pub fn xreadgroup(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         };
         if group.is_none() {
             let (key, group) = (key.to_vec(), name.to_vec());
-            return Err(CommandError::Stream(StreamError::NothingToRead { key, group }));
+            return Err(CommandError::Stream(StreamError::NoKeyOrGroupToRead { key, group }));
         }
         wanted.push((key, parse_after(id)?));
     }
@@ -32,7 +32,7 @@ pub fn xreadgroup(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut found = Vec::new();
     for (key, after) in wanted {
         let entries = read_in_group(kv, key, name, cx, |stream, group, kv| {
-            see_consumer(kv, key, group, &consumer, cx)?;
+            touch_consumer(kv, key, group, &consumer, cx)?;
             match after {
                 Some(id) => deliver_again(stream, group, kv, &consumer, id, &options, cx).map(Some),
                 None => deliver_new(stream, group, kv, &consumer, &options, cx),
@@ -41,7 +41,7 @@ pub fn xreadgroup(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         let entries = entries.and_then(|(entries, _)| entries);
         found.extend(entries.map(|entries| (Reply::bulk(key), entries)));
     }
-    options.answer(found, cx)
+    options.reply(found, cx)
 }
 
 /// Parses the id after which XREADGROUP redelivers pending entries. Returns `None` for `>` and for the
@@ -64,7 +64,7 @@ fn deliver_new(
     cx: &Cx,
 ) -> Result<Option<Reply>, CommandError> {
     let Some(start) = group.group().last.next() else { return Ok(None) };
-    let entries = stream.range(kv.as_kv(), start, StreamId::MAX, options.most)?;
+    let entries = stream.range(kv.as_kv(), start, StreamId::MAX, options.max_count)?;
     if entries.is_empty() {
         return Ok(None);
     }
@@ -94,7 +94,7 @@ fn deliver_again(
     cx: &Cx,
 ) -> Result<Reply, CommandError> {
     let range = (after.next().unwrap_or(StreamId::MAX), StreamId::MAX);
-    let ids = stream.pending_ids_of(kv.as_kv(), group.group(), consumer, range, options.most)?;
+    let ids = stream.pending_ids_of(kv.as_kv(), group.group(), consumer, range, options.max_count)?;
     let mut shown = Vec::new();
     for id in ids {
         let Some(entry) = stream.get(kv.as_kv(), id)? else {

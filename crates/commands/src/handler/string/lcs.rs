@@ -55,11 +55,11 @@ pub fn lcs(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     if options.len {
         return Ok(count(table.total() as usize));
     }
-    let walk = table.walk();
+    let subsequence = table.backtrack();
     if !options.idx {
-        return Ok(Reply::Bulk(Bytes::from(walk.common)));
+        return Ok(Reply::Bulk(Bytes::from(subsequence.common)));
     }
-    let matches = walk.ranges.iter().filter(|range| range.len >= options.min_match_len);
+    let matches = subsequence.ranges.iter().filter(|range| range.len >= options.min_match_len);
     let matches = matches.map(|range| range.reply(options.with_match_len)).collect();
     Ok(Reply::Map(vec![
         (Reply::bulk("matches"), Reply::Array(matches)),
@@ -112,7 +112,7 @@ impl<'a> Table<'a> {
 
     /// Backtracks through the table to recover the subsequence. The matching ranges come out last first, as
     /// in Redis.
-    fn walk(&self) -> Walk {
+    fn backtrack(&self) -> Subsequence {
         let (mut i, mut j) = (self.a.len(), self.b.len());
         let mut common = Vec::with_capacity(self.total() as usize);
         let mut ranges: Vec<MatchRange> = Vec::new();
@@ -132,11 +132,11 @@ impl<'a> Table<'a> {
             }
         }
         common.reverse();
-        Walk { common, ranges }
+        Subsequence { common, ranges }
     }
 }
 
-struct Walk {
+struct Subsequence {
     common: Vec<u8>,
     ranges: Vec<MatchRange>,
 }

@@ -11,18 +11,18 @@ use crate::flags::flag::{
 use crate::spec::{at_least, container, exactly, local};
 use crate::{Id, ProxyCommand, Spec};
 
-const ALONE: u32 = NO_ASYNC_LOADING | ADMIN | NOSCRIPT;
+const STANDALONE_ADMIN: u32 = NO_ASYNC_LOADING | ADMIN | NOSCRIPT;
 
 pub static ROWS: &[Spec] =
     &[
-        local(Id::Bgrewriteaof, "bgrewriteaof", exactly(1), ProxyCommand::Alone).flags(ALONE).doc(
+        local(Id::Bgrewriteaof, "bgrewriteaof", exactly(1), ProxyCommand::Alone).flags(STANDALONE_ADMIN).doc(
             Group::Server,
             "1.0.0",
             "O(1)",
             "Does nothing: there is no append-only file.",
         ),
         local(Id::Bgsave, "bgsave", at_least(1), ProxyCommand::Alone)
-            .flags(ALONE)
+            .flags(STANDALONE_ADMIN)
             .doc(Group::Server, "1.0.0", "O(1)", "Does nothing: every write is saved before it is answered.")
             .args(&[word("schedule", "SCHEDULE").optional().since("3.2.2")]),
         local(Id::Failover, "failover", at_least(1), ProxyCommand::Alone)
@@ -66,11 +66,11 @@ pub static ROWS: &[Spec] =
                         "Lists the loaded modules: none.",
                     ),
                 local(Id::ModuleLoad, "module|load", at_least(3), ProxyCommand::Alone)
-                    .flags(ALONE)
+                    .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "4.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[string("path"), string("arg").optional().multiple()]),
                 local(Id::ModuleLoadex, "module|loadex", at_least(3), ProxyCommand::Alone)
-                    .flags(ALONE)
+                    .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "7.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[
                         string("path"),
@@ -82,21 +82,21 @@ pub static ROWS: &[Spec] =
                         string("args").token("ARGS").optional().multiple(),
                     ]),
                 local(Id::ModuleUnload, "module|unload", exactly(3), ProxyCommand::Alone)
-                    .flags(ALONE)
+                    .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "4.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[string("name")]),
             ],
         )
         .doc(Group::Server, "4.0.0", "Depends on the subcommand.", "Looks at modules."),
         local(Id::Replicaof, "replicaof", exactly(3), ProxyCommand::Alone)
-            .flags(ALONE | STALE)
+            .flags(STANDALONE_ADMIN | STALE)
             .doc(Group::Server, "5.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
             .args(&[MASTER]),
         local(Id::Role, "role", exactly(1), ProxyCommand::Role)
             .flags(NOSCRIPT | LOADING | STALE | FAST)
             .acl(category::ADMIN | category::DANGEROUS)
             .doc(Group::Server, "2.8.12", "O(1)", "Answers the part that this node has in replication."),
-        local(Id::Save, "save", exactly(1), ProxyCommand::Alone).flags(ALONE | NO_MULTI).doc(
+        local(Id::Save, "save", exactly(1), ProxyCommand::Alone).flags(STANDALONE_ADMIN | NO_MULTI).doc(
             Group::Server,
             "1.0.0",
             "O(1)",
@@ -112,7 +112,7 @@ pub static ROWS: &[Spec] =
                 word("abort", "ABORT").optional().since("7.0.0"),
             ]),
         local(Id::Slaveof, "slaveof", exactly(3), ProxyCommand::Alone)
-            .flags(ALONE | STALE)
+            .flags(STANDALONE_ADMIN | STALE)
             .doc(Group::Server, "1.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
             .deprecated("5.0.0", "`REPLICAOF`")
             .args(&[MASTER]),
