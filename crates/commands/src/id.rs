@@ -432,9 +432,10 @@ pub enum Id {
     ClusterGetslotmigrations = 424,
     ClusterMigrateslots = 425,
     ClusterMigration = 426,
+    Msetex = 427,
 }
 
 impl Id {
     /// The number of ids, which run from 0 without gaps.
-    pub const COUNT: usize = Self::ClusterMigration as usize + 1;
+    pub const COUNT: usize = Self::Msetex as usize + 1;
 }

@@ -6,7 +6,7 @@ use crate::flags::category;
 use crate::flags::flag::{DENYOOM, FAST};
 use crate::handler::string;
 use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
-use crate::keyspec::{key, keys};
+use crate::keyspec::{counted_keys, key, keys};
 use crate::spec::{at_least, exactly, read, write};
 use crate::{Id, Merge, Spec};
 
@@ -160,6 +160,32 @@ pub static ROWS: &[Spec] = &[
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .doc(Group::String, "1.0.1", "O(N) where N is the number of keys", "Sets several strings.")
         .args(&[block("data", &[key_arg("key", 0), string("value")]).multiple()]),
+    write(Id::Msetex, "msetex", at_least(4), &[counted_keys(1, OW | UPDATE).step(2)], string::msetex)
+        .flags(DENYOOM)
+        .acl(category::STRING)
+        .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
+        .doc(
+            Group::String,
+            "8.4.0",
+            "O(N) where N is the number of keys",
+            "Sets several strings atomically, with an optional condition and a shared expiry.",
+        )
+        .args(&[
+            integer("numkeys"),
+            block("data", &[key_arg("key", 0), string("value")]).multiple(),
+            one_of("condition", &[word("nx", "NX"), word("xx", "XX")]).optional(),
+            one_of(
+                "expiration",
+                &[
+                    integer("seconds").token("EX"),
+                    integer("milliseconds").token("PX"),
+                    unix_time("unix-time-seconds").token("EXAT"),
+                    unix_time("unix-time-milliseconds").token("PXAT"),
+                    word("keepttl", "KEEPTTL"),
+                ],
+            )
+            .optional(),
+        ]),
     write(Id::Msetnx, "msetnx", at_least(3), &[keys(1, -1, 2, OW | INSERT)], string::msetnx)
         .flags(DENYOOM)
         .acl(category::STRING)

@@ -1,12 +1,17 @@
 //! The handlers of the commands on several strings. The proxy splits MGET and MSET by group; the others are
 //! atomic and need all keys in one group.
 
-use datatypes::{Kv, KvMut, Type};
+use datatypes::{Kv, KvMut, Type, event};
 use resp::Reply;
 
 use super::super::{Outcome, flag, keyspace, reader};
+use super::options::{NewExpiry, Options};
 use super::set::SET;
+use crate::args::int32;
 use crate::{Args, CommandError, Cx};
+
+const INVALID_NUMKEYS: CommandError = CommandError::Specific("ERR invalid numkeys value");
+const TOO_FEW_PAIRS: CommandError = CommandError::Specific("ERR wrong number of key-value pairs");
 
 /// Executes MGET; a key that holds another type yields null, like a missing key.
 pub fn mget(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
@@ -35,6 +40,41 @@ pub fn msetnx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         }
     }
     set_pairs(kv, pairs, cx)?;
+    Ok(flag(true))
+}
+
+/// Executes `MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
+/// It sets all keys and returns 1, or sets none and returns 0 if any key fails the condition.
+pub fn msetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let numkeys = int32(args.at(0)?).ok().and_then(|numkeys| usize::try_from(numkeys).ok());
+    let numkeys = numkeys.filter(|&numkeys| numkeys > 0).ok_or(INVALID_NUMKEYS)?;
+    let pairs = args.from(1).as_chunks::<2>().0.get(..numkeys).ok_or(TOO_FEW_PAIRS)?;
+    let options = Options::parse(args.from(1 + 2 * numkeys))?;
+    if options.get {
+        return Err(CommandError::Syntax);
+    }
+    let expiry = options.new_expiry("msetex", cx.now_ms)?;
+    let mut keyspace = keyspace(kv, cx);
+    if let Some(condition) = options.condition {
+        for [key, _] in pairs {
+            if !condition.is_met(keyspace.entry(key)?.live()) {
+                return Ok(flag(false));
+            }
+        }
+    }
+    for [key, value] in pairs {
+        let entry = keyspace.entry(key)?;
+        let expiry_ms = expiry.resolve(entry.live());
+        keyspace.put_string(entry, value, expiry_ms);
+        // Redis emits `expire` before `set` for MSETEX, unlike for SET.
+        if let NewExpiry::At(_) = expiry {
+            keyspace.announce(key, event::EXPIRE);
+        }
+        keyspace.announce(key, SET);
+        if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= cx.now_ms) {
+            keyspace.announce(key, event::EXPIRED);
+        }
+    }
     Ok(flag(true))
 }
 
