@@ -35,10 +35,10 @@ fn mask(offset: u64) -> u8 {
 
 /// Counts the set bits in `range`, which must lie within `bytes`.
 pub fn count(bytes: &[u8], range: BitRange) -> u64 {
-    let whole = &bytes[range.first_byte()..=range.last_byte()];
-    let before = whole[0] & !range.first_mask();
-    let behind = whole[whole.len() - 1] & !range.last_mask();
-    count_all(whole) - u64::from(before.count_ones()) - u64::from(behind.count_ones())
+    let covered = &bytes[range.first_byte()..=range.last_byte()];
+    let before = covered[0] & !range.first_mask();
+    let after = covered[covered.len() - 1] & !range.last_mask();
+    count_all(covered) - u64::from(before.count_ones()) - u64::from(after.count_ones())
 }
 
 /// Counts the set bits in `bytes`.
@@ -92,12 +92,12 @@ pub fn combine(operation: Operation, sources: &[&[u8]], out: &mut [u8]) {
         return out.iter_mut().for_each(|byte| *byte = !*byte);
     }
     for other in others {
-        let (shared, behind) = out.split_at_mut(other.len());
+        let (shared, after) = out.split_at_mut(other.len());
         let pairs = shared.iter_mut().zip(*other);
         match operation {
             Operation::And => {
                 pairs.for_each(|(byte, other)| *byte &= other);
-                behind.fill(0);
+                after.fill(0);
             }
             Operation::Or => pairs.for_each(|(byte, other)| *byte |= other),
             Operation::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_the_end_there_are_zeros() {
+    fn bits_past_the_end_read_as_zero() {
         assert!(!get(b"\xFF", 8));
         assert!(!get(b"", u64::MAX));
         assert_eq!((bytes_for(0), bytes_for(7), bytes_for(8)), (1, 1, 2));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::collection::sorted::{Scored, SortedSet};
-use crate::collection::{Elements, Large, check_due};
+use crate::collection::{Elements, Large, check_field_expiry};
 use crate::json::Document;
 use crate::key;
 use crate::kv::EXPIRING;
@@ -32,7 +32,7 @@ pub fn check_invariants(kv: &MemKv) {
             for counted in std::iter::once(head.db).chain(expires) {
                 *counts.entry((counted, head.slot.number())).or_default() += 1;
             }
-            expiring.extend(record.due().map(|when| key::expiry(when, stored)));
+            expiring.extend(record.next_expiry().map(|when| key::expiry(when, stored)));
             if record.kind == Type::Json {
                 check_document(&record);
             }
@@ -72,7 +72,7 @@ fn check_collection(kv: &MemKv, stored: &Bytes, record: &Record) -> Option<(u64,
         assert!(!large.is_empty());
         let others = match record.kind {
             Type::SortedSet => check_index(kv, stored, record),
-            Type::Hash => check_due(&mut kv.clone(), record, stored),
+            Type::Hash => check_field_expiry(&mut kv.clone(), record, stored),
             _ => 0,
         };
         return Some((record.collection_id()?, large.len() + others));

@@ -40,7 +40,7 @@ struct Work {
 /// long.
 pub fn active_expire(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Round, StoreError> {
     let (mut round, mut work, mut written) = (Round::default(), 0, 0);
-    for entry in &due_entries(kv, now_ms, limit)? {
+    for entry in &expired_entries(kv, now_ms, limit)? {
         let done = expire(kv, entry, now_ms, limit - work)?;
         round.expired += done.expired;
         work += done.expired.max(1) + done.read / BYTES_PER_KEY;
@@ -56,7 +56,7 @@ pub fn active_expire(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Ro
 /// Returns the earliest time in the expiry index, or `None` if nothing is scheduled to expire.
 pub fn next_expiry(kv: &mut dyn Kv) -> Result<Option<u64>, StoreError> {
     let mut next = None;
-    let range = key::expiry_due(u64::MAX);
+    let range = key::expiry_until(u64::MAX);
     kv.scan(&range.from, &range.to, &mut |stored, _| {
         next = key::parse_expiry(stored).map(|entry| entry.when_ms);
         ControlFlow::Break(())
@@ -64,20 +64,20 @@ pub fn next_expiry(kv: &mut dyn Kv) -> Result<Option<u64>, StoreError> {
     Ok(next)
 }
 
-fn due_entries(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Vec<ExpiryKey>, StoreError> {
-    let (mut due, mut names) = (Vec::new(), 0);
+fn expired_entries(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Vec<ExpiryKey>, StoreError> {
+    let (mut entries, mut names) = (Vec::new(), 0);
     if limit == 0 {
-        return Ok(due);
+        return Ok(entries);
     }
-    let range = key::expiry_due(now_ms);
+    let range = key::expiry_until(now_ms);
     kv.scan(&range.from, &range.to, &mut |stored, _| {
         let entry = key::parse_expiry(stored);
         names += entry.as_ref().map_or(0, |entry| entry.head.len());
-        due.extend(entry);
-        let is_enough = due.len() >= limit || names >= WRITTEN_BYTES_MAX;
+        entries.extend(entry);
+        let is_enough = entries.len() >= limit || names >= WRITTEN_BYTES_MAX;
         if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    Ok(due)
+    Ok(entries)
 }
 
 /// Processes one expiry index entry: deletes the entry, and the expired key or hash fields that it points to.
@@ -87,7 +87,7 @@ fn expire(kv: &mut dyn KvMut, entry: &ExpiryKey, now_ms: u64, limit: usize) -> R
     let work = Work { expired: 0, read: name + stored.as_ref().map_or(0, Bytes::len), written: name };
     let stored = stored.map(Record::decode).transpose()?;
     kv.delete(key::expiry(entry.when_ms, &entry.head));
-    let Some(record) = stored.filter(|record| record.due() == Some(entry.when_ms)) else {
+    let Some(record) = stored.filter(|record| record.next_expiry() == Some(entry.when_ms)) else {
         return Ok(work);
     };
     if !record.is_live(now_ms) {
@@ -107,7 +107,7 @@ fn expire(kv: &mut dyn KvMut, entry: &ExpiryKey, now_ms: u64, limit: usize) -> R
             announce(kv, entry, event::DEL);
         }
         Some(record) => {
-            if let Some(when) = record.due() {
+            if let Some(when) = record.next_expiry() {
                 kv.put(key::expiry(when, &entry.head), Bytes::new());
             }
             kv.put(entry.head.clone(), record.encode());
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_leaves_the_store_and_nothing_else() {
+    fn active_expiry_deletes_only_expired_keys() {
         let mut kv = MemKv::default();
         set(&mut kv, b"stays", None);
         set(&mut kv, b"later", Some(3000));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn of_long_values_fewer_go_at_a_time() {
+    fn long_values_shorten_an_expiry_round() {
         let mut kv = MemKv::default();
         for n in 0..10 {
             let mut keyspace = Keyspace::new(&mut kv, 0, 1000, 1);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn of_long_names_fewer_go_at_a_time() {
+    fn long_key_names_shorten_an_expiry_round() {
         let mut kv = MemKv::default();
         (0..10).for_each(|n| set(&mut kv, &long_name(n), Some(2000)));
         assert_eq!(rounds(&mut kv), [(4, true), (4, true), (2, false), (0, false)]);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn so_it_is_with_long_names_of_fields() {
+    fn long_field_names_shorten_an_expiry_round() {
         let mut kv = MemKv::default();
         let mut keyspace = Keyspace::new(&mut kv, 0, 1000, 1);
         let entry = keyspace.entry(b"k").unwrap();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_expires_in_the_millisecond_it_names() {
+    fn a_key_expires_exactly_at_its_expiry_time() {
         let mut kv = MemKv::default();
         set(&mut kv, b"k", Some(2000));
         assert!(Reader::new(&mut kv, 0, 1999).lookup(b"k").unwrap().is_some());

@@ -83,11 +83,11 @@ fn matches_with(
 }
 
 /// Matches the byte `b` against the first element of `pattern`, which is not a star. Returns whether it
-/// matched and the element's length in bytes. Examines at most `most` bytes of a character class.
+/// matched and the element's length in bytes. Examines at most `limit` bytes of a character class.
 fn step(
     pattern: &[u8],
     b: u8,
-    most: usize,
+    limit: usize,
     same: impl Fn(u8, u8) -> bool,
     within: impl Fn(u8, u8, u8) -> bool,
 ) -> (bool, usize) {
@@ -95,7 +95,7 @@ fn step(
         [] => (false, 1),
         [b'?', ..] => (true, 1),
         [b'[', class @ ..] => {
-            let (matched, used) = class_match(&class[..class.len().min(most)], b, same, within);
+            let (matched, used) = class_match(&class[..class.len().min(limit)], b, same, within);
             (matched, used + 1)
         }
         [b'\\', escaped, ..] => (same(*escaped, b), 2),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_too_many_steps_does_not_match() {
+    fn a_match_fails_at_the_step_limit() {
         let text = b"a".repeat(1 << 20);
         assert!(!matches(&[&b"*"[..], &text[..1 << 19], b"b"].concat(), &text));
         let class = [&b"*["[..], &text[..]].concat();

@@ -165,7 +165,7 @@ pub fn parse_part(stored: &[u8]) -> Option<PartKey<'_>> {
 }
 
 /// Returns the key of the expiry index entry at `when_ms` for the head record stored under `head`. See
-/// [`crate::Record::due`].
+/// [`crate::Record::next_expiry`].
 pub fn expiry(when_ms: u64, head: &[u8]) -> Bytes {
     let mut buf = Vec::with_capacity(EXPIRY_PREFIX + head.len() - HEAD_PREFIX);
     buf.extend_from_slice(&EXPIRY_MARK);
@@ -176,7 +176,7 @@ pub fn expiry(when_ms: u64, head: &[u8]) -> Bytes {
 }
 
 /// Returns the key range of the expiry index entries whose time is at or before `now_ms`.
-pub fn expiry_due(now_ms: u64) -> Range<10> {
+pub fn expiry_until(now_ms: u64) -> Range<10> {
     let bound = |ms: u64| {
         let mut key = [0; 10];
         key[..2].copy_from_slice(&EXPIRY_MARK);

@@ -6,7 +6,7 @@
 //! - The key count of a slot and database equals the number of head records there, and the count of expiring
 //!   keys equals the number of those records that have an expiry.
 //! - Each head record that expires, or has a field that expires, has exactly one entry in the expiry index,
-//!   at the time [`Record::due`].
+//!   at the time [`Record::next_expiry`].
 //! - Each index entry points to such a record, or is a leftover from a large [flush](crate::slots::flush).
 //! - Each part belongs to the one head record in its slot and database that carries its collection id, and
 //!   that record contains the number of elements.
@@ -14,7 +14,7 @@
 use bytes::Bytes;
 
 use crate::collection::sorted::SortedEdit;
-use crate::collection::{Edit, Large, SmallLimits, drop_parts, is_spent};
+use crate::collection::{Edit, Large, SmallLimits, all_fields_expired, drop_parts};
 use crate::event::{self, Event};
 use crate::key;
 use crate::kv::{EXPIRING, Kv, KvMut, StoreError};
@@ -68,17 +68,17 @@ impl<'a> Reader<'a> {
     fn find(&mut self, head: &[u8]) -> Result<Option<Record>, StoreError> {
         let Some(stored) = self.kv.get(head)? else { return Ok(None) };
         let record = Record::decode(stored)?;
-        Ok(is_left(self.kv, &record, head, self.now_ms)?.then_some(record))
+        Ok(is_visible(self.kv, &record, head, self.now_ms)?.then_some(record))
     }
 }
 
 /// Returns true if a stored key has not expired and, for a hash, at least one field has not expired.
-fn is_left(kv: &mut dyn Kv, record: &Record, head: &[u8], now_ms: u64) -> Result<bool, StoreError> {
-    if record.due().is_none_or(|due| due > now_ms) {
+fn is_visible(kv: &mut dyn Kv, record: &Record, head: &[u8], now_ms: u64) -> Result<bool, StoreError> {
+    if record.next_expiry().is_none_or(|when| when > now_ms) {
         return Ok(true);
     }
     kv.lapsed();
-    Ok(record.is_live(now_ms) && !is_spent(kv, record, head, now_ms)?)
+    Ok(record.is_live(now_ms) && !all_fields_expired(kv, record, head, now_ms)?)
 }
 
 /// Read and write access to the keys of one database, with expiry evaluated at a fixed time.
@@ -120,8 +120,8 @@ impl Entry {
         self.stored.as_ref().and_then(Record::collection_id)
     }
 
-    fn stored_due(&self) -> Option<u64> {
-        self.stored.as_ref().and_then(Record::due)
+    fn stored_next_expiry(&self) -> Option<u64> {
+        self.stored.as_ref().and_then(Record::next_expiry)
     }
 }
 
@@ -153,7 +153,7 @@ impl<'a> Keyspace<'a> {
         self.kv.touch(&head, self.now_ms);
         let stored = self.kv.get(&head)?.map(Record::decode).transpose()?;
         let live = match &stored {
-            Some(record) => is_left(self.kv.as_kv(), record, &head, self.now_ms)?,
+            Some(record) => is_visible(self.kv.as_kv(), record, &head, self.now_ms)?,
             None => false,
         };
         Ok(Entry { head, db, stored, live })
@@ -189,7 +189,7 @@ impl<'a> Keyspace<'a> {
     /// Stores `record` under the entry's key, replacing any old value. If the record has already expired,
     /// deletes the key instead.
     pub fn put(&mut self, entry: Entry, record: &Record) {
-        let expiry = Expiry { key_ms: record.expiry_ms, due_ms: record.due() };
+        let expiry = Expiry { key_ms: record.expiry_ms, next_ms: record.next_expiry() };
         self.put_encoded(entry, record.encode(), expiry, record.collection_id());
     }
 
@@ -214,7 +214,8 @@ impl<'a> Keyspace<'a> {
     pub fn set_expiry(&mut self, mut entry: Entry, expiry_ms: Option<u64>) {
         let Some(mut record) = entry.stored.take_if(|_| entry.live) else { return };
         let old_expiry = std::mem::replace(&mut record.expiry_ms, expiry_ms);
-        let (encoded, expiry) = (record.encode(), Expiry { key_ms: expiry_ms, due_ms: record.due() });
+        let (encoded, expiry) =
+            (record.encode(), Expiry { key_ms: expiry_ms, next_ms: record.next_expiry() });
         record.expiry_ms = old_expiry;
         let id = record.collection_id();
         entry.stored = Some(record);
@@ -298,7 +299,7 @@ impl<'a> Keyspace<'a> {
     /// Within one slot and database this takes two writes, regardless of the size of the value.
     pub fn rename(&mut self, source: Entry, target: Entry) -> Result<(), StoreError> {
         let Some(record) = source.live().cloned() else { return Ok(()) };
-        if !same_place(&source, &target) {
+        if !share_id_space(&source, &target) {
             self.copy(&source, target)?;
             self.remove(source);
             return Ok(());
@@ -366,7 +367,7 @@ impl<'a> Keyspace<'a> {
             return self.remove(entry);
         }
         self.drop_parts_unless(&entry, id);
-        self.reindex(&entry, expiry.due_ms);
+        self.reindex(&entry, expiry.next_ms);
         self.count_expiring(&entry, expiry.key_ms.is_some());
         if entry.stored.is_none() {
             self.kv.add_key_count(key::slot_of_head(&entry.head), entry.db, 1);
@@ -416,15 +417,15 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    fn reindex(&mut self, entry: &Entry, due_ms: Option<u64>) {
-        let stored = entry.stored_due();
-        if stored == due_ms {
+    fn reindex(&mut self, entry: &Entry, next_ms: Option<u64>) {
+        let stored = entry.stored_next_expiry();
+        if stored == next_ms {
             return;
         }
         if let Some(when) = stored {
             self.kv.delete(key::expiry(when, &entry.head));
         }
-        if let Some(when) = due_ms {
+        if let Some(when) = next_ms {
             self.kv.put(key::expiry(when, &entry.head), Bytes::new());
         }
     }
@@ -434,16 +435,16 @@ impl<'a> Keyspace<'a> {
 #[derive(Debug, Clone, Copy)]
 struct Expiry {
     key_ms: Option<u64>,
-    due_ms: Option<u64>,
+    next_ms: Option<u64>,
 }
 
 impl From<Option<u64>> for Expiry {
     fn from(key_ms: Option<u64>) -> Self {
-        Self { key_ms, due_ms: key_ms }
+        Self { key_ms, next_ms: key_ms }
     }
 }
 
 /// Returns true if both keys are in the same slot and database, and so share one space of collection ids.
-fn same_place(a: &Entry, b: &Entry) -> bool {
+fn share_id_space(a: &Entry, b: &Entry) -> bool {
     key::place(&a.head) == key::place(&b.head)
 }

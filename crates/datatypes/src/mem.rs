@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_take_back_what_came_after_them() {
+    fn rollback_undoes_the_writes_since_the_savepoint() {
         let (mut kv, slot) = (MemKv::default(), Slot::new(3).unwrap());
         let put = |kv: &mut MemKv, value: &'static str| kv.put(Bytes::from("a"), Bytes::from(value));
         let done: Result<(), ()> = kv.transact(|kv| {

@@ -13,7 +13,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::collection::field_due;
+use crate::collection::next_field_expiry;
 use crate::kv::StoreError;
 
 /// The Redis data type of a value.
@@ -95,8 +95,8 @@ impl Record {
     /// Returns the earliest time at which the key or one of its fields may expire. The expiry index lists the
     /// key under this time.
     #[inline]
-    pub fn due(&self) -> Option<u64> {
-        [self.expiry_ms, field_due(self)].into_iter().flatten().min()
+    pub fn next_expiry(&self) -> Option<u64> {
+        [self.expiry_ms, next_field_expiry(self)].into_iter().flatten().min()
     }
 
     /// Returns the id under which a large collection's parts are stored, or `None` for any other value.
@@ -144,10 +144,10 @@ pub fn peek(stored: &[u8]) -> Result<(Type, Option<u64>), StoreError> {
     Ok((kind, expiry_ms))
 }
 
-/// Returns the earliest expiry time ([`Record::due`]) of an encoded head record, without copying long values.
-pub fn peek_due(stored: &[u8]) -> Result<Option<u64>, StoreError> {
+/// Returns the earliest expiry time ([`Record::next_expiry`]) of an encoded head record, without copying long values.
+pub fn peek_next_expiry(stored: &[u8]) -> Result<Option<u64>, StoreError> {
     match peek(stored)? {
-        (Type::Hash, _) => Ok(Record::decode(Bytes::copy_from_slice(stored))?.due()),
+        (Type::Hash, _) => Ok(Record::decode(Bytes::copy_from_slice(stored))?.next_expiry()),
         (_, expiry_ms) => Ok(expiry_ms),
     }
 }

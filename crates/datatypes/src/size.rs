@@ -21,7 +21,7 @@ pub fn stored_bytes(
     samples: u64,
 ) -> Result<u64, StoreError> {
     let head = key::head_buf(db, key);
-    let indexed = record.due().map_or(0, |when| key::expiry(when, &head).len());
+    let indexed = record.next_expiry().map_or(0, |when| key::expiry(when, &head).len());
     let own = (KEY_OVERHEAD_BYTES + head.len() + record.encode().len() + indexed) as u64;
     let Some(large) = Large::of(record, &head)? else { return Ok(own) };
     let range = key::parts(&head, large.id());
@@ -59,7 +59,7 @@ mod tests {
     use crate::keyspace::{Keyspace, Reader};
 
     #[test]
-    fn a_few_pairs_tell_about_all() {
+    fn a_sample_estimates_the_total_size() {
         let mut kv = Counting::default();
         let mut keyspace = Keyspace::new(&mut kv, 0, 1, 1);
         let entry = keyspace.entry(b"z").unwrap();

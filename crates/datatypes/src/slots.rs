@@ -107,10 +107,10 @@ fn key_counts(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<Vec<u64>, Stor
         };
         return Ok(ranges.map(sum).collect());
     }
-    ranges.map(|range| walk_to_count(kv, range, db)).collect()
+    ranges.map(|range| count_by_scanning(kv, range, db)).collect()
 }
 
-fn walk_to_count(kv: &mut dyn Kv, (first, last): (u16, u16), db: u8) -> Result<u64, StoreError> {
+fn count_by_scanning(kv: &mut dyn Kv, (first, last): (u16, u16), db: u8) -> Result<u64, StoreError> {
     let (mut from, mut count, mut failed) = (first, 0, None);
     let expires = |value: &[u8]| record::peek(value).map(|(_, expiry_ms)| expiry_ms.is_some());
     while let Some(slot) = next_used_slot(kv, from, last + 1, db & !EXPIRING)? {
@@ -164,8 +164,8 @@ pub fn next_used_slot_of(
         if slots.contains(slot) {
             return Ok(Some(slot));
         }
-        let behind = slots.ranges().partition_point(|&(first, _)| first < slot.number());
-        next = slots.ranges().get(behind).map(|&(first, _)| first);
+        let following = slots.ranges().partition_point(|&(first, _)| first < slot.number());
+        next = slots.ranges().get(following).map(|&(first, _)| first);
     }
     Ok(None)
 }
@@ -282,7 +282,7 @@ mod tests {
         kv
     }
 
-    fn walk(kv: &mut MemKv, db: u8, now_ms: u64) -> (u64, u64) {
+    fn count_keys(kv: &mut MemKv, db: u8, now_ms: u64) -> (u64, u64) {
         let (mut stored, mut live, mut from) = (0, 0, 0);
         while let Some(slot) = next_used_slot(kv, from, SLOT_COUNT, db).unwrap() {
             let here = key_count(kv, &SlotSet::from_slots([slot]), db).unwrap();
@@ -299,13 +299,13 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_over_used_slots_meets_every_key_of_its_database() {
+    fn scanning_used_slots_finds_every_key_of_a_database() {
         let mut kv = filled();
         for db in 0..3 {
-            assert_eq!(walk(&mut kv, db, 1000), (100, 100));
-            assert_eq!(walk(&mut kv, db, 5000), (100, 50));
+            assert_eq!(count_keys(&mut kv, db, 1000), (100, 100));
+            assert_eq!(count_keys(&mut kv, db, 5000), (100, 50));
         }
-        assert_eq!(walk(&mut kv, 3, 1000), (0, 0));
+        assert_eq!(count_keys(&mut kv, 3, 1000), (0, 0));
     }
 
     #[test]
@@ -315,8 +315,8 @@ mod tests {
         check_invariants(&kv);
         assert_eq!([0, 1, 2].map(|db| kv.key_count(db)), [100, 0, 100]);
         assert_eq!([0, 1, 2].map(|db| kv.key_count(db | EXPIRING)), [50, 0, 50]);
-        assert_eq!(walk(&mut kv, 0, 1000), (100, 100));
-        assert_eq!(walk(&mut kv, 1, 1000), (0, 0));
+        assert_eq!(count_keys(&mut kv, 0, 1000), (100, 100));
+        assert_eq!(count_keys(&mut kv, 1, 1000), (0, 0));
         assert_eq!(kv.len(), 300, "200 head records and 100 index entries");
         flush_all(&mut kv, &SlotSet::all()).unwrap();
         assert!(kv.is_empty());
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_counts_what_the_store_has_counted() {
+    fn counting_by_scan_matches_the_stored_counts() {
         let mut kv = filled();
         let mut uncounted = Uncounted(kv.clone());
         for slots in shares().iter().chain([&SlotSet::all(), &SlotSet::default()]) {
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_flush_leaves_in_the_index_leads_nowhere() {
+    fn index_entries_left_by_a_flush_expire_nothing() {
         let (mut kv, when) = (MemKv::default(), 5000);
         let keys = INDEX_ENTRIES_MAX as u64 + 500;
         (0..keys).for_each(|i| set(&mut kv, 1, format!("key:{i}").as_bytes(), Some(when + i)));

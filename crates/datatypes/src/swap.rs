@@ -19,13 +19,13 @@ pub const SWAP_BYTES_MAX: usize = 64 << 20;
 /// A copy in memory of all key-value pairs and key counts of one database.
 #[derive(Default)]
 struct Contents {
-    slots: Vec<Counted>,
+    slots: Vec<SlotCounts>,
     pairs: Vec<(Bytes, Bytes)>,
     bytes: usize,
 }
 
 /// The key counts of one non-empty slot: all keys, and keys that have an expiry.
-struct Counted {
+struct SlotCounts {
     slot: Slot,
     keys: u64,
     expiring: u64,
@@ -38,7 +38,7 @@ impl Contents {
         let mut from = 0;
         while let Some(slot) = next_used_slot(kv, from, SLOT_COUNT, db)? {
             let range = key::database_in_slot(slot, db);
-            let (mut counted, mut failed) = (Counted { slot, keys: 0, expiring: 0 }, None);
+            let (mut counted, mut failed) = (SlotCounts { slot, keys: 0, expiring: 0 }, None);
             kv.scan(&range.from, &range.to, &mut |stored, value| {
                 if key::parse_head(stored).is_some() {
                     counted.keys += 1;
@@ -49,12 +49,12 @@ impl Contents {
                 }
                 contents.bytes += stored.len() + value.len();
                 contents.pairs.push((Bytes::copy_from_slice(stored), Bytes::copy_from_slice(value)));
-                if contents.is_too_much() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                if contents.exceeds_limits() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
             if let Some(error) = failed {
                 return Err(error);
             }
-            if contents.is_too_much() {
+            if contents.exceeds_limits() {
                 return Ok(None);
             }
             contents.slots.push(counted);
@@ -63,12 +63,12 @@ impl Contents {
         Ok(Some(contents))
     }
 
-    fn is_too_much(&self) -> bool {
+    fn exceeds_limits(&self) -> bool {
         self.pairs.len() > SWAP_PAIRS_MAX || self.bytes > SWAP_BYTES_MAX
     }
 
     fn remove(&self, kv: &mut dyn KvMut, db: u8) -> Result<(), StoreError> {
-        for &Counted { slot, keys, expiring } in &self.slots {
+        for &SlotCounts { slot, keys, expiring } in &self.slots {
             let range = key::database_in_slot(slot, db);
             kv.delete_range(Bytes::copy_from_slice(&range.from), Bytes::copy_from_slice(&range.to));
             let slots = (slot.number(), slot.number());
@@ -76,7 +76,7 @@ impl Contents {
             kv.clear_key_count(slots, db | EXPIRING, expiring);
         }
         for (stored, value) in &self.pairs {
-            if let Some(when) = due(stored, value)? {
+            if let Some(when) = next_expiry(stored, value)? {
                 kv.delete(key::expiry(when, stored));
             }
         }
@@ -84,13 +84,13 @@ impl Contents {
     }
 
     fn write(self, kv: &mut dyn KvMut, db: u8) -> Result<(), StoreError> {
-        for Counted { slot, keys, expiring } in self.slots {
+        for SlotCounts { slot, keys, expiring } in self.slots {
             kv.add_key_count(slot, db, keys.cast_signed());
             kv.add_key_count(slot, db | EXPIRING, expiring.cast_signed());
         }
         for (stored, value) in self.pairs {
             let moved = key::in_database(&stored, db);
-            if let Some(when) = due(&moved, &value)? {
+            if let Some(when) = next_expiry(&moved, &value)? {
                 kv.put(key::expiry(when, &moved), Bytes::new());
             }
             kv.put(moved, value);
@@ -101,9 +101,9 @@ impl Contents {
 
 /// Returns the time under which a stored pair is listed in the expiry index, if it is an expiring head
 /// record.
-fn due(stored: &[u8], value: &Bytes) -> Result<Option<u64>, StoreError> {
+fn next_expiry(stored: &[u8], value: &Bytes) -> Result<Option<u64>, StoreError> {
     match key::parse_head(stored) {
-        Some(_) => Ok(Record::decode(value.clone())?.due()),
+        Some(_) => Ok(Record::decode(value.clone())?.next_expiry()),
         None => Ok(None),
     }
 }
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_changes_places_and_back() {
+    fn swapping_back_restores_both_databases() {
         let mut kv = MemKv::default();
         fill(&mut kv, 0, 50);
         fill(&mut kv, 1, 20);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_stays_where_it_is() {
+    fn an_oversized_database_is_not_swapped() {
         let mut kv = MemKv::default();
         let mut keyspace = Keyspace::new(&mut kv, 3, 1000, 1);
         for key in ["a", "b"] {

@@ -17,9 +17,9 @@ pub fn put(out: &mut impl BufMut, mut number: u64) {
 #[inline]
 pub fn take(rest: &mut &[u8]) -> Option<u64> {
     // Fast path: nearly all numbers fit in one byte, and this runs for every argument and element.
-    let (&byte, behind) = rest.split_first()?;
+    let (&byte, tail) = rest.split_first()?;
     if byte < 0x80 {
-        *rest = behind;
+        *rest = tail;
         return Some(byte.into());
     }
     take_long(rest)
@@ -28,8 +28,8 @@ pub fn take(rest: &mut &[u8]) -> Option<u64> {
 fn take_long(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0u64;
     for shift in (0..u64::BITS).step_by(7) {
-        let (&byte, behind) = rest.split_first()?;
-        *rest = behind;
+        let (&byte, tail) = rest.split_first()?;
+        *rest = tail;
         let low = u64::from(byte & 0x7F);
         if low << shift >> shift != low {
             return None;
@@ -49,21 +49,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_put_is_taken(number in any::<u64>(), zeros in 0..u64::BITS, behind in any::<Vec<u8>>()) {
+        fn integers_survive_the_round_trip(number in any::<u64>(), zeros in 0..u64::BITS, tail in any::<Vec<u8>>()) {
             let number = number >> zeros;
             let mut out: Vec<u8> = Vec::new();
             put(&mut out, number);
             let bits = (u64::BITS - number.leading_zeros()).max(1);
             prop_assert_eq!(out.len(), bits.div_ceil(7) as usize);
-            out.extend_from_slice(&behind);
+            out.extend_from_slice(&tail);
             let mut rest = &out[..];
             prop_assert_eq!(take(&mut rest), Some(number));
-            prop_assert_eq!(rest, &behind[..]);
+            prop_assert_eq!(rest, &tail[..]);
         }
     }
 
     #[test]
-    fn what_is_cut_off_or_too_large_is_no_number() {
+    fn truncated_or_overflowing_integers_are_rejected() {
         let taken = |mut bytes: &[u8]| take(&mut bytes);
         assert_eq!(taken(b"\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\x01"), Some(u64::MAX));
         for bytes in [&b""[..], b"\x80", b"\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\x02", &[0x80; 11]] {

@@ -138,7 +138,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_and_nothing_else_changes(
+        fn set_then_get_round_trips_and_keeps_other_bits(
             kind in field_type(), bytes in prop::collection::vec(any::<u8>(), 17), offset in 0..72u64, value in any::<i64>()
         ) {
             let mut changed = bytes.clone();
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_lie_as_in_redis() {
+    fn field_layout_matches_redis() {
         let mut bytes = [0; 2];
         FieldType { signed: false, bits: 5 }.set(&mut bytes, 7, 23);
         assert_eq!(bytes, [0b0000_0001, 0b0111_0000]);

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_are_moved_inside_the_string() {
+    fn range_is_clamped_to_the_string() {
         let of = |start, end, unit| BitRange::of(start, end, unit, 3).map(|range| (range.first, range.last));
         assert_eq!(of(0, -1, Unit::Byte), Some((0, 23)));
         assert_eq!(of(1, 1, Unit::Byte), Some((8, 15)));

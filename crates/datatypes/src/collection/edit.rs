@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::large::Large;
 use super::limits::SmallLimits;
-use super::small::{Small, Walk};
+use super::small::{Cursor, Small};
 use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
 use crate::number::parse_i64;
@@ -19,11 +19,27 @@ pub struct Edit<'a, 'kv> {
     expiry_ms: Option<u64>,
     limits: SmallLimits,
     body: Body,
-    /// True if the head record must be rewritten.
-    changed: bool,
-    /// True if a field of a large hash was written, which watchers must learn of even if the head record is
-    /// unchanged.
-    touched: bool,
+    dirty: Dirty,
+}
+
+/// The extent of the changes in an edit, which decides what saving the edit must do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Dirty {
+    /// The collection is unchanged.
+    Clean,
+    /// A field of a large hash was overwritten. The head record is unchanged, but watchers must be notified.
+    Parts,
+    /// The head record must be rewritten.
+    Head,
+}
+
+impl Dirty {
+    /// Raises the state to at least `level` if `condition` is true.
+    fn raise_if(&mut self, condition: bool, level: Self) {
+        if condition {
+            *self = level.max(*self);
+        }
+    }
 }
 
 enum Body {
@@ -36,8 +52,8 @@ impl Body {
     /// deleted.
     fn at(self, now_ms: u64) -> Result<(Self, bool), StoreError> {
         match self {
-            Self::Small(mut small) if small.due().is_some_and(|due| due <= now_ms) => {
-                let removed = small.purge(now_ms)?;
+            Self::Small(mut small) if small.next_expiry().is_some_and(|when| when <= now_ms) => {
+                let removed = small.remove_expired(now_ms)?;
                 Ok((Self::Small(small), removed > 0))
             }
             Self::Large(large) => Ok((Self::Large(large.at(now_ms)), false)),
@@ -60,9 +76,10 @@ impl<'a, 'kv> Edit<'a, 'kv> {
                 None => Body::Small(Small::decode(&record.payload)?),
             },
         };
-        let (body, changed) = body.at(keyspace.now_ms)?;
+        let (body, removed_expired) = body.at(keyspace.now_ms)?;
+        let dirty = if removed_expired { Dirty::Head } else { Dirty::Clean };
         let expiry_ms = entry.live().and_then(|record| record.expiry_ms);
-        Ok(Self { keyspace, entry, kind, expiry_ms, limits, body, changed, touched: false })
+        Ok(Self { keyspace, entry, kind, expiry_ms, limits, body, dirty })
     }
 
     pub(crate) fn create(
@@ -73,7 +90,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         expiry_ms: Option<u64>,
     ) -> Self {
         let body = Body::Small(empty(kind));
-        Self { keyspace, entry, kind, expiry_ms, limits, body, changed: false, touched: false }
+        Self { keyspace, entry, kind, expiry_ms, limits, body, dirty: Dirty::Clean }
     }
 
     pub fn len(&self) -> u64 {
@@ -100,7 +117,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
     pub fn field(&mut self, name: &[u8]) -> Result<Option<(Bytes, Option<u64>)>, StoreError> {
         match &self.body {
             Body::Small(small) => {
-                let found = small.walk().find(name)?;
+                let found = small.cursor().find(name)?;
                 Ok(found.map(|found| (Bytes::copy_from_slice(found.value), found.expiry_ms)))
             }
             Body::Large(large) => large.field(self.keyspace.as_kv(), name),
@@ -126,15 +143,15 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         let is_new = match &mut self.body {
             Body::Small(small) => {
                 let is_new = small.put(name, value, expiry_ms)?;
-                self.changed |= is_new || self.kind != Type::Set;
+                self.dirty.raise_if(is_new || self.kind != Type::Set, Dirty::Head);
                 is_new
             }
             Body::Large(large) => {
                 let expiring = large.expiring;
                 let is_new = large.put_expiring(self.keyspace.kv, name, value, expiry_ms)?;
                 // Adding an existing member to a set changes nothing, because members have no value.
-                self.touched |= self.kind != Type::Set;
-                self.changed |= is_new || large.expiring != expiring;
+                self.dirty.raise_if(self.kind != Type::Set, Dirty::Parts);
+                self.dirty.raise_if(is_new || large.expiring != expiring, Dirty::Head);
                 is_new
             }
         };
@@ -156,7 +173,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
             return self.put(member, b"");
         };
         let is_new = small.put_integer(number, member)?;
-        self.changed |= is_new;
+        self.dirty.raise_if(is_new, Dirty::Head);
         if self.len() > integers_max {
             self.grow()?;
         }
@@ -178,11 +195,11 @@ impl<'a, 'kv> Edit<'a, 'kv> {
             Body::Large(large) => {
                 let len = large.len();
                 let removed = large.remove(self.keyspace.kv, name)?;
-                self.changed |= large.len() != len;
+                self.dirty.raise_if(large.len() != len, Dirty::Head);
                 removed
             }
         };
-        self.changed |= removed;
+        self.dirty.raise_if(removed, Dirty::Head);
         Ok(removed)
     }
 
@@ -191,44 +208,43 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         let Body::Small(small) = &self.body else { return Ok(()) };
         let id = self.keyspace.fresh_id(self.entry.head())?;
         let mut large = Large::new(self.entry.head(), id);
-        let mut walk: Walk<'_> = small.walk();
-        while let Some(found) = walk.next()? {
+        let mut cursor: Cursor<'_> = small.cursor();
+        while let Some(found) = cursor.next()? {
             large.put_new_expiring(self.keyspace.kv, found.name, found.value, found.expiry_ms);
         }
         self.body = Body::Large(large);
-        self.changed = true;
+        self.dirty = Dirty::Head;
         Ok(())
     }
 
     /// Saves a newly created collection over the key's old value. An empty collection deletes the key.
     pub fn replace(mut self) {
-        self.changed = true;
+        self.dirty = Dirty::Head;
         self.save();
     }
 
     /// Writes the head record if it changed. Deletes the key if the collection is empty.
     pub fn save(self) {
-        if !self.changed {
-            if self.touched {
-                self.keyspace.kv.modified(self.entry.head());
-            }
-            return;
+        match self.dirty {
+            Dirty::Clean => return,
+            Dirty::Parts => return self.keyspace.kv.modified(self.entry.head()),
+            Dirty::Head => {}
         }
-        let left = match self.body {
-            Body::Small(small) if small.len() == 0 => Left::Nothing,
-            Body::Large(large) if large.is_empty() => Left::NoneOf(large.id()),
-            Body::Small(small) => Left::Small(small.into_payload()),
-            Body::Large(large) => Left::Large(large.payload()),
+        let contents = match self.body {
+            Body::Small(small) if small.len() == 0 => Contents::Empty,
+            Body::Large(large) if large.is_empty() => Contents::EmptiedLarge(large.id()),
+            Body::Small(small) => Contents::Small(small.into_payload()),
+            Body::Large(large) => Contents::Large(large.payload()),
         };
-        save(self.keyspace, self.entry, self.kind, self.expiry_ms, left);
+        save(self.keyspace, self.entry, self.kind, self.expiry_ms, contents);
     }
 }
 
 /// The contents of a collection at the end of an edit, which decide how its head record is written.
-pub(super) enum Left {
-    Nothing,
+pub(super) enum Contents {
+    Empty,
     /// A large collection, with this id, whose elements were all deleted one by one.
-    NoneOf(u64),
+    EmptiedLarge(u64),
     /// A small collection, with the payload of its head record.
     Small(Bytes),
     Large(Bytes),
@@ -240,14 +256,14 @@ pub(super) fn save(
     entry: Entry,
     kind: Type,
     expiry_ms: Option<u64>,
-    left: Left,
+    contents: Contents,
 ) {
-    let (large, payload) = match left {
-        Left::NoneOf(id) if entry.is_of(id) => return keyspace.remove_head(entry),
+    let (large, payload) = match contents {
+        Contents::EmptiedLarge(id) if entry.is_of(id) => return keyspace.remove_head(entry),
         // The key may still have the parts of the value that this collection replaces.
-        Left::Nothing | Left::NoneOf(_) => return keyspace.remove(entry),
-        Left::Small(payload) => (false, payload),
-        Left::Large(payload) => (true, payload),
+        Contents::Empty | Contents::EmptiedLarge(_) => return keyspace.remove(entry),
+        Contents::Small(payload) => (false, payload),
+        Contents::Large(payload) => (true, payload),
     };
     keyspace.put(entry, &Record { kind, expiry_ms, large, ..Record::string(payload) });
 }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::large::Large;
-use super::small::{self, Small, Walk};
+use super::small::{self, Cursor, Small};
 use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::record::Record;
@@ -60,9 +60,9 @@ impl Elements {
     /// Hides the fields that have expired at `now_ms`. At least one field must still be live.
     pub fn at(self, now_ms: u64) -> Result<Self, StoreError> {
         match self {
-            Self::Small(payload) if small::due(&payload).is_some_and(|due| due <= now_ms) => {
+            Self::Small(payload) if small::next_expiry(&payload).is_some_and(|when| when <= now_ms) => {
                 let mut small = Small::decode(&payload)?;
-                small.purge(now_ms)?;
+                small.remove_expired(now_ms)?;
                 Ok(if small.len() == 0 { Self::None } else { Self::Small(small.into_payload()) })
             }
             Self::Large(large) => Ok(Self::Large(large.at(now_ms))),
@@ -82,8 +82,8 @@ impl Elements {
     pub fn len(&self) -> Result<u64, StoreError> {
         match self {
             Self::None => Ok(0),
-            Self::Small(payload) => Walk::over(payload)?.count(),
-            Self::Large(large) => Ok(large.seen_len()),
+            Self::Small(payload) => Cursor::new(payload)?.count(),
+            Self::Large(large) => Ok(large.live_len()),
         }
     }
 
@@ -96,7 +96,7 @@ impl Elements {
         match self {
             Self::None => Ok(None),
             Self::Small(payload) => {
-                let found = Walk::over(payload)?.find(name)?;
+                let found = Cursor::new(payload)?.find(name)?;
                 Ok(found.map(|found| payload.slice_ref(found.value)))
             }
             Self::Large(large) => large.get(kv, name),
@@ -108,7 +108,7 @@ impl Elements {
         match self {
             Self::None => Ok(None),
             Self::Small(payload) => {
-                let found = Walk::over(payload)?.find(name)?;
+                let found = Cursor::new(payload)?.find(name)?;
                 Ok(found.map(|found| (payload.slice_ref(found.value), found.expiry_ms)))
             }
             Self::Large(large) => large.field(kv, name),
@@ -125,8 +125,8 @@ impl Elements {
         match self {
             Self::None => {}
             Self::Small(payload) => {
-                let mut walk = Walk::over(payload)?;
-                while let Some(found) = walk.next()? {
+                let mut cursor = Cursor::new(payload)?;
+                while let Some(found) = cursor.next()? {
                     add(found.name, found.value, found.expiry_ms);
                 }
             }
@@ -144,8 +144,8 @@ impl Elements {
         match self {
             Self::None => Ok(()),
             Self::Small(payload) => {
-                let mut walk = Walk::over(payload)?;
-                while let Some(found) = walk.next()? {
+                let mut cursor = Cursor::new(payload)?;
+                while let Some(found) = cursor.next()? {
                     if visit(found.name, found.value).is_break() {
                         break;
                     }

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::due::Expiring;
+use super::field_expiry::FieldExpiry;
 use crate::key::{self, KeyBuf, PART_PREFIX, Range};
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{Record, Type, corrupt};
@@ -35,22 +35,22 @@ pub struct Part<'a> {
 pub struct Large {
     id: u64,
     len: u64,
-    /// The field expiry metadata of a hash in which a field has ever had an expiry; see [`super::due`].
-    pub(super) expiring: Option<Expiring>,
+    /// The field expiry metadata of a hash in which a field has ever had an expiry; see [`super::field_expiry`].
+    pub(super) expiring: Option<FieldExpiry>,
     /// The type-specific bytes that follow the length in the head record.
     rest: Bytes,
     pub(super) range: Range<PART_PREFIX>,
     /// The time at which the collection is read. Fields that have expired by then are hidden.
     now_ms: u64,
     /// The number of expired fields that are still stored, or 0 if they have not been counted.
-    unseen: u64,
+    expired: u64,
 }
 
 impl Large {
     /// Creates a handle to a new, empty collection `id` in the slot and database of `head`.
     pub fn new(head: &[u8], id: u64) -> Self {
         let range = key::parts(head, id);
-        Self { id, len: 0, expiring: None, rest: Bytes::new(), range, now_ms: 0, unseen: 0 }
+        Self { id, len: 0, expiring: None, rest: Bytes::new(), range, now_ms: 0, expired: 0 }
     }
 
     /// Decodes the handle from `record`, stored under `head`. Returns `None` unless the record is a large
@@ -60,9 +60,9 @@ impl Large {
         let (fields, _) = record.payload.split_first_chunk::<16>().ok_or_else(corrupt)?;
         let len = u64::from_be_bytes(*fields.last_chunk().ok_or_else(corrupt)?);
         let rest = record.payload.slice(16..);
-        let expiring = Expiring::read(&rest).filter(|_| record.kind == Type::Hash);
+        let expiring = FieldExpiry::read(&rest).filter(|_| record.kind == Type::Hash);
         let rest = if expiring.is_some() { Bytes::new() } else { rest };
-        Ok(Some(Self { id, len, expiring, rest, range: key::parts(head, id), now_ms: 0, unseen: 0 }))
+        Ok(Some(Self { id, len, expiring, rest, range: key::parts(head, id), now_ms: 0, expired: 0 }))
     }
 
     /// Returns a handle that hides the fields which have expired at `now_ms`.
@@ -72,8 +72,8 @@ impl Large {
 
     /// Counts the expired fields that are still stored, so that the visible length excludes them.
     pub fn counted(self, kv: &mut dyn Kv) -> Result<Self, StoreError> {
-        let unseen = self.count_due(kv, self.now_ms)?;
-        Ok(Self { unseen, ..self })
+        let expired = self.count_expired(kv, self.now_ms)?;
+        Ok(Self { expired, ..self })
     }
 
     /// Encodes the collection's metadata as the payload of its head record.
@@ -104,8 +104,8 @@ impl Large {
     }
 
     /// Returns the number of elements. Excludes expired fields only if [`Self::counted`] was called first.
-    pub fn seen_len(&self) -> u64 {
-        self.len.saturating_sub(self.unseen)
+    pub fn live_len(&self) -> u64 {
+        self.len.saturating_sub(self.expired)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -119,10 +119,10 @@ impl Large {
     /// Returns the value and expiry time of the element `name`, unless the element is missing or expired.
     pub fn field(&self, kv: &mut dyn Kv, name: &[u8]) -> Result<Option<(Bytes, Option<u64>)>, StoreError> {
         let stored = kv.get(&self.part(name))?.map(decode).transpose()?;
-        Ok(stored.filter(|(_, expiry_ms)| self.sees(*expiry_ms)))
+        Ok(stored.filter(|(_, expiry_ms)| self.is_live(*expiry_ms)))
     }
 
-    fn sees(&self, expiry_ms: Option<u64>) -> bool {
+    fn is_live(&self, expiry_ms: Option<u64>) -> bool {
         expiry_ms.is_none_or(|when| when > self.now_ms)
     }
 
@@ -144,7 +144,7 @@ impl Large {
         self.reindex(kv, name, old.flatten(), expiry_ms);
         self.put_part(kv, &part, value, expiry_ms);
         self.len += u64::from(old.is_none());
-        Ok(old.is_none_or(|expiry_ms| !self.sees(expiry_ms)))
+        Ok(old.is_none_or(|expiry_ms| !self.is_live(expiry_ms)))
     }
 
     /// Stores an element that the caller knows to be new, without reading the store.
@@ -171,7 +171,7 @@ impl Large {
     }
 
     /// Deletes an element that the caller knows to exist, without reading the store.
-    pub fn remove_known(&mut self, kv: &mut dyn KvMut, name: &[u8]) {
+    pub fn remove_existing(&mut self, kv: &mut dyn KvMut, name: &[u8]) {
         kv.delete(Bytes::copy_from_slice(&self.part(name)));
         self.len = self.len.saturating_sub(1);
     }
@@ -183,7 +183,7 @@ impl Large {
         self.reindex(kv, name, expiry_ms, None);
         kv.delete(Bytes::copy_from_slice(&part));
         self.len = self.len.saturating_sub(1);
-        Ok(self.sees(expiry_ms))
+        Ok(self.is_live(expiry_ms))
     }
 
     /// Visits the live elements in order of position, starting at the position `from`.
@@ -204,7 +204,7 @@ impl Large {
         let mut end = KeyBuf::from_slice(&self.range.from);
         end.extend_from_slice(&OTHER_PARTS);
         kv.scan(&start, &end, &mut |stored, value| match split_part(stored, value) {
-            Some(part) if !self.sees(part.expiry_ms) => ControlFlow::Continue(()),
+            Some(part) if !self.is_live(part.expiry_ms) => ControlFlow::Continue(()),
             Some(part) => visit(part),
             None => {
                 failed = true;

@@ -15,7 +15,7 @@
 //!
 //! Any operation on a small collection costs one read and one write. In a large collection each element is
 //! one part, and the head record is written only when the number of elements changes. Hash fields can expire
-//! individually; see [`due`].
+//! individually; see [`field_expiry`].
 //!
 //! `position` is a hash of the name ([`position`]), so the parts are in a pseudo-random order that depends
 //! only on their names. The cursor of HSCAN is a position, so concurrent inserts and deletes do not shift
@@ -26,25 +26,25 @@
 //! moves only the head record, and DEL deletes the head record and one key range. A type that can be both
 //! large and empty must keep at least one part, or its id could be drawn again.
 //!
-//! Other types ([`sorted`]) add their own parts under `id` (the index [`ranked`]) and their own fields after
+//! Other types ([`sorted`]) add their own parts under `id` (the index [`rank_index`]) and their own fields after
 //! the length in the head record. [`drop_parts`] and RENAME need not know about those additions, and COPY
 //! copies them.
 
-mod due;
 mod edit;
 mod elements;
+mod field_expiry;
 mod large;
 mod limits;
 mod pick;
-pub mod ranked;
+pub mod rank_index;
 mod small;
 pub mod sorted;
 #[cfg(test)]
 mod tests;
 
-pub use due::{check as check_due, expire_fields, field_due, is_spent};
 pub use edit::Edit;
 pub use elements::{Element, Elements, Field, Page, VisitElement};
+pub use field_expiry::{all_fields_expired, check as check_field_expiry, expire_fields, next_field_expiry};
 pub(crate) use large::OTHER_PARTS;
 pub use large::{Large, Part, VisitPart, drop_parts, position};
 pub use limits::{Limits, SmallLimits};

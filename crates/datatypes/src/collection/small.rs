@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::due::NEVER;
+use super::field_expiry::NEVER;
 use crate::kv::StoreError;
 use crate::number::parse_i64;
 use crate::record::corrupt;
@@ -11,18 +11,18 @@ use crate::varint;
 const FORM_PLAIN: u8 = 0;
 /// The payload format of a set whose members are all integers, stored in ascending order.
 const FORM_INTEGERS: u8 = 1;
-/// The payload format of a hash whose fields may have expiry times; see [`super::due`].
+/// The payload format of a hash whose fields may have expiry times; see [`super::field_expiry`].
 const FORM_EXPIRING: u8 = 2;
 /// The header size of a small hash with field expiry: the format byte and the earliest expiry time.
 const EXPIRING_HEADER: usize = 1 + 8;
 
 /// The spare buffer capacity, in bytes, reserved for an edit: enough for a short element, or for the lengths
 /// and expiry time of any element.
-const ROOM: usize = 32;
+const SPARE_BYTES: usize = 32;
 
 /// An element of a small collection, with its start and end offsets in the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Found<'a> {
+pub struct Located<'a> {
     pub name: &'a [u8],
     pub value: &'a [u8],
     pub expiry_ms: Option<u64>,
@@ -32,14 +32,14 @@ pub struct Found<'a> {
 
 /// A cursor over the elements in the payload of a small collection.
 #[derive(Debug, Clone, Copy)]
-pub struct Walk<'a> {
+pub struct Cursor<'a> {
     payload: &'a [u8],
     /// The part of the payload that has not been read yet.
     rest: &'a [u8],
 }
 
-impl<'a> Walk<'a> {
-    pub fn over(payload: &'a [u8]) -> Result<Self, StoreError> {
+impl<'a> Cursor<'a> {
+    pub fn new(payload: &'a [u8]) -> Result<Self, StoreError> {
         match payload.first() {
             Some(&(FORM_PLAIN | FORM_INTEGERS)) => Ok(Self { payload, rest: &payload[1..] }),
             Some(&FORM_EXPIRING) if payload.len() >= EXPIRING_HEADER => {
@@ -49,7 +49,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    pub fn next(&mut self) -> Result<Option<Found<'a>>, StoreError> {
+    pub fn next(&mut self) -> Result<Option<Located<'a>>, StoreError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
@@ -57,10 +57,10 @@ impl<'a> Walk<'a> {
         let (name, value) = (self.bytes()?, self.bytes()?);
         let expiry_ms =
             if is_expiring(self.payload) { Some(self.number()?).filter(|&ms| ms > 0) } else { None };
-        Ok(Some(Found { name, value, expiry_ms, start, end: self.at() }))
+        Ok(Some(Located { name, value, expiry_ms, start, end: self.at() }))
     }
 
-    pub fn find(mut self, name: &[u8]) -> Result<Option<Found<'a>>, StoreError> {
+    pub fn find(mut self, name: &[u8]) -> Result<Option<Located<'a>>, StoreError> {
         while let Some(found) = self.next()? {
             if found.name == name {
                 return Ok(Some(found));
@@ -115,14 +115,14 @@ impl Small {
     }
 
     fn of_form(form: u8) -> Self {
-        let mut payload = Vec::with_capacity(2 * ROOM);
+        let mut payload = Vec::with_capacity(2 * SPARE_BYTES);
         payload.push(form);
         Self { payload, len: 0 }
     }
 
     /// Returns the earliest time at which a field of this hash may expire.
-    pub fn due(&self) -> Option<u64> {
-        due(&self.payload)
+    pub fn next_expiry(&self) -> Option<u64> {
+        next_expiry(&self.payload)
     }
 
     pub fn is_of_integers(&self) -> bool {
@@ -134,8 +134,8 @@ impl Small {
     }
 
     pub fn decode(payload: &[u8]) -> Result<Self, StoreError> {
-        let len = Walk::over(payload)?.count()?;
-        let mut copy = Vec::with_capacity(payload.len() + ROOM);
+        let len = Cursor::new(payload)?.count()?;
+        let mut copy = Vec::with_capacity(payload.len() + SPARE_BYTES);
         copy.extend_from_slice(payload);
         Ok(Self { payload: copy, len })
     }
@@ -148,9 +148,9 @@ impl Small {
         self.len
     }
 
-    pub fn walk(&self) -> Walk<'_> {
+    pub fn cursor(&self) -> Cursor<'_> {
         let header = if is_expiring(&self.payload) { EXPIRING_HEADER } else { 1 };
-        Walk { payload: &self.payload, rest: &self.payload[header..] }
+        Cursor { payload: &self.payload, rest: &self.payload[header..] }
     }
 
     /// Replaces an element in place or appends it, with an optional expiry time. Returns true if the element
@@ -158,12 +158,12 @@ impl Small {
     pub fn put(&mut self, name: &[u8], value: &[u8], expiry_ms: Option<u64>) -> Result<bool, StoreError> {
         if let Some(when) = expiry_ms {
             self.make_expiring()?;
-            self.set_due(due(&self.payload).map_or(when, |due| due.min(when)));
+            self.set_next_expiry(next_expiry(&self.payload).map_or(when, |next| next.min(when)));
         }
         let expiry_ms = is_expiring(&self.payload).then(|| expiry_ms.unwrap_or(0));
-        match self.walk().find(name)?.map(|found| found.start..found.end) {
+        match self.cursor().find(name)?.map(|found| found.start..found.end) {
             Some(range) => {
-                let mut element = Vec::with_capacity(name.len() + value.len() + ROOM);
+                let mut element = Vec::with_capacity(name.len() + value.len() + SPARE_BYTES);
                 put_element(&mut element, name, value, expiry_ms);
                 self.payload.splice(range, element);
                 Ok(false)
@@ -177,10 +177,10 @@ impl Small {
     }
 
     /// Deletes the fields that have expired at `now_ms` and returns their number.
-    pub fn purge(&mut self, now_ms: u64) -> Result<usize, StoreError> {
+    pub fn remove_expired(&mut self, now_ms: u64) -> Result<usize, StoreError> {
         let (mut kept, mut next, mut removed) = (Vec::new(), NEVER, 0);
-        let mut walk = self.walk();
-        while let Some(found) = walk.next()? {
+        let mut cursor = self.cursor();
+        while let Some(found) = cursor.next()? {
             if found.expiry_ms.is_some_and(|when| when <= now_ms) {
                 removed += 1;
                 continue;
@@ -191,7 +191,7 @@ impl Small {
         if is_expiring(&self.payload) {
             self.payload.truncate(EXPIRING_HEADER);
             self.payload.extend(kept);
-            self.set_due(next);
+            self.set_next_expiry(next);
         }
         self.len -= removed;
         Ok(removed as usize)
@@ -204,8 +204,8 @@ impl Small {
         }
         let mut payload = vec![FORM_EXPIRING];
         payload.extend(NEVER.to_be_bytes());
-        let mut walk = self.walk();
-        while let Some(found) = walk.next()? {
+        let mut cursor = self.cursor();
+        while let Some(found) = cursor.next()? {
             payload.extend_from_slice(&self.payload[found.start..found.end]);
             varint::put(&mut payload, 0);
         }
@@ -213,14 +213,14 @@ impl Small {
         Ok(())
     }
 
-    fn set_due(&mut self, due: u64) {
-        self.payload[1..EXPIRING_HEADER].copy_from_slice(&due.to_be_bytes());
+    fn set_next_expiry(&mut self, when_ms: u64) {
+        self.payload[1..EXPIRING_HEADER].copy_from_slice(&when_ms.to_be_bytes());
     }
 
     /// Inserts `number`, whose decimal string is `name`, into an integer set. Returns true if the member is
     /// new.
     pub fn put_integer(&mut self, number: i64, name: &[u8]) -> Result<bool, StoreError> {
-        if self.walk().find(name)?.is_some() {
+        if self.cursor().find(name)?.is_some() {
             return Ok(false);
         }
         self.insert(name, b"", |other| Ok(parse_i64(other.name).ok_or_else(corrupt)? < number))?;
@@ -233,11 +233,11 @@ impl Small {
         &mut self,
         name: &[u8],
         value: &[u8],
-        is_before: impl Fn(&Found<'_>) -> Result<bool, StoreError>,
+        is_before: impl Fn(&Located<'_>) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
         let end = self.payload.len();
-        let (mut at, mut walk) = (end, self.walk());
-        while let Some(found) = walk.next()? {
+        let (mut at, mut cursor) = (end, self.cursor());
+        while let Some(found) = cursor.next()? {
             if !is_before(&found)? {
                 at = found.start;
                 break;
@@ -252,7 +252,7 @@ impl Small {
 
     /// Deletes the element `name`. Returns true if the element existed.
     pub fn remove(&mut self, name: &[u8]) -> Result<bool, StoreError> {
-        let Some(range) = self.walk().find(name)?.map(|found| found.start..found.end) else {
+        let Some(range) = self.cursor().find(name)?.map(|found| found.start..found.end) else {
             return Ok(false);
         };
         self.payload.drain(range);
@@ -272,9 +272,9 @@ pub fn is_expiring(payload: &[u8]) -> bool {
 }
 
 /// Returns the earliest time at which a field in the payload of a small hash may expire.
-pub fn due(payload: &[u8]) -> Option<u64> {
-    let due = payload.get(1..).and_then(<[u8]>::first_chunk).filter(|_| is_expiring(payload))?;
-    Some(u64::from_be_bytes(*due))
+pub fn next_expiry(payload: &[u8]) -> Option<u64> {
+    let stored = payload.get(1..).and_then(<[u8]>::first_chunk).filter(|_| is_expiring(payload))?;
+    Some(u64::from_be_bytes(*stored))
 }
 
 /// Appends an encoded element. `expiry_ms` must be `Some` exactly if the payload's format has expiry times.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::large::position;
-use super::small::{Small, Walk};
+use super::small::{Cursor, Small};
 use super::{Elements, SmallLimits};
 use crate::check::check_invariants;
 use crate::counting::Counting;
@@ -263,7 +263,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(1500), failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn random_steps_leave_what_the_model_has_and_nothing_else(steps in prop::collection::vec(step(), 1..40)) {
+    fn random_operations_match_the_model(steps in prop::collection::vec(step(), 1..40)) {
         let mut world = World::default();
         for step in &steps {
             world.take(step);
@@ -306,12 +306,12 @@ proptest! {
             let name = number.to_string();
             prop_assert_eq!(small.put_integer(number, name.as_bytes()).unwrap(), model.insert(number));
         }
-        let mut walk = small.walk();
+        let mut cursor = small.cursor();
         for number in &model {
             let name = number.to_string();
-            prop_assert_eq!(walk.next().unwrap().unwrap().name, name.as_bytes());
+            prop_assert_eq!(cursor.next().unwrap().unwrap().name, name.as_bytes());
         }
-        prop_assert_eq!((walk.next().unwrap(), small.len()), (None, model.len() as u64));
+        prop_assert_eq!((cursor.next().unwrap(), small.len()), (None, model.len() as u64));
     }
 
     #[test]
@@ -324,7 +324,7 @@ proptest! {
         let decoded = Small::decode(&small.clone().into_payload()).unwrap();
         prop_assert_eq!(decoded.len(), pairs.len() as u64);
         for (name, value) in &pairs {
-            prop_assert_eq!(decoded.walk().find(name).unwrap().unwrap().value, &value[..]);
+            prop_assert_eq!(decoded.cursor().find(name).unwrap().unwrap().value, &value[..]);
         }
     }
 }
@@ -342,8 +342,8 @@ fn lengths_are_bounded() {
         b"\x00\xff\xff\xff\xff\x1f",
         b"\x00\x80",
     ] {
-        let walked = Walk::over(payload).and_then(Walk::count);
-        assert!(walked.is_err(), "{payload:?}");
+        let counted = Cursor::new(payload).and_then(Cursor::count);
+        assert!(counted.is_err(), "{payload:?}");
     }
 }
 
@@ -365,7 +365,7 @@ fn stored_id(kv: &mut MemKv) -> u64 {
 }
 
 #[test]
-fn a_large_collection_goes_in_two_writes_and_moves_in_two() {
+fn deleting_or_renaming_a_large_collection_takes_two_writes() {
     let mut kv = Counting::default();
     hash_of(&mut kv.kv, 1000);
     let mut keyspace = Keyspace::new(&mut kv, 0, 1, 2);
@@ -380,7 +380,7 @@ fn a_large_collection_goes_in_two_writes_and_moves_in_two() {
 }
 
 #[test]
-fn what_is_due_of_a_large_hash_is_found_without_looking_at_the_others() {
+fn expired_fields_are_found_without_scanning_the_hash() {
     let mut kv = Counting::default();
     hash_of(&mut kv.kv, 1000);
     let mut keyspace = Keyspace::new(&mut kv, 0, 1, 2);
@@ -400,12 +400,12 @@ fn what_is_due_of_a_large_hash_is_found_without_looking_at_the_others() {
     check_invariants(&kv.kv);
     assert_eq!(crate::active_expire(&mut kv, 5000, 1000).unwrap().expired, 299);
     let record = Reader::new(&mut kv, 0, 5000).lookup(b"k").unwrap().unwrap();
-    assert_eq!((record.due(), Elements::of(&record, 0, b"k").unwrap().len().unwrap()), (None, 500));
+    assert_eq!((record.next_expiry(), Elements::of(&record, 0, b"k").unwrap().len().unwrap()), (None, 500));
     check_invariants(&kv.kv);
 }
 
 #[test]
-fn fields_that_expire_together_are_in_nobodys_way() {
+fn mass_field_expiry_does_not_slow_down_reads() {
     let mut kv = Counting::default();
     let mut keyspace = Keyspace::new(&mut kv, 0, 1, 2);
     let entry = keyspace.entry(b"k").unwrap();

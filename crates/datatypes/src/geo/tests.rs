@@ -12,7 +12,7 @@ fn any_point() -> impl Strategy<Value = Point> {
 }
 
 #[test]
-fn known_places_have_the_scores_and_geohashes_that_they_have_in_redis() {
+fn scores_and_geohashes_match_redis() {
     assert_eq!(score_of(PALERMO), 3_479_099_956_230_698.0);
     assert_eq!(score_of(CATANIA), 3_479_447_370_796_909.0);
     assert_eq!(&geohash(Point::of_score(score_of(PALERMO))), b"sqc8b49rny0");
@@ -22,7 +22,7 @@ fn known_places_have_the_scores_and_geohashes_that_they_have_in_redis() {
 
 proptest! {
     #[test]
-    fn a_score_stands_for_a_place_nearby(point in any_point()) {
+    fn a_score_decodes_to_within_one_metre(point in any_point()) {
         let stored = Point::of_score(score_of(point));
         prop_assert!(stored.is_valid());
         prop_assert!(distance_m(point, stored) < 1.0);
@@ -31,7 +31,7 @@ proptest! {
     /// Checks that exactly one search cell contains each point of a circle, for radii up to 2000 km away from
     /// the map's edges.
     #[test]
-    fn what_is_inside_a_circle_is_in_one_of_its_cells(
+    fn search_cells_cover_the_circle(
         longitude in -100.0..100.0, latitude in -60.0..60.0, km in 0.001..2000.0, angle in 0.0..6.3, part in 0.0..0.99,
     ) {
         let middle = Point { longitude, latitude };

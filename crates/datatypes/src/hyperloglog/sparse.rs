@@ -93,11 +93,11 @@ pub(super) fn histogram(opcodes: &[u8]) -> Result<Histogram, HllError> {
 pub(super) fn merge_into(opcodes: &[u8], registers: &mut Registers) -> Result<(), HllError> {
     let mut rest = &mut registers[..];
     for run in runs(opcodes) {
-        let (covered, behind) = rest.split_at_mut_checked(run.len).ok_or(HllError::Corrupt)?;
+        let (covered, tail) = rest.split_at_mut_checked(run.len).ok_or(HllError::Corrupt)?;
         if run.value > 0 {
             covered.iter_mut().for_each(|register| *register = run.value.max(*register));
         }
-        rest = behind;
+        rest = tail;
     }
     if rest.is_empty() { Ok(()) } else { Err(HllError::Corrupt) }
 }

@@ -85,7 +85,7 @@ fn a_count_beyond_32_makes_it_dense() {
 }
 
 #[test]
-fn a_kept_estimate_is_told_until_the_next_change() {
+fn a_cached_estimate_is_returned_until_invalidated() {
     let mut log = HyperLogLog::default();
     assert_eq!(log.sketch().cached(), Some(0));
     log.cache(42);
@@ -96,7 +96,7 @@ fn a_kept_estimate_is_told_until_the_next_change() {
 }
 
 #[test]
-fn what_is_no_hyperloglog_is_refused() {
+fn invalid_and_corrupt_values_are_rejected() {
     let empty = HyperLogLog::default().into_value();
     let dense = with(0..1, 0).into_value();
     for bad in [
@@ -122,7 +122,7 @@ fn what_is_no_hyperloglog_is_refused() {
 }
 
 #[test]
-fn a_cut_opcode_is_read_but_not_changed() {
+fn a_truncated_opcode_is_read_but_not_changed() {
     // A VAL for one register, followed by a truncated XZERO that reads as 16,129 registers.
     let value = [&HyperLogLog::default().value[..HEADER_BYTES], &[0x80, 0x7F]].concat();
     let mut log = Sketch::parse(&value).unwrap().edit();
@@ -135,7 +135,7 @@ fn a_cut_opcode_is_read_but_not_changed() {
 }
 
 #[test]
-fn more_opcodes_than_registers_are_damage() {
+fn more_opcodes_than_registers_are_corruption() {
     let value = [&HyperLogLog::default().value[..HEADER_BYTES], &[0x80; 3 * REGISTERS]].concat();
     let mut log = Sketch::parse(&value).unwrap().edit();
     assert_eq!(log.raise(1, 2, SPARSE_BYTES_MAX), Err(HllError::Corrupt));
@@ -150,7 +150,7 @@ fn raises() -> impl Strategy<Value = Vec<(usize, u8)>> {
 
 proptest! {
     #[test]
-    fn sparse_changes_are_those_of_an_array(raises in raises()) {
+    fn sparse_updates_match_an_array(raises in raises()) {
         let mut log = HyperLogLog::default();
         let mut model = [0; REGISTERS];
         for (index, count) in raises {

@@ -21,9 +21,9 @@ pub(super) fn compile(path: &str) -> Result<Query, JsonError> {
     let mut parser = Parser { text: path, at: 0, depth: 0, patterns: 0 };
     parser.expect("$", "'$'")?;
     let steps = parser.steps()?;
-    parser.blanks();
+    parser.skip_spaces();
     if parser.at < path.len() {
-        return parser.refuse("'.', '..', '['");
+        return parser.fail("'.', '..', '['");
     }
     Ok(Query { steps })
 }
@@ -44,7 +44,7 @@ impl<'a> Parser<'a> {
         let mut steps = Vec::new();
         loop {
             let before = self.at;
-            self.blanks();
+            self.skip_spaces();
             let select = if self.eat("..") {
                 let select = self.step("<name>, '*', '['")?;
                 steps.push(Step { descend: true, select });
@@ -64,7 +64,7 @@ impl<'a> Parser<'a> {
     }
 
     fn step(&mut self, expected: &'static str) -> Parsed<Selector> {
-        self.blanks();
+        self.skip_spaces();
         if self.eat("*") {
             return Ok(Selector::All);
         }
@@ -73,14 +73,14 @@ impl<'a> Parser<'a> {
         }
         let len = self.rest().bytes().take_while(|&byte| in_name(byte)).count();
         if len == 0 {
-            return self.refuse(expected);
+            return self.fail(expected);
         }
         Ok(Selector::Names(vec![self.take(len).into()]))
     }
 
     /// Parses a bracketed selector, starting after the opening `[`.
     fn brackets(&mut self) -> Parsed<Selector> {
-        self.blanks();
+        self.skip_spaces();
         let select = match self.peek() {
             Some(b'*') => {
                 self.at += 1;
@@ -92,7 +92,7 @@ impl<'a> Parser<'a> {
             }
             Some(b'"' | b'\'') => Selector::Names(self.strings()?),
             Some(b':' | b'-' | b'0'..=b'9') => self.numbers()?,
-            _ => return self.refuse("<string>, <number>, '*', ':', '?'"),
+            _ => return self.fail("<string>, <number>, '*', ':', '?'"),
         };
         self.expect("]", "']'")?;
         Ok(select)
@@ -101,7 +101,7 @@ impl<'a> Parser<'a> {
     fn strings(&mut self) -> Parsed<Vec<Box<str>>> {
         let mut names = vec![self.string()?.into_boxed_str()];
         while self.eat(",") {
-            self.blanks();
+            self.skip_spaces();
             names.push(self.string()?.into_boxed_str());
         }
         Ok(names)
@@ -111,7 +111,7 @@ impl<'a> Parser<'a> {
         let quote = match self.peek() {
             Some(b'"') => '"',
             Some(b'\'') => '\'',
-            _ => return self.refuse("<string>"),
+            _ => return self.fail("<string>"),
         };
         self.at += 1;
         let mut text = String::new();
@@ -129,10 +129,10 @@ impl<'a> Parser<'a> {
                     text.push(escaped);
                     self.at += 1;
                 }
-                _ => return self.refuse("a quote, '\\'"),
+                _ => return self.fail("a quote, '\\'"),
             }
         }
-        self.refuse("the end of the string")
+        self.fail("the end of the string")
     }
 
     fn numbers(&mut self) -> Parsed<Selector> {
@@ -140,13 +140,13 @@ impl<'a> Parser<'a> {
             return self.range(None);
         }
         let first = self.integer()?;
-        self.blanks();
+        self.skip_spaces();
         if self.peek() == Some(b':') {
             return self.range(Some(first));
         }
         let mut indices = vec![first];
         while self.eat(",") {
-            self.blanks();
+            self.skip_spaces();
             indices.push(self.integer()?);
         }
         Ok(Selector::Indices(indices))
@@ -155,17 +155,17 @@ impl<'a> Parser<'a> {
     /// Parses the rest of an array slice, starting at its first colon.
     fn range(&mut self, start: Option<i64>) -> Parsed<Selector> {
         self.expect(":", "':'")?;
-        self.blanks();
+        self.skip_spaces();
         let end = match self.peek() {
             Some(b'-' | b'0'..=b'9') => Some(self.integer()?),
             _ => None,
         };
         let mut step = 1;
         if self.eat(":") {
-            self.blanks();
+            self.skip_spaces();
             match self.peek() {
                 Some(b'1'..=b'9') => step = usize::try_from(self.integer()?).unwrap_or(usize::MAX),
-                Some(b'-' | b'0') => return self.refuse("<positive number>"),
+                Some(b'-' | b'0') => return self.fail("<positive number>"),
                 _ => {}
             }
         }
@@ -179,7 +179,7 @@ impl<'a> Parser<'a> {
                 self.at += len;
                 Ok(number)
             }
-            Err(_) => self.refuse("<number>"),
+            Err(_) => self.fail("<number>"),
         }
     }
 
@@ -197,7 +197,7 @@ impl<'a> Parser<'a> {
     fn or(&mut self) -> Parsed<Filter> {
         self.depth += 1;
         if self.depth > FILTER_DEPTH_MAX {
-            return self.refuse("a path with fewer conditions inside one another");
+            return self.fail("a path with fewer conditions inside one another");
         }
         let mut any = vec![self.and()?];
         while self.eat("||") {
@@ -225,7 +225,7 @@ impl<'a> Parser<'a> {
         if self.eat("=~") {
             self.patterns += 1;
             if self.patterns > PATTERNS_MAX {
-                return self.refuse("a path with fewer regular expressions");
+                return self.fail("a path with fewer regular expressions");
             }
             return Ok(Filter::Matches(left, pattern(self.term()?)));
         }
@@ -244,7 +244,7 @@ impl<'a> Parser<'a> {
     }
 
     fn term(&mut self) -> Parsed<Term> {
-        self.blanks();
+        self.skip_spaces();
         match self.peek() {
             Some(b'@') => {
                 self.at += 1;
@@ -259,42 +259,42 @@ impl<'a> Parser<'a> {
             _ if self.eat("true") => Ok(Term::Literal(Json::Bool(true))),
             _ if self.eat("false") => Ok(Term::Literal(Json::Bool(false))),
             _ if self.eat("null") => Ok(Term::Literal(Json::Null)),
-            _ => self.refuse("'@', '$', <number>, <string>, 'true', 'false', 'null'"),
+            _ => self.fail("'@', '$', <number>, <string>, 'true', 'false', 'null'"),
         }
     }
 
     fn decimal(&mut self) -> Parsed<Json> {
         let mut len = self.integer_len();
         if len == 0 {
-            return self.refuse("<number>");
+            return self.fail("<number>");
         }
-        let behind = &self.rest().as_bytes()[len..];
-        if let [b'.', b'0'..=b'9', ..] = behind {
-            len += 1 + digits(&behind[1..]);
+        let tail = &self.rest().as_bytes()[len..];
+        if let [b'.', b'0'..=b'9', ..] = tail {
+            len += 1 + digits(&tail[1..]);
         }
         let text = self.take(len);
         Ok(match (text.parse(), text.parse::<f64>()) {
             (Ok(number), _) => Json::Int(number),
             (_, Ok(number)) if number.is_finite() => Json::Float(number),
-            _ => return self.refuse("<number>"),
+            _ => return self.fail("<number>"),
         })
     }
 
     /// Consumes `word` and any spaces before it, if `word` comes next. Returns true if it did.
     fn eat(&mut self, word: &str) -> bool {
-        let blanks = self.rest().bytes().take_while(|&byte| byte == b' ').count();
-        let found = self.rest()[blanks..].starts_with(word);
+        let spaces = self.rest().bytes().take_while(|&byte| byte == b' ').count();
+        let found = self.rest()[spaces..].starts_with(word);
         if found {
-            self.at += blanks + word.len();
+            self.at += spaces + word.len();
         }
         found
     }
 
     fn expect(&mut self, word: &str, expected: &'static str) -> Parsed<()> {
-        if self.eat(word) { Ok(()) } else { self.refuse(expected) }
+        if self.eat(word) { Ok(()) } else { self.fail(expected) }
     }
 
-    fn blanks(&mut self) {
+    fn skip_spaces(&mut self) {
         self.at += self.rest().bytes().take_while(|&byte| byte == b' ').count();
     }
 
@@ -312,7 +312,7 @@ impl<'a> Parser<'a> {
         taken
     }
 
-    fn refuse<T>(&self, expected: &'static str) -> Parsed<T> {
+    fn fail<T>(&self, expected: &'static str) -> Parsed<T> {
         Err(JsonError::Path(PathError { path: self.text.to_owned(), at: self.at, expected }))
     }
 }

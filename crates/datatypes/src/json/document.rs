@@ -62,7 +62,7 @@ impl Document {
         let mut values = Vec::new();
         self.select(&path.compile()?.steps, &mut |value, _| {
             values.push(value);
-            self.expect_few(values.len())
+            self.check_match_count(values.len())
         })?;
         Ok(values)
     }
@@ -94,12 +94,12 @@ impl Document {
         let mut places = Vec::new();
         self.select(steps, &mut |value, trail| {
             places.push(if wanted(value) { Some(held.location(trail)?) } else { None });
-            self.expect_few(places.len())
+            self.check_match_count(places.len())
         })?;
         Ok(places)
     }
 
-    fn expect_few(&self, found: usize) -> Result<(), JsonError> {
+    fn check_match_count(&self, found: usize) -> Result<(), JsonError> {
         if found <= found_max(self.bytes) { Ok(()) } else { Err(JsonError::TooMuchWork) }
     }
 

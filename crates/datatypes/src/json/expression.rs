@@ -26,7 +26,7 @@ pub(super) struct Expression {
     automaton: DFA,
     cache: RefCell<Cache>,
     /// The slower fallback engine, compiled the first time that the lazy DFA gives up.
-    thorough: OnceCell<Option<Regex>>,
+    fallback: OnceCell<Option<Regex>>,
 }
 
 impl Expression {
@@ -41,7 +41,7 @@ impl Expression {
         let size = thompson::Config::new().nfa_size_limit(Some(BYTES_MAX));
         let automaton = DFA::builder().configure(config).thompson(size).build(pattern).ok()?;
         let cache = RefCell::new(automaton.create_cache());
-        Some(Box::new(Self { pattern: pattern.into(), automaton, cache, thorough: OnceCell::new() }))
+        Some(Box::new(Self { pattern: pattern.into(), automaton, cache, fallback: OnceCell::new() }))
     }
 
     /// Returns true if the regular expression matches anywhere in `text`.
@@ -53,10 +53,10 @@ impl Expression {
         }
         let states = self.automaton.get_nfa().states().len();
         budget.spend_on_states(states.saturating_mul(text.len()))?;
-        let thorough = self.thorough.get_or_init(|| {
+        let fallback = self.fallback.get_or_init(|| {
             let mut builder = RegexBuilder::new(&self.pattern);
             builder.size_limit(BYTES_MAX).dfa_size_limit(BYTES_MAX).build().ok()
         });
-        thorough.as_ref().map(|regex| regex.is_match(text)).ok_or(JsonError::TooMuchWork)
+        fallback.as_ref().map(|regex| regex.is_match(text)).ok_or(JsonError::TooMuchWork)
     }
 }

@@ -89,13 +89,13 @@ fn compare(
         Operator::Equal => (false, Ordering::is_eq),
         Operator::NotEqual => (true, Ordering::is_eq),
     };
-    let whole = matches!(operator, Operator::Equal | Operator::NotEqual);
+    let is_equality = matches!(operator, Operator::Equal | Operator::NotEqual);
     for a in left {
         for b in right {
             budget.spend_on_text(shared_text(a, b))?;
             let holds = match order(a, b) {
                 Some(order) => test(order),
-                None => whole && alike(a, b, budget)?,
+                None => is_equality && deep_equal(a, b, budget)?,
             };
             if holds {
                 return Ok(!opposite);
@@ -127,12 +127,12 @@ fn shared_text(a: &Json, b: &Json) -> usize {
 }
 
 /// Returns true if two JSON values are deeply equal, comparing integers and floats by numeric value.
-fn alike(a: &Json, b: &Json, budget: &mut Budget) -> Result<bool, JsonError> {
+fn deep_equal(a: &Json, b: &Json, budget: &mut Budget) -> Result<bool, JsonError> {
     budget.spend_on_text(shared_text(a, b))?;
     match (a, b) {
         (Json::Array(a), Json::Array(b)) if a.len() == b.len() => {
             for (a, b) in a.iter().zip(b) {
-                if !alike(a, b, budget)? {
+                if !deep_equal(a, b, budget)? {
                     return Ok(false);
                 }
             }
@@ -142,7 +142,7 @@ fn alike(a: &Json, b: &Json, budget: &mut Budget) -> Result<bool, JsonError> {
             for (name, a) in a.iter() {
                 budget.spend_on_text(name.len())?;
                 let same = match b.get(name) {
-                    Some(b) => alike(a, b, budget)?,
+                    Some(b) => deep_equal(a, b, budget)?,
                     None => false,
                 };
                 if !same {

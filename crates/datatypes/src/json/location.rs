@@ -16,16 +16,16 @@ pub type Location = Vec<Part>;
 
 /// A borrowed [`Part`]: a field name or array index, recorded while a query traverses the document.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Crumb<'j> {
+pub(super) enum StepRef<'j> {
     Name(&'j str),
     Index(usize),
 }
 
-impl From<Crumb<'_>> for Part {
-    fn from(crumb: Crumb<'_>) -> Self {
-        match crumb {
-            Crumb::Name(name) => Self::Name(name.into()),
-            Crumb::Index(at) => Self::Index(at),
+impl From<StepRef<'_>> for Part {
+    fn from(step_ref: StepRef<'_>) -> Self {
+        match step_ref {
+            StepRef::Name(name) => Self::Name(name.into()),
+            StepRef::Index(at) => Self::Index(at),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Limits the memory that parsed JSON documents use, which can be fifty times the size of their text.
 
 use super::JsonError;
-use super::location::{Crumb, Location, Part};
+use super::location::{Location, Part, StepRef};
 
 /// The maximum memory, in bytes, for the documents, values and locations of one command.
 const BYTES_MAX: usize = 1 << 30;
@@ -53,13 +53,13 @@ impl Held {
     }
 
     /// Converts a borrowed traversal path into an owned location, and charges its memory.
-    pub(super) fn location(&mut self, trail: &[Crumb<'_>]) -> Result<Location, JsonError> {
-        let part = |crumb: &Crumb<'_>| match crumb {
-            Crumb::Name(name) => size_of::<Part>() + name.len(),
-            Crumb::Index(_) => size_of::<Part>(),
+    pub(super) fn location(&mut self, trail: &[StepRef<'_>]) -> Result<Location, JsonError> {
+        let part = |step_ref: &StepRef<'_>| match step_ref {
+            StepRef::Name(name) => size_of::<Part>() + name.len(),
+            StepRef::Index(_) => size_of::<Part>(),
         };
         let bytes = size_of::<Location>() + trail.iter().map(part).sum::<usize>();
         self.add(LOCATION_COPIES * bytes).map_err(|_| JsonError::TooMuchWork)?;
-        Ok(trail.iter().map(|crumb| Part::from(*crumb)).collect())
+        Ok(trail.iter().map(|step_ref| Part::from(*step_ref)).collect())
     }
 }

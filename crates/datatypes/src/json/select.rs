@@ -5,7 +5,7 @@
 //! the document, so no path costs more than a few passes over the document.
 
 use super::filter;
-use super::location::Crumb;
+use super::location::StepRef;
 use super::query::{Selector, Step};
 use super::{Json, JsonError};
 
@@ -83,7 +83,7 @@ impl Budget {
 }
 
 /// The callback of a query, called with each matched value and the steps from the root to that value.
-pub(super) type Found<'s, 'j> = dyn FnMut(&'j Json, &[Crumb<'j>]) -> Result<(), JsonError> + 's;
+pub(super) type Found<'s, 'j> = dyn FnMut(&'j Json, &[StepRef<'j>]) -> Result<(), JsonError> + 's;
 
 /// Calls `found` for every value that `steps` match, starting from the root of a document.
 pub(super) fn select<'j>(
@@ -92,7 +92,7 @@ pub(super) fn select<'j>(
     budget: &mut Budget,
     found: &mut Found<'_, 'j>,
 ) -> Result<(), JsonError> {
-    Walk { root, budget, trail: Vec::new(), found }.go(steps, root)
+    Evaluation { root, budget, trail: Vec::new(), found }.evaluate(steps, root)
 }
 
 /// Returns the values that `steps` match, starting from the value `start` inside the document `root`.
@@ -103,23 +103,23 @@ pub(super) fn values_from<'j>(
     budget: &mut Budget,
 ) -> Result<Vec<&'j Json>, JsonError> {
     let mut values = Vec::new();
-    let mut found = |value, _: &[Crumb<'j>]| {
+    let mut found = |value, _: &[StepRef<'j>]| {
         values.push(value);
         Ok(())
     };
-    Walk { root, budget, trail: Vec::new(), found: &mut found }.go(steps, start)?;
+    Evaluation { root, budget, trail: Vec::new(), found: &mut found }.evaluate(steps, start)?;
     Ok(values)
 }
 
-struct Walk<'w, 's, 'j> {
+struct Evaluation<'w, 's, 'j> {
     root: &'j Json,
     budget: &'w mut Budget,
-    trail: Vec<Crumb<'j>>,
+    trail: Vec<StepRef<'j>>,
     found: &'w mut Found<'s, 'j>,
 }
 
-impl<'j> Walk<'_, '_, 'j> {
-    fn go(&mut self, steps: &[Step], value: &'j Json) -> Result<(), JsonError> {
+impl<'j> Evaluation<'_, '_, 'j> {
+    fn evaluate(&mut self, steps: &[Step], value: &'j Json) -> Result<(), JsonError> {
         self.budget.spend(1)?;
         let Some((step, rest)) = steps.split_first() else { return (self.found)(value, &self.trail) };
         if step.descend { self.descend(step, rest, value) } else { self.apply(step, rest, value) }
@@ -128,8 +128,8 @@ impl<'j> Walk<'_, '_, 'j> {
     fn descend(&mut self, step: &Step, rest: &[Step], value: &'j Json) -> Result<(), JsonError> {
         self.budget.spend(1)?;
         self.apply(step, rest, value)?;
-        for_each(value, &mut |crumb, child| {
-            self.trail.push(crumb);
+        for_each(value, &mut |step_ref, child| {
+            self.trail.push(step_ref);
             self.descend(step, rest, child)?;
             self.trail.pop();
             Ok(())
@@ -138,27 +138,29 @@ impl<'j> Walk<'_, '_, 'j> {
 
     fn apply(&mut self, step: &Step, rest: &[Step], value: &'j Json) -> Result<(), JsonError> {
         match (&step.select, value) {
-            (Selector::All, _) => for_each(value, &mut |crumb, child| self.enter(rest, crumb, child)),
+            (Selector::All, _) => for_each(value, &mut |step_ref, child| self.enter(rest, step_ref, child)),
             (Selector::Names(names), Json::Object(fields)) => names.iter().try_for_each(|name| {
                 self.budget.spend_on_text(name.len())?;
                 match fields.get_key_value(name) {
-                    Some((name, child)) => self.enter(rest, Crumb::Name(name), child),
+                    Some((name, child)) => self.enter(rest, StepRef::Name(name), child),
                     None => Ok(()),
                 }
             }),
             (Selector::Indices(indices), Json::Array(items)) => indices.iter().try_for_each(|&index| {
                 self.budget.spend(1)?;
                 let at = from_start(index, items.len());
-                items.get(at).map_or(Ok(()), |child| self.enter(rest, Crumb::Index(at), child))
+                items.get(at).map_or(Ok(()), |child| self.enter(rest, StepRef::Index(at), child))
             }),
             (Selector::Range { start, end, step }, Json::Array(items)) => {
                 let start = start.map_or(0, |start| from_start(start, items.len()));
                 let end = end.map_or(items.len(), |end| from_start(end, items.len()));
-                (start..end).step_by(*step).try_for_each(|at| self.enter(rest, Crumb::Index(at), &items[at]))
+                (start..end)
+                    .step_by(*step)
+                    .try_for_each(|at| self.enter(rest, StepRef::Index(at), &items[at]))
             }
-            (Selector::Filter(condition), _) => for_each(value, &mut |crumb, child| {
+            (Selector::Filter(condition), _) => for_each(value, &mut |step_ref, child| {
                 if filter::holds(condition, child, self.root, self.budget)? {
-                    self.enter(rest, crumb, child)?;
+                    self.enter(rest, step_ref, child)?;
                 }
                 Ok(())
             }),
@@ -166,9 +168,9 @@ impl<'j> Walk<'_, '_, 'j> {
         }
     }
 
-    fn enter(&mut self, rest: &[Step], crumb: Crumb<'j>, child: &'j Json) -> Result<(), JsonError> {
-        self.trail.push(crumb);
-        self.go(rest, child)?;
+    fn enter(&mut self, rest: &[Step], step_ref: StepRef<'j>, child: &'j Json) -> Result<(), JsonError> {
+        self.trail.push(step_ref);
+        self.evaluate(rest, child)?;
         self.trail.pop();
         Ok(())
     }
@@ -177,13 +179,13 @@ impl<'j> Walk<'_, '_, 'j> {
 /// Visits each element of an array or each field of an object. Does nothing for a scalar.
 fn for_each<'j>(
     value: &'j Json,
-    visit: &mut dyn FnMut(Crumb<'j>, &'j Json) -> Result<(), JsonError>,
+    visit: &mut dyn FnMut(StepRef<'j>, &'j Json) -> Result<(), JsonError>,
 ) -> Result<(), JsonError> {
     match value {
         Json::Array(items) => {
-            items.iter().enumerate().try_for_each(|(at, child)| visit(Crumb::Index(at), child))
+            items.iter().enumerate().try_for_each(|(at, child)| visit(StepRef::Index(at), child))
         }
-        Json::Object(fields) => fields.iter().try_for_each(|(name, child)| visit(Crumb::Name(name), child)),
+        Json::Object(fields) => fields.iter().try_for_each(|(name, child)| visit(StepRef::Name(name), child)),
         _ => Ok(()),
     }
 }

@@ -53,7 +53,7 @@ fn numbers_keep_their_kind_and_are_written_as_rust_does() {
 }
 
 #[test]
-fn texts_that_are_not_json_are_refused_in_the_words_of_the_reader() {
+fn invalid_json_is_rejected_with_the_parser_message() {
     for (read, error) in [
         ("", "EOF while parsing a value at line 1 column 0"),
         ("{", "EOF while parsing an object at line 1 column 1"),
@@ -82,7 +82,7 @@ fn objects_keep_the_order_and_the_last_of_equal_names() {
 }
 
 #[test]
-fn a_layout_goes_between_the_parts() {
+fn formatting_options_are_applied() {
     let layout = Layout { indent: b"_", newline: b"|", space: b" " };
     let mut writer = Writer::new(layout);
     writer.value(&json(r#"{"a":[1,{}],"b":[]}"#)).unwrap();
@@ -93,7 +93,7 @@ const STORE: &str = r#"{"books":[{"t":"a","p":8.95,"n":1},{"t":"b","p":12,"n":2}
     "p":10,"x-y":{"p":[1,2,3]},"":0,"q'\"":{"\\":1}}"#;
 
 #[test]
-fn paths_find_what_they_say() {
+fn paths_match_the_expected_values() {
     for (query, found) in [
         ("$.p", "[10]"),
         ("$.none", "[]"),
@@ -143,7 +143,7 @@ fn paths_find_what_they_say() {
 }
 
 #[test]
-fn what_is_no_path_is_refused_where_it_stops_to_be_one() {
+fn invalid_paths_are_rejected_with_the_error_offset() {
     for (query, at) in [
         ("", 2),
         ("$.", 2),
@@ -174,7 +174,7 @@ fn what_is_no_path_is_refused_where_it_stops_to_be_one() {
 }
 
 #[test]
-fn conditions_inside_one_another_are_bounded() {
+fn filter_nesting_is_bounded() {
     let document = Document::new(json("[1]"));
     for nested in ["$[?(".repeat(100_000), format!("$[?{}@", "(".repeat(100_000)), "$[?@[?@".repeat(50_000)] {
         assert!(matches!(document.values(&path(&nested)), Err(JsonError::Path(_))));
@@ -223,7 +223,7 @@ fn the_work_of_many_paths_is_bounded() {
 }
 
 #[test]
-fn places_are_changed_from_the_inside_out() {
+fn locations_are_edited_deepest_first() {
     let document = Document::new(json(r#"{"b":[[1],[2,3]],"a":{"c":[4]}}"#));
     let found = document.places(&path("$..*"), |_| true).unwrap();
     let mut places: Vec<_> = found.into_iter().flatten().collect();
@@ -236,7 +236,7 @@ fn places_are_changed_from_the_inside_out() {
 }
 
 #[test]
-fn what_is_removed_leaves_the_rest_in_order() {
+fn deletion_keeps_the_order_of_remaining_values() {
     for (before, query, count, after) in [
         ("[1,2,3,1,4,1]", "$[?(@ == 1)]", 3, "[2,3,4]"),
         ("[[1,2],3,[2,[2,5]]]", "$..[?(@ == 2)]", 3, "[[1],3,[[5]]]"),
@@ -265,7 +265,7 @@ fn many_elements_are_removed_at_once() {
 }
 
 #[test]
-fn writes_are_for_the_outermost_places() {
+fn writes_target_the_outermost_matches() {
     let document = Document::new(json(r#"[{"a":{"a":1}},{"a":[{"a":2}]}]"#));
     let found = targets(&document, &path("$..a"), Condition::None, &mut Held::default()).unwrap();
     let place = |at| Target::Value(vec![Part::Index(at), Part::Name("a".into())]);
@@ -373,7 +373,7 @@ proptest! {
     }
 
     #[test]
-    fn paths_find_what_rfc_9535_finds(value in any_json(), steps in prop::collection::vec(step(), 0..4)) {
+    fn paths_agree_with_rfc_9535(value in any_json(), steps in prop::collection::vec(step(), 0..4)) {
         let query = format!("${}", steps.concat());
         let other: serde_json::Value = serde_json::from_str(&text(&value)).unwrap();
         let theirs = serde_json_path::JsonPath::parse(&query).unwrap();
@@ -389,7 +389,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_a_path_or_refused(noise in "[$@.\\[\\]*?()'\"\\\\:,0-9ab=<>!&|~ -]{0,24}", value in any_json()) {
+    fn random_paths_never_panic(noise in "[$@.\\[\\]*?()'\"\\\\:,0-9ab=<>!&|~ -]{0,24}", value in any_json()) {
         for query in [noise.clone(), format!("$.{noise}"), format!("$[?{noise}]"), format!("$[{noise}]")] {
             let _ = Document::new(value.clone()).values(&path(&query));
         }

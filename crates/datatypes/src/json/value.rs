@@ -83,24 +83,24 @@ impl Json {
     }
 
     /// Estimates the memory, in bytes, of a reply that represents this value as nested RESP elements. Stops
-    /// counting once the estimate exceeds `most`.
-    pub fn reply_bytes(&self, most: usize) -> usize {
+    /// counting once the estimate exceeds `limit`.
+    pub fn reply_bytes(&self, limit: usize) -> usize {
         const PART: usize = 64;
         let mut bytes = PART;
         match self {
             Self::String(text) => bytes += text.len(),
             Self::Array(items) => {
                 for item in items {
-                    bytes += item.reply_bytes(most.saturating_sub(bytes));
-                    if bytes > most {
+                    bytes += item.reply_bytes(limit.saturating_sub(bytes));
+                    if bytes > limit {
                         break;
                     }
                 }
             }
             Self::Object(fields) => {
                 for (name, field) in fields.iter() {
-                    bytes += PART + name.len() + field.reply_bytes(most.saturating_sub(bytes));
-                    if bytes > most {
+                    bytes += PART + name.len() + field.reply_bytes(limit.saturating_sub(bytes));
+                    if bytes > limit {
                         break;
                     }
                 }

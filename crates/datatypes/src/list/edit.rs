@@ -16,11 +16,29 @@ pub struct ListEdit<'a, 'kv> {
     expiry_ms: Option<u64>,
     limit: ListLimit,
     list: List,
-    changed: bool,
-    /// True if an element was deleted or replaced, so the list may now fit the small encoding.
-    reduced: bool,
+    change: Change,
     /// The collection id that the list received if it became large during this edit.
     grown: Option<u64>,
+}
+
+/// The extent of the changes in a list edit, which decides what saving the edit must do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    /// The list is unchanged.
+    None,
+    /// The head record must be rewritten, and the list has not become smaller.
+    Modified,
+    /// An element was deleted or replaced, so a large list may now fit the small encoding.
+    Reduced,
+}
+
+impl Change {
+    /// Raises the state to at least `level` if `condition` is true.
+    fn raise_if(&mut self, condition: bool, level: Self) {
+        if condition {
+            *self = level.max(*self);
+        }
+    }
 }
 
 impl<'a, 'kv> ListEdit<'a, 'kv> {
@@ -34,7 +52,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
             Some(record) => List::decode(record, entry.head())?,
         };
         let expiry_ms = entry.live().and_then(|record| record.expiry_ms);
-        Ok(Self { keyspace, entry, expiry_ms, limit, list, changed: false, reduced: false, grown: None })
+        Ok(Self { keyspace, entry, expiry_ms, limit, list, change: Change::None, grown: None })
     }
 
     pub(crate) fn create(
@@ -44,7 +62,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         expiry_ms: Option<u64>,
     ) -> Self {
         let list = List::default();
-        Self { keyspace, entry, expiry_ms, limit, list, changed: false, reduced: false, grown: None }
+        Self { keyspace, entry, expiry_ms, limit, list, change: Change::None, grown: None }
     }
 
     pub fn len(&self) -> u64 {
@@ -62,30 +80,30 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
 
     /// Pushes `elements` onto one end of the list, one after the other.
     pub fn push(&mut self, end: End, elements: &[&[u8]]) -> Result<(), StoreError> {
-        self.expect(elements)?;
+        self.grow_for(elements)?;
         for element in elements {
             self.list.push(self.keyspace.kv, end, element)?;
             // The size estimate ignores the overhead of each entry, so many tiny elements can far exceed the
             // limit.
-            if self.list.id().is_none() && self.limit.is_far_below(self.list.bytes()) {
+            if self.list.id().is_none() && self.limit.is_far_exceeded_by(self.list.bytes()) {
                 self.grow()?;
             }
         }
-        self.changed |= !elements.is_empty();
+        self.change.raise_if(!elements.is_empty(), Change::Modified);
         Ok(())
     }
 
     /// Appends `elements` to a newly created list.
     pub fn fill(&mut self, elements: &[Bytes]) -> Result<(), StoreError> {
-        self.changed |= !elements.is_empty();
+        self.change.raise_if(!elements.is_empty(), Change::Modified);
         let mut filled = elements.iter();
         for element in filled.by_ref() {
             self.list.push(self.keyspace.kv, End::Back, element)?;
-            if !self.limit.holds(self.list.bytes(), self.list.len()) {
+            if !self.limit.fits(self.list.bytes(), self.list.len()) {
                 break;
             }
         }
-        if !self.limit.holds(self.list.bytes(), self.list.len()) {
+        if !self.limit.fits(self.list.bytes(), self.list.len()) {
             self.grow()?;
         }
         for element in filled {
@@ -109,8 +127,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
 
     /// Deletes up to `count` elements from one end of the list without returning them.
     pub fn drop(&mut self, end: End, count: u64) -> Result<(), StoreError> {
-        self.changed |= count > 0;
-        self.reduced |= count > 0;
+        self.change.raise_if(count > 0, Change::Reduced);
         if count >= self.len() {
             // The list becomes empty. Saving it deletes all stored parts at once.
             self.list = List::default();
@@ -124,40 +141,41 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         if index >= self.len() {
             return Ok(false);
         }
-        self.expect(&[element])?;
+        self.grow_for(&[element])?;
         self.list.set(self.keyspace.kv, index, element)?;
-        self.changed = true;
-        self.reduced = true;
+        self.change = Change::Reduced;
         Ok(true)
     }
 
     /// Inserts an element before the element at `index`, or at the back if `index` is past the end.
     pub fn insert(&mut self, index: u64, element: &[u8]) -> Result<(), StoreError> {
-        self.expect(&[element])?;
+        self.grow_for(&[element])?;
         self.list.insert(self.keyspace.kv, index, element)?;
-        self.changed = true;
+        self.change = self.change.max(Change::Modified);
         Ok(())
     }
 
     /// Deletes the elements at `indices`, which must be in ascending order.
     pub fn remove(&mut self, indices: &[u64]) -> Result<(), StoreError> {
         self.list.remove(self.keyspace.kv, indices)?;
-        self.changed |= !indices.is_empty();
-        self.reduced |= !indices.is_empty();
+        self.change.raise_if(!indices.is_empty(), Change::Reduced);
         Ok(())
     }
 
     /// Marks a non-empty list as changed without changing its elements, so that WATCH sees a modification.
     pub fn touch(&mut self) {
-        self.changed |= !self.is_empty();
+        self.change.raise_if(!self.is_empty(), Change::Modified);
     }
 
     /// Writes the head record if the list changed. Deletes the key if the list is empty.
     pub fn save(mut self) -> Result<(), StoreError> {
-        if !self.changed {
+        if self.change == Change::None {
             return Ok(());
         }
-        if self.reduced && self.list.id().is_some() && self.limit.half_holds(self.list.bytes(), self.len()) {
+        if self.change == Change::Reduced
+            && self.list.id().is_some()
+            && self.limit.fits_in_half(self.list.bytes(), self.len())
+        {
             self.list.shrink(self.keyspace.as_kv())?;
         }
         if let Some(id) = self.grown.filter(|_| self.list.id().is_none()) {
@@ -177,10 +195,10 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
 
     /// Converts the list to a large one if adding `elements` would exceed the limit. Like Redis, counts only
     /// the bytes of the new elements, because their encoded size is not known yet.
-    fn expect(&mut self, elements: &[&[u8]]) -> Result<(), StoreError> {
+    fn grow_for(&mut self, elements: &[&[u8]]) -> Result<(), StoreError> {
         let bytes: u64 = elements.iter().map(|element| element.len() as u64).sum();
-        let holds = self.limit.holds(self.list.bytes() + bytes, self.len() + elements.len() as u64);
-        if holds { Ok(()) } else { self.grow() }
+        let fits = self.limit.fits(self.list.bytes() + bytes, self.len() + elements.len() as u64);
+        if fits { Ok(()) } else { self.grow() }
     }
 
     fn grow(&mut self) -> Result<(), StoreError> {
@@ -188,7 +206,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
             return Ok(());
         }
         let id = self.keyspace.fresh_id(self.entry.head())?;
-        self.changed = true;
+        self.change = self.change.max(Change::Modified);
         self.grown = Some(id);
         self.list.grow(self.keyspace.kv, self.entry.head(), id)
     }

@@ -27,7 +27,7 @@ impl ListLimit {
     }
 
     /// Returns true if a list with this size and number of elements fits the small encoding.
-    pub fn holds(self, bytes: u64, elements: u64) -> bool {
+    pub fn fits(self, bytes: u64, elements: u64) -> bool {
         match self {
             Self::Bytes(limit) => bytes <= limit,
             Self::Elements(limit) => bytes <= SAFE_BYTES && elements <= limit,
@@ -36,7 +36,7 @@ impl ListLimit {
 
     /// Returns true if a listpack of `bytes` exceeds the limit so far that it must be converted at once:
     /// every edit copies the listpack, and its header cannot count more than 65534 elements.
-    pub fn is_far_below(self, bytes: u64) -> bool {
+    pub fn is_far_exceeded_by(self, bytes: u64) -> bool {
         let limit = match self {
             Self::Bytes(limit) => limit,
             Self::Elements(_) => SAFE_BYTES,
@@ -45,7 +45,7 @@ impl ListLimit {
     }
 
     /// Returns true if a list fits in half the limit, which is when a large list becomes small again.
-    pub fn half_holds(self, bytes: u64, elements: u64) -> bool {
+    pub fn fits_in_half(self, bytes: u64, elements: u64) -> bool {
         match self {
             Self::Bytes(limit) => bytes <= limit / 2,
             Self::Elements(limit) => bytes <= SAFE_BYTES && elements <= limit / 2,
@@ -58,16 +58,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_option_means_what_it_means_to_redis() {
-        let holds = |option, bytes, elements| ListLimit::of_option(option).holds(bytes, elements);
+    fn option_values_match_redis() {
+        let fits = |option, bytes, elements| ListLimit::of_option(option).fits(bytes, elements);
         for (option, bytes) in [(-1, 4096), (-2, 8192), (-3, 16384), (-4, 32768), (-5, 65536), (-9, 65536)] {
-            assert!(holds(option, bytes, 10_000) && !holds(option, bytes + 1, 1));
+            assert!(fits(option, bytes, 10_000) && !fits(option, bytes + 1, 1));
         }
-        assert!(holds(0, 8, 1) && !holds(0, 8, 2));
-        assert!(holds(5, 8192, 5) && !holds(5, 8192, 6) && !holds(5, 8193, 5));
-        assert!(ListLimit::of_option(3).half_holds(10, 1) && !ListLimit::of_option(3).half_holds(10, 2));
+        assert!(fits(0, 8, 1) && !fits(0, 8, 2));
+        assert!(fits(5, 8192, 5) && !fits(5, 8192, 6) && !fits(5, 8193, 5));
+        assert!(ListLimit::of_option(3).fits_in_half(10, 1) && !ListLimit::of_option(3).fits_in_half(10, 2));
         assert!(
-            ListLimit::of_option(-2).half_holds(4096, 9) && !ListLimit::of_option(-2).half_holds(4097, 1)
+            ListLimit::of_option(-2).fits_in_half(4096, 9) && !ListLimit::of_option(-2).fits_in_half(4097, 1)
         );
     }
 }

@@ -19,21 +19,21 @@
 //!
 //! As in Redis, a large list becomes small again when it fits in half the limit.
 
-mod change;
 pub(crate) mod check;
 mod edit;
 mod limit;
+mod modify;
 mod node;
 mod pack;
+mod read;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod whole;
 
 pub use edit::ListEdit;
 pub use limit::ListLimit;
 pub use pack::{Item, Needle};
-pub use whole::{List, VisitItem};
+pub use read::{List, VisitItem};
 
 /// One end of a list. As a direction, it means moving from that end towards the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

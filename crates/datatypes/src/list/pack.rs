@@ -90,9 +90,9 @@ impl Pack {
         let (header, _) = stored.split_first_chunk::<HEADER_BYTES>().ok_or_else(corrupt)?;
         let [b0, b1, b2, b3, c0, c1] = *header;
         let framed = stored.len() >= FRAME_BYTES && stored.ends_with(&[END]);
-        let whole = u32::from_le_bytes([b0, b1, b2, b3]) as usize == stored.len();
+        let size_matches = u32::from_le_bytes([b0, b1, b2, b3]) as usize == stored.len();
         // A count of 65535 means "unknown" in a listpack, but our blocks never have that many elements.
-        if !framed || !whole || u16::from_le_bytes([c0, c1]) == u16::MAX {
+        if !framed || !size_matches || u16::from_le_bytes([c0, c1]) == u16::MAX {
             return Err(corrupt());
         }
         Ok(Self(Block::Shared(stored)))
@@ -132,23 +132,23 @@ impl Pack {
         entries_bytes + FRAME_BYTES as u64
     }
 
-    pub fn walk(&self) -> Walk<'_> {
+    pub fn cursor(&self) -> Cursor<'_> {
         let block = match &self.0 {
             Block::Shared(bytes) => Some(bytes),
             Block::Own(_) => None,
         };
-        Walk { entries: self.entries(), block }
+        Cursor { entries: self.entries(), block }
     }
 
     pub fn get(&self, index: u64) -> Result<Bytes, StoreError> {
-        let mut walk = self.walk();
+        let mut cursor = self.cursor();
         let from_end = self.len().saturating_sub(index + 1);
         if from_end < index {
-            (0..from_end).try_for_each(|_| walk.next_back().map(drop))?;
-            return Ok(walk.next_back()?.ok_or_else(corrupt)?.to_bytes());
+            (0..from_end).try_for_each(|_| cursor.next_back().map(drop))?;
+            return Ok(cursor.next_back()?.ok_or_else(corrupt)?.to_bytes());
         }
-        (0..index).try_for_each(|_| walk.next().map(drop))?;
-        Ok(walk.next()?.ok_or_else(corrupt)?.to_bytes())
+        (0..index).try_for_each(|_| cursor.next().map(drop))?;
+        Ok(cursor.next()?.ok_or_else(corrupt)?.to_bytes())
     }
 
     pub fn push_front(&mut self, element: &[u8]) {
@@ -194,14 +194,14 @@ impl Pack {
     pub fn remove(&mut self, indices: impl Iterator<Item = u64>) -> Result<(), StoreError> {
         let mut indices = indices.peekable();
         let mut out = self.begin(0);
-        let (mut walk, mut index, mut count) = (self.walk(), 0, 0);
+        let (mut cursor, mut index, mut count) = (self.cursor(), 0, 0);
         loop {
-            let before = walk.entries;
-            if walk.next()?.is_none() {
+            let before = cursor.entries;
+            if cursor.next()?.is_none() {
                 break;
             }
             if indices.next_if_eq(&index).is_none() {
-                out.put_slice(&before[..before.len() - walk.entries.len()]);
+                out.put_slice(&before[..before.len() - cursor.entries.len()]);
                 count += 1;
             }
             index += 1;
@@ -251,9 +251,9 @@ impl Pack {
 
     /// Returns how many elements at the front of the block fit in `bytes` bytes, but at least one.
     pub fn count_within(&self, bytes: usize) -> Result<u64, StoreError> {
-        let (mut walk, mut count) = (self.walk(), 0);
-        while walk.next()?.is_some() {
-            if count > 0 && self.entries_bytes() - walk.entries.len() > bytes {
+        let (mut cursor, mut count) = (self.cursor(), 0);
+        while cursor.next()?.is_some() {
+            if count > 0 && self.entries_bytes() - cursor.entries.len() > bytes {
                 return Ok(count);
             }
             count += 1;
@@ -263,9 +263,9 @@ impl Pack {
 
     /// Returns how many elements at the back of the block fit in `bytes` bytes, but at least one.
     pub fn count_within_back(&self, bytes: usize) -> Result<u64, StoreError> {
-        let (mut walk, mut count) = (self.walk(), 0);
-        while walk.next_back()?.is_some() {
-            if count > 0 && self.entries_bytes() - walk.entries.len() > bytes {
+        let (mut cursor, mut count) = (self.cursor(), 0);
+        while cursor.next_back()?.is_some() {
+            if count > 0 && self.entries_bytes() - cursor.entries.len() > bytes {
                 return Ok(count);
             }
             count += 1;
@@ -280,11 +280,11 @@ impl Pack {
 
     /// Returns the byte offset of the element at `index`, relative to the first entry.
     fn offset(&self, index: u64) -> Result<usize, StoreError> {
-        let mut walk = self.walk();
+        let mut cursor = self.cursor();
         for _ in 0..index {
-            walk.next()?.ok_or_else(corrupt)?;
+            cursor.next()?.ok_or_else(corrupt)?;
         }
-        Ok(self.entries_bytes() - walk.entries.len())
+        Ok(self.entries_bytes() - cursor.entries.len())
     }
 
     /// Allocates a buffer with a blank header and room for this block plus a new element of `more` bytes.
@@ -302,17 +302,17 @@ impl Pack {
 
 /// A double-ended cursor over the elements of a block.
 #[derive(Debug, Clone, Copy)]
-pub struct Walk<'a> {
+pub struct Cursor<'a> {
     entries: &'a [u8],
     block: Option<&'a Bytes>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> Cursor<'a> {
     pub fn next(&mut self) -> Result<Option<Item<'a>>, StoreError> {
         if self.entries.is_empty() {
             return Ok(None);
         }
-        let (item, bytes) = listpack::entry(self.entries).map_err(stored)?;
+        let (item, bytes) = listpack::entry(self.entries).map_err(as_corruption)?;
         self.entries = &self.entries[bytes..];
         Ok(Some(Item { item, block: self.block }))
     }
@@ -321,9 +321,9 @@ impl<'a> Walk<'a> {
         if self.entries.is_empty() {
             return Ok(None);
         }
-        let bytes = listpack::last_entry_bytes(self.entries).map_err(stored)?;
+        let bytes = listpack::last_entry_bytes(self.entries).map_err(as_corruption)?;
         let (others, last) = self.entries.split_at(self.entries.len() - bytes);
-        let (item, taken) = listpack::entry(last).map_err(stored)?;
+        let (item, taken) = listpack::entry(last).map_err(as_corruption)?;
         if taken != bytes {
             return Err(corrupt());
         }
@@ -333,6 +333,6 @@ impl<'a> Walk<'a> {
 }
 
 /// Converts the decoding error of a stored listpack into a corruption error of the store.
-fn stored(_: RdbError) -> StoreError {
+fn as_corruption(_: RdbError) -> StoreError {
     corrupt()
 }

@@ -212,8 +212,8 @@ impl World {
             // Compare only element bytes: as in Redis, the listpack overhead is not counted until the next
             // change.
             let bytes: usize = expected.iter().map(|element| element.len()).sum();
-            let holds = self.limit.holds(bytes as u64, list.len());
-            assert!(record.large || holds, "a small list that is too large");
+            let fits = self.limit.fits(bytes as u64, list.len());
+            assert!(record.large || fits, "a small list that is too large");
         }
     }
 }
@@ -222,7 +222,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(120), failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn random_steps_leave_what_the_model_has_and_nothing_else(
+    fn random_operations_match_the_model(
         steps in prop::collection::vec(step(), 1..60),
         limit in prop_oneof![Just(ListLimit::Elements(4)), Just(ListLimit::Elements(40)), Just(ListLimit::Bytes(1)), Just(ListLimit::Bytes(200))],
     ) {
@@ -245,7 +245,7 @@ proptest! {
         for payload in [payload, header] {
             let stored = Record { kind: Type::List, large, ..Record::string(payload.into()) }.encode();
             let Ok(record) = Record::decode(stored) else { continue };
-            attack(&mut MemKv::default(), &record);
+            run_all_operations(&mut MemKv::default(), &record);
         }
     }
 
@@ -263,10 +263,10 @@ proptest! {
             let at = flip.index(flipped.len());
             flipped[at] ^= 1 << (at % 8);
             kv.put(part.clone(), flipped.into());
-            attack(&mut kv, &record);
+            run_all_operations(&mut kv, &record);
         }
         kv.put(part, Bytes::from([&[form], &value[..]].concat()));
-        attack(&mut kv, &record);
+        run_all_operations(&mut kv, &record);
     }
 
     #[test]
@@ -284,7 +284,7 @@ proptest! {
             prop_assert_eq!(joined.to_bytes(), whole.to_bytes());
             prop_assert_eq!(pack.get(at as u64).unwrap(), elements[at]);
             let mut pushed = others.clone();
-            first.walk_back().into_iter().for_each(|element| pushed.push_front(&element));
+            first.reversed().into_iter().for_each(|element| pushed.push_front(&element));
             prop_assert_eq!(pushed.to_bytes(), whole.to_bytes());
             let mut joined = Pack::new();
             for piece in pack.split(bytes).unwrap() {
@@ -298,9 +298,9 @@ proptest! {
 
 impl Pack {
     /// Returns all elements of the block in reverse order.
-    fn walk_back(&self) -> Vec<Bytes> {
-        let (mut walk, mut elements) = (self.walk(), Vec::new());
-        while let Some(item) = walk.next_back().unwrap() {
+    fn reversed(&self) -> Vec<Bytes> {
+        let (mut cursor, mut elements) = (self.cursor(), Vec::new());
+        while let Some(item) = cursor.next_back().unwrap() {
             elements.push(item.to_bytes());
         }
         elements
@@ -308,7 +308,7 @@ impl Pack {
 }
 
 /// Runs every list operation on a possibly corrupt list. Each may succeed or fail, but must not panic.
-fn attack(kv: &mut MemKv, record: &Record) {
+fn run_all_operations(kv: &mut MemKv, record: &Record) {
     let Ok(mut list) = List::of(record, 0, KEYS[0].as_bytes()) else { return };
     let _ = (list.range(kv, 0, End::Front, 500), list.range(kv, list.len() / 2, End::Back, 500));
     let _ = (list.get(kv, 50), list.listpacks(kv));
@@ -327,8 +327,8 @@ fn numbers_equal_their_texts_and_nothing_else() {
     let pack = Pack::of([&b"12"[..], b"012", b"-0", b"9223372036854775808"].into_iter());
     for (text, expected) in [("12", 1), ("012", 1), ("-0", 1), ("0", 0), ("9223372036854775808", 1), ("", 0)]
     {
-        let (needle, mut walk, mut found) = (Needle::new(text.as_bytes()), pack.walk(), 0);
-        while let Some(item) = walk.next().unwrap() {
+        let (needle, mut cursor, mut found) = (Needle::new(text.as_bytes()), pack.cursor(), 0);
+        while let Some(item) = cursor.next().unwrap() {
             found += i32::from(needle.is(&item));
         }
         assert_eq!(found, expected, "{text}");
@@ -375,7 +375,7 @@ fn the_ends_of_a_large_list_cost_little_and_its_middle_logarithmically() {
 
 /// Alternating pushes and pops at a block boundary must not move a block in and out of the tree each time.
 #[test]
-fn to_and_fro_costs_one_write() {
+fn alternating_push_and_pop_cost_one_write_each() {
     let mut kv = Counting::default();
     for number in 0..100 {
         cost(&mut kv, |list| list.push(End::Front, &[b"element"]).unwrap());

@@ -25,7 +25,7 @@ pub(super) const LEAF_BYTES: usize = if cfg!(test) { 32 } else { 1024 };
 /// The size, in bytes of entries, above which a leaf is split.
 const LEAF_BYTES_MAX: usize = 2 * LEAF_BYTES;
 /// The size, in bytes of entries, at or below which a shrinking leaf is merged with a neighbour.
-const LEAF_BYTES_FEW: usize = LEAF_BYTES / 4;
+const LEAF_BYTES_MERGED_MAX: usize = LEAF_BYTES / 4;
 
 /// The path from the root to a leaf: the number of each node, and the index of the child taken there.
 type Path = SmallVec<[(u64, usize); 4]>;
@@ -155,7 +155,7 @@ impl Tree {
         }
         let shrunk = (pack.entries_bytes() as u64) < leaf.child.weight.bytes;
         if shrunk
-            && pack.entries_bytes() <= LEAF_BYTES_FEW
+            && pack.entries_bytes() <= LEAF_BYTES_MERGED_MAX
             && let Some((other, follows)) = self.neighbour(kv.as_kv(), leaf)?
             && other.child.weight.bytes <= (LEAF_BYTES - pack.entries_bytes()) as u64
         {
@@ -186,8 +186,8 @@ impl Tree {
             self.weight = self.weight.minus(other.child.weight);
             kv.delete(self.key(other.child.number));
         }
-        let whole = pack.entries_bytes() <= LEAF_BYTES_MAX || pack.len() == 1;
-        let mut pieces = if whole { vec![pack.clone()] } else { pack.split(LEAF_BYTES)? }.into_iter();
+        let fits = pack.entries_bytes() <= LEAF_BYTES_MAX || pack.len() == 1;
+        let mut pieces = if fits { vec![pack.clone()] } else { pack.split(LEAF_BYTES)? }.into_iter();
         let mut children: SmallVec<[Child; 4]> = SmallVec::new();
         children.extend(pieces.next().map(|piece| self.put_leaf(kv, first.child.number, &piece)));
         children.extend(pieces.map(|piece| self.new_leaf(kv, &piece)));
@@ -209,7 +209,7 @@ impl Tree {
     }
 
     fn new_leaf(&mut self, kv: &mut dyn KvMut, pack: &Pack) -> Child {
-        let number = self.fresh();
+        let number = self.next_number();
         self.put_leaf(kv, number, pack)
     }
 
@@ -246,10 +246,10 @@ impl Tree {
             let (left, is_empty) = (Child { number, weight: sum(node) }, node.is_empty());
             self.changed.insert(number);
             if number == ROOT {
-                return self.settle_root(kv, right);
+                return self.rebalance_root(kv, right);
             }
             if is_empty {
-                self.forget(kv, number);
+                self.delete_node(kv, number);
                 continue;
             }
             new.push(left);
@@ -259,7 +259,7 @@ impl Tree {
     }
 
     /// Adds a level to the tree if the root has split, and removes levels while the root has only one child.
-    fn settle_root(&mut self, kv: &mut dyn KvMut, right: Option<Node>) -> Result<(), StoreError> {
+    fn rebalance_root(&mut self, kv: &mut dyn KvMut, right: Option<Node>) -> Result<(), StoreError> {
         if let Some(right) = right {
             let left = std::mem::take(self.node(kv.as_kv(), ROOT)?);
             let children = vec![self.new_node(left), self.new_node(right)];
@@ -278,7 +278,7 @@ impl Tree {
                 return Ok(());
             };
             let children = self.node(kv.as_kv(), only)?.clone();
-            self.forget(kv, only);
+            self.delete_node(kv, only);
             self.nodes.insert(ROOT, children);
             self.height -= 1;
         }
@@ -286,20 +286,20 @@ impl Tree {
     }
 
     fn new_node(&mut self, children: Node) -> Child {
-        let number = self.fresh();
+        let number = self.next_number();
         let weight = sum(&children);
         self.nodes.insert(number, children);
         self.changed.insert(number);
         Child { number, weight }
     }
 
-    fn forget(&mut self, kv: &mut dyn KvMut, number: u64) {
+    fn delete_node(&mut self, kv: &mut dyn KvMut, number: u64) {
         self.nodes.remove(&number);
         self.changed.remove(&number);
         kv.delete(self.key(number));
     }
 
-    fn fresh(&mut self) -> u64 {
+    fn next_number(&mut self) -> u64 {
         let number = self.next;
         self.next = number.wrapping_add(1);
         number

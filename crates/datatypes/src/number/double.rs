@@ -3,24 +3,24 @@
 /// Parses the entire `text` as a double: decimal, hexadecimal, `inf` or `infinity`. Returns `None` for other
 /// text, for NaN, and on overflow or underflow.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
-    whole(text).filter(|&value| is_in_range(value, text))
+    parse_entire(text).filter(|&value| is_in_range(value, text))
 }
 
 /// Parses a double like C's `strtod`, which must consume the text up to its end or a zero byte. Leading
 /// whitespace is allowed, an empty text is 0, and an overflow gives infinity.
 pub fn parse_f64_like_c(text: &[u8]) -> Option<f64> {
-    let text = as_c_sees(text);
-    if text.is_empty() { Some(0.0) } else { whole(without_blanks(text)) }
+    let text = until_nul(text);
+    if text.is_empty() { Some(0.0) } else { parse_entire(without_blanks(text)) }
 }
 
 /// Parses a double like [`parse_f64_like_c`], but returns `None` where `strtod` reports an overflow or
 /// underflow.
 pub fn parse_f64_in_range(text: &[u8]) -> Option<f64> {
-    let number = without_blanks(as_c_sees(text));
+    let number = without_blanks(until_nul(text));
     parse_f64_like_c(text).filter(|&value| is_in_range(value, number) && !value.is_subnormal())
 }
 
-fn as_c_sees(text: &[u8]) -> &[u8] {
+fn until_nul(text: &[u8]) -> &[u8] {
     text.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
@@ -31,7 +31,7 @@ fn without_blanks(text: &[u8]) -> &[u8] {
 
 fn is_in_range(value: f64, text: &[u8]) -> bool {
     let overflows = value.is_infinite() && text.iter().any(u8::is_ascii_digit);
-    let underflows = value == 0.0 && has_size(text);
+    let underflows = value == 0.0 && has_nonzero_digit(text);
     !overflows && !underflows
 }
 
@@ -56,7 +56,7 @@ fn without_zeros(text: &str) -> &str {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }
 
-fn whole(text: &[u8]) -> Option<f64> {
+fn parse_entire(text: &[u8]) -> Option<f64> {
     let (negative, rest) = match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
@@ -72,7 +72,7 @@ fn whole(text: &[u8]) -> Option<f64> {
 }
 
 /// Returns true if the number in `text` has a non-zero digit before its exponent.
-fn has_size(text: &[u8]) -> bool {
+fn has_nonzero_digit(text: &[u8]) -> bool {
     let unsigned = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
     let (digits, mark) = match unsigned {
         [b'0', b'x' | b'X', digits @ ..] => (digits, b'p'),
@@ -86,31 +86,31 @@ fn has_size(text: &[u8]) -> bool {
 fn hexadecimal(text: &[u8]) -> Option<f64> {
     let mark = text.iter().position(|byte| byte.eq_ignore_ascii_case(&b'p'));
     let (digits, mut exponent) = match mark {
-        Some(at) => (&text[..at], power(&text[at + 1..])?),
+        Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
         None => (text, 0),
     };
     // The lowest mantissa bit is sticky: it is set if any digit that did not fit was non-zero.
-    let (mut mantissa, mut seen, mut behind_point) = (0u64, false, false);
+    let (mut mantissa, mut seen, mut after_point) = (0u64, false, false);
     for &byte in digits {
-        if byte == b'.' && !behind_point {
-            behind_point = true;
+        if byte == b'.' && !after_point {
+            after_point = true;
             continue;
         }
         let digit = u64::from(char::from(byte).to_digit(16)?);
         seen = true;
         if mantissa >> 60 == 0 {
             mantissa = mantissa << 4 | digit;
-            exponent -= if behind_point { 4 } else { 0 };
+            exponent -= if after_point { 4 } else { 0 };
         } else {
             mantissa |= u64::from(digit != 0);
-            exponent += if behind_point { 0 } else { 4 };
+            exponent += if after_point { 0 } else { 4 };
         }
     }
     seen.then(|| scaled(mantissa as f64, exponent))
 }
 
 /// Parses the exponent of a hexadecimal float, clamped far beyond the range of a double.
-fn power(text: &[u8]) -> Option<i64> {
+fn parse_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] | digits => (false, digits),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_c_says_is_out_of_range_is_no_number() {
+    fn overflow_and_underflow_are_rejected() {
         for (text, value) in
             [(" 1e2", Some(100.0)), ("inf", Some(f64::INFINITY)), ("", Some(0.0)), ("0\x001", Some(0.0))]
         {

@@ -54,7 +54,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_read_is_what_would_be_written(text in "-?[0-9]{0,21}") {
+        fn parsing_is_the_inverse_of_formatting(text in "-?[0-9]{0,21}") {
             let expected = text.parse::<i64>().ok().filter(|n| n.to_string() == text);
             prop_assert_eq!(parse_i64(text.as_bytes()), expected);
         }

@@ -23,11 +23,11 @@ const EXPONENT_MIN: i32 = -16445 - 63;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LongDouble {
     negative: bool,
-    size: Size,
+    size: Magnitude,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Size {
+enum Magnitude {
     Zero,
     Finite { mantissa: u64, exponent: i32 },
     Infinite,
@@ -46,7 +46,7 @@ impl LongDouble {
             rest => (false, rest),
         };
         if rest.eq_ignore_ascii_case(b"inf") || rest.eq_ignore_ascii_case(b"infinity") {
-            return Some(Self { negative, size: Size::Infinite });
+            return Some(Self { negative, size: Magnitude::Infinite });
         }
         let size = match rest {
             [b'0', b'x' | b'X', hexadecimal @ ..] => from_hexadecimal(hexadecimal)?,
@@ -56,24 +56,24 @@ impl LongDouble {
     }
 
     pub fn is_finite(self) -> bool {
-        self.size != Size::Infinite
+        self.size != Magnitude::Infinite
     }
 
     /// Returns the sum of two numbers, or `None` if the sum is NaN or infinite.
     pub fn checked_add(self, other: Self) -> Option<Self> {
         let sum = match (self.size, other.size) {
-            (Size::Infinite, _) | (_, Size::Infinite) => return None,
-            (Size::Zero, _) => other,
-            (_, Size::Zero) => self,
-            (Size::Finite { .. }, Size::Finite { .. }) => self.add_finite(other),
+            (Magnitude::Infinite, _) | (_, Magnitude::Infinite) => return None,
+            (Magnitude::Zero, _) => other,
+            (_, Magnitude::Zero) => self,
+            (Magnitude::Finite { .. }, Magnitude::Finite { .. }) => self.add_finite(other),
         };
         sum.is_finite().then_some(sum)
     }
 
     fn add_finite(self, other: Self) -> Self {
         let (large, small) =
-            if self.cmp_size(other) == Ordering::Less { (other, self) } else { (self, other) };
-        let (Size::Finite { mantissa: m, exponent: e }, Size::Finite { mantissa: n, exponent: f }) =
+            if self.cmp_magnitude(other) == Ordering::Less { (other, self) } else { (self, other) };
+        let (Magnitude::Finite { mantissa: m, exponent: e }, Magnitude::Finite { mantissa: n, exponent: f }) =
             (large.size, small.size)
         else {
             unreachable!("called for finite numbers only");
@@ -89,16 +89,17 @@ impl LongDouble {
             (false, true) => (wide - shifted - 1, true),
         };
         if sum == 0 {
-            return Self { negative: false, size: Size::Zero };
+            return Self { negative: false, size: Magnitude::Zero };
         }
         Self { negative: large.negative, size: round(sum, e - 62, sticky) }
     }
 
-    fn cmp_size(self, other: Self) -> Ordering {
+    fn cmp_magnitude(self, other: Self) -> Ordering {
         match (self.size, other.size) {
-            (Size::Finite { mantissa: m, exponent: e }, Size::Finite { mantissa: n, exponent: f }) => {
-                e.cmp(&f).then(m.cmp(&n))
-            }
+            (
+                Magnitude::Finite { mantissa: m, exponent: e },
+                Magnitude::Finite { mantissa: n, exponent: f },
+            ) => e.cmp(&f).then(m.cmp(&n)),
             _ => Ordering::Equal,
         }
     }
@@ -106,9 +107,9 @@ impl LongDouble {
     /// Formats the number in Redis's human-readable form: at most 17 decimal places, without trailing zeros.
     pub fn to_text(self) -> String {
         let digits = match self.size {
-            Size::Zero => "0".to_owned(),
-            Size::Infinite => "inf".to_owned(),
-            Size::Finite { mantissa, exponent } => fixed(mantissa, exponent),
+            Magnitude::Zero => "0".to_owned(),
+            Magnitude::Infinite => "inf".to_owned(),
+            Magnitude::Finite { mantissa, exponent } => fixed(mantissa, exponent),
         };
         if self.negative && digits != "0" { format!("-{digits}") } else { digits }
     }
@@ -145,11 +146,11 @@ fn read_digits(text: &[u8], radix: u32) -> Option<(Big, i32)> {
 }
 
 /// Parses an unsigned decimal float of the form `digits[.digits][e[sign]digits]`.
-fn from_decimal(text: &[u8]) -> Option<Size> {
+fn from_decimal(text: &[u8]) -> Option<Magnitude> {
     let (mantissa, exponent) = split_exponent(text, b'e')?;
     let (number, places) = read_digits(mantissa, 10)?;
     if number.is_zero() {
-        return Some(Size::Zero);
+        return Some(Magnitude::Zero);
     }
     let scale = exponent - places;
     let magnitude = number.bits() as i32 * 30103 / 100_000 + scale;
@@ -160,33 +161,33 @@ fn from_decimal(text: &[u8]) -> Option<Size> {
 }
 
 /// Parses a hexadecimal float of the form `digits[.digits][p[sign]digits]`, whose exponent is a power of two.
-fn from_hexadecimal(text: &[u8]) -> Option<Size> {
+fn from_hexadecimal(text: &[u8]) -> Option<Magnitude> {
     let (mantissa, exponent) = split_exponent(text, b'p')?;
     let (number, places) = read_digits(mantissa, 16)?;
     if number.is_zero() {
-        return Some(Size::Zero);
+        return Some(Magnitude::Zero);
     }
     in_range(rounded(number, exponent - 4 * places))
 }
 
-fn in_range(size: Size) -> Option<Size> {
-    matches!(size, Size::Finite { exponent, .. } if exponent >= EXPONENT_MIN).then_some(size)
+fn in_range(size: Magnitude) -> Option<Magnitude> {
+    matches!(size, Magnitude::Finite { exponent, .. } if exponent >= EXPONENT_MIN).then_some(size)
 }
 
-fn scaled_up(mut number: Big, power: i32) -> Size {
+fn scaled_up(mut number: Big, power: i32) -> Magnitude {
     number.mul_pow10(power.unsigned_abs());
     rounded(number, 0)
 }
 
 /// Rounds `number · 2^exponent` to a 64-bit mantissa.
-fn rounded(mut number: Big, exponent: i32) -> Size {
+fn rounded(mut number: Big, exponent: i32) -> Magnitude {
     let lift = 66u32.saturating_sub(number.bits());
     number.shl(lift);
     let (top, sticky) = number.top_bits(66);
     round(top, number.bits() as i32 - 66 - lift as i32 + exponent, sticky)
 }
 
-fn scaled_down(mut number: Big, power: i32) -> Size {
+fn scaled_down(mut number: Big, power: i32) -> Magnitude {
     let mut divisor = Big::new(1);
     divisor.mul_pow10(power.unsigned_abs());
     // Scale the dividend and divisor so that the quotient has 66 or 67 bits.
@@ -200,7 +201,7 @@ fn scaled_down(mut number: Big, power: i32) -> Size {
 
 /// Rounds `wide · 2^exponent` to a 64-bit mantissa. `sticky` means that non-zero lower bits were already
 /// dropped.
-fn round(wide: u128, exponent: i32, sticky: bool) -> Size {
+fn round(wide: u128, exponent: i32, sticky: bool) -> Magnitude {
     let bits = (128 - wide.leading_zeros()) as i32;
     let drop = bits - 64;
     let (mut mantissa, mut exponent) = (shift_to_64(wide, drop), exponent + drop);
@@ -215,7 +216,7 @@ fn round(wide: u128, exponent: i32, sticky: bool) -> Size {
             }
         }
     }
-    if exponent > EXPONENT_MAX { Size::Infinite } else { Size::Finite { mantissa, exponent } }
+    if exponent > EXPONENT_MAX { Magnitude::Infinite } else { Magnitude::Finite { mantissa, exponent } }
 }
 
 fn shift_to_64(wide: u128, drop: i32) -> u64 {
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn invalid_numbers_are_rejected() {
         for text in [
             "", " 1", "1 ", "abc", "1.2.3", "1e", "e5", ".", "nan", "1e5000", "1e-5000", "--1", "0x", "0x1g",
             "1_0",

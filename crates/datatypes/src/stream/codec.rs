@@ -81,7 +81,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_put_is_read(unsigned in any::<u64>(), signed in any::<i64>(), seq in any::<u64>(), text in any::<Vec<u8>>()) {
+        fn values_survive_the_round_trip(unsigned in any::<u64>(), signed in any::<i64>(), seq in any::<u64>(), text in any::<Vec<u8>>()) {
             let id = StreamId { ms: unsigned, seq };
             let mut out = Vec::new();
             put_u64(&mut out, unsigned);

@@ -21,7 +21,7 @@ pub struct GroupEdit {
     stored: Group,
     consumers: BTreeMap<Bytes, Loaded>,
     /// True if a consumer was created or deleted, or a pending entry changed.
-    touched: bool,
+    modified: bool,
 }
 
 /// A consumer that this edit has loaded or created.
@@ -37,7 +37,7 @@ impl GroupEdit {
         let Some(group) = stream.group(kv.as_kv(), name)? else { return Ok(None) };
         let name = Bytes::copy_from_slice(name);
         let consumers = BTreeMap::new();
-        Ok(Some(Self { stream: *stream, name, group, stored: group, consumers, touched: false }))
+        Ok(Some(Self { stream: *stream, name, group, stored: group, consumers, modified: false }))
     }
 
     pub fn group(&self) -> &Group {
@@ -86,7 +86,7 @@ impl GroupEdit {
         let consumer = Consumer::new(now_ms.cast_signed());
         self.consumers.insert(Bytes::copy_from_slice(name), Loaded { consumer, stored: None });
         self.group.consumers += 1;
-        self.touched = true;
+        self.modified = true;
         Ok(true)
     }
 
@@ -132,7 +132,7 @@ impl GroupEdit {
 
     /// Overwrites the delivery time and count of a pending entry whose consumer does not change.
     pub fn update(&mut self, kv: &mut dyn KvMut, id: StreamId, delivery: &Pending) {
-        self.touched = true;
+        self.modified = true;
         kv.put(owned(&self.stream.parts.pending(self.group.number, id)), delivery.encode());
     }
 
@@ -141,7 +141,7 @@ impl GroupEdit {
         let Some(former) = self.stream.pending(kv.as_kv(), &self.group, id)? else { return Ok(false) };
         kv.delete(owned(&self.stream.parts.pending(self.group.number, id)));
         self.group.pending = self.group.pending.saturating_sub(1);
-        self.touched = true;
+        self.modified = true;
         self.take_from(kv, &former.consumer, id)?;
         Ok(true)
     }
@@ -164,7 +164,7 @@ impl GroupEdit {
         self.consumers.remove(name);
         kv.delete(owned(&self.stream.parts.consumer(self.group.number, name)));
         self.group.consumers = self.group.consumers.saturating_sub(1);
-        self.touched = true;
+        self.modified = true;
         Ok(pending)
     }
 
@@ -179,6 +179,6 @@ impl GroupEdit {
         if self.group != self.stored {
             self.stream.put_group(kv, &self.name, &self.group);
         }
-        self.touched || self.group != self.stored
+        self.modified || self.group != self.stored
     }
 }

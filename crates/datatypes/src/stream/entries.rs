@@ -71,7 +71,7 @@ impl Stream {
         let mut leaf = self.leaf_before(kv.as_kv(), id)?.ok_or_else(corrupt)?;
         kv.delete(owned(&self.parts.entry(id)));
         leaf.live = leaf.live.saturating_sub(1);
-        self.keep_leaf(kv, leaf)?;
+        self.update_leaf(kv, leaf)?;
         self.state.len = self.state.len.saturating_sub(1);
         self.state.max_deleted = self.state.max_deleted.max(id);
         if self.state.first == id {
@@ -102,41 +102,41 @@ impl Stream {
         kv.get(&self.parts.entry(id))?.map(|value| StreamEntry::decode(id, value)).transpose()
     }
 
-    /// Returns the first `most` entries with ids in `start..=end`.
+    /// Returns the first `limit` entries with ids in `start..=end`.
     pub fn range(
         &self,
         kv: &mut dyn Kv,
         start: StreamId,
         end: StreamId,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<StreamEntry>, StoreError> {
         let mut found = Vec::new();
         // Start at the first entry, so that the scan skips the tombstones of trimmed entries.
         let start = start.max(self.state.first);
-        if start > end || most == 0 || self.state.len == 0 {
+        if start > end || limit == 0 || self.state.len == 0 {
             return Ok(found);
         }
         scan_ids(kv, &self.parts.entry(start), &self.parts.entries_after(end), &mut |id, value| {
             found.push(StreamEntry::decode(id, Bytes::copy_from_slice(value))?);
-            Ok(if found.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            Ok(if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
         Ok(found)
     }
 
-    /// Returns the last `most` entries with ids in `start..=end`, newest first. Reads one leaf at a time.
+    /// Returns the last `limit` entries with ids in `start..=end`, newest first. Reads one leaf at a time.
     pub fn range_back(
         &self,
         kv: &mut dyn Kv,
         start: StreamId,
         end: StreamId,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<StreamEntry>, StoreError> {
         let mut found = Vec::new();
         let mut upper = Some(end);
-        while let Some(until) = upper.filter(|&until| until >= start && found.len() < most) {
+        while let Some(until) = upper.filter(|&until| until >= start && found.len() < limit) {
             let Some(leaf) = self.leaf_before(kv, until)? else { break };
             let part = self.range(kv, start.max(leaf.first), until.min(leaf.last), usize::MAX)?;
-            found.extend(part.into_iter().rev().take(most - found.len()));
+            found.extend(part.into_iter().rev().take(limit - found.len()));
             upper = leaf.first.previous();
         }
         Ok(found)

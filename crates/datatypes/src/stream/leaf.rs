@@ -125,7 +125,7 @@ impl Stream {
     }
 
     /// Deletes the metadata of the oldest leaves, given by their first ids. The caller deletes their entries.
-    pub(super) fn forget_first(&mut self, kv: &mut dyn KvMut, firsts: &[StreamId]) {
+    pub(super) fn delete_oldest_leaves(&mut self, kv: &mut dyn KvMut, firsts: &[StreamId]) {
         let count = firsts.len() as u64;
         match firsts.last() {
             Some(&last) if count > SINGLY_MAX => {
@@ -175,7 +175,7 @@ impl Stream {
     }
 
     /// Saves a leaf after entries were deleted from it, or drops the leaf if it is empty.
-    pub(super) fn keep_leaf(&mut self, kv: &mut dyn KvMut, leaf: Leaf) -> Result<(), StoreError> {
+    pub(super) fn update_leaf(&mut self, kv: &mut dyn KvMut, leaf: Leaf) -> Result<(), StoreError> {
         if leaf.live == 0 {
             return self.drop_leaf(kv, leaf);
         }
@@ -193,9 +193,9 @@ impl Stream {
             self.state.tail = None;
             let Some(previous) = self.leaf_before(kv.as_kv(), StreamId::MAX)? else { return Ok(()) };
             self.state.tail = Some(previous);
-            self.forget(kv, previous);
+            self.delete_leaf(kv, previous);
         } else {
-            self.forget(kv, leaf);
+            self.delete_leaf(kv, leaf);
         }
         Ok(())
     }
@@ -210,7 +210,7 @@ impl Stream {
         kv.put(owned(&self.parts.leaf(leaf.first)), Bytes::from(value));
     }
 
-    fn forget(&mut self, kv: &mut dyn KvMut, leaf: Leaf) {
+    fn delete_leaf(&mut self, kv: &mut dyn KvMut, leaf: Leaf) {
         kv.delete(owned(&self.parts.leaf(leaf.first)));
         self.state.closed = self.state.closed.saturating_sub(1);
     }

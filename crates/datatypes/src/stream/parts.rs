@@ -156,25 +156,25 @@ impl PartName {
             PENDING_OF => {
                 let (len, rest) = rest.split_first_chunk()?;
                 let (name, id) = rest.split_last_chunk()?;
-                let whole = u32::from_be_bytes(*len) as usize == name.len();
-                whole.then(|| Self::PendingOf(number, name.to_vec(), StreamId::from_bytes(*id)))
+                let len_matches = u32::from_be_bytes(*len) as usize == name.len();
+                len_matches.then(|| Self::PendingOf(number, name.to_vec(), StreamId::from_bytes(*id)))
             }
             _ => None,
         }
     }
 }
 
-/// Visits the parts with `from <= key < to`, passing each key without its first `known` bytes.
+/// Visits the parts with `from <= key < to`, passing each key without its first `prefix_len` bytes.
 pub(super) fn scan(
     kv: &mut dyn Kv,
     from: &[u8],
     to: &[u8],
-    known: usize,
+    prefix_len: usize,
     visit: &mut VisitPart<'_>,
 ) -> Result<(), StoreError> {
     let mut result = Ok(());
     kv.scan(from, to, &mut |stored, value| {
-        let rest = stored.get(known..).ok_or_else(corrupt);
+        let rest = stored.get(prefix_len..).ok_or_else(corrupt);
         rest.and_then(|rest| visit(rest, value)).unwrap_or_else(|error| {
             result = Err(error);
             ControlFlow::Break(())

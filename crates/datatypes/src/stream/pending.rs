@@ -75,29 +75,29 @@ impl Stream {
         scan_ids(kv, &from, &to, &mut |id, value| Ok(visit(id, Pending::decode(value)?)))
     }
 
-    /// Returns the first `most` pending ids of a group that are at or after `start`.
+    /// Returns the first `limit` pending ids of a group that are at or after `start`.
     pub fn pending_ids(
         &self,
         kv: &mut dyn Kv,
         group: &Group,
         start: StreamId,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<StreamId>, StoreError> {
         let from = self.parts.pending(group.number, start);
-        first_ids(kv, &from, &self.parts.pending_after(group.number, StreamId::MAX), most)
+        first_ids(kv, &from, &self.parts.pending_after(group.number, StreamId::MAX), limit)
     }
 
-    /// Returns the first `most` pending ids of a consumer in `start..=end`.
+    /// Returns the first `limit` pending ids of a consumer in `start..=end`.
     pub fn pending_ids_of(
         &self,
         kv: &mut dyn Kv,
         group: &Group,
         consumer: &[u8],
         (start, end): (StreamId, StreamId),
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<StreamId>, StoreError> {
         let from = self.parts.pending_of(group.number, consumer, start);
-        first_ids(kv, &from, &self.parts.pending_of_after(group.number, consumer, end), most)
+        first_ids(kv, &from, &self.parts.pending_of_after(group.number, consumer, end), limit)
     }
 
     /// Visits the pending entries of a consumer with ids in `start..=end`.
@@ -136,23 +136,23 @@ impl Stream {
                 // No entry is pending at or after `from`, so lower the upper bound.
                 None => limit = from,
             }
-            let whole = (1..PROBE).contains(&found.len());
-            let behind = |&known: &StreamId| known.next().is_some_and(|next| next < limit);
-            let Some(known) = last.filter(behind).filter(|_| !whole) else { return Ok(last) };
+            let reached_end = (1..PROBE).contains(&found.len());
+            let after = |&known: &StreamId| known.next().is_some_and(|next| next < limit);
+            let Some(known) = last.filter(after).filter(|_| !reached_end) else { return Ok(last) };
             let likely = likely.take().filter(|&id| id > known);
             from = likely.unwrap_or_else(|| known.halfway(limit));
         }
     }
 }
 
-fn first_ids(kv: &mut dyn Kv, from: &[u8], to: &[u8], most: usize) -> Result<Vec<StreamId>, StoreError> {
+fn first_ids(kv: &mut dyn Kv, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<StreamId>, StoreError> {
     let mut found = Vec::new();
-    if most == 0 || from >= to {
+    if limit == 0 || from >= to {
         return Ok(found);
     }
     scan_ids(kv, from, to, &mut |id, _| {
         found.push(id);
-        Ok(if found.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        Ok(if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(found)
 }

@@ -80,14 +80,14 @@ impl State {
     /// Returns the number of entries ever added up to and including `id`, or `None` if the metadata cannot
     /// determine it.
     pub fn added_until(&self, id: StreamId) -> Option<u64> {
-        let whole = self.max_deleted == StreamId::MIN || self.max_deleted < self.first;
+        let has_no_gaps = self.max_deleted == StreamId::MIN || self.max_deleted < self.first;
         match () {
             () if self.added == 0 => Some(0),
             () if self.len == 0 && id <= self.last => Some(self.added),
             () if id == self.last => Some(self.added),
             () if id > self.last => None,
-            () if whole && id < self.first => Some(self.added.wrapping_sub(self.len)),
-            () if whole && id == self.first => Some(self.added.wrapping_sub(self.len).wrapping_add(1)),
+            () if has_no_gaps && id < self.first => Some(self.added.wrapping_sub(self.len)),
+            () if has_no_gaps && id == self.first => Some(self.added.wrapping_sub(self.len).wrapping_add(1)),
             () => None,
         }
     }

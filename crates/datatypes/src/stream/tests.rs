@@ -168,7 +168,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn streams_are_as_their_model(steps in prop::collection::vec(step(), 1..80)) {
+    fn random_operations_match_the_model(steps in prop::collection::vec(step(), 1..80)) {
         let (mut kv, mut model) = (MemKv::default(), Model::default());
         for step in &steps {
             apply(&mut kv, &mut model, step);
@@ -208,7 +208,7 @@ fn the_last_pending_entry_is_found_among_many() {
 }
 
 #[test]
-fn what_is_trimmed_about_goes_leaf_by_leaf() {
+fn approximate_trimming_deletes_entire_leaves() {
     let mut kv = MemKv::default();
     edit(&mut kv, |stream, kv| {
         for ms in 1..=10 {

@@ -36,7 +36,7 @@ impl Stream {
     /// Deletes the oldest entries according to `trim`, and returns the number of deleted entries.
     pub fn trim(&mut self, kv: &mut dyn KvMut, trim: Trim) -> Result<u64, StoreError> {
         let before = self.state;
-        let (mut gone_until, mut leaves) = (None, 0);
+        let (mut trimmed_until, mut leaves) = (None, 0);
         while !self.is_within(trim.bound)
             && let Some(leaf) = self.first_leaf(kv.as_kv())?
         {
@@ -44,24 +44,24 @@ impl Stream {
             if trim.limit > 0 && deleted + leaf.live > trim.limit {
                 break;
             }
-            if !self.is_beyond(leaf, trim.bound) {
+            if !self.is_fully_trimmed(leaf, trim.bound) {
                 if !trim.approximate {
-                    gone_until = self.trim_within(kv, leaf, trim.bound)?.or(gone_until);
+                    trimmed_until = self.trim_within(kv, leaf, trim.bound)?.or(trimmed_until);
                 }
                 break;
             }
             self.drop_leaf(kv, leaf)?;
             self.state.len = self.state.len.saturating_sub(leaf.live);
-            gone_until = Some(leaf.last);
+            trimmed_until = Some(leaf.last);
             self.find_first(kv.as_kv(), leaf.last)?;
             leaves += 1;
             if leaves == LEAVES_SINGLY_MAX {
                 let deleted = before.len - self.state.len;
-                gone_until = self.drop_leaves(kv, trim, deleted)?.or(gone_until);
+                trimmed_until = self.drop_leaves(kv, trim, deleted)?.or(trimmed_until);
             }
         }
         let deleted = before.len - self.state.len;
-        if let Some(last) = gone_until {
+        if let Some(last) = trimmed_until {
             self.delete_until(kv, before.first, last, deleted)?;
         }
         Ok(deleted)
@@ -76,23 +76,23 @@ impl Stream {
         trim: Trim,
         deleted: u64,
     ) -> Result<Option<StreamId>, StoreError> {
-        let (mut gone, mut last, mut live) = (Vec::new(), None, 0);
+        let (mut dropped, mut last, mut live) = (Vec::new(), None, 0);
         self.each_closed_leaf(kv.as_kv(), &mut |leaf| {
-            let is_beyond = match trim.bound {
-                Bound::Len(most) => self.state.len - live - leaf.live >= most,
-                Bound::Id(least) => leaf.last < least,
+            let is_fully_trimmed = match trim.bound {
+                Bound::Len(max_len) => self.state.len - live - leaf.live >= max_len,
+                Bound::Id(min_id) => leaf.last < min_id,
             };
-            if !is_beyond || trim.limit > 0 && deleted + live + leaf.live > trim.limit {
+            if !is_fully_trimmed || trim.limit > 0 && deleted + live + leaf.live > trim.limit {
                 return ControlFlow::Break(());
             }
             live += leaf.live;
             last = Some(leaf.last);
-            gone.push(leaf.first);
+            dropped.push(leaf.first);
             ControlFlow::Continue(())
         })?;
         if let Some(last) = last {
             self.state.len -= live;
-            self.forget_first(kv, &gone);
+            self.delete_oldest_leaves(kv, &dropped);
             self.find_first(kv.as_kv(), last)?;
         }
         Ok(last)
@@ -100,16 +100,16 @@ impl Stream {
 
     fn is_within(&self, bound: Bound) -> bool {
         match bound {
-            Bound::Len(most) => self.state.len <= most,
-            Bound::Id(least) => self.state.first >= least,
+            Bound::Len(max_len) => self.state.len <= max_len,
+            Bound::Id(min_id) => self.state.first >= min_id,
         }
     }
 
     /// Returns true if trimming to `bound` removes every entry of `leaf`, the oldest leaf.
-    fn is_beyond(&self, leaf: Leaf, bound: Bound) -> bool {
+    fn is_fully_trimmed(&self, leaf: Leaf, bound: Bound) -> bool {
         match bound {
-            Bound::Len(most) => self.state.len - leaf.live >= most,
-            Bound::Id(least) => leaf.last < least,
+            Bound::Len(max_len) => self.state.len - leaf.live >= max_len,
+            Bound::Id(min_id) => leaf.last < min_id,
         }
     }
 
@@ -125,8 +125,8 @@ impl Stream {
         let (from, to) = (self.parts.entry(self.state.first), self.parts.entries_after(leaf.last));
         scan_ids(kv.as_kv(), &from, &to, &mut |id, _| {
             let stays = match bound {
-                Bound::Len(most) => self.state.len - count <= most,
-                Bound::Id(least) => id >= least,
+                Bound::Len(max_len) => self.state.len - count <= max_len,
+                Bound::Id(min_id) => id >= min_id,
             };
             if stays {
                 return Ok(ControlFlow::Break(()));
@@ -135,7 +135,7 @@ impl Stream {
             Ok(ControlFlow::Continue(()))
         })?;
         self.state.len -= count;
-        self.keep_leaf(kv, Leaf { live: leaf.live - count, ..leaf })?;
+        self.update_leaf(kv, Leaf { live: leaf.live - count, ..leaf })?;
         if let Some(last) = last {
             self.find_first(kv.as_kv(), last)?;
         }

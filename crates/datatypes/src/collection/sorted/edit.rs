@@ -1,11 +1,11 @@
 //! Edits a sorted set in either the small or the large encoding.
 
 use super::read::index_of;
-use super::{Place, Scored, mark, score, weigh};
-use crate::collection::edit::{Left, save};
+use super::{Place, Scored, index_value, score, weigh};
+use crate::collection::edit::{Contents, save};
 use crate::collection::large::Large;
 use crate::collection::limits::SmallLimits;
-use crate::collection::ranked::Ranked;
+use crate::collection::rank_index::RankIndex;
 use crate::collection::small::Small;
 use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
@@ -24,15 +24,13 @@ pub struct SortedEdit<'a, 'kv> {
     body: Body,
     /// True if this edit replaces the stored value (or a missing key) instead of updating a stored large set.
     replaces: bool,
+    /// True if a member was added, deleted or given a score.
     changed: bool,
-    /// True if a score in a large set was written, which watchers must learn of even if the head record is
-    /// unchanged.
-    touched: bool,
 }
 
 enum Body {
     Small(Small),
-    Large(Large, Ranked),
+    Large(Large, RankIndex),
 }
 
 impl<'a, 'kv> SortedEdit<'a, 'kv> {
@@ -53,7 +51,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         };
         let expiry_ms = entry.live().and_then(|record| record.expiry_ms);
         let replaces = entry.live().is_none();
-        Ok(Self { keyspace, entry, expiry_ms, limits, body, replaces, changed: false, touched: false })
+        Ok(Self { keyspace, entry, expiry_ms, limits, body, replaces, changed: false })
     }
 
     pub(crate) fn create(
@@ -63,7 +61,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         expiry_ms: Option<u64>,
     ) -> Self {
         let body = Body::Small(Small::new());
-        Self { keyspace, entry, expiry_ms, limits, body, replaces: true, changed: false, touched: false }
+        Self { keyspace, entry, expiry_ms, limits, body, replaces: true, changed: false }
     }
 
     pub fn len(&self) -> u64 {
@@ -80,7 +78,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     pub fn score(&mut self, member: &[u8]) -> Result<Option<f64>, StoreError> {
         let value = match &self.body {
             Body::Small(small) => {
-                small.walk().find(member)?.map(|found| score::decode(found.value)).transpose()
+                small.cursor().find(member)?.map(|found| score::decode(found.value)).transpose()
             }
             Body::Large(large, _) => {
                 large.get(self.keyspace.as_kv(), member)?.map(|value| score::decode(&value)).transpose()
@@ -111,21 +109,21 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
                 self.changed = true;
             }
             Body::Large(large, index) => {
-                self.touched = true;
+                self.changed = true;
                 let kv = &mut *self.keyspace.kv;
                 let new = Place::before(score, member);
                 match old {
                     None => {
                         large.put_new(kv, member, &score::encode(score));
-                        index.put_new(kv, new.key(), mark(score))?;
+                        index.put_new(kv, new.key(), index_value(score))?;
                     }
                     Some(old) => {
                         large.replace(kv, member, &score::encode(score));
                         let old = Place::before(old, member);
                         if old == new {
-                            index.put(kv, new.key(), mark(score))?;
+                            index.put(kv, new.key(), index_value(score))?;
                         } else {
-                            index.rekey(kv, old.key(), new.key(), mark(score))?;
+                            index.rekey(kv, old.key(), new.key(), index_value(score))?;
                         }
                     }
                 }
@@ -160,7 +158,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         match &mut self.body {
             Body::Large(large, index) if run.len() >= RUN_MIN => {
                 let kv = &mut *self.keyspace.kv;
-                run.iter().for_each(|element| large.remove_known(kv, &element.member));
+                run.iter().for_each(|element| large.remove_existing(kv, &element.member));
                 let from = Place::before(first.score, &first.member);
                 let to = Place::behind(last.score, &last.member);
                 index.remove_range(kv, from.key(), to.key())
@@ -180,12 +178,12 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         let id = self.keyspace.fresh_id(self.entry.head())?;
         let seed = self.keyspace.random();
         let mut large = Large::new(self.entry.head(), id);
-        let mut index = Ranked::new(self.entry.head(), id, seed, weigh);
-        let mut walk = small.walk();
-        while let Some(found) = walk.next()? {
+        let mut index = RankIndex::new(self.entry.head(), id, seed, weigh);
+        let mut cursor = small.cursor();
+        while let Some(found) = cursor.next()? {
             large.put_new(self.keyspace.kv, found.name, found.value);
             let score = score::decode(found.value)?;
-            index.put_new(self.keyspace.kv, Place::before(score, found.name).key(), mark(score))?;
+            index.put_new(self.keyspace.kv, Place::before(score, found.name).key(), index_value(score))?;
         }
         self.body = Body::Large(large, index);
         self.replaces = true;
@@ -194,29 +192,29 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
 
     /// Writes the head record if it changed. Deletes the key if the sorted set is empty.
     pub fn save(self) {
-        let left = match self.body {
+        let contents = match self.body {
             Body::Small(_) if !self.changed => return,
-            Body::Small(small) if small.len() == 0 => Left::Nothing,
-            Body::Small(small) => Left::Small(small.into_payload()),
-            Body::Large(large, _) if large.is_empty() => Left::NoneOf(large.id()),
+            Body::Small(small) if small.len() == 0 => Contents::Empty,
+            Body::Small(small) => Contents::Small(small.into_payload()),
+            Body::Large(large, _) if large.is_empty() => Contents::EmptiedLarge(large.id()),
             Body::Large(large, index) => {
                 let payload = large.with_rest(index.state()).payload();
                 let stored = self.entry.live().filter(|_| !self.replaces);
                 if stored.is_some_and(|record| record.payload == payload) {
-                    if self.touched {
+                    if self.changed {
                         self.keyspace.kv.modified(self.entry.head());
                     }
                     return;
                 }
-                Left::Large(payload)
+                Contents::Large(payload)
             }
         };
-        save(self.keyspace, self.entry, Type::SortedSet, self.expiry_ms, left);
+        save(self.keyspace, self.entry, Type::SortedSet, self.expiry_ms, contents);
     }
 
     fn remove_parts(&mut self, member: &[u8], score: f64) -> Result<(), StoreError> {
         if let Body::Large(large, index) = &mut self.body {
-            large.remove_known(self.keyspace.kv, member);
+            large.remove_existing(self.keyspace.kv, member);
             index.remove(self.keyspace.kv, Place::before(score, member).key())?;
         }
         Ok(())
@@ -238,6 +236,6 @@ fn insert(small: &mut Small, member: &[u8], score: f64) -> Result<(), StoreError
     let score = if score == 0.0 { 0.0 } else { score };
     let place = Place::before(score, member);
     small.insert(member, &score::encode(score), |other| {
-        Ok(place.is_behind(score::decode(other.value)?, other.name))
+        Ok(place.is_after(score::decode(other.value)?, other.name))
     })
 }

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Lookups by member (ZSCORE, ZSCAN, ZRANDMEMBER) read only the elements. Queries by order (ZRANGE, ZRANK,
-//! ZCOUNT) read only the index, a [`super::ranked`] in which each entry has weight 1. Adding a member to a
+//! ZCOUNT) read only the index, a [`super::rank_index`] in which each entry has weight 1. Adding a member to a
 //! large set writes two pairs, one weight on each index level, and the head record. Invariant: the elements
 //! and the index entries describe the same members and scores.
 //!
@@ -51,6 +51,6 @@ fn weigh(_: &[u8]) -> Option<u64> {
 }
 
 /// Returns the value of a member's index entry: one marker byte if the score is -0, otherwise empty.
-fn mark(score: f64) -> &'static [u8] {
+fn index_value(score: f64) -> &'static [u8] {
     if score == 0.0 && score.is_sign_negative() { &[0x80] } else { &[] }
 }

@@ -52,7 +52,7 @@ impl Place {
     }
 
     /// Returns true if this boundary comes after the given element.
-    pub(super) fn is_behind(&self, score: f64, member: &[u8]) -> bool {
+    pub(super) fn is_after(&self, score: f64, member: &[u8]) -> bool {
         let (head, tail) = self.0.split_at(self.0.len().min(BYTES));
         (&order(score)[..], member) < (head, tail)
     }

@@ -8,8 +8,8 @@ use super::score::{self, BYTES};
 use super::{Place, Scored, weigh};
 use crate::collection::Elements;
 use crate::collection::large::Large;
-use crate::collection::ranked::Ranked;
-use crate::collection::small::Walk;
+use crate::collection::rank_index::RankIndex;
+use crate::collection::small::Cursor;
 use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::record::{Record, corrupt};
@@ -25,7 +25,7 @@ pub type VisitAll<'a> = dyn FnMut(&[u8], f64) + 'a;
 pub struct SortedSet {
     elements: Elements,
     /// The rank index, which only a large sorted set has.
-    index: Option<Ranked>,
+    index: Option<RankIndex>,
 }
 
 impl SortedSet {
@@ -69,7 +69,7 @@ impl SortedSet {
         }
         let mut rank = 0;
         self.scan(kv, &Place::start(), &mut |member, score| {
-            if !place.is_behind(score, member) {
+            if !place.is_after(score, member) {
                 return ControlFlow::Break(());
             }
             rank += 1;
@@ -111,7 +111,7 @@ impl SortedSet {
             return Ok(());
         }
         self.scan(kv, &places.start, &mut |member, score| {
-            if !places.end.is_behind(score, member) {
+            if !places.end.is_after(score, member) {
                 return ControlFlow::Break(());
             }
             if skip > 0 {
@@ -155,15 +155,15 @@ pub fn collect<E>(visit_all: impl FnOnce(&mut VisitAll<'_>) -> Result<(), E>) ->
     Ok(found)
 }
 
-pub(super) fn index_of(large: &Large, head: &[u8]) -> Result<Ranked, StoreError> {
-    Ranked::decode(head, large.id(), large.rest(), weigh)
+pub(super) fn index_of(large: &Large, head: &[u8]) -> Result<RankIndex, StoreError> {
+    RankIndex::decode(head, large.id(), large.rest(), weigh)
 }
 
 fn scan_small(payload: &[u8], from: &Place, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {
-    let mut walk = Walk::over(payload)?;
-    while let Some(found) = walk.next()? {
+    let mut cursor = Cursor::new(payload)?;
+    while let Some(found) = cursor.next()? {
         let score = score::decode(found.value)?;
-        if !from.is_behind(score, found.name) && visit(found.name, score).is_break() {
+        if !from.is_after(score, found.name) && visit(found.name, score).is_break() {
             break;
         }
     }
@@ -171,7 +171,7 @@ fn scan_small(payload: &[u8], from: &Place, visit: &mut VisitScored<'_>) -> Resu
 }
 
 fn scan_index(
-    index: &Ranked,
+    index: &RankIndex,
     kv: &mut dyn Kv,
     from: &Place,
     visit: &mut VisitScored<'_>,

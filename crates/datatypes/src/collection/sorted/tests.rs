@@ -143,7 +143,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(300), failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn random_steps_leave_what_the_model_has_and_nothing_else(steps in prop::collection::vec(step(), 1..20)) {
+    fn random_operations_match_the_model(steps in prop::collection::vec(step(), 1..20)) {
         let mut world = World::default();
         for step in &steps {
             world.take(step);

@@ -1,15 +1,15 @@
 //! Implements the expiry of individual hash fields.
 //!
 //! ```text
-//! small   payload := 02  due:u64be  (length name  length value  expiry_ms:LEB128)*     0: does not expire
-//! large   payload := id:u64be  len:u64be  due:u64be  expiring:u64be     both once a field has had an expiry
+//! small   payload := 02  next:u64be  (length name  length value  expiry_ms:LEB128)*     0: does not expire
+//! large   payload := id:u64be  len:u64be  next:u64be  expiring:u64be    both once a field has had an expiry
 //!         part    := … id:u64be  position:u32be  name  →  01  expiry_ms:u64be  value
 //!                  | … id:u64be  FFFFFFFF 02  expiry_ms:u64be  name              (no value)
 //! ```
 //!
 //! The parts without a value form an index of the fields by expiry time, so that finding expired fields needs
-//! no scan of the others. `due` is a lower bound of all field expiry times, or FF… if no field has one. The
-//! key is in the global expiry index under `due`, unless the key itself expires earlier. `due` is not raised
+//! no scan of the others. `next` is a lower bound of all field expiry times, or FF… if no field has one. The
+//! key is in the global expiry index under `next`, unless the key itself expires earlier. `next` is not raised
 //! when a field loses its expiry; active expiry corrects it. `expiring` is the number of fields that have an
 //! expiry.
 //!
@@ -22,7 +22,7 @@ use std::ops::ControlFlow;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::large::{Large, OTHER_PARTS};
-use super::small::{self, Small, Walk};
+use super::small::{self, Cursor, Small};
 use crate::expiry::WRITTEN_BYTES_MAX;
 use crate::key::{KeyBuf, PART_PREFIX};
 use crate::kv::{Kv, KvMut, StoreError};
@@ -35,56 +35,61 @@ const PREFIX: usize = PART_PREFIX + OTHER_PARTS.len() + 1;
 pub(super) const NEVER: u64 = u64::MAX;
 /// The initial limit when counting expired and unexpired fields. The limit grows until one of the counts is
 /// below it.
-const COUNTED_FIRST: usize = 256;
+const COUNT_LIMIT_FIRST: usize = 256;
 
 /// The field expiry metadata in the head record of a large hash: the earliest expiry time and the number of
 /// fields that have one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Expiring {
-    due_ms: u64,
+pub struct FieldExpiry {
+    next_ms: u64,
     fields: u64,
 }
 
-impl Expiring {
-    const NONE: Self = Self { due_ms: NEVER, fields: 0 };
+impl FieldExpiry {
+    const NONE: Self = Self { next_ms: NEVER, fields: 0 };
 
     /// Decodes the field expiry metadata from the bytes that follow the id and length in the head record.
     pub(super) fn read(rest: &[u8]) -> Option<Self> {
-        let (due, rest) = rest.split_first_chunk()?;
+        let (next, rest) = rest.split_first_chunk()?;
         // If the count is missing, use 0, so that the hash is never assumed to consist only of expiring
         // fields.
         let fields = rest.first_chunk().map_or(0, |fields| u64::from_be_bytes(*fields));
-        Some(Self { due_ms: u64::from_be_bytes(*due), fields })
+        Some(Self { next_ms: u64::from_be_bytes(*next), fields })
     }
 
     pub(super) fn write(self, payload: &mut BytesMut) {
-        payload.put_u64(self.due_ms);
+        payload.put_u64(self.next_ms);
         payload.put_u64(self.fields);
     }
 }
 
 /// Returns the earliest time at which a field of the hash `record` may expire.
-pub fn field_due(record: &Record) -> Option<u64> {
+pub fn next_field_expiry(record: &Record) -> Option<u64> {
     if record.kind != Type::Hash {
         return None;
     }
-    let due = match record.large {
-        true => record.payload.get(16..).and_then(Expiring::read).map(|expiring| expiring.due_ms),
-        false => small::due(&record.payload),
+    let next = match record.large {
+        true => record.payload.get(16..).and_then(FieldExpiry::read).map(|expiring| expiring.next_ms),
+        false => small::next_expiry(&record.payload),
     };
-    due.filter(|&due| due != NEVER)
+    next.filter(|&when| when != NEVER)
 }
 
 /// Returns true if all fields of the hash stored under `head` have expired.
-pub fn is_spent(kv: &mut dyn Kv, record: &Record, head: &[u8], now_ms: u64) -> Result<bool, StoreError> {
-    if field_due(record).is_none_or(|due| due > now_ms) {
+pub fn all_fields_expired(
+    kv: &mut dyn Kv,
+    record: &Record,
+    head: &[u8],
+    now_ms: u64,
+) -> Result<bool, StoreError> {
+    if next_field_expiry(record).is_none_or(|when| when > now_ms) {
         return Ok(false);
     }
     if let Some(large) = Large::of(record, head)? {
-        return large.is_spent(kv, now_ms);
+        return large.all_fields_expired(kv, now_ms);
     }
-    let mut walk = Walk::over(&record.payload)?;
-    while let Some(found) = walk.next()? {
+    let mut cursor = Cursor::new(&record.payload)?;
+    while let Some(found) = cursor.next()? {
         if found.expiry_ms.is_none_or(|when| when > now_ms) {
             return Ok(false);
         }
@@ -103,17 +108,17 @@ pub fn expire_fields(
     limit: usize,
 ) -> Result<(Option<Record>, usize, usize), StoreError> {
     let (left, payload, (removed, names)) = match Large::of(record, head)? {
-        Some(large) if large.is_spent(kv.as_kv(), now_ms)? => {
+        Some(large) if large.all_fields_expired(kv.as_kv(), now_ms)? => {
             Large::drop_id(kv, head, large.id());
             return Ok((None, usize::try_from(large.len()).unwrap_or(usize::MAX), 0));
         }
         Some(mut large) => {
-            let removed = large.expire_due(kv, now_ms, limit)?;
+            let removed = large.remove_expired(kv, now_ms, limit)?;
             (large.len(), large.payload(), removed)
         }
         None => {
             let mut small = Small::decode(&record.payload)?;
-            let removed = small.purge(now_ms)?;
+            let removed = small.remove_expired(now_ms)?;
             (small.len(), small.into_payload(), (removed, 0))
         }
     };
@@ -134,12 +139,12 @@ pub fn check(kv: &mut dyn Kv, record: &Record, head: &[u8]) -> u64 {
         })
         .expect("readable parts");
     expected.sort();
-    let stored = large.due_fields(kv, NEVER, usize::MAX, usize::MAX).expect("readable parts");
+    let stored = large.fields_expiring_until(kv, NEVER, usize::MAX, usize::MAX).expect("readable parts");
     assert_eq!(stored, expected, "the field expiry index differs from the fields");
     assert_eq!(stored.len() as u64, expiring.fields, "the count of expiring fields is wrong");
     let first = stored.first().map_or(NEVER, |(when, _)| *when);
     assert!(
-        field_due(record).unwrap_or(NEVER) <= first,
+        next_field_expiry(record).unwrap_or(NEVER) <= first,
         "a field expires before the recorded earliest expiry"
     );
     stored.len() as u64
@@ -153,103 +158,106 @@ impl Large {
             return;
         }
         if let Some(when) = old {
-            kv.delete(self.due_part(when, name));
+            kv.delete(self.expiry_index_key(when, name));
         }
         if let Some(when) = new {
-            kv.put(self.due_part(when, name), Bytes::new());
+            kv.put(self.expiry_index_key(when, name), Bytes::new());
         }
-        let Expiring { due_ms, fields } = self.expiring.unwrap_or(Expiring::NONE);
+        let FieldExpiry { next_ms, fields } = self.expiring.unwrap_or(FieldExpiry::NONE);
         let fields = (fields + u64::from(new.is_some())).saturating_sub(u64::from(old.is_some()));
-        self.expiring = Some(Expiring { due_ms: due_ms.min(new.unwrap_or(NEVER)), fields });
+        self.expiring = Some(FieldExpiry { next_ms: next_ms.min(new.unwrap_or(NEVER)), fields });
     }
 
     /// Returns true if all fields of this hash have expired at `now_ms`.
-    fn is_spent(&self, kv: &mut dyn Kv, now_ms: u64) -> Result<bool, StoreError> {
+    fn all_fields_expired(&self, kv: &mut dyn Kv, now_ms: u64) -> Result<bool, StoreError> {
         let all_expire = self.expiring.is_some_and(|expiring| expiring.fields >= self.len());
         Ok(all_expire && self.count_between(kv, now_ms.saturating_add(1), NEVER, 1)? == 0)
     }
 
     /// Returns the number of fields that have expired at `now_ms` and are still stored.
-    pub(super) fn count_due(&self, kv: &mut dyn Kv, now_ms: u64) -> Result<u64, StoreError> {
-        let Some(expiring) = self.expiring.filter(|expiring| expiring.due_ms <= now_ms) else { return Ok(0) };
-        let mut most = COUNTED_FIRST;
+    pub(super) fn count_expired(&self, kv: &mut dyn Kv, now_ms: u64) -> Result<u64, StoreError> {
+        let Some(expiring) = self.expiring.filter(|expiring| expiring.next_ms <= now_ms) else {
+            return Ok(0);
+        };
+        let mut limit = COUNT_LIMIT_FIRST;
         loop {
-            let past = self.count_between(kv, 0, now_ms, most)?;
-            if past < most {
+            let past = self.count_between(kv, 0, now_ms, limit)?;
+            if past < limit {
                 return Ok(past as u64);
             }
-            let left = self.count_between(kv, now_ms.saturating_add(1), NEVER, most)?;
-            if left < most {
+            let left = self.count_between(kv, now_ms.saturating_add(1), NEVER, limit)?;
+            if left < limit {
                 return Ok(expiring.fields.saturating_sub(left as u64));
             }
-            most = most.saturating_mul(4);
+            limit = limit.saturating_mul(4);
         }
     }
 
-    /// Counts the fields whose expiry time is in `from_ms..=until_ms`, stopping at `most`.
+    /// Counts the fields whose expiry time is in `from_ms..=until_ms`, stopping at `limit`.
     fn count_between(
         &self,
         kv: &mut dyn Kv,
         from_ms: u64,
         until_ms: u64,
-        most: usize,
+        limit: usize,
     ) -> Result<usize, StoreError> {
         let mut count = 0;
-        self.visit_due(kv, from_ms, until_ms, &mut |_, _| {
+        self.scan_expiry_index(kv, from_ms, until_ms, &mut |_, _| {
             count += 1;
-            if count < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if count < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         Ok(count)
     }
 
     /// Deletes up to `limit` expired fields. Returns their number and the total bytes of their names.
-    fn expire_due(
+    fn remove_expired(
         &mut self,
         kv: &mut dyn KvMut,
         now_ms: u64,
         limit: usize,
     ) -> Result<(usize, usize), StoreError> {
-        let due = self.due_fields(kv.as_kv(), now_ms, limit, WRITTEN_BYTES_MAX)?;
-        for (when, name) in &due {
-            self.remove_known(kv, name);
-            kv.delete(self.due_part(*when, name));
+        let found = self.fields_expiring_until(kv.as_kv(), now_ms, limit, WRITTEN_BYTES_MAX)?;
+        for (when, name) in &found {
+            self.remove_existing(kv, name);
+            kv.delete(self.expiry_index_key(*when, name));
         }
-        let next = self.due_fields(kv.as_kv(), NEVER, 1, usize::MAX)?;
-        let fields = self.expiring.map_or(0, |expiring| expiring.fields).saturating_sub(due.len() as u64);
-        self.expiring = Some(Expiring { due_ms: next.first().map_or(NEVER, |(when, _)| *when), fields });
-        Ok((due.len(), due.iter().map(|(_, name)| name.len()).sum()))
+        let next = self.fields_expiring_until(kv.as_kv(), NEVER, 1, usize::MAX)?;
+        let fields = self.expiring.map_or(0, |expiring| expiring.fields).saturating_sub(found.len() as u64);
+        self.expiring = Some(FieldExpiry { next_ms: next.first().map_or(NEVER, |(when, _)| *when), fields });
+        Ok((found.len(), found.iter().map(|(_, name)| name.len()).sum()))
     }
 
     /// Returns up to `limit` fields that expire at or before `until_ms`, earliest first. Stops early once
     /// their names total `bytes` bytes.
-    fn due_fields(
+    fn fields_expiring_until(
         &self,
         kv: &mut dyn Kv,
         until_ms: u64,
         limit: usize,
         bytes: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        let (mut due, mut names) = (Vec::new(), 0);
+        let (mut found, mut names) = (Vec::new(), 0);
         if limit == 0 {
-            return Ok(due);
+            return Ok(found);
         }
-        self.visit_due(kv, 0, until_ms, &mut |when, name| {
-            due.push((when, Bytes::copy_from_slice(name)));
+        self.scan_expiry_index(kv, 0, until_ms, &mut |when, name| {
+            found.push((when, Bytes::copy_from_slice(name)));
             names += name.len();
-            let is_enough = due.len() >= limit || names >= bytes;
+            let is_enough = found.len() >= limit || names >= bytes;
             if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        Ok(due)
+        Ok(found)
     }
 
-    fn visit_due(
+    fn scan_expiry_index(
         &self,
         kv: &mut dyn Kv,
         from_ms: u64,
         until_ms: u64,
         visit: &mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let (from, mut to) = (self.due_prefix(from_ms), self.due_prefix(until_ms.saturating_add(1)));
+        let (from, mut to) =
+            (self.expiry_index_prefix(from_ms), self.expiry_index_prefix(until_ms.saturating_add(1)));
         if until_ms == NEVER {
             to.truncate(PREFIX);
             to[PREFIX - 1] += 1;
@@ -269,11 +277,11 @@ impl Large {
         if failed { Err(corrupt()) } else { Ok(()) }
     }
 
-    fn due_part(&self, when_ms: u64, name: &[u8]) -> Bytes {
-        Bytes::from([&self.due_prefix(when_ms), name].concat())
+    fn expiry_index_key(&self, when_ms: u64, name: &[u8]) -> Bytes {
+        Bytes::from([&self.expiry_index_prefix(when_ms), name].concat())
     }
 
-    fn due_prefix(&self, when_ms: u64) -> KeyBuf {
+    fn expiry_index_prefix(&self, when_ms: u64) -> KeyBuf {
         let mut prefix = KeyBuf::from_slice(&self.range.from);
         prefix.extend_from_slice(&OTHER_PARTS);
         prefix.push(KIND);

@@ -1,8 +1,8 @@
 //! Pushes, pops, inserts and deletes list elements, moving blocks between the ends and the tree as needed.
 
 use super::pack::{ENTRY_BYTES_MAX, Pack};
+use super::read::{BlockRef, LargeBody};
 use super::tree::{LEAF_BYTES, Tree};
-use super::whole::{Place, Rest};
 use super::{End, List};
 use crate::kv::{Kv, KvMut, StoreError};
 
@@ -11,13 +11,13 @@ const END_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
 
 impl List {
     pub(super) fn push(&mut self, kv: &mut dyn KvMut, end: End, element: &[u8]) -> Result<(), StoreError> {
-        if self.rest.is_some() {
+        if self.large.is_some() {
             let room = element.len() + ENTRY_BYTES_MAX;
             self.make_room(kv, end, room)?;
             if room > END_BYTES_MAX
-                && let Some(rest) = &mut self.rest
+                && let Some(large) = &mut self.large
             {
-                return rest.tree.push(kv, end, &Pack::of(std::iter::once(element)));
+                return large.tree.push(kv, end, &Pack::of(std::iter::once(element)));
             }
         }
         let block = self.end(end);
@@ -85,7 +85,7 @@ impl List {
         for block in &blocks {
             tree.push(kv, End::Back, block)?;
         }
-        self.rest = Some(Rest { id, tree, back });
+        self.large = Some(LargeBody { id, tree, back });
         self.make_room(kv, End::Back, 0)
     }
 
@@ -93,20 +93,20 @@ impl List {
     pub(super) fn shrink(&mut self, kv: &mut dyn Kv) -> Result<(), StoreError> {
         let mut all = Pack::new();
         self.blocks(kv)?.iter().for_each(|block| all.append(block));
-        *self = Self { front: all, rest: None };
+        *self = Self { front: all, large: None };
         Ok(())
     }
 
     /// Writes the changed tree nodes of a large list. The caller writes the head record.
     pub(super) fn save(&mut self, kv: &mut dyn KvMut) {
-        if let Some(rest) = &mut self.rest {
-            rest.tree.save(kv);
+        if let Some(large) = &mut self.large {
+            large.tree.save(kv);
         }
     }
 
     fn end(&mut self, end: End) -> &mut Pack {
-        match (end, &mut self.rest) {
-            (End::Back, Some(rest)) => &mut rest.back,
+        match (end, &mut self.large) {
+            (End::Back, Some(large)) => &mut large.back,
             _ => &mut self.front,
         }
     }
@@ -125,8 +125,8 @@ impl List {
                 End::Back => block.cut(block.count_within(LEAF_BYTES)?)?,
             };
             *block = kept;
-            let Some(rest) = &mut self.rest else { return Ok(()) };
-            rest.tree.push(kv, end, &leaf)?;
+            let Some(large) = &mut self.large else { return Ok(()) };
+            large.tree.push(kv, end, &leaf)?;
         }
         Ok(())
     }
@@ -135,18 +135,18 @@ impl List {
     /// leaf has at most `unwanted` elements, deletes the leaf instead. Returns the number of deleted
     /// elements.
     fn refill(&mut self, kv: &mut dyn KvMut, end: End, unwanted: u64) -> Result<u64, StoreError> {
-        let Some(rest) = &mut self.rest else { return Ok(0) };
-        let Some(leaf) = rest.tree.edge(kv.as_kv(), end)? else {
-            std::mem::swap(&mut self.front, &mut rest.back);
+        let Some(large) = &mut self.large else { return Ok(0) };
+        let Some(leaf) = large.tree.edge(kv.as_kv(), end)? else {
+            std::mem::swap(&mut self.front, &mut large.back);
             return Ok(0);
         };
         let removed = if leaf.len() <= unwanted { leaf.len() } else { 0 };
         if removed == 0 {
-            let block = rest.tree.read(kv.as_kv(), &leaf)?;
-            rest.tree.remove(kv, &leaf)?;
+            let block = large.tree.read(kv.as_kv(), &leaf)?;
+            large.tree.remove(kv, &leaf)?;
             *self.end(end) = block;
         } else {
-            rest.tree.remove(kv, &leaf)?;
+            large.tree.remove(kv, &leaf)?;
         }
         Ok(removed)
     }
@@ -165,13 +165,13 @@ impl List {
         self.put_block(kv, &place, block)
     }
 
-    fn put_block(&mut self, kv: &mut dyn KvMut, place: &Place, block: Pack) -> Result<(), StoreError> {
-        let end = match (place, &mut self.rest) {
-            (Place::Leaf(leaf), Some(rest)) => return rest.tree.write(kv, leaf, block),
-            (Place::Back, Some(_)) => End::Back,
+    fn put_block(&mut self, kv: &mut dyn KvMut, place: &BlockRef, block: Pack) -> Result<(), StoreError> {
+        let end = match (place, &mut self.large) {
+            (BlockRef::Leaf(leaf), Some(large)) => return large.tree.write(kv, leaf, block),
+            (BlockRef::Back, Some(_)) => End::Back,
             _ => End::Front,
         };
         *self.end(end) = block;
-        if self.rest.is_some() { self.make_room(kv, end, 0) } else { Ok(()) }
+        if self.large.is_some() { self.make_room(kv, end, 0) } else { Ok(()) }
     }
 }

@@ -2,10 +2,10 @@
 
 use std::ops::ControlFlow;
 
-use super::{ENTRIES, LEVELS_MAX, Ranked, number};
+use super::{ENTRIES, LEVELS_MAX, RankIndex, decode_weight};
 use crate::kv::Kv;
 
-impl Ranked {
+impl RankIndex {
     /// Panics unless the index's separators and weights are consistent with its entries. Returns the number
     /// of stored key-value pairs.
     pub fn check(&self, kv: &mut dyn Kv) -> u64 {
@@ -15,7 +15,7 @@ impl Ranked {
                 pairs.push((key.to_vec(), value.to_vec()));
                 Ok(ControlFlow::Continue(()))
             };
-            self.walk(kv, level, &[], None, visit).expect("readable pairs");
+            self.scan_level(kv, level, &[], None, visit).expect("readable pairs");
             pairs
         };
         let mut entries = Vec::new();
@@ -32,12 +32,12 @@ impl Ranked {
                 if *levels >= level {
                     expected.push((key.clone(), 0));
                 }
-                *expected.last_mut().map_or(&mut start, |(_, behind)| behind) += weight;
+                *expected.last_mut().map_or(&mut start, |(_, after)| after) += weight;
             }
             assert!(level > height || self.starts[level - 1] == start, "start of level {level}");
             let stored = pairs(kv, level as u8).into_iter();
             let stored: Vec<_> =
-                stored.map(|(key, value)| (key, number(&value).expect("a weight"))).collect();
+                stored.map(|(key, value)| (key, decode_weight(&value).expect("a weight"))).collect();
             assert_eq!(stored, expected, "separators of level {level}");
             count += stored.len() as u64;
         }

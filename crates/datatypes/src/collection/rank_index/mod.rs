@@ -53,7 +53,7 @@ type VisitPair<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreErr
 /// A handle to the rank index of one collection. After changing the index, the caller must save
 /// [`Self::state`] in the collection's head record.
 #[derive(Debug, Clone)]
-pub struct Ranked {
+pub struct RankIndex {
     prefix: [u8; PREFIX],
     weigh: Weigh,
     level_bits: u32,
@@ -99,7 +99,7 @@ impl Step {
     }
 }
 
-impl Ranked {
+impl RankIndex {
     /// Creates an empty index for collection `id` in the slot and database of `head`. `seed` must be random.
     pub fn new(head: &[u8], id: u64, seed: u64, weigh: Weigh) -> Self {
         let mut prefix = [KIND; PREFIX];
@@ -111,15 +111,15 @@ impl Ranked {
     /// Opens the index of collection `id` from the `state` saved in the collection's head record.
     pub fn decode(head: &[u8], id: u64, state: &[u8], weigh: Weigh) -> Result<Self, StoreError> {
         let (seed, mut rest) = state.split_first_chunk().ok_or_else(corrupt)?;
-        let mut ranked = Self::new(head, id, u64::from_be_bytes(*seed), weigh);
-        ranked.total = varint::take(&mut rest).ok_or_else(corrupt)?;
+        let mut index = Self::new(head, id, u64::from_be_bytes(*seed), weigh);
+        index.total = varint::take(&mut rest).ok_or_else(corrupt)?;
         while !rest.is_empty() {
-            ranked.starts.push(varint::take(&mut rest).ok_or_else(corrupt)?);
+            index.starts.push(varint::take(&mut rest).ok_or_else(corrupt)?);
         }
-        if ranked.starts.len() > LEVELS_MAX {
+        if index.starts.len() > LEVELS_MAX {
             return Err(corrupt());
         }
-        Ok(ranked)
+        Ok(index)
     }
 
     /// Encodes the index state that is saved in the head record: seed, total weight, and the start of each
@@ -148,7 +148,7 @@ impl Ranked {
         let path = self.descend(kv, |_, at| at <= rank)?;
         let (mut at, mut found) = (path.first().map_or(0, |step| step.rank), None);
         let from = path.first().map(Step::from).unwrap_or_default();
-        self.walk(kv, ENTRIES, from, None, &mut |key, value| {
+        self.scan_level(kv, ENTRIES, from, None, &mut |key, value| {
             let end = self.weight_of(value)?.saturating_add(at);
             if end <= rank {
                 at = end;
@@ -163,7 +163,7 @@ impl Ranked {
 
     /// Visits the entries in key order, starting at the key `from`.
     pub fn scan(&self, kv: &mut dyn Kv, from: &[u8], visit: &mut VisitEntry<'_>) -> Result<(), StoreError> {
-        self.walk(kv, ENTRIES, from, None, &mut |key, value| Ok(visit(key, value)))
+        self.scan_level(kv, ENTRIES, from, None, &mut |key, value| Ok(visit(key, value)))
     }
 
     /// Returns the value of the index entry `key`.
@@ -176,7 +176,7 @@ impl Ranked {
         let Some(old) = self.get(kv.as_kv(), key)? else { return self.put_new(kv, key, value) };
         let (old, new) = (self.weight_of(&old)?, self.weight_of(value)?);
         if old != new {
-            for (level, last) in (1..).zip(&self.last_before(kv.as_kv(), &behind(key))?) {
+            for (level, last) in (1..).zip(&self.last_before(kv.as_kv(), &successor(key))?) {
                 self.set(kv, level, last, last.weight.saturating_sub(old).saturating_add(new));
             }
             self.total = self.total.saturating_sub(old).saturating_add(new);
@@ -190,7 +190,7 @@ impl Ranked {
         let weight = self.weight_of(value)?;
         match self.levels_of(key) {
             0 => {
-                for (level, last) in (1..).zip(&self.last_before(kv.as_kv(), &behind(key))?) {
+                for (level, last) in (1..).zip(&self.last_before(kv.as_kv(), &successor(key))?) {
                     self.set(kv, level, last, last.weight.saturating_add(weight));
                 }
             }
@@ -220,13 +220,13 @@ impl Ranked {
             }
             let before = rank.saturating_sub(step.rank);
             self.set(kv, level, last, before);
-            let behind = last.weight.saturating_sub(before);
-            self.put_separator(kv, level, key, behind.saturating_add(weight));
+            let after = last.weight.saturating_sub(before);
+            self.put_separator(kv, level, key, after.saturating_add(weight));
         }
         for level in path.len() + 1..=levels {
             self.starts.push(rank);
-            let behind = self.total.saturating_sub(rank);
-            self.put_separator(kv, level as u8, key, behind.saturating_add(weight));
+            let after = self.total.saturating_sub(rank);
+            self.put_separator(kv, level as u8, key, after.saturating_add(weight));
         }
         Ok(())
     }
@@ -240,7 +240,7 @@ impl Ranked {
             if usize::from(level) <= levels {
                 let stored = self.stored(level, key);
                 let own = kv.get(&stored)?.ok_or_else(corrupt)?;
-                left = left.saturating_add(number(&own)?);
+                left = left.saturating_add(decode_weight(&own)?);
                 kv.delete(Bytes::copy_from_slice(&stored));
             }
             self.set(kv, level, last, left.saturating_sub(weight));
@@ -264,8 +264,8 @@ impl Ranked {
             return self.put_new(kv, new, value);
         }
         let weight = self.weight_of(value)?;
-        let from = self.last_before(kv.as_kv(), &behind(old))?;
-        let to = self.last_before(kv.as_kv(), &behind(new))?;
+        let from = self.last_before(kv.as_kv(), &successor(old))?;
+        let to = self.last_before(kv.as_kv(), &successor(new))?;
         for (level, (from, to)) in (1..).zip(from.iter().zip(&to)) {
             if from.key != to.key {
                 self.set(kv, level, from, from.weight.saturating_sub(weight));
@@ -288,8 +288,8 @@ impl Ranked {
         let end = self.rank_from(kv.as_kv(), last.first(), to)?;
         for (level, (before, last)) in (1..).zip(before.iter().zip(&last)) {
             let left = start.saturating_sub(before.rank);
-            let behind = last.end().saturating_sub(end);
-            self.set(kv, level, &before.separator, left.saturating_add(behind));
+            let after = last.end().saturating_sub(end);
+            self.set(kv, level, &before.separator, left.saturating_add(after));
             if before.separator.key != last.separator.key {
                 self.delete_range(kv, level, from, to);
             }
@@ -299,28 +299,28 @@ impl Ranked {
         Ok(())
     }
 
-    /// Searches the skip list from the top level down. On each level, advances while `goes_on` returns true
+    /// Searches the skip list from the top level down. On each level, advances while `advances` returns true
     /// for the key and rank of the next separator. Returns the last separator reached on each level, level 1
     /// first.
     fn descend(
         &self,
         kv: &mut dyn Kv,
-        goes_on: impl Fn(&[u8], u64) -> bool,
+        advances: impl Fn(&[u8], u64) -> bool,
     ) -> Result<Vec<Step>, StoreError> {
-        self.expect_walk(kv)?;
+        self.cache_separators(kv)?;
         let mut path = Vec::with_capacity(self.starts.len());
         let (mut key, mut rank) = (None::<KeyBuf>, 0);
         for (level, &start) in (1..).zip(&self.starts).collect::<Vec<_>>().into_iter().rev() {
             let mut step = Step { separator: Separator { key, weight: start }, rank };
             let from = step.separator.key.clone().unwrap_or_default();
-            self.walk(kv, level, &from, None, &mut |next, weight| {
-                let weight = number(weight)?;
+            self.scan_level(kv, level, &from, None, &mut |next, weight| {
+                let weight = decode_weight(weight)?;
                 if step.separator.key.as_deref() == Some(next) {
                     step.separator.weight = weight;
                     return Ok(ControlFlow::Continue(()));
                 }
                 let rank = step.end();
-                if !goes_on(next, rank) {
+                if !advances(next, rank) {
                     return Ok(ControlFlow::Break(()));
                 }
                 step = Step { separator: Separator { key: Some(KeyBuf::from_slice(next)), weight }, rank };
@@ -335,12 +335,12 @@ impl Ranked {
 
     /// Returns the last separator before `key` on each level, using one backward seek for each level.
     fn last_before(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<Vec<Separator>, StoreError> {
-        self.expect_walk(kv)?;
+        self.cache_separators(kv)?;
         let last = |(level, &start)| {
             let mut found = Ok(Separator { key: None, weight: start });
             kv.scan_back(&self.stored(level, &[]), &self.stored(level, key), &mut |stored, weight| {
                 let key = Some(KeyBuf::from_slice(&stored[PREFIX + 1..]));
-                found = number(weight).map(|weight| Separator { key, weight });
+                found = decode_weight(weight).map(|weight| Separator { key, weight });
                 ControlFlow::Break(())
             })?;
             found
@@ -352,7 +352,7 @@ impl Ranked {
     fn rank_from(&self, kv: &mut dyn Kv, step: Option<&Step>, key: &[u8]) -> Result<u64, StoreError> {
         let mut rank = step.map_or(0, |step| step.rank);
         let from = step.map(Step::from).unwrap_or_default();
-        self.walk(kv, ENTRIES, from, Some(key), &mut |_, value| {
+        self.scan_level(kv, ENTRIES, from, Some(key), &mut |_, value| {
             rank = rank.saturating_add(self.weight_of(value)?);
             Ok(ControlFlow::Continue(()))
         })?;
@@ -361,7 +361,7 @@ impl Ranked {
 
     /// Hints to the store that the separators are worth caching: they are few, and every index change scans
     /// some.
-    fn expect_walk(&self, kv: &mut dyn Kv) -> Result<(), StoreError> {
+    fn cache_separators(&self, kv: &mut dyn Kv) -> Result<(), StoreError> {
         if self.starts.is_empty() {
             return Ok(());
         }
@@ -370,7 +370,7 @@ impl Ranked {
 
     /// Visits the pairs of one skip list level with `from <= key < to`; without `to`, up to the end of the
     /// level.
-    fn walk(
+    fn scan_level(
         &self,
         kv: &mut dyn Kv,
         level: u8,
@@ -445,13 +445,13 @@ impl Ranked {
 }
 
 /// Decodes the stored weight of a separator.
-fn number(mut value: &[u8]) -> Result<u64, StoreError> {
+fn decode_weight(mut value: &[u8]) -> Result<u64, StoreError> {
     varint::take(&mut value).filter(|_| value.is_empty()).ok_or_else(corrupt)
 }
 
 /// Returns the smallest key that is greater than `key`.
-fn behind(key: &[u8]) -> KeyBuf {
-    let mut behind = KeyBuf::from_slice(key);
-    behind.push(0);
-    behind
+fn successor(key: &[u8]) -> KeyBuf {
+    let mut next = KeyBuf::from_slice(key);
+    next.push(0);
+    next
 }

@@ -22,19 +22,19 @@ pub type VisitItem<'a> = dyn FnMut(u64, &Item<'_>) -> ControlFlow<()> + 'a;
 pub struct List {
     /// The front block of a large list, or all elements of a small list.
     pub(super) front: Pack,
-    pub(super) rest: Option<Rest>,
+    pub(super) large: Option<LargeBody>,
 }
 
 /// The components that only a large list has: its collection id, its tree of leaves, and its back block.
 #[derive(Debug, Clone)]
-pub(super) struct Rest {
+pub(super) struct LargeBody {
     pub id: u64,
     pub tree: Tree,
     pub back: Pack,
 }
 
 /// The block that contains a list element: the front block, a leaf, or the back block.
-pub(super) enum Place {
+pub(super) enum BlockRef {
     Front,
     Leaf(Leaf),
     Back,
@@ -51,7 +51,7 @@ impl List {
         let mut payload = record.payload.clone();
         if !record.large {
             return match payload.try_get_u8() {
-                Ok(FORM_LISTPACK) => Ok(Self { front: Pack::decode(payload)?, rest: None }),
+                Ok(FORM_LISTPACK) => Ok(Self { front: Pack::decode(payload)?, large: None }),
                 _ => Err(corrupt()),
             };
         }
@@ -67,13 +67,13 @@ impl List {
         let (front, back) = (Pack::decode(payload.split_to(front_bytes))?, Pack::decode(payload)?);
         let elements = len.checked_sub(front.len() + back.len()).ok_or_else(corrupt)?;
         let tree = Tree::open(head, id, height, next, Weight { elements, bytes })?;
-        Ok(Self { front, rest: Some(Rest { id, tree, back }) })
+        Ok(Self { front, large: Some(LargeBody { id, tree, back }) })
     }
 
     /// Encodes the list as the payload of its head record.
     pub(super) fn payload(&self) -> Bytes {
         let front = self.front.as_slice();
-        let Some(Rest { id, tree, back }) = &self.rest else {
+        let Some(LargeBody { id, tree, back }) = &self.large else {
             return Bytes::from([&[FORM_LISTPACK], front].concat());
         };
         let mut payload = BytesMut::with_capacity(40 + front.len() + back.as_slice().len());
@@ -90,12 +90,12 @@ impl List {
 
     /// Returns the id under which a large list's parts are stored, or `None` for a small list.
     pub(super) fn id(&self) -> Option<u64> {
-        self.rest.as_ref().map(|rest| rest.id)
+        self.large.as_ref().map(|large| large.id)
     }
 
     pub fn len(&self) -> u64 {
-        let behind = |rest: &Rest| rest.tree.weight().elements.saturating_add(rest.back.len());
-        self.front.len().saturating_add(self.rest.as_ref().map_or(0, behind))
+        let after_front = |large: &LargeBody| large.tree.weight().elements.saturating_add(large.back.len());
+        self.front.len().saturating_add(self.large.as_ref().map_or(0, after_front))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -104,9 +104,10 @@ impl List {
 
     /// Returns the size in bytes that the list would have as a single listpack.
     pub fn bytes(&self) -> u64 {
-        let behind = |rest: &Rest| rest.tree.weight().bytes.saturating_add(rest.back.entries_bytes() as u64);
+        let after_front =
+            |large: &LargeBody| large.tree.weight().bytes.saturating_add(large.back.entries_bytes() as u64);
         Pack::bytes_of(
-            (self.front.entries_bytes() as u64).saturating_add(self.rest.as_ref().map_or(0, behind)),
+            (self.front.entries_bytes() as u64).saturating_add(self.large.as_ref().map_or(0, after_front)),
         )
     }
 
@@ -168,31 +169,31 @@ impl List {
     }
 
     pub(super) fn tree(&mut self) -> Option<&mut Tree> {
-        self.rest.as_mut().map(|rest| &mut rest.tree)
+        self.large.as_mut().map(|large| &mut large.tree)
     }
 
     /// Returns the block that contains the element at `index`, and the index of that block's first element.
-    pub(super) fn locate(&mut self, kv: &mut dyn Kv, index: u64) -> Result<(Place, u64), StoreError> {
+    pub(super) fn locate(&mut self, kv: &mut dyn Kv, index: u64) -> Result<(BlockRef, u64), StoreError> {
         let (front, len) = (self.front.len(), self.len());
-        let Some(rest) = self.rest.as_mut().filter(|_| index >= front) else {
-            return Ok((Place::Front, 0));
+        let Some(large) = self.large.as_mut().filter(|_| index >= front) else {
+            return Ok((BlockRef::Front, 0));
         };
-        let back = len.saturating_sub(rest.back.len());
+        let back = len.saturating_sub(large.back.len());
         if index >= back {
-            return Ok((Place::Back, back));
+            return Ok((BlockRef::Back, back));
         }
-        let leaf = rest.tree.leaf(kv, index - front)?;
+        let leaf = large.tree.leaf(kv, index - front)?;
         let start = front.saturating_add(leaf.start);
-        Ok((Place::Leaf(leaf), start))
+        Ok((BlockRef::Leaf(leaf), start))
     }
 
-    pub(super) fn block(&self, kv: &mut dyn Kv, place: &Place) -> Result<Pack, StoreError> {
-        match (place, &self.rest) {
-            (Place::Leaf(leaf), Some(rest)) => {
-                let block = rest.tree.read(kv, leaf)?;
+    pub(super) fn block(&self, kv: &mut dyn Kv, place: &BlockRef) -> Result<Pack, StoreError> {
+        match (place, &self.large) {
+            (BlockRef::Leaf(leaf), Some(large)) => {
+                let block = large.tree.read(kv, leaf)?;
                 if block.len() == leaf.len() { Ok(block) } else { Err(corrupt()) }
             }
-            (Place::Back, Some(rest)) => Ok(rest.back.clone()),
+            (BlockRef::Back, Some(large)) => Ok(large.back.clone()),
             _ => Ok(self.front.clone()),
         }
     }
@@ -216,14 +217,14 @@ fn visit_block(
     direction: End,
     visit: &mut VisitItem<'_>,
 ) -> Result<ControlFlow<()>, StoreError> {
-    let mut walk = block.walk();
+    let mut cursor = block.cursor();
     let (mut index, mut skipped) = match direction {
         End::Front => (start, from - start),
         End::Back => (start + block.len() - 1, start + block.len() - 1 - from),
     };
     let mut step = || match direction {
-        End::Front => walk.next(),
-        End::Back => walk.next_back(),
+        End::Front => cursor.next(),
+        End::Back => cursor.next_back(),
     };
     while let Some(item) = step()? {
         if skipped > 0 {
