@@ -37,11 +37,11 @@ pub(crate) enum AskError {
     /// Meta's leader did not reply. The text lists the outcome for each meta node.
     #[error("no answer from meta: {0}")]
     Silent(String),
-    #[error("meta does not know how to {0}: its build is older than this command line")]
+    #[error("meta cannot {0}: it runs an older version than this command")]
     Unimplemented(&'static str),
     #[error("meta refused: {0}")]
     Refused(String),
-    #[error("meta's state cannot be read")]
+    #[error("cannot parse the cluster state from meta")]
     State(#[source] serde_json::Error),
 }
 
@@ -69,7 +69,7 @@ impl Admin {
 
     pub async fn snapshot(&self) -> Result<Snapshot, AskError> {
         let call = async |mut admin: Stub| admin.get_state(GetStateRequest {}).await;
-        let answer = match self.ask("tell its state", call).await {
+        let answer = match self.ask("report the cluster state", call).await {
             // Every meta version implements GetState, so this address is not a meta node.
             Err(AskError::Unimplemented(_)) => {
                 return Err(AskError::Silent(self.explain(self.patience / 4).await));
@@ -94,7 +94,7 @@ impl Admin {
     /// Returns the nodes' health as meta's leader sees it, or `None` if meta is too old to report it.
     pub async fn health(&self) -> Result<Option<Health>, AskError> {
         let call = async |mut admin: Stub| admin.get_health(GetHealthRequest {}).await;
-        match self.ask("tell the health of its nodes", call).await {
+        match self.ask("report the health of nodes", call).await {
             Ok(health) => Ok(Some(health.into())),
             Err(AskError::Unimplemented(_)) => Ok(None),
             Err(error) => Err(error),
@@ -207,7 +207,9 @@ fn told(metas: &[Asked]) -> String {
         Ok(members) if members.leader.is_some() => {
             format!("{} answers, but meta's leader does not", node.address)
         }
-        Ok(_) => format!("{} answers, but meta has no leader (`miraft doctor` says more)", node.address),
+        Ok(_) => {
+            format!("{} answers, but meta has no leader (run `miraft doctor` for details)", node.address)
+        }
     };
     metas.iter().map(node).collect::<Vec<_>>().join("; ")
 }
@@ -245,7 +247,7 @@ async fn ask_node(env: Env, address: String, patience: Duration) -> Asked {
         let asked = timeout(patience, MetaAdminClient::new(channel).members(MembersRequest {})).await;
         match asked {
             Ok(Ok(members)) => Ok(Members::from(members.into_inner())),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err("no meta node".to_owned()),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Err("not a meta node".to_owned()),
             Ok(Err(status)) => Err(grpc::cause_of(&status)),
             Err(_) => Err(format!("no answer within {} ms", patience.as_millis())),
         }

@@ -136,7 +136,7 @@ impl ReplicaRow {
 
     fn text(&self) -> String {
         if self.heard == Some(false) {
-            return format!("{}(silent)", self.store);
+            return format!("{}(down)", self.store);
         }
         let lag = self.lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string());
         let failed = if self.failed == Some(true) { ", failed" } else { "" };
@@ -155,7 +155,7 @@ mod tests {
         sample::silence(seen.health.as_mut(), 3);
         let report = Report::of(&seen);
         let said: Vec<String> = report.groups[0].replicas.iter().map(ReplicaRow::text).collect();
-        assert_eq!(said, ["storage-1(0)", "storage-2(0)", "storage-3(silent)"]);
+        assert_eq!(said, ["storage-1(0)", "storage-2(0)", "storage-3(down)"]);
         assert_eq!(report.groups[0].replicas[2].lag, None);
     }
 }

@@ -149,7 +149,7 @@ fn parse_id(text: &str) -> Result<u64, String> {
     };
     match parsed {
         Some(id @ 1..) => Ok(id),
-        _ => Err("a number from 1, or the same in 40 hex digits".to_owned()),
+        _ => Err("expected a positive number, in decimal or as 40 hex digits".to_owned()),
     }
 }
 

@@ -74,8 +74,8 @@ impl Report {
         for row in &self.namespaces {
             let phase = match row.phase {
                 Phase::Active => Cell::toned(Tone::Good, "in force"),
-                Phase::Adding => Cell::toned(Tone::Doubtful, "closed: being added"),
-                Phase::Removing => Cell::toned(Tone::Doubtful, "closed: being removed"),
+                Phase::Adding => Cell::toned(Tone::Doubtful, "being added (keys blocked)"),
+                Phase::Removing => Cell::toned(Tone::Doubtful, "being removed (keys blocked)"),
             };
             table.row([Cell::of(&row.rule), phase]);
         }
@@ -89,13 +89,13 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Add(named) => {
             let change = Change::AddNamespace { rule: named.rule.clone() };
             if settled(&named, &change).await? != Some(Phase::Active) {
-                bail!("refused: there are keys that '{}' covers; delete or rename them first", named.rule);
+                bail!("refused: there are keys that match '{}'; delete or rename them first", named.rule);
             }
         }
         Command::Remove(named) => {
             let change = Change::RemoveNamespace { rule: named.rule.clone() };
             if settled(&named, &change).await?.is_some() {
-                bail!("refused: there are namespaces that '{}' covers; delete them first", named.rule);
+                bail!("refused: there are namespaces that match '{}'; delete them first", named.rule);
             }
         }
     }
@@ -115,7 +115,10 @@ async fn settled(named: &Named, change: &Change) -> anyhow::Result<Option<Phase>
             break phase;
         }
         if Instant::now() >= deadline {
-            bail!("not every group has looked for keys in the way yet; the change goes on by itself");
+            bail!(
+                "timed out while the groups check for conflicting keys; the change continues in the \
+                 background"
+            );
         }
         sleep(LOOK).await;
     };

@@ -105,7 +105,8 @@ impl Report {
     }
 
     fn storage(&self) -> Table {
-        let header = ["STORAGE", "ADDRESS", "STATE", "HEARD", "DISK FREE", "REPLICAS", "LEADS", "STORE ID"];
+        let header =
+            ["STORAGE", "ADDRESS", "STATE", "LAST SEEN", "DISK FREE", "REPLICAS", "LEADS", "STORE ID"];
         let mut table = Table::new(header);
         // Nodes that are gone and hold no replicas appear only in the JSON output.
         for row in self.storage.iter().filter(|row| !row.gone || row.replicas > 0) {
@@ -125,7 +126,7 @@ impl Report {
 
     fn proxies(&self) -> Table {
         let mut table =
-            Table::new(["PROXY", "STATE", "ROLE", "SLOTS", "GROUPS", "REALM", "HEARD", "LAG", "NODE ID"]);
+            Table::new(["PROXY", "STATE", "ROLE", "SLOTS", "GROUPS", "REALM", "LAST SEEN", "LAG", "NODE ID"]);
         for row in &self.proxies {
             let groups: Vec<String> = row.fronts.iter().map(GroupId::to_string).collect();
             table.row([
@@ -148,8 +149,8 @@ pub(super) fn meta_table(nodes: &[MetaNode]) -> Table {
     let mut table = Table::new(["META", "ADDRESS", "ROLE", "STATE", "LAG"]);
     for node in nodes {
         let state = match node.reachable {
-            true => Cell::toned(Tone::Good, "answers"),
-            false => Cell::toned(Tone::Bad, "silent"),
+            true => Cell::toned(Tone::Good, "up"),
+            false => Cell::toned(Tone::Bad, "down"),
         };
         table.row([
             Cell::of(node.id),
@@ -214,15 +215,15 @@ impl StorageRow {
     fn state(&self) -> Cell {
         let holds_nothing = self.replicas == 0;
         let (tone, text) = match (self.gone, &self.waits_for, self.is_heard) {
-            (true, ..) if self.removed => (Tone::Doubtful, "removed, its replicas move"),
-            (true, ..) => (Tone::Doubtful, "given up, its replicas are made anew"),
-            (_, Some(_), _) => (Tone::Bad, "waits"),
-            (.., Some(false)) => (Tone::Bad, "silent"),
+            (true, ..) if self.removed => (Tone::Doubtful, "removed, replicas moving"),
+            (true, ..) => (Tone::Doubtful, "data lost, replicas rebuilding"),
+            (_, Some(_), _) => (Tone::Bad, "waiting"),
+            (.., Some(false)) => (Tone::Bad, "down"),
             _ if self.draining && holds_nothing => (Tone::Doubtful, "drained"),
             _ if self.draining => (Tone::Doubtful, "draining"),
             (.., Some(true)) if holds_nothing => (Tone::Good, "spare"),
             (.., Some(true)) => (Tone::Good, "connected"),
-            (.., None) => (Tone::Plain, "known"),
+            (.., None) => (Tone::Plain, "unknown"),
         };
         Cell::toned(tone, text)
     }
@@ -232,8 +233,8 @@ impl StorageRow {
         let other = self.waits_for.as_ref()?;
         let address = &self.addr;
         Some(format!(
-            "{address} waits, for its data directory is not the one that {other} had, and groups may need that: mount \
-             the right one, or see `miraft doctor`\n"
+            "{address} is waiting because its data directory is not the one that {other} had, and groups \
+             may need the old data: mount the right disk, or run `miraft doctor`\n"
         ))
     }
 }
@@ -300,7 +301,7 @@ mod tests {
         sample::replace_directory(&mut seen.snapshot, seen.health.as_mut(), 3);
         let text = Report::of(&seen).text(Paint::OFF);
         for (name, state) in
-            [("1", "draining"), ("2", "connected"), ("3", "silent"), ("3#103", "waits"), ("4", "spare")]
+            [("1", "draining"), ("2", "connected"), ("3", "down"), ("3#103", "waiting"), ("4", "spare")]
         {
             let row = text.lines().find(|line| line.starts_with(&format!("storage-{name} "))).unwrap();
             assert!(row.contains(state), "{row}");

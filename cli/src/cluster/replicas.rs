@@ -42,7 +42,7 @@ impl Loss {
     pub fn others(&self, state: &ClusterState, health: Option<&Health>) -> String {
         let name = |&store: &StoreId| {
             let is_silent = health.is_some_and(|health| !health.hears(store));
-            format!("{}{}", names::store(state, store), if is_silent { " (silent)" } else { "" })
+            format!("{}{}", names::store(state, store), if is_silent { " (down)" } else { "" })
         };
         names::list(self.others.iter().map(name))
     }
@@ -107,7 +107,7 @@ mod tests {
         let loss = loss(&seen, 2);
         assert_eq!((loss.last.len(), loss.majority.len()), (0, 3));
         let others = loss.others(&seen.snapshot.state, seen.health.as_ref());
-        assert_eq!(others, "storage-1 and storage-3 (silent)");
+        assert_eq!(others, "storage-1 and storage-3 (down)");
     }
 
     #[test]

@@ -281,13 +281,17 @@ impl Summary {
         let reasons: Vec<String> = reasons.into_iter().filter_map(|(so, text)| so.then_some(text)).collect();
         match reasons.is_empty() {
             true => self.cluster_state.to_owned(),
-            false => format!("{}: {} (`miraft doctor` says more)", self.cluster_state, reasons.join(", ")),
+            false => {
+                format!("{}: {} (run `miraft doctor` for details)", self.cluster_state, reasons.join(", "))
+            }
         }
     }
 
     fn leaders_text(&self) -> String {
-        let each =
-            self.leads.iter().map(|(name, &groups)| format!("{name} of {}", names::count(groups, "group")));
+        let each = self
+            .leads
+            .iter()
+            .map(|(name, &groups)| format!("{name} leads {}", names::count(groups, "group")));
         let text = each.collect::<Vec<_>>().join(", ");
         if text.is_empty() { "none".to_owned() } else { text }
     }
@@ -321,7 +325,7 @@ impl Storage {
             text += &format!(", {connected} connected");
         }
         if self.waiting > 0 {
-            text += &format!(", {} that must wait (see `miraft cluster nodes`)", self.waiting);
+            text += &format!(", {} waiting (see `miraft cluster nodes`)", self.waiting);
         }
         text
     }
@@ -330,7 +334,7 @@ impl Storage {
 impl Groups {
     fn text(&self) -> String {
         format!(
-            "{} of {} led, {} with {} or more",
+            "{} of {} with a leader, {} with {} or more",
             self.led,
             self.total,
             self.complete,

@@ -56,7 +56,7 @@ pub(super) fn read(dirs: &[PathBuf]) -> anyhow::Result<Found> {
         }
         ensure!(
             cluster_id.is_empty() || cluster_id == found.cluster_id,
-            "{} belongs to cluster {cluster_id}, and others to {}: name the directories of one cluster",
+            "{} belongs to cluster {cluster_id}, and others to {}: give the directories of only one cluster",
             dir.display(),
             found.cluster_id
         );
@@ -139,7 +139,7 @@ fn node_directories(dirs: &[PathBuf]) -> anyhow::Result<Vec<(Role, PathBuf)>> {
         }
         ensure!(
             found.len() > known,
-            "{} holds no data of a meta or storage node: name the `data_dir` of one, or of a `miraft server`",
+            "{} holds no data of a meta or storage node: give the `data_dir` of one, or of a `miraft server`",
             dir.display()
         );
     }

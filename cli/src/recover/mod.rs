@@ -96,7 +96,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     let mut report = Report::of(&found, &serving);
     if args.write {
         let chosen = chosen(&found, &serving);
-        ensure!(!chosen.is_empty(), "everything goes on without these copies: there is nothing to recover");
+        ensure!(
+            !chosen.is_empty(),
+            "all groups still work without these copies: there is nothing to recover"
+        );
         if !confirm(&chosen, args.yes)? {
             eprintln!("nothing was written");
             return Ok(Outcome::Findings);
@@ -106,7 +109,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
                 Part::Meta => meta::recover::go_on_alone(&copy.dir),
                 Part::Group(group) => storage_node::recover::go_on_alone(&copy.dir, group.0),
             };
-            written.with_context(|| format!("{} cannot go on with {}", part.name(), copy.dir.display()))?;
+            written.with_context(|| format!("cannot recover {} from {}", part.name(), copy.dir.display()))?;
         }
         report.written(&chosen);
     }
@@ -146,16 +149,18 @@ fn chosen<'a>(found: &'a Found, serving: &BTreeSet<Part>) -> Vec<(Part, &'a Stor
 /// Prints what recovery will do and asks for confirmation, unless `yes` is set.
 fn confirm(chosen: &[(Part, &StoredCopy)], yes: bool) -> anyhow::Result<bool> {
     for (part, copy) in chosen {
-        eprintln!("{} will go on with {}, and with nothing else", part.name(), copy.dir.display());
+        eprintln!("{} will be recovered from {} alone", part.name(), copy.dir.display());
     }
-    eprintln!("What only other copies have is then lost for good, and they are never used again.");
+    eprintln!(
+        "Writes that only other copies hold will be lost permanently, and those copies are never used again."
+    );
     if yes {
         return Ok(true);
     }
     if !std::io::stdin().is_terminal() {
-        bail!("there is nobody to ask: add --yes if that is what you want");
+        bail!("cannot ask for confirmation without a terminal: add --yes to proceed");
     }
-    eprint!("Do that? [y/N] ");
+    eprint!("Proceed? [y/N] ");
     std::io::stderr().flush()?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
@@ -288,15 +293,15 @@ impl PartReport {
     fn verdict(&self) -> String {
         let missing = names::list(self.missing.iter().cloned());
         if self.written {
-            "goes on with the best copy".to_owned()
+            "recovered from the best copy".to_owned()
         } else if self.serves {
-            "goes on without these copies: they are left alone".to_owned()
+            "still works without these copies: they are not touched".to_owned()
         } else if self.complete {
             "the best copy has everything that was acknowledged".to_owned()
         } else {
             format!(
-                "the best copy may lack what was written last: {missing} had copies, too. If one of their directories is \
-                 left, name it as well"
+                "the best copy may lack the latest writes: {missing} had copies, too. If one of their \
+                 directories still exists, add it to the command"
             )
         }
     }
@@ -326,7 +331,7 @@ mod tests {
         let serving = BTreeSet::from([Part::Meta]);
         let parts: Vec<Part> = chosen(&found, &serving).into_iter().map(|(part, _)| part).collect();
         assert_eq!(parts, [Part::Group(GroupId(1))]);
-        assert!(Report::of(&found, &serving).text(Paint::OFF).contains("goes on without these copies"));
+        assert!(Report::of(&found, &serving).text(Paint::OFF).contains("still works without these copies"));
     }
 
     #[test]

@@ -119,7 +119,7 @@ fn start(roles: Roles, env: &Env, started: oneshot::Sender<()>) -> anyhow::Resul
     if let Some(options) = roles.proxy {
         running.push(thread("proxy", options, env, |options, env, stop| {
             let tell = |at: proxy::Addresses| {
-                tracing::info!(cluster = %at.cluster, plain = ?at.plain, http = ?at.http, "serves");
+                tracing::info!(cluster = %at.cluster, plain = ?at.plain, http = ?at.http, "the proxy is listening");
                 // The receiver is gone if the process is already stopping.
                 let _ = started.send(());
             };
@@ -150,7 +150,7 @@ async fn first_end(running: &mut Running) -> anyhow::Result<()> {
     loop {
         for (name, thread) in running.iter_mut() {
             if let Some(end) = thread.ended() {
-                let error = end.err().unwrap_or_else(|| anyhow::anyhow!("it was not asked to"));
+                let error = end.err().unwrap_or_else(|| anyhow::anyhow!("it was not asked to stop"));
                 return Err(error.context(format!("the {name} ended")));
             }
         }

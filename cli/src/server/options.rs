@@ -46,7 +46,10 @@ impl Options {
 fn problems(options: &Options) -> Vec<(&'static str, String)> {
     let mut problems = Vec::new();
     for text in options.join.iter().filter(|text| Host::parse(text).is_none()) {
-        problems.push(("join", format!("`{text}` is no host: write a name or an address, as in `10.0.0.1`")));
+        problems.push((
+            "join",
+            format!("`{text}` is not a valid host: write a name or an address, as in `10.0.0.1`"),
+        ));
     }
     let hosts = options.hosts();
     if let Some(twice) = hosts.iter().find(|host| hosts.iter().filter(|other| other == host).count() > 1) {

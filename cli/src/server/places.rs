@@ -30,9 +30,9 @@ pub(super) fn in_table(error: ConfigError) -> ConfigError {
         let name = ["log_level", "log_format"].into_iter().find(|own| name.ends_with(own))?;
         Some(match origin {
             Origin::Variable(_) => {
-                format!("the process has one log: `MIRAFT_SERVER_{}`", name.to_uppercase())
+                format!("all roles share one log: use `MIRAFT_SERVER_{}`", name.to_uppercase())
             }
-            _ => "write it above the tables: the process has one log".to_owned(),
+            _ => "write it above the tables: all roles share one log".to_owned(),
         })
     })
 }

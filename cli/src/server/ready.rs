@@ -61,7 +61,7 @@ async fn until_served(proxy: &str, meta: &MetaClient) {
                         tracing::info!("{}", missing(&state));
                     }
                 }
-                _ => tracing::info!("waits for the meta nodes of the first hosts in `join`"),
+                _ => tracing::info!("waiting for the meta nodes of the first hosts in `join`"),
             }
         }
         sleep(LOOK_AGAIN).await;
@@ -71,13 +71,13 @@ async fn until_served(proxy: &str, meta: &MetaClient) {
 fn missing(state: &ClusterState) -> String {
     match state.present_stores().count() {
         stores if state.groups.is_empty() => {
-            format!("waits for storage nodes, {stores} so far: run the same command on the other hosts")
+            format!("waiting for storage nodes, {stores} so far: run the same command on the other hosts")
         }
         _ if state.stores.values().any(|node| node.waits_for.is_some()) => {
-            "waits for data that a storage node does not have any more: `miraft doctor` says what to do"
-                .to_owned()
+            "waiting for a storage node's missing data directory: `miraft doctor` says what to do".to_owned()
         }
-        _ => "waits for the storage nodes to choose a leader: most of them are needed".to_owned(),
+        _ => "waiting for the groups to elect leaders: a majority of the storage nodes must be running"
+            .to_owned(),
     }
 }
 

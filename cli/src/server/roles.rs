@@ -48,8 +48,8 @@ impl Roles {
         };
         ensure!(
             runs(Role::Meta) || !is_meta_host,
-            "{} is to run a meta node, as one of the first {} hosts: add `meta` to `roles`, or put this host behind \
-             them in `join`",
+            "{} must run a meta node, as one of the first {} hosts: add `meta` to `roles`, or list this \
+             host after them in `join`",
             own.name,
             meta_hosts.len()
         );

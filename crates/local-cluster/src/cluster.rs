@@ -107,7 +107,7 @@ impl LocalCluster {
         let client = self.meta_client();
         let asked = client.admin(async |mut admin| admin.get_state(GetStateRequest {}).await);
         let answer = tokio::time::timeout(META_PATIENCE, asked).await.context("meta did not answer")??;
-        serde_json::from_slice(&answer.state).context("meta's state cannot be read")
+        serde_json::from_slice(&answer.state).context("cannot parse the cluster state from meta")
     }
 
     /// Fetches the cluster state, and then counts the proxies that have acknowledged it. In this order, no
@@ -172,7 +172,7 @@ impl LocalCluster {
     /// Restarts a stopped member with its existing data.
     pub fn restart(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
-        ensure!(matches!(self.running[at], Running::Not), "{id} runs already");
+        ensure!(matches!(self.running[at], Running::Not), "{id} is already running");
         self.start_at(at)
     }
 
@@ -189,7 +189,7 @@ impl LocalCluster {
     /// later get the new meta addresses.
     pub fn change_address(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
-        ensure!(matches!(self.running[at], Running::Not), "{id} still runs");
+        ensure!(matches!(self.running[at], Running::Not), "{id} is still running");
         ensure!(id.role != Role::Proxy, "the address of a proxy is part of the configuration");
         self.layout.members[at].change_address(&mut self.ports)?;
         self.layout.save(&self.dir)
@@ -198,7 +198,7 @@ impl LocalCluster {
     /// Deletes the data directory of a stopped member.
     pub fn wipe(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
-        ensure!(matches!(self.running[at], Running::Not), "{id} still runs");
+        ensure!(matches!(self.running[at], Running::Not), "{id} is still running");
         let Some(dir) = self.data_dir(id) else { return Ok(()) };
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot delete {}", dir.display()))
     }
@@ -263,12 +263,12 @@ impl LocalCluster {
             Bootstrap::Auto => topology.missing(),
             Bootstrap::Manual => Vec::new(),
         };
-        let setup = |what: String| format!("{what}: `miraft cluster setup --dir {dir}` mends that");
+        let setup = |what: String| format!("{what}: `miraft cluster setup --dir {dir}` fixes that");
         let mut warnings: Vec<String> = missing.into_iter().map(setup).collect();
         if is_denied {
             warnings.push(format!(
-                "no client is let in at {bind} without a password: start once with --bind 0.0.0.0, and set \
-                 one with CONFIG SET requirepass through 127.0.0.1"
+                "protected mode refuses clients at {bind} until a password is set: start once with --bind \
+                 0.0.0.0, and set one with CONFIG SET requirepass through 127.0.0.1"
             ));
         }
         warnings
@@ -309,7 +309,7 @@ impl LocalCluster {
         match &mut self.running[at] {
             Running::Process(process) => Ok(process),
             Running::Thread(_) => bail!("{id} is a thread; start the cluster in child processes"),
-            Running::Not => bail!("{id} does not run"),
+            Running::Not => bail!("{id} is not running"),
         }
     }
 

@@ -230,7 +230,8 @@ impl Layout {
         if let Some(known) = self.bootstrap.filter(|known| *known != config.bootstrap) {
             let (dir, known) = (config.dir.display(), known.as_str());
             anyhow::bail!(
-                "{dir} holds a cluster that began with --bootstrap {known}: say so again, or use another --dir"
+                "{dir} holds a cluster that began with --bootstrap {known}: pass the same option again, or \
+                 use another --dir"
             );
         }
         Ok(())

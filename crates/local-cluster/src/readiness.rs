@@ -80,7 +80,7 @@ impl Topology {
     pub fn lacks(&self, proxies: usize, bootstrap: Bootstrap) -> Option<String> {
         let there = self.informed.min(self.state.live_proxies().count());
         if there < proxies {
-            return Some(format!("{there} of {proxies} proxies have the topology in force"));
+            return Some(format!("{there} of {proxies} proxies have the current topology"));
         }
         if self.state.groups.is_empty() {
             return Some("there are no groups yet".to_owned());
@@ -140,7 +140,7 @@ mod tests {
         let whole = whole();
         assert_eq!((whole.lacks(2, Bootstrap::Auto), whole.missing()), (None, Vec::new()));
         let lack = whole.lacks(3, Bootstrap::Manual);
-        assert_eq!(lack.as_deref(), Some("2 of 3 proxies have the topology in force"));
+        assert_eq!(lack.as_deref(), Some("2 of 3 proxies have the current topology"));
     }
 
     #[test]

@@ -57,7 +57,7 @@ impl Report {
     fn text(&self, paint: Paint) -> String {
         let findings: String = self.findings.iter().map(|finding| finding.text(paint)).collect();
         let sum = match self.healthy {
-            true => paint.apply(Tone::Good, "nothing is wrong"),
+            true => paint.apply(Tone::Good, "no problems found"),
             false => {
                 format!("{}, {}", names::count(self.errors, "error"), names::count(self.warnings, "warning"))
             }

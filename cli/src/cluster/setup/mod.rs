@@ -158,7 +158,7 @@ impl Setup {
             if let Some(refusal) = refused {
                 self.refusals += 1;
                 if self.refusals >= REFUSALS_MAX {
-                    bail!("meta refuses that {last}: {refusal}");
+                    bail!("meta keeps refusing the step \"{last}\": {refusal}");
                 }
                 return Ok(format!("{last}: {refusal}"));
             }
@@ -195,10 +195,12 @@ fn absent(state: &ClusterState, wish: Wish, expected: Expected) -> Option<String
     let wanted_proxies = expected.proxies.unwrap_or(least_proxies);
     if stores < wanted_stores {
         Some(format!(
-            "{stores} of {wanted_stores} storage nodes are there (--nodes says how many to wait for)"
+            "{stores} of {wanted_stores} storage nodes have registered (--nodes sets how many to wait for)"
         ))
     } else if proxies < wanted_proxies {
-        Some(format!("{proxies} of {wanted_proxies} proxies are there (--proxies says how many to wait for)"))
+        Some(format!(
+            "{proxies} of {wanted_proxies} proxies have registered (--proxies sets how many to wait for)"
+        ))
     } else {
         None
     }
@@ -217,7 +219,7 @@ fn unserved(snapshot: &Snapshot) -> Option<String> {
     (served < all).then(|| match snapshot.state.groups.is_empty() {
         true => {
             let stores = names::count(snapshot.state.present_stores().count(), "storage node");
-            format!("{stores} so far: meta begins once there are as many as its option `expected_nodes` says")
+            format!("{stores} so far: meta creates the groups once its option `expected_nodes` is reached")
         }
         false => format!("{served} of {all} slots have a leader"),
     })

@@ -27,13 +27,13 @@ pub(crate) struct Wish {
 /// The reason why the requested setup is impossible.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Problem {
-    #[error("no proxy is live: start one that knows this meta group")]
+    #[error("no proxy is live: start one with these meta nodes in its option `meta`")]
     NoProxy,
-    #[error("there is no storage node to keep data on: start one that knows this meta group")]
+    #[error("no storage node has registered: start one with these meta nodes in its option `meta`")]
     NoStorage,
     #[error(
-        "{masters} masters with {replicas} replicas each need {} proxies, and {live} are live: \
-         start more, or ask for less with --masters and --replicas",
+        "{masters} masters with {replicas} replicas each need {} proxies, and {live} are live: start more, \
+         or lower --masters and --replicas",
         masters * (replicas + 1)
     )]
     TooFewProxies { masters: usize, replicas: usize, live: usize },
@@ -44,7 +44,7 @@ pub(crate) enum Problem {
     SlotsTaken { owners: usize, wanted: usize },
     #[error(
         "only {free} proxies may own slots, and --masters asks for {wanted}: the others are replicas; \
-         CLUSTER RESET makes one free"
+         CLUSTER RESET turns a replica into an empty master"
     )]
     Replicas { free: usize, wanted: usize },
     #[error(

@@ -28,8 +28,8 @@ pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> an
     cluster.admin.apply(&Change::DrainStore { store, drain: true }).await?;
     let mut progress = Progress::new(is_quiet);
     progress.say(&format!(
-        "everything on {name} moves to other storage nodes, also if this command is ended; \
-         `miraft cluster storage drain {name} --undo` ends it"
+        "moving all replicas off {name}; this continues if the command is interrupted; `miraft cluster \
+         storage drain {name} --undo` cancels it"
     ));
     let mut most = 0;
     loop {
@@ -61,17 +61,17 @@ pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> an
 /// take its replicas.
 fn refuse(cluster: &Cluster, store: StoreId) -> anyhow::Result<()> {
     let (name, node) = (cluster.name(store), &cluster.state.stores[&store]);
-    ensure!(!node.gone, "{name} does not belong to the cluster any more");
+    ensure!(!node.gone, "{name} is no longer part of the cluster");
     ensure!(
         node.waits_for.is_none(),
-        "{name} is empty: `miraft cluster storage remove {name}` takes it away"
+        "{name} holds no replicas: remove it with `miraft cluster storage remove {name}`"
     );
     let most = replicas::groups_on(&cluster.state, store).map(|(_, group)| group.replicas.len()).max();
     let Some(wanted) = most else { return Ok(()) };
     ensure!(
         cluster.hears(store),
-        "{name} is silent: start it first. If it will not come back, `miraft cluster storage remove {name} --lost` has \
-         its replicas made anew from the others"
+        "{name} is down: start it first. If it will not come back, `miraft cluster storage remove {name} \
+         --lost` rebuilds its replicas on other nodes"
     );
     let mut others = replicas::open_stores(&cluster.state, cluster.health.as_ref());
     others.remove(&store);
@@ -87,7 +87,7 @@ fn refuse(cluster: &Cluster, store: StoreId) -> anyhow::Result<()> {
 fn still_on(state: &ClusterState, store: StoreId) -> anyhow::Result<Vec<GroupId>> {
     match state.stores.get(&store) {
         Some(node) if !node.gone && node.draining => {}
-        _ => bail!("somebody else has ended this: see `miraft cluster nodes`"),
+        _ => bail!("the drain was cancelled, or the node was removed: see `miraft cluster nodes`"),
     }
     Ok(state.groups.iter().filter(|(_, group)| group.is_on(store)).map(|(&id, _)| id).collect())
 }
@@ -106,7 +106,7 @@ fn waiting_for(state: &ClusterState, health: Option<&Health>, store: StoreId, le
         true => format!("{groups} to go"),
         false => {
             let silent = names::list(silent.into_iter().map(|other| names::store(state, other)));
-            format!("{groups} to go, which waits for {silent}")
+            format!("{groups} to go, waiting for {silent}")
         }
     }
 }
@@ -136,6 +136,6 @@ mod tests {
         let seen = cluster(|seen| sample::silence(seen.health.as_mut(), 2));
         let left = [1, 2].map(GroupId);
         let said = waiting_for(&seen.state, seen.health.as_ref(), StoreId(3), &left);
-        assert_eq!(said, "groups 1 and 2 to go, which waits for storage-2");
+        assert_eq!(said, "groups 1 and 2 to go, waiting for storage-2");
     }
 }

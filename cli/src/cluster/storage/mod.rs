@@ -141,7 +141,11 @@ impl Cluster {
         found.sort_by_key(|(_, node)| rank(node));
         match found.as_slice() {
             [(_, first), (_, second), ..] if !first.gone && rank(first) == rank(second) => {
-                bail!("{} and {} both have the address {name}: write a name", first.name, second.name)
+                bail!(
+                    "{} and {} both have the address {name}: use the node's name instead",
+                    first.name,
+                    second.name
+                )
             }
             [(id, _), ..] => Ok(**id),
             [] => {
@@ -231,15 +235,16 @@ impl Cluster {
         let insist = format!("`miraft cluster storage replace {name} --lose-data`");
         ensure!(
             loss.last.is_empty(),
-            "{name} has the last replica of {}: start it with its data directory. If that is lost for good, {insist} \
-             lets the cluster go on without these keys",
+            "{name} has the last replica of {}: start it with its data directory. If that is permanently \
+             lost, {insist} lets the cluster continue without these keys",
             names::groups(&loss.last)
         );
         ensure!(
             loss.majority.is_empty(),
-            "without {name} there is no majority of {}: start the storage nodes with the other replicas, {}. If most \
-             of them are lost for good, `miraft recover DIR` on a machine that still has one makes the group go on \
-             with it. If all are lost, {insist} for each of them lets the cluster go on without these keys",
+            "without {name} there is no majority of {}: start the storage nodes with the other replicas, \
+             {}. If most of them are permanently lost, run `miraft recover DIR` on a machine that still has \
+             a replica. If all are lost, {insist} for each of them lets the cluster continue without these \
+             keys",
             names::groups(&loss.majority),
             loss.others(&self.state, self.health.as_ref())
         );
@@ -306,11 +311,11 @@ impl Cluster {
         }
         let has = format!("{name} has replicas of {}", names::groups(&groups));
         let drain = format!("`miraft cluster storage drain {name}`");
-        ensure!(!self.hears(store), "{has}: move them to others first, with {drain}");
+        ensure!(!self.hears(store), "{has}: move them to other nodes first, with {drain}");
         ensure!(
             lost,
-            "{has} and is silent: start it, then {drain}. If it will not come back, add --lost, and they are made anew \
-             from the others"
+            "{has} and is down: start it, then {drain}. If it will not come back, add --lost to rebuild its \
+             replicas on other nodes"
         );
         self.refuse_loss(store)
     }
@@ -355,10 +360,7 @@ mod tests {
     fn data_that_is_needed_is_not_given_up() {
         assert!(without(&[3]).refuse_loss(StoreId(3)).is_ok());
         let text = said(without(&[2, 3]).refuse_loss(StoreId(3)));
-        assert!(
-            text.contains("storage-1 and storage-2 (silent)") && text.contains("miraft recover"),
-            "{text}"
-        );
+        assert!(text.contains("storage-1 and storage-2 (down)") && text.contains("miraft recover"), "{text}");
         let last = cluster(|seen| {
             for id in [1, 2] {
                 seen.snapshot.state.stores.get_mut(&StoreId(id)).unwrap().gone = true;
