@@ -188,13 +188,16 @@ impl Report {
         let part =
             |(part, copies): (&Part, &Vec<StoredCopy>)| PartReport::of(*part, copies, serving.contains(part));
         let parts: Vec<PartReport> = found.parts.iter().map(part).collect();
-        let next = match parts.iter().all(|part| part.serves) {
-            true => Vec::new(),
-            false => vec![
-                "start every node whose data directory is left: a majority goes on by itself, with everything".to_owned(),
-                "if most of them are lost for good, the same command with --write goes on with the best copies".to_owned(),
+        let next =
+            match parts.iter().all(|part| part.serves) {
+                true => Vec::new(),
+                false => vec![
+                "start every node whose data directory still exists: a majority recovers automatically, \
+                 without losing data".to_owned(),
+                "if most of them are permanently lost, repeat this command with --write to recover from the \
+                 best copies".to_owned(),
             ],
-        };
+            };
         Self { cluster_id: found.cluster_id.clone(), parts, next }
     }
 
@@ -223,8 +226,8 @@ fn next_steps(chosen: &[(Part, &StoredCopy)]) -> Vec<String> {
         let others = names::list(others);
         if !others.is_empty() {
             steps.push(format!(
-                "delete the data directories of the other meta nodes ({others}) if they are left: started with these, \
-                 they would go on as a second cluster"
+                "delete the data directories of the other meta nodes ({others}) if they still exist: nodes \
+                 started from them would form a second cluster"
             ));
         }
         steps.push(format!("start the meta node of {}", copy.dir.display()));
@@ -235,18 +238,18 @@ fn next_steps(chosen: &[(Part, &StoredCopy)]) -> Vec<String> {
         let dirs = names::list(dirs.into_iter().map(|dir| dir.display().to_string()));
         steps.push(format!("start the storage node of {dirs}, and wait until `miraft status` says ok"));
         steps.push(
-            "start the other storage nodes, with what they have or empty: they get everything anew"
+            "start the other storage nodes, with their old or an empty directory: their replicas are rebuilt"
                 .to_owned(),
         );
     }
     if meta.is_some() {
         steps.push(
-            "give meta more nodes again: a `miraft server` of the list `join` becomes one by itself, with an empty data \
-             directory; others by `miraft cluster metaraft add-learner` and `promote`"
+            "add meta nodes again: a `miraft server` listed in `join` rejoins automatically with an empty \
+             data directory; add others with `miraft cluster metaraft add-learner` and `promote`"
                 .to_owned(),
         );
     }
-    steps.push("`miraft doctor` finds nothing once everything is as safe as before".to_owned());
+    steps.push("`miraft doctor` reports no problems once redundancy is restored".to_owned());
     steps
 }
 

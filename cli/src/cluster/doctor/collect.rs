@@ -38,8 +38,8 @@ pub(crate) struct Probe {
     pub reached: Reached,
 }
 
-const NO_STATE: Unknown = Unknown("meta does not tell the cluster state");
-const NO_HEALTH: Unknown = Unknown("meta does not tell the health of its nodes");
+const NO_STATE: Unknown = Unknown("the cluster state is not available from meta");
+const NO_HEALTH: Unknown = Unknown("the health of the nodes is not available from meta");
 
 impl Collected {
     /// Collects the data from meta, the proxies and the storage nodes. Health is fetched last, to give

@@ -68,7 +68,7 @@ impl Finding {
         let good =
             |severity, what: String| Self { check, severity, what, why: String::new(), next: String::new() };
         match judged {
-            Err(Unknown(why)) => vec![good(Severity::Unknown, format!("{title}: not known, {why}"))],
+            Err(Unknown(why)) => vec![good(Severity::Unknown, format!("{title}: not checked, {why}"))],
             Ok(faults) if faults.is_empty() => vec![good(Severity::Ok, title.to_owned())],
             Ok(faults) => faults.into_iter().map(|fault| Self::of(check, fault)).collect(),
         }

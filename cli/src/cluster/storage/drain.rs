@@ -16,7 +16,8 @@ const LOOK: Duration = Duration::from_millis(300);
 
 pub(super) async fn undo(cluster: &Cluster, store: StoreId) -> anyhow::Result<Report> {
     cluster.admin.apply(&Change::DrainStore { store, drain: false }).await?;
-    let done = format!("{} keeps what it has, and may get more", cluster.name(store));
+    let done =
+        format!("{} is no longer draining: it keeps its replicas and may get more", cluster.name(store));
     Ok(cluster.report(store, done, &[]))
 }
 
@@ -51,10 +52,10 @@ pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> an
     }
     drop(progress);
     let next = [
-        format!("to take it away for good: `miraft cluster storage remove {name}`"),
+        format!("to remove it permanently: `miraft cluster storage remove {name}`"),
         format!("to use it again: `miraft cluster storage drain {name} --undo`"),
     ];
-    Ok(cluster.report(store, format!("{name} is empty and stays so"), &next))
+    Ok(cluster.report(store, format!("{name} is drained and gets no new replicas"), &next))
 }
 
 /// Returns an error if the node cannot be drained: it is gone, waiting or down, or too few other nodes can

@@ -184,7 +184,7 @@ impl Cluster {
     async fn replace(&self, store: StoreId, lose_data: bool) -> anyhow::Result<Report> {
         let name = self.name(store);
         if self.state.stores[&store].gone {
-            return Ok(self.report(store, format!("the data of {name} was given up before"), &[]));
+            return Ok(self.report(store, format!("the data of {name} was already given up"), &[]));
         }
         if !lose_data {
             self.refuse_loss(store)?;
@@ -195,11 +195,12 @@ impl Cluster {
         let kept: Vec<GroupId> = self.groups_on(store).into_iter().filter(is_kept).collect();
         let mut done = format!("the data of {name} is given up");
         if !kept.is_empty() {
-            done += &format!("; its replicas of {} are made anew from the others", names::groups(&kept));
+            done +=
+                &format!("; its replicas of {} are rebuilt from the other replicas", names::groups(&kept));
         }
         if !loss.last.is_empty() {
-            let verb = if loss.last.len() == 1 { "begins" } else { "begin" };
-            done += &format!("; {} {verb} anew, empty", names::groups(&loss.last));
+            let verb = if loss.last.len() == 1 { "restarts" } else { "restart" };
+            done += &format!("; {} {verb} empty", names::groups(&loss.last));
         }
         let mut next = self.after_loss(store, &kept);
         if !loss.majority.is_empty() {
@@ -207,7 +208,7 @@ impl Cluster {
                 (names::groups(&loss.majority), loss.others(&self.state, self.health.as_ref()));
             next.insert(
                 0,
-                format!("no majority is left of {groups}: start {others}, or give up their data, too"),
+                format!("there is no majority left of {groups}: start {others}, or give up their data, too"),
             );
         }
         Ok(self.report(store, done, &next))
@@ -219,11 +220,14 @@ impl Cluster {
         let health = self.health.as_ref();
         let has_successor = self.state.stores.values().any(|node| node.waits_for == Some(store));
         let has_place = |id: &GroupId| replicas::has_place(&self.state, health, &self.state.groups[id]);
-        let watch = "`miraft doctor` finds nothing once every group has its replicas again".to_owned();
+        let watch = "`miraft doctor` reports no problems once every group has its replicas again".to_owned();
         match has_successor || groups.iter().all(has_place) {
             true => vec![watch],
             false => {
-                vec!["start a storage node with an empty data directory: it gets them".to_owned(), watch]
+                vec![
+                    "start a storage node with an empty data directory: it gets the replicas".to_owned(),
+                    watch,
+                ]
             }
         }
     }
@@ -258,12 +262,12 @@ impl Cluster {
         }
         self.admin.apply(&Change::AcceptStore { store }).await?;
         let done = format!(
-            "{name} may go on with an older copy of its data; what was written since is lost, unless another storage \
-             node has it"
+            "{name} may continue with an older copy of its data; later writes are lost unless another \
+             storage node has them"
         );
         let next = [
-            "its storage node notices within seconds if it runs; else start it".to_owned(),
-            "`miraft doctor` says what else is missing".to_owned(),
+            "start the storage node if it is stopped; a running one continues within seconds".to_owned(),
+            "`miraft doctor` reports any remaining problems".to_owned(),
         ];
         Ok(self.report(store, done, &next))
     }
@@ -275,15 +279,15 @@ impl Cluster {
         let loss = replicas::Loss::of(&self.state, self.health.as_ref(), store);
         if self.state.stores[&store].gone {
             Some(format!(
-                "the data of {name} was given up before, and its storage node begins anew by itself"
+                "the data of {name} was already given up, and its storage node restarts empty automatically"
             ))
         } else if self.health.is_some() && self.hears(store) {
-            Some(format!("{name} takes part already"))
+            Some(format!("{name} is already up"))
         } else if loss.is_none() && !lose_data {
             Some(format!(
-                "the others have everything that {name} had, and more than an older copy: it gets all that from them, by \
-                 itself or after `miraft cluster storage replace {name}`. If it is to go on with an older copy all the \
-                 same, add --lose-data"
+                "the other replicas are newer than any old copy of {name}: it is rebuilt from them, \
+                 automatically or after `miraft cluster storage replace {name}`. To use the older copy \
+                 anyway, add --lose-data"
             ))
         } else {
             None
@@ -299,7 +303,7 @@ impl Cluster {
         if !groups.is_empty() {
             next.extend(self.after_loss(store, &groups));
         }
-        Ok(self.report(store, format!("{} belongs to the cluster no more", self.name(store)), &next))
+        Ok(self.report(store, format!("{} was removed from the cluster", self.name(store)), &next))
     }
 
     /// Returns an error if the store still has replicas, unless it is down, `lost` is set, and no group needs
@@ -375,7 +379,7 @@ mod tests {
         let one_away = without(&[3]);
         assert!(one_away.needless(StoreId(3), false).unwrap().contains("storage replace storage-3"));
         assert_eq!(one_away.needless(StoreId(3), true), None);
-        assert_eq!(one_away.needless(StoreId(1), false).as_deref(), Some("storage-1 takes part already"));
+        assert_eq!(one_away.needless(StoreId(1), false).as_deref(), Some("storage-1 is already up"));
         assert_eq!(without(&[2, 3]).needless(StoreId(3), false), None);
     }
 

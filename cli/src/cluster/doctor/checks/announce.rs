@@ -11,12 +11,12 @@ use super::super::{
 };
 use crate::cluster::names::{self, is_loopback};
 
-const LOST: &str = "cluster clients connect to announced addresses only, and lose the slots announced there";
+const LOST: &str = "cluster clients use only announced addresses, so they cannot reach that proxy's slots";
 const SET: &str = "set announce_host and announce_port of that proxy, and restart it";
 
 pub(super) fn reachable(seen: &Collected) -> Judged {
     if seen.probes.is_empty() {
-        return Err(Unknown("no address of a proxy is known"));
+        return Err(Unknown("no proxy address is known"));
     }
     Ok(seen.probes.iter().filter_map(|probe| unreached(seen, probe)).collect())
 }
@@ -42,16 +42,16 @@ fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
 }
 
 fn elsewhere(address: &str) -> Fault {
-    let what = format!("{address} is for clients on the proxy's machine, which this is not");
+    let what = format!("{address} is a loopback address on another machine");
     Fault { severity: Severity::Unknown, ..Fault::warning(what) }
-        .because("what it says could not be compared")
-        .next("run the doctor there, outside of containers")
+        .because("its view of the cluster could not be checked")
+        .next("run the doctor on that machine, outside of containers")
 }
 
 fn locked(address: &str, said: &str) -> Fault {
-    let what = format!("{address} does not let the doctor in: {said}");
+    let what = format!("{address} refuses the doctor's connection: {said}");
     Fault { severity: Severity::Unknown, ..Fault::warning(what) }
-        .because("what it says could not be compared")
+        .because("its view of the cluster could not be checked")
         .next("give the password with --auth or REDISCLI_AUTH")
 }
 
@@ -71,7 +71,7 @@ pub(super) fn distinct(seen: &Collected) -> Judged {
     let shared = by_address.into_iter().filter(|(_, ids)| ids.len() > 1);
     let fault = |(address, ids): (String, Vec<String>)| {
         Fault::error(format!("{address} is announced by several proxies: {}", ids.join(", ")))
-            .because("clients reach one of them and take it for the other")
+            .because("clients reach one of them and mistake it for the other")
             .next(SET)
     };
     Ok(shared.map(fault).collect())
@@ -84,11 +84,12 @@ pub(super) fn sensible(seen: &Collected) -> Judged {
     let fault = |proxy: &Proxy| {
         let (address, host) = (names::address(proxy), proxy.announce_host.as_str());
         if proxy.announce_port == 0 || is_nowhere(host) {
-            let fault = Fault::error(format!("{address} is announced, which is no address to connect to"));
+            let fault =
+                Fault::error(format!("{address} is announced, but clients cannot connect to that address"));
             return Some(fault.because(LOST).next(SET));
         }
         let other = elsewhere.filter(|_| is_loopback(host))?;
-        let fault = Fault::error(format!("{address} is announced, which leads every machine to itself"));
+        let fault = Fault::error(format!("{address} is announced, but is a loopback address"));
         let why = format!("other proxies are announced on other machines ({other}): {LOST}");
         Some(fault.because(why).next(SET))
     };

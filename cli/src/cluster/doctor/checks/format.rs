@@ -11,8 +11,8 @@ use crate::{
     cluster::names,
 };
 
-const WAITS: &str =
-    "what an earlier version could not read waits for it: until then commands that write it are refused";
+const WAITS: &str = "the cluster keeps its older data format until this process is upgraded, and refuses commands that need \
+     the new one";
 
 pub(super) fn newest(seen: &Collected) -> Judged {
     let (state, health) = (seen.state()?, seen.health()?);
@@ -27,7 +27,7 @@ fn fault(state: &ClusterState, behind: &BehindFormat) -> Fault {
     };
     let what = match behind.reads {
         Some(_) => "runs an earlier version than meta's leader",
-        None => "has not told which version it runs",
+        None => "has not reported its version",
     };
     let start = "start it with the new version".to_owned();
     let next = match (behind.reads, &behind.process) {
@@ -59,9 +59,9 @@ mod tests {
         seen.health.as_mut().unwrap().behind_format = behind.into();
         let said: Vec<String> = newest(&seen).unwrap().into_iter().map(|fault| fault.what).collect();
         let expected = [
-            "storage node storage-2 has not told which version it runs",
+            "storage node storage-2 has not reported its version",
             "proxy 10.0.0.1:7000 runs an earlier version than meta's leader",
-            "meta node 3 has not told which version it runs",
+            "meta node 3 has not reported its version",
         ];
         assert_eq!(said, expected);
     }

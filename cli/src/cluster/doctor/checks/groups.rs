@@ -19,7 +19,7 @@ use crate::{
 /// The number of log entries that a replica may lag behind its leader without a warning.
 const LAG_MAX: u64 = 10_000;
 const NO_GROUP: Unknown = Unknown("there is no group yet");
-const WATCH: &str = "nothing: meta does it by itself, and `miraft cluster groups` shows how far it is";
+const WATCH: &str = "wait: meta repairs this automatically, and `miraft cluster groups` shows the progress";
 
 pub(super) fn led(seen: &Collected) -> Judged {
     let state = seen.state()?;
@@ -39,10 +39,8 @@ fn is_served(seen: &Collected, group: GroupId) -> bool {
 /// groups.
 fn not_begun(state: &ClusterState) -> Fault {
     let here = names::count(state.present_stores().count(), "storage node");
-    Fault::error(format!("there is no group yet that could keep keys; {here} so far"))
-        .because(
-            "meta makes the groups once there are as many as its option `expected_nodes` says, 3 by default",
-        )
+    Fault::error(format!("no group exists yet to store keys; {here} so far"))
+        .because("meta creates the groups once `expected_nodes` storage nodes (3 by default) have registered")
         .next("start the other storage nodes")
 }
 
@@ -69,20 +67,20 @@ fn way_to_a_majority(seen: &Collected, state: &ClusterState, group: &Group) -> S
     let (silent, here): (Vec<&Replica>, Vec<&Replica>) = left().partition(|replica| is_silent(replica.store));
     if 2 * here.len() > group.replicas.len() {
         let here = names::list(here.into_iter().map(name));
-        return format!("run the doctor again in some seconds; if it stays so, look at the logs of {here}");
+        return format!("run the doctor again in a few seconds; if this persists, check the logs of {here}");
     }
     if left().next().is_none() {
-        return "start a storage node: the group begins anew, empty, for all its data was given up"
+        return "start a storage node: the group restarts empty, because all its data was given up"
             .to_owned();
     }
-    let recover =
-        "`miraft recover DIR`, with the data directory of one that is left, makes the group go on with it";
+    let recover = "run `miraft recover DIR` on the data directory of a remaining replica";
     match silent.is_empty() {
         true => format!("the data of most replicas was given up: {recover}"),
         false => {
             let silent = names::list(silent.into_iter().map(name));
             format!(
-                "start {silent} with the data directories they had. If most of these are lost for good: {recover}"
+                "start {silent} with the data directories they had. If most of these are permanently lost: \
+                 {recover}"
             )
         }
     }
@@ -120,8 +118,8 @@ fn too_few_stores(state: &ClusterState) -> Option<Fault> {
     (staying < wanted && !state.present_stores().all(is_local)).then(|| {
         let what = format!("{} for {wanted} replicas of each group", names::count(staying, "storage node"));
         let survives = names::count(staying.saturating_sub(1) / 2, "storage node");
-        let why = format!("the cluster survives the loss of {survives}, and not of {}", (wanted - 1) / 2);
-        Fault::warning(what).because(why).next("start more storage nodes: they get replicas by themselves")
+        let why = format!("the cluster tolerates the loss of {survives} instead of {}", (wanted - 1) / 2);
+        Fault::warning(what).because(why).next("start more storage nodes: they get replicas automatically")
     })
 }
 
@@ -130,13 +128,13 @@ fn too_few_replicas(seen: &Collected, state: &ClusterState, id: GroupId, group: 
     let has = group.replicas.len();
     (has < wanted).then(|| {
         let fault = Fault::warning(format!("group {id} has {has} of {wanted} replicas"));
-        let why = "it survives fewer losses of storage nodes than asked for";
+        let why = "it tolerates fewer storage node failures than configured";
         let is_silent = |store: &StoreId| seen.health.as_ref().is_some_and(|health| !health.hears(*store));
         let silent = group.replicas.iter().map(|replica| replica.store).filter(is_silent);
         let silent = names::list(silent.map(|store| names::store(state, store)));
         fault.because(why).next(match silent.is_empty() {
             true => WATCH.to_owned(),
-            false => format!("start {silent} again: meta adds replicas while all others are there"),
+            false => format!("start {silent} again: meta adds a replica only while the others are up"),
         })
     })
 }
@@ -150,7 +148,8 @@ fn too_few_voters(state: &ClusterState, health: &Health, id: GroupId, group: &Gr
     let voters = wanted.intersection(&voting).count();
     (voters < wanted.len()).then(|| {
         let what = format!("group {id} has {voters} of {} voters", wanted.len());
-        let why = "a replica gets its vote when it has all data; until then the group survives fewer losses";
+        let why =
+            "a replica becomes a voter once it has caught up; until then the group tolerates fewer failures";
         Fault::warning(what).because(why).next(WATCH)
     })
 }
@@ -160,19 +159,19 @@ fn ill(state: &ClusterState, health: &Health, id: GroupId, replica: &Replica) ->
     let store = names::store(state, replica.store);
     if report.failed {
         let fault = Fault::error(format!("the replica of group {id} on {store} has stopped"));
-        let why = "it could not apply an entry or lost its disk; the others go on without it";
+        let why = "it could not apply an entry or lost its disk; the other replicas continue without it";
         let next = format!(
-            "look at the log of {store}, and restart it; if that does not help, `miraft cluster storage replace {store}` \
-             makes its replicas anew"
+            "check the log of {store}, and restart it; if that does not help, `miraft cluster storage \
+             replace {store}` rebuilds its replicas"
         );
         return Some(fault.because(why).next(next));
     }
     let lag = lag(health.leader_of(id)?, report);
     (lag > LAG_MAX).then(|| {
         let fault = Fault::warning(format!("the replica of group {id} on {store} is {lag} entries behind"));
-        let why = "should the leader die, it cannot take over before it has caught up";
+        let why = "if the leader fails, this replica cannot take over until it has caught up";
         fault.because(why).next(format!(
-            "run the doctor again: if it falls further behind, look at the disk of {store}, and whether the others reach it"
+            "run the doctor again: if it falls further behind, check the disk and the network of {store}"
         ))
     })
 }
@@ -197,7 +196,9 @@ pub(super) fn stores(seen: &Collected) -> Judged {
             true => WATCH,
             false => "start another storage node, with an empty data directory: it gets the replica",
         };
-        faults.push(fault.because("until there is another one, the group survives fewer losses").next(next));
+        faults.push(
+            fault.because("the group tolerates fewer failures until the replica is rebuilt").next(next),
+        );
     }
     Ok(faults)
 }

@@ -40,12 +40,13 @@ fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth)
         (true, false) => Fault::error(what).because(format!("writes to {} are refused", names::groups(&led))),
         (true, true) => Fault::warning(what).because("it leads no group, and its replicas may fall behind"),
         (false, _) if free < total / 100 * DISK_FREE_PERCENT && free < DISK_FREE_BYTES_PLENTY => {
-            let why = "when it is full, others lead instead; when they are full too, writes are refused";
+            let why = "when it is full, its groups move their leaders elsewhere; when all replicas are full, \
+                 writes are refused";
             Fault::warning(what).because(why)
         }
         _ => return None,
     };
-    Some(fault.next("make space, or move it to a larger disk"))
+    Some(fault.next("free disk space, or move the node to a larger disk"))
 }
 
 pub(super) fn clocks(seen: &Collected) -> Judged {
@@ -57,7 +58,7 @@ pub(super) fn clocks(seen: &Collected) -> Judged {
     let is_corrected = stores.len() > 2;
     let mut faults = Vec::new();
     if let Some(what) = skewed("meta's leader", -common) {
-        let why = "what it logs is off by so much";
+        let why = "the timestamps in its log are wrong by that much";
         faults.push(Fault::warning(what).because(why));
     }
     for (id, store) in stores {
@@ -65,14 +66,16 @@ pub(super) fn clocks(seen: &Collected) -> Judged {
         let is_wrong = (store.clock_skew_ms - common).unsigned_abs() >= SKEW_MAX_MS;
         faults.push(match (is_corrected, is_wrong) {
             (true, _) => Fault::warning(what)
-                .because("it leads only where no other can, and with the time of the majority"),
-            (false, true) => Fault::error(what).because("keys expire earlier or later by so much"),
-            (false, false) => Fault::warning(what).because("keys expire earlier or later by so much"),
+                .because("it becomes a leader only if no other node can, and then uses the majority's time"),
+            (false, true) => Fault::error(what).because("keys expire too early or too late by that much"),
+            (false, false) => Fault::warning(what).because("keys expire too early or too late by that much"),
         });
     }
     for (id, proxy) in health.proxies.iter().filter(|(_, proxy)| proxy.connected) {
         let what = skewed(&names::proxy(state, id), proxy.clock_skew_ms - common);
-        faults.extend(what.map(|what| Fault::warning(what).because("what it logs is off by so much")));
+        faults.extend(
+            what.map(|what| Fault::warning(what).because("the timestamps in its log are wrong by that much")),
+        );
     }
     let next = "synchronise the clocks of all machines (chrony, systemd-timesyncd)";
     Ok(faults.into_iter().map(|fault| fault.next(next)).collect())

@@ -15,8 +15,8 @@ const CHOSEN_IDS_MIN: u64 = 100_000_000;
 /// snapshot.
 const LAG_MAX: u64 = 1_000;
 
-const STANDSTILL: &str = "the topology stands still: proxies that die are not replaced, nothing can be changed, \
-                          and CLUSTER commands tell what was known last; reads and writes go on";
+const STANDSTILL: &str = "the topology is frozen: dead proxies are not replaced, nothing can be changed, and CLUSTER commands \
+     show the last known state; reads and writes continue";
 
 pub(super) fn quorum(seen: &Collected) -> Judged {
     let Some(members) = seen.members() else {
@@ -25,7 +25,7 @@ pub(super) fn quorum(seen: &Collected) -> Judged {
             Ok(_) => node.address.clone(),
         });
         let what = format!("no meta node answers: {}", silent.collect::<Vec<_>>().join(", "));
-        let next = "start the meta nodes, or name others with --meta";
+        let next = "start the meta nodes, or give other addresses with --meta";
         return Ok(vec![Fault::error(what).because(STANDSTILL).next(next)]);
     };
     if members.members.is_empty() {
@@ -36,15 +36,15 @@ pub(super) fn quorum(seen: &Collected) -> Judged {
     if voters > 0 && answering * 2 <= voters {
         let names: Vec<String> = silent.iter().map(|member| describe(seen, member)).collect();
         let what = format!("meta has no quorum: {answering} of {voters} voters answer; {}", names.join("; "));
-        let next = "start those meta nodes again, with the data directories they had. If most of them are lost for \
-                    good: `miraft recover DIR`, with the data directory of one that is left";
+        let next = "start those meta nodes again, with the data directories they had. If most of them are \
+             permanently lost, run `miraft recover DIR` on the data directory of a remaining one";
         return Ok(vec![Fault::error(what).because(STANDSTILL).next(next)]);
     }
     if seen.snapshot.is_some() {
         return Ok(Vec::new());
     }
     let what = format!("{answering} of {voters} voters of meta answer, but no leader does");
-    let next = "look at the logs of the meta nodes: they may not reach each other";
+    let next = "check the logs of the meta nodes: they may not reach each other";
     Ok(vec![Fault::error(what).because(STANDSTILL).next(next)])
 }
 
@@ -56,11 +56,13 @@ fn unformed(seen: &Collected, members: &Members) -> Fault {
     let here = seen.metas.iter().filter(|node| node.answer.is_ok()).map(|node| node.address.clone());
     let next = match missing.is_empty() {
         false => format!("start the meta nodes at {} as well", names::list(missing)),
-        true => "start the other meta nodes, with the same `peers` on each. One that was started with `join` is added \
-                 to those that there are: miraft cluster metaraft add-learner ID HOST:PORT"
-            .to_owned(),
+        true => {
+            "start the other meta nodes, with the same `peers` on each. To add a node that was started with \
+             `join` to an existing group: miraft cluster metaraft add-learner ID HOST:PORT"
+                .to_owned()
+        }
     };
-    Fault::error(format!("meta has not begun yet; it runs at {}", names::list(here)))
+    Fault::error(format!("meta has not formed its group yet; it runs at {}", names::list(here)))
         .because("storage nodes and proxies wait for it")
         .next(next)
 }
@@ -80,18 +82,18 @@ fn member_fault(seen: &Collected, members: &Members, member: &Member) -> Option<
     match view.map(|node| &node.answer) {
         Some(Ok(view)) if view.leader.is_none() && members.leader.is_some() => {
             let fault = Fault::warning(format!("{named} knows no leader"));
-            let why = "it does not hear the others, so meta can lose one voter less";
-            Some(fault.because(why).next("look at its log and at the network between the meta nodes"))
+            let why = "it is cut off from the other meta nodes, so meta tolerates one failure fewer";
+            Some(fault.because(why).next("check its log and the network between the meta nodes"))
         }
         Some(Ok(_)) => {
             let lag = members.lag(member).filter(|&lag| lag > LAG_MAX)?;
             let fault = Fault::warning(format!("{named} is {lag} entries behind"));
-            let why = "until it has caught up, meta can lose one voter less";
-            Some(fault.because(why).next("miraft cluster metaraft status, again in a while"))
+            let why = "until it has caught up, meta tolerates one failure fewer";
+            Some(fault.because(why).next("check again later with: miraft cluster metaraft status"))
         }
         _ => {
             let fault = Fault::warning(describe(seen, member));
-            let why = "meta goes on as long as more than half of its voters do";
+            let why = "meta works only while more than half of its voters are up";
             Some(fault.because(why).next(replacement(member)))
         }
     }
@@ -102,13 +104,13 @@ fn replacement(member: &Member) -> String {
     let id = member.id;
     match id >= CHOSEN_IDS_MIN {
         true => format!(
-            "start it again; if its data directory is lost, with an empty one, and it takes its place again. If it will \
-             not come back at all: miraft cluster metaraft remove {id}"
+            "start it again; if its data directory is lost, use an empty one and it rejoins automatically. \
+             If it will not come back at all: miraft cluster metaraft remove {id}"
         ),
         false => format!(
-            "start it again with its data directory. If that is lost, start another one with `join` and a number that \
-             was never used, add and promote it (miraft cluster metaraft --help), then: miraft cluster metaraft remove \
-             {id}"
+            "start it again with its data directory. If that is lost, start another one with `join` and an \
+             id that was never used, add and promote it (miraft cluster metaraft --help), then: miraft \
+             cluster metaraft remove {id}"
         ),
     }
 }
@@ -116,7 +118,7 @@ fn replacement(member: &Member) -> String {
 pub(super) fn voters(seen: &Collected) -> Judged {
     let members = seen.members().ok_or(Unknown("no meta node answers"))?;
     if members.members.is_empty() {
-        return Err(Unknown("meta has not begun yet"));
+        return Err(Unknown("meta has not formed its group yet"));
     }
     let (voters, learners) = (members.voters().count(), members.members.iter().filter(|m| !m.voter));
     let learners: Vec<String> = learners.map(|member| member.id.to_string()).collect();
@@ -130,7 +132,8 @@ pub(super) fn voters(seen: &Collected) -> Judged {
         return Ok(Vec::new());
     }
     let fault = Fault::warning(format!("meta has {voters} voters, an even number"));
-    let why = format!("it survives the loss of {}, as {} voters would", (voters - 1) / 2, voters - 1);
+    let why =
+        format!("it tolerates the loss of {}, no more than {} voters would", (voters - 1) / 2, voters - 1);
     let least = || members.voters().filter(|voter| members.leader != Some(voter.id)).last();
     let next = match (learners.first(), silent_voters(seen, members).first().copied().or_else(least)) {
         (Some(learner), _) => format!("miraft cluster metaraft promote {learner}"),
@@ -187,7 +190,7 @@ mod tests {
         seen.metas[0].answer = Ok(Members { peers, ..Members::default() });
         seen.metas[1..].iter_mut().for_each(|node| node.answer = Err("connection refused".to_owned()));
         let faults = quorum(&seen).unwrap();
-        assert_eq!(faults[0].what, "meta has not begun yet; it runs at 10.0.0.1:7300");
+        assert_eq!(faults[0].what, "meta has not formed its group yet; it runs at 10.0.0.1:7300");
         assert_eq!(faults[0].next, "start the meta nodes at 10.0.0.2:7300 and 10.0.0.3:7300 as well");
         assert!(members(&seen).is_err() && voters(&seen).is_err());
     }

@@ -18,7 +18,7 @@ pub(super) fn live(seen: &Collected) -> Judged {
     let state = seen.state()?;
     if state.live_proxies().next().is_none() {
         let fault = Fault::error("no proxy is live").because("no client can reach the data");
-        return Ok(vec![fault.next("start a proxy that knows this meta group")]);
+        return Ok(vec![fault.next("start a proxy with these meta nodes in its option `meta`")]);
     }
     let roles = roles::all(state);
     let dead = state.proxies.iter().filter(|(_, proxy)| !proxy.live);
@@ -29,24 +29,25 @@ pub(super) fn live(seen: &Collected) -> Judged {
 fn dead_fault(state: &ClusterState, id: &ProxyId, proxy: &Proxy, slots: &SlotSet) -> Fault {
     let (address, next) = (names::address(proxy), forget(state, id, proxy));
     if slots.is_empty() {
-        let why = "clients that know its address are refused there; others stand in for it";
+        let why = "clients cannot connect to its address; other proxies serve its slots";
         return Fault::warning(format!("proxy {address} is dead")).because(why).next(next);
     }
     let what = format!("proxy {address} is dead and still owns slots {}", names::slots(slots));
-    Fault::error(what).because("no live proxy knows it, so none stands in for it").next(next)
+    Fault::error(what).because("no live proxy knows it, so none has taken over its slots").next(next)
 }
 
 fn forget(state: &ClusterState, id: &ProxyId, proxy: &Proxy) -> String {
     let mut others = state.live_proxies().map(|(_, other)| other);
     match others.find(|other| other.realm == proxy.realm) {
         Some(other) => format!(
-            "start it again; if it is gone for good: {} CLUSTER FORGET {}",
+            "start it again; if it will not come back: {} CLUSTER FORGET {}",
             names::redis_cli(other),
             names::shown(id, proxy)
         ),
         None => match successor(state, id) {
             Some(other) => format!(
-                "start it again; if it is gone for good, another takes over what it has: {} CLUSTER FORGET {}",
+                "start it again; if it will not come back, let another proxy take over its slots: {} \
+                 CLUSTER FORGET {}",
                 names::redis_cli(other),
                 names::shown(id, proxy)
             ),
@@ -91,7 +92,7 @@ pub(super) fn roles(seen: &Collected) -> Judged {
     let idle = state.live_proxies().filter(|(id, _)| roles[*id] == Announced::default());
     let fault = |(_, proxy): (&ProxyId, &Proxy)| {
         let what = format!("proxy {} neither owns slots nor replicates a master", names::address(proxy));
-        let why = "cluster clients send it nothing, and it stands in for nobody";
+        let why = "cluster clients send it no traffic, and it is no standby for any master";
         Fault::warning(what).because(why).next(
             "miraft cluster slots --even, or redis-cli --cluster rebalance with --cluster-use-empty-masters",
         )
@@ -115,8 +116,8 @@ pub(super) fn current(seen: &Collected) -> Judged {
             (true, _) => continue,
         };
         let fault = Fault::warning(format!("proxy {} {complaint}", names::address(proxy)));
-        let why = "changes wait for it, until its lease ends and it is announced no more";
-        faults.push(fault.because(why).next("look at its log, and at the network between it and meta"));
+        let why = "topology changes wait for it until its lease expires; then it is marked as dead";
+        faults.push(fault.because(why).next("check its log, and the network between it and meta"));
     }
     Ok(faults)
 }

@@ -23,8 +23,8 @@ pub(super) fn assigned(seen: &Collected) -> Judged {
     }
     let what = format!("{} unassigned: {}", names::count(free.len(), "slot"), names::slots(&free));
     let fault = Fault::error(what).because(
-        "cluster_state is fail, and cluster clients get CLUSTERDOWN Hash slot not served for their keys, which are \
-         kept",
+        "cluster_state is fail, and cluster clients get CLUSTERDOWN Hash slot not served for these slots; \
+         no keys are lost",
     );
     Ok(vec![fault.next("miraft cluster setup")])
 }
@@ -40,7 +40,11 @@ pub(super) fn owned_once(seen: &Collected) -> Judged {
                 let what =
                     format!("groups {one} and {other} both have the keys of slots {}", names::slots(&both));
                 let fault = Fault::error(what).because("meta's invariants are broken; writes may be lost");
-                faults.push(fault.next("stop writing to them, keep the logs of the meta nodes, report it"));
+                faults.push(
+                    fault.next(
+                        "stop writing to them, keep the logs of the meta nodes, and report this as a bug",
+                    ),
+                );
             }
         }
     }

@@ -41,15 +41,18 @@ fn away(seen: &Collected, state: &ClusterState, id: StoreId, store: &StorageNode
     let (name, address) = (&store.name, &store.rpc_addr);
     let what = format!("storage node {name} at {address} {}", complaints.join(" and "));
     if is_heard {
-        let why = "if the other storage nodes do not reach it either, it gets nothing of what is written";
-        let next = "look from one of their machines; if it is so there, open the port or correct `advertise`";
+        let why = "if the other storage nodes do not reach it either, its replicas receive no writes";
+        let next = "test the connection from another storage node; if it fails there too, open the port or correct \
+             `advertise`";
         return Some(Fault::warning(what).because(why).next(next));
     }
     let replicas = groups_on(state, id).count();
     if replicas == 0 {
-        let next = format!("start it again, or take it out: miraft cluster storage remove {name}");
+        let next = format!("start it again, or remove it: miraft cluster storage remove {name}");
         return Some(
-            Fault::warning(what).because("it holds nothing, and can take nobody's place").next(next),
+            Fault::warning(what)
+                .because("it holds no replicas, but cannot serve as a spare while it is down")
+                .next(next),
         );
     }
     let why = format!("the {} on it do not count for their quorums", names::count(replicas, "replica"));
@@ -61,8 +64,8 @@ fn silence(seen: &Collected, id: StoreId) -> Option<String> {
     let store = health.stores.get(&id);
     match store.and_then(|store| store.heard_ms_ago) {
         _ if health.hears(id) => None,
-        None => Some("has not been heard since meta's leader leads".to_owned()),
-        Some(ms) => Some(format!("is silent since {}", names::duration(ms))),
+        None => Some("has sent no heartbeat since meta's last election".to_owned()),
+        Some(ms) => Some(format!("has sent no heartbeat for {}", names::duration(ms))),
     }
 }
 
@@ -80,10 +83,11 @@ fn way_back(seen: &Collected, state: &ClusterState, id: StoreId, name: &str) -> 
     }
     match groups_on(state, id).all(|(_, group)| has_place(state, health, group)) {
         true => format!(
-            "{start}. If it stays away for ten minutes (`rebuild_after_s` of meta), other storage nodes get its replicas"
+            "{start}. If it stays down for ten minutes (`rebuild_after_s` of meta), its replicas are \
+             rebuilt on other storage nodes"
         ),
         false => format!(
-            "{start}; if that is lost, with an empty one, which gets everything from the others. If it will not come \
+            "{start}; if that is lost, with an empty one, and its replicas are rebuilt. If it will not come \
              back: miraft cluster storage remove {name} --lost"
         ),
     }
@@ -102,7 +106,7 @@ fn misplaced(seen: &Collected, state: &ClusterState, node: &StorageNode, owner: 
     let (address, name) = (&node.rpc_addr, names::store(state, owner));
     if health.is_some_and(|health| health.hears(owner)) {
         let what = format!("a second storage node, at {address}, has the name {name}");
-        let why = "one name stands for one data directory: the second waits and holds nothing";
+        let why = "each name belongs to one data directory, so the second node gets no replicas";
         let next =
             format!("give it a `name` of its own, or stop it: miraft cluster storage remove {}", node.name);
         return Fault::warning(what).because(why).next(next);
@@ -111,16 +115,17 @@ fn misplaced(seen: &Collected, state: &ClusterState, node: &StorageNode, owner: 
     let mount = "mount the disk with its data, or correct `data_dir` and start it again";
     let loss = Loss::of(state, health, owner);
     if loss.is_none() {
-        let why = "that one may only be missing, or an older copy of it was put in its place";
+        let why = "its disk may not be mounted, or an older copy may have been restored";
         let next = format!("{mount}; if the data is lost: miraft cluster storage replace {name}");
         return Fault::warning(what).because(why).next(next);
     }
     let groups = names::groups(&[&loss.last[..], &loss.majority].concat());
     let next = format!(
-        "{mount}. If its log speaks of an older copy, and there is no newer one: miraft cluster storage accept {name}. If \
-         the data is lost: miraft cluster storage replace {name}, which says what that costs"
+        "{mount}. If its log reports an older copy, and there is no newer one: miraft cluster storage \
+         accept {name}. If the data is lost: miraft cluster storage replace {name}, which first reports \
+         what would be lost"
     );
-    Fault::error(what).because(format!("{groups} cannot go on without that data")).next(next)
+    Fault::error(what).because(format!("{groups} cannot work without that data")).next(next)
 }
 
 pub(super) fn addresses(seen: &Collected) -> Judged {
@@ -148,12 +153,14 @@ pub(super) fn draining(seen: &Collected) -> Judged {
         let stuck: Vec<_> = stuck.map(|(&id, _)| id).collect();
         if !stuck.is_empty() {
             let name = &store.name;
-            let what = format!(
-                "{name} is to be emptied, but no other storage node can take {}",
-                names::groups(&stuck)
-            );
+            let what =
+                format!("{name} is draining, but no other storage node can take {}", names::groups(&stuck));
             let next = format!("start another storage node, or: miraft cluster storage drain {name} --undo");
-            faults.push(Fault::warning(what).because("each has a replica already, or is away").next(next));
+            faults.push(
+                Fault::warning(what)
+                    .because("every other storage node is down or already has a replica")
+                    .next(next),
+            );
         }
     }
     Ok(faults)
@@ -169,8 +176,8 @@ mod tests {
         let mut seen = sample::healthy();
         sample::kill(&mut seen, 2);
         let faults = heard(&seen).unwrap();
-        let expected = "storage node storage-2 at 10.0.0.2:7400 is silent since 60 s \
-                        and cannot be reached from here (connection refused)";
+        let expected = "storage node storage-2 at 10.0.0.2:7400 has sent no heartbeat for 60 s and cannot be reached \
+             from here (connection refused)";
         assert_eq!((faults.len(), faults[0].what.as_str()), (1, expected));
         assert!(faults[0].why.starts_with("the 3 replicas"));
         assert!(faults[0].next.ends_with("remove storage-2 --lost"), "{:?}", faults[0]);

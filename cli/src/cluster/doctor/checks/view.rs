@@ -12,7 +12,8 @@ use super::super::{
 use crate::cluster::names;
 
 const WHY: &str = "clients learn the cluster from any one proxy, and redis-cli --cluster check compares them";
-const NEXT: &str = "run the doctor again: a change may be on its way; else look at the logs of both proxies";
+const NEXT: &str =
+    "run the doctor again: a change may be in progress; otherwise check the logs of both proxies";
 
 /// One proxy's replies to CLUSTER MYID and CLUSTER NODES.
 struct View<'a> {
@@ -30,11 +31,11 @@ pub(super) fn agrees(seen: &Collected) -> Judged {
     }
     let silent = || told().filter_map(|(probe, told)| Some((probe, told.nodes.as_ref().err()?)));
     if seen.snapshot.is_none() && silent().next().is_some() {
-        return Err(Unknown("proxies do not tell while meta is away"));
+        return Err(Unknown("proxies do not answer while meta is down"));
     }
     let unreadable = silent().map(|(probe, why)| {
         let fault = Fault::error(format!("{} does not answer CLUSTER NODES: {why}", probe.address));
-        fault.because(WHY).next("look at its log")
+        fault.because(WHY).next("check its log")
     });
     let views: Vec<View<'_>> = told().filter_map(|(probe, told)| view(seen, probe, told)).collect();
     let mut faults: Vec<Fault> = unreadable.collect();
@@ -92,7 +93,7 @@ fn difference(seen: &NodeLine, own: &NodeLine) -> Option<String> {
     if seen.role() != own.role() {
         Some(format!("as a {}, which calls itself a {}", seen.role(), own.role()))
     } else if seen.master != own.master {
-        Some("as the replica of another master than it says itself".to_owned())
+        Some("as the replica of a different master than it reports itself".to_owned())
     } else if seen.address != own.address {
         Some(format!("at {}, which says it is at {}", seen.address, own.address))
     } else if seen.slots != own.slots {
