@@ -9,7 +9,7 @@ pub(crate) enum Tone {
     Plain,
     Heading,
     Good,
-    Doubtful,
+    Warning,
     Bad,
     Faint,
 }
@@ -45,7 +45,7 @@ fn code(tone: Tone) -> Option<&'static str> {
         Tone::Plain => None,
         Tone::Heading => Some("1"),
         Tone::Good => Some("32"),
-        Tone::Doubtful => Some("33"),
+        Tone::Warning => Some("33"),
         Tone::Bad => Some("31"),
         Tone::Faint => Some("2"),
     }

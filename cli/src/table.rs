@@ -54,14 +54,14 @@ impl Table {
 
 /// Renders one row, without padding after its last non-empty cell.
 fn render_line(cells: &[Cell], widths: &[usize], paint: Paint) -> String {
-    let said = cells.iter().rposition(|cell| !cell.text.is_empty()).map_or(0, |last| last + 1);
+    let message = cells.iter().rposition(|cell| !cell.text.is_empty()).map_or(0, |last| last + 1);
     let mut line = String::new();
-    for (column, (cell, width)) in cells.iter().zip(widths).take(said).enumerate() {
+    for (column, (cell, width)) in cells.iter().zip(widths).take(message).enumerate() {
         if column > 0 {
             line.push_str("  ");
         }
         line.push_str(&paint.apply(cell.tone, &cell.text));
-        if column + 1 < said {
+        if column + 1 < message {
             line.extend(std::iter::repeat_n(' ', width - cell.width()));
         }
     }

@@ -13,7 +13,7 @@ use local_cluster::{Listener, Manifest, Role};
 
 /// The address of the meta node of a `miraft server` on this machine.
 const SERVER: &str = "127.0.0.1:7300";
-const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The default directory of `miraft dev`.
 pub(crate) const DEFAULT_DIR: &str = "miraft-data";
@@ -84,7 +84,7 @@ impl Target {
 }
 
 fn listens(address: &str) -> bool {
-    address.parse().is_ok_and(|address| TcpStream::connect_timeout(&address, CONNECT_PATIENCE).is_ok())
+    address.parse().is_ok_and(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
 
 fn addresses(manifest: &Manifest, role: Role, listener: Listener) -> Vec<String> {

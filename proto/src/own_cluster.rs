@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_is_known_to_belong_elsewhere_is_refused() {
+    fn only_callers_from_another_cluster_are_refused() {
         let (a, b, new) = (OwnCluster::of("a"), OwnCluster::of("b"), OwnCluster::of(""));
         assert!(is_of_another_cluster(&call(&a, &b).expect_err("another cluster")));
         for (from, to) in [(&a, &a), (&new, &a), (&new, &new)] {

@@ -20,23 +20,24 @@ use topology::{ClusterState, Command, GroupId, StoreId};
 #[cfg(test)]
 pub(crate) use types::ProxyHealth;
 pub(crate) use types::{
-    Answer, Asked, BehindFormat, Health, Member, Members, Process, ReplicaReport, StoreHealth, best_view,
+    BehindFormat, ChangeReply, Health, Member, Members, MetaNodeReply, Process, ReplicaReport, StoreHealth,
+    best_view,
 };
 
 /// The timeout for querying a single meta node directly. A healthy node replies much sooner.
-const NODE_PATIENCE: Duration = Duration::from_secs(2);
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval for polling whether meta's leader has heard from all nodes.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that meta waits for a change to take effect. After it, the change is retried with the same
 /// operation id.
 const APPLY_TIMEOUT_MS: u32 = 2_500;
 
 /// The reason why a request to meta failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AskError {
+pub(crate) enum AdminError {
     /// Meta's leader did not reply. The text lists the outcome for each meta node.
     #[error("no answer from meta: {0}")]
-    Silent(String),
+    Unreachable(String),
     #[error("meta cannot {0}: it runs an older version than this command")]
     Unimplemented(&'static str),
     #[error("meta refused: {0}")]
@@ -52,56 +53,56 @@ pub(crate) struct Snapshot {
     pub leaders: BTreeMap<GroupId, StoreId>,
 }
 
-/// Sends admin requests to meta's leader, or to each meta node with [`Admin::ask_each`].
+/// Sends admin requests to meta's leader, or to each meta node with [`Admin::query_each`].
 pub(crate) struct Admin {
     env: Env,
     client: MetaClient,
     addresses: Vec<String>,
-    patience: Duration,
+    time_limit: Duration,
 }
 
 impl Admin {
-    pub fn new(addresses: Vec<String>, patience: Duration) -> Self {
+    pub fn new(addresses: Vec<String>, time_limit: Duration) -> Self {
         let env = Env::real();
         let client = MetaClient::new(env.clone(), addresses.clone());
-        Self { env, client, addresses, patience }
+        Self { env, client, addresses, time_limit }
     }
 
-    pub async fn snapshot(&self) -> Result<Snapshot, AskError> {
+    pub async fn snapshot(&self) -> Result<Snapshot, AdminError> {
         let call = async |mut admin: Stub| admin.get_state(GetStateRequest {}).await;
         let answer = match self.ask("report the cluster state", call).await {
             // Every meta version implements GetState, so this address is not a meta node.
-            Err(AskError::Unimplemented(_)) => {
-                return Err(AskError::Silent(self.explain(self.patience / 4).await));
+            Err(AdminError::Unimplemented(_)) => {
+                return Err(AdminError::Unreachable(self.explain(self.time_limit / 4).await));
             }
             asked => asked?,
         };
-        let state = serde_json::from_slice(&answer.state).map_err(AskError::State)?;
+        let state = serde_json::from_slice(&answer.state).map_err(AdminError::State)?;
         let leaders = answer.leaders.iter().map(|hint| (GroupId(hint.group), StoreId(hint.store_id)));
         Ok(Snapshot { state, leaders: leaders.collect() })
     }
 
     /// Reads the cluster state after meta's leader has had time to hear from every node. A newly elected
     /// leader would report some live nodes as down.
-    pub async fn settled(&self) -> Result<Snapshot, AskError> {
+    pub async fn settled(&self) -> Result<Snapshot, AdminError> {
         let settled_at = Instant::now() + Duration::from_millis(types::SETTLED_MS);
         while self.health().await?.is_some_and(|health| !health.is_settled()) && Instant::now() < settled_at {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.snapshot().await
     }
 
     /// Returns the nodes' health as meta's leader sees it, or `None` if meta is too old to report it.
-    pub async fn health(&self) -> Result<Option<Health>, AskError> {
+    pub async fn health(&self) -> Result<Option<Health>, AdminError> {
         let call = async |mut admin: Stub| admin.get_health(GetHealthRequest {}).await;
         match self.ask("report the health of nodes", call).await {
             Ok(health) => Ok(Some(health.into())),
-            Err(AskError::Unimplemented(_)) => Ok(None),
+            Err(AdminError::Unimplemented(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    pub async fn add_learner(&self, id: u64, addr: &str) -> Result<Members, AskError> {
+    pub async fn add_learner(&self, id: u64, addr: &str) -> Result<Members, AdminError> {
         let call = |mut admin: Stub| {
             let request = AddLearnerRequest { id, addr: addr.to_owned() };
             async move { admin.add_learner(request).await }
@@ -109,7 +110,7 @@ impl Admin {
         self.ask("add learners", call).await.map(Members::from)
     }
 
-    pub async fn promote(&self, ids: &[u64]) -> Result<Members, AskError> {
+    pub async fn promote(&self, ids: &[u64]) -> Result<Members, AdminError> {
         let call = |mut admin: Stub| {
             let request = PromoteRequest { ids: ids.to_vec() };
             async move { admin.promote(request).await }
@@ -117,7 +118,7 @@ impl Admin {
         self.ask("promote learners", call).await.map(Members::from)
     }
 
-    pub async fn remove(&self, ids: &[u64], keep_as_learners: bool) -> Result<Members, AskError> {
+    pub async fn remove(&self, ids: &[u64], keep_as_learners: bool) -> Result<Members, AdminError> {
         let call = |mut admin: Stub| {
             let request = RemoveRequest { ids: ids.to_vec(), keep_as_learners };
             async move { admin.remove(request).await }
@@ -127,11 +128,11 @@ impl Admin {
 
     /// Applies a command through meta and returns the reply to each of its changes. Retries are applied only
     /// once.
-    pub async fn apply(&self, command: &Command) -> Result<Vec<Answer>, AskError> {
+    pub async fn apply(&self, command: &Command) -> Result<Vec<ChangeReply>, AdminError> {
         let entropy = &self.env.entropy;
         let request = ApplyRequest {
             operation_id: format!("cli-{:016x}{:016x}", entropy.next_u64(), entropy.next_u64()),
-            command: serde_json::to_vec(command).map_err(AskError::State)?.into(),
+            command: serde_json::to_vec(command).map_err(AdminError::State)?.into(),
             timeout_ms: APPLY_TIMEOUT_MS,
         };
         let call = |mut admin: Stub| {
@@ -141,17 +142,17 @@ impl Admin {
         let answer = self.ask("change the topology", call).await?;
         match answer.error.is_empty() {
             true => Ok(answer.replies.into_iter().map(types::answer).collect()),
-            false => Err(AskError::Refused(answer.error)),
+            false => Err(AdminError::Refused(answer.error)),
         }
     }
 
     /// Queries each meta node directly: the configured ones, and those that the replies name as members or as
     /// peers of a group that has not formed yet.
-    pub async fn ask_each(&self) -> Vec<Asked> {
-        let mut asked: Vec<Asked> = Vec::new();
+    pub async fn query_each(&self) -> Vec<MetaNodeReply> {
+        let mut asked: Vec<MetaNodeReply> = Vec::new();
         let mut next = self.addresses.clone();
         while !next.is_empty() {
-            asked.extend(ask_nodes(&self.env, next, self.patience.min(NODE_PATIENCE)).await);
+            asked.extend(query_nodes(&self.env, next, self.time_limit.min(NODE_TIMEOUT)).await);
             let known = |address: &String| asked.iter().any(|node| node.address == *address);
             let named =
                 asked.iter().filter_map(|node| node.answer.as_ref().ok()).flat_map(Members::addresses);
@@ -164,18 +165,18 @@ impl Admin {
 
     /// Returns the most authoritative view of meta's membership among the replies, or an error if no node
     /// replied.
-    pub fn best_view(&self, metas: &[Asked]) -> Result<Members, AskError> {
-        best_view(metas).cloned().ok_or_else(|| AskError::Silent(told(metas)))
+    pub fn best_view(&self, metas: &[MetaNodeReply]) -> Result<Members, AdminError> {
+        best_view(metas).cloned().ok_or_else(|| AdminError::Unreachable(describe_replies(metas)))
     }
 
     /// Queries each configured meta node directly, and returns a text that explains why the leader does not
     /// reply.
-    async fn explain(&self, patience: Duration) -> String {
-        told(&ask_nodes(&self.env, self.addresses.clone(), patience.min(NODE_PATIENCE)).await)
+    async fn explain(&self, time_limit: Duration) -> String {
+        describe_replies(&query_nodes(&self.env, self.addresses.clone(), time_limit.min(NODE_TIMEOUT)).await)
     }
 
     /// Calls meta's leader, retrying until it replies, refuses permanently, or the timeout expires.
-    async fn ask<T, F>(&self, what: &'static str, call: impl Fn(Stub) -> F) -> Result<T, AskError>
+    async fn ask<T, F>(&self, what: &'static str, call: impl Fn(Stub) -> F) -> Result<T, AdminError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -190,19 +191,21 @@ impl Admin {
             }
         });
         // The last quarter of the timeout is reserved for diagnosing why meta does not reply.
-        match timeout(self.patience * 3 / 4, answered).await {
+        match timeout(self.time_limit * 3 / 4, answered).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
-            Ok(Ok(Err(status))) if status.code() == Code::Unimplemented => Err(AskError::Unimplemented(what)),
-            Ok(Ok(Err(status))) => Err(AskError::Refused(status.message().to_owned())),
-            Ok(Err(refused)) => Err(AskError::Refused(refused.to_string())),
-            Err(_) => Err(AskError::Silent(self.explain(self.patience / 4).await)),
+            Ok(Ok(Err(status))) if status.code() == Code::Unimplemented => {
+                Err(AdminError::Unimplemented(what))
+            }
+            Ok(Ok(Err(status))) => Err(AdminError::Refused(status.message().to_owned())),
+            Ok(Err(refused)) => Err(AdminError::Refused(refused.to_string())),
+            Err(_) => Err(AdminError::Unreachable(self.explain(self.time_limit / 4).await)),
         }
     }
 }
 
 /// Formats each meta node's reply or error as part of one error message.
-fn told(metas: &[Asked]) -> String {
-    let node = |node: &Asked| match &node.answer {
+fn describe_replies(metas: &[MetaNodeReply]) -> String {
+    let node = |node: &MetaNodeReply| match &node.answer {
         Err(why) => format!("{}: {why}", node.address),
         Ok(members) if members.leader.is_some() => {
             format!("{} answers, but meta's leader does not", node.address)
@@ -230,9 +233,11 @@ fn is_final(status: &Status) -> bool {
 }
 
 /// Queries the given meta nodes concurrently for their view of the membership.
-async fn ask_nodes(env: &Env, addresses: Vec<String>, patience: Duration) -> Vec<Asked> {
-    let tasks: Vec<_> =
-        addresses.into_iter().map(|address| tokio::spawn(ask_node(env.clone(), address, patience))).collect();
+async fn query_nodes(env: &Env, addresses: Vec<String>, time_limit: Duration) -> Vec<MetaNodeReply> {
+    let tasks: Vec<_> = addresses
+        .into_iter()
+        .map(|address| tokio::spawn(query_node(env.clone(), address, time_limit)))
+        .collect();
     let mut answers = Vec::new();
     for task in tasks {
         // A task can fail only by panicking, because nothing cancels it.
@@ -241,19 +246,19 @@ async fn ask_nodes(env: &Env, addresses: Vec<String>, patience: Duration) -> Vec
     answers
 }
 
-async fn ask_node(env: Env, address: String, patience: Duration) -> Asked {
+async fn query_node(env: Env, address: String, time_limit: Duration) -> MetaNodeReply {
     let answer = async {
         let channel = grpc::channel(&env, &address).map_err(|error| error.to_string())?;
-        let asked = timeout(patience, MetaAdminClient::new(channel).members(MembersRequest {})).await;
+        let asked = timeout(time_limit, MetaAdminClient::new(channel).members(MembersRequest {})).await;
         match asked {
             Ok(Ok(members)) => Ok(Members::from(members.into_inner())),
             Ok(Err(status)) if status.code() == Code::Unimplemented => Err("not a meta node".to_owned()),
             Ok(Err(status)) => Err(grpc::cause_of(&status)),
-            Err(_) => Err(format!("no answer within {} ms", patience.as_millis())),
+            Err(_) => Err(format!("no answer within {} ms", time_limit.as_millis())),
         }
     };
     let answer = answer.await;
-    Asked { address, answer }
+    MetaNodeReply { address, answer }
 }
 
 #[cfg(test)]
@@ -261,17 +266,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_command_says_why_nobody_answers() {
+    async fn the_error_says_why_meta_is_unreachable() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dead = listener.local_addr().unwrap().to_string();
         drop(listener);
         let admin = Admin::new(vec![dead.clone()], Duration::from_millis(400));
-        let said = admin.snapshot().await.unwrap_err().to_string();
-        assert_eq!(said, format!("no answer from meta: {dead}: connection refused"));
+        let message = admin.snapshot().await.unwrap_err().to_string();
+        assert_eq!(message, format!("no answer from meta: {dead}: connection refused"));
     }
 
     #[test]
-    fn a_refusal_is_told_from_a_node_that_does_not_lead() {
+    fn a_refusal_is_final_and_a_redirect_is_not() {
         let refusal = Status::failed_precondition("learner 4 lags 900 entries behind");
         let lost = Status::unavailable("this node knows of no leader of meta");
         let mut elsewhere = Status::failed_precondition("moved");

@@ -12,15 +12,15 @@ const SILENCE_MS: u64 = 3_000;
 pub(super) const SETTLED_MS: u64 = 5_000;
 
 /// The reply to one topology change: a Redis status text, or a Redis error text.
-pub(crate) type Answer = Result<String, String>;
+pub(crate) type ChangeReply = Result<String, String>;
 
-pub(super) fn answer(reply: v1::ChangeReply) -> Answer {
+pub(super) fn answer(reply: v1::ChangeReply) -> ChangeReply {
     if reply.is_error { Err(reply.text) } else { Ok(reply.text) }
 }
 
 /// The outcome of querying one meta node directly.
 #[derive(Debug, Clone)]
-pub(crate) struct Asked {
+pub(crate) struct MetaNodeReply {
     pub address: String,
     /// The node's view of meta's membership, or the reason why it did not reply.
     pub answer: Result<Members, String>,
@@ -68,8 +68,8 @@ impl Members {
     /// Returns the number of log entries that `member` lags behind, or `None` unless the view is a leader's.
     pub fn lag(&self, member: &Member) -> Option<u64> {
         let newest = self.members.iter().map(|other| other.matched_index).max().unwrap_or(0);
-        let told = self.members.iter().filter(|other| other.matched_index > 0).count() > 1;
-        told.then(|| newest.max(self.last_index).saturating_sub(member.matched_index))
+        let is_known = self.members.iter().filter(|other| other.matched_index > 0).count() > 1;
+        is_known.then(|| newest.max(self.last_index).saturating_sub(member.matched_index))
     }
 }
 
@@ -94,7 +94,7 @@ impl From<v1::MembersResponse> for Members {
 
 /// Returns the most authoritative view of meta's membership: a leader's if there is one, and then that of the
 /// highest term.
-pub(crate) fn best_view(metas: &[Asked]) -> Option<&Members> {
+pub(crate) fn best_view(metas: &[MetaNodeReply]) -> Option<&Members> {
     let views = metas.iter().filter_map(|node| Some((node, node.answer.as_ref().ok()?)));
     let best = views.max_by_key(|(node, members)| (members.are_led_from(&node.address), members.term));
     best.map(|(_, members)| members)
@@ -163,19 +163,19 @@ pub(crate) struct ProxyHealth {
 
 impl StoreHealth {
     /// Returns true if the storage node is connected to meta and sent a heartbeat recently.
-    pub fn is_heard(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.connected && self.heard_ms_ago.is_some_and(|ms| ms <= SILENCE_MS)
     }
 }
 
 impl Health {
-    pub fn hears(&self, store: StoreId) -> bool {
-        self.stores.get(&store).is_some_and(StoreHealth::is_heard)
+    pub fn is_up(&self, store: StoreId) -> bool {
+        self.stores.get(&store).is_some_and(StoreHealth::is_up)
     }
 
     /// Returns the reports of those replicas of a group whose storage nodes are up.
     pub fn of_group(&self, group: GroupId) -> impl Iterator<Item = &ReplicaReport> {
-        let heard = self.stores.values().filter(|store| store.is_heard());
+        let heard = self.stores.values().filter(|store| store.is_up());
         heard.flat_map(|store| &store.replicas).filter(move |report| report.group == group)
     }
 
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_knows_who_lags() {
+    fn only_a_leader_reports_lag() {
         let leader = Members { members: vec![member(1, 90), member(2, 70)], ..Members::default() };
         assert_eq!(leader.lag(&leader.members[1]), Some(20));
         let follower = Members { members: vec![member(1, 90), member(2, 0)], ..Members::default() };
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_of_meta_is_given_time_to_hear_everybody() {
+    fn a_new_leader_of_meta_gets_time_to_collect_heartbeats() {
         let silent = StoreHealth::default();
         let stores = [(StoreId(1), heard(Vec::new())), (StoreId(2), silent)];
         let new = Health { stores: stores.into(), leads_for_ms: 400, ..Health::default() };

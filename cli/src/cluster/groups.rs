@@ -3,7 +3,7 @@
 use serde::Serialize;
 use topology::{Group, GroupId, Replica};
 
-use super::{Outcome, Seen, Target, names, slots};
+use super::{Outcome, Overview, Target, names, slots};
 use crate::{
     admin::ReplicaReport,
     paint::{Paint, Tone},
@@ -11,7 +11,7 @@ use crate::{
 };
 
 pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
-    let report = Report::of(&Seen::ask(target).await?);
+    let report = Report::of(&Overview::ask(target).await?);
     super::print(target, &report, |paint| report.text(paint))?;
     Ok(Outcome::Fine)
 }
@@ -57,7 +57,7 @@ struct ReplicaRow {
 }
 
 impl Report {
-    fn of(seen: &Seen) -> Self {
+    fn of(seen: &Overview) -> Self {
         let groups = seen.snapshot.state.groups.iter();
         Self { groups: groups.map(|(&id, group)| GroupRow::of(seen, id, group)).collect() }
     }
@@ -84,7 +84,7 @@ impl Report {
 }
 
 impl GroupRow {
-    fn of(seen: &Seen, id: GroupId, group: &Group) -> Self {
+    fn of(seen: &Overview, id: GroupId, group: &Group) -> Self {
         let state = &seen.snapshot.state;
         let leader = seen.snapshot.leaders.get(&id).copied();
         let report = seen.health.as_ref().and_then(|health| health.leader_of(id));
@@ -117,7 +117,7 @@ impl GroupRow {
 }
 
 impl ReplicaRow {
-    fn of(seen: &Seen, group: GroupId, replica: &Replica, leader: Option<&ReplicaReport>) -> Self {
+    fn of(seen: &Overview, group: GroupId, replica: &Replica, leader: Option<&ReplicaReport>) -> Self {
         // Reports from nodes that are down are stale, so `of_group` leaves them out.
         let mut reports = seen.health.iter().flat_map(|health| health.of_group(group));
         let own = reports.find(|report| report.replica == replica.id);
@@ -126,7 +126,7 @@ impl ReplicaRow {
             id: replica.id.0,
             store: names::store(&seen.snapshot.state, replica.store),
             leader: seen.snapshot.leaders.get(&group) == Some(&replica.store),
-            heard: seen.hears(replica.store),
+            heard: seen.is_up(replica.store),
             voter: leader.map(|leader| leader.voters.contains(&replica.id)),
             failed: own.map(|own| own.failed),
             applied_index: own.map(|own| own.applied_index),
@@ -154,8 +154,8 @@ mod tests {
         let mut seen = sample::seen();
         sample::silence(seen.health.as_mut(), 3);
         let report = Report::of(&seen);
-        let said: Vec<String> = report.groups[0].replicas.iter().map(ReplicaRow::text).collect();
-        assert_eq!(said, ["storage-1(0)", "storage-2(0)", "storage-3(down)"]);
+        let message: Vec<String> = report.groups[0].replicas.iter().map(ReplicaRow::text).collect();
+        assert_eq!(message, ["storage-1(0)", "storage-2(0)", "storage-3(down)"]);
         assert_eq!(report.groups[0].replicas[2].lag, None);
     }
 }

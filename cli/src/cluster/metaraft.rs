@@ -4,7 +4,7 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::{
-    Outcome, Seen, Target,
+    Outcome, Overview, Target,
     nodes::{MetaNode, meta_table},
 };
 use crate::{
@@ -17,9 +17,9 @@ use crate::{
 pub(crate) enum Command {
     /// List the meta nodes.
     #[command(visible_alias = "ls")]
-    Members(Shown),
+    Members(ListArgs),
     /// Show the leader, term and log position of meta's Raft group.
-    Status(Shown),
+    Status(ListArgs),
     /// Add a meta node as a learner (non-voting member); it must have been started with `join`.
     #[command(visible_alias = "addlearner")]
     AddLearner(AddLearner),
@@ -30,7 +30,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Shown {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     target: Target,
 }
@@ -81,11 +81,11 @@ struct Report {
 
 pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
     match command {
-        Command::Members(Shown { target }) => {
+        Command::Members(ListArgs { target }) => {
             let report = current(&super::admin(&target)?).await?;
             super::print(&target, &report, |paint| meta_table(&report.members).render(paint))?;
         }
-        Command::Status(Shown { target }) => {
+        Command::Status(ListArgs { target }) => {
             let report = current(&super::admin(&target)?).await?;
             super::print(&target, &report, |paint| report.text(paint))?;
         }
@@ -107,18 +107,18 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
 
 /// Returns the state of meta's group as its leader sees it, or as another node does if there is no leader.
 async fn current(admin: &Admin) -> anyhow::Result<Report> {
-    let metas = admin.ask_each().await;
+    let metas = admin.query_each().await;
     let members = admin.best_view(&metas)?;
-    Ok(report(Seen { members, metas, ..Seen::default() }))
+    Ok(report(Overview { members, metas, ..Overview::default() }))
 }
 
 /// Prints meta's members after a membership change.
 async fn done(target: &Target, admin: &Admin, members: Members) -> anyhow::Result<()> {
-    let report = report(Seen { members, metas: admin.ask_each().await, ..Seen::default() });
+    let report = report(Overview { members, metas: admin.query_each().await, ..Overview::default() });
     super::print(target, &report, |paint| meta_table(&report.members).render(paint))
 }
 
-fn report(seen: Seen) -> Report {
+fn report(seen: Overview) -> Report {
     let members = MetaNode::all(&seen);
     let Members { leader, term, last_index, applied_index, .. } = seen.members;
     Report { leader, term, last_index, applied_index, members }

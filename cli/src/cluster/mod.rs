@@ -23,7 +23,7 @@ use topology::{GroupId, StoreId};
 
 use crate::{
     Outcome,
-    admin::{Admin, Asked, Health, Members, Snapshot},
+    admin::{Admin, Health, Members, MetaNodeReply, Snapshot},
     paint::Paint,
     target::Target,
 };
@@ -79,20 +79,20 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
 
 /// The data fetched from meta, from which the listing commands build their tables.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Overview {
     pub snapshot: Snapshot,
     /// The nodes' health, or `None` if meta is too old to report it.
     pub health: Option<Health>,
     pub members: Members,
     /// The outcome of querying each meta node directly.
-    pub metas: Vec<Asked>,
+    pub metas: Vec<MetaNodeReply>,
 }
 
-impl Seen {
+impl Overview {
     async fn ask(target: &Target) -> anyhow::Result<Self> {
         let admin = admin(target)?;
         let snapshot = admin.settled().await?;
-        let (health, metas) = (admin.health().await?, admin.ask_each().await);
+        let (health, metas) = (admin.health().await?, admin.query_each().await);
         Ok(Self { snapshot, health, members: admin.best_view(&metas)?, metas })
     }
 
@@ -108,8 +108,8 @@ impl Seen {
     }
 
     /// Returns whether the storage node is up according to meta, or `None` if meta reports no health.
-    fn hears(&self, store: StoreId) -> Option<bool> {
-        self.health.as_ref().map(|health| health.hears(store))
+    fn is_up(&self, store: StoreId) -> Option<bool> {
+        self.health.as_ref().map(|health| health.is_up(store))
     }
 }
 

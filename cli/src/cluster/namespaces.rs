@@ -16,29 +16,29 @@ use crate::{
 };
 
 /// The interval for polling whether a namespace rule has taken effect.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// List the namespace rules.
     #[command(visible_alias = "ls")]
-    List(Shown),
+    List(ListArgs),
     /// Add a rule that makes the hash with this name, or all hashes with a prefix (`prefix*`), namespaces.
     /// Refused while matching keys exist.
-    Add(Named),
+    Add(RuleArgs),
     /// Remove a rule, so that the names are ordinary keys again. Refused while matching namespaces exist.
     #[command(visible_alias = "rm")]
-    Remove(Named),
+    Remove(RuleArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Shown {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     target: Target,
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Named {
+pub(crate) struct RuleArgs {
     /// A key name, or a prefix followed by `*`.
     rule: String,
     /// Seconds to wait for all groups to check for conflicting keys.
@@ -74,8 +74,8 @@ impl Report {
         for row in &self.namespaces {
             let phase = match row.phase {
                 Phase::Active => Cell::toned(Tone::Good, "in force"),
-                Phase::Adding => Cell::toned(Tone::Doubtful, "being added (keys blocked)"),
-                Phase::Removing => Cell::toned(Tone::Doubtful, "being removed (keys blocked)"),
+                Phase::Adding => Cell::toned(Tone::Warning, "being added (keys blocked)"),
+                Phase::Removing => Cell::toned(Tone::Warning, "being removed (keys blocked)"),
             };
             table.row([Cell::of(&row.rule), phase]);
         }
@@ -85,7 +85,7 @@ impl Report {
 
 pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
     match command {
-        Command::List(Shown { target }) => show(&target, &super::admin(&target)?).await?,
+        Command::List(ListArgs { target }) => show(&target, &super::admin(&target)?).await?,
         Command::Add(named) => {
             let change = Change::AddNamespace { rule: named.rule.clone() };
             if settled(&named, &change).await? != Some(Phase::Active) {
@@ -104,7 +104,7 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
 
 /// Adds or removes a namespace rule and waits until the change has taken effect or was refused. Returns the
 /// rule's final phase.
-async fn settled(named: &Named, change: &Change) -> anyhow::Result<Option<Phase>> {
+async fn settled(named: &RuleArgs, change: &Change) -> anyhow::Result<Option<Phase>> {
     let admin = super::admin(&named.target)?;
     admin.apply(change).await?;
     let deadline = Instant::now() + Duration::from_secs(named.patience_s);
@@ -120,7 +120,7 @@ async fn settled(named: &Named, change: &Change) -> anyhow::Result<Option<Phase>
                  background"
             );
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     };
     let wanted = matches!(change, Change::AddNamespace { .. });
     if phase.is_some() == wanted {

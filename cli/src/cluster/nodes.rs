@@ -3,14 +3,14 @@
 use serde::Serialize;
 use topology::{Announced, ClusterState, GroupId, ProxyId, StorageNode, StoreId};
 
-use super::{Outcome, Seen, Target, names, roles};
+use super::{Outcome, Overview, Target, names, roles};
 use crate::{
     paint::{Paint, Tone},
     table::{Cell, Table},
 };
 
 pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
-    let report = Report::of(&Seen::ask(target).await?);
+    let report = Report::of(&Overview::ask(target).await?);
     super::print(target, &report, |paint| report.text(paint))?;
     Ok(Outcome::Fine)
 }
@@ -55,7 +55,7 @@ struct StorageRow {
     leads: usize,
     connected: Option<bool>,
     #[serde(skip)]
-    is_heard: Option<bool>,
+    is_up: Option<bool>,
     heard_ms_ago: Option<u64>,
     clock_skew_ms: Option<i64>,
     disk_free_bytes: Option<u64>,
@@ -88,7 +88,7 @@ struct ProxyRow {
 }
 
 impl Report {
-    fn of(seen: &Seen) -> Self {
+    fn of(seen: &Overview) -> Self {
         let state = &seen.snapshot.state;
         Self {
             meta: MetaNode::all(seen),
@@ -164,7 +164,7 @@ pub(super) fn meta_table(nodes: &[MetaNode]) -> Table {
 }
 
 impl MetaNode {
-    pub fn all(seen: &Seen) -> Vec<Self> {
+    pub fn all(seen: &Overview) -> Vec<Self> {
         let members = &seen.members;
         let node = |member: &crate::admin::Member| Self {
             id: member.id,
@@ -188,7 +188,7 @@ impl MetaNode {
 }
 
 impl StorageRow {
-    fn of(seen: &Seen, id: StoreId, store: &StorageNode) -> Self {
+    fn of(seen: &Overview, id: StoreId, store: &StorageNode) -> Self {
         let state = &seen.snapshot.state;
         let hosts = |group: &&topology::Group| group.replicas.iter().any(|replica| replica.store == id);
         let health = seen.health.as_ref().and_then(|health| health.stores.get(&id));
@@ -204,7 +204,7 @@ impl StorageRow {
             replicas: state.groups.values().filter(hosts).count(),
             leads: seen.snapshot.leaders.values().filter(|&&leader| leader == id).count(),
             connected: health.map(|health| health.connected),
-            is_heard: seen.hears(id),
+            is_up: seen.is_up(id),
             heard_ms_ago: health.and_then(|health| health.heard_ms_ago),
             clock_skew_ms: health.map(|health| health.clock_skew_ms),
             disk_free_bytes: with_disk.map(|health| health.disk_free_bytes),
@@ -214,13 +214,13 @@ impl StorageRow {
 
     fn state(&self) -> Cell {
         let holds_nothing = self.replicas == 0;
-        let (tone, text) = match (self.gone, &self.waits_for, self.is_heard) {
-            (true, ..) if self.removed => (Tone::Doubtful, "removed, replicas moving"),
-            (true, ..) => (Tone::Doubtful, "data lost, replicas rebuilding"),
+        let (tone, text) = match (self.gone, &self.waits_for, self.is_up) {
+            (true, ..) if self.removed => (Tone::Warning, "removed, replicas moving"),
+            (true, ..) => (Tone::Warning, "data lost, replicas rebuilding"),
             (_, Some(_), _) => (Tone::Bad, "waiting"),
             (.., Some(false)) => (Tone::Bad, "down"),
-            _ if self.draining && holds_nothing => (Tone::Doubtful, "drained"),
-            _ if self.draining => (Tone::Doubtful, "draining"),
+            _ if self.draining && holds_nothing => (Tone::Warning, "drained"),
+            _ if self.draining => (Tone::Warning, "draining"),
             (.., Some(true)) if holds_nothing => (Tone::Good, "spare"),
             (.., Some(true)) => (Tone::Good, "connected"),
             (.., None) => (Tone::Plain, "unknown"),
@@ -240,7 +240,7 @@ impl StorageRow {
 }
 
 impl ProxyRow {
-    fn of(seen: &Seen, id: &ProxyId, announced: Announced) -> Self {
+    fn of(seen: &Overview, id: &ProxyId, announced: Announced) -> Self {
         let state = &seen.snapshot.state;
         let proxy = &state.proxies[id];
         let health = seen.health.as_ref().and_then(|health| health.proxies.get(id));
@@ -290,7 +290,7 @@ mod tests {
     use crate::cluster::sample;
 
     #[test]
-    fn storage_nodes_say_what_they_are_there_for() {
+    fn storage_nodes_show_their_state() {
         let mut seen = sample::seen();
         sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 4);
         sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 5);

@@ -8,7 +8,7 @@ pub(super) struct Progress {
     bar: Option<ProgressBar>,
     is_quiet: bool,
     /// The last line printed, kept to suppress repeats.
-    said: String,
+    last_line: String,
 }
 
 impl Progress {
@@ -21,7 +21,7 @@ impl Progress {
             }
             bar
         });
-        Self { bar, is_quiet, said: String::new() }
+        Self { bar, is_quiet, last_line: String::new() }
     }
 
     /// Shows that `done` of `all` steps are complete, and what the operation is waiting for.
@@ -33,16 +33,16 @@ impl Progress {
                 bar.set_message(waiting_for.to_owned());
                 bar.tick();
             }
-            None => self.say(waiting_for),
+            None => self.print_line(waiting_for),
         }
     }
 
     /// Prints a line of text, unless it equals the previous line.
-    pub fn say(&mut self, text: &str) {
-        if self.is_quiet || self.said == text {
+    pub fn print_line(&mut self, text: &str) {
+        if self.is_quiet || self.last_line == text {
             return;
         }
-        text.clone_into(&mut self.said);
+        text.clone_into(&mut self.last_line);
         match &self.bar {
             Some(bar) => bar.println(text),
             None => eprintln!("{text}"),

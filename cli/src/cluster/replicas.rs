@@ -26,7 +26,7 @@ impl Loss {
             let others: Vec<&Replica> = group.replicas.iter().filter(is_left).collect();
             if others.is_empty() {
                 loss.last.push(id);
-            } else if !suffice(&others, health, id, group) {
+            } else if !have_majority(&others, health, id, group) {
                 loss.majority.push(id);
                 loss.others.extend(others.iter().map(|replica| replica.store));
             }
@@ -41,8 +41,8 @@ impl Loss {
     /// Lists the storage nodes that hold the affected groups' other replicas, marking those that are down.
     pub fn others(&self, state: &ClusterState, health: Option<&Health>) -> String {
         let name = |&store: &StoreId| {
-            let is_silent = health.is_some_and(|health| !health.hears(store));
-            format!("{}{}", names::store(state, store), if is_silent { " (down)" } else { "" })
+            let is_down = health.is_some_and(|health| !health.is_up(store));
+            format!("{}{}", names::store(state, store), if is_down { " (down)" } else { "" })
         };
         names::list(self.others.iter().map(name))
     }
@@ -50,7 +50,7 @@ impl Loss {
 
 /// Returns true if the group can continue with only the replicas `others`: they are a working majority, or
 /// the group has no data yet.
-fn suffice(others: &[&Replica], health: Option<&Health>, id: GroupId, group: &Group) -> bool {
+fn have_majority(others: &[&Replica], health: Option<&Health>, id: GroupId, group: &Group) -> bool {
     let Some(health) = health else { return 2 * others.len() > group.replicas.len() };
     let report = |replica: &Replica| health.of_group(id).find(|report| report.replica == replica.id);
     if !group.formed && others.iter().all(|replica| report(replica).is_some_and(|report| report.blank)) {
@@ -78,23 +78,23 @@ pub(crate) fn is_gone(state: &ClusterState, replica: &Replica) -> bool {
 }
 
 /// Returns the storage nodes that can receive new replicas: those that are up and not draining.
-pub(crate) fn open_stores(state: &ClusterState, health: Option<&Health>) -> BTreeSet<StoreId> {
+pub(crate) fn target_stores(state: &ClusterState, health: Option<&Health>) -> BTreeSet<StoreId> {
     let is_open =
-        |store: &StoreId| !state.stores[store].draining && health.is_none_or(|health| health.hears(*store));
+        |store: &StoreId| !state.stores[store].draining && health.is_none_or(|health| health.is_up(*store));
     state.present_stores().filter(is_open).collect()
 }
 
 /// Returns true if some storage node without a replica of the group can receive one.
-pub(crate) fn has_place(state: &ClusterState, health: Option<&Health>, group: &Group) -> bool {
-    open_stores(state, health).into_iter().any(|store| !group.is_on(store))
+pub(crate) fn has_target_store(state: &ClusterState, health: Option<&Health>, group: &Group) -> bool {
+    target_stores(state, health).into_iter().any(|store| !group.is_on(store))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{Seen, sample};
+    use crate::cluster::{Overview, sample};
 
-    fn loss(seen: &Seen, store: u64) -> Loss {
+    fn loss(seen: &Overview, store: u64) -> Loss {
         Loss::of(&seen.snapshot.state, seen.health.as_ref(), StoreId(store))
     }
 
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_replica_is_told_from_others() {
+    fn losing_the_last_replica_is_detected() {
         let mut seen = sample::seen();
         for id in [1, 2] {
             seen.snapshot.state.stores.get_mut(&StoreId(id)).unwrap().gone = true;
@@ -130,16 +130,16 @@ mod tests {
     }
 
     #[test]
-    fn another_node_is_a_place_unless_it_is_emptied() {
+    fn a_draining_node_is_no_target() {
         let mut seen = sample::seen();
-        let has_place = |seen: &Seen| {
+        let has_target_store = |seen: &Overview| {
             let state = &seen.snapshot.state;
-            has_place(state, seen.health.as_ref(), &state.groups[&GroupId(1)])
+            has_target_store(state, seen.health.as_ref(), &state.groups[&GroupId(1)])
         };
-        assert!(!has_place(&seen), "each has a replica already");
+        assert!(!has_target_store(&seen), "each has a replica already");
         sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 4);
-        assert!(has_place(&seen));
+        assert!(has_target_store(&seen));
         seen.snapshot.state.stores.get_mut(&StoreId(4)).unwrap().draining = true;
-        assert!(!has_place(&seen));
+        assert!(!has_target_store(&seen));
     }
 }

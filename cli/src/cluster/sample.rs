@@ -5,8 +5,10 @@ use topology::{
     Version,
 };
 
-use super::Seen;
-use crate::admin::{Asked, Health, Member, Members, ProxyHealth, ReplicaReport, Snapshot, StoreHealth};
+use super::Overview;
+use crate::admin::{
+    Health, Member, Members, MetaNodeReply, ProxyHealth, ReplicaReport, Snapshot, StoreHealth,
+};
 
 const NODES: u64 = 3;
 
@@ -15,12 +17,12 @@ pub(crate) fn proxy_id(number: u16) -> ProxyId {
 }
 
 /// Returns the healthy sample cluster, in which storage node N leads group N.
-pub(crate) fn seen() -> Seen {
+pub(crate) fn seen() -> Overview {
     let state = state();
     let health = health(&state);
     let leaders = state.groups.keys().map(|&id| (id, StoreId(id.0))).collect();
-    let metas = (1..=NODES).map(|id| Asked { address: meta_address(id), answer: Ok(members()) });
-    Seen {
+    let metas = (1..=NODES).map(|id| MetaNodeReply { address: meta_address(id), answer: Ok(members()) });
+    Overview {
         snapshot: Snapshot { state, leaders },
         health: Some(health),
         members: members(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use topology::{ClusterState, Group, Replica, SlotSet};
 
-use super::{Outcome, Seen, Target, names, nodes::MetaNode, roles};
+use super::{Outcome, Overview, Target, names, nodes::MetaNode, roles};
 use crate::{
     admin::{Health, Snapshot},
     paint::{Paint, Tone},
@@ -18,7 +18,7 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
-    let seen = Seen::ask(target).await?;
+    let seen = Overview::ask(target).await?;
     let report = Report::of(&seen);
     super::print(target, &report, |paint| report.text(paint))?;
     Ok(report.summary.outcome())
@@ -108,7 +108,7 @@ pub(crate) struct Proxies {
 }
 
 impl Summary {
-    pub fn of(seen: &Seen) -> Self {
+    pub fn of(seen: &Overview) -> Self {
         let state = &seen.snapshot.state;
         let slots = slots(seen);
         let proxies = proxies(state);
@@ -128,7 +128,7 @@ impl Summary {
     }
 }
 
-fn slots(seen: &Seen) -> Slots {
+fn slots(seen: &Overview) -> Slots {
     let state = &seen.snapshot.state;
     let led = state.groups.iter().filter(|(id, _)| seen.is_served(**id));
     let led = SlotSet::union_of(led.map(|(_, group)| &group.slots));
@@ -142,7 +142,7 @@ fn slots(seen: &Seen) -> Slots {
     }
 }
 
-fn meta(seen: &Seen) -> Meta {
+fn meta(seen: &Overview) -> Meta {
     let members = &seen.members;
     let voters = members.voters().count();
     Meta {
@@ -154,10 +154,10 @@ fn meta(seen: &Seen) -> Meta {
     }
 }
 
-fn storage(seen: &Seen) -> Storage {
+fn storage(seen: &Overview) -> Storage {
     let state = &seen.snapshot.state;
     let present = state.present_stores().count();
-    let connected = |health: &Health| state.present_stores().filter(|id| health.hears(*id)).count();
+    let connected = |health: &Health| state.present_stores().filter(|id| health.is_up(*id)).count();
     Storage {
         present,
         gone: state.stores.values().filter(|node| node.gone).count(),
@@ -166,11 +166,11 @@ fn storage(seen: &Seen) -> Storage {
     }
 }
 
-fn groups(seen: &Seen) -> Groups {
+fn groups(seen: &Overview) -> Groups {
     let state = &seen.snapshot.state;
     let is_there = |replica: &&Replica| {
         let is_gone = state.stores.get(&replica.store).is_none_or(|node| node.gone);
-        !is_gone && seen.hears(replica.store) != Some(false)
+        !is_gone && seen.is_up(replica.store) != Some(false)
     };
     let complete =
         |group: &&Group| group.replicas.iter().filter(is_there).count() >= state.replication as usize;
@@ -206,7 +206,7 @@ fn leads(snapshot: &Snapshot) -> BTreeMap<String, usize> {
 }
 
 impl<'a> Report<'a> {
-    pub fn of(seen: &'a Seen) -> Self {
+    pub fn of(seen: &'a Overview) -> Self {
         let leaders = seen.snapshot.leaders.iter();
         Self {
             summary: Summary::of(seen),
@@ -246,10 +246,10 @@ impl Summary {
     }
 
     fn lines(&self) -> Vec<Line> {
-        let judged = |good: bool| if good { Tone::Plain } else { Tone::Doubtful };
+        let result = |good: bool| if good { Tone::Plain } else { Tone::Warning };
         let (slots, meta, storage) = (&self.slots, &self.meta, &self.storage);
         let (groups, proxies) = (&self.groups, &self.proxies);
-        let line = |name, good, text| Line { name, tone: judged(good), text };
+        let line = |name, good, text| Line { name, tone: result(good), text };
         vec![
             line("cluster", true, format!("{}, version {}", self.cluster_id, self.version)),
             Line { name: "state", tone: self.tone(), text: self.state_text() },
@@ -366,7 +366,7 @@ mod tests {
     use super::*;
     use crate::cluster::sample;
 
-    fn state(seen: &Seen) -> (&'static str, usize, String) {
+    fn state(seen: &Overview) -> (&'static str, usize, String) {
         let summary = Summary::of(seen);
         (summary.cluster_state, summary.slots.served, summary.state_text())
     }
@@ -377,8 +377,8 @@ mod tests {
         assert_eq!(state(&seen), ("ok", 16384, "ok".to_owned()));
         sample::silence(seen.health.as_mut(), 3);
         seen.snapshot.leaders.remove(&GroupId(3));
-        let (said, served, why) = state(&seen);
-        assert_eq!((said, served), ("fail", 10922));
+        let (message, served, why) = state(&seen);
+        assert_eq!((message, served), ("fail", 10922));
         assert!(why.starts_with("fail: the keys of 5462 slots cannot be reached"), "{why}");
         assert_eq!(Summary::of(&seen).outcome(), Outcome::Findings);
     }
@@ -397,8 +397,8 @@ mod tests {
     fn without_a_proxy_no_key_can_be_reached() {
         let mut seen = sample::seen();
         seen.snapshot.state.proxies.values_mut().for_each(|proxy| proxy.live = false);
-        let (said, served, why) = state(&seen);
-        assert_eq!((said, served), ("fail", 0));
+        let (message, served, why) = state(&seen);
+        assert_eq!((message, served), ("fail", 0));
         assert!(why.contains("no proxy is live"), "{why}");
     }
 }

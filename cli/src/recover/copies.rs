@@ -194,8 +194,11 @@ pub(super) mod tests {
     fn a_server_has_a_directory_for_each_role() {
         let dir = tempfile::tempdir().unwrap();
         let server = dir.path().to_owned();
-        let said = node_directories(std::slice::from_ref(&server)).unwrap_err().to_string();
-        assert!(said.contains("holds no data") && said.contains(&server.display().to_string()), "{said}");
+        let message = node_directories(std::slice::from_ref(&server)).unwrap_err().to_string();
+        assert!(
+            message.contains("holds no data") && message.contains(&server.display().to_string()),
+            "{message}"
+        );
         std::fs::create_dir_all(server.join("meta/log")).unwrap();
         std::fs::create_dir_all(server.join("storage/log")).unwrap();
         std::fs::write(server.join("storage/identity.json"), "{}").unwrap();

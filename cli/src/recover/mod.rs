@@ -28,7 +28,7 @@ use crate::{
     target::parse_address,
 };
 
-const META_PATIENCE: Duration = Duration::from_secs(2);
+const META_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -124,9 +124,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
 async fn serving(named: &[String], found: &Found) -> BTreeSet<Part> {
     let metas = found.parts.get(&Part::Meta).into_iter().flatten().flat_map(|copy| copy.voters.values());
     let addresses: BTreeSet<String> = named.iter().chain(metas).cloned().collect();
-    let admin = Admin::new(addresses.into_iter().collect(), META_PATIENCE);
+    let admin = Admin::new(addresses.into_iter().collect(), META_TIMEOUT);
     let has_leader =
-        admin.ask_each().await.iter().any(|node| node.answer.as_ref().is_ok_and(|m| m.leader.is_some()));
+        admin.query_each().await.iter().any(|node| node.answer.as_ref().is_ok_and(|m| m.leader.is_some()));
     let snapshot = if has_leader { admin.settled().await.ok() } else { None };
     let Some(snapshot) = snapshot.filter(|snapshot| snapshot.state.cluster_id == found.cluster_id) else {
         return BTreeSet::new();
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_elsewhere_is_left_alone() {
+    fn working_groups_are_not_recovered() {
         let found = found(vec![copy(2, 5, 20)]);
         let serving = BTreeSet::from([Part::Meta]);
         let parts: Vec<Part> = chosen(&found, &serving).into_iter().map(|(part, _)| part).collect();
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_steps_begin_with_what_must_not_come_back() {
+    fn the_first_step_deletes_the_other_meta_directories() {
         let found = found(vec![copy(2, 5, 20)]);
         let steps = next_steps(&chosen(&found, &BTreeSet::new()));
         assert!(steps[0].contains("(10.0.0.1:7400 and 10.0.0.3:7400)"), "{steps:?}");

@@ -10,7 +10,7 @@ use tokio::{net::lookup_host, time::sleep};
 
 /// The default port of meta nodes, used for a host that is given without a port.
 const META_PORT: u16 = 7300;
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One host of the `join` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +90,7 @@ pub(super) async fn own(hosts: &[Host], advertise: &str) -> Host {
             let unknown = unknown.join(", ");
             tracing::warn!("cannot resolve {unknown}: check `join`, or name this host with `advertise`");
         }
-        sleep(RETRY).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -1,9 +1,9 @@
 //! `miraft server`: runs a meta node, a storage node and a proxy in one process. Several such hosts form a
 //! cluster.
 
+mod hints;
 mod hosts;
 mod options;
-mod places;
 mod ready;
 mod roles;
 
@@ -19,16 +19,16 @@ use daemon::{
 use local_cluster::Thread;
 use tokio::{sync::oneshot, time::timeout};
 
+pub(crate) use hints::of_flag;
 use hosts::Host;
 pub(crate) use options::Options;
-pub(crate) use places::of_flag;
 use roles::Roles;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-const RESOLVE_PATIENCE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configuration file and environment variables, from which each role's options are loaded.
-struct Given {
+struct ConfigSources {
     file: Option<PathBuf>,
     variables: Vec<(String, String)>,
 }
@@ -36,8 +36,9 @@ struct Given {
 pub(crate) fn main(matches: &ArgMatches) -> ExitCode {
     let variables = Sources::of_process().variables;
     let loaded = config::load_matched::<Options>(matches, &variables, &roles::TABLES);
-    let loaded = loaded.map_err(places::above_tables);
-    let given = Given { file: loaded.as_ref().ok().and_then(|loaded| loaded.file.clone()), variables };
+    let loaded = loaded.map_err(hints::above_tables);
+    let given =
+        ConfigSources { file: loaded.as_ref().ok().and_then(|loaded| loaded.file.clone()), variables };
     match loaded {
         Ok(loaded) if loaded.action != Action::Run => show(&loaded, &given),
         loaded => {
@@ -47,7 +48,7 @@ pub(crate) fn main(matches: &ArgMatches) -> ExitCode {
 }
 
 /// Implements `--check-config` and `--dump-config`, including the roles' tables.
-fn show(loaded: &Loaded<Options>, given: &Given) -> ExitCode {
+fn show(loaded: &Loaded<Options>, given: &ConfigSources) -> ExitCode {
     let own = own_host(loaded);
     match Roles::load(&loaded.options, &own, given.file.as_deref(), &given.variables) {
         Err(error) => {
@@ -71,11 +72,16 @@ fn own_host(loaded: &Loaded<Options>) -> Host {
         return any;
     }
     let found =
-        block_on(async { timeout(RESOLVE_PATIENCE, hosts::own(&options.hosts(), &options.advertise)).await });
+        block_on(async { timeout(RESOLVE_TIMEOUT, hosts::own(&options.hosts(), &options.advertise)).await });
     found.ok().and_then(Result::ok).unwrap_or(any)
 }
 
-async fn serve(options: Options, given: Given, env: Env, stop: CancellationToken) -> anyhow::Result<()> {
+async fn serve(
+    options: Options,
+    given: ConfigSources,
+    env: Env,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
     let hosts = options.hosts();
     let own = tokio::select! {
         own = hosts::own(&hosts, &options.advertise) => own,
@@ -118,12 +124,12 @@ fn start(roles: Roles, env: &Env, started: oneshot::Sender<()>) -> anyhow::Resul
     }
     if let Some(options) = roles.proxy {
         running.push(thread("proxy", options, env, |options, env, stop| {
-            let tell = |at: proxy::Addresses| {
+            let on_started = |at: proxy::Addresses| {
                 tracing::info!(cluster = %at.cluster, plain = ?at.plain, http = ?at.http, "the proxy is listening");
                 // The receiver is gone if the process is already stopping.
                 let _ = started.send(());
             };
-            proxy::run(options, env, Box::new(tell), stop)
+            proxy::run(options, env, Box::new(on_started), stop)
         })?);
     }
     Ok(running)
@@ -154,13 +160,13 @@ async fn first_end(running: &mut Running) -> anyhow::Result<()> {
                 return Err(error.context(format!("the {name} ended")));
             }
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn ended(thread: &mut Thread) -> anyhow::Result<()> {
     while thread.is_running() {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     thread.ended().unwrap_or(Ok(()))
 }

@@ -14,8 +14,8 @@ use topology::ClusterState;
 
 use super::{options::Options, roles::Roles};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-const META_PATIENCE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const META_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_BYTES_MAX: u64 = 4096;
 
 /// Waits until this process's proxy has `started` and serves keys, then prints the "ready" line. The future
@@ -55,7 +55,7 @@ async fn until_served(proxy: &str, meta: &MetaClient) {
     while !is_served(proxy).await.unwrap_or(false) {
         if reminder.is_due() {
             let asked = meta.admin(async |mut admin| admin.get_state(GetStateRequest {}).await);
-            match timeout(META_PATIENCE, asked).await {
+            match timeout(META_TIMEOUT, asked).await {
                 Ok(Ok(answer)) => {
                     if let Ok(state) = serde_json::from_slice::<ClusterState>(&answer.state) {
                         tracing::info!("{}", missing(&state));
@@ -64,7 +64,7 @@ async fn until_served(proxy: &str, meta: &MetaClient) {
                 _ => tracing::info!("waiting for the meta nodes of the first hosts in `join`"),
             }
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -10,7 +10,7 @@ use daemon::{
 };
 use local_cluster::Role;
 
-use super::{hosts::Host, options::Options, places};
+use super::{hints, hosts::Host, options::Options};
 
 /// The names of the configuration file's tables, one for each role.
 pub(super) const TABLES: [&str; 3] = ["meta", "storage", "proxy"];
@@ -106,7 +106,7 @@ fn load<T: config::Options>(
     file: Option<&Path>,
     variables: &[(String, String)],
 ) -> Result<Option<T>, ConfigError> {
-    given.map(|given| load_table(&given, file, variables)).transpose().map_err(places::in_table)
+    given.map(|given| load_table(&given, file, variables)).transpose().map_err(hints::in_table)
 }
 
 /// Renders one role's options as a TOML table, without the logging options, which belong to the whole

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_peers_are_asked_whether_they_are_there() {
+    async fn idle_connections_get_tcp_keepalive() {
         const NO_TIMER: &str = "00:";
         const KEEPALIVE: &str = "02:";
         let net = Env::real().net;

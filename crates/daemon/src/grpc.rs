@@ -226,7 +226,7 @@ mod tests {
     use crate::env::BoxFuture;
 
     #[test]
-    fn others_are_told_an_address_that_they_can_dial() {
+    fn the_advertised_address_can_be_dialled() {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
         assert_eq!(advertised("", at("10.0.0.1:7")).unwrap(), "10.0.0.1:7");
         assert_eq!(advertised("node:7", at("0.0.0.0:7")).unwrap(), "node:7");
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_computes_for_long_answers_those_who_are_patient() {
+    async fn a_long_keepalive_timeout_outlasts_a_busy_server() {
         let env = Env::real();
         let busy = KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT + Duration::from_secs(1);
         let listener = Busy(env.net.bind("127.0.0.1:0").await.unwrap(), busy);

@@ -83,7 +83,7 @@ fn flags_override_environment_overrides_file() {
 }
 
 #[test]
-fn what_a_file_switches_on_can_be_switched_off() {
+fn an_empty_value_unsets_an_option_from_the_file() {
     with_file("http_listen = 'x:1'\n", |path| {
         let loaded = load(&["--config", path], &[("MIRAFT_KETTLE_HTTP_LISTEN", "")]).unwrap();
         assert_eq!(loaded.options.http_listen, None);
@@ -158,7 +158,7 @@ fn values_that_do_not_fit_name_their_origin() {
 }
 
 #[test]
-fn broken_and_missing_files_are_said() {
+fn broken_and_missing_files_are_reported() {
     with_file("deadline_ms = \n", |path| {
         assert!(problems(load(&["--config", path], &[])).to_string().contains("not valid TOML"));
     });
@@ -219,7 +219,7 @@ fn a_file_may_have_a_table_for_each_role() {
 }
 
 /// Returns the error message for a configuration file with this content.
-fn complaint_about(content: &[u8]) -> String {
+fn error_for(content: &[u8]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("kettle.toml");
     std::fs::write(&path, content).unwrap();
@@ -237,9 +237,9 @@ fn a_file_may_be_saved_on_any_system() {
         let options = load(&["--config", path.to_str().unwrap()], &[]).unwrap().options;
         assert_eq!(options, Kettle { whistle: true, peers: vec!["ä".into()], ..Kettle::default() });
     }
-    let complaint = complaint_about(b"whistle = true\rx = 1\r");
+    let complaint = error_for(b"whistle = true\rx = 1\r");
     assert!(complaint.contains("kettle.toml:2: unknown key `x`"), "{complaint}");
-    let complaint = complaint_about(b"whistle = true\r\n# gr\xF6\xDFer\r\n");
+    let complaint = error_for(b"whistle = true\r\n# gr\xF6\xDFer\r\n");
     assert!(complaint.contains("kettle.toml:2: the byte 0xF6 is not UTF-8"), "{complaint}");
 }
 
@@ -263,7 +263,7 @@ fn characters_of_web_pages_and_word_processors_are_named() {
         ("deadline_ms = , # –\n", ": not valid TOML"),
     ];
     for (text, cause) in cases {
-        let complaint = complaint_about(text.as_bytes());
+        let complaint = error_for(text.as_bytes());
         assert!(complaint.contains(&format!("kettle.toml{cause}")), "{text:?}: {complaint}");
     }
     with_file("data_dir = 'the “old”\u{A0}kettle – water' # ‘here’\n", |path| {
@@ -273,8 +273,8 @@ fn characters_of_web_pages_and_word_processors_are_named() {
 }
 
 #[test]
-fn what_is_no_configuration_file_is_said() {
-    let complaint = complaint_about(&vec![b'\n'; (1 << 20) + 1]);
+fn devices_directories_and_huge_files_are_refused() {
+    let complaint = error_for(&vec![b'\n'; (1 << 20) + 1]);
     assert!(complaint.contains("kettle.toml: cannot be read: larger than 1 MiB; check"), "{complaint}");
     for (path, cause) in [
         ("/", "a directory; give --config the path of a file"),

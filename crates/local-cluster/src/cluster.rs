@@ -25,9 +25,9 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
-const PORT_PATIENCE: Duration = Duration::from_secs(3);
-const META_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+const PORT_TIMEOUT: Duration = Duration::from_secs(3);
+const META_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running local cluster. Dropping it stops every thread and kills every child process.
 pub struct LocalCluster {
@@ -43,7 +43,7 @@ pub struct LocalCluster {
 }
 
 enum Running {
-    Not,
+    Stopped,
     Thread(Thread),
     Process(Process),
 }
@@ -60,9 +60,9 @@ impl LocalCluster {
     pub async fn launch(config: Config) -> anyhow::Result<Self> {
         let (dir, lock) = open_dir(&config.dir)?;
         Manifest::remove(&dir)?;
-        let (layout, ports) = lay_out(&config, &dir).await?;
+        let (layout, ports) = reserve_layout(&config, &dir).await?;
         layout.save(&dir)?;
-        let running = layout.members.iter().map(|_| Running::Not).collect();
+        let running = layout.members.iter().map(|_| Running::Stopped).collect();
         let mut cluster = Self { config, dir, layout, running, ports, _lock: lock };
         for at in 0..cluster.running.len() {
             cluster.start_at(at)?;
@@ -106,7 +106,7 @@ impl LocalCluster {
     pub async fn state(&self) -> anyhow::Result<ClusterState> {
         let client = self.meta_client();
         let asked = client.admin(async |mut admin| admin.get_state(GetStateRequest {}).await);
-        let answer = tokio::time::timeout(META_PATIENCE, asked).await.context("meta did not answer")??;
+        let answer = tokio::time::timeout(META_TIMEOUT, asked).await.context("meta did not answer")??;
         serde_json::from_slice(&answer.state).context("cannot parse the cluster state from meta")
     }
 
@@ -116,10 +116,11 @@ impl LocalCluster {
         let state = self.state().await?;
         let client = self.meta_client();
         let asked = client.admin(async |mut admin| admin.get_health(GetHealthRequest {}).await);
-        let health = tokio::time::timeout(META_PATIENCE, asked).await.context("meta did not answer")??;
-        let goes_by_it = health.proxies.iter().filter(|p| p.connected && p.acked_version >= state.version.0);
-        let informed = goes_by_it.count();
-        Ok(Topology { state, informed })
+        let health = tokio::time::timeout(META_TIMEOUT, asked).await.context("meta did not answer")??;
+        let acknowledged =
+            health.proxies.iter().filter(|p| p.connected && p.acked_version >= state.version.0);
+        let up_to_date = acknowledged.count();
+        Ok(Topology { state, up_to_date })
     }
 
     /// Returns the member's data directory, or `None` for a proxy.
@@ -145,7 +146,7 @@ impl LocalCluster {
     /// Returns the process id of a running member. For a thread, that is this process's id.
     pub fn pid(&self, id: MemberId) -> Option<u32> {
         match self.running.get(self.position(id).ok()?)? {
-            Running::Not => None,
+            Running::Stopped => None,
             Running::Thread(_) => Some(std::process::id()),
             Running::Process(process) => Some(process.pid()),
         }
@@ -155,7 +156,7 @@ impl LocalCluster {
     pub fn kill(&mut self, id: MemberId) -> anyhow::Result<()> {
         self.process(id)?.kill().with_context(|| format!("cannot kill {id}"))?;
         let at = self.position(id)?;
-        self.running[at] = Running::Not;
+        self.running[at] = Running::Stopped;
         Ok(())
     }
 
@@ -172,14 +173,14 @@ impl LocalCluster {
     /// Restarts a stopped member with its existing data.
     pub fn restart(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
-        ensure!(matches!(self.running[at], Running::Not), "{id} is already running");
+        ensure!(matches!(self.running[at], Running::Stopped), "{id} is already running");
         self.start_at(at)
     }
 
     /// Adds a storage node to the cluster and starts it.
     pub fn add_storage(&mut self) -> anyhow::Result<MemberId> {
         let at = self.layout.add(Role::Storage, &self.config, &mut self.ports)?;
-        self.running.insert(at, Running::Not);
+        self.running.insert(at, Running::Stopped);
         self.layout.save(&self.dir)?;
         self.start_at(at)?;
         Ok(self.layout.members[at].id)
@@ -189,7 +190,7 @@ impl LocalCluster {
     /// later get the new meta addresses.
     pub fn change_address(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
-        ensure!(matches!(self.running[at], Running::Not), "{id} is still running");
+        ensure!(matches!(self.running[at], Running::Stopped), "{id} is still running");
         ensure!(id.role != Role::Proxy, "the address of a proxy is part of the configuration");
         self.layout.members[at].change_address(&mut self.ports)?;
         self.layout.save(&self.dir)
@@ -198,7 +199,7 @@ impl LocalCluster {
     /// Deletes the data directory of a stopped member.
     pub fn wipe(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
-        ensure!(matches!(self.running[at], Running::Not), "{id} is still running");
+        ensure!(matches!(self.running[at], Running::Stopped), "{id} is still running");
         let Some(dir) = self.data_dir(id) else { return Ok(()) };
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot delete {}", dir.display()))
     }
@@ -207,7 +208,7 @@ impl LocalCluster {
     pub async fn terminate(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
         self.signal_stop(at)?;
-        self.wait_ended(at, Instant::now() + STOP_PATIENCE).await
+        self.wait_ended(at, Instant::now() + STOP_TIMEOUT).await
     }
 
     /// Returns the members that have exited on their own since the last call, each with its exit status or
@@ -216,7 +217,7 @@ impl LocalCluster {
         let mut dead = Vec::new();
         for (member, running) in self.layout.members.iter().zip(&mut self.running) {
             if let Some(how) = ended(running) {
-                *running = Running::Not;
+                *running = Running::Stopped;
                 dead.push((member.id, how));
             }
         }
@@ -231,7 +232,7 @@ impl LocalCluster {
             if let Some((id, how)) = self.take_dead().into_iter().next() {
                 bail!("{id} ended: {how}; its log is {}", self.log(id).display());
             }
-            let (seen, warnings) = self.look().await;
+            let (seen, warnings) = self.check_members().await;
             progress(&seen);
             if seen.is_complete() {
                 return Ok(warnings);
@@ -242,15 +243,15 @@ impl LocalCluster {
     }
 
     /// Checks the startup progress once. Also returns warnings about the cluster when all members are up.
-    async fn look(&self) -> (Progress, Vec<String>) {
-        let (mut seen, is_denied) = readiness::look(&self.layout.members).await;
+    async fn check_members(&self) -> (Progress, Vec<String>) {
+        let (mut seen, is_denied) = readiness::check_members(&self.layout.members).await;
         if !seen.is_complete() {
             return (seen, Vec::new());
         }
         let proxies = self.layout.of_role(Role::Proxy).count();
         match self.topology().await {
             Ok(topology) => {
-                seen.waiting_for = topology.lacks(proxies, self.config.bootstrap).unwrap_or_default();
+                seen.waiting_for = topology.pending(proxies, self.config.bootstrap).unwrap_or_default();
                 (seen, self.warnings(&topology, is_denied))
             }
             Err(error) => (Progress { waiting_for: error.to_string(), ..seen }, Vec::new()),
@@ -277,7 +278,7 @@ impl LocalCluster {
     /// Stops all members gracefully: first proxies, then storage nodes, then meta nodes.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         Manifest::remove(&self.dir)?;
-        let deadline = Instant::now() + STOP_PATIENCE;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for role in Role::ALL.into_iter().rev() {
             let of_role = |at: &usize| self.layout.members[*at].id.role == role;
             let positions: Vec<usize> = (0..self.running.len()).filter(of_role).collect();
@@ -309,7 +310,7 @@ impl LocalCluster {
         match &mut self.running[at] {
             Running::Process(process) => Ok(process),
             Running::Thread(_) => bail!("{id} is a thread; start the cluster in child processes"),
-            Running::Not => bail!("{id} is not running"),
+            Running::Stopped => bail!("{id} is not running"),
         }
     }
 
@@ -330,7 +331,7 @@ impl LocalCluster {
 
     fn signal_stop(&mut self, at: usize) -> anyhow::Result<()> {
         match &mut self.running[at] {
-            Running::Not => {}
+            Running::Stopped => {}
             Running::Thread(thread) => thread.stop(),
             Running::Process(process) => {
                 if process.ended()?.is_none() {
@@ -343,9 +344,9 @@ impl LocalCluster {
 
     async fn wait_ended(&mut self, at: usize, deadline: Instant) -> anyhow::Result<()> {
         let id = self.layout.members[at].id;
-        while !matches!(self.running[at], Running::Not) {
+        while !matches!(self.running[at], Running::Stopped) {
             if let Some(how) = ended(&mut self.running[at]) {
-                self.running[at] = Running::Not;
+                self.running[at] = Running::Stopped;
                 tracing::info!(member = %id, how, "stopped");
                 return Ok(());
             }
@@ -359,7 +360,7 @@ impl LocalCluster {
 /// Returns a description of how a member exited, or `None` if it is still running or was not started.
 fn ended(running: &mut Running) -> Option<String> {
     match running {
-        Running::Not => None,
+        Running::Stopped => None,
         Running::Thread(thread) => Some(match thread.ended()? {
             Ok(()) => "ended".to_owned(),
             Err(error) => format!("{error:#}"),
@@ -373,11 +374,11 @@ fn ended(running: &mut Running) -> Option<String> {
 
 /// Loads or creates the layout and reserves its ports. It retries briefly, because children of a killed
 /// cluster in this directory may still hold them.
-async fn lay_out(config: &Config, dir: &Path) -> anyhow::Result<(Layout, Ports)> {
+async fn reserve_layout(config: &Config, dir: &Path) -> anyhow::Result<(Layout, Ports)> {
     let known = Layout::load(dir)?;
     known.check(config)?;
-    let patience = if known.members.is_empty() { Duration::ZERO } else { PORT_PATIENCE };
-    let deadline = Instant::now() + patience;
+    let time_limit = if known.members.is_empty() { Duration::ZERO } else { PORT_TIMEOUT };
+    let deadline = Instant::now() + time_limit;
     loop {
         let (mut layout, mut ports) = (known.clone(), Ports::new());
         match layout.grow(config, &mut ports) {

@@ -126,7 +126,7 @@ impl Member {
     }
 
     /// Reserves a port for each of the member's listeners, reusing its previous ports where possible.
-    fn settle(&mut self, config: &Config, ports: &mut Ports) -> anyhow::Result<()> {
+    fn reserve_ports(&mut self, config: &Config, ports: &mut Ports) -> anyhow::Result<()> {
         reachable(&config.bind).clone_into(&mut self.client_host);
         for &listener in self.id.role.listeners() {
             let port = choose_port(config, self, listener, ports)?;
@@ -193,7 +193,7 @@ impl Layout {
         }
         self.members.sort_by_key(|member| member.id);
         for member in &mut self.members {
-            member.settle(config, ports)?;
+            member.reserve_ports(config, ports)?;
         }
         Ok(())
     }
@@ -202,7 +202,7 @@ impl Layout {
     pub fn add(&mut self, role: Role, config: &Config, ports: &mut Ports) -> anyhow::Result<usize> {
         let id = MemberId { role, number: self.count(role) + 1 };
         let mut member = Member { id, ports: BTreeMap::new(), client_host: String::new() };
-        member.settle(config, ports)?;
+        member.reserve_ports(config, ports)?;
         let at = self.members.partition_point(|other| other.id < id);
         self.members.insert(at, member);
         Ok(at)
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remembered_port_that_is_taken_is_given_up_where_nobody_depends_on_it() {
+    fn a_taken_http_port_is_replaced() {
         let _drawing = drawing();
         let dir = tempfile::tempdir().unwrap();
         let config = Config::on_free_ports(dir.path());

@@ -8,12 +8,12 @@ use tokio::{
     time::timeout,
 };
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: u64 = 4 << 10;
 
 /// Sends PING and returns the reply line: `+PONG`, or an error such as NOAUTH.
 pub(crate) async fn ping(address: &str) -> io::Result<String> {
-    timeout(PATIENCE, exchange(address)).await?
+    timeout(TIMEOUT, exchange(address)).await?
 }
 
 async fn exchange(address: &str) -> io::Result<String> {
@@ -33,7 +33,7 @@ mod tests {
 
     use super::*;
 
-    async fn told(answer: &str) -> io::Result<String> {
+    async fn reply_to_ping(answer: &str) -> io::Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
         let server = async {
@@ -42,16 +42,16 @@ mod tests {
             stream.read_exact(&mut request).await?;
             stream.write_all(answer.as_bytes()).await
         };
-        let (told, served) = tokio::join!(ping(&address), server);
-        served.and(told)
+        let (reply_to_ping, served) = tokio::join!(ping(&address), server);
+        served.and(reply_to_ping)
     }
 
     #[tokio::test]
-    async fn who_is_not_let_in_is_answered_too() {
+    async fn an_error_reply_counts_as_up() {
         for answer in ["+PONG", "-NOAUTH Authentication required.", "-DENIED protected mode"] {
-            assert_eq!(told(&format!("{answer}\r\n")).await.unwrap(), answer);
+            assert_eq!(reply_to_ping(&format!("{answer}\r\n")).await.unwrap(), answer);
         }
-        assert!(told("HTTP/1.1 400 Bad Request\r\n").await.is_err());
-        assert!(told("").await.is_err());
+        assert!(reply_to_ping("HTTP/1.1 400 Bad Request\r\n").await.is_err());
+        assert!(reply_to_ping("").await.is_err());
     }
 }

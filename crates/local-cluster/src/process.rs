@@ -62,21 +62,21 @@ impl Drop for Process {
     }
 }
 
-type Order = (Command, mpsc::SyncSender<io::Result<Child>>);
+type SpawnRequest = (Command, mpsc::SyncSender<io::Result<Child>>);
 
 /// Spawns a child from a dedicated thread that lives as long as this process, because children are killed
 /// when their spawning thread ends.
 fn spawn(command: Command) -> io::Result<Child> {
-    static SPAWNER: OnceLock<mpsc::SyncSender<Order>> = OnceLock::new();
+    static SPAWNER: OnceLock<mpsc::SyncSender<SpawnRequest>> = OnceLock::new();
     let spawner = SPAWNER.get_or_init(|| {
-        let (orders, inbox) = mpsc::sync_channel::<Order>(1);
+        let (requests, inbox) = mpsc::sync_channel::<SpawnRequest>(1);
         std::thread::spawn(move || {
             for (mut command, answer) in inbox {
                 // Sending cannot fail, because the caller is waiting for the result.
                 let _ = answer.send(command.spawn());
             }
         });
-        orders
+        requests
     });
     let gone = |_| io::Error::other("the spawning thread is gone");
     let (answer, outcome) = mpsc::sync_channel(1);

@@ -14,7 +14,7 @@ use crate::{
     probe,
 };
 
-const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The progress of a local cluster's startup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,16 +37,16 @@ impl Progress {
 pub(crate) struct Topology {
     pub state: ClusterState,
     /// The number of proxies that have acknowledged this version of the state.
-    pub informed: usize,
+    pub up_to_date: usize,
 }
 
 /// Probes every member once. Returns the progress, and true if a proxy refuses clients because of protected
 /// mode.
-pub(crate) async fn look(members: &[Member]) -> (Progress, bool) {
+pub(crate) async fn check_members(members: &[Member]) -> (Progress, bool) {
     let mut seen = Progress { members: members.len(), ..Progress::default() };
     let mut is_denied = false;
     for member in members {
-        match greet(member).await {
+        match probe_member(member).await {
             Ok(answers) => {
                 seen.ready += 1;
                 is_denied |= answers.iter().any(|answer| answer.starts_with("-DENIED"));
@@ -61,9 +61,9 @@ pub(crate) async fn look(members: &[Member]) -> (Progress, bool) {
 }
 
 /// Checks that a member accepts connections. For a proxy, returns the reply to PING from each RESP listener.
-async fn greet(member: &Member) -> io::Result<Vec<String>> {
+async fn probe_member(member: &Member) -> io::Result<Vec<String>> {
     if let Some(address) = member.address(Listener::Rpc) {
-        timeout(CONNECT_PATIENCE, TcpStream::connect(address)).await??;
+        timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     }
     let mut answers = Vec::new();
     for side in [Listener::Cluster, Listener::Plain] {
@@ -77,8 +77,8 @@ async fn greet(member: &Member) -> io::Result<Vec<String>> {
 impl Topology {
     /// Returns what is still missing before a cluster with `proxies` proxies is ready, or `None` if it is
     /// ready.
-    pub fn lacks(&self, proxies: usize, bootstrap: Bootstrap) -> Option<String> {
-        let there = self.informed.min(self.state.live_proxies().count());
+    pub fn pending(&self, proxies: usize, bootstrap: Bootstrap) -> Option<String> {
+        let there = self.up_to_date.min(self.state.live_proxies().count());
         if there < proxies {
             return Some(format!("{there} of {proxies} proxies have the current topology"));
         }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     /// Returns a ready topology with two proxies and one group.
-    fn whole() -> Topology {
+    fn ready_topology() -> Topology {
         let proxy = |index| {
             let proxy = Proxy { live: true, slots: SlotSet::share(index, 2), ..Proxy::default() };
             (ProxyId::of_address("h", index as u16), proxy)
@@ -132,46 +132,49 @@ mod tests {
             format: FORMAT,
             ..ClusterState::default()
         };
-        Topology { state, informed: 2 }
+        Topology { state, up_to_date: 2 }
     }
 
     #[test]
-    fn a_whole_cluster_lacks_nothing() {
-        let whole = whole();
-        assert_eq!((whole.lacks(2, Bootstrap::Auto), whole.missing()), (None, Vec::new()));
-        let lack = whole.lacks(3, Bootstrap::Manual);
+    fn a_ready_cluster_has_nothing_pending() {
+        let ready_topology = ready_topology();
+        assert_eq!(
+            (ready_topology.pending(2, Bootstrap::Auto), ready_topology.missing()),
+            (None, Vec::new())
+        );
+        let lack = ready_topology.pending(3, Bootstrap::Manual);
         assert_eq!(lack.as_deref(), Some("2 of 3 proxies have the current topology"));
     }
 
     #[test]
     fn groups_are_waited_for() {
-        let mut seen = whole();
+        let mut seen = ready_topology();
         seen.state.groups.values_mut().for_each(|group| group.formed = false);
-        assert_eq!(seen.lacks(2, Bootstrap::Auto).as_deref(), Some("group 1 has not formed"));
+        assert_eq!(seen.pending(2, Bootstrap::Auto).as_deref(), Some("group 1 has not formed"));
         seen.state.groups.clear();
-        assert_eq!(seen.lacks(2, Bootstrap::Auto).as_deref(), Some("there are no groups yet"));
-        assert_eq!(seen.lacks(2, Bootstrap::Manual).as_deref(), Some("there are no groups yet"));
+        assert_eq!(seen.pending(2, Bootstrap::Auto).as_deref(), Some("there are no groups yet"));
+        assert_eq!(seen.pending(2, Bootstrap::Manual).as_deref(), Some("there are no groups yet"));
     }
 
     #[test]
-    fn whoever_came_last_gets_its_share() {
-        let mut seen = whole();
+    fn every_proxy_must_have_slots_in_automatic_mode() {
+        let mut seen = ready_topology();
         seen.state.proxies.values_mut().take(1).for_each(|proxy| proxy.slots = SlotSet::default());
-        let lack = seen.lacks(2, Bootstrap::Auto);
+        let lack = seen.pending(2, Bootstrap::Auto);
         assert_eq!(lack.as_deref(), Some("a proxy has no share of the slots yet"));
-        assert_eq!(seen.lacks(2, Bootstrap::Manual), None);
+        assert_eq!(seen.pending(2, Bootstrap::Manual), None);
         seen.state.slots_by_hand = true;
-        assert_eq!(seen.lacks(2, Bootstrap::Auto), None, "somebody wants it so");
+        assert_eq!(seen.pending(2, Bootstrap::Auto), None, "somebody wants it so");
     }
 
     #[test]
-    fn what_was_taken_away_is_told_but_not_waited_for() {
-        let mut seen = whole();
+    fn manual_changes_give_warnings_without_blocking() {
+        let mut seen = ready_topology();
         seen.state.slots_by_hand = true;
         for proxy in seen.state.proxies.values_mut().take(1) {
             (proxy.realm, proxy.slots) = (7, SlotSet::default());
         }
-        assert_eq!(seen.lacks(2, Bootstrap::Auto), None);
+        assert_eq!(seen.pending(2, Bootstrap::Auto), None);
         assert_eq!(seen.missing(), ["8192 slots have no owner", "not all proxies know each other"]);
     }
 }

@@ -12,22 +12,22 @@ use crate::cache::{Cache, Script};
 use crate::error::{ScriptError, Stopped, flatten};
 use crate::flags::ScriptFlags;
 use crate::host::{Call, Host, LogLevel};
+use crate::interrupt::Watch;
 use crate::libraries::Libraries;
 use crate::library::{FunctionInfo, Library};
 use crate::library_error::LibraryError;
-use crate::machine::{Course, Limits, Machine, NotCompiled, Purpose, Ran};
-use crate::pulse::Watch;
 use crate::to_reply::{field, text};
+use crate::vm::{CompileError, Coroutine, Limits, RunResult, Vm, VmKind};
 use crate::{sha1_hex, shebang};
 
 /// The arguments of a command, as byte strings.
-type Words<'a> = &'a [&'a [u8]];
+type Argv<'a> = &'a [&'a [u8]];
 
 /// The parameters of one script or function call.
 #[derive(Clone)]
 pub struct Request<'a> {
-    pub keys: Words<'a>,
-    pub args: Words<'a>,
+    pub keys: Argv<'a>,
+    pub args: Argv<'a>,
     /// True if the call is read-only: EVAL_RO, EVALSHA_RO or FCALL_RO.
     pub read_only: bool,
     /// True if the client uses cluster mode, in which scripts that declare `no-cluster` are refused.
@@ -39,7 +39,7 @@ pub struct Request<'a> {
 
 impl<'a> Request<'a> {
     /// Splits `numkeys [key ...] [arg ...]` of EVAL or FCALL into the keys and the arguments.
-    pub fn split(words: Words<'a>) -> Result<(Words<'a>, Words<'a>), ScriptError> {
+    pub fn split(words: Argv<'a>) -> Result<(Argv<'a>, Argv<'a>), ScriptError> {
         let (count, rest) = words.split_first().ok_or(ScriptError::NotInteger)?;
         let count = parse_i64(count).ok_or(ScriptError::NotInteger)?;
         if count > rest.len() as i64 {
@@ -52,8 +52,8 @@ impl<'a> Request<'a> {
 
 /// A script or function call in progress. It must be resumed on the engine that started it.
 pub struct Run {
-    course: Course,
-    purpose: Purpose,
+    coroutine: Coroutine,
+    vm_kind: VmKind,
     /// The script's SHA1 digest, or the function's name.
     name: String,
 }
@@ -68,10 +68,10 @@ impl Run {
 /// Runs scripts and functions on one thread. The caller must finish one run before it starts another.
 pub struct Engine {
     limits: Limits,
-    scripts: Machine,
+    scripts: Vm,
     cache: Cache,
     /// The Lua VM for functions, created when the first function is needed.
-    functions: Option<Machine>,
+    functions: Option<Vm>,
     /// The libraries that are loaded into the VM for functions, by name.
     compiled: HashMap<Vec<u8>, Compiled>,
 }
@@ -86,7 +86,7 @@ struct Compiled {
 impl Engine {
     pub fn new(limits: Limits) -> Result<Self, ScriptError> {
         Ok(Self {
-            scripts: Machine::new(Purpose::Scripts, &limits)?,
+            scripts: Vm::new(VmKind::Scripts, &limits)?,
             cache: Cache::new(limits.scripts_max),
             functions: None,
             compiled: HashMap::new(),
@@ -169,7 +169,7 @@ impl Engine {
         self.scripts.set_arguments(request.keys, request.args)?;
         let call = MultiValue::from_vec(vec![Value::Function(script.function)]);
         match self.scripts.begin(settings, call) {
-            Ok(course) => Ok(Run { course, purpose: Purpose::Scripts, name: digest }),
+            Ok(coroutine) => Ok(Run { coroutine, vm_kind: VmKind::Scripts, name: digest }),
             Err(error) => {
                 self.scripts.clear_arguments()?;
                 Err(error.into())
@@ -180,53 +180,45 @@ impl Engine {
     /// Runs the next time slice of a run. Returns its result, or `None` if it was suspended
     /// ([`Watch::slice_is_over`]).
     pub fn go_on(&mut self, run: &mut Run, host: &mut dyn Host) -> Option<Result<Reply, ScriptError>> {
-        match run.purpose {
-            Purpose::Scripts => self.go_on_with_script(run, host),
-            Purpose::Functions => self.go_on_with_function(run, host),
+        match run.vm_kind {
+            VmKind::Scripts => self.resume_script(run, host),
+            VmKind::Functions => self.resume_function(run, host),
         }
         .transpose()
     }
 
-    fn go_on_with_script(
-        &mut self,
-        run: &mut Run,
-        host: &mut dyn Host,
-    ) -> Result<Option<Reply>, ScriptError> {
-        let ran = self.scripts.go_on(&mut run.course, host).transpose();
+    fn resume_script(&mut self, run: &mut Run, host: &mut dyn Host) -> Result<Option<Reply>, ScriptError> {
+        let ran = self.scripts.resume(&mut run.coroutine, host).transpose();
         let Some(ran) = ran else { return Ok(None) };
         self.scripts.clear_arguments()?;
         let reply = reply(&self.scripts, ran?, &run.name, self.limits.reply_bytes_max);
-        self.make_room();
+        self.reclaim_script_memory();
         reply.map(Some)
     }
 
-    fn go_on_with_function(
-        &mut self,
-        run: &mut Run,
-        host: &mut dyn Host,
-    ) -> Result<Option<Reply>, ScriptError> {
+    fn resume_function(&mut self, run: &mut Run, host: &mut dyn Host) -> Result<Option<Reply>, ScriptError> {
         let bytes_max = self.limits.reply_bytes_max;
-        let machine = self.function_machine()?;
-        let Some(ran) = machine.go_on(&mut run.course, host)? else { return Ok(None) };
-        let reply = reply(machine, ran, &run.name, bytes_max);
-        self.make_room_for_functions();
+        let vm = self.function_vm()?;
+        let Some(ran) = vm.resume(&mut run.coroutine, host)? else { return Ok(None) };
+        let reply = reply(vm, ran, &run.name, bytes_max);
+        self.reclaim_function_memory();
         reply.map(Some)
     }
 
     fn compile(&mut self, body: &[u8]) -> Result<Script, ScriptError> {
         let (flags, code) = shebang::of_script(body)?;
         let compiled = self.scripts.compile(code, "user_script");
-        let function = compiled.map_err(|NotCompiled(message)| ScriptError::Compile(message))?;
+        let function = compiled.map_err(|CompileError(message)| ScriptError::Compile(message))?;
         Ok(Script { function, flags })
     }
 
     /// Collects garbage when the script VM uses over half its memory limit, and empties the script cache if
     /// that is not enough.
-    fn make_room(&mut self) {
-        let much = self.limits.memory_bytes / 2;
-        if self.scripts.used_bytes() > much {
+    fn reclaim_script_memory(&mut self) {
+        let threshold = self.limits.memory_bytes / 2;
+        if self.scripts.used_bytes() > threshold {
             self.scripts.collect_garbage();
-            if self.scripts.used_bytes() > much {
+            if self.scripts.used_bytes() > threshold {
                 self.forget_scripts();
             }
         }
@@ -247,12 +239,12 @@ impl Engine {
         watch: Rc<dyn Watch>,
     ) -> Result<(Vec<FunctionInfo>, Compiled), LibraryError> {
         let steps_max = self.limits.steps_max;
-        let machine = self.function_machine()?;
-        let compiled = machine.compile(code, "user_function");
-        let code = compiled.map_err(|NotCompiled(message)| LibraryError::Compile(message))?;
-        machine.start(0, watch, steps_max);
-        let (ran, registered) = machine.register(&mut Nobody, code)?;
-        let (stopped, result) = machine.finish(0, ran.map(|_| Value::Nil));
+        let vm = self.function_vm()?;
+        let compiled = vm.compile(code, "user_function");
+        let code = compiled.map_err(|CompileError(message)| LibraryError::Compile(message))?;
+        vm.start(0, watch, steps_max);
+        let (ran, registered) = vm.register(&mut NoHost, code)?;
+        let (stopped, result) = vm.finish(0, ran.map(|_| Value::Nil));
         if stopped.is_some() {
             return Err(LibraryError::Register(b"ERR FUNCTION LOAD timeout".to_vec()));
         }
@@ -275,9 +267,9 @@ impl Engine {
         Ok((functions, compiled))
     }
 
-    fn function_machine(&mut self) -> Result<&Machine, mlua::Error> {
+    fn function_vm(&mut self) -> Result<&Vm, mlua::Error> {
         if self.functions.is_none() {
-            self.functions = Some(Machine::new(Purpose::Functions, &self.limits)?);
+            self.functions = Some(Vm::new(VmKind::Functions, &self.limits)?);
         }
         Ok(self.functions.as_ref().expect("made above"))
     }
@@ -317,25 +309,25 @@ impl Engine {
         let settings = settings(Some(info.flags), request)?;
         let function = self.compiled_function(library, name, request)?;
         let steps_max = self.limits.steps_max;
-        let machine = self.function_machine()?;
-        machine.start(request.seed, Rc::clone(&request.watch), steps_max);
-        let (keys, args) = (machine.strings(request.keys)?, machine.strings(request.args)?);
+        let vm = self.function_vm()?;
+        vm.start(request.seed, Rc::clone(&request.watch), steps_max);
+        let (keys, args) = (vm.strings(request.keys)?, vm.strings(request.args)?);
         let call = vec![Value::Function(function), Value::Table(keys), Value::Table(args)];
-        let course = machine.begin(settings, MultiValue::from_vec(call))?;
+        let coroutine = vm.begin(settings, MultiValue::from_vec(call))?;
         let name = String::from_utf8_lossy(name).into_owned();
-        Ok(Run { course, purpose: Purpose::Functions, name })
+        Ok(Run { coroutine, vm_kind: VmKind::Functions, name })
     }
 
     /// Collects garbage when the function VM uses over half its memory limit, and drops the compiled
     /// libraries if that is not enough.
-    fn make_room_for_functions(&mut self) {
-        let much = self.limits.memory_bytes / 2;
-        let Some(machine) = self.functions.as_ref().filter(|machine| machine.used_bytes() > much) else {
+    fn reclaim_function_memory(&mut self) {
+        let threshold = self.limits.memory_bytes / 2;
+        let Some(vm) = self.functions.as_ref().filter(|vm| vm.used_bytes() > threshold) else {
             return;
         };
-        machine.collect_garbage();
-        if machine.used_bytes() > much {
-            self.forget_functions();
+        vm.collect_garbage();
+        if vm.used_bytes() > threshold {
+            self.drop_function_vm();
         }
     }
 
@@ -357,7 +349,7 @@ impl Engine {
     }
 
     /// Drops the function VM with all compiled libraries. They are compiled again when they are next called.
-    fn forget_functions(&mut self) {
+    fn drop_function_vm(&mut self) {
         self.compiled.clear();
         self.functions = None;
     }
@@ -379,8 +371,8 @@ fn settings(flags: Option<ScriptFlags>, request: &Request<'_>) -> Result<CallSet
     Ok(CallSettings { read_only: reads, cross_slot: flags.has(ScriptFlags::ALLOW_CROSS_SLOT) })
 }
 
-fn reply(machine: &Machine, ran: Ran, name: &str, bytes_max: usize) -> Result<Reply, ScriptError> {
-    let (stopped, result) = machine.finish(bytes_max, ran);
+fn reply(vm: &Vm, ran: RunResult, name: &str, bytes_max: usize) -> Result<Reply, ScriptError> {
+    let (stopped, result) = vm.finish(bytes_max, ran);
     if let Some(why) = stopped {
         let place = result.err().as_ref().and_then(place);
         return Err(ScriptError::Stopped(Stopped { why, name: name.to_owned(), place }));
@@ -397,11 +389,11 @@ fn reply(machine: &Machine, ran: Ran, name: &str, bytes_max: usize) -> Result<Re
 
 /// Returns the text of a Lua error value as a Redis error, beginning with the error code.
 fn failure_text(failure: &Value) -> Vec<u8> {
-    let said = match failure {
+    let message = match failure {
         Value::Table(table) => text(&field(table, "err")),
         other => text(other).map(|text| [b"ERR ", &text[..]].concat()),
     };
-    said.unwrap_or_else(|| b"ERR unknown error".to_vec())
+    message.unwrap_or_else(|| b"ERR unknown error".to_vec())
 }
 
 /// Returns the `source:line` position stored in a Lua error table.
@@ -412,9 +404,9 @@ fn place(failure: &Value) -> Option<String> {
 }
 
 /// The host used while a library is loaded, which refuses every command.
-struct Nobody;
+struct NoHost;
 
-impl Host for Nobody {
+impl Host for NoHost {
     fn call(&mut self, _: &[&[u8]], _: Call) -> Reply {
         Reply::error("ERR redis.call can not be called while a library is loaded")
     }

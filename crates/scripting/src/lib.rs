@@ -5,7 +5,7 @@
 //! library       a library's code and registered functions, in a form that can be stored
 //! libraries     the set of loaded libraries, for FUNCTION DUMP and LIST
 //! host          the interface by which a script calls commands; table_host implements it on a store
-//! machine       one sandboxed Lua VM: read-only globals, limits, time slices
+//! vm            one sandboxed Lua VM: read-only globals, limits, time slices
 //! prelude.luau  Lua glue between scripts and the native functions
 //! api/          the libraries that scripts can call: redis, cjson, cmsgpack, struct, bit, math.random
 //! to_lua, to_reply, dialect   convert between replies and Lua values, and Luau's messages to Lua 5.1's
@@ -20,36 +20,36 @@
 
 mod api;
 mod cache;
+mod call_stats;
 mod dialect;
 mod engine;
 mod error;
 mod flags;
 mod format;
 mod host;
+mod interrupt;
 mod libraries;
 mod library;
 mod library_error;
-mod machine;
-mod pulse;
 mod random;
-mod session;
+mod run_state;
 mod shebang;
 mod table_host;
-mod tally;
 mod to_lua;
 mod to_reply;
+mod vm;
 
+pub use call_stats::{CommandCalls, Tally};
 pub use engine::{Engine, Request, Run};
 pub use error::{ScriptError, StopReason, Stopped};
 pub use flags::ScriptFlags;
 pub use host::{Call, Host, LogLevel, Rights};
+pub use interrupt::Watch;
 pub use libraries::Libraries;
 pub use library::{FunctionInfo, Library};
 pub use library_error::LibraryError;
-pub use machine::Limits;
-pub use pulse::Watch;
 pub use table_host::{Publish, Show, Standing, TableHost};
-pub use tally::{Called, Tally};
+pub use vm::Limits;
 
 /// Returns the SHA1 digest of `text` in lower-case hex, which is how scripts are identified.
 pub fn sha1_hex(text: &[u8]) -> String {

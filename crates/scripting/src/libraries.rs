@@ -12,9 +12,9 @@ use datatypes::rdb::{self, NotLibrary};
 use resp::Reply;
 
 use crate::engine::Engine;
+use crate::interrupt::Watch;
 use crate::library::{FunctionInfo, Library};
 use crate::library_error::LibraryError;
-use crate::pulse::Watch;
 
 /// All loaded function libraries, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use crate::flags::ScriptFlags;
 use crate::sha1_hex;
 
 /// The version byte at the start of a stored library.
-const FORM: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 
 /// The name, description and flags of one function that a library registers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Library {
 
     /// Serialises the library in its stored form.
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![FORM];
+        let mut out = vec![FORMAT_VERSION];
         put_bytes(&mut out, &self.name);
         put_bytes(&mut out, &self.code);
         put_varint(&mut out, self.functions.len());
@@ -70,7 +70,7 @@ impl Library {
     /// Parses a library from its stored form.
     pub fn decode(stored: &[u8]) -> Result<Self, Malformed> {
         let mut rest = stored;
-        if take_byte(&mut rest)? != FORM {
+        if take_byte(&mut rest)? != FORMAT_VERSION {
             return Err(Malformed);
         }
         let (name, code) = (text(&mut rest)?, text(&mut rest)?);
@@ -124,8 +124,8 @@ fn text(rest: &mut &[u8]) -> Result<Bytes, Malformed> {
 }
 
 fn take_byte(rest: &mut &[u8]) -> Result<u8, Malformed> {
-    let (&byte, behind) = rest.split_first().ok_or(Malformed)?;
-    *rest = behind;
+    let (&byte, tail) = rest.split_first().ok_or(Malformed)?;
+    *rest = tail;
     Ok(byte)
 }
 

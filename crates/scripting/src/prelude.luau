@@ -239,7 +239,7 @@ local function check_sets(text, pattern)
 end
 
 -- In Lua 5.1, a search whose start is past the end of the text starts at the end.
-local function is_behind(text, init)
+local function is_past_end(text, init)
 	return type(text) == "string" and type(init) == "number" and init > #text
 end
 
@@ -251,7 +251,7 @@ function strings.find(...)
 		end
 		check_sets(text, pattern)
 	end
-	if init and is_behind(text, init) then
+	if init and is_past_end(text, init) then
 		return find(text, pattern, #text + 1, plain)
 	end
 	return find(...)
@@ -262,7 +262,7 @@ for _, name in { "match", "gmatch" } do
 	strings[name] = function(...)
 		check_sets(...)
 		local text, pattern, init = ...
-		if init and is_behind(text, init) then
+		if init and is_past_end(text, init) then
 			return search(text, pattern, #text + 1)
 		end
 		return search(...)
@@ -342,7 +342,7 @@ end
 
 -- Returns true if the comparison function is non-strict, like `<=`. Luau refuses such an order for more than
 -- three values.
-local function is_before_itself(values, order)
+local function is_non_strict(values, order)
 	local first = rawget(values, 1)
 	return first ~= nil and rawget(values, 4) ~= nil and order(first, first)
 end
@@ -352,7 +352,7 @@ function tables.sort(...)
 	if type(values) == "table" then
 		if order == nil and has_long(values) then
 			return sort(values, ascending)
-		elseif type(order) == "function" and is_before_itself(values, order) then
+		elseif type(order) == "function" and is_non_strict(values, order) then
 			return sort(values, function(left, right)
 				return not order(right, left)
 			end)
@@ -390,7 +390,7 @@ function coroutines.yield(...)
 	return yield(MARK, ...)
 end
 
-local function is_left(co, done, ...)
+local function is_suspended_by_vm(co, done, ...)
 	return done and select("#", ...) == 0 and status(co) == "suspended"
 end
 
@@ -401,8 +401,8 @@ local function unmarked(done, ...)
 	return done, ...
 end
 
-local function go_on(co, ...)
-	if not is_left(co, ...) then
+local function resume_until_yield(co, ...)
+	if not is_suspended_by_vm(co, ...) then
 		return unmarked(...)
 	end
 	local results
@@ -411,7 +411,7 @@ local function go_on(co, ...)
 			yield()
 		end
 		results = pack(resume(co))
-	until not is_left(co, unpack(results, 1, results.n))
+	until not is_suspended_by_vm(co, unpack(results, 1, results.n))
 	return unmarked(unpack(results, 1, results.n))
 end
 
@@ -419,7 +419,7 @@ function coroutines.resume(co, ...)
 	if type(co) ~= "thread" then
 		error("bad argument #1 to 'resume' (coroutine expected)", 2)
 	end
-	return go_on(co, resume(co, ...))
+	return resume_until_yield(co, resume(co, ...))
 end
 
 local function delivered(done, ...)
@@ -435,7 +435,7 @@ function coroutines.wrap(f)
 	end
 	local co = create(f)
 	return function(...)
-		return delivered(go_on(co, resume(co, ...)))
+		return delivered(resume_until_yield(co, resume(co, ...)))
 	end
 end
 

@@ -13,8 +13,8 @@ use datatypes::{SLOT_COUNT, Savepoints, Slot, slot_of};
 use resp::Reply;
 
 use crate::api::VERSION;
+use crate::call_stats::Tally;
 use crate::host::{Call, Host, LogLevel, Rights};
-use crate::tally::Tally;
 
 /// The maximum total size in bytes of one command's arguments. A script can pass the same large string
 /// thousands of times.
@@ -269,8 +269,8 @@ impl<'a> TableHost<'a> {
             return Err(refusal);
         }
         let writes = spec.is_write() || spec.flags.has(flag::WRITE);
-        let tells_others = matches!(spec.id, Id::Publish | Id::Spublish);
-        if call.read_only && (writes || tells_others) {
+        let publishes = matches!(spec.id, Id::Publish | Id::Spublish);
+        if call.read_only && (writes || publishes) {
             return Err(Refusal::ReadOnly.into());
         }
         if self.is_full && writes && spec.flags.has(flag::DENYOOM) {
@@ -284,7 +284,7 @@ impl<'a> TableHost<'a> {
         }
         // PUBLISH and SPUBLISH skip the slot check, because messages are routed to their channel's group
         // later.
-        if !tells_others && let Err(refusal) = self.check_slots(spec, args, call.cross_slot) {
+        if !publishes && let Err(refusal) = self.check_slots(spec, args, call.cross_slot) {
             return Err(refusal.into());
         }
         if !self.any_slots {

@@ -10,7 +10,7 @@ use resp::{Protocol, Reply};
 
 use crate::error::flatten;
 use crate::format::{lua_number, to_integer};
-use crate::pulse::Pulse;
+use crate::interrupt::Interrupter;
 
 /// The maximum nesting depth of tables in a script's reply.
 const DEPTH_MAX: usize = 255;
@@ -19,7 +19,7 @@ const ELEMENT_BYTES: usize = 64;
 
 /// Converts the return value of one run to a reply, within a size limit.
 pub struct Builder<'a> {
-    pulse: &'a Pulse,
+    interrupter: &'a Interrupter,
     /// The RESP version that the script chose, which may differ from its client's.
     protocol: Protocol,
     bytes_left: usize,
@@ -32,8 +32,8 @@ struct TooLarge;
 type Built = Result<Reply, TooLarge>;
 
 impl<'a> Builder<'a> {
-    pub fn new(pulse: &'a Pulse, protocol: Protocol, bytes_max: usize) -> Self {
-        Self { pulse, protocol, bytes_left: bytes_max, depth: 0 }
+    pub fn new(interrupter: &'a Interrupter, protocol: Protocol, bytes_max: usize) -> Self {
+        Self { interrupter, protocol, bytes_left: bytes_max, depth: 0 }
     }
 
     /// Converts `value` to a reply, or to an error reply if it is too large.
@@ -44,7 +44,7 @@ impl<'a> Builder<'a> {
 
     fn value(&mut self, value: &Value) -> Built {
         self.spend(ELEMENT_BYTES)?;
-        self.pulse.step().map_err(|_| TooLarge)?;
+        self.interrupter.step().map_err(|_| TooLarge)?;
         match value {
             Value::String(text) => Ok(Reply::Bulk(self.text(&text.as_bytes())?)),
             Value::Boolean(yes) => Ok(self.boolean(*yes)),

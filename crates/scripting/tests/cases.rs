@@ -3,7 +3,7 @@
 mod support;
 
 use resp::Reply;
-use support::here::Here;
+use support::memory::MemoryServer;
 use support::script::{self, Scenario, Step};
 use support::server::Server;
 use support::text::show;
@@ -13,8 +13,8 @@ fn every_reply_is_the_expected_one() {
     let failures: Vec<String> = script::all()
         .iter()
         .flat_map(|scenario| {
-            let mut here = Here::default();
-            failures_of(scenario, |argv| here.run(argv))
+            let mut local = MemoryServer::default();
+            failures_of(scenario, |argv| local.run(argv))
         })
         .collect();
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));

@@ -6,7 +6,7 @@ mod support;
 use std::cell::RefCell;
 
 use proptest::prelude::*;
-use support::here::Here;
+use support::memory::MemoryServer;
 use support::server::Server;
 use support::text::show;
 
@@ -119,13 +119,13 @@ fn expression() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn libraries_answer_what_those_of_redis_do() {
+fn libraries_match_those_of_redis() {
     let Some(server) = Server::start() else { return };
-    let (server, here) = (RefCell::new(server), RefCell::new(Here::default()));
+    let (server, local) = (RefCell::new(server), RefCell::new(MemoryServer::default()));
     proptest!(config(600), |(expression in expression())| {
         let script = format!("return {expression}");
         let argv: [&[u8]; 3] = [b"EVAL", script.as_bytes(), b"0"];
-        let ours = show(&here.borrow_mut().run(&argv));
+        let ours = show(&local.borrow_mut().run(&argv));
         let theirs = show(&server.borrow_mut().run(&argv));
         prop_assert_eq!(ours, theirs, "{}", script);
     });
@@ -133,7 +133,7 @@ fn libraries_answer_what_those_of_redis_do() {
 
 #[test]
 fn any_bytes_do_no_harm() {
-    let here = RefCell::new(Here::default());
+    let local = RefCell::new(MemoryServer::default());
     let bytes = || prop::collection::vec(any::<u8>(), 0..60);
     let code = || {
         let word = prop::sample::select(vec![
@@ -180,11 +180,11 @@ fn any_bytes_do_no_harm() {
         prop::collection::vec(word, 0..20).prop_map(|words| words.concat().into_bytes())
     };
     proptest!(config(600), |(noise in bytes(), code in code(), more in bytes())| {
-        let mut here = here.borrow_mut();
+        let mut local = local.borrow_mut();
         for script in [&noise, &code] {
-            here.reply(&[b"EVAL", script, b"0", &more]);
-            here.reply(&[b"FUNCTION", b"LOAD", b"REPLACE", &[b"#!lua name=lib\n", &script[..]].concat()]);
-            here.reply(&[b"FUNCTION", b"LOAD", script]);
+            local.reply(&[b"EVAL", script, b"0", &more]);
+            local.reply(&[b"FUNCTION", b"LOAD", b"REPLACE", &[b"#!lua name=lib\n", &script[..]].concat()]);
+            local.reply(&[b"FUNCTION", b"LOAD", script]);
         }
         for decoder in [
             "cjson.decode(ARGV[1])", "cmsgpack.unpack(ARGV[1])", "struct.unpack(ARGV[1], ARGV[2])",
@@ -193,12 +193,12 @@ fn any_bytes_do_no_harm() {
             "redis.call(unpack(ARGV))", "tonumber(ARGV[1])", "bit.tobit(ARGV[1])",
         ] {
             let script = format!("return {decoder}");
-            here.reply(&[b"EVAL", script.as_bytes(), b"0", &noise, &more]);
+            local.reply(&[b"EVAL", script.as_bytes(), b"0", &noise, &more]);
         }
-        here.reply(&[b"FUNCTION", b"RESTORE", &noise]);
-        here.reply(&[b"EVALSHA", &noise, b"0"]);
-        prop_assert_eq!(show(&here.eval("return 'alive'", &["0"])), "\"alive\"");
-        prop_assert!(here.libraries.is_consistent());
-        datatypes::check::check_invariants(&here.kv);
+        local.reply(&[b"FUNCTION", b"RESTORE", &noise]);
+        local.reply(&[b"EVALSHA", &noise, b"0"]);
+        prop_assert_eq!(show(&local.eval("return 'alive'", &["0"])), "\"alive\"");
+        prop_assert!(local.libraries.is_consistent());
+        datatypes::check::check_invariants(&local.kv);
     });
 }

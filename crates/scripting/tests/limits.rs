@@ -7,13 +7,13 @@ use std::rc::Rc;
 
 use resp::{Protocol, Reply};
 use scripting::{Limits, Watch};
-use support::here::Here;
+use support::memory::MemoryServer;
 use support::text::show;
 
 /// A watch that kills the script after a given number of polls.
-struct Impatient(Cell<u32>);
+struct KillAfter(Cell<u32>);
 
-impl Watch for Impatient {
+impl Watch for KillAfter {
     fn keep_going(&self) -> bool {
         let left = self.0.get();
         self.0.set(left.saturating_sub(1));
@@ -25,8 +25,8 @@ impl Watch for Impatient {
     }
 }
 
-fn impatient(looks: u32) -> Here {
-    Here { watch: Rc::new(Impatient(Cell::new(looks))), ..Here::default() }
+fn killing_after(polls: u32) -> MemoryServer {
+    MemoryServer { watch: Rc::new(KillAfter(Cell::new(polls))), ..MemoryServer::default() }
 }
 
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL... script: ";
@@ -52,47 +52,47 @@ fn a_script_that_is_stopped_leaves_nothing() {
         "redis.call('set', 'k', 1) local s = '--' .. ('x'):rep(1e5) for i = 1, 5 do loadstring(s) end",
         "redis.call('set', 'k', 1) return cmsgpack.unpack('\\220\\255\\255' .. string.rep('\\1', 65535))",
     ] {
-        let mut here = impatient(3);
-        let reply = show(&here.eval(script, &["0"]));
+        let mut local = killing_after(3);
+        let reply = show(&local.eval(script, &["0"]));
         assert!(reply.starts_with(KILLED), "{script}: {reply}");
-        assert_eq!(here.run(&[b"GET", b"k"]), Reply::Null, "{script}");
-        here.watch = Rc::new(support::here::Patient);
-        assert_eq!(show(&here.eval("return 'alive'", &["0"])), "\"alive\"");
+        assert_eq!(local.run(&[b"GET", b"k"]), Reply::Null, "{script}");
+        local.watch = Rc::new(support::memory::NeverStop);
+        assert_eq!(show(&local.eval("return 'alive'", &["0"])), "\"alive\"");
     }
 }
 
 #[test]
-fn the_place_of_a_stop_is_told() {
-    let mut here = impatient(3);
-    let reply = show(&here.eval("\nlocal i = 0\nwhile true do i = i + 1 end", &["0"]));
+fn a_stopped_script_reports_its_line() {
+    let mut local = killing_after(3);
+    let reply = show(&local.eval("\nlocal i = 0\nwhile true do i = i + 1 end", &["0"]));
     assert!(reply.starts_with(KILLED) && reply.ends_with(", on @user_script:3."), "{reply}");
 }
 
 #[test]
 fn steps_are_bounded() {
-    let mut here = Here::with(Limits { steps_max: 10_000, ..Limits::default() });
-    let reply = show(&here.eval("while true do end", &["0"]));
+    let mut local = MemoryServer::with(Limits { steps_max: 10_000, ..Limits::default() });
+    let reply = show(&local.eval("while true do end", &["0"]));
     assert!(reply.starts_with("-ERR Script stopped: it ran for too long script: "), "{reply}");
-    assert_eq!(show(&here.eval("local n = 0 for i = 1, 1000 do n = n + i end return n", &["0"])), ":500500");
+    assert_eq!(show(&local.eval("local n = 0 for i = 1, 1000 do n = n + i end return n", &["0"])), ":500500");
 }
 
 #[test]
 fn libraries_are_loaded_in_time() {
-    let mut here = impatient(3);
-    let reply = here.run(&[b"FUNCTION", b"LOAD", b"#!lua name=lib\nwhile true do end"]);
+    let mut local = killing_after(3);
+    let reply = local.run(&[b"FUNCTION", b"LOAD", b"#!lua name=lib\nwhile true do end"]);
     assert_eq!(show(&reply), "-ERR Error registering functions: ERR FUNCTION LOAD timeout");
-    assert!(here.libraries.is_empty());
+    assert!(local.libraries.is_empty());
 }
 
 #[test]
 fn the_clock_is_that_of_the_caller() {
-    let mut here = impatient(7);
-    assert_eq!(show(&here.eval("return os.clock()", &["0"])), ":7");
+    let mut local = killing_after(7);
+    assert_eq!(show(&local.eval("return os.clock()", &["0"])), ":7");
 }
 
 #[test]
 fn memory_is_bounded() {
-    let mut here = Here::with(Limits { memory_bytes: 4 << 20, ..Limits::default() });
+    let mut local = MemoryServer::with(Limits { memory_bytes: 4 << 20, ..Limits::default() });
     for script in [
         "local t = {} for i = 1, 1e9 do t[i] = {i} end",
         "local s = 'x' while true do s = s .. s end",
@@ -106,35 +106,38 @@ fn memory_is_bounded() {
         "local t, s = {}, string.rep('x', 1000000) for i = 1, 7900 do t[i] = s end \
          return #struct.pack(string.rep('s', 7900), unpack(t))",
     ] {
-        let reply = show(&here.eval(script, &["0"]));
+        let reply = show(&local.eval(script, &["0"]));
         assert!(reply.contains("not enough memory") || reply.contains("too large"), "{script}: {reply}");
-        assert_eq!(show(&here.eval("return 'alive'", &["0"])), "\"alive\"", "{script}");
+        assert_eq!(show(&local.eval("return 'alive'", &["0"])), "\"alive\"", "{script}");
     }
     // The collector runs only when memory use has doubled, so this case needs a higher limit.
-    let mut here = Here::with(Limits { memory_bytes: 16 << 20, ..Limits::default() });
+    let mut local = MemoryServer::with(Limits { memory_bytes: 16 << 20, ..Limits::default() });
     let garbage = "for i = 1, 1000 do local s = string.rep('x', 100000) end return 'done'";
-    assert_eq!(show(&here.eval(garbage, &["0"])), "\"done\"");
+    assert_eq!(show(&local.eval(garbage, &["0"])), "\"done\"");
     let caught = "local ok, e = pcall(string.rep, 'x', 1e9) return {tostring(ok), e}";
-    assert_eq!(show(&here.eval(caught, &["0"])), "[\"false\", \"not enough memory\"]");
+    assert_eq!(show(&local.eval(caught, &["0"])), "[\"false\", \"not enough memory\"]");
 }
 
 #[test]
 fn replies_are_bounded() {
-    let mut here = Here::with(Limits { reply_bytes_max: 1000, ..Limits::default() });
+    let mut local = MemoryServer::with(Limits { reply_bytes_max: 1000, ..Limits::default() });
     let too_large = "-ERR the reply of the script is too large";
-    assert_eq!(show(&here.eval("return string.rep('x', 1001)", &["0"])), too_large);
-    assert_eq!(show(&here.eval("local t = {} for i = 1, 100 do t[i] = i end return t", &["0"])), too_large);
-    assert_eq!(show(&here.eval("local t = 'x' for i = 1, 60 do t = {t, t} end return t", &["0"])), too_large);
-    assert_eq!(show(&here.eval("return {1, 2}", &["0"])), "[:1, :2]");
-    let mut here = Here::default();
+    assert_eq!(show(&local.eval("return string.rep('x', 1001)", &["0"])), too_large);
+    assert_eq!(show(&local.eval("local t = {} for i = 1, 100 do t[i] = i end return t", &["0"])), too_large);
+    assert_eq!(
+        show(&local.eval("local t = 'x' for i = 1, 60 do t = {t, t} end return t", &["0"])),
+        too_large
+    );
+    assert_eq!(show(&local.eval("return {1, 2}", &["0"])), "[:1, :2]");
+    let mut local = MemoryServer::default();
     let endless = "local a = {} local b = {a} a[1] = b return a";
-    assert!(show(&here.eval(endless, &["0"])).contains("-ERR reached lua stack limit"));
+    assert!(show(&local.eval(endless, &["0"])).contains("-ERR reached lua stack limit"));
 }
 
 /// Checks that deep nesting, long argument lists and recursion give errors instead of crashing the process.
 #[test]
 fn no_script_takes_the_stack() {
-    let mut here = Here::default();
+    let mut local = MemoryServer::default();
     let nested = |open: &str, inner: &str, close: &str, times: usize| {
         format!("return {}{inner}{}", open.repeat(times), close.repeat(times))
     };
@@ -169,26 +172,26 @@ fn no_script_takes_the_stack() {
          end local t = {'x'} for i = 1, 7999 do t[i] = 'y' end return redis.call('del', more(more(unpack(t))))"
             .to_owned(),
     ] {
-        here.eval(&script, &["0"]);
-        assert_eq!(show(&here.eval("return 'alive'", &["0"])), "\"alive\"", "{}", &script[..script.len().min(80)]);
+        local.eval(&script, &["0"]);
+        assert_eq!(show(&local.eval("return 'alive'", &["0"])), "\"alive\"", "{}", &script[..script.len().min(80)]);
     }
 }
 
 /// Checks that a plain substring search takes linear time; a quadratic one would run for hours here.
 #[test]
 fn plain_text_is_found_at_once() {
-    let mut here = Here::default();
+    let mut local = MemoryServer::default();
     let script = "local text, wanted = string.rep('a', 4000000), string.rep('a', 2000000)
         return {tostring(text:find(wanted .. 'b', 1, true)), {text:find(wanted .. 'b')}, {text:find(wanted, 5)},
             {text:find(wanted, -2000000, true)}, {text:find(wanted, -5, true)}}";
-    assert_eq!(show(&here.eval(script, &["0"])), "[\"nil\", [], [:5, :2000004], [:2000001, :4000000], []]");
+    assert_eq!(show(&local.eval(script, &["0"])), "[\"nil\", [], [:5, :2000004], [:2000001, :4000000], []]");
 }
 
 /// Checks that huge set patterns are refused and that sorting long strings can be killed; otherwise these
 /// would run for days.
 #[test]
-fn long_texts_keep_nobody_waiting() {
-    let mut here = Here::default();
+fn long_strings_cannot_block_the_engine() {
+    let mut local = MemoryServer::default();
     let text = "local text, set = string.rep('b', 4000000), '[' .. string.rep('a', 1000000) .. 'b]*c'";
     for search in [
         "text:find(set)",
@@ -197,38 +200,38 @@ fn long_texts_keep_nobody_waiting() {
         "string.gfind(text, set)()",
         "text:gsub(set, '')",
     ] {
-        let reply = show(&here.eval(&format!("{text} return {search}"), &["0"]));
+        let reply = show(&local.eval(&format!("{text} return {search}"), &["0"]));
         assert!(reply.starts_with("-ERR user_script:1: pattern too complex"), "{reply}");
     }
-    let mut here = impatient(30);
+    let mut local = killing_after(30);
     let sort = "local start = string.rep('x', 20000000) local a, b, t = start .. 'a', start .. 'b', {}
         for i = 1, 200 do t[i] = i % 2 == 0 and a or b end table.sort(t)";
-    assert!(show(&here.eval(sort, &["0"])).starts_with(KILLED));
+    assert!(show(&local.eval(sort, &["0"])).starts_with(KILLED));
 }
 
 #[test]
 fn sources_are_bounded() {
-    let mut here = Here::default();
+    let mut local = MemoryServer::default();
     let long = format!("return {{{}}}", "1,".repeat(5 << 20));
-    let reply = show(&here.eval(&long, &["0"]));
+    let reply = show(&local.eval(&long, &["0"]));
     assert_eq!(reply, "-ERR Error compiling script (new function): the source is too long");
     let loaded = "return select(2, loadstring('return {' .. string.rep('1,', 5000000) .. '}'))";
-    assert_eq!(show(&here.eval(loaded, &["0"])), "\"the source is too long\"");
+    assert_eq!(show(&local.eval(loaded, &["0"])), "\"the source is too long\"");
 }
 
 /// Checks the size limits where one large string is passed as thousands of arguments.
 #[test]
-fn what_is_copied_is_bounded() {
-    let mut here = Here::default();
+fn copies_of_one_large_string_are_bounded() {
+    let mut local = MemoryServer::default();
     let many = "local t, s = {}, string.rep('x', 1000000) for i = 1, 7900 do t[i] = s end";
     let reply =
-        show(&here.eval(&format!("{many} return redis.call('rpush', KEYS[1], unpack(t))"), &["1", "k"]));
+        show(&local.eval(&format!("{many} return redis.call('rpush', KEYS[1], unpack(t))"), &["1", "k"]));
     assert!(reply.starts_with("-ERR too much would be written"), "{reply}");
-    here.eval(&format!("{many} redis.log(redis.LOG_WARNING, unpack(t))"), &["0"]);
-    assert_eq!(here.log[0].len(), 64 << 10);
+    local.eval(&format!("{many} redis.log(redis.LOG_WARNING, unpack(t))"), &["0"]);
+    assert_eq!(local.log[0].len(), 64 << 10);
     let code = "#!lua name=l\nlocal s = 'x' for i = 1, 20 do s = s .. s end for i = 1, 1000 do \
                 redis.register_function{function_name = 'f' .. i, description = s, callback = function() end} end";
-    let reply = show(&here.run(&[b"FUNCTION", b"LOAD", code.as_bytes()]));
+    let reply = show(&local.run(&[b"FUNCTION", b"LOAD", code.as_bytes()]));
     assert_eq!(reply, "-ERR Error registering functions: ERR the library registers too much");
 }
 
@@ -236,22 +239,22 @@ fn what_is_copied_is_bounded() {
 /// can hold.
 #[test]
 fn large_values_pass() {
-    let mut here = Here::default();
+    let mut local = MemoryServer::default();
     let script = "local t = {} for i = 1, 50000 do t[i] = 'x' .. i t['k' .. i] = {i} end
         local packed = cmsgpack.pack(t) local json = cjson.encode(cmsgpack.unpack(packed))
         local back = cjson.decode(json) return {back.k777[1], #packed > 0, back['50000'] or back[50000]}";
-    assert_eq!(show(&here.eval(script, &["0"])), "[:777, :1, \"x50000\"]");
+    assert_eq!(show(&local.eval(script, &["0"])), "[:777, :1, \"x50000\"]");
     let script =
         "for i = 1, 20000 do redis.call('sadd', KEYS[1], i) end return #redis.call('smembers', KEYS[1])";
-    assert_eq!(show(&here.eval(script, &["1", "s"])), ":20000");
+    assert_eq!(show(&local.eval(script, &["1", "s"])), ":20000");
     assert!(
-        matches!(here.eval("return redis.call('smembers', KEYS[1])", &["1", "s"]), Reply::Array(all) if all.len() == 20000)
+        matches!(local.eval("return redis.call('smembers', KEYS[1])", &["1", "s"]), Reply::Array(all) if all.len() == 20000)
     );
 }
 
 #[test]
-fn nothing_stays_of_a_run() {
-    let mut here = Here::default();
+fn no_state_survives_a_run() {
+    let mut local = MemoryServer::default();
     for (before, after, expected) in [
         ("redis.setresp(3)", "return tostring(redis.call('get', 'none'))", "\"false\""),
         ("cjson.encode_max_depth(1)", "return cjson.encode({{1}})", "\"[[1]]\""),
@@ -269,38 +272,38 @@ fn nothing_stays_of_a_run() {
         ("table.sort(_G, function() end)", "return 1", ":1"),
         ("collectgarbage('stop')", "return 1", ":1"),
     ] {
-        here.eval(before, &["0"]);
-        assert_eq!(show(&here.eval(after, &["0"])), expected, "{before}");
+        local.eval(before, &["0"]);
+        assert_eq!(show(&local.eval(after, &["0"])), expected, "{before}");
     }
 }
 
 #[test]
 fn scripts_that_are_not_used_are_forgotten() {
-    let mut here = Here::with(Limits { scripts_max: 10, ..Limits::default() });
+    let mut local = MemoryServer::with(Limits { scripts_max: 10, ..Limits::default() });
     let digests: Vec<String> = (0..30)
         .map(|number| {
-            here.eval("return 'often'", &["0"]);
-            here.engine.load(format!("return {number}").as_bytes()).unwrap()
+            local.eval("return 'often'", &["0"]);
+            local.engine.load(format!("return {number}").as_bytes()).unwrap()
         })
         .collect();
-    assert_eq!(here.engine.scripts(), 10);
-    assert!(here.engine.knows(&scripting::sha1_hex(b"return 'often'")));
-    assert!(!here.engine.knows(&digests[0]) && here.engine.knows(&digests[29]));
-    here.engine.forget_scripts();
-    assert_eq!(here.engine.scripts(), 0);
+    assert_eq!(local.engine.scripts(), 10);
+    assert!(local.engine.knows(&scripting::sha1_hex(b"return 'often'")));
+    assert!(!local.engine.knows(&digests[0]) && local.engine.knows(&digests[29]));
+    local.engine.forget_scripts();
+    assert_eq!(local.engine.scripts(), 0);
 }
 
 #[test]
 fn log_lines_reach_the_host() {
-    let mut here = Here::default();
-    here.eval("redis.log(redis.LOG_WARNING, 'a', 1.5, {}, 'b')", &["0"]);
-    assert_eq!(here.log, ["a 1.5 b"]);
+    let mut local = MemoryServer::default();
+    local.eval("redis.log(redis.LOG_WARNING, 'a', 1.5, {}, 'b')", &["0"]);
+    assert_eq!(local.log, ["a 1.5 b"]);
 }
 
 /// Checks that a script's RESP3 values, such as maps and doubles, become the corresponding replies.
 #[test]
 fn resp3_types_go_out_as_they_are() {
-    let mut here = Here::default();
+    let mut local = MemoryServer::default();
     for (script, expected) in [
         ("return {double = 1.5}", Reply::Double(1.5)),
         ("return {map = {a = 1}}", Reply::Map(vec![(Reply::bulk("a"), Reply::Int(1))])),
@@ -310,11 +313,11 @@ fn resp3_types_go_out_as_they_are() {
         ("redis.setresp(3) return true", Reply::Bool(true)),
         ("return true", Reply::Int(1)),
     ] {
-        assert_eq!(here.reply(&[b"EVAL", script.as_bytes(), b"0"]), expected, "{script}");
+        assert_eq!(local.reply(&[b"EVAL", script.as_bytes(), b"0"]), expected, "{script}");
     }
-    here.cx.protocol = Protocol::Resp3;
-    here.run(&[b"HSET", b"h", b"f", b"v"]);
+    local.cx.protocol = Protocol::Resp3;
+    local.run(&[b"HSET", b"h", b"f", b"v"]);
     let script = "redis.setresp(3) local r = redis.call('hgetall', 'h') return {r.map.f, type(r.map)}";
-    assert_eq!(show(&here.eval(script, &["0"])), "[\"v\", \"table\"]");
-    assert_eq!(show(&here.eval("return #redis.call('hgetall', 'h')", &["0"])), ":2");
+    assert_eq!(show(&local.eval(script, &["0"])), "[\"v\", \"table\"]");
+    assert_eq!(show(&local.eval("return #redis.call('hgetall', 'h')", &["0"])), ":2");
 }

@@ -3,7 +3,7 @@
 mod support;
 
 use resp::Reply;
-use support::here::Here;
+use support::memory::MemoryServer;
 use support::server::Server;
 use support::text::show;
 
@@ -18,34 +18,34 @@ fn dump(reply: &Reply) -> Vec<u8> {
 }
 
 #[test]
-fn what_redis_dumps_is_restored_and_the_other_way_round() {
+fn dumps_are_compatible_with_redis_in_both_directions() {
     let Some(mut server) = Server::start() else { return };
-    let mut here = Here::default();
+    let mut local = MemoryServer::default();
     server.run(&[b"FUNCTION", b"LOAD", CODE.as_bytes()]);
     let theirs = dump(&server.run(&[b"FUNCTION", b"DUMP"]));
-    assert_eq!(show(&here.run(&[b"FUNCTION", b"RESTORE", &theirs])), "+OK");
+    assert_eq!(show(&local.run(&[b"FUNCTION", b"RESTORE", &theirs])), "+OK");
     let list: [&[u8]; 3] = [b"FUNCTION", b"LIST", b"WITHCODE"];
-    assert_eq!(show(&here.run(&list)), show(&server.run(&list)));
-    assert_eq!(show(&here.run(&[b"FCALL_RO", b"f", b"0"])), show(&server.run(&[b"FCALL_RO", b"f", b"0"])));
-    here.run(&[b"FUNCTION", b"LOAD", OTHER.as_bytes()]);
-    let ours = dump(&here.run(&[b"FUNCTION", b"DUMP"]));
+    assert_eq!(show(&local.run(&list)), show(&server.run(&list)));
+    assert_eq!(show(&local.run(&[b"FCALL_RO", b"f", b"0"])), show(&server.run(&[b"FCALL_RO", b"f", b"0"])));
+    local.run(&[b"FUNCTION", b"LOAD", OTHER.as_bytes()]);
+    let ours = dump(&local.run(&[b"FUNCTION", b"DUMP"]));
     let flush: [&[u8]; 4] = [b"FUNCTION", b"RESTORE", &ours, b"FLUSH"];
     assert_eq!(show(&server.run(&flush)), "+OK");
     assert_eq!(show(&server.run(&[b"FCALL", b"g", b"0"])), ":1");
-    assert_eq!(show(&server.run(&[b"FCALL", b"f", b"0"])), show(&here.run(&[b"FCALL", b"f", b"0"])));
+    assert_eq!(show(&server.run(&[b"FCALL", b"f", b"0"])), show(&local.run(&[b"FCALL", b"f", b"0"])));
 }
 
 /// Checks that the engine recompiles a library that another node has loaded or replaced.
 #[test]
 fn libraries_that_were_loaded_elsewhere_are_called() {
-    let mut elsewhere = Here::default();
+    let mut elsewhere = MemoryServer::default();
     elsewhere.run(&[b"FUNCTION", b"LOAD", OTHER.as_bytes()]);
-    let mut here = Here { libraries: elsewhere.libraries.clone(), ..Here::default() };
-    assert_eq!(show(&here.run(&[b"FCALL", b"g", b"0"])), ":1");
+    let mut local = MemoryServer { libraries: elsewhere.libraries.clone(), ..MemoryServer::default() };
+    assert_eq!(show(&local.run(&[b"FCALL", b"g", b"0"])), ":1");
     let newer = OTHER.replace("return 1", "return 2");
     elsewhere.run(&[b"FUNCTION", b"LOAD", b"REPLACE", newer.as_bytes()]);
-    here.libraries = elsewhere.libraries.clone();
-    assert_eq!(show(&here.run(&[b"FCALL", b"g", b"0"])), ":2");
-    here.libraries = Default::default();
-    assert_eq!(show(&here.run(&[b"FCALL", b"g", b"0"])), "-ERR Function not found");
+    local.libraries = elsewhere.libraries.clone();
+    assert_eq!(show(&local.run(&[b"FCALL", b"g", b"0"])), ":2");
+    local.libraries = Default::default();
+    assert_eq!(show(&local.run(&[b"FCALL", b"g", b"0"])), "-ERR Function not found");
 }

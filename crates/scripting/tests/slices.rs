@@ -11,20 +11,20 @@ use datatypes::Limits as SmallLimits;
 use datatypes::mem::MemKv;
 use resp::{Protocol, Reply};
 use scripting::{Engine, Limits, LogLevel, Request, ScriptError, Standing, TableHost, Watch};
-use support::here::Here;
+use support::memory::MemoryServer;
 use support::script::{self, Step};
 use support::text::show;
 
 /// A watch that ends the time slice at every poll.
 #[derive(Default)]
-struct Busy {
-    looks: Cell<u64>,
+struct AlwaysSuspend {
+    polls: Cell<u64>,
     killed: Cell<bool>,
 }
 
-impl Watch for Busy {
+impl Watch for AlwaysSuspend {
     fn keep_going(&self) -> bool {
-        self.looks.set(self.looks.get() + 1);
+        self.polls.set(self.polls.get() + 1);
         !self.killed.get()
     }
 
@@ -34,13 +34,14 @@ impl Watch for Busy {
 }
 
 #[test]
-fn nobody_can_tell_that_a_script_ran_in_slices() {
+fn slicing_does_not_change_replies() {
     let mut failures = Vec::new();
     // The watch is polled every 16 steps, so try each of the 16 offsets.
     for phase in 0..16 {
         // Skip the scenario about digests, because the added prefix changes them.
         for scenario in script::all().iter().filter(|scenario| scenario.name != "digests") {
-            let mut here = Here { watch: Rc::new(Busy::default()), ..Here::default() };
+            let mut local =
+                MemoryServer { watch: Rc::new(AlwaysSuspend::default()), ..MemoryServer::default() };
             for step in &scenario.steps {
                 let Step::Command { line, argv, expected } = step else { panic!("commands only") };
                 let mut argv = argv.clone();
@@ -48,7 +49,7 @@ fn nobody_can_tell_that_a_script_ran_in_slices() {
                     argv[1].splice(0..0, format!("for _ = 1, {phase} do end ").into_bytes());
                 }
                 let argv: Vec<&[u8]> = argv.iter().map(Vec::as_slice).collect();
-                let got = show(&here.run(&argv));
+                let got = show(&local.run(&argv));
                 // Ignore the script's digest in error messages, because the added prefix changes it.
                 let shown = |text: &str| text.split(" script: ").next().unwrap_or_default().to_owned();
                 if shown(&got) != shown(expected) {
@@ -65,9 +66,9 @@ fn nobody_can_tell_that_a_script_ran_in_slices() {
 
 /// Runs a script in slices, calling `between` after each, which may kill it. Returns the result and the
 /// number of slices.
-fn sliced(script: &str, between: impl Fn(&Busy)) -> (Result<Reply, ScriptError>, u64) {
+fn sliced(script: &str, between: impl Fn(&AlwaysSuspend)) -> (Result<Reply, ScriptError>, u64) {
     let mut engine = Engine::new(Limits::default()).unwrap();
-    let watch = Rc::new(Busy::default());
+    let watch = Rc::new(AlwaysSuspend::default());
     let request = Request {
         keys: &[b"k"],
         args: &[b"a"],
@@ -107,22 +108,22 @@ fn sliced(script: &str, between: impl Fn(&Busy)) -> (Result<Reply, ScriptError>,
     (result, slices)
 }
 
-fn told(script: &str) -> (String, u64) {
+fn reply_of(script: &str) -> (String, u64) {
     let (result, slices) = sliced(script, |_| {});
     (show(&result.unwrap_or_else(Reply::from)), slices)
 }
 
 #[test]
-fn whoever_waits_for_a_moment_sees_it_come() {
+fn a_script_that_polls_time_sees_it_advance() {
     let script =
         "local t = redis.call('time') while tonumber(redis.call('time')[1]) < t[1] + 2 do end return t";
-    let (got, slices) = told(script);
+    let (got, slices) = reply_of(script);
     // From the fourth slice on, TIME advances by one second for each slice.
     assert_eq!((got.as_str(), slices), (r#"["0", "1000"]"#, 5));
 }
 
 #[test]
-fn it_is_left_at_loops_and_calls_also_inside_pcall_and_coroutines() {
+fn scripts_are_suspended_in_loops_pcall_and_coroutines() {
     for (script, reply) in [
         ("local n = 0 for i = 1, 1000 do n = n + i end return n", ":500500"),
         ("for i = 1, 1000 do redis.call('incr', KEYS[1]) end return redis.call('get', KEYS[1])", "\"1000\""),
@@ -165,14 +166,14 @@ fn it_is_left_at_loops_and_calls_also_inside_pcall_and_coroutines() {
             "\"user_script:1: mine\"",
         ),
     ] {
-        let (got, slices) = told(script);
+        let (got, slices) = reply_of(script);
         assert!(slices > 3, "{script}: {slices}");
         assert_eq!(got.split(" script:").next().unwrap(), reply, "{script}");
     }
 }
 
 #[test]
-fn inside_what_c_calls_it_goes_on() {
+fn callbacks_from_c_run_without_suspension() {
     for (script, reply) in [
         (
             "local t = {} for i = 1, 200 do t[i] = 200 - i end \
@@ -190,13 +191,13 @@ fn inside_what_c_calls_it_goes_on() {
             "[:1, :2, :3]",
         ),
     ] {
-        let (got, _) = told(script);
+        let (got, _) = reply_of(script);
         assert_eq!(got, reply, "{script}");
     }
 }
 
 #[test]
-fn what_a_script_yields_is_its_own() {
+fn a_scripts_own_yields_are_unaffected() {
     for (script, reply) in [
         (
             "local co = coroutine.create(function() coroutine.yield() end) \
@@ -223,7 +224,7 @@ fn what_a_script_yields_is_its_own() {
             "\"bad argument #1 to 'resume' (coroutine expected)\"",
         ),
     ] {
-        assert_eq!(told(script).0, reply, "{script}");
+        assert_eq!(reply_of(script).0, reply, "{script}");
     }
 }
 

@@ -10,7 +10,7 @@ use datatypes::mem::MemKv;
 use datatypes::{Limits as SmallLimits, Slot, slot_of};
 use resp::{Protocol, Reply};
 use scripting::{Call, Engine, Host, Limits, LogLevel, Request, ScriptError, TableHost};
-use support::here::{Here, Patient};
+use support::memory::{MemoryServer, NeverStop};
 use support::text::show;
 
 fn cx() -> Cx {
@@ -34,10 +34,10 @@ fn run(
     let mut kv = MemKv::default();
     let mut engine = Engine::new(Limits::default()).unwrap();
     let mut request =
-        Request { keys, args: &[], read_only: false, cluster: true, seed: 1, watch: Rc::new(Patient) };
+        Request { keys, args: &[], read_only: false, cluster: true, seed: 1, watch: Rc::new(NeverStop) };
     change(&mut request);
-    let here = [slot_of(b"{t}"), slot_of(b"{u}")];
-    let serves = |slot: Slot| here.contains(&slot);
+    let local = [slot_of(b"{t}"), slot_of(b"{u}")];
+    let serves = |slot: Slot| local.contains(&slot);
     let mut log = |_: LogLevel, _: &[u8]| {};
     let slot = keys.first().map(|key| slot_of(key));
     let result = kv.transact(|kv| {
@@ -48,7 +48,7 @@ fn run(
     (result, kv)
 }
 
-fn told(script: &str, keys: &[&[u8]]) -> String {
+fn reply_of(script: &str, keys: &[&[u8]]) -> String {
     let shown = show(&run(script, keys, |_| {}).0.unwrap_or_else(Reply::from));
     shown.split(" script: ").next().unwrap().to_owned()
 }
@@ -58,42 +58,45 @@ fn a_set_that_is_not_sorted_is_in_order_for_a_script() {
     let add = "redis.call('sadd', KEYS[1], 'c', 'a', 'd', 'b')";
     let sorted =
         format!("{add} return table.concat(redis.call('sort', KEYS[1], 'by', 'nosort', 'limit', 1, 3))");
-    assert_eq!(told(&sorted, &[b"a{t}"]), told("return 'bcd'", &[b"a{t}"]));
+    assert_eq!(reply_of(&sorted, &[b"a{t}"]), reply_of("return 'bcd'", &[b"a{t}"]));
 }
 
 #[test]
 fn keys_must_be_where_the_script_runs() {
     let keys: &[&[u8]] = &[b"a{t}"];
-    assert_eq!(told("return redis.call('set', KEYS[1], 1)", keys), "+OK");
-    assert_eq!(told("return redis.call('set', 'b{u}', 1)", keys), "+OK");
+    assert_eq!(reply_of("return redis.call('set', KEYS[1], 1)", keys), "+OK");
+    assert_eq!(reply_of("return redis.call('set', 'b{u}', 1)", keys), "+OK");
     assert_eq!(
-        told("return redis.call('set', 'elsewhere', 1)", keys),
+        reply_of("return redis.call('set', 'elsewhere', 1)", keys),
         "-ERR Script attempted to access a non local key in a cluster node"
     );
     assert_eq!(
-        told("return redis.call('mget', 'a{t}', 'a{u}')", keys),
+        reply_of("return redis.call('mget', 'a{t}', 'a{u}')", keys),
         "-ERR Command 'mget' in script attempted to access keys that don't hash to the same slot"
     );
     assert_eq!(
-        told("#!lua\nreturn redis.call('set', 'b{u}', 1)", keys),
+        reply_of("#!lua\nreturn redis.call('set', 'b{u}', 1)", keys),
         "-ERR Script attempted to access keys that do not hash to the same slot"
     );
-    assert_eq!(told("#!lua flags=allow-cross-slot-keys\nreturn redis.call('set', 'b{u}', 1)", keys), "+OK");
     assert_eq!(
-        told("#!lua\nredis.call('set', 'b{u}', 1) return redis.call('set', 'a{t}', 1)", &[]),
+        reply_of("#!lua flags=allow-cross-slot-keys\nreturn redis.call('set', 'b{u}', 1)", keys),
+        "+OK"
+    );
+    assert_eq!(
+        reply_of("#!lua\nredis.call('set', 'b{u}', 1) return redis.call('set', 'a{t}', 1)", &[]),
         "-ERR Script attempted to access keys that do not hash to the same slot"
     );
 }
 
 /// Checks that scripts from the plain listener may mix keys of all slots that the group serves.
 #[test]
-fn keys_of_all_slots_that_are_here_may_go_together() {
-    let here = [slot_of(b"{t}"), slot_of(b"{u}")];
+fn plain_clients_may_mix_all_served_slots() {
+    let local = [slot_of(b"{t}"), slot_of(b"{u}")];
     let replies = MemKv::default().transact(|kv| {
-        let (serves, mut log) = (|slot: Slot| here.contains(&slot), |_: LogLevel, _: &[u8]| {});
+        let (serves, mut log) = (|slot: Slot| local.contains(&slot), |_: LogLevel, _: &[u8]| {});
         let mut host = TableHost::new(kv, cx(), None, &serves, &mut log).across_slots(true);
         let call = Call { protocol: Protocol::Resp2, read_only: false, cross_slot: false };
-        let told = |command: &str| {
+        let reply_of = |command: &str| {
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             show(&host.call(&words, call))
         };
@@ -105,7 +108,7 @@ fn keys_of_all_slots_that_are_here_may_go_together() {
             "SORT l{t} STORE l{u}",
             "MGET a{u} a{v}",
         ];
-        Ok::<_, ()>(commands.map(told))
+        Ok::<_, ()>(commands.map(reply_of))
     });
     let elsewhere = "-ERR Script attempted to access a non local key in a cluster node";
     assert_eq!(replies.unwrap(), ["+OK", "+OK", "[\"1\", \"2\", nil]", ":2", ":2", elsewhere]);
@@ -118,7 +121,7 @@ fn a_cluster_has_one_database_for_scripts_too() {
             let mut log = |_: LogLevel, _: &[u8]| {};
             let mut host = TableHost::new(kv, cx(), None, &|_| true, &mut log).across_slots(any_slots);
             let call = Call { protocol: Protocol::Resp2, read_only: false, cross_slot: false };
-            let told = |command: &str| {
+            let reply_of = |command: &str| {
                 let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
                 show(&host.call(&words, call))
             };
@@ -132,7 +135,7 @@ fn a_cluster_has_one_database_for_scripts_too() {
                 "SELECT 1",
                 "SELECT 99",
             ];
-            Ok::<_, ()>(commands.map(told))
+            Ok::<_, ()>(commands.map(reply_of))
         });
         replies.unwrap()
     };
@@ -148,11 +151,11 @@ fn a_cluster_has_one_database_for_scripts_too() {
 
 #[test]
 fn a_script_belongs_where_its_first_key_is() {
-    let (here, there) = (slot_of(b"{t}"), slot_of(b"{u}"));
+    let (local, there) = (slot_of(b"{t}"), slot_of(b"{u}"));
     let elsewhere = |declared: Option<Slot>, keys: &[&[u8]]| {
         let mut kv = MemKv::default();
         let found = kv.transact(|kv| {
-            let (serves, mut log) = (|slot: Slot| slot == here, |_: LogLevel, _: &[u8]| {});
+            let (serves, mut log) = (|slot: Slot| slot == local, |_: LogLevel, _: &[u8]| {});
             let mut host = TableHost::new(kv, cx(), declared, &serves, &mut log);
             let call = Call { protocol: Protocol::Resp2, read_only: false, cross_slot: true };
             for &key in keys {
@@ -164,11 +167,11 @@ fn a_script_belongs_where_its_first_key_is() {
     };
     assert_eq!(elsewhere(None, &[b"a{u}", b"a{t}", b"a{v}"]), Some(there));
     assert_eq!(elsewhere(None, &[b"a{t}", b"a{u}"]), None);
-    assert_eq!(elsewhere(Some(here), &[b"a{u}"]), None);
+    assert_eq!(elsewhere(Some(local), &[b"a{u}"]), None);
 }
 
 #[test]
-fn what_declares_no_cluster_is_refused_in_one() {
+fn no_cluster_scripts_are_refused_in_cluster_mode() {
     let script = "#!lua flags=no-cluster\nreturn 1";
     assert_eq!(run(script, &[], |_| {}).0, Err(ScriptError::NoCluster));
     assert_eq!(run(script, &[], |request| request.cluster = false).0, Ok(Reply::Int(1)));
@@ -185,31 +188,37 @@ fn a_failed_command_leaves_nothing_and_its_predecessors_stay() {
     let Ok(Reply::Error(text)) = result else { panic!("the script fails by itself") };
     assert!(text.starts_with(b"ERR value is not an integer or out of range script: "));
     assert_eq!(kv.clone().pairs().count(), kv.len());
-    let mut here = Here { kv, ..Here::default() };
-    assert_eq!(show(&here.run(&[b"HGETALL", b"h{t}"])), "[\"f\", \"x\"]");
-    assert_eq!(show(&here.run(&[b"GET", b"n{t}"])), "\"x\"");
-    assert_eq!(show(&here.run(&[b"DBSIZE"])), ":2");
+    let mut local = MemoryServer { kv, ..MemoryServer::default() };
+    assert_eq!(show(&local.run(&[b"HGETALL", b"h{t}"])), "[\"f\", \"x\"]");
+    assert_eq!(show(&local.run(&[b"GET", b"n{t}"])), "\"x\"");
+    assert_eq!(show(&local.run(&[b"DBSIZE"])), ":2");
 }
 
 #[test]
 fn commands_of_the_proxy_mean_something() {
-    assert_eq!(told("return redis.call('ping', 'x')", &[]), "\"x\"");
-    assert_eq!(told("return redis.call('time')", &[]), "[\"1700000000\", \"123000\"]");
-    assert_eq!(told("return redis.call('select', 'x')", &[]), "-ERR value is not an integer or out of range");
-    let range = "-ERR value is out of range, value must between -2147483648 and 2147483647";
-    assert_eq!(told("return redis.call('select', 99999999999)", &[]), range);
-    let arity = "-ERR wrong number of arguments for 'ping' command";
-    assert_eq!(told("return redis.call('ping', 'a', 'b')", &[]), arity);
-    assert_eq!(told("redis.call('set', 'k{t}', 1) return redis.call('keys', '*')", &[]), "[\"k{t}\"]");
-    assert_eq!(told("redis.call('set', 'k{t}', 1) return redis.call('scan', 0)", &[]), "[\"0\", [\"k{t}\"]]");
+    assert_eq!(reply_of("return redis.call('ping', 'x')", &[]), "\"x\"");
+    assert_eq!(reply_of("return redis.call('time')", &[]), "[\"1700000000\", \"123000\"]");
     assert_eq!(
-        told("return redis.call('client', 'list')", &[]),
+        reply_of("return redis.call('select', 'x')", &[]),
+        "-ERR value is not an integer or out of range"
+    );
+    let range = "-ERR value is out of range, value must between -2147483648 and 2147483647";
+    assert_eq!(reply_of("return redis.call('select', 99999999999)", &[]), range);
+    let arity = "-ERR wrong number of arguments for 'ping' command";
+    assert_eq!(reply_of("return redis.call('ping', 'a', 'b')", &[]), arity);
+    assert_eq!(reply_of("redis.call('set', 'k{t}', 1) return redis.call('keys', '*')", &[]), "[\"k{t}\"]");
+    assert_eq!(
+        reply_of("redis.call('set', 'k{t}', 1) return redis.call('scan', 0)", &[]),
+        "[\"0\", [\"k{t}\"]]"
+    );
+    assert_eq!(
+        reply_of("return redis.call('client', 'list')", &[]),
         "-ERR This Redis command is not allowed from script"
     );
     let version = "return string.match(redis.call('info', 'server'), 'redis_version:(%S+)')";
-    assert_eq!(told(version, &[]), "\"7.2.6\"");
-    assert_eq!(told("return redis.call('info') == redis.call('info', 'ALL') and 1", &[]), ":1");
-    assert_eq!(told("return redis.call('info', 'memory')", &[]), "\"\"");
+    assert_eq!(reply_of(version, &[]), "\"7.2.6\"");
+    assert_eq!(reply_of("return redis.call('info') == redis.call('info', 'ALL') and 1", &[]), ":1");
+    assert_eq!(reply_of("return redis.call('info', 'memory')", &[]), "\"\"");
 }
 
 #[test]
@@ -217,5 +226,5 @@ fn random_commands_differ_within_a_script() {
     let script = "for i = 1, 100 do redis.call('sadd', 's{t}', i) end
         local first = redis.call('srandmember', 's{t}')
         for i = 1, 20 do if redis.call('srandmember', 's{t}') ~= first then return 'differs' end end";
-    assert_eq!(told(script, &[]), "\"differs\"");
+    assert_eq!(reply_of(script, &[]), "\"differs\"");
 }

@@ -28,27 +28,27 @@ impl ClusterState {
             .filter(|(id, proxy)| is_there(id, proxy))
             .map(|(id, proxy)| {
                 let master = proxy.master_id.clone().filter(|master| is_member(master));
-                (id.clone(), Announced { slots: self.given_slots(proxy), master })
+                (id.clone(), Announced { slots: self.assigned_slots(proxy), master })
             })
             .collect();
-        let mut without_heir = Vec::new();
+        let mut without_replica = Vec::new();
         for (away, proxy) in members().filter(|(id, proxy)| !is_there(id, proxy)) {
-            let slots = self.given_slots(proxy);
+            let slots = self.assigned_slots(proxy);
             let followers = roles.iter().filter(|(_, role)| role.master.as_ref() == Some(away));
             let followers: Vec<ProxyId> = followers.map(|(id, _)| id.clone()).collect();
-            let Some(heir) = followers.first() else {
-                without_heir.push(slots);
+            let Some(successor) = followers.first() else {
+                without_replica.push(slots);
                 continue;
             };
             for follower in &followers {
-                let role = match follower == heir {
+                let role = match follower == successor {
                     true => Announced { slots: slots.clone(), master: None },
-                    false => Announced { slots: SlotSet::default(), master: Some(heir.clone()) },
+                    false => Announced { slots: SlotSet::default(), master: Some(successor.clone()) },
                 };
                 roles.insert(follower.clone(), role);
             }
         }
-        for slots in without_heir.into_iter().filter(|slots| !slots.is_empty()) {
+        for slots in without_replica.into_iter().filter(|slots| !slots.is_empty()) {
             let masters = roles.values_mut().filter(|role| role.master.is_none());
             if let Some(stand_in) = masters.min_by_key(|role| role.slots.len()) {
                 stand_in.slots = stand_in.slots.union(&slots);
@@ -71,7 +71,7 @@ impl ClusterState {
     fn slots_seen_by(&self, proxy: &ProxyId, asked: Option<&ProxyId>) -> SlotSet {
         let Some(known) = self.proxies.get(proxy) else { return SlotSet::default() };
         if self.is_first_format() {
-            return self.given_slots(known);
+            return self.assigned_slots(known);
         }
         self.announced(known.realm, asked).remove(proxy).unwrap_or_default().slots
     }
@@ -86,13 +86,13 @@ impl ClusterState {
     }
 
     /// Returns the slots that are assigned to a proxy, live or dead.
-    pub(crate) fn given_slots(&self, proxy: &Proxy) -> SlotSet {
+    pub(crate) fn assigned_slots(&self, proxy: &Proxy) -> SlotSet {
         if self.is_first_format() { self.fronted_slots(proxy) } else { proxy.slots.clone() }
     }
 
     /// Redistributes the slots if the live masters' shares are uneven or a slot is unassigned. Does nothing
     /// once slots have been assigned by hand.
-    pub(crate) fn keep_shares(&mut self) {
+    pub(crate) fn rebalance_if_needed(&mut self) {
         if self.is_first_format() || self.slots_by_hand {
             return;
         }

@@ -79,14 +79,14 @@ pub enum SlotMark {
 }
 
 /// The text of the status reply to a successful topology change, such as `OK`.
-pub type Said = String;
+pub type ReplyText = String;
 
 const OK: &str = "OK";
 
 impl ClusterState {
     /// Applies `change` on behalf of proxy `at`. A refusal may leave the state partly changed, so call this
     /// on a copy.
-    pub(crate) fn change(&mut self, at: &ProxyId, change: &Change) -> Result<Said, Refused> {
+    pub(crate) fn change(&mut self, at: &ProxyId, change: &Change) -> Result<ReplyText, Refused> {
         self.proxy(at)?;
         match change {
             Change::Meet { node } => self.meet(at, node),
@@ -125,9 +125,9 @@ impl ClusterState {
     }
 
     fn forget(&mut self, at: &ProxyId, node: &str) -> Result<(), Refused> {
-        let known = match self.find(at, node).or_else(|unknown| self.left_alone(node).ok_or(unknown)) {
+        let known = match self.find(at, node).or_else(|unknown| self.find_orphan(node).ok_or(unknown)) {
             Ok(known) => known,
-            Err(_) if self.are_parted(at, node) => return Ok(()),
+            Err(_) if self.already_forgotten(at, node) => return Ok(()),
             Err(unknown) => return Err(unknown),
         };
         if known == *at {
@@ -137,12 +137,12 @@ impl ClusterState {
             return Err(Refused::ForgetMyMaster);
         }
         self.hand_over(&known);
-        if !self.has_nothing(&known) {
+        if !self.has_no_slots(&known) {
             // No live proxy could take the slots, so the requesting proxy takes them: it is evidently
             // running.
-            self.succeed(&known, at)?;
+            self.promote_successor(&known, at)?;
         }
-        self.leave(&known)?;
+        self.isolate(&known)?;
         if !self.proxy(&known)?.live {
             self.proxies.remove(&known);
             // If the dead proxy returns, it has the id derived from its address, so remember that id too.
@@ -153,7 +153,7 @@ impl ClusterState {
 
     /// Returns true if `at` or the node `shown` has already been forgotten, so that a FORGET between them has
     /// nothing to do.
-    fn are_parted(&self, at: &ProxyId, shown: &str) -> bool {
+    fn already_forgotten(&self, at: &ProxyId, shown: &str) -> bool {
         let me = self.proxies.get(at).and_then(|me| me.alias.as_ref()).unwrap_or(at);
         let am_forgotten = self.forgotten.contains(me) && self.by_shown_id(shown).is_some();
         am_forgotten || ProxyId::parse(shown).is_some_and(|id| self.forgotten.contains(&id))
@@ -161,15 +161,15 @@ impl ClusterState {
 
     /// Returns the node with id `shown` if its whole realm is dead. Any proxy may forget such a node, and
     /// takes over its slots.
-    fn left_alone(&self, shown: &str) -> Option<ProxyId> {
+    fn find_orphan(&self, shown: &str) -> Option<ProxyId> {
         let (id, proxy) = self.by_shown_id(shown)?;
         let is_known = self.live_proxies().any(|(_, other)| other.realm == proxy.realm);
         (!is_known).then(|| id.clone())
     }
 
     /// Moves proxy `id` into a realm of its own, and clears its slots, its master and all references to it.
-    fn leave(&mut self, id: &ProxyId) -> Result<(), Refused> {
-        self.first_call_back(id);
+    fn isolate(&mut self, id: &ProxyId) -> Result<(), Refused> {
+        self.first_cancel_moves(id);
         for other in self.proxies.values_mut() {
             other.master_id = other.master_id.take().filter(|master| master != id);
             other.migrating.retain(|_, target| target != id);
@@ -221,8 +221,8 @@ impl ClusterState {
 
     fn reset(&mut self, at: &ProxyId, hard: bool) -> Result<(), Refused> {
         // Unassign only the proxy's own slots, not those that it serves in place of a dead master.
-        self.unassign(&self.given_slots(self.proxy(at)?));
-        self.leave(at)?;
+        self.unassign(&self.assigned_slots(self.proxy(at)?));
+        self.isolate(at)?;
         let next = self.next_version();
         let me = self.proxy_mut(at)?;
         if hard {
@@ -245,12 +245,12 @@ impl ClusterState {
         Ok(())
     }
 
-    fn bump_epoch(&mut self, at: &ProxyId) -> Result<Said, Refused> {
+    fn bump_epoch(&mut self, at: &ProxyId) -> Result<ReplyText, Refused> {
         let epoch = self.proxy(at)?.config_epoch;
         if epoch != 0 && epoch == self.current_epoch {
             return Ok(format!("STILL {epoch}"));
         }
-        self.outrank(at)?;
+        self.bump_config_epoch(at)?;
         Ok(format!("BUMPED {}", self.current_epoch))
     }
 
@@ -259,17 +259,17 @@ impl ClusterState {
         if !self.proxy(&master)?.live && !force {
             return Err(Refused::MasterDown);
         }
-        self.succeed(&master, at)
+        self.promote_successor(&master, at)
     }
 
     /// Returns true if the proxy is dead and still has slots or live replicas.
-    pub(crate) fn is_to_be_succeeded(&self, id: &ProxyId) -> bool {
+    pub(crate) fn needs_successor(&self, id: &ProxyId) -> bool {
         let Some(left) = self.proxies.get(id).filter(|proxy| !proxy.live) else { return false };
         let follows = |other: &Proxy| other.master_id.as_ref() == Some(id) && other.realm == left.realm;
-        !self.has_nothing(id) || self.live_proxies().any(|(_, other)| follows(other))
+        !self.has_no_slots(id) || self.live_proxies().any(|(_, other)| follows(other))
     }
 
-    fn has_nothing(&self, id: &ProxyId) -> bool {
+    fn has_no_slots(&self, id: &ProxyId) -> bool {
         self.proxies.get(id).is_none_or(|proxy| proxy.fronts.is_empty() && proxy.slots.is_empty())
     }
 
@@ -286,13 +286,13 @@ impl ClusterState {
         let successor = replica.or(master).or_else(|| others().next()).map(|(id, _)| id.clone());
         if let Some(successor) = successor {
             // This cannot fail, because both proxies exist.
-            let _ = self.succeed(id, &successor);
+            let _ = self.promote_successor(id, &successor);
         }
     }
 
     /// Makes `successor` the master of the slots of `id`, and makes `id` and its replicas replicas of
     /// `successor`.
-    pub(super) fn succeed(&mut self, id: &ProxyId, successor: &ProxyId) -> Result<(), Refused> {
+    pub(super) fn promote_successor(&mut self, id: &ProxyId, successor: &ProxyId) -> Result<(), Refused> {
         let groups = std::mem::take(&mut self.proxy_mut(id)?.fronts);
         let slots = std::mem::take(&mut self.proxy_mut(id)?.slots);
         let migrating = std::mem::take(&mut self.proxy_mut(id)?.migrating);
@@ -309,11 +309,11 @@ impl ClusterState {
                 proxy.master_id = Some(successor.clone());
             }
         }
-        self.outrank(successor)
+        self.bump_config_epoch(successor)
     }
 
     /// Gives the proxy a new, highest config epoch, as Redis does for a node that takes over slots.
-    pub(crate) fn outrank(&mut self, id: &ProxyId) -> Result<(), Refused> {
+    pub(crate) fn bump_config_epoch(&mut self, id: &ProxyId) -> Result<(), Refused> {
         self.current_epoch += 1;
         self.proxy_mut(id)?.config_epoch = self.current_epoch;
         Ok(())

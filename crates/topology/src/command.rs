@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Broken, Change, Classes, ClusterState, GroupId, LibraryChange, LibraryRefused, ProxyId, ReplicaId, Said,
-    SlotSet, Start, StoreId, UsersChange, Version, check,
+    Change, Classes, ClusterState, GroupId, InvariantViolation, LibraryChange, LibraryRefused, ProxyId,
+    ReplicaId, ReplyText, SlotSet, Start, StoreId, UsersChange, Version, check,
 };
 
 /// One change of the cluster state, serialised as JSON (`{"do": "group_formed", "group": 3}`).
@@ -205,7 +205,7 @@ pub struct Outcome {
     /// True if the command changed the state; false if the requested state already held.
     pub changed: bool,
     /// The reply to each change of a [`Command::Cluster`]; empty for other commands.
-    pub replies: Vec<Result<Said, Refused>>,
+    pub replies: Vec<Result<ReplyText, Refused>>,
 }
 
 /// The reason why a command was refused. Its text is the error reply that a Redis client gets.
@@ -299,7 +299,7 @@ pub enum Refused {
     #[error(transparent)]
     Library(#[from] LibraryRefused),
     #[error("ERR {0}")]
-    Invariant(#[from] Broken),
+    Invariant(#[from] InvariantViolation),
 }
 
 impl ClusterState {
@@ -313,7 +313,7 @@ impl ClusterState {
     pub fn apply_avoiding(&mut self, cmd: &Command, silent: &BTreeSet<StoreId>) -> Result<Outcome, Refused> {
         let mut next = self.clone();
         let replies = next.transition(cmd)?;
-        next.keep_shares();
+        next.rebalance_if_needed();
         next.avoid(silent, GroupId(self.next_id));
         let changed = next != *self;
         if changed {

@@ -63,9 +63,9 @@ impl ClusterState {
         for group in self.groups.values_mut() {
             group.slots = group.slots.union(&std::mem::take(&mut group.detached).slots);
         }
-        let homeless = SlotSet::all().difference(&SlotSet::union_of(self.groups.values().map(|g| &g.slots)));
+        let unowned = SlotSet::all().difference(&SlotSet::union_of(self.groups.values().map(|g| &g.slots)));
         if let Some(group) = self.groups.values_mut().min_by_key(|group| group.slots.len()) {
-            group.slots = group.slots.union(&homeless);
+            group.slots = group.slots.union(&unowned);
         }
         self.format = 1;
     }
@@ -108,7 +108,7 @@ impl ClusterState {
             }
             let known = &self.proxy(id)?.fronts;
             if role.fronts.iter().any(|group| !known.contains(group)) {
-                self.outrank(id)?;
+                self.bump_config_epoch(id)?;
             }
             let proxy = self.proxy_mut(id)?;
             proxy.fronts.clone_from(&role.fronts);
@@ -184,7 +184,7 @@ impl ClusterState {
     }
 
     /// Cancels the slot moves towards `target`, so that the slots' original groups serve them again.
-    pub(crate) fn first_call_back(&mut self, target: &ProxyId) {
+    pub(crate) fn first_cancel_moves(&mut self, target: &ProxyId) {
         let coming = self.moving.iter().filter(|(_, to)| *to == target);
         let coming = SlotSet::from_slots(coming.filter_map(|(&number, _)| Slot::new(number)));
         self.moving.retain(|_, to| to != target);
@@ -198,7 +198,7 @@ impl ClusterState {
 
     /// Applies the report of group `id`'s leader, made at version `seen_at`, that of its detached slots only
     /// `in_use` hold keys. Empty slots complete their moves; the others' moves are cancelled.
-    pub(crate) fn first_looked_through(
+    pub(crate) fn first_detached_checked(
         &mut self,
         id: GroupId,
         seen_at: Version,
@@ -233,7 +233,7 @@ impl ClusterState {
         if self.proxy(target).is_ok_and(|proxy| proxy.master_id.is_none()) {
             let group = self.primary_group(target)?;
             self.give(group, &slots)?;
-            self.outrank(target)?;
+            self.bump_config_epoch(target)?;
             self.close_slots(&slots);
         } else {
             self.give(from, &slots)?;

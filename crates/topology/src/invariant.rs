@@ -6,7 +6,7 @@ use crate::{ClusterState, Group, GroupId, ProxyId, ReplicaId, SlotSet, StoreId};
 
 /// A violated invariant of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum InvariantViolation {
     #[error("the keys of slot {0} would be in two groups")]
     SlotOwnedTwice(u16),
     #[error("slot {0} would have two masters")]
@@ -34,9 +34,9 @@ pub enum Broken {
 }
 
 /// Checks all invariants of the cluster state, and returns the first violation.
-pub fn check(state: &ClusterState) -> Result<(), Broken> {
-    once(state.groups.values().map(|group| &group.slots)).map_err(Broken::SlotOwnedTwice)?;
-    once(state.proxies.values().map(|proxy| &proxy.slots)).map_err(Broken::SlotAnnouncedTwice)?;
+pub fn check(state: &ClusterState) -> Result<(), InvariantViolation> {
+    once(state.groups.values().map(|group| &group.slots)).map_err(InvariantViolation::SlotOwnedTwice)?;
+    once(state.proxies.values().map(|proxy| &proxy.slots)).map_err(InvariantViolation::SlotAnnouncedTwice)?;
     ids_are_allocated_once(state)?;
     for (&id, group) in &state.groups {
         replicas_are_spread(state, id, group)?;
@@ -54,69 +54,69 @@ fn once<'a>(sets: impl Iterator<Item = &'a SlotSet>) -> Result<(), u16> {
     overlap.map_or(Ok(()), |pair| Err(pair[1].0))
 }
 
-fn ids_are_allocated_once(state: &ClusterState) -> Result<(), Broken> {
+fn ids_are_allocated_once(state: &ClusterState) -> Result<(), InvariantViolation> {
     let mut seen = BTreeSet::new();
     let replicas = state.groups.values().flat_map(|g| g.replicas.iter().map(|r| r.id.0));
     for id in state.groups.keys().map(|g| g.0).chain(replicas) {
         if id >= state.next_id {
-            return Err(Broken::Unallocated(id));
+            return Err(InvariantViolation::Unallocated(id));
         }
         if !seen.insert(id) {
-            return Err(Broken::IdTwice(id));
+            return Err(InvariantViolation::IdTwice(id));
         }
     }
     Ok(())
 }
 
-fn replicas_are_spread(state: &ClusterState, id: GroupId, group: &Group) -> Result<(), Broken> {
+fn replicas_are_spread(state: &ClusterState, id: GroupId, group: &Group) -> Result<(), InvariantViolation> {
     if group.replicas.is_empty() {
-        return Err(Broken::NoReplica(id));
+        return Err(InvariantViolation::NoReplica(id));
     }
     let mut stores = BTreeSet::new();
     for replica in &group.replicas {
         if !state.stores.contains_key(&replica.store) {
-            return Err(Broken::UnknownStore { replica: replica.id, store: replica.store });
+            return Err(InvariantViolation::UnknownStore { replica: replica.id, store: replica.store });
         }
         if !stores.insert(replica.store) {
-            return Err(Broken::StoreTwice { group: id, store: replica.store });
+            return Err(InvariantViolation::StoreTwice { group: id, store: replica.store });
         }
     }
     Ok(())
 }
 
-fn names_are_unique(state: &ClusterState) -> Result<(), Broken> {
+fn names_are_unique(state: &ClusterState) -> Result<(), InvariantViolation> {
     let mut names = BTreeSet::new();
     for node in state.stores.values().filter(|node| !node.gone) {
         if !names.insert(&node.name) {
-            return Err(Broken::NameTwice(node.name.clone()));
+            return Err(InvariantViolation::NameTwice(node.name.clone()));
         }
     }
     Ok(())
 }
 
-fn groups_are_fronted_once(state: &ClusterState) -> Result<(), Broken> {
+fn groups_are_fronted_once(state: &ClusterState) -> Result<(), InvariantViolation> {
     let mut fronted = BTreeSet::new();
     for (id, proxy) in &state.proxies {
         for &group in &proxy.fronts {
             if !state.groups.contains_key(&group) {
-                return Err(Broken::FrontsNothing { proxy: id.clone(), group });
+                return Err(InvariantViolation::FrontsNothing { proxy: id.clone(), group });
             }
             if !fronted.insert(group) {
-                return Err(Broken::FrontedTwice(group));
+                return Err(InvariantViolation::FrontedTwice(group));
             }
         }
     }
     Ok(())
 }
 
-fn masters_are_masters(state: &ClusterState) -> Result<(), Broken> {
+fn masters_are_masters(state: &ClusterState) -> Result<(), InvariantViolation> {
     for (id, proxy) in &state.proxies {
         let Some(master) = &proxy.master_id else { continue };
         if !(proxy.fronts.is_empty() && proxy.slots.is_empty()) {
-            return Err(Broken::MasterAndReplica(id.clone()));
+            return Err(InvariantViolation::MasterAndReplica(id.clone()));
         }
         if state.proxies.get(master).is_none_or(|m| m.master_id.is_some()) {
-            return Err(Broken::NoMaster(id.clone()));
+            return Err(InvariantViolation::NoMaster(id.clone()));
         }
     }
     Ok(())

@@ -19,10 +19,10 @@ pub mod users;
 pub mod view;
 
 pub use announced::Announced;
-pub use change::{Change, Said, SlotMark};
+pub use change::{Change, ReplyText, SlotMark};
 pub use command::{Command, Outcome, Refused, Role};
 pub use id::{GroupId, MetaId, ProxyId, ReplicaId, StoreId, Version};
-pub use invariant::{Broken, check};
+pub use invariant::{InvariantViolation, check};
 pub use libraries::{
     LIBRARIES_BYTES_MAX, Libraries, LibraryChange, LibraryRecord, LibraryRefused, RestorePolicy,
 };

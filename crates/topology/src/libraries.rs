@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_already_may_be_done_by_others_as_well() {
+    fn a_change_repeated_on_every_master_succeeds() {
         let mut libraries = Libraries::default();
         let load = |function: &str| LibraryChange::Load {
             library: library("a", &[function], b"code"),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn restoring_joins_replaces_or_begins_anew() {
+    fn restore_policies_append_replace_or_flush() {
         let restore = |libraries: &[LibraryRecord], policy| LibraryChange::Restore {
             libraries: libraries.to_vec(),
             policy,
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_an_end_to_it() {
+    fn the_total_size_is_bounded() {
         let mut libraries = Libraries::default();
         let half = vec![0; LIBRARIES_BYTES_MAX / 2];
         let load = |name: &str, stored: &[u8]| LibraryChange::Load {

@@ -69,41 +69,41 @@ pub struct LeaderReport {
 }
 
 /// Returns the commands that meta should propose now, in order; none if the cluster has reached its goal.
-pub fn next_step(state: &ClusterState, seen: &Observed, policy: &Policy) -> Vec<Command> {
+pub fn next_step(state: &ClusterState, observed: &Observed, policy: &Policy) -> Vec<Command> {
     if state.cluster_id.is_empty() {
-        let cluster_id = seen.fresh_cluster_id.clone();
+        let cluster_id = observed.fresh_cluster_id.clone();
         return vec![Command::Init { cluster_id, replication: policy.replication, format: FORMAT }];
     }
-    let liveness = proxy_liveness(state, seen);
+    let liveness = proxy_liveness(state, observed);
     if !liveness.is_empty() {
         return liveness;
     }
-    let renewed = renewed(state, seen);
+    let renewed = renewed(state, observed);
     if !renewed.is_empty() {
         return renewed;
     }
-    let next_format = seen.format.min(FORMAT);
+    let next_format = observed.format.min(FORMAT);
     if state.format < next_format {
         return vec![Command::RaiseFormat { format: next_format }];
     }
     let mut steps: Vec<Command> = Vec::new();
-    steps.extend(bootstrap(state, seen, policy));
-    steps.extend(formed(state, seen));
-    steps.extend(given_up(state, seen));
-    steps.extend(placement(state, seen));
-    steps.extend(departures(state, seen));
-    steps.extend(namespaces(state, seen));
-    steps.extend(long_gone(state));
-    steps.extend(left_behind(state));
+    steps.extend(bootstrap(state, observed, policy));
+    steps.extend(formed(state, observed));
+    steps.extend(give_up_steps(state, observed));
+    steps.extend(placement(state, observed));
+    steps.extend(departures(state, observed));
+    steps.extend(namespaces(state, observed));
+    steps.extend(stale_proxy_steps(state));
+    steps.extend(hand_over_steps(state));
     steps
 }
 
-fn proxy_liveness(state: &ClusterState, seen: &Observed) -> Vec<Command> {
+fn proxy_liveness(state: &ClusterState, observed: &Observed) -> Vec<Command> {
     let is = |proxy: &ProxyId, incarnation: u64, live: bool| {
         state.proxies.get(proxy).is_some_and(|p| p.incarnation == incarnation && p.live == live)
     };
-    let expired = seen.expired_proxies.iter().filter(|(id, incarnation)| is(id, *incarnation, true));
-    let returned = seen.returned_proxies.iter().filter(|(id, incarnation)| is(id, *incarnation, false));
+    let expired = observed.expired_proxies.iter().filter(|(id, incarnation)| is(id, *incarnation, true));
+    let returned = observed.returned_proxies.iter().filter(|(id, incarnation)| is(id, *incarnation, false));
     expired
         .map(|(id, incarnation)| Command::ProxyLeaseExpired { proxy: id.clone(), incarnation: *incarnation })
         .chain(
@@ -116,40 +116,40 @@ fn proxy_liveness(state: &ClusterState, seen: &Observed) -> Vec<Command> {
 }
 
 /// Returns the number of healthy storage nodes while it is too small to create the groups, or else `None`.
-pub fn too_few_stores(state: &ClusterState, seen: &Observed, policy: &Policy) -> Option<u32> {
-    let ready = ready_stores(state, seen);
+pub fn too_few_stores(state: &ClusterState, observed: &Observed, policy: &Policy) -> Option<u32> {
+    let ready = ready_stores(state, observed);
     (state.groups.is_empty() && ready < policy.expected_stores.max(1)).then_some(ready)
 }
 
-fn ready_stores(state: &ClusterState, seen: &Observed) -> u32 {
-    state.present_stores().filter(|store| seen.healthy_stores.contains(store)).count() as u32
+fn ready_stores(state: &ClusterState, observed: &Observed) -> u32 {
+    state.present_stores().filter(|store| observed.healthy_stores.contains(store)).count() as u32
 }
 
-fn bootstrap(state: &ClusterState, seen: &Observed, policy: &Policy) -> Option<Command> {
-    if !state.groups.is_empty() || too_few_stores(state, seen, policy).is_some() {
+fn bootstrap(state: &ClusterState, observed: &Observed, policy: &Policy) -> Option<Command> {
+    if !state.groups.is_empty() || too_few_stores(state, observed, policy).is_some() {
         return None;
     }
-    let groups = if policy.groups == 0 { ready_stores(state, seen) } else { policy.groups };
+    let groups = if policy.groups == 0 { ready_stores(state, observed) } else { policy.groups };
     Some(Command::Bootstrap { groups })
 }
 
-fn formed<'a>(state: &'a ClusterState, seen: &'a Observed) -> impl Iterator<Item = Command> + 'a {
+fn formed<'a>(state: &'a ClusterState, observed: &'a Observed) -> impl Iterator<Item = Command> + 'a {
     let unformed = state.groups.iter().filter(|(_, group)| !group.formed);
     unformed
-        .filter(|(id, _)| seen.leaders.get(id).is_some_and(|leader| !leader.voters.is_empty()))
+        .filter(|(id, _)| observed.leaders.get(id).is_some_and(|leader| !leader.voters.is_empty()))
         .map(|(&group, _)| Command::GroupFormed { group })
 }
 
 /// Returns commands that recreate leaderless groups that can never form. The remaining replicas must be known
 /// to be blank, because a group may have formed and lost its majority before meta heard of it.
-fn renewed(state: &ClusterState, seen: &Observed) -> Vec<Command> {
-    if ready_stores(state, seen) == 0 {
+fn renewed(state: &ClusterState, observed: &Observed) -> Vec<Command> {
+    if ready_stores(state, observed) == 0 {
         return Vec::new();
     }
-    let unled = state.groups.iter().filter(|(id, _)| !seen.leaders.contains_key(id));
+    let unled = state.groups.iter().filter(|(id, _)| !observed.leaders.contains_key(id));
     let is_blank = |group: &Group| {
         let mut left = group.replicas.iter().filter(|replica| !state.is_gone(replica));
-        left.all(|replica| seen.blank.contains(&replica.id))
+        left.all(|replica| observed.blank.contains(&replica.id))
     };
     let lost = unled.filter(|(_, group)| state.can_never_form(group) && is_blank(group));
     lost.map(|(&group, _)| Command::RenewGroup { group }).collect()
@@ -157,20 +157,20 @@ fn renewed(state: &ClusterState, seen: &Observed) -> Vec<Command> {
 
 /// Returns commands that give up silent stores for which a replacement waits, if no group needs their data,
 /// and that drop the replicas excluded by `miraft recover`.
-fn given_up(state: &ClusterState, seen: &Observed) -> Vec<Command> {
+fn give_up_steps(state: &ClusterState, observed: &Observed) -> Vec<Command> {
     let awaited = state.stores.values().filter_map(|node| node.waits_for);
-    let missing: BTreeSet<StoreId> = awaited.filter(|store| seen.silent_stores.contains(store)).collect();
+    let missing: BTreeSet<StoreId> = awaited.filter(|store| observed.silent_stores.contains(store)).collect();
     let dispensable = missing.iter().filter(|store| {
         let mut groups =
             state.groups.iter().filter(|(_, group)| group.replicas.iter().any(|r| r.store == **store));
-        groups.all(|(id, group)| can_do_without(state, seen, (*id, group), &missing))
+        groups.all(|(id, group)| can_lose_stores(state, observed, (*id, group), &missing))
     });
     let mut steps: Vec<Command> = dispensable.map(|&store| Command::GiveUpStore { store }).collect();
     for (&id, group) in &state.groups {
-        let Some(leader) = seen.leaders.get(&id) else { continue };
+        let Some(leader) = observed.leaders.get(&id) else { continue };
         let cut_off = group.replicas.iter().filter(|replica| leader.cut_off.contains(&replica.id));
         steps.extend(cut_off.filter(|replica| !state.is_gone(replica)).map(|replica| {
-            match seen.healthy_stores.contains(&replica.store) {
+            match observed.healthy_stores.contains(&replica.store) {
                 true => Command::RemoveReplica { group: id, replica: replica.id },
                 false => Command::GiveUpStore { store: replica.store },
             }
@@ -181,44 +181,44 @@ fn given_up(state: &ClusterState, seen: &Observed) -> Vec<Command> {
 
 /// Returns true if the group can lose the `missing` stores safely: it has a leader and a healthy majority
 /// without them, or it has not formed and its other replicas are blank.
-fn can_do_without(
+fn can_lose_stores(
     state: &ClusterState,
-    seen: &Observed,
+    observed: &Observed,
     (id, group): (GroupId, &Group),
     missing: &BTreeSet<StoreId>,
 ) -> bool {
     let mut others = group.replicas.iter().filter(|r| !missing.contains(&r.store) && !state.is_gone(r));
-    let Some(leader) = seen.leaders.get(&id) else {
-        return !group.formed && others.all(|replica| seen.blank.contains(&replica.id));
+    let Some(leader) = observed.leaders.get(&id) else {
+        return !group.formed && others.all(|replica| observed.blank.contains(&replica.id));
     };
-    let healthy = others.filter(|replica| seen.healthy_stores.contains(&replica.store));
+    let healthy = others.filter(|replica| observed.healthy_stores.contains(&replica.store));
     let healthy: BTreeSet<ReplicaId> = healthy.map(|replica| replica.id).collect();
     !missing.contains(&leader.store) && leader.voters.intersection(&healthy).count() > leader.voters.len() / 2
 }
 
 /// Returns commands that replace replicas on lost or draining stores, add missing replicas, and balance
 /// replicas over stores. Each group changes one replica at a time, and only while its others are healthy.
-fn placement(state: &ClusterState, seen: &Observed) -> Vec<Command> {
+fn placement(state: &ClusterState, observed: &Observed) -> Vec<Command> {
     let mut load = replicas_per_store(state);
     let mut steps = Vec::new();
     let mut are_settled = true;
     for (&id, group) in &state.groups {
-        let leader = seen.leaders.get(&id);
+        let leader = observed.leaders.get(&id);
         let is_cut_off = |leader: &&LeaderReport| {
             group.replicas.iter().any(|r| leader.cut_off.contains(&r.id) && !state.is_gone(r))
         };
-        let leader = leader.filter(|_| group.formed && others_well(state, seen, group));
+        let leader = leader.filter(|_| group.formed && others_healthy(state, observed, group));
         let Some(leader) = leader.filter(|leader| !is_cut_off(leader)) else {
             are_settled = false;
             continue;
         };
-        let departing = departing_replica(state, seen, leader, group);
+        let departing = departing_replica(state, observed, leader, group);
         let lacking = (group.replicas.len() as u32) < state.replication && is_settled(state, leader, group);
         are_settled &= departing.is_none() && is_settled(state, leader, group) && group.leaving.is_empty();
         if departing.is_none() && !lacking {
             continue;
         }
-        let Some(store) = emptiest_store(seen, group, &load) else { continue };
+        let Some(store) = emptiest_store(observed, group, &load) else { continue };
         *load.entry(store).or_default() += 1;
         steps.push(match departing {
             Some(old) => Command::ReplaceReplica { group: id, old: old.id, new_store: store },
@@ -226,18 +226,18 @@ fn placement(state: &ClusterState, seen: &Observed) -> Vec<Command> {
         });
     }
     if steps.is_empty() && are_settled && state.format >= 2 {
-        steps.extend(balance(state, seen, &load));
+        steps.extend(balance(state, observed, &load));
     }
     steps
 }
 
 /// Returns a command that moves one replica from the fullest store to the emptiest, if their counts differ by
 /// at least two.
-fn balance(state: &ClusterState, seen: &Observed, load: &BTreeMap<StoreId, usize>) -> Option<Command> {
+fn balance(state: &ClusterState, observed: &Observed, load: &BTreeMap<StoreId, usize>) -> Option<Command> {
     let (&fullest, &most) = load.iter().max_by_key(|(_, count)| **count)?;
     state.groups.iter().find_map(|(&id, group)| {
         let old = group.replicas.iter().find(|replica| replica.store == fullest)?;
-        let new_store = emptiest_store(seen, group, load)?;
+        let new_store = emptiest_store(observed, group, load)?;
         (load[&new_store] + 2 <= most).then_some(Command::ReplaceReplica {
             group: id,
             old: old.id,
@@ -247,14 +247,14 @@ fn balance(state: &ClusterState, seen: &Observed, load: &BTreeMap<StoreId, usize
 }
 
 /// Returns true if all of a group's replicas, apart from the lost ones, are on healthy stores.
-fn others_well(state: &ClusterState, seen: &Observed, group: &Group) -> bool {
-    let mut others = group.replicas.iter().filter(|r| !is_lost(state, seen, r));
-    others.all(|r| seen.healthy_stores.contains(&r.store))
+fn others_healthy(state: &ClusterState, observed: &Observed, group: &Group) -> bool {
+    let mut others = group.replicas.iter().filter(|r| !is_lost(state, observed, r));
+    others.all(|r| observed.healthy_stores.contains(&r.store))
 }
 
 /// Returns true if the replica's store is gone or has been silent for too long.
-fn is_lost(state: &ClusterState, seen: &Observed, replica: &Replica) -> bool {
-    state.is_gone(replica) || seen.long_silent.contains(&replica.store)
+fn is_lost(state: &ClusterState, observed: &Observed, replica: &Replica) -> bool {
+    state.is_gone(replica) || observed.long_silent.contains(&replica.store)
 }
 
 /// Returns true if the group's last membership change is complete: its voters are the desired ones.
@@ -267,11 +267,11 @@ fn is_settled(state: &ClusterState, leader: &LeaderReport, group: &Group) -> boo
 /// because the change that added it can never complete.
 fn departing_replica<'a>(
     state: &ClusterState,
-    seen: &Observed,
+    observed: &Observed,
     leader: &LeaderReport,
     group: &'a Group,
 ) -> Option<&'a Replica> {
-    let lost = || group.replicas.iter().filter(|r| is_lost(state, seen, r));
+    let lost = || group.replicas.iter().filter(|r| is_lost(state, observed, r));
     let without_vote = lost().find(|r| !leader.voters.contains(&r.id));
     let is_draining = |r: &&Replica| state.stores.get(&r.store).is_some_and(|node| node.draining);
     let others = || lost().next().or_else(|| group.replicas.iter().find(is_draining));
@@ -291,27 +291,27 @@ fn replicas_per_store(state: &ClusterState) -> BTreeMap<StoreId, usize> {
     load
 }
 
-fn emptiest_store(seen: &Observed, group: &Group, load: &BTreeMap<StoreId, usize>) -> Option<StoreId> {
+fn emptiest_store(observed: &Observed, group: &Group, load: &BTreeMap<StoreId, usize>) -> Option<StoreId> {
     let candidates =
-        load.iter().filter(|(store, _)| seen.healthy_stores.contains(store) && !group.is_on(**store));
+        load.iter().filter(|(store, _)| observed.healthy_stores.contains(store) && !group.is_on(**store));
     candidates.min_by_key(|(_, count)| **count).map(|(&store, _)| store)
 }
 
 /// Returns commands that record when a replaced or removed replica has left the Raft membership, and when its
 /// store has deleted it.
-fn departures(state: &ClusterState, seen: &Observed) -> Vec<Command> {
+fn departures(state: &ClusterState, observed: &Observed) -> Vec<Command> {
     let mut steps = Vec::new();
     for (&group, members) in &state.groups {
-        if let Some(leader) = seen.leaders.get(&group) {
+        if let Some(leader) = observed.leaders.get(&group) {
             let is_out = |r: &&Replica| !leader.voters.contains(&r.id) && !leader.learners.contains(&r.id);
             // Wait until the new membership is committed, because the leader may still need the old replicas
             // before that.
-            let is_through = is_settled(state, leader, members);
-            let out = members.leaving.iter().filter(|_| is_through).filter(is_out);
+            let is_complete = is_settled(state, leader, members);
+            let out = members.leaving.iter().filter(|_| is_complete).filter(is_out);
             steps.extend(out.map(|replica| Command::ReplicaLeft { group, replica: replica.id }));
         }
         let is_deleted =
-            |r: &&Replica| seen.informed_stores.contains(&r.store) && !seen.hosted.contains(&r.id);
+            |r: &&Replica| observed.informed_stores.contains(&r.store) && !observed.hosted.contains(&r.id);
         let deleted = members.left.iter().filter(is_deleted);
         steps.extend(deleted.map(|replica| Command::ReplicaDeleted { group, replica: replica.id }));
     }
@@ -319,11 +319,11 @@ fn departures(state: &ClusterState, seen: &Observed) -> Vec<Command> {
 }
 
 /// Returns commands that settle each pending namespace rule change that all groups have checked.
-fn namespaces<'a>(state: &'a ClusterState, seen: &'a Observed) -> impl Iterator<Item = Command> + 'a {
+fn namespaces<'a>(state: &'a ClusterState, observed: &'a Observed) -> impl Iterator<Item = Command> + 'a {
     state.namespaces.changing().filter_map(|(text, rule)| {
         let mut in_use = false;
         for group in state.groups.keys() {
-            let found = &seen.leaders.get(group)?.namespaces;
+            let found = &observed.leaders.get(group)?.namespaces;
             if found.version < rule.since {
                 return None;
             }
@@ -335,18 +335,18 @@ fn namespaces<'a>(state: &'a ClusterState, seen: &'a Observed) -> impl Iterator<
 
 /// Returns commands that pass dead proxies' slots to live ones. This is needed only in format 0, whose
 /// proxies do not stand in for each other.
-fn left_behind(state: &ClusterState) -> Vec<Command> {
+fn hand_over_steps(state: &ClusterState) -> Vec<Command> {
     if !state.is_first_format() {
         return Vec::new();
     }
     let takes_over = |realm: u64| state.live_proxies().any(|(_, other)| other.realm == realm);
-    let dead = state.proxies.iter().filter(|(id, p)| state.is_to_be_succeeded(id) && takes_over(p.realm));
+    let dead = state.proxies.iter().filter(|(id, p)| state.needs_successor(id) && takes_over(p.realm));
     dead.map(|(id, _)| Command::HandOver { proxy: id.clone() }).collect()
 }
 
 /// Returns commands that remove surplus dead proxies without a role. They pile up when a proxy's address
 /// changes at each start; one that does return simply registers again.
-fn long_gone(state: &ClusterState) -> impl Iterator<Item = Command> {
+fn stale_proxy_steps(state: &ClusterState) -> impl Iterator<Item = Command> {
     let has_role = |p: &Proxy| {
         p.live || !p.fronts.is_empty() || !p.slots.is_empty() || p.realm != 0 || p.pinned || p.alias.is_some()
     };

@@ -82,11 +82,11 @@ impl ClusterState {
         if self.format < 2 {
             return Err(Refused::EarlierFormat);
         }
-        self.lose_store(store)
+        self.mark_gone(store)
     }
 
     pub(crate) fn remove_store(&mut self, store: StoreId) -> Done {
-        self.lose_store(store)?;
+        self.mark_gone(store)?;
         if self.format >= 2 {
             self.store_mut(store)?.removed = true;
         }
@@ -94,7 +94,7 @@ impl ClusterState {
     }
 
     /// Marks a store as gone. A store that waited to replace it takes over its name.
-    fn lose_store(&mut self, store: StoreId) -> Done {
+    fn mark_gone(&mut self, store: StoreId) -> Done {
         let lost = self.store_mut(store)?;
         lost.gone = true;
         lost.draining = false;

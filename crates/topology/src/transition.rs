@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Change, ClusterState, Command, Group, GroupId, Proxy, ProxyId, Refused, Replica, ReplicaId, Role,
-    SLOT_COUNT, Said, SlotSet, StorageNode, StoreId, state::FORMAT,
+    Change, ClusterState, Command, Group, GroupId, Proxy, ProxyId, Refused, Replica, ReplicaId, ReplyText,
+    Role, SLOT_COUNT, SlotSet, StorageNode, StoreId, state::FORMAT,
 };
 
 /// The maximum number of groups: one for each slot.
@@ -16,19 +16,19 @@ type Done = Result<(), Refused>;
 impl ClusterState {
     /// Applies `cmd` in place. Returns the reply to each change of a [`Command::Cluster`], and none for other
     /// commands.
-    pub(crate) fn transition(&mut self, cmd: &Command) -> Result<Vec<Result<Said, Refused>>, Refused> {
+    pub(crate) fn transition(&mut self, cmd: &Command) -> Result<Vec<Result<ReplyText, Refused>>, Refused> {
         if let Command::Cluster { at, changes } = cmd {
-            return Ok(changes.iter().map(|change| self.change_whole(at, change)).collect());
+            return Ok(changes.iter().map(|change| self.change_atomically(at, change)).collect());
         }
         self.step(cmd).map(|()| Vec::new())
     }
 
     /// Applies one CLUSTER change atomically: if it is refused, the state is unchanged.
-    fn change_whole(&mut self, at: &ProxyId, change: &Change) -> Result<Said, Refused> {
+    fn change_atomically(&mut self, at: &ProxyId, change: &Change) -> Result<ReplyText, Refused> {
         let mut next = self.clone();
-        let said = next.change(at, change)?;
+        let reply = next.change(at, change)?;
         *self = next;
-        Ok(said)
+        Ok(reply)
     }
 
     fn step(&mut self, cmd: &Command) -> Done {
@@ -78,12 +78,12 @@ impl ClusterState {
             Command::ProxyAlive { proxy, incarnation } => self.set_live(proxy, *incarnation, true),
             Command::ForgetProxy { proxy } => self.forget_proxy(proxy),
             Command::HandOver { proxy } => {
-                if self.is_to_be_succeeded(proxy) {
+                if self.needs_successor(proxy) {
                     self.hand_over(proxy);
                 }
                 Ok(())
             }
-            Command::LookedThrough { group, at, in_use } => self.first_looked_through(*group, *at, in_use),
+            Command::LookedThrough { group, at, in_use } => self.first_detached_checked(*group, *at, in_use),
             Command::RaiseFormat { format } => self.raise_format(*format),
             Command::ShareEvenly {} => {
                 if self.is_first_format() {
@@ -270,7 +270,7 @@ impl ClusterState {
         };
         let replica = self.place(group, new_store)?;
         let replaced = std::mem::replace(&mut self.group_mut(group)?.replicas[position], replica);
-        self.let_go(group, replaced)
+        self.mark_leaving(group, replaced)
     }
 
     fn add_replica(&mut self, group: GroupId, store: StoreId) -> Done {
@@ -295,12 +295,12 @@ impl ClusterState {
         }
         let removed = target.replicas.iter().find(|r| r.id == replica).copied();
         target.replicas.retain(|r| r.id != replica);
-        removed.map_or(Ok(()), |removed| self.let_go(group, removed))
+        removed.map_or(Ok(()), |removed| self.mark_leaving(group, removed))
     }
 
     /// Records a replica as leaving its group, until its store has deleted it. A replica on a gone store
     /// needs no cleanup.
-    fn let_go(&mut self, group: GroupId, replica: Replica) -> Done {
+    fn mark_leaving(&mut self, group: GroupId, replica: Replica) -> Done {
         if self.format >= 2 && !self.is_gone(&replica) {
             self.group_mut(group)?.leaving.push(replica);
         }

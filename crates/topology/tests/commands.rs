@@ -199,7 +199,7 @@ fn new_groups_avoid_silent_stores_while_there_are_others() {
 }
 
 #[test]
-fn the_directory_that_started_last_is_told_from_its_copies() {
+fn older_copies_of_a_directory_are_refused() {
     let mut state = initialised(1);
     let store = StoreId(1);
     let mut start = |number, id, previous| {
@@ -236,7 +236,7 @@ fn the_newer_directory_is_the_outdated_one_once_a_copy_is_accepted() {
 }
 
 #[test]
-fn who_was_removed_does_not_come_back_by_itself() {
+fn a_removed_store_cannot_register_again() {
     let mut state = initialised(2);
     let register =
         |n| Command::RegisterStore { store: StoreId(n), name: format!("s{n}"), rpc_addr: "h:1".into() };
@@ -315,7 +315,7 @@ fn the_slots_of_groups_can_be_given_to_a_proxy() {
 }
 
 #[test]
-fn a_user_made_anew_is_another() {
+fn a_recreated_user_gets_a_new_id() {
     let mut state = initialised(1);
     let mut change = |seen, rules: &[(&str, Option<&str>)], anew_but: Option<&str>| {
         let rules =

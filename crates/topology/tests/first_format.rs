@@ -80,7 +80,7 @@ fn every_old_state_can_be_raised_to_the_present_format() {
 }
 
 #[test]
-fn who_started_apart_gets_slots_by_hand_only() {
+fn a_proxy_registered_apart_turns_automatic_slots_off() {
     for apart in [false, true] {
         let mut state = ClusterState { cluster_id: "a".to_owned(), format: 0, ..ClusterState::default() };
         let proxy = ProxyId::of_address("127.0.0.1", 7000);

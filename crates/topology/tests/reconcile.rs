@@ -118,9 +118,9 @@ impl Model {
     fn settle_seeing(&mut self, adjust: impl Fn(&mut Observed)) -> Vec<Command> {
         let mut all = Vec::new();
         for _ in 0..STEPS_MAX {
-            let mut seen = self.observe();
-            adjust(&mut seen);
-            let steps = next_step(&self.state, &seen, &self.policy);
+            let mut observed = self.observe();
+            adjust(&mut observed);
+            let steps = next_step(&self.state, &observed, &self.policy);
             if steps.is_empty() {
                 return all;
             }
@@ -155,7 +155,7 @@ fn ready(groups: u32, proxies: u16) -> Model {
 }
 
 #[test]
-fn groups_are_made_once_enough_stores_are_there() {
+fn groups_are_created_once_enough_stores_are_healthy() {
     let mut model = Model::new(0);
     assert_eq!(model.state.cluster_id, "c");
     model.add_store(1, "s1");
@@ -170,13 +170,13 @@ fn groups_are_made_once_enough_stores_are_there() {
 }
 
 #[test]
-fn the_format_is_raised_once_everybody_reads_the_next() {
+fn the_format_is_raised_once_all_processes_support_it() {
     let mut model = Model::new(1);
     model.state.format = 0;
     (1..=3).for_each(|id| model.add_store(id, &format!("s{id}")));
     model.settle();
     assert_eq!(model.state.format, 0, "somebody has not said that it reads more");
-    let steps = model.settle_seeing(|seen| seen.format = FORMAT + 1);
+    let steps = model.settle_seeing(|observed| observed.format = FORMAT + 1);
     assert_eq!(steps, [Command::RaiseFormat { format: FORMAT }]);
     assert_eq!(model.state.format, FORMAT);
 }
@@ -211,8 +211,8 @@ fn a_group_changes_only_while_its_others_are_well() {
     model.healthy.remove(&StoreId(3));
     assert_eq!(model.settle(), [], "one of the others is silent: the data of the second may be needed");
     model.healthy.insert(StoreId(3));
-    let pending = |seen: &mut Observed| {
-        for report in seen.leaders.values_mut() {
+    let pending = |observed: &mut Observed| {
+        for report in observed.leaders.values_mut() {
             report.voters.pop_last();
         }
     };
@@ -224,8 +224,8 @@ fn a_group_changes_only_while_its_others_are_well() {
 fn a_replica_that_is_lost_while_it_is_built_is_replaced() {
     let mut model = ready(1, 0);
     let formed: BTreeSet<_> = model.state.groups.values().flat_map(|g| &g.replicas).map(|r| r.id).collect();
-    let before_the_change = |seen: &mut Observed| {
-        seen.leaders.values_mut().for_each(|report| report.voters = formed.clone());
+    let before_the_change = |observed: &mut Observed| {
+        observed.leaders.values_mut().for_each(|report| report.voters = formed.clone());
     };
     let replaced = |model: &mut Model, store, name| {
         model.healthy.retain(|id| model.state.stores[id].name != name);
@@ -240,11 +240,11 @@ fn a_replica_that_is_lost_while_it_is_built_is_replaced() {
 }
 
 #[test]
-fn groups_that_can_never_form_begin_anew() {
+fn groups_that_can_never_form_are_recreated() {
     let mut model = Model::new(2);
     (1..=3).for_each(|id| model.add_store(id, &format!("s{id}")));
     let proxy = model.add_proxy(7000);
-    let unled = |seen: &mut Observed| seen.leaders.clear();
+    let unled = |observed: &mut Observed| observed.leaders.clear();
     model.settle_seeing(unled);
     let before = model.state.groups.clone();
     assert_eq!(before.len(), 2);
@@ -264,10 +264,10 @@ fn groups_that_can_never_form_begin_anew() {
 }
 
 #[test]
-fn what_is_left_of_a_group_that_formed_unnoticed_is_kept() {
+fn replicas_of_a_group_that_formed_unnoticed_are_kept() {
     let mut model = Model::with_policy(Policy { expected_stores: 2, ..policy(1) });
     (1..=2).for_each(|id| model.add_store(id, &format!("s{id}")));
-    let unled = |seen: &mut Observed| seen.leaders.clear();
+    let unled = |observed: &mut Observed| observed.leaders.clear();
     model.settle_seeing(unled);
     model.holding.insert(StoreId(1));
     model.healthy = [StoreId(1)].into();
@@ -286,7 +286,7 @@ fn what_is_left_of_a_group_that_formed_unnoticed_is_kept() {
 fn a_copy_that_a_group_needs_is_kept_for_the_store_that_has_it() {
     let mut model = ready(1, 0);
     let before = model.state.groups.clone();
-    let unled = |seen: &mut Observed| seen.leaders.clear();
+    let unled = |observed: &mut Observed| observed.leaders.clear();
     model.healthy = [StoreId(1)].into();
     for (id, name) in [(12, "s2"), (13, "s3"), (22, "s2")] {
         model.add_store(id, name);
@@ -347,25 +347,25 @@ fn a_replica_is_deleted_once_it_is_no_member() {
     let old = before.replicas[1];
     model.add_store(4, "s4");
     model.state.apply(&Command::DrainStore { store: old.store, drain: true }).unwrap();
-    let still_member = |seen: &mut Observed| {
-        seen.leaders.values_mut().for_each(|report| {
+    let still_member = |observed: &mut Observed| {
+        observed.leaders.values_mut().for_each(|report| {
             report.learners.insert(old.id);
         });
-        seen.hosted.insert(old.id);
+        observed.hosted.insert(old.id);
     };
     assert_eq!(replacements(&model.settle_seeing(still_member)), 1);
     assert_eq!(model.state.groups[&group].leaving, [old]);
-    let still_there = |seen: &mut Observed| seen.hosted = [old.id].into();
+    let still_there = |observed: &mut Observed| observed.hosted = [old.id].into();
     assert_eq!(model.settle_seeing(still_there), [Command::ReplicaLeft { group, replica: old.id }]);
     assert_eq!(model.state.groups[&group].left, [old]);
     assert_eq!(model.settle(), [Command::ReplicaDeleted { group, replica: old.id }]);
 }
 
 #[test]
-fn replicas_of_a_store_that_stays_silent_are_made_anew() {
+fn replicas_of_a_long_silent_store_are_rebuilt() {
     let mut model = ready(2, 0);
     model.healthy.remove(&StoreId(3));
-    let long_silent = |seen: &mut Observed| seen.long_silent = [StoreId(3)].into();
+    let long_silent = |observed: &mut Observed| observed.long_silent = [StoreId(3)].into();
     assert_eq!(model.settle_seeing(long_silent), [], "there is no room elsewhere");
     model.add_store(4, "s4");
     assert_eq!(model.settle(), [], "it may come back");
@@ -376,13 +376,13 @@ fn replicas_of_a_store_that_stays_silent_are_made_anew() {
 /// Checks that after `miraft recover` has restarted a group from the first store, the other replicas are
 /// replaced.
 #[test]
-fn what_a_person_cut_off_from_a_group_is_given_up() {
+fn replicas_excluded_by_recovery_are_given_up() {
     let mut model = ready(1, 0);
     let members: Vec<_> =
         model.state.groups.values().flat_map(|group| &group.replicas).map(|r| r.id).collect();
     model.healthy = [StoreId(1)].into();
-    let alone = |seen: &mut Observed| {
-        for report in seen.leaders.values_mut() {
+    let alone = |observed: &mut Observed| {
+        for report in observed.leaders.values_mut() {
             report.voters = [members[0]].into();
             report.cut_off = members[1..].iter().copied().collect();
         }
@@ -441,7 +441,7 @@ fn another_stands_in_for_a_dead_proxy_until_it_is_back() {
         assert!(before[&id].is_subset(&slots), "others keep what they have");
     }
     assert_eq!(SlotSet::union_of(shares(&model).values()), SlotSet::all());
-    let back = |seen: &mut Observed| seen.returned_proxies = vec![(dead.clone(), 1)];
+    let back = |observed: &mut Observed| observed.returned_proxies = vec![(dead.clone(), 1)];
     model.settle_seeing(back);
     assert_eq!(shares(&model), before);
 }
@@ -450,8 +450,8 @@ fn another_stands_in_for_a_dead_proxy_until_it_is_back() {
 fn the_last_proxy_keeps_its_slots_when_it_dies() {
     let mut model = ready(2, 1);
     let only = model.state.proxies.keys().next().unwrap().clone();
-    let seen = |seen: &mut Observed| seen.expired_proxies = vec![(only.clone(), 1)];
-    let steps = model.settle_seeing(seen);
+    let observed = |observed: &mut Observed| observed.expired_proxies = vec![(only.clone(), 1)];
+    let steps = model.settle_seeing(observed);
     assert_eq!(steps, [Command::ProxyLeaseExpired { proxy: only.clone(), incarnation: 1 }]);
     assert_eq!(model.state.proxies[&only].slots, SlotSet::all());
 }
@@ -504,7 +504,7 @@ impl Model {
         let outcome = self.state.apply(&Command::Cluster { at: at.clone(), changes: vec![change] }).unwrap();
         self.settle();
         match outcome.replies.into_iter().next().unwrap() {
-            Ok(said) => said,
+            Ok(reply) => reply,
             Err(refused) => refused.to_string(),
         }
     }
@@ -561,7 +561,7 @@ fn a_slot_is_taken_once_also_among_strangers() {
 }
 
 #[test]
-fn a_slot_that_belonged_to_nobody_has_its_old_home() {
+fn an_unassigned_slot_stays_in_its_group() {
     let (mut model, proxies) = manual();
     model.created(&proxies);
     let homes = model.state.groups.clone();
@@ -691,7 +691,7 @@ fn forgetting_is_idempotent_and_hands_over() {
 }
 
 #[test]
-fn who_was_forgotten_while_it_was_away_is_met_first() {
+fn a_proxy_forgotten_while_dead_must_be_met_again() {
     let mut model = ready(3, 3);
     let (away, other) = (ProxyId::of_address("h", 7002), ProxyId::of_address("h", 7000));
     model.die(&away);
@@ -706,7 +706,7 @@ fn who_was_forgotten_while_it_was_away_is_met_first() {
 }
 
 #[test]
-fn what_a_forgotten_node_leaves_has_an_owner_and_is_not_open() {
+fn slots_of_a_forgotten_node_get_an_owner_and_lose_their_marks() {
     let (mut model, proxies) = manual();
     model.created(&proxies);
     let migrating = SlotMark::Migrating(proxies[1].to_string());
@@ -721,7 +721,7 @@ fn what_a_forgotten_node_leaves_has_an_owner_and_is_not_open() {
 }
 
 #[test]
-fn nodes_that_all_come_back_under_other_addresses_take_over_what_they_had() {
+fn proxies_with_new_addresses_take_over_the_old_slots() {
     let (mut model, old) = manual();
     model.created(&old);
     old.iter().for_each(|proxy| model.die(proxy));
@@ -756,7 +756,7 @@ fn an_emptied_master_may_replicate_another_and_take_its_place() {
 }
 
 #[test]
-fn namespaces_come_and_go_once_every_group_has_looked() {
+fn namespace_rules_change_once_every_group_has_checked() {
     let mut model = Model::new(2);
     (1..=3).for_each(|id| model.add_store(id, &format!("s{id}")));
     model.settle();

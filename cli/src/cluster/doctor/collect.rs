@@ -7,10 +7,10 @@ use topology::{ClusterState, ProxyId, StoreId};
 
 use super::{
     finding::Unknown,
-    probe::{self, Reached},
+    probe::{self, ProbeResult},
 };
 use crate::{
-    admin::{Admin, Asked, Health, Members, Snapshot, best_view},
+    admin::{Admin, Health, Members, MetaNodeReply, Snapshot, best_view},
     cluster::names,
     target::Target,
 };
@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Collected {
     /// The outcome of querying each meta node directly.
-    pub metas: Vec<Asked>,
+    pub metas: Vec<MetaNodeReply>,
     /// The cluster state from meta's leader; `None` if meta has no leader or does not reply.
     pub snapshot: Option<Snapshot>,
     pub health: Option<Health>,
@@ -35,7 +35,7 @@ pub(crate) struct Probe {
     /// manifest.
     pub proxy: Option<ProxyId>,
     pub address: String,
-    pub reached: Reached,
+    pub reached: ProbeResult,
 }
 
 const NO_STATE: Unknown = Unknown("the cluster state is not available from meta");
@@ -45,7 +45,7 @@ impl Collected {
     /// Collects the data from meta, the proxies and the storage nodes. Health is fetched last, to give
     /// lagging nodes time to catch up.
     pub async fn ask(admin: &Admin, target: &Target, password: Option<&str>) -> Self {
-        let (metas, snapshot) = tokio::join!(admin.ask_each(), admin.settled());
+        let (metas, snapshot) = tokio::join!(admin.query_each(), admin.settled());
         let snapshot = snapshot.ok();
         let addresses = announced(snapshot.as_ref(), target);
         let (probes, stores) = tokio::join!(

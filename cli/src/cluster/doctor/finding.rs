@@ -60,14 +60,14 @@ impl Fault {
 pub(crate) struct Unknown(pub &'static str);
 
 /// The result of a check: the problems found (none if it passed), or why it could not run.
-pub(crate) type Judged = Result<Vec<Fault>, Unknown>;
+pub(crate) type CheckResult = Result<Vec<Fault>, Unknown>;
 
 impl Finding {
     /// Converts a check's result into findings. A check that passed yields one finding with the text `title`.
-    pub fn all(check: &'static str, title: &str, judged: Judged) -> Vec<Self> {
+    pub fn all(check: &'static str, title: &str, result: CheckResult) -> Vec<Self> {
         let good =
             |severity, what: String| Self { check, severity, what, why: String::new(), next: String::new() };
-        match judged {
+        match result {
             Err(Unknown(why)) => vec![good(Severity::Unknown, format!("{title}: not checked, {why}"))],
             Ok(faults) if faults.is_empty() => vec![good(Severity::Ok, title.to_owned())],
             Ok(faults) => faults.into_iter().map(|fault| Self::of(check, fault)).collect(),

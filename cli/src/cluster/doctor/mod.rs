@@ -71,7 +71,7 @@ impl Finding {
         let (tone, word) = match self.severity {
             Severity::Ok => (Tone::Good, "ok"),
             Severity::Unknown => (Tone::Faint, "?"),
-            Severity::Warning => (Tone::Doubtful, "warning"),
+            Severity::Warning => (Tone::Warning, "warning"),
             Severity::Error => (Tone::Bad, "ERROR"),
         };
         let mut text = format!("{}  {}\n", paint.apply(tone, &format!("{word:<7}")), self.what);

@@ -11,54 +11,54 @@ use tokio::{
 
 use super::nodes_text::{NodeLine, parse};
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for CLUSTER NODES, which a proxy without a lease of meta delays.
-const TOPOLOGY_PATIENCE: Duration = Duration::from_secs(2);
+const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(2);
 const LINE_BYTES_MAX: u64 = 4 << 10;
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// The kind of server found at a proxy's announced address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Reached {
-    Nobody(String),
+pub(crate) enum ProbeResult {
+    Unreachable(String),
     /// An HTTP server replied.
     Http,
     /// A server that does not speak RESP replied with this line.
-    Stranger(String),
+    NotRedis(String),
     /// A Redis server refused PING with this error, usually because it needs a password.
-    Locked(String),
+    AuthRequired(String),
     /// A Redis server without cluster support replied, such as a proxy's plain listener.
     Plain,
-    Node(Told),
+    Node(NodeReplies),
 }
 
 /// A cluster node's replies to CLUSTER MYID and CLUSTER NODES.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct NodeReplies {
     pub my_id: String,
     /// The parsed output of CLUSTER NODES, or the reason why there is none.
     pub nodes: Result<Vec<NodeLine>, String>,
 }
 
 /// Probes a proxy's address with PING, CLUSTER MYID and CLUSTER NODES.
-pub(super) async fn proxy(address: &str, password: Option<&str>) -> Reached {
-    match timeout(PATIENCE, ask_proxy(address, password)).await {
+pub(super) async fn proxy(address: &str, password: Option<&str>) -> ProbeResult {
+    match timeout(TIMEOUT, ask_proxy(address, password)).await {
         Ok(Ok(reached)) => reached,
-        Ok(Err(error)) => Reached::Nobody(error.to_string()),
-        Err(_) => Reached::Nobody(format!("no answer within {} s", PATIENCE.as_secs())),
+        Ok(Err(error)) => ProbeResult::Unreachable(error.to_string()),
+        Err(_) => ProbeResult::Unreachable(format!("no answer within {} s", TIMEOUT.as_secs())),
     }
 }
 
 /// Checks that a TCP connection to `address` can be opened.
 pub(super) async fn listener(address: &str) -> Result<(), String> {
-    match timeout(PATIENCE, TcpStream::connect(address)).await {
+    match timeout(TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no connection within {} s", PATIENCE.as_secs())),
+        Err(_) => Err(format!("no connection within {} s", TIMEOUT.as_secs())),
     }
 }
 
-async fn ask_proxy(address: &str, password: Option<&str>) -> io::Result<Reached> {
+async fn ask_proxy(address: &str, password: Option<&str>) -> io::Result<ProbeResult> {
     let mut stream = BufReader::new(TcpStream::connect(address).await?);
     if let Some(password) = password {
         // Ignore AUTH's reply: a server without a password refuses AUTH but still answers the other commands.
@@ -66,22 +66,22 @@ async fn ask_proxy(address: &str, password: Option<&str>) -> io::Result<Reached>
     }
     match ask(&mut stream, &["PING"]).await? {
         Reply::Text(text) if text == "PONG" => {}
-        Reply::Error(text) => return Ok(Reached::Locked(text)),
-        Reply::Foreign(line) if line.starts_with("HTTP/") => return Ok(Reached::Http),
-        Reply::Text(line) | Reply::Foreign(line) => return Ok(Reached::Stranger(line)),
+        Reply::Error(text) => return Ok(ProbeResult::AuthRequired(text)),
+        Reply::Foreign(line) if line.starts_with("HTTP/") => return Ok(ProbeResult::Http),
+        Reply::Text(line) | Reply::Foreign(line) => return Ok(ProbeResult::NotRedis(line)),
     }
     let my_id = match ask(&mut stream, &["CLUSTER", "MYID"]).await? {
         Reply::Text(id) => id,
-        Reply::Error(_) => return Ok(Reached::Plain),
-        Reply::Foreign(line) => return Ok(Reached::Stranger(line)),
+        Reply::Error(_) => return Ok(ProbeResult::Plain),
+        Reply::Foreign(line) => return Ok(ProbeResult::NotRedis(line)),
     };
-    let nodes = match timeout(TOPOLOGY_PATIENCE, ask(&mut stream, &["CLUSTER", "NODES"])).await {
+    let nodes = match timeout(TOPOLOGY_TIMEOUT, ask(&mut stream, &["CLUSTER", "NODES"])).await {
         Ok(Ok(Reply::Text(text))) => parse(&text),
         Ok(Ok(Reply::Error(line) | Reply::Foreign(line))) => Err(line),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", TOPOLOGY_PATIENCE.as_secs())),
+        Err(_) => Err(format!("no answer within {} s", TOPOLOGY_TIMEOUT.as_secs())),
     };
-    Ok(Reached::Node(Told { my_id, nodes }))
+    Ok(ProbeResult::Node(NodeReplies { my_id, nodes }))
 }
 
 enum Reply {
@@ -156,24 +156,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_answers_is_told_apart() {
+    async fn each_kind_of_server_is_recognised() {
         const NODE: &str = "$4\r\nabcd\r\n";
         const NODES: &str = "$48\r\nabcd 1.2.3.4:7000@17000 myself,master - 0 0 1 c\n\r\n";
-        type Case = (&'static [&'static str], fn(&Reached) -> bool);
+        type Case = (&'static [&'static str], fn(&ProbeResult) -> bool);
         let cases: [Case; 6] = [
-            (&["HTTP/1.1 400 Bad Request\r\n\r\n"], |seen| *seen == Reached::Http),
-            (&["\u{1}\u{2}binary\n"], |seen| matches!(seen, Reached::Stranger(_))),
-            (&["-NOAUTH Authentication required.\r\n"], |seen| matches!(seen, Reached::Locked(_))),
+            (&["HTTP/1.1 400 Bad Request\r\n\r\n"], |seen| *seen == ProbeResult::Http),
+            (&["\u{1}\u{2}binary\n"], |seen| matches!(seen, ProbeResult::NotRedis(_))),
+            (&["-NOAUTH Authentication required.\r\n"], |seen| matches!(seen, ProbeResult::AuthRequired(_))),
             (&["+PONG\r\n", "-ERR This instance has cluster support disabled\r\n"], |seen| {
-                *seen == Reached::Plain
+                *seen == ProbeResult::Plain
             }),
             (
                 &["+PONG\r\n", NODE, NODES],
-                |seen| matches!(seen, Reached::Node(told) if told.my_id == "abcd" && told.nodes.is_ok()),
+                |seen| matches!(seen, ProbeResult::Node(replies) if replies.my_id == "abcd" && replies.nodes.is_ok()),
             ),
             (
                 &["+PONG\r\n", NODE, "$9\r\nshort"],
-                |seen| matches!(seen, Reached::Node(told) if told.nodes.is_err()),
+                |seen| matches!(seen, ProbeResult::Node(replies) if replies.nodes.is_err()),
             ),
         ];
         for (answers, expected) in cases {
@@ -181,7 +181,7 @@ mod tests {
             assert!(expected(&seen), "{answers:?}: {seen:?}");
         }
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-        assert!(matches!(proxy(&free, None).await, Reached::Nobody(_)));
+        assert!(matches!(proxy(&free, None).await, ProbeResult::Unreachable(_)));
         assert!(listener(&free).await.is_err());
     }
 }

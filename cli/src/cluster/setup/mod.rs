@@ -15,9 +15,9 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use topology::{Change, ClusterState, Command, SlotSet};
 
-use self::plan::{Problem, Wish, plan};
-use super::{Outcome, Seen, Target, names, progress::Progress, status::Summary};
-use crate::admin::{Admin, AskError, Snapshot};
+use self::plan::{Desired, Problem, plan};
+use super::{Outcome, Overview, Target, names, progress::Progress, status::Summary};
+use crate::admin::{Admin, AdminError, Snapshot};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of consecutive refusals by meta before setup gives up. A few are normal when a change
@@ -61,7 +61,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     setup.run().await?;
     let steps = std::mem::take(&mut setup.steps);
     drop(setup);
-    let summary = Summary::of(&Seen::ask(&args.target).await?);
+    let summary = Summary::of(&Overview::ask(&args.target).await?);
     let report = Report { changed: !steps.is_empty(), steps, summary };
     super::print(&args.target, &report, |paint| {
         let head =
@@ -82,7 +82,7 @@ struct Expected {
 
 struct Setup {
     admin: Admin,
-    wish: Wish,
+    desired: Desired,
     expected: Expected,
     wait: Duration,
     progress: Progress,
@@ -108,7 +108,7 @@ impl Setup {
         };
         Ok(Self {
             admin: super::admin(&args.target)?,
-            wish: Wish { masters: args.masters.map(|n| n as usize), replicas: args.replicas as usize },
+            desired: Desired { masters: args.masters.map(|n| n as usize), replicas: args.replicas as usize },
             expected,
             wait: Duration::from_secs(args.wait_s),
             progress: Progress::new(args.target.json),
@@ -131,10 +131,10 @@ impl Setup {
     /// Runs one round of setup. Returns what setup is waiting for, or `None` when it is done.
     async fn round(&mut self) -> anyhow::Result<Option<String>> {
         let snapshot = match self.admin.snapshot().await {
-            Err(silent @ AskError::Silent(_)) => return Ok(Some(silent.to_string())),
+            Err(silent @ AdminError::Unreachable(_)) => return Ok(Some(silent.to_string())),
             asked => asked?,
         };
-        let waiting_for = match next(&snapshot, self.wish, self.expected)? {
+        let waiting_for = match next(&snapshot, self.desired, self.expected)? {
             Next::Done => return Ok(None),
             Next::Wait(lack) => lack,
             Next::Change(commands) => self.change(&snapshot.state, commands).await?,
@@ -151,8 +151,8 @@ impl Setup {
             last = describe(state, &command);
             let refused = match self.admin.apply(&command).await {
                 Ok(replies) => replies.into_iter().find_map(Result::err),
-                Err(AskError::Refused(text)) => Some(text),
-                Err(silent @ AskError::Silent(_)) => return Ok(silent.to_string()),
+                Err(AdminError::Refused(text)) => Some(text),
+                Err(silent @ AdminError::Unreachable(_)) => return Ok(silent.to_string()),
                 Err(error) => return Err(error.into()),
             };
             if let Some(refusal) = refused {
@@ -163,7 +163,7 @@ impl Setup {
                 return Ok(format!("{last}: {refusal}"));
             }
             self.refusals = 0;
-            self.progress.say(&last);
+            self.progress.print_line(&last);
             self.steps.push(last.clone());
         }
         Ok(last)
@@ -171,15 +171,15 @@ impl Setup {
 }
 
 /// Decides setup's next step. It waits for the expected nodes only if there are changes to make.
-fn next(snapshot: &Snapshot, wish: Wish, expected: Expected) -> Result<Next, Problem> {
+fn next(snapshot: &Snapshot, desired: Desired, expected: Expected) -> Result<Next, Problem> {
     let state = &snapshot.state;
-    let absent = absent(state, wish, expected);
-    match (plan(state, wish), absent) {
+    let absent = absent(state, desired, expected);
+    match (plan(state, desired), absent) {
         (Ok(commands), _) if commands.is_empty() => Ok(match unserved(snapshot) {
             None => Next::Done,
             Some(lack) => Next::Wait(lack),
         }),
-        (Err(problem), _) if !problem.may_pass() => Err(problem),
+        (Err(problem), _) if !problem.is_temporary() => Err(problem),
         (_, Some(absent)) => Ok(Next::Wait(absent)),
         (Ok(commands), None) => Ok(Next::Change(commands)),
         (Err(problem), None) if !expected.complete => Ok(Next::Wait(problem.to_string())),
@@ -188,9 +188,9 @@ fn next(snapshot: &Snapshot, wish: Wish, expected: Expected) -> Result<Next, Pro
 }
 
 /// Returns a message if fewer storage nodes or proxies have registered than expected.
-fn absent(state: &ClusterState, wish: Wish, expected: Expected) -> Option<String> {
+fn absent(state: &ClusterState, desired: Desired, expected: Expected) -> Option<String> {
     let (stores, proxies) = (state.present_stores().count(), state.live_proxies().count());
-    let least_proxies = wish.masters.unwrap_or(1) * (wish.replicas + 1);
+    let least_proxies = desired.masters.unwrap_or(1) * (desired.replicas + 1);
     let wanted_stores = expected.stores.unwrap_or(state.replication as usize);
     let wanted_proxies = expected.proxies.unwrap_or(least_proxies);
     if stores < wanted_stores {
@@ -227,8 +227,8 @@ fn unserved(snapshot: &Snapshot) -> Option<String> {
 
 fn describe(state: &ClusterState, command: &Command) -> String {
     let Command::Cluster { at, changes } = command else { return format!("{command:?}") };
-    let said: Vec<String> = changes.iter().filter_map(|change| describe_change(state, change)).collect();
-    format!("{} {}", names::proxy(state, at), said.join(", "))
+    let message: Vec<String> = changes.iter().filter_map(|change| describe_change(state, change)).collect();
+    format!("{} {}", names::proxy(state, at), message.join(", "))
 }
 
 fn describe_change(state: &ClusterState, change: &Change) -> Option<String> {
@@ -280,22 +280,22 @@ mod tests {
     }
 
     #[test]
-    fn who_is_expected_is_waited_for() {
+    fn setup_waits_for_the_expected_nodes() {
         let expected = Expected { stores: Some(2), proxies: Some(3), complete: true };
-        let wish = Wish::default();
-        assert!(waits_for(next(&snapshot(1, 3), wish, expected)).starts_with("1 of 2 storage nodes"));
-        assert!(waits_for(next(&snapshot(2, 2), wish, expected)).starts_with("2 of 3 proxies"));
-        assert!(matches!(next(&snapshot(2, 3), wish, expected), Ok(Next::Change(_))));
-        assert!(waits_for(next(&snapshot(2, 3), wish, Expected::default())).starts_with("2 of 3 storage"));
+        let desired = Desired::default();
+        assert!(waits_for(next(&snapshot(1, 3), desired, expected)).starts_with("1 of 2 storage nodes"));
+        assert!(waits_for(next(&snapshot(2, 2), desired, expected)).starts_with("2 of 3 proxies"));
+        assert!(matches!(next(&snapshot(2, 3), desired, expected), Ok(Next::Change(_))));
+        assert!(waits_for(next(&snapshot(2, 3), desired, Expected::default())).starts_with("2 of 3 storage"));
     }
 
     #[test]
     fn too_few_proxies_are_a_problem_only_if_no_more_are_to_come() {
-        let wish = Wish { masters: Some(4), replicas: 0 };
+        let desired = Desired { masters: Some(4), replicas: 0 };
         let all = Expected { stores: Some(1), proxies: Some(3), complete: true };
         let problem = Problem::TooFewProxies { masters: 4, replicas: 0, live: 3 };
-        assert_eq!(next(&snapshot(1, 3), wish, all), Err(problem));
-        assert!(waits_for(next(&snapshot(3, 3), wish, Expected::default())).starts_with("3 of 4 proxies"));
+        assert_eq!(next(&snapshot(1, 3), desired, all), Err(problem));
+        assert!(waits_for(next(&snapshot(3, 3), desired, Expected::default())).starts_with("3 of 4 proxies"));
     }
 
     #[test]
@@ -306,7 +306,7 @@ mod tests {
         seen.state.groups.insert(GroupId(7), group);
         seen.state.proxies.get_mut(&proxy).unwrap().slots = SlotSet::all();
         let next = |seen: &Snapshot| {
-            next(seen, Wish::default(), Expected { stores: Some(9), ..Expected::default() })
+            next(seen, Desired::default(), Expected { stores: Some(9), ..Expected::default() })
         };
         assert_eq!(waits_for(next(&seen)), "0 of 16384 slots have a leader");
         seen.leaders.insert(GroupId(7), StoreId(1));

@@ -17,7 +17,7 @@ use crate::cluster::{names, roles};
 
 /// The numbers of masters and replicas that the operator requested.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Wish {
+pub(crate) struct Desired {
     /// The number of masters; `None` means as many as the proxies allow with `replicas` each.
     pub masters: Option<usize>,
     /// The number of replicas for each master.
@@ -56,13 +56,13 @@ pub(crate) enum Problem {
 
 impl Problem {
     /// Returns true if the problem can go away when more processes start.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_temporary(&self) -> bool {
         matches!(self, Self::NoProxy | Self::NoStorage | Self::TooFewProxies { .. })
     }
 }
 
 /// Returns the commands that complete the cluster's setup, in the order in which to apply them.
-pub(crate) fn plan(state: &ClusterState, wish: Wish) -> Result<Vec<Command>, Problem> {
+pub(crate) fn plan(state: &ClusterState, desired: Desired) -> Result<Vec<Command>, Problem> {
     let roles = roles::all(state);
     let proxies = by_rank(state, &roles);
     let Some(&(first, _)) = proxies.first() else { return Err(Problem::NoProxy) };
@@ -81,10 +81,10 @@ pub(crate) fn plan(state: &ClusterState, wish: Wish) -> Result<Vec<Command>, Pro
         }
         return Ok(commands);
     }
-    let masters = count_masters(proxies.len(), may_own.len(), owners, free.is_empty(), wish)?;
+    let masters = count_masters(proxies.len(), may_own.len(), owners, free.is_empty(), desired)?;
     let masters = &may_own[..masters];
     commands.extend(assign(state, &roles, masters, &free)?);
-    commands.extend(replicate(state, &roles, &proxies, masters, wish.replicas));
+    commands.extend(replicate(state, &roles, &proxies, masters, desired.replicas));
     Ok(commands)
 }
 
@@ -128,14 +128,14 @@ fn count_masters(
     free: usize,
     owners: usize,
     all_taken: bool,
-    wish: Wish,
+    desired: Desired,
 ) -> Result<usize, Problem> {
-    let replicas = wish.replicas;
-    let wanted = wish.masters.unwrap_or_else(|| live / (replicas + 1)).max(owners).max(1);
+    let replicas = desired.replicas;
+    let wanted = desired.masters.unwrap_or_else(|| live / (replicas + 1)).max(owners).max(1);
     if wanted * (replicas + 1) > live {
         return Err(Problem::TooFewProxies { masters: wanted, replicas, live });
     }
-    match wish.masters {
+    match desired.masters {
         Some(_) if all_taken && wanted > owners => Err(Problem::SlotsTaken { owners, wanted }),
         Some(_) if wanted > free => Err(Problem::Replicas { free, wanted }),
         _ => Ok(if all_taken { owners } else { wanted.min(free) }),
@@ -203,12 +203,12 @@ fn replicate(
         }
     }
     for id in idle {
-        if let Some(master) = with_fewest(masters, &followers) {
+        if let Some(master) = master_with_fewest(masters, &followers) {
             followers.entry(master).or_default().push(id);
             moves.insert(id, master);
         }
     }
-    while let Some((id, master)) = one_too_many(masters, &mut followers, wanted) {
+    while let Some((id, master)) = move_spare_replica(masters, &mut followers, wanted) {
         moves.insert(id, master);
     }
     moves.into_iter().map(|(id, master)| follow(state, id, master)).collect()
@@ -217,18 +217,18 @@ fn replicate(
 type Followers<'a> = BTreeMap<&'a ProxyId, Vec<&'a ProxyId>>;
 
 /// Returns the master with the fewest replicas; on a tie, the first in `masters`.
-fn with_fewest<'a>(masters: &[&'a ProxyId], followers: &Followers<'a>) -> Option<&'a ProxyId> {
+fn master_with_fewest<'a>(masters: &[&'a ProxyId], followers: &Followers<'a>) -> Option<&'a ProxyId> {
     masters.iter().copied().min_by_key(|master| followers.get(master).map_or(0, Vec::len))
 }
 
 /// Moves one replica from a master with more than `wanted` to one with fewer. Returns the replica and its new
 /// master.
-fn one_too_many<'a>(
+fn move_spare_replica<'a>(
     masters: &[&'a ProxyId],
     followers: &mut Followers<'a>,
     wanted: usize,
 ) -> Option<(&'a ProxyId, &'a ProxyId)> {
-    let poor = with_fewest(masters, followers)?;
+    let poor = master_with_fewest(masters, followers)?;
     if followers.get(poor).is_some_and(|own| own.len() >= wanted) {
         return None;
     }

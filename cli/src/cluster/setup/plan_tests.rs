@@ -47,18 +47,18 @@ fn islands(ports: impl IntoIterator<Item = u16>) -> ClusterState {
     registered(3, ports, false)
 }
 
-fn wish(masters: usize, replicas: usize) -> Wish {
-    Wish { masters: Some(masters), replicas }
+fn desired(masters: usize, replicas: usize) -> Desired {
+    Desired { masters: Some(masters), replicas }
 }
 
 /// Applies the setup plan to `state`, and asserts that a second plan is empty.
-fn set_up(state: &mut ClusterState, wish: Wish) -> Vec<Command> {
-    let commands = plan(state, wish).unwrap();
+fn set_up(state: &mut ClusterState, desired: Desired) -> Vec<Command> {
+    let commands = plan(state, desired).unwrap();
     for command in &commands {
         run(state, command);
     }
     check(state).unwrap();
-    assert_eq!(plan(state, wish), Ok(Vec::new()), "the second time there is nothing to do");
+    assert_eq!(plan(state, desired), Ok(Vec::new()), "the second time there is nothing to do");
     commands
 }
 
@@ -83,7 +83,7 @@ fn kill(state: &mut ClusterState, port: u16) {
 #[test]
 fn islands_become_a_cluster() {
     let mut state = islands(7000..7006);
-    let commands = set_up(&mut state, Wish { masters: None, replicas: 1 });
+    let commands = set_up(&mut state, Desired { masters: None, replicas: 1 });
     assert_eq!(sizes(&state), [5462, 5461, 5461, 0, 0, 0]);
     assert_eq!(commands.len(), 1 + 3 + 3, "one to meet, one a master, one a replica");
     let masters = [7000, 7001, 7002].map(id);
@@ -96,28 +96,28 @@ fn islands_become_a_cluster() {
 }
 
 #[test]
-fn without_a_wish_every_proxy_is_a_master() {
+fn by_default_every_proxy_is_a_master() {
     let mut state = islands([7000, 7001]);
-    set_up(&mut state, Wish::default());
+    set_up(&mut state, Desired::default());
     assert_eq!(sizes(&state), [8192, 8192]);
 }
 
 #[test]
-fn those_beyond_the_wish_are_replicas_too() {
+fn surplus_proxies_become_replicas() {
     let mut state = islands(7000..7005);
-    set_up(&mut state, wish(2, 1));
+    set_up(&mut state, desired(2, 1));
     assert_eq!([7000, 7001].map(|port| replicas_of(&state, &id(port))), [2, 1]);
 }
 
 #[test]
 fn every_cut_between_two_commands_is_mended() {
-    let whole = plan(&islands(7000..7006), wish(3, 1)).unwrap();
+    let whole = plan(&islands(7000..7006), desired(3, 1)).unwrap();
     for done in 0..whole.len() {
         let mut state = islands(7000..7006);
         for command in &whole[..done] {
             run(&mut state, command);
         }
-        let rest = set_up(&mut state, wish(3, 1));
+        let rest = set_up(&mut state, desired(3, 1));
         assert_eq!(rest.len(), whole.len() - done, "{rest:?}");
         assert_eq!(sizes(&state), [5462, 5461, 5461, 0, 0, 0]);
     }
@@ -128,7 +128,7 @@ fn owned_slots_stay_where_they_are() {
     let mut state = islands(7000..7003);
     let mine = SlotSet::from_slots((0..10_000).filter_map(topology::Slot::new));
     cluster(&mut state, 7002, Change::AddSlots { slots: mine.clone() });
-    set_up(&mut state, Wish::default());
+    set_up(&mut state, Desired::default());
     assert_eq!(state.announced_slots(&id(7002)), mine);
     assert_eq!(sizes(&state), [10_000, 3192, 3192]);
 }
@@ -136,9 +136,9 @@ fn owned_slots_stay_where_they_are() {
 #[test]
 fn a_proxy_that_comes_later_becomes_a_replica() {
     let mut state = islands(7000..7002);
-    set_up(&mut state, Wish::default());
+    set_up(&mut state, Desired::default());
     register(&mut state, 7002, false);
-    set_up(&mut state, Wish::default());
+    set_up(&mut state, Desired::default());
     assert_eq!(sizes(&state), [8192, 8192, 0]);
     assert_eq!(state.proxies[&id(7002)].realm, state.proxies[&id(7000)].realm);
     assert_eq!(replicas_of(&state, &id(7000)), 1);
@@ -147,22 +147,22 @@ fn a_proxy_that_comes_later_becomes_a_replica() {
 #[test]
 fn a_master_without_a_replica_gets_one_that_another_can_spare() {
     let mut state = islands(7000..7004);
-    set_up(&mut state, wish(2, 1));
+    set_up(&mut state, desired(2, 1));
     let (first, second) = (id(7000), id(7001));
     let stray = state.proxies.iter().find(|(_, p)| p.master_id.as_ref() == Some(&second)).unwrap().0.clone();
     let changes = vec![Change::Replicate { master: first.to_string() }];
     run(&mut state, &Command::Cluster { at: stray, changes });
     assert_eq!(replicas_of(&state, &first), 2);
-    set_up(&mut state, wish(2, 1));
+    set_up(&mut state, desired(2, 1));
     assert_eq!([&first, &second].map(|master| replicas_of(&state, master)), [1, 1]);
 }
 
 #[test]
 fn an_automatic_cluster_is_left_to_meta() {
     let mut state = registered(3, 7000..7003, true);
-    assert_eq!(plan(&state, wish(2, 0)), Ok(Vec::new()), "before its groups are made");
+    assert_eq!(plan(&state, desired(2, 0)), Ok(Vec::new()), "before its groups are made");
     run(&mut state, &Command::Bootstrap { groups: 3 });
-    assert_eq!(plan(&state, wish(2, 0)), Ok(Vec::new()));
+    assert_eq!(plan(&state, desired(2, 0)), Ok(Vec::new()));
     assert_eq!(sizes(&state), [5462, 5461, 5461]);
 }
 
@@ -172,44 +172,44 @@ fn an_automatic_cluster_gets_lost_slots_back() {
     run(&mut state, &Command::Bootstrap { groups: 1 });
     cluster(&mut state, 7000, Change::FlushSlots);
     assert_eq!(sizes(&state), [0]);
-    set_up(&mut state, Wish::default());
+    set_up(&mut state, Desired::default());
     assert_eq!(sizes(&state), [16384]);
 }
 
 #[test]
-fn what_cannot_be_done_is_said() {
-    assert_eq!(plan(&islands([]), Wish::default()), Err(Problem::NoProxy));
-    assert_eq!(plan(&registered(0, [7000], false), Wish::default()), Err(Problem::NoStorage));
+fn impossible_requests_are_refused() {
+    assert_eq!(plan(&islands([]), Desired::default()), Err(Problem::NoProxy));
+    assert_eq!(plan(&registered(0, [7000], false), Desired::default()), Err(Problem::NoStorage));
     let few = |masters, replicas, live| Err(Problem::TooFewProxies { masters, replicas, live });
-    assert_eq!(plan(&islands(7000..7003), wish(4, 0)), few(4, 0, 3));
-    assert_eq!(plan(&islands(7000..7003), wish(2, 1)), few(2, 1, 3));
-    assert_eq!(plan(&islands([7000]), Wish { masters: None, replicas: 1 }), few(1, 1, 1));
+    assert_eq!(plan(&islands(7000..7003), desired(4, 0)), few(4, 0, 3));
+    assert_eq!(plan(&islands(7000..7003), desired(2, 1)), few(2, 1, 3));
+    assert_eq!(plan(&islands([7000]), Desired { masters: None, replicas: 1 }), few(1, 1, 1));
 
     let mut state = islands(7000..7004);
-    set_up(&mut state, wish(2, 1));
-    assert_eq!(plan(&state, wish(3, 0)), Err(Problem::SlotsTaken { owners: 2, wanted: 3 }));
+    set_up(&mut state, desired(2, 1));
+    assert_eq!(plan(&state, desired(3, 0)), Err(Problem::SlotsTaken { owners: 2, wanted: 3 }));
     cluster(&mut state, 7000, Change::DelSlots { slots: SlotSet::from_slots(topology::Slot::new(5)) });
-    assert_eq!(plan(&state, wish(3, 0)), Err(Problem::Replicas { free: 2, wanted: 3 }));
-    set_up(&mut state, Wish::default());
+    assert_eq!(plan(&state, desired(3, 0)), Err(Problem::Replicas { free: 2, wanted: 3 }));
+    set_up(&mut state, Desired::default());
 }
 
 #[test]
-fn a_dead_island_with_slots_is_told() {
+fn a_dead_isolated_slot_owner_is_reported() {
     let mut state = islands(7000..7002);
     let slots = SlotSet::from_slots(topology::Slot::new(5));
     cluster(&mut state, 7001, Change::AddSlots { slots });
     kill(&mut state, 7001);
     let (address, slots, id) = ("10.0.0.1:7001".to_owned(), "5".to_owned(), id(7001).to_string());
     let dead = Problem::OwnerDead { address, slots, id: id.clone() };
-    assert_eq!(plan(&state, Wish::default()), Err(dead));
+    assert_eq!(plan(&state, Desired::default()), Err(dead));
     cluster(&mut state, 7000, Change::Forget { node: id });
-    set_up(&mut state, Wish::default());
+    set_up(&mut state, Desired::default());
 }
 
 #[test]
 fn dead_proxies_are_not_counted_on() {
     let mut state = islands(7000..7003);
     kill(&mut state, 7000);
-    set_up(&mut state, Wish::default());
+    set_up(&mut state, Desired::default());
     assert_eq!(sizes(&state), [8192, 8192, 0]);
 }

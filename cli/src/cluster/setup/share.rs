@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_little_gets_more() {
+    fn masters_with_fewer_slots_get_more() {
         let loads = |first: SlotSet| [Load { had: first, gets: SlotSet::default() }, Load::default()];
         let mut even = loads(some(0, 99));
         share_out(&some(100, 299), &mut even);

@@ -8,11 +8,11 @@ use topology::{ClusterState, Command as Change, GroupId, StoreId};
 
 use super::{Cluster, Report};
 use crate::{
-    admin::{AskError, Health},
+    admin::{AdminError, Health},
     cluster::{names, progress::Progress, replicas},
 };
 
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub(super) async fn undo(cluster: &Cluster, store: StoreId) -> anyhow::Result<Report> {
     cluster.admin.apply(&Change::DrainStore { store, drain: false }).await?;
@@ -24,19 +24,19 @@ pub(super) async fn undo(cluster: &Cluster, store: StoreId) -> anyhow::Result<Re
 /// Starts draining a storage node and waits until it is empty. Interrupting the command does not stop the
 /// drain.
 pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> anyhow::Result<Report> {
-    refuse(cluster, store)?;
+    check_drainable(cluster, store)?;
     let name = cluster.name(store);
     cluster.admin.apply(&Change::DrainStore { store, drain: true }).await?;
     let mut progress = Progress::new(is_quiet);
-    progress.say(&format!(
+    progress.print_line(&format!(
         "moving all replicas off {name}; this continues if the command is interrupted; `miraft cluster \
          storage drain {name} --undo` cancels it"
     ));
     let mut most = 0;
     loop {
         let state = match cluster.admin.snapshot().await {
-            Err(silent @ AskError::Silent(_)) => {
-                progress.say(&silent.to_string());
+            Err(silent @ AdminError::Unreachable(_)) => {
+                progress.print_line(&silent.to_string());
                 continue;
             }
             asked => asked?.state,
@@ -48,7 +48,7 @@ pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> an
         most = most.max(left.len());
         let health = cluster.admin.health().await.ok().flatten();
         progress.show(most - left.len(), most, &waiting_for(&state, health.as_ref(), store, &left));
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     drop(progress);
     let next = [
@@ -60,7 +60,7 @@ pub(super) async fn run(cluster: &Cluster, store: StoreId, is_quiet: bool) -> an
 
 /// Returns an error if the node cannot be drained: it is gone, waiting or down, or too few other nodes can
 /// take its replicas.
-fn refuse(cluster: &Cluster, store: StoreId) -> anyhow::Result<()> {
+fn check_drainable(cluster: &Cluster, store: StoreId) -> anyhow::Result<()> {
     let (name, node) = (cluster.name(store), &cluster.state.stores[&store]);
     ensure!(!node.gone, "{name} is no longer part of the cluster");
     ensure!(
@@ -70,11 +70,11 @@ fn refuse(cluster: &Cluster, store: StoreId) -> anyhow::Result<()> {
     let most = replicas::groups_on(&cluster.state, store).map(|(_, group)| group.replicas.len()).max();
     let Some(wanted) = most else { return Ok(()) };
     ensure!(
-        cluster.hears(store),
+        cluster.is_up(store),
         "{name} is down: start it first. If it will not come back, `miraft cluster storage remove {name} \
          --lost` rebuilds its replicas on other nodes"
     );
-    let mut others = replicas::open_stores(&cluster.state, cluster.health.as_ref());
+    let mut others = replicas::target_stores(&cluster.state, cluster.health.as_ref());
     others.remove(&store);
     ensure!(
         others.len() >= wanted,
@@ -98,7 +98,7 @@ fn still_on(state: &ClusterState, store: StoreId) -> anyhow::Result<Vec<GroupId>
 fn waiting_for(state: &ClusterState, health: Option<&Health>, store: StoreId, left: &[GroupId]) -> String {
     let others = left.iter().flat_map(|id| &state.groups[id].replicas).map(|replica| replica.store);
     let mut silent: Vec<StoreId> = others
-        .filter(|other| *other != store && health.is_some_and(|health| !health.hears(*other)))
+        .filter(|other| *other != store && health.is_some_and(|health| !health.is_up(*other)))
         .collect();
     silent.sort_unstable();
     silent.dedup();
@@ -119,24 +119,25 @@ mod tests {
 
     #[test]
     fn a_node_is_emptied_only_onto_others() {
-        let said = |cluster: &Cluster, store| refuse(cluster, StoreId(store)).unwrap_err().to_string();
+        let message =
+            |cluster: &Cluster, store| check_drainable(cluster, StoreId(store)).unwrap_err().to_string();
         let three = cluster(|_| {});
-        assert!(said(&three, 3).starts_with("2 storage nodes would remain for 3 replicas of a group"));
+        assert!(message(&three, 3).starts_with("2 storage nodes would remain for 3 replicas of a group"));
         let four = cluster(|seen| sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 4));
-        assert!(refuse(&four, StoreId(3)).is_ok() && refuse(&four, StoreId(4)).is_ok());
+        assert!(check_drainable(&four, StoreId(3)).is_ok() && check_drainable(&four, StoreId(4)).is_ok());
         let silent = cluster(|seen| {
             sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 4);
             sample::silence(seen.health.as_mut(), 3);
         });
-        assert!(said(&silent, 3).contains("remove storage-3 --lost"));
-        assert!(said(&silent, 2).starts_with("2 storage nodes would remain"), "storage-3 is away");
+        assert!(message(&silent, 3).contains("remove storage-3 --lost"));
+        assert!(message(&silent, 2).starts_with("2 storage nodes would remain"), "storage-3 is away");
     }
 
     #[test]
-    fn who_holds_a_move_up_is_named() {
+    fn nodes_that_block_a_drain_are_named() {
         let seen = cluster(|seen| sample::silence(seen.health.as_mut(), 2));
         let left = [1, 2].map(GroupId);
-        let said = waiting_for(&seen.state, seen.health.as_ref(), StoreId(3), &left);
-        assert_eq!(said, "groups 1 and 2 to go, waiting for storage-2");
+        let message = waiting_for(&seen.state, seen.health.as_ref(), StoreId(3), &left);
+        assert_eq!(message, "groups 1 and 2 to go, waiting for storage-2");
     }
 }

@@ -168,8 +168,8 @@ impl Cluster {
     }
 
     /// Returns true if the storage node is up, or if meta reports no health.
-    fn hears(&self, store: StoreId) -> bool {
-        self.health.as_ref().is_none_or(|health| health.hears(store))
+    fn is_up(&self, store: StoreId) -> bool {
+        self.health.as_ref().is_none_or(|health| health.is_up(store))
     }
 
     /// Returns the groups that have a replica on the storage node.
@@ -187,7 +187,7 @@ impl Cluster {
             return Ok(self.report(store, format!("the data of {name} was already given up"), &[]));
         }
         if !lose_data {
-            self.refuse_loss(store)?;
+            self.check_no_loss(store)?;
         }
         self.admin.apply(&Change::GiveUpStore { store }).await?;
         let loss = replicas::Loss::of(&self.state, self.health.as_ref(), store);
@@ -219,9 +219,10 @@ impl Cluster {
     fn after_loss(&self, store: StoreId, groups: &[GroupId]) -> Vec<String> {
         let health = self.health.as_ref();
         let has_successor = self.state.stores.values().any(|node| node.waits_for == Some(store));
-        let has_place = |id: &GroupId| replicas::has_place(&self.state, health, &self.state.groups[id]);
+        let has_target_store =
+            |id: &GroupId| replicas::has_target_store(&self.state, health, &self.state.groups[id]);
         let watch = "`miraft doctor` reports no problems once every group has its replicas again".to_owned();
-        match has_successor || groups.iter().all(has_place) {
+        match has_successor || groups.iter().all(has_target_store) {
             true => vec![watch],
             false => {
                 vec![
@@ -233,7 +234,7 @@ impl Cluster {
     }
 
     /// Returns an error if giving up the store's data would cost a group its last replica or its majority.
-    fn refuse_loss(&self, store: StoreId) -> anyhow::Result<()> {
+    fn check_no_loss(&self, store: StoreId) -> anyhow::Result<()> {
         let loss = replicas::Loss::of(&self.state, self.health.as_ref(), store);
         let name = self.name(store);
         let insist = format!("`miraft cluster storage replace {name} --lose-data`");
@@ -257,7 +258,7 @@ impl Cluster {
 
     async fn accept(&self, store: StoreId, lose_data: bool) -> anyhow::Result<Report> {
         let name = self.name(store);
-        if let Some(why) = self.needless(store, lose_data) {
+        if let Some(why) = self.unnecessary_because(store, lose_data) {
             return Ok(self.report(store, format!("nothing is changed: {why}"), &[]));
         }
         self.admin.apply(&Change::AcceptStore { store }).await?;
@@ -274,14 +275,14 @@ impl Cluster {
 
     /// Returns the reason why accepting an older copy of the store is unnecessary, or `None` if it should
     /// proceed.
-    fn needless(&self, store: StoreId, lose_data: bool) -> Option<String> {
+    fn unnecessary_because(&self, store: StoreId, lose_data: bool) -> Option<String> {
         let name = self.name(store);
         let loss = replicas::Loss::of(&self.state, self.health.as_ref(), store);
         if self.state.stores[&store].gone {
             Some(format!(
                 "the data of {name} was already given up, and its storage node restarts empty automatically"
             ))
-        } else if self.health.is_some() && self.hears(store) {
+        } else if self.health.is_some() && self.is_up(store) {
             Some(format!("{name} is already up"))
         } else if loss.is_none() && !lose_data {
             Some(format!(
@@ -295,7 +296,7 @@ impl Cluster {
     }
 
     async fn remove(&self, store: StoreId, lost: bool) -> anyhow::Result<Report> {
-        self.refuse_removal(store, lost)?;
+        self.check_removable(store, lost)?;
         self.admin.apply(&Change::RemoveStore { store }).await?;
         let refused = "stop its process if it still runs: it is refused from now on, unless its data directory is empty";
         let mut next = vec![refused.to_owned()];
@@ -308,20 +309,20 @@ impl Cluster {
 
     /// Returns an error if the store still has replicas, unless it is down, `lost` is set, and no group needs
     /// them.
-    fn refuse_removal(&self, store: StoreId, lost: bool) -> anyhow::Result<()> {
+    fn check_removable(&self, store: StoreId, lost: bool) -> anyhow::Result<()> {
         let (name, groups) = (self.name(store), self.groups_on(store));
         if groups.is_empty() || self.state.stores[&store].gone {
             return Ok(());
         }
         let has = format!("{name} has replicas of {}", names::groups(&groups));
         let drain = format!("`miraft cluster storage drain {name}`");
-        ensure!(!self.hears(store), "{has}: move them to other nodes first, with {drain}");
+        ensure!(!self.is_up(store), "{has}: move them to other nodes first, with {drain}");
         ensure!(
             lost,
             "{has} and is down: start it, then {drain}. If it will not come back, add --lost to rebuild its \
              replicas on other nodes"
         );
-        self.refuse_loss(store)
+        self.check_no_loss(store)
     }
 }
 
@@ -330,10 +331,10 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::cluster::{Seen, sample};
+    use crate::cluster::{Overview, sample};
 
     /// Builds a `Cluster` from the sample cluster as modified by `change`, without a connection to meta.
-    pub(super) fn cluster(change: impl FnOnce(&mut Seen)) -> Cluster {
+    pub(super) fn cluster(change: impl FnOnce(&mut Overview)) -> Cluster {
         let mut seen = sample::seen();
         change(&mut seen);
         let admin = Admin::new(Vec::new(), Duration::ZERO);
@@ -344,7 +345,7 @@ mod tests {
         cluster(|seen| silent.iter().for_each(|&id| sample::silence(seen.health.as_mut(), id)))
     }
 
-    fn said(refused: anyhow::Result<()>) -> String {
+    fn message(refused: anyhow::Result<()>) -> String {
         refused.expect_err("it is refused").to_string()
     }
 
@@ -362,37 +363,42 @@ mod tests {
 
     #[test]
     fn data_that_is_needed_is_not_given_up() {
-        assert!(without(&[3]).refuse_loss(StoreId(3)).is_ok());
-        let text = said(without(&[2, 3]).refuse_loss(StoreId(3)));
+        assert!(without(&[3]).check_no_loss(StoreId(3)).is_ok());
+        let text = message(without(&[2, 3]).check_no_loss(StoreId(3)));
         assert!(text.contains("storage-1 and storage-2 (down)") && text.contains("miraft recover"), "{text}");
         let last = cluster(|seen| {
             for id in [1, 2] {
                 seen.snapshot.state.stores.get_mut(&StoreId(id)).unwrap().gone = true;
             }
         });
-        let text = said(last.refuse_loss(StoreId(3)));
+        let text = message(last.check_no_loss(StoreId(3)));
         assert!(text.contains("last replica of groups 1, 2 and 3") && text.contains("--lose-data"), "{text}");
     }
 
     #[test]
     fn an_older_copy_is_accepted_only_where_it_is_needed() {
         let one_away = without(&[3]);
-        assert!(one_away.needless(StoreId(3), false).unwrap().contains("storage replace storage-3"));
-        assert_eq!(one_away.needless(StoreId(3), true), None);
-        assert_eq!(one_away.needless(StoreId(1), false).as_deref(), Some("storage-1 is already up"));
-        assert_eq!(without(&[2, 3]).needless(StoreId(3), false), None);
+        assert!(
+            one_away.unnecessary_because(StoreId(3), false).unwrap().contains("storage replace storage-3")
+        );
+        assert_eq!(one_away.unnecessary_because(StoreId(3), true), None);
+        assert_eq!(
+            one_away.unnecessary_because(StoreId(1), false).as_deref(),
+            Some("storage-1 is already up")
+        );
+        assert_eq!(without(&[2, 3]).unnecessary_because(StoreId(3), false), None);
     }
 
     #[test]
     fn only_an_empty_or_lost_node_is_removed() {
         let spare = cluster(|seen| sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 4));
-        assert!(spare.refuse_removal(StoreId(4), false).is_ok());
+        assert!(spare.check_removable(StoreId(4), false).is_ok());
         for lost in [false, true] {
-            assert!(said(spare.refuse_removal(StoreId(3), lost)).contains("drain storage-3"), "it runs");
+            assert!(message(spare.check_removable(StoreId(3), lost)).contains("drain storage-3"), "it runs");
         }
         let one_away = without(&[3]);
-        assert!(said(one_away.refuse_removal(StoreId(3), false)).contains("--lost"));
-        assert!(one_away.refuse_removal(StoreId(3), true).is_ok());
-        assert!(said(without(&[2, 3]).refuse_removal(StoreId(3), true)).contains("miraft recover"));
+        assert!(message(one_away.check_removable(StoreId(3), false)).contains("--lost"));
+        assert!(one_away.check_removable(StoreId(3), true).is_ok());
+        assert!(message(without(&[2, 3]).check_removable(StoreId(3), true)).contains("miraft recover"));
     }
 }

@@ -56,7 +56,7 @@ impl Field {
 
     /// Returns the hint for a user who gave this option by its Redis name; `name` is the spelling to use
     /// instead.
-    pub(super) fn called(&self, name: &str) -> String {
+    pub(super) fn rename_hint(&self, name: &str) -> String {
         format!("here it is `{name}`: {}", self.help())
     }
 

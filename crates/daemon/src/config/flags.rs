@@ -69,7 +69,7 @@ fn argument(field: Field, default: &Value) -> Arg {
 /// Builds a hidden flag for another server's option name. Using it fails with a hint at the flag to use here.
 fn refused(name: &'static str, field: &Field) -> Arg {
     let long: &'static str = name.replace('_', "-").leak();
-    let own = UnknownArgumentValueParser::suggest(field.called(&format!("--{}", field.flag())));
+    let own = UnknownArgumentValueParser::suggest(field.rename_hint(&format!("--{}", field.flag())));
     Arg::new(name).long(long).hide(true).value_parser(own)
 }
 

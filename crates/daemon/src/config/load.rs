@@ -89,8 +89,8 @@ pub fn load_matched<T: Options>(
 
     let options = assemble(&T::default(), &settings, &mut problems);
     let logging = assemble(&logging::Options::default(), &settings, &mut problems);
-    problems.extend(unfit(&options, &settings));
-    problems.extend(unfit(&logging, &settings));
+    problems.extend(validate(&options, &settings));
+    problems.extend(validate(&logging, &settings));
     if !problems.is_empty() {
         return Err(ConfigError { program: T::PROGRAM, problems });
     }
@@ -115,7 +115,7 @@ pub fn load_table<T: Options>(
     }
     layers::environment(variables, T::SECTION, T::FIELDS, &mut settings, &mut problems);
     let options = assemble(given, &settings, &mut problems);
-    problems.extend(unfit(&options, &settings));
+    problems.extend(validate(&options, &settings));
     match problems.is_empty() {
         true => Ok(options),
         false => Err(ConfigError { program: T::PROGRAM, problems }),
@@ -123,10 +123,10 @@ pub fn load_table<T: Options>(
 }
 
 /// Runs the options' own validation and returns its findings, each with the origin of the value.
-fn unfit(options: &impl Options, settings: &Settings) -> Vec<Problem> {
+fn validate(options: &impl Options, settings: &Settings) -> Vec<Problem> {
     let found = options.check().into_iter();
     found
-        .map(|(key, fix)| Problem::Unfit { origin: settings.origin(key), key: key.to_owned(), fix })
+        .map(|(key, fix)| Problem::Invalid { origin: settings.origin(key), key: key.to_owned(), fix })
         .collect()
 }
 

@@ -30,7 +30,7 @@ pub enum Problem {
     #[error("{origin}: `{key}`: {found}; {fix}")]
     WrongValue { origin: Origin, key: String, found: String, fix: String },
     #[error("{origin}: `{key}`: {fix}")]
-    Unfit { origin: Origin, key: String, fix: String },
+    Invalid { origin: Origin, key: String, fix: String },
     #[error("{}: not valid TOML: {text}", path.display())]
     Syntax { path: PathBuf, text: String },
     #[error("{origin}: {cause}")]

@@ -18,7 +18,7 @@ struct LineProblem {
 impl LineProblem {
     /// Creates an error on the line where the text `before` ends.
     fn after(before: &str, cause: impl Into<String>) -> Self {
-        Self { line: 1 + unified(before).matches('\n').count(), cause: cause.into() }
+        Self { line: 1 + normalize_newlines(before).matches('\n').count(), cause: cause.into() }
     }
 
     fn in_file(self, path: &Path) -> Problem {
@@ -73,7 +73,7 @@ fn decode(bytes: &[u8]) -> Result<String, LineProblem> {
     };
     match text.find('\0') {
         Some(at) => Err(LineProblem::after(&text[..at], "not text; check the path given with --config")),
-        None => Ok(unified(&text)),
+        None => Ok(normalize_newlines(&text)),
     }
 }
 
@@ -108,7 +108,7 @@ fn damaged(before: &str) -> LineProblem {
 
 /// Converts Windows and old Mac line endings to `
 /// `.
-fn unified(text: &str) -> String {
+fn normalize_newlines(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_unicode_is_named_with_its_line() {
+    fn invalid_unicode_is_reported_with_its_line() {
         let problem = |bytes: &[u8]| decode(bytes).expect_err("no text");
         let latin = problem(b"a = 1\r\n# gr\xF6\xDFer\r\n");
         assert_eq!(latin.line, 2);

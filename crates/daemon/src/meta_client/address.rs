@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use super::target::is_addr;
+use super::leader::is_addr;
 
 /// Validates listening addresses, given as (option key, address) pairs, and returns the errors by key. An
 /// address of `None` is a disabled listener.

@@ -11,7 +11,7 @@
 //! the next address.
 
 mod address;
-mod target;
+mod leader;
 mod watch;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -36,7 +36,7 @@ use tonic::{Status, service::interceptor::InterceptedService, transport::Channel
 pub use address::{dial_problem, listen_problems};
 
 use crate::{env::Env, grpc, reminder::Reminder};
-use target::{Target, is_definite, leader_named_by};
+use leader::{LeaderTracker, is_permanent, leader_named_by};
 use watch::Watcher;
 
 /// The gRPC metadata key under which a meta follower returns the leader's address.
@@ -47,16 +47,16 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const PAUSE_MIN_MS: u64 = 20;
-const PAUSE_MAX_MS: u64 = 250;
+const BACKOFF_MIN_MS: u64 = 20;
+const BACKOFF_MAX_MS: u64 = 250;
 /// The maximum number of consecutive redirects to a leader that are followed without backoff.
-const HOPS_MAX: u32 = 2;
+const REDIRECTS_MAX: u32 = 2;
 const EVENTS_QUEUED: usize = 16;
 
 /// A gRPC channel to a meta node that adds this process's cluster id to each call.
-type Way = InterceptedService<Channel, OwnCluster>;
+type MetaChannel = InterceptedService<Channel, OwnCluster>;
 /// The gRPC client that [`MetaClient::admin`] passes to its closure.
-pub type Admin = MetaAdminClient<Way>;
+pub type Admin = MetaAdminClient<MetaChannel>;
 
 /// A client of the meta service. Clones are cheap and share the known leader and the connections.
 #[derive(Clone)]
@@ -65,7 +65,7 @@ pub struct MetaClient {
     /// The id of the cluster that this process belongs to, learned at registration.
     cluster: OwnCluster,
     /// The known meta addresses and leader. The lock is never held across an await.
-    target: Arc<Mutex<Target>>,
+    tracker: Arc<Mutex<LeaderTracker>>,
 }
 
 /// One event of a watch on meta: changes of the cluster state, and the current lease.
@@ -117,8 +117,8 @@ impl MetaClient {
     /// Creates a client. `addrs` are the host:port addresses of any meta nodes, in any order.
     pub fn new(env: Env, addrs: Vec<String>) -> Self {
         let next = if addrs.is_empty() { 0 } else { env.entropy.next_u64() as usize % addrs.len() };
-        let target = Arc::new(Mutex::new(Target::new(addrs, next)));
-        Self { env, cluster: OwnCluster::default(), target }
+        let tracker = Arc::new(Mutex::new(LeaderTracker::new(addrs, next)));
+        Self { env, cluster: OwnCluster::default(), tracker }
     }
 
     /// Sets the cluster id, for a process that may already know it before it registers.
@@ -133,10 +133,13 @@ impl MetaClient {
         request: RegisterStorageRequest,
     ) -> Result<RegisterStorageResponse, Refused> {
         let response = self
-            .until_answered(|way| {
+            .call_with_retries(|meta_channel| {
                 let request = request.clone();
                 async move {
-                    rpc::MetaClient::new(way).register_storage(request).await.map(tonic::Response::into_inner)
+                    rpc::MetaClient::new(meta_channel)
+                        .register_storage(request)
+                        .await
+                        .map(tonic::Response::into_inner)
                 }
             })
             .await?;
@@ -151,10 +154,13 @@ impl MetaClient {
         request: RegisterProxyRequest,
     ) -> Result<RegisterProxyResponse, Refused> {
         let response = self
-            .until_answered(|way| {
+            .call_with_retries(|meta_channel| {
                 let request = request.clone();
                 async move {
-                    rpc::MetaClient::new(way).register_proxy(request).await.map(tonic::Response::into_inner)
+                    rpc::MetaClient::new(meta_channel)
+                        .register_proxy(request)
+                        .await
+                        .map(tonic::Response::into_inner)
                 }
             })
             .await?;
@@ -169,8 +175,8 @@ impl MetaClient {
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        self.until_answered(|way| {
-            let admin = MetaAdminClient::new(way).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
+        self.call_with_retries(|meta_channel| {
+            let admin = MetaAdminClient::new(meta_channel).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
             let answer = call(admin);
             async move { answer.await.map(tonic::Response::into_inner) }
         })
@@ -191,23 +197,23 @@ impl MetaClient {
         (HeartbeatSender(heartbeat), ReceiverStream::new(yielded))
     }
 
-    async fn until_answered<T, F>(&self, call: impl Fn(Way) -> F) -> Result<T, Refused>
+    async fn call_with_retries<T, F>(&self, call: impl Fn(MetaChannel) -> F) -> Result<T, Refused>
     where
         F: Future<Output = Result<T, Status>>,
     {
         tokio::select! {
             biased;
-            answer = self.ask_until_answered(call) => answer,
-            never = self.complain() => match never {},
+            answer = self.retry(call) => answer,
+            never = self.log_while_waiting() => match never {},
         }
     }
 
     /// Periodically logs that meta has not answered yet, with the last error and advice. Never returns.
-    async fn complain(&self) -> Infallible {
+    async fn log_while_waiting(&self) -> Infallible {
         let mut reminder = Reminder::default();
         loop {
             reminder.due().await;
-            let (tried, failure) = self.target.lock().tried();
+            let (tried, failure) = self.tracker.lock().tried();
             tracing::warn!(
                 tried,
                 "still waiting for meta ({failure}): start the meta nodes, or correct the option `meta`"
@@ -215,63 +221,63 @@ impl MetaClient {
         }
     }
 
-    async fn ask_until_answered<T, F>(&self, call: impl Fn(Way) -> F) -> Result<T, Refused>
+    async fn retry<T, F>(&self, call: impl Fn(MetaChannel) -> F) -> Result<T, Refused>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         loop {
-            match self.once(&call).await {
+            match self.call_once(&call).await {
                 Ok(answer) => return Ok(answer),
-                Err(status) if is_definite(&status) => return Err(Refused(Box::new(status))),
+                Err(status) if is_permanent(&status) => return Err(Refused(Box::new(status))),
                 Err(status) => {
                     tracing::debug!(%status, "meta did not answer");
-                    pause.wait(&self.env, &status).await;
+                    backoff.wait(&self.env, &status).await;
                 }
             }
         }
     }
 
-    async fn once<T, F>(&self, call: impl Fn(Way) -> F) -> Result<T, Status>
+    async fn call_once<T, F>(&self, call: impl Fn(MetaChannel) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let (addr, way) = self.way()?;
-        let answer = tokio::time::timeout(CALL_TIMEOUT, call(way)).await;
+        let (addr, meta_channel) = self.meta_channel()?;
+        let answer = tokio::time::timeout(CALL_TIMEOUT, call(meta_channel)).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
         self.learn(&addr, answer.as_ref().err());
         answer
     }
 
     /// Returns the address of the meta node to call next, and a channel to it.
-    fn way(&self) -> Result<(String, Way), Status> {
-        let (addr, channel) = self.target.lock().channel(&self.env)?;
+    fn meta_channel(&self) -> Result<(String, MetaChannel), Status> {
+        let (addr, channel) = self.tracker.lock().channel(&self.env)?;
         Ok((addr, InterceptedService::new(channel, self.cluster.clone())))
     }
 
     fn learn(&self, addr: &str, error: Option<&Status>) {
-        self.target.lock().learn(addr, error);
+        self.tracker.lock().learn(addr, error);
     }
 }
 
 /// The state of the retry backoff towards meta: exponential, capped and jittered.
 #[derive(Default)]
-struct Pause {
+struct Backoff {
     failures: u32,
-    hops: u32,
+    redirects: u32,
 }
 
-impl Pause {
+impl Backoff {
     /// Sleeps before the next retry, or returns at once if `status` redirects to the leader.
     async fn wait(&mut self, env: &Env, status: &Status) {
-        if leader_named_by(status).is_some() && self.hops < HOPS_MAX {
-            self.hops += 1;
+        if leader_named_by(status).is_some() && self.redirects < REDIRECTS_MAX {
+            self.redirects += 1;
             return;
         }
-        self.hops = 0;
-        let longest = (PAUSE_MIN_MS << self.failures.min(10)).min(PAUSE_MAX_MS);
+        self.redirects = 0;
+        let longest = (BACKOFF_MIN_MS << self.failures.min(10)).min(BACKOFF_MAX_MS);
         self.failures += 1;
-        let pause_ms = longest / 2 + env.entropy.next_u64() % (longest / 2 + 1);
-        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        let delay_ms = longest / 2 + env.entropy.next_u64() % (longest / 2 + 1);
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
     }
 }

@@ -10,14 +10,14 @@ use tokio::{
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Status, Streaming};
 
-use super::{CALL_TIMEOUT, EVENTS_QUEUED, HEARTBEAT_INTERVAL, MetaClient, Pause, SILENCE_MAX, Update};
+use super::{Backoff, CALL_TIMEOUT, EVENTS_QUEUED, HEARTBEAT_INTERVAL, MetaClient, SILENCE_MAX, Update};
 use crate::grpc;
 
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// The number of heartbeats sent per lease duration, so that one late heartbeat does not end the lease.
 const HEARTBEATS_PER_LEASE: u32 = 3;
 /// The number of recent heartbeats whose send time is kept, to compute the lease when meta answers one.
-const SENT_REMEMBERED: usize = 64;
+const SEND_TIMES_KEPT: usize = 64;
 
 pub(super) struct Watcher {
     client: MetaClient,
@@ -50,7 +50,7 @@ enum Ended {
     /// The stream failed and should be reopened.
     Broken(Status),
     /// The watch is over: its receiver was dropped, or meta requires the node to register again.
-    Over,
+    Closed,
 }
 
 impl Watcher {
@@ -63,16 +63,16 @@ impl Watcher {
     }
 
     pub async fn run(mut self) {
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         loop {
             let opened = Instant::now();
             let Ended::Broken(status) = self.stream().await else { return };
             tracing::debug!(%status, "the watch stream of meta ended");
             if opened.elapsed() > SILENCE_MAX {
-                pause = Pause::default();
+                backoff = Backoff::default();
             }
             tokio::select! {
-                () = pause.wait(&self.client.env, &status) => {}
+                () = backoff.wait(&self.client.env, &status) => {}
                 () = self.events.closed() => return,
             }
         }
@@ -80,33 +80,34 @@ impl Watcher {
 
     /// Opens one watch stream and runs it until it ends.
     async fn stream(&mut self) -> Ended {
-        let (addr, way) = match self.client.way() {
-            Ok(target) => target,
+        let (addr, meta_channel) = match self.client.meta_channel() {
+            Ok(tracker) => tracker,
             Err(status) => return Ended::Broken(status),
         };
-        let mut sent = Sent::default();
+        let mut sent = SendTimes::default();
         let (outbound, messages) = mpsc::channel(EVENTS_QUEUED);
         // Queue the first heartbeat before the call, because the server replies only after reading one.
         if outbound.send(self.heartbeat(&mut sent)).await.is_err() {
-            return Ended::Over;
+            return Ended::Closed;
         }
-        let mut client = rpc::MetaClient::new(way).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
+        let mut client =
+            rpc::MetaClient::new(meta_channel).max_decoding_message_size(grpc::MESSAGE_BYTES_MAX);
         let opening = tokio::time::timeout(CALL_TIMEOUT, client.watch(ReceiverStream::new(messages)));
         let opened = tokio::select! {
             opened = opening => opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer from meta in time"))),
-            () = self.events.closed() => return Ended::Over,
+            () = self.events.closed() => return Ended::Closed,
         };
         let ended = match opened {
             Ok(inbound) => self.follow(&addr, inbound.into_inner(), &outbound, &mut sent).await,
             Err(status) => Ended::Broken(status),
         };
         match ended {
-            Ended::Broken(status) if status.code() == Code::NotFound => Ended::Over,
+            Ended::Broken(status) if status.code() == Code::NotFound => Ended::Closed,
             Ended::Broken(status) => {
                 self.client.learn(&addr, Some(&status));
                 Ended::Broken(status)
             }
-            Ended::Over => Ended::Over,
+            Ended::Closed => Ended::Closed,
         }
     }
 
@@ -115,7 +116,7 @@ impl Watcher {
         addr: &str,
         mut inbound: Streaming<WatchEvent>,
         outbound: &mpsc::Sender<Heartbeat>,
-        sent: &mut Sent,
+        sent: &mut SendTimes,
     ) -> Ended {
         let mut repeat = Instant::now() + self.interval;
         let mut silent = Instant::now() + SILENCE_MAX;
@@ -128,7 +129,7 @@ impl Watcher {
                         let update = self.update(event, sent);
                         repeat = repeat.min(Instant::now() + self.interval);
                         if self.events.send(update).await.is_err() {
-                            return Ended::Over;
+                            return Ended::Closed;
                         }
                         continue;
                     }
@@ -136,13 +137,13 @@ impl Watcher {
                     None => return Ended::Broken(Status::unavailable("meta closed the stream")),
                 },
                 changed = self.heartbeats.changed() => if changed.is_err() {
-                    return Ended::Over;
+                    return Ended::Closed;
                 },
                 () = tokio::time::sleep_until(repeat) => {}
                 () = tokio::time::sleep_until(silent) => {
                     return Ended::Broken(Status::deadline_exceeded("no event from meta in time"));
                 }
-                () = self.events.closed() => return Ended::Over,
+                () = self.events.closed() => return Ended::Closed,
             }
             repeat = Instant::now() + self.interval;
             let heartbeat = self.heartbeat(sent);
@@ -154,15 +155,15 @@ impl Watcher {
         }
     }
 
-    fn heartbeat(&mut self, sent: &mut Sent) -> Heartbeat {
+    fn heartbeat(&mut self, sent: &mut SendTimes) -> Heartbeat {
         let mut heartbeat = self.heartbeats.borrow_and_update().clone();
         heartbeat.number = sent.note(Instant::now());
         heartbeat.clock_ms = self.client.env.clock.now_ms();
         heartbeat
     }
 
-    fn update(&mut self, event: WatchEvent, sent: &Sent) -> Update {
-        self.client.target.lock().learn_addrs(&event);
+    fn update(&mut self, event: WatchEvent, sent: &SendTimes) -> Update {
+        self.client.tracker.lock().learn_addrs(&event);
         let lease = Duration::from_millis(event.lease_ms.into());
         let counted_from = sent.at(event.answers).filter(|_| event.lease_ms > 0);
         if counted_from.is_some() {
@@ -180,14 +181,14 @@ impl Watcher {
 
 /// The send times of a stream's most recent heartbeats, by heartbeat number.
 #[derive(Default)]
-struct Sent {
+struct SendTimes {
     last: u64,
     at: VecDeque<Instant>,
 }
 
-impl Sent {
+impl SendTimes {
     fn note(&mut self, now: Instant) -> u64 {
-        if self.at.len() == SENT_REMEMBERED {
+        if self.at.len() == SEND_TIMES_KEPT {
             self.at.pop_front();
         }
         self.at.push_back(now);
@@ -219,7 +220,7 @@ mod tests {
 
     #[test]
     fn sending_times_are_found_while_remembered() {
-        let mut sent = Sent::default();
+        let mut sent = SendTimes::default();
         let start = Instant::now();
         assert_eq!(sent.at(0), None);
         assert_eq!(sent.at(1), None);

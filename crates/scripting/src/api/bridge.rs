@@ -7,7 +7,7 @@ use super::params::number_of;
 use super::{Failure, Outcome, fail, nothing, one};
 use crate::format::argument;
 use crate::host::{Call, Host, LogLevel};
-use crate::session::Session;
+use crate::run_state::RunState;
 use crate::to_lua;
 
 type Read<T> = std::result::Result<T, Failure>;
@@ -26,14 +26,14 @@ pub struct Settings {
 /// or `log`.
 pub fn dispatch(
     lua: &Lua,
-    session: &Session,
+    state: &RunState,
     host: &mut dyn Host,
     settings: Settings,
     args: &[Value],
 ) -> Outcome {
     match args {
-        [Value::Integer(1), args @ ..] => call(lua, session, host, settings, args),
-        [Value::Integer(2), args @ ..] => match call(lua, session, host, settings, args) {
+        [Value::Integer(1), args @ ..] => call(lua, state, host, settings, args),
+        [Value::Integer(2), args @ ..] => match call(lua, state, host, settings, args) {
             Err(Failure::Error(text)) => one(Value::Table(to_lua::error(lua, &text)?)),
             Err(Failure::Reply(text)) => one(Value::Table(to_lua::reply_error(lua, &text)?)),
             outcome => outcome,
@@ -48,10 +48,10 @@ fn refused<T>(reason: &str) -> Read<T> {
     Err(Failure::Error(format!("ERR {reason}").into_bytes()))
 }
 
-fn call(lua: &Lua, session: &Session, host: &mut dyn Host, settings: Settings, args: &[Value]) -> Outcome {
-    let protocol = session.protocol.get();
+fn call(lua: &Lua, state: &RunState, host: &mut dyn Host, settings: Settings, args: &[Value]) -> Outcome {
+    let protocol = state.protocol.get();
     let Settings { read_only, cross_slot } = settings;
-    let reply = with_words(args, |argv| host.call(argv, Call { protocol, read_only, cross_slot }))?;
+    let reply = with_argv(args, |argv| host.call(argv, Call { protocol, read_only, cross_slot }))?;
     match reply {
         Reply::Error(text) => Err(Failure::Reply(text.to_vec())),
         Reply::Raw(bytes) if bytes.starts_with(b"-") => {
@@ -62,37 +62,37 @@ fn call(lua: &Lua, session: &Session, host: &mut dyn Host, settings: Settings, a
 }
 
 fn may_call(host: &mut dyn Host, args: &[Value]) -> Outcome {
-    match with_words(args, |argv| host.may_call(argv))? {
+    match with_argv(args, |argv| host.may_call(argv))? {
         Some(yes) => one(Value::Boolean(yes)),
         None => refused("Invalid command passed to redis.acl_check_cmd()"),
     }
 }
 
-/// Converts a Lua call's arguments to byte strings and passes them to `use_words`. All must be strings or
+/// Converts a Lua call's arguments to byte strings and passes them to `use_argv`. All must be strings or
 /// numbers.
-fn with_words<T>(args: &[Value], use_words: impl FnOnce(&[&[u8]]) -> T) -> Read<T> {
+fn with_argv<T>(args: &[Value], use_argv: impl FnOnce(&[&[u8]]) -> T) -> Read<T> {
     if args.is_empty() {
         return refused("Please specify at least one argument for this redis lib call");
     }
     let words = args.iter().map(|arg| match arg {
-        Value::String(text) => Some(Word::Text(text.as_bytes())),
-        Value::Integer(number) => Some(Word::Number(argument(*number as f64))),
-        Value::Number(number) => Some(Word::Number(argument(*number))),
+        Value::String(text) => Some(Argument::Text(text.as_bytes())),
+        Value::Integer(number) => Some(Argument::Number(argument(*number as f64))),
+        Value::Number(number) => Some(Argument::Number(argument(*number))),
         _ => None,
     });
     let Some(words) = words.collect::<Option<Vec<_>>>() else {
         return refused("Lua redis lib command arguments must be strings or integers");
     };
-    let argv: Vec<&[u8]> = words.iter().map(Word::bytes).collect();
-    Ok(use_words(&argv))
+    let argv: Vec<&[u8]> = words.iter().map(Argument::bytes).collect();
+    Ok(use_argv(&argv))
 }
 
-enum Word<'a> {
+enum Argument<'a> {
     Text(mlua::BorrowedBytes<'a>),
     Number(Vec<u8>),
 }
 
-impl Word<'_> {
+impl Argument<'_> {
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Text(text) => text,

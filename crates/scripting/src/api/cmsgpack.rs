@@ -9,8 +9,8 @@ use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::{Failure, Outcome, Params, RESULTS_MAX, check_growth, fail, native, one};
 use crate::format::to_integer;
-use crate::pulse::Pulse;
-use crate::session::Session;
+use crate::interrupt::Interrupter;
+use crate::run_state::RunState;
 use crate::to_reply::number;
 
 type Read<T> = std::result::Result<T, Failure>;
@@ -24,9 +24,9 @@ const READ_DEPTH_MAX: usize = 128;
 
 const TOO_MANY: &str = "too many return values at once; use unpack_one or unpack_limit instead.";
 
-pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
+pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let library = lua.create_table()?;
-    let shared = Rc::clone(session);
+    let shared = Rc::clone(state);
     let pack = move |lua: &Lua, params: &Params<'_>| pack(lua, params, &shared);
     library.raw_set("pack", native(lua, "pack", pack)?)?;
     let reads: [(&str, Range); 3] = [
@@ -35,8 +35,9 @@ pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
         ("unpack_limit", |params| Ok((params.integer(1)?, params.integer_or(2, 0)?))),
     ];
     for (name, range) in reads {
-        let shared = Rc::clone(session);
-        let read = move |lua: &Lua, params: &Params<'_>| unpack(lua, params, range(params)?, &shared.pulse);
+        let shared = Rc::clone(state);
+        let read =
+            move |lua: &Lua, params: &Params<'_>| unpack(lua, params, range(params)?, &shared.interrupter);
         library.raw_set(name, native(lua, name, read)?)?;
     }
     for (name, text) in [
@@ -50,11 +51,11 @@ pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
     Ok(library)
 }
 
-fn pack(lua: &Lua, params: &Params<'_>, session: &Session) -> Outcome {
+fn pack(lua: &Lua, params: &Params<'_>, state: &RunState) -> Outcome {
     if params.len() == 0 {
         return fail("bad argument #0 to 'pack' (MessagePack pack needs input.)");
     }
-    let mut packer = Packer { out: Vec::new(), session };
+    let mut packer = Packer { out: Vec::new(), state };
     for value in params.all() {
         packer.value(value, 0)?;
     }
@@ -63,12 +64,12 @@ fn pack(lua: &Lua, params: &Params<'_>, session: &Session) -> Outcome {
 
 struct Packer<'a> {
     out: Vec<u8>,
-    session: &'a Session,
+    state: &'a RunState,
 }
 
 impl Packer<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Read<()> {
-        check_growth(self.session, self.out.len())?;
+        check_growth(self.state, self.out.len())?;
         match value {
             Value::String(text) => put_text(&mut self.out, &text.as_bytes()),
             Value::Boolean(yes) => self.out.push(if *yes { 0xC3 } else { 0xC2 }),
@@ -82,7 +83,7 @@ impl Packer<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Read<()> {
-        let (pairs, is_array) = shape(table, &self.session.pulse)?;
+        let (pairs, is_array) = shape(table, &self.state.interrupter)?;
         if is_array {
             put_count(&mut self.out, pairs, 0x90, 0xDC);
             for index in 1..=pairs {
@@ -157,10 +158,10 @@ fn put_count(out: &mut Vec<u8>, count: usize, short: u8, long: u8) {
 }
 
 /// Returns the number of pairs in a table, and whether it is an array (its keys are 1 to n without gaps).
-fn shape(table: &Table, pulse: &Pulse) -> Read<(usize, bool)> {
+fn shape(table: &Table, interrupter: &Interrupter) -> Read<(usize, bool)> {
     let (mut pairs, mut greatest, mut indices) = (0usize, 0f64, true);
     for pair in table.pairs::<Value, Value>() {
-        pulse.step()?;
+        interrupter.step()?;
         pairs += 1;
         match number(&pair?.0) {
             Some(key) if key > 0.0 && key.trunc() == key => greatest = greatest.max(key),
@@ -172,7 +173,7 @@ fn shape(table: &Table, pulse: &Pulse) -> Read<(usize, bool)> {
 
 /// Decodes up to `limit` values from offset `start`, and returns the next offset before them. If both are 0,
 /// decodes everything and returns no offset.
-fn unpack(lua: &Lua, params: &Params<'_>, (limit, start): (i64, i64), pulse: &Pulse) -> Outcome {
+fn unpack(lua: &Lua, params: &Params<'_>, (limit, start): (i64, i64), interrupter: &Interrupter) -> Outcome {
     let data = params.string(0)?;
     if start < 0 || limit < 0 {
         let len = data.len() as i32;
@@ -185,7 +186,7 @@ fn unpack(lua: &Lua, params: &Params<'_>, (limit, start): (i64, i64), pulse: &Pu
         return fail(format!("Start offset {} greater than input length {}.", start as i32, data.len()));
     };
     let all = limit == 0 && start == 0;
-    let mut input = Input { rest, depth: 0, pulse };
+    let mut input = Input { rest, depth: 0, interrupter };
     let mut results = Vec::new();
     while !input.rest.is_empty() && (all || (results.len() as i64) < limit) {
         if results.len() == RESULTS_MAX {
@@ -203,12 +204,12 @@ fn unpack(lua: &Lua, params: &Params<'_>, (limit, start): (i64, i64), pulse: &Pu
 struct Input<'a> {
     rest: &'a [u8],
     depth: usize,
-    pulse: &'a Pulse,
+    interrupter: &'a Interrupter,
 }
 
 impl<'a> Input<'a> {
     fn value(&mut self, lua: &Lua) -> Read<Value> {
-        self.pulse.step()?;
+        self.interrupter.step()?;
         let [head] = self.array()?;
         Ok(match head {
             0xC0 => Value::Nil,

@@ -11,17 +11,17 @@ use std::rc::Rc;
 use mlua::{Lua, Result, Table, Value};
 
 use super::{Outcome, Params, native};
-use crate::pulse::Pulse;
-use crate::session::Session;
+use crate::interrupt::Interrupter;
+use crate::run_state::RunState;
 
-type Convert = fn(&Lua, &Params<'_>, &Settings, &Pulse) -> Outcome;
+type Convert = fn(&Lua, &Params<'_>, &Settings, &Interrupter) -> Outcome;
 
-pub fn library(lua: &Lua, session: &Rc<Session>, settings: Rc<Settings>) -> Result<Table> {
+pub fn library(lua: &Lua, state: &Rc<RunState>, settings: Rc<Settings>) -> Result<Table> {
     let library = lua.create_table()?;
     let both: [(&str, Convert); 2] = [("encode", encode::encode), ("decode", decode::decode)];
     for (name, convert) in both {
-        let (settings, session) = (Rc::clone(&settings), Rc::clone(session));
-        let run = move |lua: &Lua, params: &Params<'_>| convert(lua, params, &settings, &session.pulse);
+        let (settings, state) = (Rc::clone(&settings), Rc::clone(state));
+        let run = move |lua: &Lua, params: &Params<'_>| convert(lua, params, &settings, &state.interrupter);
         library.raw_set(name, native(lua, name, run)?)?;
     }
     settings::add_functions(lua, &library, &settings)?;

@@ -6,13 +6,13 @@ use mlua::{Lua, Result, Table, Value};
 
 use super::{Outcome, Params, fail, native, nothing, one};
 use crate::random::Random48;
-use crate::session::Session;
+use crate::run_state::RunState;
 
-pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
+pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let library = lua.create_table()?;
-    let shared = Rc::clone(session);
+    let shared = Rc::clone(state);
     library.raw_set("random", native(lua, "random", move |_, params| random(&shared, params))?)?;
-    let shared = Rc::clone(session);
+    let shared = Rc::clone(state);
     let seed = move |_: &Lua, params: &Params<'_>| {
         shared.random.set(Random48::seeded(params.integer(0)? as i32));
         nothing()
@@ -22,18 +22,18 @@ pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
 }
 
 /// Builds the `os` library, whose only function is `clock`. Its time comes from the engine's caller.
-pub fn clock(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
+pub fn clock(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let library = lua.create_table()?;
-    let shared = Rc::clone(session);
-    let clock = move |_: &Lua, _: &Params<'_>| one(Value::Number(shared.pulse.seconds()));
+    let shared = Rc::clone(state);
+    let clock = move |_: &Lua, _: &Params<'_>| one(Value::Number(shared.interrupter.seconds()));
     library.raw_set("clock", native(lua, "clock", clock)?)?;
     Ok(library)
 }
 
-fn random(session: &Session, params: &Params<'_>) -> Outcome {
-    let mut random = session.random.get();
+fn random(state: &RunState, params: &Params<'_>) -> Outcome {
+    let mut random = state.random.get();
     let fraction = random.fraction();
-    session.random.set(random);
+    state.random.set(random);
     let bound = |index| params.integer(index).map(|number| f64::from(number as i32));
     let (low, high, checked) = match params.len() {
         0 => return one(Value::Number(fraction)),

@@ -25,7 +25,7 @@ use std::rc::Rc;
 use mlua::{Function, Lua, MultiValue, Result, Table, Value};
 
 use crate::error::StopReason;
-use crate::session::Session;
+use crate::run_state::RunState;
 
 /// The maximum number of results of one native call, as for a C function in Lua 5.1.
 pub const RESULTS_MAX: usize = 7990;
@@ -41,12 +41,12 @@ pub enum Failure {
     /// statistics.
     Reply(Vec<u8>),
     /// An error of the Lua VM itself, such as running out of memory.
-    Machine(mlua::Error),
+    Vm(mlua::Error),
 }
 
 impl From<mlua::Error> for Failure {
     fn from(error: mlua::Error) -> Self {
-        Self::Machine(error)
+        Self::Vm(error)
     }
 }
 
@@ -90,7 +90,7 @@ pub fn settle(lua: &Lua, outcome: Outcome) -> Result<MultiValue> {
             results.push_front(Value::Nil);
             return Ok(results);
         }
-        Err(Failure::Machine(error)) => return Err(error),
+        Err(Failure::Vm(error)) => return Err(error),
         Err(Failure::Message(message)) => Value::String(lua.create_string(message)?),
         Err(Failure::Error(text)) => Value::Table(crate::to_lua::error(lua, &text)?),
         Err(Failure::Reply(text)) => Value::Table(crate::to_lua::reply_error(lua, &text)?),
@@ -100,28 +100,28 @@ pub fn settle(lua: &Lua, outcome: Outcome) -> Result<MultiValue> {
 
 /// Checks that an output buffer of size `bytes` may keep growing. The VM's memory limit does not cover such
 /// buffers, and one string may be copied into them thousands of times.
-pub fn check_growth(session: &Session, bytes: usize) -> std::result::Result<(), Failure> {
-    session.pulse.step()?;
-    if bytes > session.json.bytes_max.get() { fail("the result of pack is too large") } else { Ok(()) }
+pub fn check_growth(state: &RunState, bytes: usize) -> std::result::Result<(), Failure> {
+    state.interrupter.step()?;
+    if bytes > state.json.bytes_max.get() { fail("the result of pack is too large") } else { Ok(()) }
 }
 
 /// Builds Redis's Lua libraries: a table that maps each global name to a table of native functions.
-pub fn libraries(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
+pub fn libraries(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let libraries = lua.create_table()?;
     libraries.raw_set("bit", bits::library(lua)?)?;
-    libraries.raw_set("cjson", json::library(lua, session, Rc::clone(&session.json))?)?;
-    libraries.raw_set("cmsgpack", cmsgpack::library(lua, session)?)?;
-    libraries.raw_set("struct", structs::library(lua, session)?)?;
-    libraries.raw_set("math", maths::library(lua, session)?)?;
-    libraries.raw_set("os", maths::clock(lua, session)?)?;
-    libraries.raw_set("redis", redis::library(lua, session)?)?;
-    libraries.raw_set("loading", register::library(lua, session)?)?;
+    libraries.raw_set("cjson", json::library(lua, state, Rc::clone(&state.json))?)?;
+    libraries.raw_set("cmsgpack", cmsgpack::library(lua, state)?)?;
+    libraries.raw_set("struct", structs::library(lua, state)?)?;
+    libraries.raw_set("math", maths::library(lua, state)?)?;
+    libraries.raw_set("os", maths::clock(lua, state)?)?;
+    libraries.raw_set("redis", redis::library(lua, state)?)?;
+    libraries.raw_set("loading", register::library(lua, state)?)?;
     Ok(libraries)
 }
 
 /// Builds a new `cjson` instance with its own settings, for `cjson.new`.
-pub fn new_json(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
+pub fn new_json(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let settings = JsonSettings::default();
-    settings.bytes_max.set(session.json.bytes_max.get());
-    json::library(lua, session, Rc::new(settings))
+    settings.bytes_max.set(state.json.bytes_max.get());
+    json::library(lua, state, Rc::new(settings))
 }

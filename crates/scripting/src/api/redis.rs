@@ -8,7 +8,7 @@ use resp::Protocol;
 use super::params::number_of;
 use super::{Failure, Outcome, Params, native, nothing, one};
 use crate::error::flatten;
-use crate::session::Session;
+use crate::run_state::RunState;
 
 /// The Redis version that scripts see as `redis.REDIS_VERSION`.
 pub const VERSION: &str = "7.2.6";
@@ -27,15 +27,15 @@ pub const LOG_CONSTANTS: [(&str, f64); 5] = [
 pub const API_CONSTANTS: [(&str, f64); 5] =
     [("REPL_NONE", 0.0), ("REPL_AOF", 1.0), ("REPL_SLAVE", 2.0), ("REPL_REPLICA", 2.0), ("REPL_ALL", 3.0)];
 
-pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
+pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let library = lua.create_table()?;
-    let shared = Rc::clone(session);
+    let shared = Rc::clone(state);
     let sha1_hex = move |lua: &Lua, params: &Params<'_>| sha1_hex(lua, params, &shared);
     library.raw_set("sha1hex", native(lua, "sha1hex", sha1_hex)?)?;
     library.raw_set("error_reply", native(lua, "error_reply", error_reply)?)?;
     library.raw_set("status_reply", native(lua, "status_reply", status_reply)?)?;
     library.raw_set("set_repl", native(lua, "set_repl", |_, params| set_repl(params))?)?;
-    let shared = Rc::clone(session);
+    let shared = Rc::clone(state);
     library.raw_set("setresp", native(lua, "setresp", move |_, params| set_resp(&shared, params))?)?;
     library.raw_set("breakpoint", native(lua, "breakpoint", |_, _| one(Value::Boolean(false)))?)?;
     library.raw_set("debug", native(lua, "debug", |_, _| nothing())?)?;
@@ -49,13 +49,13 @@ fn error<T>(text: &str) -> std::result::Result<T, Failure> {
     Err(Failure::Error(format!("ERR {text}").into_bytes()))
 }
 
-fn sha1_hex(lua: &Lua, params: &Params<'_>, session: &Session) -> Outcome {
+fn sha1_hex(lua: &Lua, params: &Params<'_>, state: &RunState) -> Outcome {
     if params.len() != 1 {
         return error("wrong number of arguments");
     }
     // An argument that is neither a string nor a number is hashed as the empty string.
     let text = crate::to_reply::text(params.value(0)).unwrap_or_default();
-    session.pulse.goes_over(text.len());
+    state.interrupter.charge_bytes(text.len());
     one(Value::String(lua.create_string(crate::sha1_hex(&text))?))
 }
 
@@ -114,11 +114,11 @@ fn set_repl(params: &Params<'_>) -> Outcome {
     nothing()
 }
 
-fn set_resp(session: &Session, params: &Params<'_>) -> Outcome {
+fn set_resp(state: &RunState, params: &Params<'_>) -> Outcome {
     if params.len() != 1 {
         return error("redis.setresp() requires one argument.");
     }
-    session.protocol.set(match crate::format::to_integer(number_of(params.value(0)).unwrap_or(0.0)) {
+    state.protocol.set(match crate::format::to_integer(number_of(params.value(0)).unwrap_or(0.0)) {
         2 => Protocol::Resp2,
         3 => Protocol::Resp3,
         _ => return error("RESP version must be 2 or 3."),

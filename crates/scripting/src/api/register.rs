@@ -6,7 +6,7 @@ use mlua::{Function, Lua, Result, Table, Value};
 
 use super::{Failure, Outcome, Params, native, nothing};
 use crate::flags::ScriptFlags;
-use crate::session::{Registered, Session};
+use crate::run_state::{Registered, RunState};
 use crate::shebang::is_name;
 use crate::to_reply::text;
 
@@ -16,9 +16,9 @@ type Read<T> = std::result::Result<T, Failure>;
 const REGISTERED_BYTES_MAX: usize = 4 << 20;
 
 /// Builds the `redis` table that a library sees while it is loaded, with `register_function` in it.
-pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
+pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let library = lua.create_table()?;
-    let shared = Rc::clone(session);
+    let shared = Rc::clone(state);
     let register = native(lua, "register_function", move |_, params| register(&shared, params))?;
     library.raw_set("register_function", register)?;
     Ok(library)
@@ -28,8 +28,8 @@ fn refused<T>(reason: &str) -> Read<T> {
     Err(Failure::Error(format!("ERR {reason}").into_bytes()))
 }
 
-fn register(session: &Session, params: &Params<'_>) -> Outcome {
-    let mut registering = session.registering.borrow_mut();
+fn register(state: &RunState, params: &Params<'_>) -> Outcome {
+    let mut registering = state.registering.borrow_mut();
     let Some(functions) = registering.as_mut() else {
         return refused("redis.register_function can only be called on FUNCTION LOAD command");
     };

@@ -14,7 +14,7 @@ use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::{Failure, Outcome, Params, RESULTS_MAX, check_growth, fail, native, one};
 use crate::format::{to_integer, to_unsigned};
-use crate::session::Session;
+use crate::run_state::RunState;
 use crate::to_reply::number;
 
 type Read<T> = std::result::Result<T, Failure>;
@@ -22,9 +22,9 @@ type Read<T> = std::result::Result<T, Failure>;
 const INTEGER_BYTES_MAX: usize = 32;
 const ALIGNMENT: usize = 8;
 
-pub fn library(lua: &Lua, session: &Rc<Session>) -> Result<Table> {
+pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let library = lua.create_table()?;
-    let shared = Rc::clone(session);
+    let shared = Rc::clone(state);
     let pack = move |lua: &Lua, params: &Params<'_>| pack(lua, params, &shared);
     library.raw_set("pack", native(lua, "pack", pack)?)?;
     library.raw_set("unpack", native(lua, "unpack", unpack)?)?;
@@ -127,7 +127,7 @@ impl<'a> Format<'a> {
     }
 }
 
-fn pack(lua: &Lua, params: &Params<'_>, session: &Session) -> Outcome {
+fn pack(lua: &Lua, params: &Params<'_>, state: &RunState) -> Outcome {
     // The C library pushes a nil after the arguments, which shows in its error messages.
     let values: Vec<Value> = params.all().iter().cloned().chain([Value::Nil]).collect();
     let params = &if params.len() == 0 { Params::new("pack", &[]) } else { Params::new("pack", &values) };
@@ -136,7 +136,7 @@ fn pack(lua: &Lua, params: &Params<'_>, session: &Session) -> Outcome {
     let mut out = Vec::new();
     let mut argument = 1;
     while let Some(item) = format.next(params)? {
-        check_growth(session, out.len())?;
+        check_growth(state, out.len())?;
         let padding = format.padding(out.len(), &item);
         out.resize(out.len() + padding, 0);
         match item.letter {

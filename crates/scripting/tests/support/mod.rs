@@ -2,7 +2,7 @@
 //! redis-server.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
-pub mod here;
+pub mod memory;
 #[path = "../../../commands/tests/support/script.rs"]
 pub mod script;
 #[path = "../../../commands/tests/support/server.rs"]

@@ -99,7 +99,7 @@ impl ClusterState {
     fn move_to(&mut self, slots: &SlotSet, owner: &ProxyId) -> Result<(), Refused> {
         if !slots.is_subset(&self.own_slots(owner)) {
             self.assign(slots, owner)?;
-            self.outrank(owner)?;
+            self.bump_config_epoch(owner)?;
         }
         self.close_slots(slots);
         Ok(())
@@ -109,7 +109,7 @@ impl ClusterState {
     /// that master permanently.
     fn assign(&mut self, slots: &SlotSet, owner: &ProxyId) -> Result<(), Refused> {
         if let Some(away) = self.proxy(owner)?.master_id.clone() {
-            self.succeed(&away, owner)?;
+            self.promote_successor(&away, owner)?;
         }
         self.unassign(slots);
         let proxy = self.proxy_mut(owner)?;

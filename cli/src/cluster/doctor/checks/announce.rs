@@ -6,15 +6,15 @@ use topology::{ClusterState, Proxy};
 
 use super::super::{
     collect::{Collected, Probe},
-    finding::{Fault, Judged, Severity, Unknown},
-    probe::Reached,
+    finding::{CheckResult, Fault, Severity, Unknown},
+    probe::ProbeResult,
 };
 use crate::cluster::names::{self, is_loopback};
 
 const LOST: &str = "cluster clients use only announced addresses, so they cannot reach that proxy's slots";
 const SET: &str = "set announce_host and announce_port of that proxy, and restart it";
 
-pub(super) fn reachable(seen: &Collected) -> Judged {
+pub(super) fn reachable(seen: &Collected) -> CheckResult {
     if seen.probes.is_empty() {
         return Err(Unknown("no proxy address is known"));
     }
@@ -24,18 +24,24 @@ pub(super) fn reachable(seen: &Collected) -> Judged {
 fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
     let address = &probe.address;
     let what = match &probe.reached {
-        Reached::Nobody(_) if is_for_clients_beside_it(seen) => return Some(elsewhere(address)),
-        Reached::Nobody(why) => format!("{address} is announced, but cannot be reached from here: {why}"),
-        Reached::Http => format!("{address} is announced, but is an HTTP port"),
-        Reached::Stranger(said) => format!("{address} is announced, but does not speak Redis: {said:?}"),
-        Reached::Plain => format!("{address} is announced, but is a plain listener, not a cluster listener"),
-        Reached::Locked(said) => return Some(locked(address, said)),
-        Reached::Node(told) => {
+        ProbeResult::Unreachable(_) if announces_loopback_only(seen) => return Some(elsewhere(address)),
+        ProbeResult::Unreachable(why) => {
+            format!("{address} is announced, but cannot be reached from here: {why}")
+        }
+        ProbeResult::Http => format!("{address} is announced, but is an HTTP port"),
+        ProbeResult::NotRedis(message) => {
+            format!("{address} is announced, but does not speak Redis: {message:?}")
+        }
+        ProbeResult::Plain => {
+            format!("{address} is announced, but is a plain listener, not a cluster listener")
+        }
+        ProbeResult::AuthRequired(message) => return Some(locked(address, message)),
+        ProbeResult::Node(replies) => {
             let expected = expected_ids(seen, probe)?;
-            if expected.contains(&told.my_id) {
+            if expected.contains(&replies.my_id) {
                 return None;
             }
-            format!("{address} is announced by node {}, but leads to node {}", expected[0], told.my_id)
+            format!("{address} is announced by node {}, but leads to node {}", expected[0], replies.my_id)
         }
     };
     Some(Fault::error(what).because(LOST).next(SET))
@@ -48,8 +54,8 @@ fn elsewhere(address: &str) -> Fault {
         .next("run the doctor on that machine, outside of containers")
 }
 
-fn locked(address: &str, said: &str) -> Fault {
-    let what = format!("{address} refuses the doctor's connection: {said}");
+fn locked(address: &str, message: &str) -> Fault {
+    let what = format!("{address} refuses the doctor's connection: {message}");
     Fault { severity: Severity::Unknown, ..Fault::warning(what) }
         .because("its view of the cluster could not be checked")
         .next("give the password with --auth or REDISCLI_AUTH")
@@ -63,7 +69,7 @@ fn expected_ids(seen: &Collected, probe: &Probe) -> Option<[String; 2]> {
     Some([names::shown(id, proxy).to_string(), id.to_string()])
 }
 
-pub(super) fn distinct(seen: &Collected) -> Judged {
+pub(super) fn distinct(seen: &Collected) -> CheckResult {
     let mut by_address: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (id, proxy) in seen.state()?.live_proxies() {
         by_address.entry(names::address(proxy)).or_default().push(names::shown(id, proxy).to_string());
@@ -78,12 +84,12 @@ pub(super) fn distinct(seen: &Collected) -> Judged {
 }
 
 /// Reports announced addresses that remote clients cannot use: loopback addresses, 0.0.0.0 and port 0.
-pub(super) fn sensible(seen: &Collected) -> Judged {
+pub(super) fn sensible(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
-    let elsewhere = announced_hosts(state).find(|host| !is_loopback(host) && !is_nowhere(host));
+    let elsewhere = announced_hosts(state).find(|host| !is_loopback(host) && !is_unspecified_host(host));
     let fault = |proxy: &Proxy| {
         let (address, host) = (names::address(proxy), proxy.announce_host.as_str());
-        if proxy.announce_port == 0 || is_nowhere(host) {
+        if proxy.announce_port == 0 || is_unspecified_host(host) {
             let fault =
                 Fault::error(format!("{address} is announced, but clients cannot connect to that address"));
             return Some(fault.because(LOST).next(SET));
@@ -94,7 +100,7 @@ pub(super) fn sensible(seen: &Collected) -> Judged {
         Some(fault.because(why).next(SET))
     };
     let mut faults: Vec<Fault> = state.live_proxies().filter_map(|(_, proxy)| fault(proxy)).collect();
-    if is_for_clients_beside_it(seen) {
+    if announces_loopback_only(seen) {
         let fault = Fault::warning("only clients on the proxies' own machine can use the cluster listeners");
         let next = "if there are others, set announce_host of every proxy to an address that they all reach";
         faults.push(fault.because("every proxy announces a loopback address").next(next));
@@ -104,7 +110,7 @@ pub(super) fn sensible(seen: &Collected) -> Judged {
 
 /// Returns true if every proxy announces a loopback address while storage nodes do not, as with containers
 /// whose ports are published on their host.
-fn is_for_clients_beside_it(seen: &Collected) -> bool {
+fn announces_loopback_only(seen: &Collected) -> bool {
     let Ok(state) = seen.state() else { return false };
     let stores = state.present_stores().map(|id| &state.stores[&id]);
     let mut hosts = stores.filter_map(|store| store.rpc_addr.rsplit_once(':').map(|(host, _)| host));
@@ -117,7 +123,7 @@ fn announced_hosts(state: &ClusterState) -> impl Iterator<Item = &str> {
     state.live_proxies().map(|(_, proxy)| proxy.announce_host.as_str())
 }
 
-fn is_nowhere(host: &str) -> bool {
+fn is_unspecified_host(host: &str) -> bool {
     host.is_empty() || names::ip(host).is_some_and(|ip| ip.is_unspecified())
 }
 
@@ -130,12 +136,12 @@ mod tests {
     fn addresses_that_lead_elsewhere_are_errors() {
         let wrong = [
             (
-                Reached::Nobody("connection refused".to_owned()),
+                ProbeResult::Unreachable("connection refused".to_owned()),
                 "cannot be reached from here: connection refused",
             ),
-            (Reached::Http, "is an HTTP port"),
-            (Reached::Plain, "is a plain listener"),
-            (Reached::Stranger("SSH-2.0".to_owned()), "does not speak Redis"),
+            (ProbeResult::Http, "is an HTTP port"),
+            (ProbeResult::Plain, "is a plain listener"),
+            (ProbeResult::NotRedis("SSH-2.0".to_owned()), "does not speak Redis"),
         ];
         for (reached, expected) in wrong {
             let mut seen = sample::healthy();
@@ -158,7 +164,7 @@ mod tests {
     #[test]
     fn a_password_is_asked_for_not_complained_about() {
         let mut seen = sample::healthy();
-        seen.probes[0].reached = Reached::Locked("NOAUTH Authentication required.".to_owned());
+        seen.probes[0].reached = ProbeResult::AuthRequired("NOAUTH Authentication required.".to_owned());
         assert_eq!(reachable(&seen).unwrap()[0].severity, Severity::Unknown);
     }
 
@@ -193,7 +199,7 @@ mod tests {
         state.proxies.values_mut().for_each(|proxy| proxy.announce_host = "localhost".to_owned());
         let faults = sensible(&seen).unwrap();
         assert!(faults.len() == 1 && faults[0].severity == Severity::Warning, "{faults:?}");
-        seen.probes[0].reached = Reached::Nobody("connection refused".to_owned());
+        seen.probes[0].reached = ProbeResult::Unreachable("connection refused".to_owned());
         assert_eq!(reachable(&seen).unwrap()[0].severity, Severity::Unknown, "the doctor is elsewhere");
         let stores = sample::state(&mut seen).stores.values_mut();
         stores.for_each(|store| store.rpc_addr = "127.0.0.1:7400".to_owned());

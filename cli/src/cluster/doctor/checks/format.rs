@@ -4,7 +4,7 @@ use topology::ClusterState;
 
 use super::super::{
     collect::Collected,
-    finding::{Fault, Judged},
+    finding::{CheckResult, Fault},
 };
 use crate::{
     admin::{BehindFormat, Process},
@@ -14,7 +14,7 @@ use crate::{
 const WAITS: &str = "the cluster keeps its older data format until this process is upgraded, and refuses commands that need \
      the new one";
 
-pub(super) fn newest(seen: &Collected) -> Judged {
+pub(super) fn newest(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);
     Ok(health.behind_format.iter().map(|behind| fault(state, behind)).collect())
 }
@@ -48,7 +48,7 @@ mod tests {
     use crate::cluster::doctor::checks::sample;
 
     #[test]
-    fn who_holds_the_format_up_is_named() {
+    fn processes_on_an_older_format_are_named() {
         let mut seen = sample::healthy();
         let processes = [
             (Process::Store(StoreId(2)), None),
@@ -57,12 +57,12 @@ mod tests {
         ];
         let behind = processes.map(|(process, reads)| BehindFormat { process, reads });
         seen.health.as_mut().unwrap().behind_format = behind.into();
-        let said: Vec<String> = newest(&seen).unwrap().into_iter().map(|fault| fault.what).collect();
+        let message: Vec<String> = newest(&seen).unwrap().into_iter().map(|fault| fault.what).collect();
         let expected = [
             "storage node storage-2 has not reported its version",
             "proxy 10.0.0.1:7000 runs an earlier version than meta's leader",
             "meta node 3 has not reported its version",
         ];
-        assert_eq!(said, expected);
+        assert_eq!(message, expected);
     }
 }

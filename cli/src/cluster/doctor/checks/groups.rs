@@ -6,25 +6,26 @@ use topology::{ClusterState, Group, GroupId, Replica, ReplicaId, StoreId};
 
 use super::super::{
     collect::Collected,
-    finding::{Fault, Judged, Unknown},
+    finding::{CheckResult, Fault, Unknown},
 };
 use crate::{
     admin::{Health, ReplicaReport},
     cluster::{
         names,
-        replicas::{has_place, is_gone},
+        replicas::{has_target_store, is_gone},
     },
 };
 
 /// The number of log entries that a replica may lag behind its leader without a warning.
 const LAG_MAX: u64 = 10_000;
 const NO_GROUP: Unknown = Unknown("there is no group yet");
-const WATCH: &str = "wait: meta repairs this automatically, and `miraft cluster groups` shows the progress";
+const WAIT_ADVICE: &str =
+    "wait: meta repairs this automatically, and `miraft cluster groups` shows the progress";
 
-pub(super) fn led(seen: &Collected) -> Judged {
+pub(super) fn led(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     if state.groups.is_empty() {
-        return Ok(vec![not_begun(state)]);
+        return Ok(vec![no_groups_fault(state)]);
     }
     let unserved = state.groups.iter().filter(|(id, _)| !is_served(seen, **id));
     Ok(unserved.map(|(&id, group)| unserved_fault(seen, state, id, group)).collect())
@@ -37,7 +38,7 @@ fn is_served(seen: &Collected, group: GroupId) -> bool {
 
 /// Returns the error for a new cluster in which meta is still waiting for storage nodes before it creates
 /// groups.
-fn not_begun(state: &ClusterState) -> Fault {
+fn no_groups_fault(state: &ClusterState) -> Fault {
     let here = names::count(state.present_stores().count(), "storage node");
     Fault::error(format!("no group exists yet to store keys; {here} so far"))
         .because("meta creates the groups once `expected_nodes` storage nodes (3 by default) have registered")
@@ -54,17 +55,17 @@ fn unserved_fault(seen: &Collected, state: &ClusterState, id: GroupId, group: &G
     let fault = if group.slots.is_empty() { Fault::warning(what) } else { Fault::error(what) };
     let why =
         format!("the keys of its slots can be neither read nor written: {}", names::slots(&group.slots));
-    fault.because(why).next(way_to_a_majority(seen, state, group))
+    fault.because(why).next(majority_advice(seen, state, group))
 }
 
-fn way_to_a_majority(seen: &Collected, state: &ClusterState, group: &Group) -> String {
-    let is_silent = |store: StoreId| match &seen.health {
-        Some(health) => !health.hears(store),
+fn majority_advice(seen: &Collected, state: &ClusterState, group: &Group) -> String {
+    let is_down = |store: StoreId| match &seen.health {
+        Some(health) => !health.is_up(store),
         None => seen.stores.get(&store).is_some_and(Result::is_err),
     };
     let left = || group.replicas.iter().filter(|replica| !is_gone(state, replica));
     let name = |replica: &Replica| names::store(state, replica.store);
-    let (silent, here): (Vec<&Replica>, Vec<&Replica>) = left().partition(|replica| is_silent(replica.store));
+    let (silent, here): (Vec<&Replica>, Vec<&Replica>) = left().partition(|replica| is_down(replica.store));
     if 2 * here.len() > group.replicas.len() {
         let here = names::list(here.into_iter().map(name));
         return format!("run the doctor again in a few seconds; if this persists, check the logs of {here}");
@@ -86,7 +87,7 @@ fn way_to_a_majority(seen: &Collected, state: &ClusterState, group: &Group) -> S
     }
 }
 
-pub(super) fn replicas(seen: &Collected) -> Judged {
+pub(super) fn replicas(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     if state.groups.is_empty() {
         return Err(NO_GROUP);
@@ -96,44 +97,47 @@ pub(super) fn replicas(seen: &Collected) -> Judged {
         faults.extend(too_few_replicas(seen, state, id, group));
         if let Some(health) = &seen.health {
             faults.extend(too_few_voters(state, health, id, group));
-            faults.extend(group.replicas.iter().filter_map(|replica| ill(state, health, id, replica)));
+            faults.extend(
+                group.replicas.iter().filter_map(|replica| replica_fault(state, health, id, replica)),
+            );
         }
     }
     Ok(faults)
 }
 
 /// Returns the number of storage nodes that may hold replicas: the members that are not being drained.
-fn staying(state: &ClusterState) -> usize {
+fn usable_stores(state: &ClusterState) -> usize {
     state.present_stores().filter(|store| !state.stores[store].draining).count()
 }
 
 /// Warns if there are fewer storage nodes than the replication factor. A cluster on one machine is exempt,
 /// because more nodes there would fail with the machine anyway.
 fn too_few_stores(state: &ClusterState) -> Option<Fault> {
-    let (staying, wanted) = (staying(state), state.replication as usize);
+    let (usable_stores, wanted) = (usable_stores(state), state.replication as usize);
     let is_local = |store: StoreId| {
         let address = state.stores[&store].rpc_addr.rsplit_once(':');
         address.is_some_and(|(host, _)| names::is_loopback(host))
     };
-    (staying < wanted && !state.present_stores().all(is_local)).then(|| {
-        let what = format!("{} for {wanted} replicas of each group", names::count(staying, "storage node"));
-        let survives = names::count(staying.saturating_sub(1) / 2, "storage node");
+    (usable_stores < wanted && !state.present_stores().all(is_local)).then(|| {
+        let what =
+            format!("{} for {wanted} replicas of each group", names::count(usable_stores, "storage node"));
+        let survives = names::count(usable_stores.saturating_sub(1) / 2, "storage node");
         let why = format!("the cluster tolerates the loss of {survives} instead of {}", (wanted - 1) / 2);
         Fault::warning(what).because(why).next("start more storage nodes: they get replicas automatically")
     })
 }
 
 fn too_few_replicas(seen: &Collected, state: &ClusterState, id: GroupId, group: &Group) -> Option<Fault> {
-    let wanted = (state.replication as usize).min(staying(state));
+    let wanted = (state.replication as usize).min(usable_stores(state));
     let has = group.replicas.len();
     (has < wanted).then(|| {
         let fault = Fault::warning(format!("group {id} has {has} of {wanted} replicas"));
         let why = "it tolerates fewer storage node failures than configured";
-        let is_silent = |store: &StoreId| seen.health.as_ref().is_some_and(|health| !health.hears(*store));
-        let silent = group.replicas.iter().map(|replica| replica.store).filter(is_silent);
+        let is_down = |store: &StoreId| seen.health.as_ref().is_some_and(|health| !health.is_up(*store));
+        let silent = group.replicas.iter().map(|replica| replica.store).filter(is_down);
         let silent = names::list(silent.map(|store| names::store(state, store)));
         fault.because(why).next(match silent.is_empty() {
-            true => WATCH.to_owned(),
+            true => WAIT_ADVICE.to_owned(),
             false => format!("start {silent} again: meta adds a replica only while the others are up"),
         })
     })
@@ -150,11 +154,11 @@ fn too_few_voters(state: &ClusterState, health: &Health, id: GroupId, group: &Gr
         let what = format!("group {id} has {voters} of {} voters", wanted.len());
         let why =
             "a replica becomes a voter once it has caught up; until then the group tolerates fewer failures";
-        Fault::warning(what).because(why).next(WATCH)
+        Fault::warning(what).because(why).next(WAIT_ADVICE)
     })
 }
 
-fn ill(state: &ClusterState, health: &Health, id: GroupId, replica: &Replica) -> Option<Fault> {
+fn replica_fault(state: &ClusterState, health: &Health, id: GroupId, replica: &Replica) -> Option<Fault> {
     let report = health.of_group(id).find(|report| report.replica == replica.id)?;
     let store = names::store(state, replica.store);
     if report.failed {
@@ -182,7 +186,7 @@ fn lag(leader: &ReplicaReport, report: &ReplicaReport) -> u64 {
 
 /// Warns about groups that have lost a replica with its storage node. Groups without a majority are left to
 /// the `groups-led` check.
-pub(super) fn stores(seen: &Collected) -> Judged {
+pub(super) fn stores(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let mut faults = Vec::new();
     for (&id, group) in state.groups.iter().filter(|(id, _)| is_served(seen, **id)) {
@@ -192,8 +196,8 @@ pub(super) fn stores(seen: &Collected) -> Judged {
             continue;
         }
         let fault = Fault::warning(format!("group {id} has lost its replica on {lost}"));
-        let next = match has_place(state, seen.health.as_ref(), group) {
-            true => WATCH,
+        let next = match has_target_store(state, seen.health.as_ref(), group) {
+            true => WAIT_ADVICE,
             false => "start another storage node, with an empty data directory: it gets the replica",
         };
         faults.push(
@@ -213,8 +217,8 @@ mod tests {
         reports.find(|report| report.group == GroupId(group)).unwrap()
     }
 
-    fn said(judged: Judged) -> Vec<String> {
-        judged.unwrap().into_iter().map(|fault| fault.what).collect()
+    fn message(result: CheckResult) -> Vec<String> {
+        result.unwrap().into_iter().map(|fault| fault.what).collect()
     }
 
     #[test]
@@ -225,7 +229,7 @@ mod tests {
         assert_eq!((faults.len(), faults[0].what.as_str()), (1, "group 2 has no leader"));
         assert!(faults[0].next.ends_with("storage-1, storage-2 and storage-3"), "{:?}", faults[0]);
         sample::state(&mut seen).groups.get_mut(&GroupId(2)).unwrap().formed = false;
-        assert_eq!(said(led(&seen)), ["group 2 has not formed"]);
+        assert_eq!(message(led(&seen)), ["group 2 has not formed"]);
     }
 
     #[test]
@@ -255,13 +259,13 @@ mod tests {
         let mut seen = sample::healthy();
         sample::state(&mut seen).groups.get_mut(&GroupId(1)).unwrap().replicas.pop();
         report(&mut seen, 2, 2).voters.pop();
-        assert_eq!(said(replicas(&seen)), ["group 1 has 2 of 3 replicas", "group 2 has 2 of 3 voters"]);
+        assert_eq!(message(replicas(&seen)), ["group 1 has 2 of 3 replicas", "group 2 has 2 of 3 voters"]);
         sample::state(&mut seen).replication = 5;
-        assert!(said(replicas(&seen))[0].starts_with("3 storage nodes for 5 replicas"));
+        assert!(message(replicas(&seen))[0].starts_with("3 storage nodes for 5 replicas"));
         for store in sample::state(&mut seen).stores.values_mut() {
             store.rpc_addr = "127.0.0.1:7400".to_owned();
         }
-        assert!(!said(replicas(&seen))[0].contains("for 5 replicas"), "one machine");
+        assert!(!message(replicas(&seen))[0].contains("for 5 replicas"), "one machine");
     }
 
     #[test]
@@ -276,29 +280,29 @@ mod tests {
             let first = group.replicas[0].id;
             report(&mut seen, id, id).voters = vec![first];
         }
-        assert_eq!(said(replicas(&seen)), ["2 storage nodes for 3 replicas of each group"]);
+        assert_eq!(message(replicas(&seen)), ["2 storage nodes for 3 replicas of each group"]);
     }
 
     #[test]
-    fn replicas_that_stopped_or_lag_are_told() {
+    fn stopped_and_lagging_replicas_are_reported() {
         let mut seen = sample::healthy();
         report(&mut seen, 1, 3).failed = true;
         report(&mut seen, 2, 1).applied_index = 3;
         let leader = report(&mut seen, 1, 1);
         (leader.last_index, leader.applied_index) = (20_003, 20_003);
-        let said = said(replicas(&seen));
-        assert_eq!(said[0], "the replica of group 1 on storage-2 is 20000 entries behind");
-        assert!(said.contains(&"the replica of group 3 on storage-1 has stopped".to_owned()));
+        let message = message(replicas(&seen));
+        assert_eq!(message[0], "the replica of group 1 on storage-2 is 20000 entries behind");
+        assert!(message.contains(&"the replica of group 3 on storage-1 has stopped".to_owned()));
     }
 
     #[test]
-    fn lost_replicas_are_told_until_there_are_others() {
+    fn lost_replicas_are_reported_until_rebuilt() {
         let mut seen = sample::healthy();
         sample::state(&mut seen).stores.get_mut(&StoreId(3)).unwrap().gone = true;
         let faults = stores(&seen).unwrap();
         assert_eq!((faults.len(), faults[0].severity), (3, Severity::Warning));
         assert!(faults[0].next.starts_with("start another storage node"));
         sample::add_store(&mut seen, 4);
-        assert_eq!(stores(&seen).unwrap()[0].next, WATCH);
+        assert_eq!(stores(&seen).unwrap()[0].next, WAIT_ADVICE);
     }
 }

@@ -4,7 +4,7 @@ use topology::{ClusterState, StoreId};
 
 use super::super::{
     collect::Collected,
-    finding::{Fault, Judged},
+    finding::{CheckResult, Fault},
 };
 use crate::{
     admin::{Health, ReplicaReport, StoreHealth},
@@ -20,9 +20,9 @@ const SKEW_MS: u64 = 500;
 /// The clock skew in milliseconds from which storage nodes distrust their own clock and use the majority's.
 const SKEW_MAX_MS: u64 = 2_000;
 
-pub(super) fn disks(seen: &Collected) -> Judged {
+pub(super) fn disks(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);
-    let stores = health.stores.iter().filter(|(_, store)| store.is_heard() && store.disk_total_bytes > 0);
+    let stores = health.stores.iter().filter(|(_, store)| store.is_up() && store.disk_total_bytes > 0);
     Ok(stores.filter_map(|(&id, store)| full(state, health, id, store)).collect())
 }
 
@@ -49,9 +49,9 @@ fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth)
     Some(fault.next("free disk space, or move the node to a larger disk"))
 }
 
-pub(super) fn clocks(seen: &Collected) -> Judged {
+pub(super) fn clocks(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);
-    let stores: Vec<_> = health.stores.iter().filter(|(_, store)| store.is_heard()).collect();
+    let stores: Vec<_> = health.stores.iter().filter(|(_, store)| store.is_up()).collect();
     // Skews are measured against meta's leader, whose own clock may be wrong, so subtract the skew that most
     // nodes share.
     let common = common(&stores.iter().map(|(_, store)| store.clock_skew_ms).collect::<Vec<_>>());
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn skewed_clocks_are_told() {
+    fn skewed_clocks_are_reported() {
         let mut seen = sample::healthy();
         sample::store(&mut seen, 1).clock_skew_ms = -700;
         let proxy = sample::proxy_id(2);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_corrects_one_of_two() {
+    fn skew_between_only_two_nodes_is_an_error() {
         let mut seen = sample::healthy();
         seen.health.as_mut().unwrap().stores.remove(&StoreId(3));
         sample::store(&mut seen, 2).clock_skew_ms = 3_600_000;

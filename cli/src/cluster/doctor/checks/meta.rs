@@ -2,7 +2,7 @@
 
 use super::super::{
     collect::Collected,
-    finding::{Fault, Judged, Unknown},
+    finding::{CheckResult, Fault, Unknown},
 };
 use crate::{
     admin::{Member, Members},
@@ -15,10 +15,10 @@ const CHOSEN_IDS_MIN: u64 = 100_000_000;
 /// snapshot.
 const LAG_MAX: u64 = 1_000;
 
-const STANDSTILL: &str = "the topology is frozen: dead proxies are not replaced, nothing can be changed, and CLUSTER commands \
+const TOPOLOGY_FROZEN: &str = "the topology is frozen: dead proxies are not replaced, nothing can be changed, and CLUSTER commands \
      show the last known state; reads and writes continue";
 
-pub(super) fn quorum(seen: &Collected) -> Judged {
+pub(super) fn quorum(seen: &Collected) -> CheckResult {
     let Some(members) = seen.members() else {
         let silent = seen.metas.iter().map(|node| match &node.answer {
             Err(why) => format!("{} ({why})", node.address),
@@ -26,7 +26,7 @@ pub(super) fn quorum(seen: &Collected) -> Judged {
         });
         let what = format!("no meta node answers: {}", silent.collect::<Vec<_>>().join(", "));
         let next = "start the meta nodes, or give other addresses with --meta";
-        return Ok(vec![Fault::error(what).because(STANDSTILL).next(next)]);
+        return Ok(vec![Fault::error(what).because(TOPOLOGY_FROZEN).next(next)]);
     };
     if members.members.is_empty() {
         return Ok(vec![unformed(seen, members)]);
@@ -38,14 +38,14 @@ pub(super) fn quorum(seen: &Collected) -> Judged {
         let what = format!("meta has no quorum: {answering} of {voters} voters answer; {}", names.join("; "));
         let next = "start those meta nodes again, with the data directories they had. If most of them are \
              permanently lost, run `miraft recover DIR` on the data directory of a remaining one";
-        return Ok(vec![Fault::error(what).because(STANDSTILL).next(next)]);
+        return Ok(vec![Fault::error(what).because(TOPOLOGY_FROZEN).next(next)]);
     }
     if seen.snapshot.is_some() {
         return Ok(Vec::new());
     }
     let what = format!("{answering} of {voters} voters of meta answer, but no leader does");
     let next = "check the logs of the meta nodes: they may not reach each other";
-    Ok(vec![Fault::error(what).because(STANDSTILL).next(next)])
+    Ok(vec![Fault::error(what).because(TOPOLOGY_FROZEN).next(next)])
 }
 
 /// Returns the error for meta nodes that have not formed their group yet, naming the peers that do not reply.
@@ -67,7 +67,7 @@ fn unformed(seen: &Collected, members: &Members) -> Fault {
         .next(next)
 }
 
-pub(super) fn members(seen: &Collected) -> Judged {
+pub(super) fn members(seen: &Collected) -> CheckResult {
     let members = seen.members().ok_or(Unknown("no meta node answers"))?;
     if silent_voters(seen, members).len() * 2 >= members.voters().count() {
         return Err(Unknown("meta has no quorum"));
@@ -115,7 +115,7 @@ fn replacement(member: &Member) -> String {
     }
 }
 
-pub(super) fn voters(seen: &Collected) -> Judged {
+pub(super) fn voters(seen: &Collected) -> CheckResult {
     let members = seen.members().ok_or(Unknown("no meta node answers"))?;
     if members.members.is_empty() {
         return Err(Unknown("meta has not formed its group yet"));
@@ -126,7 +126,7 @@ pub(super) fn voters(seen: &Collected) -> Judged {
         let fault =
             Fault::error(format!("meta has no voter, only {}", names::count(learners.len(), "learner")));
         let next = format!("miraft cluster metaraft promote {}", learners.join(" "));
-        return Ok(vec![fault.because(STANDSTILL).next(next)]);
+        return Ok(vec![fault.because(TOPOLOGY_FROZEN).next(next)]);
     }
     if voters % 2 == 1 {
         return Ok(Vec::new());
@@ -166,7 +166,7 @@ mod tests {
     use crate::cluster::doctor::{checks::sample, finding::Severity};
 
     #[test]
-    fn a_lost_quorum_names_who_is_silent() {
+    fn a_lost_quorum_names_the_unreachable_nodes() {
         let faults = quorum(&sample::without_quorum()).unwrap();
         assert_eq!(faults.len(), 1);
         assert!(faults[0].what.starts_with("meta has no quorum: 1 of 3 voters answer"), "{:?}", faults[0]);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_there_is_told_too() {
+    fn no_reachable_meta_node_is_reported() {
         let mut seen = sample::without_quorum();
         seen.metas[0].answer = Err("connection refused".to_owned());
         let faults = quorum(&seen).unwrap();
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_start_says_who_is_missing() {
+    fn a_first_start_names_the_missing_peers() {
         let mut seen = Collected { snapshot: None, health: None, ..sample::healthy() };
         let peers: Vec<String> = (1..=3).map(|id| format!("10.0.0.{id}:7300")).collect();
         seen.metas[0].answer = Ok(Members { peers, ..Members::default() });
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_that_answer_but_elect_nobody_are_an_error() {
+    fn a_quorum_without_a_leader_is_an_error() {
         let seen = Collected { snapshot: None, ..sample::healthy() };
         assert!(quorum(&seen).unwrap()[0].what.contains("no leader"));
     }

@@ -15,7 +15,7 @@ mod view;
 
 use super::{
     collect::Collected,
-    finding::{Finding, Judged},
+    finding::{CheckResult, Finding},
 };
 
 struct Check {
@@ -23,11 +23,11 @@ struct Check {
     name: &'static str,
     /// The statement that is shown when the check passes.
     title: &'static str,
-    judge: fn(&Collected) -> Judged,
+    run: fn(&Collected) -> CheckResult,
 }
 
-const fn check(name: &'static str, title: &'static str, judge: fn(&Collected) -> Judged) -> Check {
-    Check { name, title, judge }
+const fn check(name: &'static str, title: &'static str, run: fn(&Collected) -> CheckResult) -> Check {
+    Check { name, title, run }
 }
 
 /// All doctor checks, ordered so that causes come before their consequences.
@@ -42,7 +42,7 @@ const CHECKS: &[Check] = &[
     check("groups-led", "every group has a leader with a majority", groups::led),
     check("groups-replicas", "every group has its replicas", groups::replicas),
     check("groups-stores", "no replica is lost", groups::stores),
-    check("storage-heard", "every storage node is up and reachable", stores::heard),
+    check("storage-heard", "every storage node is up and reachable", stores::up),
     check("storage-addresses", "every storage node has its own address", stores::addresses),
     check("storage-waiting", "every storage node has its own data directory", stores::waiting),
     check("storage-draining", "every drain can complete", stores::draining),
@@ -59,7 +59,7 @@ const CHECKS: &[Check] = &[
 ];
 
 pub(super) fn run(seen: &Collected) -> Vec<Finding> {
-    CHECKS.iter().flat_map(|check| Finding::all(check.name, check.title, (check.judge)(seen))).collect()
+    CHECKS.iter().flat_map(|check| Finding::all(check.name, check.title, (check.run)(seen))).collect()
 }
 
 #[cfg(test)]
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_meta_does_not_tell_is_unknown_but_no_fault() {
+    fn checks_without_health_data_are_unknown() {
         let findings = run(&Collected { health: None, ..sample::healthy() });
         let unknown = findings.iter().filter(|finding| finding.severity == Severity::Unknown);
         assert_eq!(

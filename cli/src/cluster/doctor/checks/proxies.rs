@@ -6,15 +6,15 @@ use topology::{Announced, ClusterState, Proxy, ProxyId, SlotSet};
 
 use super::super::{
     collect::Collected,
-    finding::{Fault, Judged},
+    finding::{CheckResult, Fault},
 };
 use crate::cluster::{names, roles};
 
 /// A proxy that is one topology version behind gets no warning if its last heartbeat is younger than this
 /// many milliseconds.
-const PATIENCE_MS: u64 = 1_000;
+const GRACE_MS: u64 = 1_000;
 
-pub(super) fn live(seen: &Collected) -> Judged {
+pub(super) fn live(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     if state.live_proxies().next().is_none() {
         let fault = Fault::error("no proxy is live").because("no client can reach the data");
@@ -65,7 +65,7 @@ fn successor<'a>(state: &'a ClusterState, dead: &ProxyId) -> Option<&'a Proxy> {
     live.get(place.checked_rem(live.len())?).map(|&(_, proxy)| proxy)
 }
 
-pub(super) fn acquainted(seen: &Collected) -> Judged {
+pub(super) fn acquainted(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let mut realms: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for (_, proxy) in state.live_proxies() {
@@ -82,7 +82,7 @@ pub(super) fn acquainted(seen: &Collected) -> Judged {
     ])
 }
 
-pub(super) fn roles(seen: &Collected) -> Judged {
+pub(super) fn roles(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let roles = roles::all(state);
     let nobody_owns = state.live_proxies().all(|(id, _)| roles[id].slots.is_empty());
@@ -100,15 +100,15 @@ pub(super) fn roles(seen: &Collected) -> Judged {
     Ok(idle.map(fault).collect())
 }
 
-pub(super) fn current(seen: &Collected) -> Judged {
+pub(super) fn current(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);
     let mut faults = Vec::new();
     for (id, proxy) in state.live_proxies() {
-        let told = health.proxies.get(id);
-        let acked = told.map_or(0, |told| told.acked_version);
-        let recently = told.and_then(|told| told.heard_ms_ago).is_some_and(|ms| ms < PATIENCE_MS);
+        let report = health.proxies.get(id);
+        let acked = report.map_or(0, |report| report.acked_version);
+        let recently = report.and_then(|report| report.heard_ms_ago).is_some_and(|ms| ms < GRACE_MS);
         let (behind, connected) =
-            (state.version.0.saturating_sub(acked), told.is_some_and(|told| told.connected));
+            (state.version.0.saturating_sub(acked), report.is_some_and(|report| report.connected));
         let complaint = match (connected, behind) {
             (false, _) => "is not connected to meta".to_owned(),
             (true, 2..) => format!("is {behind} versions of the topology behind"),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn proxies_without_a_role_are_told() {
+    fn proxies_without_a_role_are_reported() {
         let mut seen = sample::healthy();
         sample::proxy(&mut seen, 2).slots = SlotSet::default();
         assert!(roles(&seen).unwrap()[0].what.contains("neither owns slots"));
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn proxies_that_lag_are_told() {
+    fn lagging_proxies_are_reported() {
         let mut seen = sample::healthy();
         let mut set = |number, acked_version, heard_ms_ago| {
             let health = seen.health.as_mut().unwrap().proxies.get_mut(&sample::proxy_id(number)).unwrap();
@@ -176,9 +176,9 @@ mod tests {
         set(1, 8, 2_000);
         set(2, 3, 100);
         let faults = current(&seen).unwrap();
-        let said: Vec<&str> = faults.iter().map(|fault| fault.what.as_str()).collect();
-        assert_eq!(said.len(), 2);
-        assert!(said.iter().any(|what| what.ends_with("7001 is one version of the topology behind")));
-        assert!(said.iter().any(|what| what.ends_with("7002 is 6 versions of the topology behind")));
+        let message: Vec<&str> = faults.iter().map(|fault| fault.what.as_str()).collect();
+        assert_eq!(message.len(), 2);
+        assert!(message.iter().any(|what| what.ends_with("7001 is one version of the topology behind")));
+        assert!(message.iter().any(|what| what.ends_with("7002 is 6 versions of the topology behind")));
     }
 }

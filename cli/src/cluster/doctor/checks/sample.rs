@@ -7,12 +7,12 @@ use topology::{ClusterState, GroupId, Proxy, SlotSet, StoreId, view::View};
 use super::super::{
     collect::{Collected, Probe},
     nodes_text::parse,
-    probe::{Reached, Told},
+    probe::{NodeReplies, ProbeResult},
 };
 pub(super) use crate::cluster::sample::proxy_id;
 use crate::{
     admin::StoreHealth,
-    cluster::{Seen, names, sample},
+    cluster::{Overview, names, sample},
 };
 
 /// Returns the test cluster's state, for a test to modify.
@@ -46,7 +46,7 @@ pub(super) fn replace_directory(seen: &mut Collected, id: u64) {
 }
 
 pub(super) fn healthy() -> Collected {
-    let Seen { snapshot, health, metas, .. } = sample::seen();
+    let Overview { snapshot, health, metas, .. } = sample::seen();
     let state = &snapshot.state;
     let probes = (0..3).map(|number| probe(state, number)).collect();
     let stores = state.stores.keys().map(|&id| (id, Ok(()))).collect();
@@ -63,8 +63,8 @@ pub(super) fn without_quorum() -> Collected {
     }
     for probe in &mut seen.probes {
         probe.proxy = None;
-        if let Reached::Node(told) = &mut probe.reached {
-            told.nodes = Err("no answer within 2 s".to_owned());
+        if let ProbeResult::Node(replies) = &mut probe.reached {
+            replies.nodes = Err("no answer within 2 s".to_owned());
         }
     }
     Collected { snapshot: None, health: None, stores: BTreeMap::new(), ..seen }
@@ -80,7 +80,7 @@ pub(super) fn sick() -> Collected {
     proxy(&mut seen, 0).realm = 4;
     proxy(&mut seen, 1).live = false;
     proxy(&mut seen, 2).announce_host = "127.0.0.1".to_owned();
-    seen.probes[2].reached = Reached::Http;
+    seen.probes[2].reached = ProbeResult::Http;
     let health = seen.health.as_mut().unwrap();
     health.stores.values_mut().for_each(|store| store.disk_free_bytes = 0);
     health.proxies.values_mut().for_each(|proxy| proxy.clock_skew_ms = -9_000);
@@ -92,6 +92,6 @@ fn probe(state: &ClusterState, number: u16) -> Probe {
     let id = proxy_id(number);
     let proxy = &state.proxies[&id];
     let nodes = parse(&View::new(state, &id, proxy).nodes_text());
-    let reached = Reached::Node(Told { my_id: id.to_string(), nodes });
+    let reached = ProbeResult::Node(NodeReplies { my_id: id.to_string(), nodes });
     Probe { proxy: Some(id.clone()), address: names::address(proxy), reached }
 }

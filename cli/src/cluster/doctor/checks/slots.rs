@@ -5,11 +5,11 @@ use topology::{Proxy, Slot, SlotSet};
 
 use super::super::{
     collect::Collected,
-    finding::{Fault, Judged, Unknown},
+    finding::{CheckResult, Fault, Unknown},
 };
 use crate::cluster::{names, roles};
 
-pub(super) fn assigned(seen: &Collected) -> Judged {
+pub(super) fn assigned(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     if state.groups.is_empty() {
         return Err(Unknown("there is no group yet"));
@@ -29,7 +29,7 @@ pub(super) fn assigned(seen: &Collected) -> Judged {
     Ok(vec![fault.next("miraft cluster setup")])
 }
 
-pub(super) fn owned_once(seen: &Collected) -> Judged {
+pub(super) fn owned_once(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let groups: Vec<_> = state.groups.iter().collect();
     let mut faults = Vec::new();
@@ -51,7 +51,7 @@ pub(super) fn owned_once(seen: &Collected) -> Judged {
     Ok(faults)
 }
 
-pub(super) fn open(seen: &Collected) -> Judged {
+pub(super) fn open(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let is_open = |proxy: &&Proxy| !proxy.migrating.is_empty() || !proxy.importing.is_empty();
     let fault = |proxy: &Proxy| {

@@ -6,17 +6,17 @@ use topology::{ClusterState, StorageNode, StoreId};
 
 use super::super::{
     collect::Collected,
-    finding::{Fault, Judged},
+    finding::{CheckResult, Fault},
 };
 use crate::cluster::{
     names,
-    replicas::{Loss, groups_on, has_place},
+    replicas::{Loss, groups_on, has_target_store},
 };
 
-pub(super) fn heard(seen: &Collected) -> Judged {
+pub(super) fn up(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let members = members(state).filter(|(id, _)| !is_awaited(state, **id));
-    Ok(members.filter_map(|(&id, store)| away(seen, state, id, store)).collect())
+    Ok(members.filter_map(|(&id, store)| down_fault(seen, state, id, store)).collect())
 }
 
 /// Returns the storage nodes that may hold replicas: those that are neither gone nor waiting for another's
@@ -31,16 +31,16 @@ fn is_awaited(state: &ClusterState, store: StoreId) -> bool {
     state.stores.values().any(|other| other.waits_for == Some(store))
 }
 
-fn away(seen: &Collected, state: &ClusterState, id: StoreId, store: &StorageNode) -> Option<Fault> {
+fn down_fault(seen: &Collected, state: &ClusterState, id: StoreId, store: &StorageNode) -> Option<Fault> {
     let (silence, unreached) = (silence(seen, id), unreached(seen, id));
-    let is_heard = seen.health.is_some() && silence.is_none();
+    let is_up = seen.health.is_some() && silence.is_none();
     let complaints: Vec<String> = silence.into_iter().chain(unreached).collect();
     if complaints.is_empty() {
         return None;
     }
     let (name, address) = (&store.name, &store.rpc_addr);
     let what = format!("storage node {name} at {address} {}", complaints.join(" and "));
-    if is_heard {
+    if is_up {
         let why = "if the other storage nodes do not reach it either, its replicas receive no writes";
         let next = "test the connection from another storage node; if it fails there too, open the port or correct \
              `advertise`";
@@ -56,14 +56,14 @@ fn away(seen: &Collected, state: &ClusterState, id: StoreId, store: &StorageNode
         );
     }
     let why = format!("the {} on it do not count for their quorums", names::count(replicas, "replica"));
-    Some(Fault::error(what).because(why).next(way_back(seen, state, id, name)))
+    Some(Fault::error(what).because(why).next(recovery_advice(seen, state, id, name)))
 }
 
 fn silence(seen: &Collected, id: StoreId) -> Option<String> {
     let health = seen.health.as_ref()?;
     let store = health.stores.get(&id);
     match store.and_then(|store| store.heard_ms_ago) {
-        _ if health.hears(id) => None,
+        _ if health.is_up(id) => None,
         None => Some("has sent no heartbeat since meta's last election".to_owned()),
         Some(ms) => Some(format!("has sent no heartbeat for {}", names::duration(ms))),
     }
@@ -75,13 +75,13 @@ fn unreached(seen: &Collected, id: StoreId) -> Option<String> {
 }
 
 /// Returns advice on how to bring back or replace a storage node that holds replicas and is down.
-fn way_back(seen: &Collected, state: &ClusterState, id: StoreId, name: &str) -> String {
+fn recovery_advice(seen: &Collected, state: &ClusterState, id: StoreId, name: &str) -> String {
     let health = seen.health.as_ref();
     let start = "start it again with its data directory";
     if !Loss::of(state, health, id).is_none() {
         return format!("{start}: groups need it");
     }
-    match groups_on(state, id).all(|(_, group)| has_place(state, health, group)) {
+    match groups_on(state, id).all(|(_, group)| has_target_store(state, health, group)) {
         true => format!(
             "{start}. If it stays down for ten minutes (`rebuild_after_s` of meta), its replicas are \
              rebuilt on other storage nodes"
@@ -95,16 +95,21 @@ fn way_back(seen: &Collected, state: &ClusterState, id: StoreId, name: &str) -> 
 
 /// Reports storage nodes that were started with a different data directory from the one that holds their
 /// replicas.
-pub(super) fn waiting(seen: &Collected) -> Judged {
+pub(super) fn waiting(seen: &Collected) -> CheckResult {
     let state = seen.state()?;
     let waiting = state.stores.values().filter_map(|node| Some((node, node.waits_for?)));
-    Ok(waiting.map(|(node, owner)| misplaced(seen, state, node, owner)).collect())
+    Ok(waiting.map(|(node, owner)| wrong_directory_fault(seen, state, node, owner)).collect())
 }
 
-fn misplaced(seen: &Collected, state: &ClusterState, node: &StorageNode, owner: StoreId) -> Fault {
+fn wrong_directory_fault(
+    seen: &Collected,
+    state: &ClusterState,
+    node: &StorageNode,
+    owner: StoreId,
+) -> Fault {
     let health = seen.health.as_ref();
     let (address, name) = (&node.rpc_addr, names::store(state, owner));
-    if health.is_some_and(|health| health.hears(owner)) {
+    if health.is_some_and(|health| health.is_up(owner)) {
         let what = format!("a second storage node, at {address}, has the name {name}");
         let why = "each name belongs to one data directory, so the second node gets no replicas";
         let next =
@@ -128,7 +133,7 @@ fn misplaced(seen: &Collected, state: &ClusterState, node: &StorageNode, owner: 
     Fault::error(what).because(format!("{groups} cannot work without that data")).next(next)
 }
 
-pub(super) fn addresses(seen: &Collected) -> Judged {
+pub(super) fn addresses(seen: &Collected) -> CheckResult {
     let mut by_address: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (_, store) in members(seen.state()?) {
         by_address.entry(&store.rpc_addr).or_default().push(store.name.clone());
@@ -145,11 +150,11 @@ pub(super) fn addresses(seen: &Collected) -> Judged {
 }
 
 /// Warns about draining storage nodes whose replicas no other node can take.
-pub(super) fn draining(seen: &Collected) -> Judged {
+pub(super) fn draining(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health.as_ref());
     let mut faults = Vec::new();
     for (&id, store) in members(state).filter(|(_, store)| store.draining) {
-        let stuck = groups_on(state, id).filter(|(_, group)| !has_place(state, health, group));
+        let stuck = groups_on(state, id).filter(|(_, group)| !has_target_store(state, health, group));
         let stuck: Vec<_> = stuck.map(|(&id, _)| id).collect();
         if !stuck.is_empty() {
             let name = &store.name;
@@ -175,16 +180,16 @@ mod tests {
     fn a_silent_storage_node_is_named() {
         let mut seen = sample::healthy();
         sample::kill(&mut seen, 2);
-        let faults = heard(&seen).unwrap();
+        let faults = up(&seen).unwrap();
         let expected = "storage node storage-2 at 10.0.0.2:7400 has sent no heartbeat for 60 s and cannot be reached \
              from here (connection refused)";
         assert_eq!((faults.len(), faults[0].what.as_str()), (1, expected));
         assert!(faults[0].why.starts_with("the 3 replicas"));
         assert!(faults[0].next.ends_with("remove storage-2 --lost"), "{:?}", faults[0]);
         sample::add_store(&mut seen, 4);
-        assert!(heard(&seen).unwrap()[0].next.contains("ten minutes"));
+        assert!(up(&seen).unwrap()[0].next.contains("ten minutes"));
         sample::store(&mut seen, 1).heard_ms_ago = None;
-        let faults = heard(&seen).unwrap();
+        let faults = up(&seen).unwrap();
         assert_eq!(faults.len(), 2);
         assert!(faults[0].next.ends_with("groups need it"));
     }
@@ -193,9 +198,9 @@ mod tests {
     fn an_empty_node_that_is_away_is_a_warning() {
         let mut seen = sample::healthy();
         sample::add_store(&mut seen, 4);
-        assert_eq!(heard(&seen), Ok(Vec::new()), "a spare");
+        assert_eq!(up(&seen), Ok(Vec::new()), "a spare");
         sample::kill(&mut seen, 4);
-        let faults = heard(&seen).unwrap();
+        let faults = up(&seen).unwrap();
         assert_eq!((faults.len(), faults[0].severity), (1, Severity::Warning));
         assert!(faults[0].next.ends_with("miraft cluster storage remove storage-4"));
     }
@@ -203,21 +208,21 @@ mod tests {
     #[test]
     fn without_health_the_address_decides() {
         let mut seen = Collected { health: None, ..sample::healthy() };
-        assert_eq!(heard(&seen), Ok(Vec::new()));
+        assert_eq!(up(&seen), Ok(Vec::new()));
         seen.stores.insert(StoreId(3), Err("connection refused".to_owned()));
-        let fault = heard(&seen).unwrap().swap_remove(0);
+        let fault = up(&seen).unwrap().swap_remove(0);
         assert!(fault.severity == Severity::Error && fault.what.contains("storage-3"));
         seen.health = sample::healthy().health;
-        assert_eq!(heard(&seen).unwrap()[0].severity, Severity::Warning, "meta hears it");
+        assert_eq!(up(&seen).unwrap()[0].severity, Severity::Warning, "meta hears it");
         sample::state(&mut seen).stores.get_mut(&StoreId(3)).unwrap().gone = true;
-        assert_eq!(heard(&seen), Ok(Vec::new()), "gone ones are looked at elsewhere");
+        assert_eq!(up(&seen), Ok(Vec::new()), "gone ones are looked at elsewhere");
     }
 
     #[test]
-    fn a_wrong_directory_is_told_once() {
+    fn a_wrong_directory_is_reported_once() {
         let mut seen = sample::healthy();
         sample::replace_directory(&mut seen, 3);
-        assert_eq!(heard(&seen), Ok(Vec::new()));
+        assert_eq!(up(&seen), Ok(Vec::new()));
         let faults = waiting(&seen).unwrap();
         assert_eq!((faults.len(), faults[0].severity), (1, Severity::Warning));
         assert!(faults[0].next.ends_with("storage replace storage-3"), "{:?}", faults[0]);
@@ -229,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_used_twice_is_told() {
+    fn a_duplicate_name_is_reported() {
         let mut seen = sample::healthy();
         sample::replace_directory(&mut seen, 3);
         let both = sample::store(&mut seen, 3);
@@ -248,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_cannot_be_emptied_is_told() {
+    fn a_stuck_drain_is_reported() {
         let mut seen = sample::healthy();
         sample::state(&mut seen).stores.get_mut(&StoreId(3)).unwrap().draining = true;
         assert!(draining(&seen).unwrap()[0].next.ends_with("drain storage-3 --undo"));

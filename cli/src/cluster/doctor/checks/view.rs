@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use super::super::{
     collect::{Collected, Probe},
-    finding::{Fault, Judged, Unknown},
+    finding::{CheckResult, Fault, Unknown},
     nodes_text::NodeLine,
-    probe::{Reached, Told},
+    probe::{NodeReplies, ProbeResult},
 };
 use crate::cluster::names;
 
@@ -24,12 +24,12 @@ struct View<'a> {
     realm: Option<u64>,
 }
 
-pub(super) fn agrees(seen: &Collected) -> Judged {
-    let told = || seen.probes.iter().filter_map(|probe| Some((probe, told(probe)?)));
-    if told().next().is_none() {
+pub(super) fn agrees(seen: &Collected) -> CheckResult {
+    let replies = || seen.probes.iter().filter_map(|probe| Some((probe, replies(probe)?)));
+    if replies().next().is_none() {
         return Err(Unknown("no proxy answers"));
     }
-    let silent = || told().filter_map(|(probe, told)| Some((probe, told.nodes.as_ref().err()?)));
+    let silent = || replies().filter_map(|(probe, replies)| Some((probe, replies.nodes.as_ref().err()?)));
     if seen.snapshot.is_none() && silent().next().is_some() {
         return Err(Unknown("proxies do not answer while meta is down"));
     }
@@ -37,25 +37,30 @@ pub(super) fn agrees(seen: &Collected) -> Judged {
         let fault = Fault::error(format!("{} does not answer CLUSTER NODES: {why}", probe.address));
         fault.because(WHY).next("check its log")
     });
-    let views: Vec<View<'_>> = told().filter_map(|(probe, told)| view(seen, probe, told)).collect();
+    let views: Vec<View<'_>> = replies().filter_map(|(probe, replies)| view(seen, probe, replies)).collect();
     let mut faults: Vec<Fault> = unreadable.collect();
-    faults.extend(views.iter().filter_map(about_itself));
-    faults.extend(views.iter().flat_map(|view| about_others(view, &views)));
-    faults.extend(views.iter().flat_map(|view| about_nobody(seen, view)));
+    faults.extend(views.iter().filter_map(check_own_line));
+    faults.extend(views.iter().flat_map(|view| check_other_lines(view, &views)));
+    faults.extend(views.iter().flat_map(|view| check_stale_lines(seen, view)));
     Ok(faults)
 }
 
-fn told(probe: &Probe) -> Option<&Told> {
+fn replies(probe: &Probe) -> Option<&NodeReplies> {
     match &probe.reached {
-        Reached::Node(told) => Some(told),
+        ProbeResult::Node(replies) => Some(replies),
         _ => None,
     }
 }
 
-fn view<'a>(seen: &Collected, probe: &'a Probe, told: &'a Told) -> Option<View<'a>> {
+fn view<'a>(seen: &Collected, probe: &'a Probe, replies: &'a NodeReplies) -> Option<View<'a>> {
     let proxy = probe.proxy.as_ref().and_then(|id| seen.state().ok()?.proxies.get(id));
-    let lines = told.nodes.as_ref().ok()?;
-    Some(View { address: &probe.address, my_id: &told.my_id, lines, realm: proxy.map(|proxy| proxy.realm) })
+    let lines = replies.nodes.as_ref().ok()?;
+    Some(View {
+        address: &probe.address,
+        my_id: &replies.my_id,
+        lines,
+        realm: proxy.map(|proxy| proxy.realm),
+    })
 }
 
 impl View<'_> {
@@ -64,7 +69,7 @@ impl View<'_> {
     }
 }
 
-fn about_itself(view: &View<'_>) -> Option<Fault> {
+fn check_own_line(view: &View<'_>) -> Option<Fault> {
     let mine: Vec<&NodeLine> = view.lines.iter().filter(|line| line.myself).collect();
     let what = match mine.as_slice() {
         [line] if line.id == view.my_id => return None,
@@ -75,7 +80,7 @@ fn about_itself(view: &View<'_>) -> Option<Fault> {
 }
 
 /// Reports the proxies of its realm that `view` omits, or shows differently from how they show themselves.
-fn about_others(view: &View<'_>, all: &[View<'_>]) -> Vec<Fault> {
+fn check_other_lines(view: &View<'_>, all: &[View<'_>]) -> Vec<Fault> {
     let others = all.iter().filter(|other| other.my_id != view.my_id && other.realm == view.realm);
     let complaint = |other: &View<'_>| {
         let own = other.line(other.my_id)?;
@@ -104,7 +109,7 @@ fn difference(seen: &NodeLine, own: &NodeLine) -> Option<String> {
 }
 
 /// Reports nodes that a proxy lists although meta considers them dead or does not know them.
-fn about_nobody(seen: &Collected, view: &View<'_>) -> Vec<Fault> {
+fn check_stale_lines(seen: &Collected, view: &View<'_>) -> Vec<Fault> {
     let Ok(state) = seen.state() else { return Vec::new() };
     let live: BTreeSet<&str> =
         state.live_proxies().map(|(id, proxy)| names::shown(id, proxy).as_str()).collect();
@@ -124,7 +129,7 @@ mod tests {
 
     fn lines(seen: &mut Collected, number: usize) -> &mut Vec<NodeLine> {
         match &mut seen.probes[number].reached {
-            Reached::Node(told) => told.nodes.as_mut().unwrap(),
+            ProbeResult::Node(replies) => replies.nodes.as_mut().unwrap(),
             other => panic!("{other:?}"),
         }
     }
@@ -134,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_not_seen_is_told() {
+    fn a_missing_node_is_reported() {
         let mut seen = sample::healthy();
         lines(&mut seen, 0).retain(|line| !line.address.ends_with("7001"));
         assert_eq!(faults(&seen), ["10.0.0.1:7000 does not see 10.0.0.2:7001"]);
@@ -143,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn other_roles_and_slots_are_told() {
+    fn differing_roles_and_slots_are_reported() {
         let mut seen = sample::healthy();
         let id = sample::proxy_id(0).to_string();
         let shown = lines(&mut seen, 0).iter_mut().find(|line| line.address.ends_with("7001")).unwrap();
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_live_is_told() {
+    fn a_listed_dead_proxy_is_reported() {
         let mut seen = sample::healthy();
         sample::proxy(&mut seen, 2).live = false;
         seen.probes.pop();
@@ -166,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_not_itself_is_told() {
+    fn a_missing_myself_flag_is_reported() {
         let mut seen = sample::healthy();
         lines(&mut seen, 0).iter_mut().for_each(|line| line.myself = false);
         assert_eq!(faults(&seen), ["10.0.0.1:7000 shows 0 nodes as itself"]);
@@ -176,7 +181,7 @@ mod tests {
     fn proxies_that_do_not_tell_are_an_error_unless_meta_is_away() {
         let mut seen = sample::healthy();
         match &mut seen.probes[0].reached {
-            Reached::Node(told) => told.nodes = Err("CLUSTERDOWN".to_owned()),
+            ProbeResult::Node(replies) => replies.nodes = Err("CLUSTERDOWN".to_owned()),
             other => panic!("{other:?}"),
         }
         assert_eq!(faults(&seen), ["10.0.0.1:7000 does not answer CLUSTER NODES: CLUSTERDOWN"]);

@@ -7,11 +7,11 @@ use mlua::{Lua, Table, Value};
 
 use super::super::{Failure, Outcome, Params, fail, one};
 use super::settings::{DEPTH_MAX, Settings};
-use crate::pulse::Pulse;
+use crate::interrupt::Interrupter;
 
 type Read<T> = std::result::Result<T, Failure>;
 
-pub fn decode(lua: &Lua, params: &Params<'_>, settings: &Settings, pulse: &Pulse) -> Outcome {
+pub fn decode(lua: &Lua, params: &Params<'_>, settings: &Settings, interrupter: &Interrupter) -> Outcome {
     if params.len() != 1 {
         return params.bad(0, "expected 1 argument");
     }
@@ -19,7 +19,7 @@ pub fn decode(lua: &Lua, params: &Params<'_>, settings: &Settings, pulse: &Pulse
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return fail("JSON parser does not support UTF-16 or UTF-32");
     }
-    let mut parser = Parser { text: &text, at: 0, settings, pulse, lua, open: Vec::new() };
+    let mut parser = Parser { text: &text, at: 0, settings, interrupter, lua, open: Vec::new() };
     let value = parser.document()?;
     let token = parser.next()?;
     match token.kind {
@@ -52,7 +52,7 @@ struct Parser<'a> {
     text: &'a [u8],
     at: usize,
     settings: &'a Settings,
-    pulse: &'a Pulse,
+    interrupter: &'a Interrupter,
     lua: &'a Lua,
     /// The stack of arrays and objects that enclose the next value, innermost last.
     open: Vec<Open>,
@@ -117,7 +117,7 @@ impl Parser<'_> {
     /// Parses the value that begins with `token`. For a non-empty array or object, opens it and returns the
     /// first token of its first element as `Err`.
     fn value(&mut self, token: Token) -> Read<Result<Value, Token>> {
-        self.pulse.step()?;
+        self.interrupter.step()?;
         Ok(Ok(match token.kind {
             Kind::Text(text) => Value::String(self.lua.create_string(text)?),
             Kind::Number(number) => Value::Number(number),

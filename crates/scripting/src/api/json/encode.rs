@@ -6,17 +6,17 @@ use super::super::params::type_name;
 use super::super::{Failure, Outcome, Params, fail, one};
 use super::settings::{DEPTH_MAX, Settings};
 use crate::format::general;
-use crate::pulse::Pulse;
+use crate::interrupt::Interrupter;
 use crate::to_reply::number;
 
 type Done = std::result::Result<(), Failure>;
 
-pub fn encode(lua: &Lua, params: &Params<'_>, settings: &Settings, pulse: &Pulse) -> Outcome {
+pub fn encode(lua: &Lua, params: &Params<'_>, settings: &Settings, interrupter: &Interrupter) -> Outcome {
     if params.len() != 1 {
         return params.bad(0, "expected 1 argument");
     }
     let next = lua.globals().raw_get("next")?;
-    let mut encoder = Encoder { out: Vec::new(), settings, pulse, next, open: Vec::new() };
+    let mut encoder = Encoder { out: Vec::new(), settings, interrupter, next, open: Vec::new() };
     encoder.document(params.value(0))?;
     one(Value::String(lua.create_string(encoder.out)?))
 }
@@ -24,7 +24,7 @@ pub fn encode(lua: &Lua, params: &Params<'_>, settings: &Settings, pulse: &Pulse
 struct Encoder<'a> {
     out: Vec<u8>,
     settings: &'a Settings,
-    pulse: &'a Pulse,
+    interrupter: &'a Interrupter,
     /// Lua's `next` function, used to iterate over a table's keys.
     next: Function,
     /// The stack of arrays and objects that are still being written, innermost last.
@@ -87,7 +87,7 @@ impl Encoder<'_> {
 
     /// Writes a scalar value, or the opening bracket of a table.
     fn begin(&mut self, value: &Value) -> Done {
-        self.pulse.step()?;
+        self.interrupter.step()?;
         if self.out.len() > self.settings.bytes_max.get() {
             return refused(value, "the result is too large");
         }
@@ -128,7 +128,7 @@ impl Encoder<'_> {
     fn array_length(&self, table: &Table) -> Result<Option<usize>, Failure> {
         let (mut greatest, mut items) = (0f64, 0f64);
         for pair in table.pairs::<Value, Value>() {
-            self.pulse.step()?;
+            self.interrupter.step()?;
             match number(&pair?.0) {
                 Some(index) if index >= 1.0 && index.trunc() == index => {
                     greatest = greatest.max(index);

@@ -8,7 +8,7 @@ use datatypes::mem::MemKv;
 use resp::{Protocol, Reply};
 use scripting::{Engine, Libraries, LibraryError, Limits, LogLevel, Request, ScriptError, TableHost, Watch};
 
-pub struct Here {
+pub struct MemoryServer {
     pub kv: MemKv,
     pub cx: Cx,
     pub engine: Engine,
@@ -18,21 +18,21 @@ pub struct Here {
 }
 
 /// A watch that never stops a script.
-pub struct Patient;
+pub struct NeverStop;
 
-impl Watch for Patient {
+impl Watch for NeverStop {
     fn keep_going(&self) -> bool {
         true
     }
 }
 
-impl Default for Here {
+impl Default for MemoryServer {
     fn default() -> Self {
         Self::with(Limits::default())
     }
 }
 
-impl Here {
+impl MemoryServer {
     pub fn with(limits: Limits) -> Self {
         let cx = Cx {
             now_ms: 1_700_000_000_000,
@@ -49,7 +49,7 @@ impl Here {
             engine: Engine::new(limits).unwrap(),
             libraries: Libraries::default(),
             log: Vec::new(),
-            watch: Rc::new(Patient),
+            watch: Rc::new(NeverStop),
         }
     }
 

@@ -16,8 +16,8 @@ use crate::api::{self, API_CONSTANTS, CallSettings, LOG_CONSTANTS};
 use crate::dialect;
 use crate::error::StopReason;
 use crate::host::Host;
-use crate::pulse::Watch;
-use crate::session::{Registered, Session};
+use crate::interrupt::Watch;
+use crate::run_state::{Registered, RunState};
 use crate::to_reply;
 
 /// The resource limits of scripts.
@@ -40,7 +40,7 @@ impl Default for Limits {
 
 /// The kind of code that a Lua VM runs, which decides its globals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum VmKind {
     /// The VM runs EVAL scripts, which get `KEYS` and `ARGV` as globals.
     Scripts,
     /// The VM runs function libraries, which see little more than `redis.register_function` while they load.
@@ -101,33 +101,33 @@ const PRELUDE: &str = include_str!("prelude.luau");
 const SOURCE_BYTES_MAX: usize = 8 << 20;
 const SOURCE_TOO_LONG: &str = "the source is too long";
 
-pub struct Machine {
+pub struct Vm {
     lua: Lua,
-    session: Rc<Session>,
+    state: Rc<RunState>,
     /// The table through which the prelude calls into Rust, including the current run's host.
     bridge: Table,
     /// The prelude's `run` function, which calls a function and returns a success flag and its result.
     runner: Function,
     /// The environment table of compiled code. For scripts it is the globals table itself.
     environment: Table,
-    loading: Option<Loading>,
+    loading: Option<LibraryGlobals>,
     /// The Lua coroutine of the last completed run, kept for reuse.
-    spare: Cell<Option<Thread>>,
+    spare_thread: Cell<Option<Thread>>,
 }
 
 /// The two sets of globals between which a function VM switches: one for loading libraries, one for calling
 /// functions.
-struct Loading {
+struct LibraryGlobals {
     metatable: Table,
     globals: Table,
     load_globals: Table,
 }
 
 /// The result of a run: the returned Lua value, or an error table with `err` and the source position.
-pub type Ran = std::result::Result<Value, Value>;
+pub type RunResult = std::result::Result<Value, Value>;
 
 /// A run in progress, held as a Lua coroutine so that it can be suspended and resumed.
-pub struct Course {
+pub struct Coroutine {
     thread: Thread,
     settings: CallSettings,
     /// The function and arguments for the coroutine's first resume; `None` after that.
@@ -135,37 +135,37 @@ pub struct Course {
 }
 
 /// A compilation failure, with the compiler's message.
-pub struct NotCompiled(pub Vec<u8>);
+pub struct CompileError(pub Vec<u8>);
 
-impl Machine {
-    pub fn new(purpose: Purpose, limits: &Limits) -> Result<Self> {
+impl Vm {
+    pub fn new(vm_kind: VmKind, limits: &Limits) -> Result<Self> {
         let libraries = StdLib::COROUTINE | StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::DEBUG;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         lua.set_memory_limit(limits.memory_bytes)?;
         lua.set_compiler(compiler());
-        let session = Rc::new(Session::new());
-        session.json.bytes_max.set(limits.memory_bytes);
-        let pulse = Rc::clone(&session);
-        lua.set_interrupt(move |lua| match pulse.pulse.beat(|| is_code_of_clients(lua)) {
+        let state = Rc::new(RunState::new());
+        state.json.bytes_max.set(limits.memory_bytes);
+        let interrupter = Rc::clone(&state);
+        lua.set_interrupt(move |lua| match interrupter.interrupter.on_interrupt(|| is_in_script_code(lua)) {
             Ok(false) => Ok(VmState::Continue),
             // Luau ignores the yield where it cannot suspend, such as inside a metamethod.
             Ok(true) => Ok(VmState::Yield),
             Err(reason) => Err(mlua::Error::runtime(reason.text())),
         });
-        Builder::new(&lua, &session)?.build(purpose)
+        Builder::new(&lua, &state)?.build(vm_kind)
     }
 
     /// Compiles Lua code without running it; `source` is the chunk name shown in error messages.
-    pub fn compile(&self, code: &[u8], source: &str) -> std::result::Result<Function, NotCompiled> {
+    pub fn compile(&self, code: &[u8], source: &str) -> std::result::Result<Function, CompileError> {
         if code.len() > SOURCE_BYTES_MAX {
-            return Err(NotCompiled(SOURCE_TOO_LONG.into()));
+            return Err(CompileError(SOURCE_TOO_LONG.into()));
         }
         let chunk = self.lua.load(code).set_name(format!("={source}")).set_mode(ChunkMode::Text);
         let chunk = match self.loading {
             Some(_) => chunk.set_environment(self.environment.clone()),
             None => chunk,
         };
-        chunk.into_function().map_err(|error| NotCompiled(dialect::message(&error).into_bytes()))
+        chunk.into_function().map_err(|error| CompileError(dialect::message(&error).into_bytes()))
     }
 
     /// Sets the globals `KEYS` and `ARGV` for a script.
@@ -198,49 +198,49 @@ impl Machine {
 
     /// Resets the per-run state, and starts counting steps for a new run.
     pub fn start(&self, seed: u64, watch: Rc<dyn Watch>, steps_max: u64) {
-        self.session.reset(seed);
-        self.session.pulse.start(watch, steps_max);
+        self.state.reset(seed);
+        self.state.interrupter.start(watch, steps_max);
     }
 
     /// Creates the coroutine for a run. `call` holds the Lua function followed by its arguments.
-    pub fn begin(&self, settings: CallSettings, call: MultiValue) -> Result<Course> {
-        let thread = match self.spare.take() {
+    pub fn begin(&self, settings: CallSettings, call: MultiValue) -> Result<Coroutine> {
+        let thread = match self.spare_thread.take() {
             Some(thread) => {
                 thread.reset(self.runner.clone())?;
                 thread
             }
             None => self.lua.create_thread(self.runner.clone())?,
         };
-        Ok(Course { thread, settings, call: Some(call) })
+        Ok(Coroutine { thread, settings, call: Some(call) })
     }
 
     /// Runs the next time slice of a run. Returns its result, or `None` if it was suspended.
-    pub fn go_on(&self, course: &mut Course, host: &mut dyn Host) -> Result<Option<Ran>> {
-        self.session.pulse.begin_slice();
-        let call = course.call.take().unwrap_or_default();
-        let thread = &course.thread;
-        let results = self.serving(host, course.settings, || thread.resume::<MultiValue>(call));
+    pub fn resume(&self, coroutine: &mut Coroutine, host: &mut dyn Host) -> Result<Option<RunResult>> {
+        self.state.interrupter.begin_slice();
+        let call = coroutine.call.take().unwrap_or_default();
+        let thread = &coroutine.thread;
+        let results = self.with_host(host, coroutine.settings, || thread.resume::<MultiValue>(call));
         if results.is_ok() && thread.status() == ThreadStatus::Resumable {
             return Ok(None);
         }
         if results.is_ok() {
-            self.spare.set(Some(thread.clone()));
+            self.spare_thread.set(Some(thread.clone()));
         }
         self.ran(results).map(Some)
     }
 
     /// Runs `work` with `host` installed as the target of `redis.call` and the other host functions.
-    fn serving(
+    fn with_host(
         &self,
         host: &mut dyn Host,
         settings: CallSettings,
         work: impl FnOnce() -> Result<MultiValue>,
     ) -> Result<MultiValue> {
-        let session = &self.session;
+        let state = &self.state;
         self.lua.scope(|scope| {
             let dispatch = scope.create_function_mut(|lua, args: MultiValue| {
                 let args = args.into_vec();
-                api::settle(lua, api::dispatch(lua, session, host, settings, &args))
+                api::settle(lua, api::dispatch(lua, state, host, settings, &args))
             })?;
             self.bridge.raw_set("dispatch", dispatch)?;
             let results = work();
@@ -249,10 +249,10 @@ impl Machine {
         })
     }
 
-    fn ran(&self, results: Result<MultiValue>) -> Result<Ran> {
+    fn ran(&self, results: Result<MultiValue>) -> Result<RunResult> {
         let results = match results {
             // The run was stopped inside the prelude, outside any error handler.
-            Err(_) if self.session.pulse.is_stopped() => MultiValue::new(),
+            Err(_) if self.state.interrupter.is_stopped() => MultiValue::new(),
             results => results?,
         };
         let mut results = results.into_iter();
@@ -262,15 +262,15 @@ impl Machine {
     }
 
     /// Runs a library's code, and returns its result with the functions that it registered.
-    pub fn register(&self, host: &mut dyn Host, code: Function) -> Result<(Ran, Vec<Registered>)> {
+    pub fn register(&self, host: &mut dyn Host, code: Function) -> Result<(RunResult, Vec<Registered>)> {
         let settings = CallSettings { read_only: true, cross_slot: false };
-        self.session.registering.replace(Some(Vec::new()));
+        self.state.registering.replace(Some(Vec::new()));
         self.expose(true)?;
         // Run it without a coroutine, so that it cannot be suspended while the restricted globals are in
         // place.
-        let ran = self.ran(self.serving(host, settings, || self.runner.call(code)));
+        let ran = self.ran(self.with_host(host, settings, || self.runner.call(code)));
         let exposed = self.expose(false);
-        let registered = self.session.registering.take().unwrap_or_default();
+        let registered = self.state.registering.take().unwrap_or_default();
         exposed?;
         Ok((ran?, registered))
     }
@@ -290,13 +290,13 @@ impl Machine {
     pub fn finish(
         &self,
         bytes_max: usize,
-        ran: Ran,
+        ran: RunResult,
     ) -> (Option<StopReason>, std::result::Result<Reply, Value>) {
-        let protocol = self.session.protocol.get();
+        let protocol = self.state.protocol.get();
         let build =
-            |value: Value| to_reply::Builder::new(&self.session.pulse, protocol, bytes_max).build(&value);
+            |value: Value| to_reply::Builder::new(&self.state.interrupter, protocol, bytes_max).build(&value);
         let reply = ran.map(build);
-        (self.session.pulse.end(), reply)
+        (self.state.interrupter.end(), reply)
     }
 
     pub fn used_bytes(&self) -> usize {
@@ -311,7 +311,7 @@ impl Machine {
 
 /// Returns true if the VM is executing the script's own code. A run must not be suspended in the prelude,
 /// which may be about to call the current slice's host.
-fn is_code_of_clients(lua: &Lua) -> bool {
+fn is_in_script_code(lua: &Lua) -> bool {
     let is_prelude = |debug: &mlua::Debug<'_>| debug.source().short_src.as_deref() == Some("prelude");
     lua.inspect_stack(0, is_prelude).is_some_and(|is_prelude| !is_prelude)
 }
@@ -327,7 +327,7 @@ fn compiler() -> Compiler {
 /// Sets up the globals and libraries of a new Lua VM.
 struct Builder<'a> {
     lua: &'a Lua,
-    session: &'a Rc<Session>,
+    state: &'a Rc<RunState>,
     bridge: Table,
     libraries: Table,
     /// The table that becomes the global `redis`.
@@ -336,48 +336,48 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn new(lua: &'a Lua, session: &'a Rc<Session>) -> Result<Self> {
+    fn new(lua: &'a Lua, state: &'a Rc<RunState>) -> Result<Self> {
         let bridge = lua.create_table()?;
         bridge.raw_set("explain", lua.create_function(explain)?)?;
-        let shared = Rc::clone(session);
+        let shared = Rc::clone(state);
         bridge.raw_set("new_json", lua.create_function(move |lua, ()| api::new_json(lua, &shared))?)?;
         bridge.raw_set("find_plain", api::find_plain(lua)?)?;
-        let libraries = api::libraries(lua, session)?;
+        let libraries = api::libraries(lua, state)?;
         let api = lua.create_table()?;
         // The prelude needs `compile` to exist; a function VM later replaces it by one with the libraries'
         // environment.
-        bridge.raw_set("compile", compile_function(lua, session, None)?)?;
+        bridge.raw_set("compile", compile_function(lua, state, None)?)?;
         let prelude = lua.load(PRELUDE).set_name("=prelude").into_function()?;
         let prelude = prelude.call((&bridge, &libraries, &api))?;
-        Ok(Self { lua, session, bridge, libraries, api, prelude })
+        Ok(Self { lua, state, bridge, libraries, api, prelude })
     }
 
-    fn build(self, purpose: Purpose) -> Result<Machine> {
+    fn build(self, vm_kind: VmKind) -> Result<Vm> {
         let globals = self.lua.globals();
-        self.install(&globals, purpose)?;
+        self.install(&globals, vm_kind)?;
         self.refuse_unknown(&globals)?;
         protect(&globals)?;
         protect(&self.prelude.raw_get("metatable_of_strings")?)?;
-        let (environment, loading) = match purpose {
-            Purpose::Scripts => (globals, None),
-            Purpose::Functions => {
+        let (environment, loading) = match vm_kind {
+            VmKind::Scripts => (globals, None),
+            VmKind::Functions => {
                 let (environment, loading) = self.loading(globals)?;
                 (environment, Some(loading))
             }
         };
-        Ok(Machine {
+        Ok(Vm {
             runner: self.prelude.raw_get("run")?,
             lua: self.lua.clone(),
-            session: Rc::clone(self.session),
+            state: Rc::clone(self.state),
             bridge: self.bridge,
             environment,
             loading,
-            spare: Cell::default(),
+            spare_thread: Cell::default(),
         })
     }
 
     /// Replaces Luau's globals by those that Redis offers to scripts.
-    fn install(&self, globals: &Table, purpose: Purpose) -> Result<()> {
+    fn install(&self, globals: &Table, vm_kind: VmKind) -> Result<()> {
         keep(globals, GLOBALS)?;
         for (library, names) in LIBRARIES {
             keep(&globals.raw_get(*library)?, names)?;
@@ -394,15 +394,15 @@ impl<'a> Builder<'a> {
             let library: Table = globals.raw_get(library)?;
             library.raw_set(alias, library.raw_get::<Value>(name)?)?;
         }
-        self.complete_api(purpose)?;
+        self.complete_api(vm_kind)?;
         globals.raw_set("redis", &self.api)?;
         globals.raw_set("_G", globals)?;
         globals.raw_set("_VERSION", "Lua 5.1")
     }
 
-    fn complete_api(&self, purpose: Purpose) -> Result<()> {
+    fn complete_api(&self, vm_kind: VmKind) -> Result<()> {
         copy(&self.libraries.raw_get("redis")?, &self.api)?;
-        if purpose == Purpose::Functions {
+        if vm_kind == VmKind::Functions {
             for name in ["breakpoint", "debug", "replicate_commands"] {
                 self.api.raw_set(name, Value::Nil)?;
             }
@@ -422,7 +422,7 @@ impl<'a> Builder<'a> {
 
     /// Builds the environment table of function libraries, and the restricted globals that they see while
     /// loading.
-    fn loading(&self, globals: Table) -> Result<(Table, Loading)> {
+    fn loading(&self, globals: Table) -> Result<(Table, LibraryGlobals)> {
         let api: Table = self.libraries.raw_get("loading")?;
         api.raw_set("log", self.api.raw_get::<Function>("log")?)?;
         api.raw_set("REDIS_VERSION", self.api.raw_get::<Value>("REDIS_VERSION")?)?;
@@ -436,15 +436,15 @@ impl<'a> Builder<'a> {
         let metatable = self.lua.create_table()?;
         metatable.raw_set("__index", &globals)?;
         environment.set_metatable(Some(metatable.clone()))?;
-        self.bridge.raw_set("compile", compile_function(self.lua, self.session, Some(&environment))?)?;
+        self.bridge.raw_set("compile", compile_function(self.lua, self.state, Some(&environment))?)?;
         protect(&environment)?;
-        Ok((environment, Loading { metatable, globals, load_globals }))
+        Ok((environment, LibraryGlobals { metatable, globals, load_globals }))
     }
 }
 
 /// Builds the compiler behind `loadstring` and `load`, which returns a function, or nil and an error message.
-fn compile_function(lua: &Lua, session: &Rc<Session>, environment: Option<&Table>) -> Result<Function> {
-    let (session, environment) = (Rc::clone(session), environment.cloned());
+fn compile_function(lua: &Lua, state: &Rc<RunState>, environment: Option<&Table>) -> Result<Function> {
+    let (state, environment) = (Rc::clone(state), environment.cloned());
     lua.create_function(move |lua, (code, name): (mlua::String, Option<mlua::String>)| {
         if code.as_bytes().len() > SOURCE_BYTES_MAX {
             return Ok((Value::Nil, Value::String(lua.create_string(SOURCE_TOO_LONG)?)));
@@ -453,7 +453,7 @@ fn compile_function(lua: &Lua, session: &Rc<Session>, environment: Option<&Table
         // The chunk name ends at a zero byte, as it does in C.
         let name = name.split('\0').next().unwrap_or_default().to_owned();
         let code = code.as_bytes().to_vec();
-        session.pulse.goes_over(code.len());
+        state.interrupter.charge_bytes(code.len());
         let chunk = lua.load(code).set_name(name).set_mode(ChunkMode::Text);
         let chunk = match &environment {
             Some(environment) => chunk.set_environment(environment.clone()),

@@ -28,7 +28,7 @@ pub trait Watch {
 }
 
 /// The number of steps between two polls of the caller's [`Watch`].
-const STEPS_PER_LOOK: u64 = 16;
+const STEPS_PER_POLL: u64 = 16;
 /// The input size in bytes from which a single native operation is slow enough to force a poll after it.
 const LONG_BYTES: usize = 16 << 10;
 /// The number of steps before a stopped script gets the stop error again; it shrinks each time. This lets the
@@ -36,20 +36,20 @@ const LONG_BYTES: usize = 16 << 10;
 const GRACE_STEPS: u64 = 64;
 
 /// The step counter and the stop and suspend state of one Lua VM. It stops nothing between runs.
-pub struct Pulse {
+pub struct Interrupter {
     watch: RefCell<Option<Rc<dyn Watch>>>,
     steps: Cell<u64>,
     steps_max: Cell<u64>,
     stopped: Cell<Option<StopReason>>,
     grace: Cell<u64>,
     /// True if the time slice is over but the script has not reached a point where it can be suspended.
-    is_due: Cell<bool>,
+    wants_suspend: Cell<bool>,
     /// True until the script passes its first suspension point in this slice.
-    is_fresh: Cell<bool>,
+    skips_next_point: Cell<bool>,
     next_raise: Cell<u64>,
 }
 
-impl Default for Pulse {
+impl Default for Interrupter {
     fn default() -> Self {
         Self {
             watch: RefCell::new(None),
@@ -57,14 +57,14 @@ impl Default for Pulse {
             steps_max: Cell::new(u64::MAX),
             stopped: Cell::new(None),
             grace: Cell::new(GRACE_STEPS),
-            is_due: Cell::new(false),
-            is_fresh: Cell::new(true),
+            wants_suspend: Cell::new(false),
+            skips_next_point: Cell::new(true),
             next_raise: Cell::new(0),
         }
     }
 }
 
-impl Pulse {
+impl Interrupter {
     pub fn start(&self, watch: Rc<dyn Watch>, steps_max: u64) {
         self.watch.replace(Some(watch));
         self.steps.set(0);
@@ -99,8 +99,8 @@ impl Pulse {
         }
         let reason = if steps > self.steps_max.get() {
             StopReason::Limit
-        } else if steps.is_multiple_of(STEPS_PER_LOOK)
-            && let Some(reason) = self.objection()
+        } else if steps.is_multiple_of(STEPS_PER_POLL)
+            && let Some(reason) = self.poll_stop()
         {
             reason
         } else {
@@ -112,36 +112,36 @@ impl Pulse {
 
     /// Notes that a native function processes `bytes` bytes in one step. A large amount forces a poll at the
     /// next step.
-    pub fn goes_over(&self, bytes: usize) {
+    pub fn charge_bytes(&self, bytes: usize) {
         if bytes >= LONG_BYTES {
             // Round the step count up, so that the next step polls the caller.
-            self.steps.set(self.steps.get() | (STEPS_PER_LOOK - 1));
+            self.steps.set(self.steps.get() | (STEPS_PER_POLL - 1));
         }
     }
 
-    /// Counts one step of Lua code, and returns true if the script should be suspended here. If `can_pause`
+    /// Counts one step of Lua code, and returns true if the script should be suspended here. If `can_suspend`
     /// refuses, the next step tries again.
-    pub fn beat(&self, can_pause: impl FnOnce() -> bool) -> Result<bool, StopReason> {
+    pub fn on_interrupt(&self, can_suspend: impl FnOnce() -> bool) -> Result<bool, StopReason> {
         self.step()?;
-        let looks = self.is_due.get() || self.steps.get().is_multiple_of(STEPS_PER_LOOK);
+        let polls = self.wants_suspend.get() || self.steps.get().is_multiple_of(STEPS_PER_POLL);
         let is_over = || self.watch.borrow().as_ref().is_some_and(|watch| watch.slice_is_over());
-        if !looks || self.is_stopped() || !is_over() {
+        if !polls || self.is_stopped() || !is_over() {
             return Ok(false);
         }
         // A resumed script repeats the step at which it was suspended, so skip the first suspension point to
         // guarantee progress.
-        let pauses = can_pause() && !self.is_fresh.take();
-        self.is_due.set(!pauses);
-        Ok(pauses)
+        let suspends = can_suspend() && !self.skips_next_point.take();
+        self.wants_suspend.set(!suspends);
+        Ok(suspends)
     }
 
     /// Resets the suspension state at the start of a time slice.
     pub fn begin_slice(&self) {
-        self.is_fresh.set(true);
-        self.is_due.set(false);
+        self.skips_next_point.set(true);
+        self.wants_suspend.set(false);
     }
 
-    fn objection(&self) -> Option<StopReason> {
+    fn poll_stop(&self) -> Option<StopReason> {
         let watch = self.watch.borrow();
         watch.as_ref().filter(|watch| !watch.keep_going()).map(|watch| watch.reason())
     }

@@ -10,7 +10,7 @@ const CODE_BYTES_MAX: usize = 64;
 
 /// The counts of a script's calls to one command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Called {
+pub struct CommandCalls {
     pub id: Id,
     pub calls: u64,
     /// The number of calls refused before execution, which `calls` does not include.
@@ -21,7 +21,7 @@ pub struct Called {
 /// The counts of the commands that a script called and of the errors that they returned.
 #[derive(Debug, Default)]
 pub struct Tally {
-    pub commands: Vec<Called>,
+    pub commands: Vec<CommandCalls>,
     /// The number of errors for each error code.
     pub errors: Vec<(Vec<u8>, u64)>,
 }
@@ -41,7 +41,7 @@ impl Tally {
 
     /// Adds the counts of `other` to these.
     pub fn add(&mut self, other: Self) {
-        for Called { id, calls, rejected, failed } in other.commands {
+        for CommandCalls { id, calls, rejected, failed } in other.commands {
             let called = self.of(id.spec());
             called.calls += calls;
             called.rejected += rejected;
@@ -50,10 +50,10 @@ impl Tally {
         other.errors.into_iter().for_each(|(code, count)| self.count(&code, count));
     }
 
-    fn of(&mut self, spec: &Spec) -> &mut Called {
+    fn of(&mut self, spec: &Spec) -> &mut CommandCalls {
         // Search from the end, because a script often repeats its latest command.
         let at = self.commands.iter().rposition(|called| called.id == spec.id).unwrap_or_else(|| {
-            self.commands.push(Called { id: spec.id, calls: 0, rejected: 0, failed: 0 });
+            self.commands.push(CommandCalls { id: spec.id, calls: 0, rejected: 0, failed: 0 });
             self.commands.len() - 1
         });
         &mut self.commands[at]

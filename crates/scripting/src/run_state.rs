@@ -8,12 +8,12 @@ use resp::Protocol;
 
 use crate::api::JsonSettings;
 use crate::flags::ScriptFlags;
-use crate::pulse::Pulse;
+use crate::interrupt::Interrupter;
 use crate::random::Random48;
 
 /// The state that all native functions of one Lua VM share. It is reset for each run.
-pub struct Session {
-    pub pulse: Pulse,
+pub struct RunState {
+    pub interrupter: Interrupter,
     /// The RESP version that the script chose with `redis.setresp`.
     pub protocol: Cell<Protocol>,
     pub random: Cell<Random48>,
@@ -38,10 +38,10 @@ impl Registered {
     }
 }
 
-impl Session {
+impl RunState {
     pub fn new() -> Self {
         Self {
-            pulse: Pulse::default(),
+            interrupter: Interrupter::default(),
             protocol: Cell::new(Protocol::Resp2),
             random: Cell::new(Random48::seeded(0)),
             json: Rc::default(),

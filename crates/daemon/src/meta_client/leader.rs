@@ -14,7 +14,7 @@ const LEARNED_MAX: usize = 32;
 const ADDR_BYTES_MAX: usize = 255;
 
 #[derive(Default)]
-pub(super) struct Target {
+pub(super) struct LeaderTracker {
     configured: Vec<String>,
     /// Addresses of meta nodes that meta reported and that are not configured.
     learned: Vec<String>,
@@ -28,7 +28,7 @@ pub(super) struct Target {
     channels: Vec<(String, Channel)>,
 }
 
-impl Target {
+impl LeaderTracker {
     /// Creates a tracker that first tries the configured address at index `next`.
     pub fn new(configured: Vec<String>, next: usize) -> Self {
         Self { configured, next, ..Self::default() }
@@ -41,7 +41,7 @@ impl Target {
         }
         let channel = grpc::channel(env, &addr)
             .map_err(|error| Status::invalid_argument(format!("meta address {addr}: {error}")))?;
-        self.forget_channels();
+        self.close_unused_channels();
         self.channels.push((addr.clone(), channel.clone()));
         Ok((addr, channel))
     }
@@ -65,7 +65,7 @@ impl Target {
     }
 
     /// Closes the channels to addresses that are no longer configured, learned or the leader's.
-    fn forget_channels(&mut self) {
+    fn close_unused_channels(&mut self) {
         let (leader, learned, configured) = (&self.leader, &self.learned, &self.configured);
         self.channels.retain(|(addr, _)| {
             leader.as_ref() == Some(addr) || learned.contains(addr) || configured.contains(addr)
@@ -75,7 +75,7 @@ impl Target {
     /// Updates the presumed leader from the outcome of a call to `addr`. After a failure without a redirect,
     /// moves on to the next address.
     pub fn learn(&mut self, addr: &str, error: Option<&Status>) {
-        let Some(status) = error.filter(|status| !is_definite(status)) else {
+        let Some(status) = error.filter(|status| !is_permanent(status)) else {
             self.leader = Some(addr.to_owned());
             self.failure = None;
             return;
@@ -100,7 +100,7 @@ impl Target {
 
 /// Returns true if the error is permanent, so that a retry would fail too. An address that belongs to another
 /// cluster, or to a server that is not meta (`Unimplemented`), is not permanent: other addresses are tried.
-pub(super) fn is_definite(status: &Status) -> bool {
+pub(super) fn is_permanent(status: &Status) -> bool {
     use Code::*;
     match status.code() {
         PermissionDenied => !is_of_another_cluster(status),
@@ -136,8 +136,8 @@ mod tests {
 
     use super::*;
 
-    fn target(configured: &[&str]) -> Target {
-        Target::new(configured.iter().map(ToString::to_string).collect(), 1)
+    fn tracker(configured: &[&str]) -> LeaderTracker {
+        LeaderTracker::new(configured.iter().map(ToString::to_string).collect(), 1)
     }
 
     fn naming(addrs: impl IntoIterator<Item = impl ToString>) -> WatchEvent {
@@ -145,12 +145,12 @@ mod tests {
         WatchEvent { meta_addrs, ..WatchEvent::default() }
     }
 
-    /// Returns the distinct addresses that `target` tries when every call fails.
-    fn asked(target: &mut Target, tries: usize) -> Vec<String> {
+    /// Returns the distinct addresses that `tracker` tries when every call fails.
+    fn asked(tracker: &mut LeaderTracker, tries: usize) -> Vec<String> {
         let mut asked = Vec::new();
         for _ in 0..tries {
-            let addr = target.addr().expect("an address");
-            target.learn(&addr, Some(&Status::unavailable("gone")));
+            let addr = tracker.addr().expect("an address");
+            tracker.learn(&addr, Some(&Status::unavailable("gone")));
             asked.push(addr);
         }
         asked.sort();
@@ -162,41 +162,41 @@ mod tests {
     // covers: R6
     #[test]
     fn addresses_that_meta_names_are_asked_beside_the_configured_ones() {
-        let mut target = target(&["a:1", "b:1"]);
-        assert_eq!(asked(&mut target, 4), ["a:1", "b:1"]);
-        target.learn_addrs(&naming(["b:1", "c:1", "no address", "nowhere", "d:1"]));
-        assert_eq!(asked(&mut target, 8), ["a:1", "b:1", "c:1", "d:1"]);
-        target.learn_addrs(&naming([""; 0]));
-        assert_eq!(asked(&mut target, 8), ["a:1", "b:1", "c:1", "d:1"], "empty: as before");
-        target.learn_addrs(&naming(["e:1"]));
-        assert_eq!(asked(&mut target, 6), ["a:1", "b:1", "e:1"]);
-        target.learn_addrs(&naming((0..1_000).map(|n| format!("n{n}:1"))));
-        assert_eq!(asked(&mut target, 2_000).len(), 2 + LEARNED_MAX);
+        let mut tracker = tracker(&["a:1", "b:1"]);
+        assert_eq!(asked(&mut tracker, 4), ["a:1", "b:1"]);
+        tracker.learn_addrs(&naming(["b:1", "c:1", "no address", "nowhere", "d:1"]));
+        assert_eq!(asked(&mut tracker, 8), ["a:1", "b:1", "c:1", "d:1"]);
+        tracker.learn_addrs(&naming([""; 0]));
+        assert_eq!(asked(&mut tracker, 8), ["a:1", "b:1", "c:1", "d:1"], "empty: as before");
+        tracker.learn_addrs(&naming(["e:1"]));
+        assert_eq!(asked(&mut tracker, 6), ["a:1", "b:1", "e:1"]);
+        tracker.learn_addrs(&naming((0..1_000).map(|n| format!("n{n}:1"))));
+        assert_eq!(asked(&mut tracker, 2_000).len(), 2 + LEARNED_MAX);
     }
 
     #[test]
-    fn whoever_leads_is_asked_and_nonsense_is_not() {
-        let mut target = target(&["a:1"]);
+    fn redirects_are_followed_unless_malformed() {
+        let mut tracker = tracker(&["a:1"]);
         let mut status = Status::failed_precondition("not the leader");
         status.metadata_mut().insert(LEADER_METADATA, "x:1".parse().expect("ascii"));
-        target.learn("a:1", Some(&status));
-        assert_eq!(asked(&mut target, 3), ["a:1", "x:1"]);
+        tracker.learn("a:1", Some(&status));
+        assert_eq!(asked(&mut tracker, 3), ["a:1", "x:1"]);
         status.metadata_mut().insert(LEADER_METADATA, "no address".parse().expect("ascii"));
-        target.learn("a:1", Some(&status));
-        assert_eq!(asked(&mut target, 3), ["a:1"]);
-        assert!(!is_definite(&status));
-        assert!(is_definite(&Status::failed_precondition("ERR Node 1 is the last voter")));
-        assert!(is_definite(&Status::permission_denied("ERR")));
+        tracker.learn("a:1", Some(&status));
+        assert_eq!(asked(&mut tracker, 3), ["a:1"]);
+        assert!(!is_permanent(&status));
+        assert!(is_permanent(&Status::failed_precondition("ERR Node 1 is the last voter")));
+        assert!(is_permanent(&Status::permission_denied("ERR")));
     }
 
     #[test]
-    fn who_is_no_meta_node_of_this_cluster_is_never_the_leader() {
+    fn foreign_servers_are_never_taken_for_the_leader() {
         let call = OwnCluster::of("a").signed(Request::new(()));
         let foreign = OwnCluster::of("b").admit(&call).expect_err("another cluster");
         for status in [foreign, Status::unimplemented("a storage node")] {
-            let mut target = target(&["a:1", "b:1"]);
-            target.learn("b:1", Some(&status));
-            assert_eq!(target.addr().as_deref(), Some("a:1"));
+            let mut tracker = tracker(&["a:1", "b:1"]);
+            tracker.learn("b:1", Some(&status));
+            assert_eq!(tracker.addr().as_deref(), Some("a:1"));
         }
     }
 
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_address_there_is_nobody_to_ask() {
-        assert_eq!(Target::default().addr(), None);
+    fn without_addresses_there_is_no_node_to_call() {
+        assert_eq!(LeaderTracker::default().addr(), None);
     }
 }
