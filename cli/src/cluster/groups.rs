@@ -29,7 +29,8 @@ struct GroupRow {
     /// The group's slot ranges, with inclusive bounds.
     ranges: Vec<(u16, u16)>,
     /// An obsolete slot count that is always 0, kept so that the JSON does not change.
-    parked: usize,
+    #[serde(rename = "parked")]
+    detached: usize,
     /// True once the group has had a leader.
     formed: bool,
     /// The name of the storage node that leads the group.
@@ -92,7 +93,7 @@ impl GroupRow {
             id,
             slots: group.slots.len(),
             ranges: group.slots.ranges().to_vec(),
-            parked: 0,
+            detached: 0,
             formed: group.formed,
             leader: leader.map(|store| names::store(state, store)),
             front: slots::front(state, id),

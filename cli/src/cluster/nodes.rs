@@ -1,7 +1,7 @@
 //! `miraft cluster nodes`: lists the cluster's meta nodes, storage nodes and proxies.
 
 use serde::Serialize;
-use topology::{Announced, ClusterState, GroupId, ProxyId, StorageNode, StoreId};
+use topology::{Announced, ClusterState, GroupId, ProxyId, StorageNode, StoreId, StorePhase};
 
 use super::{Outcome, Overview, Target, names, roles};
 use crate::{
@@ -54,6 +54,8 @@ struct StorageRow {
     replicas: usize,
     leads: usize,
     connected: Option<bool>,
+    #[serde(skip)]
+    phase: StorePhase,
     #[serde(skip)]
     is_up: Option<bool>,
     heard_ms_ago: Option<u64>,
@@ -204,6 +206,7 @@ impl StorageRow {
             replicas: state.groups.values().filter(hosts).count(),
             leads: seen.snapshot.leaders.values().filter(|&&leader| leader == id).count(),
             connected: health.map(|health| health.connected),
+            phase: store.phase(),
             is_up: seen.is_up(id),
             heard_ms_ago: health.and_then(|health| health.heard_ms_ago),
             clock_skew_ms: health.map(|health| health.clock_skew_ms),
@@ -214,16 +217,16 @@ impl StorageRow {
 
     fn state(&self) -> Cell {
         let holds_nothing = self.replicas == 0;
-        let (tone, text) = match (self.gone, &self.waits_for, self.is_up) {
-            (true, ..) if self.removed => (Tone::Warning, "removed, replicas moving"),
-            (true, ..) => (Tone::Warning, "data lost, replicas rebuilding"),
-            (_, Some(_), _) => (Tone::Bad, "waiting"),
-            (.., Some(false)) => (Tone::Bad, "down"),
-            _ if self.draining && holds_nothing => (Tone::Warning, "drained"),
-            _ if self.draining => (Tone::Warning, "draining"),
-            (.., Some(true)) if holds_nothing => (Tone::Good, "spare"),
-            (.., Some(true)) => (Tone::Good, "connected"),
-            (.., None) => (Tone::Plain, "unknown"),
+        let (tone, text) = match (self.phase, self.is_up) {
+            (StorePhase::Removed, _) => (Tone::Warning, "removed, replicas moving"),
+            (StorePhase::GivenUp, _) => (Tone::Warning, "data lost, replicas rebuilding"),
+            (StorePhase::Waiting(_), _) => (Tone::Bad, "waiting"),
+            (_, Some(false)) => (Tone::Bad, "down"),
+            (StorePhase::Draining, _) if holds_nothing => (Tone::Warning, "drained"),
+            (StorePhase::Draining, _) => (Tone::Warning, "draining"),
+            (StorePhase::Active, Some(true)) if holds_nothing => (Tone::Good, "spare"),
+            (StorePhase::Active, Some(true)) => (Tone::Good, "connected"),
+            (StorePhase::Active, None) => (Tone::Plain, "unknown"),
         };
         Cell::toned(tone, text)
     }

@@ -59,7 +59,8 @@ pub(crate) struct Slots {
     /// The number of slots whose master is live and whose group has a leader with a majority.
     pub served: usize,
     /// An obsolete slot count that is always 0, kept so that the JSON does not change.
-    pub parked: usize,
+    #[serde(rename = "parked")]
+    pub detached: usize,
     /// An obsolete slot count that is always 0, kept so that the JSON does not change.
     pub moving: usize,
 }
@@ -137,7 +138,7 @@ fn slots(seen: &Overview) -> Slots {
         assigned: assigned.len(),
         unassigned: SlotSet::all().len() - assigned.len(),
         served: roles::reachable(state).intersection(&led).len(),
-        parked: 0,
+        detached: 0,
         moving: 0,
     }
 }

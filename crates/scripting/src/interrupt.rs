@@ -35,18 +35,29 @@ const LONG_BYTES: usize = 16 << 10;
 /// error handler find the source position, while a script that catches the error cannot get far.
 const GRACE_STEPS: u64 = 64;
 
+/// The phase of the current run.
+#[derive(Clone, Copy)]
+enum Phase {
+    Running,
+    /// The script must stop, but may catch the error. So the error is raised again at step `raise_at`, and
+    /// once more `grace` steps later.
+    Stopping {
+        reason: StopReason,
+        raise_at: u64,
+        grace: u64,
+    },
+}
+
 /// The step counter and the stop and suspend state of one Lua VM. It stops nothing between runs.
 pub struct Interrupter {
     watch: RefCell<Option<Rc<dyn Watch>>>,
     steps: Cell<u64>,
     steps_max: Cell<u64>,
-    stopped: Cell<Option<StopReason>>,
-    grace: Cell<u64>,
+    phase: Cell<Phase>,
     /// True if the time slice is over but the script has not reached a point where it can be suspended.
     wants_suspend: Cell<bool>,
     /// True until the script passes its first suspension point in this slice.
     skips_next_point: Cell<bool>,
-    next_raise: Cell<u64>,
 }
 
 impl Default for Interrupter {
@@ -55,11 +66,9 @@ impl Default for Interrupter {
             watch: RefCell::new(None),
             steps: Cell::new(0),
             steps_max: Cell::new(u64::MAX),
-            stopped: Cell::new(None),
-            grace: Cell::new(GRACE_STEPS),
+            phase: Cell::new(Phase::Running),
             wants_suspend: Cell::new(false),
             skips_next_point: Cell::new(true),
-            next_raise: Cell::new(0),
         }
     }
 }
@@ -69,21 +78,22 @@ impl Interrupter {
         self.watch.replace(Some(watch));
         self.steps.set(0);
         self.steps_max.set(steps_max);
-        self.stopped.set(None);
-        self.grace.set(GRACE_STEPS);
+        self.phase.set(Phase::Running);
         self.begin_slice();
-        self.next_raise.set(0);
     }
 
     /// Ends the run, and returns the reason if it was stopped.
     pub fn end(&self) -> Option<StopReason> {
         self.watch.replace(None);
         self.steps_max.set(u64::MAX);
-        self.stopped.take()
+        match self.phase.replace(Phase::Running) {
+            Phase::Running => None,
+            Phase::Stopping { reason, .. } => Some(reason),
+        }
     }
 
     pub fn is_stopped(&self) -> bool {
-        self.stopped.get().is_some()
+        matches!(self.phase.get(), Phase::Stopping { .. })
     }
 
     pub fn seconds(&self) -> f64 {
@@ -94,8 +104,8 @@ impl Interrupter {
     pub fn step(&self) -> Result<(), StopReason> {
         let steps = self.steps.get() + 1;
         self.steps.set(steps);
-        if let Some(reason) = self.stopped.get() {
-            return self.again(steps, reason);
+        if let Phase::Stopping { reason, raise_at, grace } = self.phase.get() {
+            return if steps < raise_at { Ok(()) } else { self.raise(reason, grace) };
         }
         let reason = if steps > self.steps_max.get() {
             StopReason::Limit
@@ -106,8 +116,7 @@ impl Interrupter {
         } else {
             return Ok(());
         };
-        self.stopped.set(Some(reason));
-        self.again(steps, reason)
+        self.raise(reason, GRACE_STEPS)
     }
 
     /// Notes that a native function processes `bytes` bytes in one step. A large amount forces a poll at the
@@ -146,13 +155,10 @@ impl Interrupter {
         watch.as_ref().filter(|watch| !watch.keep_going()).map(|watch| watch.reason())
     }
 
-    fn again(&self, steps: u64, reason: StopReason) -> Result<(), StopReason> {
-        if steps < self.next_raise.get() {
-            return Ok(());
-        }
-        let grace = self.grace.get().max(1);
-        self.grace.set(grace - 1);
-        self.next_raise.set(steps + grace);
+    /// Returns the stop error, and schedules its repetition after `grace` more steps.
+    fn raise(&self, reason: StopReason, grace: u64) -> Result<(), StopReason> {
+        let grace = grace.max(1);
+        self.phase.set(Phase::Stopping { reason, raise_at: self.steps.get() + grace, grace: grace - 1 });
         Err(reason)
     }
 }

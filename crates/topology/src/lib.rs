@@ -29,5 +29,5 @@ pub use libraries::{
 pub use namespace::Namespaces;
 pub use notifications::{Classes, UnknownClass};
 pub use slot::{SLOT_COUNT, Slot, SlotSet, slot_of};
-pub use state::{ClusterState, FORMAT, Group, Proxy, Replica, Start, StorageNode};
+pub use state::{ClusterState, FORMAT, Group, Proxy, Replica, Start, StorageNode, StorePhase};
 pub use users::{User, Users, UsersChange};

@@ -117,6 +117,40 @@ pub struct StorageNode {
     pub start: Option<Start>,
 }
 
+/// The lifecycle phase of a storage node. It is derived from the flags of [`StorageNode`], which are the
+/// serialised form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorePhase {
+    /// The node started with a new data directory, and waits until the given store is back or given up.
+    Waiting(StoreId),
+    /// The node holds replicas or may get some.
+    Active,
+    /// The node's replicas are being moved to other nodes.
+    Draining,
+    /// The node's data was declared lost. The node can rejoin as a new store.
+    GivenUp,
+    /// An operator removed the node, which cannot rejoin with this data directory.
+    Removed,
+}
+
+impl StorageNode {
+    /// Returns the node's lifecycle phase.
+    pub fn phase(&self) -> StorePhase {
+        match self {
+            Self { gone: true, removed: true, .. } => StorePhase::Removed,
+            Self { gone: true, .. } => StorePhase::GivenUp,
+            Self { waits_for: Some(other), .. } => StorePhase::Waiting(*other),
+            Self { draining: true, .. } => StorePhase::Draining,
+            _ => StorePhase::Active,
+        }
+    }
+
+    /// Returns true if the node may hold replicas: it is active or draining.
+    pub fn is_member(&self) -> bool {
+        matches!(self.phase(), StorePhase::Active | StorePhase::Draining)
+    }
+}
+
 /// A record of one start of a storage node, kept both in its data directory and in meta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Start {

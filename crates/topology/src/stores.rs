@@ -5,7 +5,7 @@
 //! need, the newcomer waits, so that the old store can come back. The old one is given up by an operator, or
 //! by meta when its groups can do without it ([`reconcile`](crate::reconcile)).
 
-use crate::{ClusterState, Refused, Start, StorageNode, StoreId};
+use crate::{ClusterState, Refused, Start, StorageNode, StoreId, StorePhase};
 
 type Done = Result<(), Refused>;
 
@@ -16,9 +16,8 @@ impl ClusterState {
     pub(crate) fn register_store(&mut self, store: StoreId, name: &str, rpc_addr: &str) -> Done {
         let known = self.stores.get(&store).cloned();
         known.as_ref().map_or(Ok(()), |node| refuse_gone(store, node))?;
-        let has_name = |(id, node): &(&StoreId, &StorageNode)| {
-            **id != store && !node.gone && node.waits_for.is_none() && node.name == name
-        };
+        let has_name =
+            |(id, node): &(&StoreId, &StorageNode)| **id != store && node.is_member() && node.name == name;
         let namesake = self.stores.iter().find(has_name).map(|(&id, _)| id);
         let owns_data = known.as_ref().is_some_and(|known| known.waits_for.is_none());
         let mut waits_for = None;
@@ -132,9 +131,9 @@ impl ClusterState {
 }
 
 fn refuse_gone(store: StoreId, node: &StorageNode) -> Done {
-    match (node.gone, node.removed) {
-        (false, _) => Ok(()),
-        (true, false) => Err(Refused::StoreGone(store)),
-        (true, true) => Err(Refused::StoreRemoved(store)),
+    match node.phase() {
+        StorePhase::Waiting(_) | StorePhase::Active | StorePhase::Draining => Ok(()),
+        StorePhase::GivenUp => Err(Refused::StoreGone(store)),
+        StorePhase::Removed => Err(Refused::StoreRemoved(store)),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Change, ClusterState, Command, Group, GroupId, Proxy, ProxyId, Refused, Replica, ReplicaId, ReplyText,
-    Role, SLOT_COUNT, SlotSet, StorageNode, StoreId, state::FORMAT,
+    Role, SLOT_COUNT, SlotSet, StoreId, state::FORMAT,
 };
 
 /// The maximum number of groups: one for each slot.
@@ -328,7 +328,7 @@ impl ClusterState {
         }
         match self.stores.get(&store) {
             None => Err(Refused::UnknownStore(store)),
-            Some(node) if node.gone || node.waits_for.is_some() => Err(Refused::StoreGone(store)),
+            Some(node) if !node.is_member() => Err(Refused::StoreGone(store)),
             Some(_) => Ok(self.new_replica(store)),
         }
     }
@@ -383,8 +383,7 @@ impl ClusterState {
 
     /// Returns the stores that may hold replicas: those that are neither gone nor waiting to replace another.
     pub fn present_stores(&self) -> impl Iterator<Item = StoreId> + '_ {
-        let present = |node: &StorageNode| !node.gone && node.waits_for.is_none();
-        self.stores.iter().filter(move |(_, node)| present(node)).map(|(&id, _)| id)
+        self.stores.iter().filter(|(_, node)| node.is_member()).map(|(&id, _)| id)
     }
 
     pub fn live_proxies(&self) -> impl Iterator<Item = (&ProxyId, &Proxy)> + '_ {

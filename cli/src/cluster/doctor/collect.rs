@@ -100,9 +100,7 @@ async fn probe_all(addresses: Vec<(Option<ProxyId>, String)>, password: Option<&
 }
 
 async fn reach_all(state: Option<&ClusterState>) -> BTreeMap<StoreId, Result<(), String>> {
-    let is_member =
-        |(_, store): &(&StoreId, &topology::StorageNode)| !store.gone && store.waits_for.is_none();
-    let stores = state.into_iter().flat_map(|state| &state.stores).filter(is_member);
+    let stores = state.into_iter().flat_map(|state| &state.stores).filter(|(_, store)| store.is_member());
     let start = |(&id, store): (&StoreId, &topology::StorageNode)| {
         let address = store.rpc_addr.clone();
         tokio::spawn(async move { (id, probe::listener(&address).await) })

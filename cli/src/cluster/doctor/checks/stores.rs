@@ -22,7 +22,7 @@ pub(super) fn up(seen: &Collected) -> CheckResult {
 /// Returns the storage nodes that may hold replicas: those that are neither gone nor waiting for another's
 /// place.
 fn members(state: &ClusterState) -> impl Iterator<Item = (&StoreId, &StorageNode)> {
-    state.stores.iter().filter(|(_, store)| !store.gone && store.waits_for.is_none())
+    state.stores.iter().filter(|(_, store)| store.is_member())
 }
 
 /// Returns true if the store's node has been restarted with a different data directory, which [`waiting`]
