@@ -11,8 +11,8 @@ use crate::{
     cluster::names,
 };
 
-const WAITS: &str = "the cluster keeps its older data format until this process is upgraded, and refuses commands that need \
-     the new one";
+const WAITS: &str = "the cluster keeps its older data format until this process is upgraded, and refuses \
+    commands that need the new one";
 
 pub(super) fn newest(seen: &Collected) -> CheckResult {
     let (state, health) = (seen.state()?, seen.health()?);

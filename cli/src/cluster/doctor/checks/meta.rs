@@ -15,8 +15,8 @@ const CHOSEN_IDS_MIN: u64 = 100_000_000;
 /// snapshot.
 const LAG_MAX: u64 = 1_000;
 
-const TOPOLOGY_FROZEN: &str = "the topology is frozen: dead proxies are not replaced, nothing can be changed, and CLUSTER commands \
-     show the last known state; reads and writes continue";
+const TOPOLOGY_FROZEN: &str = "the topology is frozen: dead proxies are not replaced, nothing can be changed, \
+    and CLUSTER commands show the last known state; reads and writes continue";
 
 pub(super) fn quorum(seen: &Collected) -> CheckResult {
     let Some(members) = seen.members() else {

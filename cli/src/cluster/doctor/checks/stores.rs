@@ -42,8 +42,8 @@ fn down_fault(seen: &Collected, state: &ClusterState, id: StoreId, store: &Stora
     let what = format!("storage node {name} at {address} {}", complaints.join(" and "));
     if is_up {
         let why = "if the other storage nodes do not reach it either, its replicas receive no writes";
-        let next = "test the connection from another storage node; if it fails there too, open the port or correct \
-             `advertise`";
+        let next = "test the connection from another storage node; if it fails there too, open the port or \
+                    correct `advertise`";
         return Some(Fault::warning(what).because(why).next(next));
     }
     let replicas = groups_on(state, id).count();
@@ -181,8 +181,8 @@ mod tests {
         let mut seen = sample::healthy();
         sample::kill(&mut seen, 2);
         let faults = up(&seen).unwrap();
-        let expected = "storage node storage-2 at 10.0.0.2:7400 has sent no heartbeat for 60 s and cannot be reached \
-             from here (connection refused)";
+        let expected = "storage node storage-2 at 10.0.0.2:7400 has sent no heartbeat for 60 s \
+                        and cannot be reached from here (connection refused)";
         assert_eq!((faults.len(), faults[0].what.as_str()), (1, expected));
         assert!(faults[0].why.starts_with("the 3 replicas"));
         assert!(faults[0].next.ends_with("remove storage-2 --lost"), "{:?}", faults[0]);
