@@ -60,7 +60,7 @@ pub fn raft_config(timings: RaftTimings) -> Arc<Config> {
         enable_leader_restore: Some(false),
         // A power cut may truncate a follower's log if its disk lies about syncs or `durability` is `os`; the
         // leader then resends the entries. An older copy of a directory would also have forgotten votes, so
-        // it must not vote at all: see `Registry::doubt`.
+        // it must not vote at all: see `Registry::withhold_votes`.
         allow_log_reversion: Some(true),
         quorum_loss_probe_interval: Some(2 * election_max),
         backoff: BACKOFF.to_owned(),
@@ -73,7 +73,7 @@ pub fn raft_config(timings: RaftTimings) -> Arc<Config> {
 }
 
 /// Enables elections once the delay `quiet` has passed and the replica of `group` in `registry` may lead (see
-/// [`Registry::doubt`]). `quiet` is zero for a new replica and `election_max` for a restarted one.
+/// [`Registry::withhold_votes`]). `quiet` is zero for a new replica and `election_max` for a restarted one.
 pub async fn elect_after<SM: RaftStateMachine<TypeConfig>>(
     raft: Raft<SM>,
     registry: Registry,

@@ -5,26 +5,28 @@
 //! invariants. The crate does not interpret entries and opens no sockets itself.
 
 pub mod config;
-mod hand_over;
 pub mod log;
 pub mod network;
 mod only_voter;
 mod purge;
+mod status;
+mod transfer;
 pub mod types;
 
 pub use config::{RaftTimings, elect_after, raft_config};
-pub use hand_over::hand_over;
 pub use log::{
     AdaptiveExecutor, Durability, GroupLog, InlineExecutor, LogExecutor, LogOptions, LogStore, LogUsage,
     SimDisk,
 };
 pub use network::{
-    CLOCK_SKEW_MAX_MS, Dial, ENTRY_BYTES_MAX, GroupNetwork, PeerNetwork, PeerService, Peers, RaftHandle,
-    Registry, StandIn, Vitals, keep_pulse, raft_handle,
+    CLOCK_SKEW_MAX_MS, Dial, ENTRY_BYTES_MAX, GroupNetwork, HeartbeatWatchdog, PeerNetwork, PeerService,
+    Peers, RaftHandle, Registry, Vitals, keep_pulse, raft_handle,
 };
 pub use only_voter::make_only_voter;
 pub use openraft::{
     ChangeMembers, Precondition, RaftSnapshotBuilder, ReadPolicy, errors, storage::RaftStateMachine,
 };
 pub use purge::purge_log;
+pub use status::{answering, follows, holds_lease, leader_member, leads_as, metrics};
+pub use transfer::hand_over;
 pub use types::*;

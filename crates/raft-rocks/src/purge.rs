@@ -4,7 +4,8 @@ use openraft::{errors::Fatal, storage::RaftStateMachine};
 
 use crate::{
     network::Peers,
-    types::{Raft, TypeConfig, metrics},
+    status::metrics,
+    types::{Raft, TypeConfig},
 };
 
 /// Purges the log of `group` up to the index `upto`, but not beyond the last snapshot.
@@ -23,6 +24,6 @@ pub async fn purge_log<SM: RaftStateMachine<TypeConfig>>(
 ) -> Result<(), Fatal<TypeConfig>> {
     raft.trigger().purge_log(upto).await?;
     let in_snapshot = metrics(raft).snapshot.map_or(0, |last| last.index);
-    peers.log_limit(group).purge(upto.min(in_snapshot));
+    peers.lag_limit(group).purge(upto.min(in_snapshot));
     Ok(())
 }

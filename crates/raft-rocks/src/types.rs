@@ -6,7 +6,6 @@ use std::{
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -14,7 +13,6 @@ use futures::{Stream, StreamExt, stream::BoxStream};
 pub use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{
     errors::{ClientWriteError, ForwardReason},
-    type_config::TypeConfigExt,
     vote::RaftLeaderId,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -97,81 +95,6 @@ impl Stream for SnapshotData {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.pieces.poll_next_unpin(cx)
     }
-}
-
-/// Returns a copy of the replica's current Raft metrics.
-pub fn metrics<SM: openraft::storage::RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> RaftMetrics {
-    raft.metrics().borrow_watched().clone()
-}
-
-/// Returns the store and address of the current leader, if this replica knows one.
-pub fn leader_member<SM: openraft::storage::RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> Option<Member> {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let leader = metrics.current_leader?;
-    metrics.membership_config.membership().get_node(&leader).cloned()
-}
-
-/// Returns the ids of the members that have replied to this leader within the duration `within`. Returns none
-/// on a follower.
-pub fn answering(metrics: &RaftMetrics, within: Duration) -> impl Iterator<Item = NodeId> {
-    let now = <TypeConfig as TypeConfigExt>::now();
-    let heard = metrics.heartbeat.iter().flatten();
-    heard.filter(move |(_, at)| at.as_ref().is_some_and(|at| now < **at + within)).map(|(id, _)| *id)
-}
-
-/// Returns true if this replica knows a leader and has heard from it within the duration `within`.
-pub async fn follows<SM: openraft::storage::RaftStateMachine<TypeConfig>>(
-    raft: &Raft<SM>,
-    within: Duration,
-) -> Result<bool, openraft::errors::Fatal<TypeConfig>> {
-    let heard = raft.with_raft_state(|state| state.vote_last_modified()).await?;
-    let is_fresh = heard.is_some_and(|at| <TypeConfig as TypeConfigExt>::now() < at + within);
-    Ok(is_fresh && metrics(raft).current_leader.is_some())
-}
-
-type Leading<SM> = openraft::raft::Leader<TypeConfig, SM>;
-
-/// Returns the leader handle if this replica leads. A restarted leader does not count until it is elected
-/// again, although its stored vote still names it.
-fn leading<SM: openraft::storage::RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> Option<Leading<SM>> {
-    let leads = raft.server_metrics().borrow_watched().state == openraft::ServerState::Leader;
-    leads.then(|| raft.as_leader().ok()).flatten()
-}
-
-/// Returns this replica's leader id (term and node) if it currently leads.
-pub fn leads_as<SM: openraft::storage::RaftStateMachine<TypeConfig>>(
-    raft: &Raft<SM>,
-) -> Option<CommittedLeaderId> {
-    leading(raft).map(|leader| leader.to_committed_leader_id())
-}
-
-/// Returns true if this replica leads as `leader` and holds a read lease: a quorum has acknowledged a message
-/// that was sent less than `lease` ago. The only voter of a group always holds the lease.
-///
-/// A leader that is not a voter of the committed membership has no lease. openraft will soon transfer its
-/// leadership, and followers then vote for the successor even if they have just heard from this leader.
-pub fn holds_lease<SM: openraft::storage::RaftStateMachine<TypeConfig>>(
-    raft: &Raft<SM>,
-    leader: &CommittedLeaderId,
-    lease: Duration,
-) -> bool {
-    let current = leading(raft).filter(|current| current.to_committed_leader_id() == *leader);
-    let Some(current) = current else { return false };
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let mut committed = metrics.committed_membership_config.membership().get_joint_config().iter();
-    if !committed.any(|voters| voters.contains(&metrics.id)) {
-        return false;
-    }
-    let is_fresh = |at| <TypeConfig as TypeConfigExt>::now() < at + lease;
-    current.last_quorum_acked().is_some_and(is_fresh) || votes_alone(&metrics)
-}
-
-/// Returns true if this replica is the only voter of its group.
-fn votes_alone(metrics: &RaftMetrics) -> bool {
-    let configs = metrics.membership_config.membership().get_joint_config();
-    !configs.is_empty() && configs.iter().all(|voters| voters.iter().eq([&metrics.id]))
 }
 
 /// Builds the committed leader id for a term and a replica id.

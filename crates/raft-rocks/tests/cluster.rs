@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use common::cluster::{Cluster, GROUP, Gate, Node, WAIT, dial, slow_way_to, small_log, timings, until};
+use common::cluster::{Cluster, GROUP, Gate, Node, WAIT, dial, slow_relay_to, small_log, timings, until};
 use futures::{StreamExt, stream};
 use openraft::{
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
@@ -106,7 +106,7 @@ async fn a_follower_that_fell_behind_gets_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_node_without_room_takes_nothing_and_keeps_nobody() {
+async fn a_full_follower_refuses_entries_without_blocking_its_group() {
     let cluster = Cluster::start(3).await;
     cluster.write("first").await;
     cluster.converge(1).await;
@@ -156,9 +156,9 @@ async fn a_large_entry_may_take_long_and_is_sent_once() {
         node.start().await;
     }
     let passed = Arc::new(AtomicU64::new(0));
-    let way = slow_way_to(nodes[1].addr.clone(), passed.clone()).await;
+    let relay = slow_relay_to(nodes[1].addr.clone(), passed.clone()).await;
     let member = |id, addr: &str| (id, Member { store: id, addr: addr.to_owned() });
-    let members = BTreeMap::from([member(1, &nodes[0].addr), member(2, &way)]);
+    let members = BTreeMap::from([member(1, &nodes[0].addr), member(2, &relay)]);
     nodes[0].raft().initialize(members).await.expect("initialized");
     let cluster = Cluster { nodes };
     cluster.write("first").await;
@@ -177,8 +177,8 @@ async fn a_slow_follower_does_not_keep_the_log() {
         node.start().await;
         node.machine().forget();
     }
-    let way = slow_way_to(nodes[2].addr.clone(), Arc::default()).await;
-    let slow = Member { store: 3, addr: way };
+    let relay = slow_relay_to(nodes[2].addr.clone(), Arc::default()).await;
+    let slow = Member { store: 3, addr: relay };
     let raft = nodes[0].raft();
     raft.initialize(BTreeMap::from([nodes[0].member(), nodes[1].member(), (3, slow)])).await.expect("formed");
     until("a leader", || leads_as(raft)).await;
@@ -271,7 +271,7 @@ async fn an_old_acknowledgement_does_not_renew_a_lease() {
 }
 
 #[tokio::test]
-async fn who_stands_in_for_a_leader_connects_once_to_each_follower_where_it_is_now() {
+async fn the_watchdog_dials_each_follower_once_at_its_current_address() {
     let cluster = Cluster::start(3).await;
     cluster.write("first").await;
     let leader = cluster.leader().await;
@@ -290,7 +290,7 @@ async fn who_stands_in_for_a_leader_connects_once_to_each_follower_where_it_is_n
     peers.set_addresses(BTreeMap::from([(moved.id, gate.addr.clone())]));
     // No heartbeat timer runs for this registry and this thread spins, so the watchdog takes the node for
     // busy.
-    let stand_in = StandIn::start(registry, Duration::from_millis(20), &peers).expect("started");
+    let stand_in = HeartbeatWatchdog::start(registry, Duration::from_millis(20), &peers).expect("started");
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_millis(500) {
         std::hint::spin_loop();
@@ -320,7 +320,7 @@ async fn leadership_moves_when_asked() {
 }
 
 #[tokio::test]
-async fn who_hands_over_says_so_before_others_know() {
+async fn the_leaving_callback_runs_before_a_leadership_transfer() {
     let alone = Cluster::start(1).await;
     alone.write("alone").await;
     let day = Duration::from_secs(86_400);
@@ -337,7 +337,7 @@ async fn who_hands_over_says_so_before_others_know() {
 }
 
 #[tokio::test]
-async fn a_replica_in_its_quiet_time_answers_no_vote() {
+async fn a_just_restarted_replica_refuses_votes() {
     let cluster = Cluster::start(1).await;
     cluster.write("first").await;
     let raft = cluster.nodes[0].raft();
@@ -423,7 +423,7 @@ async fn an_unreachable_peer_costs_one_request_an_attempt() {
 }
 
 /// Returns malformed Raft items that no correct peer would send.
-fn nonsense() -> Vec<RaftItem> {
+fn malformed_items() -> Vec<RaftItem> {
     let item = |kind: i32, payload: &'static [u8]| RaftItem {
         group: GROUP,
         to_replica: 1,
@@ -444,9 +444,9 @@ fn nonsense() -> Vec<RaftItem> {
 }
 
 #[tokio::test]
-async fn nonsense_closes_its_connection_and_nothing_else() {
+async fn a_malformed_item_closes_only_its_connection() {
     let cluster = Cluster::start(1).await;
-    for item in nonsense() {
+    for item in malformed_items() {
         let channel = dial()(&cluster.nodes[0].addr).expect("dialled");
         let frame = RaftFrame { items: vec![item.clone()], ..RaftFrame::default() };
         let frames = stream::iter([frame]).chain(stream::pending());

@@ -184,7 +184,7 @@ async fn records_in_a_value_are_not_taken_for_those_of_the_log() {
 }
 
 #[tokio::test]
-async fn what_a_failed_sync_left_in_memory_is_written_again() {
+async fn records_of_a_failed_sync_are_rewritten_at_restart() {
     // With 5,000 bytes the second entry needs a new segment, so the failing sync is the one that seals the
     // old segment.
     for bytes in [10, 5_000] {
@@ -250,7 +250,7 @@ async fn a_full_disk_fails_the_append_and_keeps_what_was_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_failed_write_is_told_to_the_caller() {
+async fn a_failed_write_is_reported_to_the_caller() {
     let disk = SimDisk::default();
     let store = open(&disk);
     let mut log = store.group(1);

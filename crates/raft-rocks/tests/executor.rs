@@ -138,7 +138,7 @@ async fn slow_syncs_leave_the_runtime_and_fast_ones_return() {
 }
 
 #[tokio::test]
-async fn what_is_ready_together_shares_a_sync_also_on_a_slow_disk() {
+async fn concurrent_operations_share_a_sync_on_a_slow_disk() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let watch = Arc::new(Watch::default());
     let store = open(dir.path(), &watch);
@@ -160,7 +160,7 @@ async fn what_is_ready_together_shares_a_sync_also_on_a_slow_disk() {
 }
 
 #[tokio::test]
-async fn the_runtime_goes_on_while_a_sync_takes_long_and_others_wait_for_the_next() {
+async fn a_stuck_sync_does_not_block_the_runtime() {
     use openraft::{storage::RaftLogStorage, type_config::TypeConfigExt};
     let dir = tempfile::tempdir().expect("temporary directory");
     let watch = Arc::new(Watch::default());
@@ -170,11 +170,11 @@ async fn the_runtime_goes_on_while_a_sync_takes_long_and_others_wait_for_the_nex
     vote(&mut other, 1).await;
     vote(&mut other, 2).await;
     // Append enough proposals for the writer to start deferring syncs.
-    let mut told = Vec::new();
+    let mut acks = Vec::new();
     for index in 0..50 {
         let (tx, rx) = TypeConfig::oneshot();
         log.append(vec![entry(1, index, b"a proposal")], IOFlushed::signal(tx)).await.expect("appended");
-        told.push(rx);
+        acks.push(rx);
         log.save_committed(Some(id(1, index))).await.expect("saved");
         taken(&watch);
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -193,7 +193,7 @@ async fn the_runtime_goes_on_while_a_sync_takes_long_and_others_wait_for_the_nex
     let goes_on = watch.stuck.swap(false, Ordering::Relaxed);
     rescue.thread().unpark();
     voted.await.expect("voted");
-    for rx in told {
+    for rx in acks {
         rx.await.expect("told").expect("synced");
     }
     rescue.join().expect("joined");

@@ -160,7 +160,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_log_is_what_the_model_is(ops in prop::collection::vec(op(), 1..80), cached in any::<bool>()) {
+    fn the_log_matches_the_model(ops in prop::collection::vec(op(), 1..80), cached in any::<bool>()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         runtime.block_on(run(ops, if cached { 1 << 20 } else { 0 }));
     }

@@ -13,7 +13,7 @@ use openraft::{Membership, RaftLogReader, storage::RaftLogStorage};
 use raft_rocks::*;
 
 #[tokio::test]
-async fn one_of_three_goes_on_with_all_that_it_had() {
+async fn the_only_voter_keeps_all_its_entries() {
     let mut cluster = Cluster::start(3).await;
     for n in 0..100 {
         cluster.write(&format!("value {n}")).await;
@@ -63,7 +63,7 @@ async fn log(purged: u64) -> GroupLog {
 }
 
 #[tokio::test]
-async fn its_term_is_above_all_votes_and_its_place_behind_all_entries() {
+async fn the_recovery_entry_has_a_new_term_and_follows_all_entries() {
     for (voted, applied, expected) in
         [(0, id(1, 5), (2, 10)), (7, id(1, 5), (8, 10)), (3, id(4, 20), (5, 21))]
     {
@@ -81,7 +81,7 @@ async fn its_term_is_above_all_votes_and_its_place_behind_all_entries() {
 }
 
 #[tokio::test]
-async fn a_copy_that_cannot_go_on_is_left_as_it_is() {
+async fn an_unrecoverable_replica_is_left_unchanged() {
     for (purged, replica, applied) in [
         // The cases: the replica is no member; entries after the applied one are purged; state and log
         // disagree.

@@ -16,7 +16,7 @@ fn nodes(count: u64) -> Vec<Node> {
 }
 
 #[tokio::test]
-async fn a_node_that_moved_is_called_where_it_is_now() {
+async fn a_moved_node_is_dialled_at_its_new_address() {
     let mut cluster = Cluster::start(3).await;
     cluster.write("first").await;
     cluster.converge(1).await;
@@ -31,7 +31,7 @@ async fn a_node_that_moved_is_called_where_it_is_now() {
 }
 
 #[tokio::test]
-async fn a_connection_to_an_address_of_before_ends() {
+async fn a_connection_to_an_outdated_address_is_closed() {
     let mut nodes = nodes(2);
     for node in &mut nodes {
         node.start().await;
@@ -50,7 +50,7 @@ async fn a_connection_to_an_address_of_before_ends() {
 }
 
 #[tokio::test]
-async fn who_leads_next_has_room() {
+async fn leadership_is_not_transferred_to_a_full_node() {
     let cluster = Cluster::start(3).await;
     cluster.write("first").await;
     cluster.converge(1).await;

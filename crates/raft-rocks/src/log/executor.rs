@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::{
-    later::{LOOK_AFTER, SyncWhen},
+    deferred_sync::{CHECK_INTERVAL_MIN, SyncWhen},
     writer::LogWriter,
 };
 
@@ -47,30 +47,31 @@ const SLOW_SYNC: Duration = Duration::from_millis(3);
 const AVERAGE_OVER: u32 = 8;
 
 /// The shared log writer. It becomes `None` when the store is closed, which releases the log directory.
-type Kept = Mutex<Option<LogWriter>>;
+type WriterCell = Mutex<Option<LogWriter>>;
 
 /// The log writer and its sync statistics, shared between the runtime and the writer's own thread.
-struct Turns {
-    writer: Kept,
+struct SharedWriter {
+    writer: WriterCell,
     /// The moving average of the sync time. Only accessed while the writer's lock is held.
     average: Mutex<Duration>,
     slow: AtomicBool,
     stop: AtomicBool,
 }
 
-impl Turns {
+impl SharedWriter {
     /// Runs one write round: writes the queued operations, and syncs and acknowledges them unless the sync is
     /// deferred. Returns false if there was nothing to do.
-    fn take(self: &Arc<Self>, runtime: Option<&Handle>, thread: &Thread) -> bool {
+    fn run_round(self: &Arc<Self>, runtime: Option<&Handle>, thread: &Thread) -> bool {
         let mut writer = self.writer.lock();
         let Some(writer) = &mut *writer else { return false };
         match (writer.write(), runtime) {
             (None, _) => return false,
-            (Some(SyncWhen::Later), Some(runtime)) if !self.stop.load(Ordering::Acquire) => {
-                if writer.begin_watch() {
-                    let (turns, thread) = (self.clone(), thread.clone());
+            (Some(SyncWhen::Deferred), Some(runtime)) if !self.stop.load(Ordering::Acquire) => {
+                if writer.start_checking() {
+                    let (shared, thread) = (self.clone(), thread.clone());
                     runtime.spawn(async move {
-                        watch(&turns.writer, || run_on_runtime(turns.clone(), thread.clone())).await;
+                        check_deferred(&shared.writer, || run_on_runtime(shared.clone(), thread.clone()))
+                            .await;
                     });
                 }
                 return true;
@@ -93,7 +94,7 @@ impl Turns {
 }
 
 struct Adaptive {
-    turns: Arc<Turns>,
+    shared: Arc<SharedWriter>,
     runtime: Option<Handle>,
     thread: Thread,
     join: Option<JoinHandle<()>>,
@@ -101,28 +102,28 @@ struct Adaptive {
 
 impl LogExecutor for AdaptiveExecutor {
     fn start(self: Box<Self>, writer: LogWriter) -> io::Result<Box<dyn LogDriver>> {
-        let turns = Arc::new(Turns {
+        let shared = Arc::new(SharedWriter {
             writer: Mutex::new(Some(writer)),
             average: Mutex::default(),
             slow: AtomicBool::new(false),
             stop: AtomicBool::new(false),
         });
-        let of_thread = turns.clone();
+        let of_thread = shared.clone();
         let runtime = Handle::try_current().ok();
         let run = {
             let runtime = runtime.clone();
             move || run_in_thread(&of_thread, runtime.as_ref())
         };
         let join = std::thread::Builder::new().name("raft-log".to_owned()).spawn(run)?;
-        Ok(Box::new(Adaptive { turns, runtime, thread: join.thread().clone(), join: Some(join) }))
+        Ok(Box::new(Adaptive { shared, runtime, thread: join.thread().clone(), join: Some(join) }))
     }
 }
 
-fn run_in_thread(turns: &Arc<Turns>, runtime: Option<&Handle>) {
+fn run_in_thread(shared: &Arc<SharedWriter>, runtime: Option<&Handle>) {
     let thread = std::thread::current();
     loop {
-        let took = turns.take(runtime, &thread);
-        if turns.stop.load(Ordering::Acquire) {
+        let took = shared.run_round(runtime, &thread);
+        if shared.stop.load(Ordering::Acquire) {
             // Write out the remaining queue before the thread exits.
             if took {
                 continue;
@@ -132,22 +133,22 @@ fn run_in_thread(turns: &Arc<Turns>, runtime: Option<&Handle>) {
         if took {
             let Some(runtime) = runtime else { continue };
             // Let the runtime start the next round, after its other ready tasks.
-            runtime.spawn(run_on_runtime(turns.clone(), thread.clone()));
+            runtime.spawn(run_on_runtime(shared.clone(), thread.clone()));
         }
         // No wake-up is lost: an `unpark` before this call makes `park` return at once.
         std::thread::park();
     }
 }
 
-async fn run_on_runtime(turns: Arc<Turns>, thread: Thread) {
+async fn run_on_runtime(shared: Arc<SharedWriter>, thread: Thread) {
     loop {
         // Let other ready tasks run first, so that their appends join this round and their messages travel
         // during the sync.
         tokio::task::yield_now().await;
-        if turns.is_slow() {
+        if shared.is_slow() {
             return thread.unpark();
         }
-        if !turns.take(Some(&Handle::current()), &thread) {
+        if !shared.run_round(Some(&Handle::current()), &thread) {
             return;
         }
     }
@@ -155,23 +156,24 @@ async fn run_on_runtime(turns: Arc<Turns>, thread: Thread) {
 
 /// Checks deferred syncs periodically and starts a write round when one is due, until none is left. Uses
 /// `try_lock`, because the holder of the writer may be waiting for the disk and must not block the runtime.
-async fn watch<T: Future<Output = ()>>(writer: &Kept, take_turn: impl Fn() -> T) {
+async fn check_deferred<T: Future<Output = ()>>(writer: &WriterCell, run_round: impl Fn() -> T) {
     loop {
         let after = match writer.try_lock() {
-            None => LOOK_AFTER,
+            None => CHECK_INTERVAL_MIN,
             Some(writer) => match &*writer {
                 None => return,
-                Some(writer) => writer.look_after(),
+                Some(writer) => writer.check_interval(),
             },
         };
         tokio::time::sleep(after).await;
-        let Some(when) = writer.try_lock().map(|mut writer| writer.as_mut().and_then(LogWriter::look)) else {
+        let Some(when) = writer.try_lock().map(|mut writer| writer.as_mut().and_then(LogWriter::check))
+        else {
             continue;
         };
         match when {
             None => return,
-            Some(SyncWhen::Later) => {}
-            Some(SyncWhen::Now) => take_turn().await,
+            Some(SyncWhen::Deferred) => {}
+            Some(SyncWhen::Now) => run_round().await,
         }
     }
 }
@@ -180,7 +182,7 @@ impl LogDriver for Adaptive {
     fn wake(&self) {
         match &self.runtime {
             Some(runtime) => {
-                runtime.spawn(run_on_runtime(self.turns.clone(), self.thread.clone()));
+                runtime.spawn(run_on_runtime(self.shared.clone(), self.thread.clone()));
             }
             None => self.thread.unpark(),
         }
@@ -188,8 +190,8 @@ impl LogDriver for Adaptive {
 
     /// Writes out the queue and joins the writer's thread, so that the log directory can be opened again.
     fn stop(&mut self) {
-        self.turns.stop.store(true, Ordering::Release);
-        if let Some(writer) = &mut *self.turns.writer.lock() {
+        self.shared.stop.store(true, Ordering::Release);
+        if let Some(writer) = &mut *self.shared.writer.lock() {
             writer.sync_soon();
         }
         self.thread.unpark();
@@ -198,7 +200,7 @@ impl LogDriver for Adaptive {
         {
             tracing::error!("the log writer panicked");
         }
-        self.turns.writer.lock().take();
+        self.shared.writer.lock().take();
     }
 }
 
@@ -231,8 +233,8 @@ struct Inline {
 struct InlineParts {
     /// The lock that serializes write rounds, so that one round's callbacks never acknowledge the unsynced
     /// writes of the next.
-    turn: tokio::sync::Mutex<()>,
-    writer: Kept,
+    round: tokio::sync::Mutex<()>,
+    writer: WriterCell,
     delays: Mutex<Delays>,
 }
 
@@ -245,35 +247,35 @@ impl InlineParts {
 impl LogExecutor for InlineExecutor {
     fn start(self: Box<Self>, writer: LogWriter) -> io::Result<Box<dyn LogDriver>> {
         let runtime = Handle::try_current().map_err(io::Error::other)?;
-        let (turn, writer) = (tokio::sync::Mutex::default(), Mutex::new(Some(writer)));
-        let parts = InlineParts { turn, writer, delays: Mutex::new(self.delays) };
+        let (round, writer) = (tokio::sync::Mutex::default(), Mutex::new(Some(writer)));
+        let parts = InlineParts { round, writer, delays: Mutex::new(self.delays) };
         Ok(Box::new(Inline { runtime, parts: Arc::new(parts) }))
     }
 }
 
 async fn run_inline(parts: Arc<InlineParts>) {
-    let _turn = parts.turn.lock().await;
+    let _round = parts.round.lock().await;
     while let Some(when) = parts.with_writer(LogWriter::write).flatten() {
-        if when == SyncWhen::Later {
-            watch_inline(&parts);
+        if when == SyncWhen::Deferred {
+            start_checking_inline(&parts);
             continue;
         }
         let (before_sync, before_callbacks) = (parts.delays.lock())();
-        pass(before_sync).await;
+        delay(before_sync).await;
         parts.with_writer(LogWriter::sync);
-        pass(before_callbacks).await;
+        delay(before_callbacks).await;
         parts.with_writer(LogWriter::complete);
     }
 }
 
-fn watch_inline(parts: &Arc<InlineParts>) {
-    if parts.with_writer(LogWriter::begin_watch) == Some(true) {
+fn start_checking_inline(parts: &Arc<InlineParts>) {
+    if parts.with_writer(LogWriter::start_checking) == Some(true) {
         let parts = parts.clone();
-        tokio::spawn(async move { watch(&parts.writer, || run_inline(parts.clone())).await });
+        tokio::spawn(async move { check_deferred(&parts.writer, || run_inline(parts.clone())).await });
     }
 }
 
-async fn pass(time: Duration) {
+async fn delay(time: Duration) {
     if !time.is_zero() {
         tokio::time::sleep(time).await;
     }

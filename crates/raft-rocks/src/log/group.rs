@@ -12,7 +12,7 @@ use openraft::{LogState, RaftLogReader, storage::RaftLogStorage};
 use tokio::time::Instant;
 
 use super::{
-    index::Found,
+    index::Lookup,
     queue::{GroupShared, Op},
     segments,
     store::Handle,
@@ -55,8 +55,8 @@ impl GroupLog {
         let found = self.group.state.lock().read(start, end, bytes_max);
         let segments = &self.store.shared.segments;
         let load = |found| match found {
-            Found::Cached(entry) => Ok(entry),
-            Found::Written(id, location) => {
+            Lookup::Cached(entry) => Ok(entry),
+            Lookup::Written(id, location) => {
                 segments::read_entry(&segments.get(location.segment)?, id, location)
             }
         };

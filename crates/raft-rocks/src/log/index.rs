@@ -32,20 +32,20 @@ impl Location {
 
 /// The index data of one log entry. Kept small, because a group may have a million entries.
 #[derive(Debug)]
-struct Slot {
+struct IndexEntry {
     leader: CommittedLeaderId,
     location: Location,
 }
 
 /// The result of looking up an entry: the cached entry itself, or its location on disk.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(super) enum Lookup {
     Cached(Entry),
     Written(LogId, Location),
 }
 
 /// Returns the approximate memory size of a cached entry, in bytes.
-pub(super) fn weight(payload: &EntryPayload) -> usize {
+pub(super) fn memory_bytes(payload: &EntryPayload) -> usize {
     match payload {
         EntryPayload::Normal(payload) => payload.0.len() + HEADER_BYTES,
         EntryPayload::Blank => HEADER_BYTES,
@@ -64,7 +64,7 @@ pub(super) struct GroupState {
     pub purged: Option<LogId>,
     /// The log index of the entry in `slots[0]`.
     first: u64,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<IndexEntry>,
     /// The cached payloads of the newest entries.
     cached: VecDeque<EntryPayload>,
     cached_bytes: usize,
@@ -103,7 +103,7 @@ impl GroupState {
 
     /// Returns the index of the last entry stored in `segment` or in an older segment.
     pub fn last_within(&self, segment: u32) -> Option<u64> {
-        let lies_there = |slot: &Slot| slot.location.is_written() && slot.location.segment <= segment;
+        let lies_there = |slot: &IndexEntry| slot.location.is_written() && slot.location.segment <= segment;
         let count = self.slots.partition_point(lies_there) as u64;
         (count > 0).then(|| self.first + count - 1)
     }
@@ -112,7 +112,7 @@ impl GroupState {
         self.first + self.slots.len() as u64
     }
 
-    fn push(&mut self, id: LogId, slot: Slot) -> io::Result<()> {
+    fn push(&mut self, id: LogId, slot: IndexEntry) -> io::Result<()> {
         if self.slots.is_empty() {
             self.first = id.index;
             if self.purged.is_some_and(|purged| id.index <= purged.index) {
@@ -127,15 +127,18 @@ impl GroupState {
 
     /// Adds a new entry to the index and the cache, before it is written to disk.
     pub fn append(&mut self, entry: &Entry) -> io::Result<()> {
-        self.push(entry.log_id, Slot { leader: entry.log_id.leader_id, location: Location::default() })?;
-        self.cached_bytes += weight(&entry.payload);
+        self.push(
+            entry.log_id,
+            IndexEntry { leader: entry.log_id.leader_id, location: Location::default() },
+        )?;
+        self.cached_bytes += memory_bytes(&entry.payload);
         self.cached.push_back(entry.payload.clone());
         Ok(())
     }
 
     /// Adds an entry that recovery found on disk to the index.
     pub fn recover(&mut self, id: LogId, location: Location) -> io::Result<()> {
-        self.push(id, Slot { leader: id.leader_id, location })?;
+        self.push(id, IndexEntry { leader: id.leader_id, location })?;
         self.add_bytes(location);
         Ok(())
     }
@@ -168,7 +171,7 @@ impl GroupState {
     }
 
     fn forget(&mut self, payload: Option<EntryPayload>) {
-        self.cached_bytes -= payload.as_ref().map_or(0, weight);
+        self.cached_bytes -= payload.as_ref().map_or(0, memory_bytes);
     }
 
     /// Removes every entry after `last`, or all entries if `last` is `None`.
@@ -201,7 +204,7 @@ impl GroupState {
     }
 
     /// Looks up the existing entries in `start..end`, as many as fit into `bytes_max` but at least one.
-    pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Found> {
+    pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Lookup> {
         let start = start.max(self.first);
         let end = end.min(self.end());
         let mut found = Vec::with_capacity(end.saturating_sub(start).min(1024) as usize);
@@ -213,10 +216,10 @@ impl GroupState {
             let payload = at.checked_sub(self.uncached()).map(|at| &self.cached[at]);
             let (item, size) = match payload {
                 Some(payload) => {
-                    let size = weight(payload);
-                    (Found::Cached(Entry { log_id: id, payload: payload.clone() }), size)
+                    let size = memory_bytes(payload);
+                    (Lookup::Cached(Entry { log_id: id, payload: payload.clone() }), size)
                 }
-                None => (Found::Written(id, slot.location), slot.location.bytes as usize),
+                None => (Lookup::Written(id, slot.location), slot.location.bytes as usize),
             };
             bytes += size;
             if bytes > bytes_max && !found.is_empty() {
@@ -255,12 +258,12 @@ mod tests {
     fn unwritten_entries_stay_cached() {
         let mut state = filled(10);
         state.trim_cache(0);
-        assert!(state.read(1, 11, usize::MAX).iter().all(|found| matches!(found, Found::Cached(_))));
+        assert!(state.read(1, 11, usize::MAX).iter().all(|found| matches!(found, Lookup::Cached(_))));
         for index in 1..=10 {
             state.written(id(index), Location { segment: 1, offset: 0, bytes: 148 });
         }
         state.trim_cache(3 * 148);
-        let cached = state.read(1, 11, usize::MAX).iter().filter(|f| matches!(f, Found::Cached(_))).count();
+        let cached = state.read(1, 11, usize::MAX).iter().filter(|f| matches!(f, Lookup::Cached(_))).count();
         assert_eq!(cached, 3);
         state.purge(id(9));
         state.truncate_after(Some(id(9)));

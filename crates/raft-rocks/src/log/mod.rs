@@ -20,11 +20,11 @@
 //!   first. The remaining segments therefore always suffice for recovery.
 //! - `committed` is a hint: it is written with the next operation, and no caller waits for it.
 
+mod deferred_sync;
 pub mod disk;
 pub mod executor;
 mod group;
 mod index;
-mod later;
 mod queue;
 mod record;
 mod recovery;
@@ -34,10 +34,10 @@ pub mod sim;
 mod store;
 mod writer;
 
+pub use deferred_sync::SyncWhen;
 pub use disk::{Disk, DiskFile, RealDisk};
 pub use executor::{AdaptiveExecutor, InlineExecutor, LogDriver, LogExecutor};
 pub use group::GroupLog;
-pub use later::SyncWhen;
 pub use sim::SimDisk;
 pub use store::{Durability, LogOptions, LogStore, LogUsage};
 pub use writer::LogWriter;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::index::{GroupState, weight};
+use super::index::{GroupState, memory_bytes};
 use crate::types::{Entry, IOFlushed, LogId, Vote};
 
 /// The log state of one group, shared between the group's tasks and the log writer.
@@ -49,14 +49,16 @@ pub(super) enum Op {
 impl Op {
     /// Returns true if the sync of this operation may be deferred, because other nodes can commit its
     /// entries.
-    pub fn may_wait(&self) -> bool {
+    pub fn may_defer(&self) -> bool {
         matches!(self, Op::Append { proposed: true, .. })
     }
 
     /// Returns the memory size of the operation's entries, in bytes.
     pub fn bytes(&self) -> u64 {
         match self {
-            Op::Append { entries, .. } => entries.iter().map(|entry| weight(&entry.payload) as u64).sum(),
+            Op::Append { entries, .. } => {
+                entries.iter().map(|entry| memory_bytes(&entry.payload) as u64).sum()
+            }
             _ => 0,
         }
     }

@@ -18,7 +18,7 @@ pub(super) const FORMAT: u64 = 1;
 
 /// The state of a group according to the records written so far. Only the log writer uses it.
 #[derive(Debug, Default)]
-pub(super) struct Logged {
+pub(super) struct LoggedState {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
@@ -27,7 +27,7 @@ pub(super) struct Logged {
     pub runs: VecDeque<(u32, u64)>,
 }
 
-impl Logged {
+impl LoggedState {
     pub fn entry(&mut self, segment: u32, index: u64) {
         match self.runs.back_mut() {
             Some((last, upto)) if *last == segment => *upto = index,
@@ -63,13 +63,13 @@ impl Logged {
 
 /// The recovered state from which the log writer resumes.
 pub(super) struct WriterStart {
-    pub logged: BTreeMap<u64, Logged>,
+    pub logged: BTreeMap<u64, LoggedState>,
     /// The file size of each segment in bytes, by segment number.
     pub sizes: BTreeMap<u32, u64>,
     /// The number that the next new segment gets.
     pub next: u32,
     /// The number of the newest segment and the position at which its records end.
-    pub last: Option<(u32, End)>,
+    pub last: Option<(u32, SegmentEnd)>,
 }
 
 pub(super) struct Recovered {
@@ -119,7 +119,7 @@ fn corrupt(segment: u32, offset: u64, reason: &'static str) -> Corruption {
 
 /// The end of the valid records in a segment.
 #[derive(Default)]
-pub(super) struct End {
+pub(super) struct SegmentEnd {
     /// The offset just after the last valid record.
     pub offset: u64,
     /// The offset up to which the records prove the segment durable. Later bytes may only be in the page
@@ -131,12 +131,12 @@ pub(super) struct End {
 #[derive(Default)]
 struct Replay {
     groups: BTreeMap<u64, GroupState>,
-    logged: BTreeMap<u64, Logged>,
+    logged: BTreeMap<u64, LoggedState>,
 }
 
 impl Replay {
-    fn segment(&mut self, number: u32, scanner: &mut Scanner, is_last: bool) -> io::Result<End> {
-        let mut end = End::default();
+    fn segment(&mut self, number: u32, scanner: &mut Scanner, is_last: bool) -> io::Result<SegmentEnd> {
+        let mut end = SegmentEnd::default();
         while let Some(header) = scanner.record(end.offset)? {
             let offset = end.offset;
             if (offset == 0) != (header.kind == Kind::Segment) {

@@ -12,12 +12,12 @@ use std::{
 };
 
 use super::{
+    deferred_sync::{DeferredSync, SyncWhen},
     disk::{Disk, DiskFile},
     index::Location,
-    later::{Later, SyncWhen},
     queue::{Done, GroupShared, Op},
     record::{self, Header, Kind, PAYLOAD_BYTES_MAX},
-    recovery::{End, FORMAT, Logged, WriterStart},
+    recovery::{FORMAT, LoggedState, SegmentEnd, WriterStart},
     segments::{Segment, file_name},
     store::{Durability, Shared},
 };
@@ -27,10 +27,10 @@ use crate::types::{Entry, IOFlushed, LogId};
 /// afterwards.
 const BUFFER_BYTES: usize = 8 << 20;
 /// The chunk size in bytes for rewriting the possibly unsynced end of the log when it is opened.
-const PIECE_BYTES: u64 = 1 << 20;
+const REWRITE_CHUNK_BYTES: u64 = 1 << 20;
 
 /// The segment that is being written. `end` includes the bytes that are still in the write buffer.
-struct Current {
+struct OpenSegment {
     number: u32,
     file: Arc<dyn DiskFile>,
     bytes: u64,
@@ -58,10 +58,10 @@ impl Callback {
 pub struct LogWriter {
     shared: Arc<Shared>,
     disk: Arc<dyn Disk>,
-    current: Option<Current>,
+    current: Option<OpenSegment>,
     next: u32,
     sizes: BTreeMap<u32, u64>,
-    logged: BTreeMap<u64, Logged>,
+    logged: BTreeMap<u64, LoggedState>,
     ops: Vec<Op>,
     committed: Vec<Arc<GroupShared>>,
     buffer: Vec<u8>,
@@ -71,16 +71,16 @@ pub struct LogWriter {
     callback_bytes: u64,
     /// The locations of the entries of this write round. They are added to the groups' indexes once they are
     /// written.
-    placed: Vec<Placed>,
+    placed: Vec<PlacedEntries>,
     /// The error of the current write round, if it has failed.
     failure: Option<Failure>,
-    later: Later,
+    deferred_sync: DeferredSync,
     /// True if a purge, a group removal or a new segment may have made old segments unnecessary.
     may_free: bool,
 }
 
 /// A group and the locations at which its entries were written.
-type Placed = (Arc<GroupShared>, Vec<(LogId, Location)>);
+type PlacedEntries = (Arc<GroupShared>, Vec<(LogId, Location)>);
 
 /// A cloneable I/O error, so that one failure can be reported to many callbacks.
 #[derive(Clone)]
@@ -109,7 +109,7 @@ impl LogWriter {
             callback_bytes: 0,
             placed: Vec::new(),
             failure: None,
-            later: Later::default(),
+            deferred_sync: DeferredSync::default(),
             may_free: true,
         };
         match start.last {
@@ -127,7 +127,7 @@ impl LogWriter {
     /// The rest of the segment is zeroed first, so that remains of a torn write cannot reappear between new
     /// records. Records that are not proven durable are written again, because after a failed sync the kernel
     /// treats their pages as clean.
-    fn resume(&mut self, number: u32, end: &End) -> io::Result<()> {
+    fn resume(&mut self, number: u32, end: &SegmentEnd) -> io::Result<()> {
         let Segment { file, salt, .. } = self.shared.segments.get(number)?;
         let bytes = match end.is_sealed {
             true => end.offset,
@@ -141,21 +141,21 @@ impl LogWriter {
         if end.is_sealed {
             return self.rotate();
         }
-        self.current = Some(Current { number, file, bytes, salt, end: end.offset, durable: end.offset });
+        self.current = Some(OpenSegment { number, file, bytes, salt, end: end.offset, durable: end.offset });
         self.checkpoint()
     }
 
     /// Writes all queued operations and returns when to sync them. Returns `None` if nothing was queued and
     /// no sync is due.
     pub fn write(&mut self) -> Option<SyncWhen> {
-        let is_due = self.later.take_due();
+        let is_due = self.deferred_sync.take_due();
         let mut when = SyncWhen::Now;
         let mut ops = std::mem::take(&mut self.ops);
         let mut committed = std::mem::take(&mut self.committed);
         let any = self.shared.queue.drain(&mut ops, &mut committed);
         if any {
             self.callback_bytes += ops.iter().map(Op::bytes).sum::<u64>();
-            let may_wait = ops.iter().all(Op::may_wait);
+            let may_defer = ops.iter().all(Op::may_defer);
             let failed_before = self.shared.is_failed();
             let result = match failed_before {
                 true => Err(io::Error::other("the log store failed earlier")),
@@ -164,8 +164,8 @@ impl LogWriter {
             if let Err(error) = result {
                 self.fail(error, ops.drain(..));
             } else {
-                if may_wait {
-                    when = self.later();
+                if may_defer {
+                    when = self.sync_mode();
                 }
                 self.publish_locations();
             }
@@ -177,35 +177,35 @@ impl LogWriter {
     }
 
     /// Decides whether to defer the sync of a write round that holds only this node's own proposals.
-    fn later(&mut self) -> SyncWhen {
+    fn sync_mode(&mut self) -> SyncWhen {
         if self.shared.options.durability == Durability::Os {
             return SyncWhen::Now;
         }
         let bytes = self.current.as_ref().map_or(0, |current| current.end - current.durable);
-        let last = |(group, placed): &Placed| Some((group.clone(), placed.last()?.0));
-        self.later.turn(self.placed.iter().filter_map(last), bytes)
+        let last = |(group, placed): &PlacedEntries| Some((group.clone(), placed.last()?.0));
+        self.deferred_sync.decide(self.placed.iter().filter_map(last), bytes)
     }
 
     /// Forces the next write round to sync all deferred writes.
     pub fn sync_soon(&mut self) {
-        self.later.make_due();
+        self.deferred_sync.make_due();
     }
 
-    /// Returns true if, after a deferred sync, the caller must start calling [`look`](Self::look)
+    /// Returns true if, after a deferred sync, the caller must start calling [`check`](Self::check)
     /// periodically until it returns `None`.
-    pub fn begin_watch(&mut self) -> bool {
-        self.later.begin_watch()
+    pub fn start_checking(&mut self) -> bool {
+        self.deferred_sync.start_checking()
     }
 
     /// Returns the time to wait before the next check of deferred writes.
-    pub fn look_after(&self) -> Duration {
-        self.later.look_after()
+    pub fn check_interval(&self) -> Duration {
+        self.deferred_sync.check_interval()
     }
 
     /// Checks the deferred writes and returns whether a write round must sync them now. Returns `None` if
     /// there are none.
-    pub fn look(&mut self) -> Option<SyncWhen> {
-        self.later.look()
+    pub fn check(&mut self) -> Option<SyncWhen> {
+        self.deferred_sync.check()
     }
 
     /// Syncs the written records to disk, unless durability is `os` or the store has failed.
@@ -244,7 +244,7 @@ impl LogWriter {
         self.failure = Some(Failure(error.kind(), error.to_string()));
         self.buffer.clear();
         self.placed.clear();
-        self.later.synced();
+        self.deferred_sync.synced();
         for op in rest {
             self.callbacks.extend(match op {
                 Op::Append { done, .. } => Some(Callback::Flushed(done)),
@@ -401,7 +401,7 @@ impl LogWriter {
         self.sizes.insert(number, bytes);
         let salt = self.disk.salt();
         self.shared.segments.insert(number, Segment { file: file.clone(), bytes, salt });
-        self.current = Some(Current { number, file, bytes, salt, end: 0, durable: 0 });
+        self.current = Some(OpenSegment { number, file, bytes, salt, end: 0, durable: 0 });
         let mut header = Header::new(Kind::Segment, 0);
         (header.term, header.node, header.index) = (FORMAT, salt, number.into());
         self.put_here(header, &[])?;
@@ -455,7 +455,7 @@ impl LogWriter {
             current.file.sync()?;
             current.durable = current.end;
         }
-        self.later.synced();
+        self.deferred_sync.synced();
         Ok(())
     }
 
@@ -479,7 +479,7 @@ impl LogWriter {
     fn free_segments(&mut self) -> io::Result<()> {
         self.may_free = false;
         let Some(current) = self.current.as_ref().map(|current| current.number) else { return Ok(()) };
-        let needed = self.logged.values().filter_map(Logged::oldest_segment);
+        let needed = self.logged.values().filter_map(LoggedState::oldest_segment);
         let keep_from = needed.min().map_or(current, |oldest| oldest.min(current));
         if self.sizes.range(..keep_from).next().is_none() {
             return Ok(());
@@ -504,7 +504,7 @@ impl LogWriter {
 /// Reads the bytes of `file` between two offsets and writes them back to the same place.
 fn rewrite(file: &dyn DiskFile, mut from: u64, to: u64) -> io::Result<()> {
     while from < to {
-        let mut piece = vec![0; (to - from).min(PIECE_BYTES) as usize];
+        let mut piece = vec![0; (to - from).min(REWRITE_CHUNK_BYTES) as usize];
         file.read_at(from, &mut piece)?;
         file.write_at(from, &piece)?;
         from += piece.len() as u64;

@@ -20,9 +20,9 @@ use tokio::{
 };
 
 use super::{
+    ack_filter::AckFilter,
     codec::{self, Append, AppendResult},
-    dates::Dates,
-    log_limit::LogLimit,
+    lag_limit::LagLimit,
     mux::{Disconnected, Mux, Reply},
 };
 use crate::types::{LogId, TypeConfig};
@@ -87,44 +87,52 @@ pub(super) struct AppendStream<'a, S> {
     target: Target,
     /// The open stream to the peer, which the network client keeps between calls.
     slot: &'a mut Option<OpenStream>,
-    log_limit: &'a LogLimit,
+    lag_limit: &'a LagLimit,
     input: Option<S>,
     /// The size in bytes of each unanswered request, oldest first.
-    owed: VecDeque<usize>,
-    owed_bytes: usize,
-    dates: Dates,
+    unanswered: VecDeque<usize>,
+    unanswered_bytes: usize,
+    ack_filter: AckFilter,
     idle: Pin<Box<Sleep>>,
-    /// True once the first request has been sent.
-    started: bool,
+    phase: Phase,
     held: Option<Append>,
     hold: Pin<Box<Sleep>>,
     /// The last commit index that was sent to the follower.
-    told: Option<LogId>,
+    sent_commit: Option<LogId>,
     /// The earliest time at which a request with entries may carry a newer commit index.
-    news_at: Instant,
-    finished: bool,
+    next_commit_at: Instant,
+}
+
+/// The stage of an append stream's life.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// No request has been sent yet, so the first one is never held back.
+    New,
+    /// At least one request has been sent.
+    Sending,
+    /// The stream has failed or has yielded all of its results.
+    Finished,
 }
 
 impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
-    pub fn new(target: Target, slot: &'a mut Option<OpenStream>, log_limit: &'a LogLimit, input: S) -> Self {
-        let dates = Dates::new(target.mux.slack);
+    pub fn new(target: Target, slot: &'a mut Option<OpenStream>, lag_limit: &'a LagLimit, input: S) -> Self {
+        let ack_filter = AckFilter::new(target.mux.slack);
         // A stream that is dropped with pending replies is not reused (see `Drop`), because those replies
         // would be mistaken for replies to new requests.
         Self {
             target,
             slot,
-            log_limit,
+            lag_limit,
             input: Some(input),
-            owed: VecDeque::new(),
-            owed_bytes: 0,
-            dates,
+            unanswered: VecDeque::new(),
+            unanswered_bytes: 0,
+            ack_filter,
             idle: Box::pin(tokio::time::sleep(IDLE_TIMEOUT)),
-            started: false,
+            phase: Phase::New,
             held: None,
             hold: Box::pin(tokio::time::sleep(COMMIT_DELAY)),
-            told: None,
-            news_at: Instant::now(),
-            finished: false,
+            sent_commit: None,
+            next_commit_at: Instant::now(),
         }
     }
 
@@ -139,11 +147,11 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
                 *self.slot = Some(OpenStream { target: self.target.clone(), id, replies });
             }
         }
-        self.dates.sent(Instant::now());
-        self.owed.push_back(size);
-        self.owed_bytes += size;
+        self.ack_filter.sent(Instant::now());
+        self.unanswered.push_back(size);
+        self.unanswered_bytes += size;
         self.target.mux.unanswered_bytes.fetch_add(size as u64, Ordering::Relaxed);
-        if self.owed.len() == 1 {
+        if self.unanswered.len() == 1 {
             self.expect_reply();
         }
         Ok(())
@@ -157,9 +165,9 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     }
 
     /// Removes the oldest request from the window after its reply has arrived.
-    fn take_owed(&mut self) {
-        let size = self.owed.pop_front().unwrap_or(0);
-        self.owed_bytes -= size;
+    fn pop_unanswered(&mut self) {
+        let size = self.unanswered.pop_front().unwrap_or(0);
+        self.unanswered_bytes -= size;
         self.target.mux.unanswered_bytes.fetch_sub(size as u64, Ordering::Relaxed);
         self.expect_reply();
     }
@@ -167,7 +175,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     /// Sends requests from the input while the window has room. Returns `Ready` with an error if one could
     /// not be sent.
     fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Disconnected> {
-        while self.owed.len() < WINDOW && self.owed_bytes < WINDOW_BYTES {
+        while self.unanswered.len() < WINDOW && self.unanswered_bytes < WINDOW_BYTES {
             let Some(input) = &mut self.input else { break };
             let request = match input.poll_next_unpin(cx) {
                 Poll::Pending => break,
@@ -177,7 +185,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
                 }
                 Poll::Ready(Some(request)) => request,
             };
-            self.dates.made(&request, Instant::now());
+            self.ack_filter.created(&request, Instant::now());
             if self.may_wait(&request) {
                 self.held = Some(request);
                 self.hold.as_mut().reset(Instant::now() + COMMIT_DELAY);
@@ -192,7 +200,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     }
 
     fn may_wait(&self, request: &Append) -> bool {
-        request.entries.is_empty() && self.started && self.held.is_none()
+        request.entries.is_empty() && self.phase == Phase::Sending && self.held.is_none()
     }
 
     /// Sends the held commit announcement once its delay has passed or the input has ended.
@@ -206,33 +214,35 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
 
     /// Sends a request. If the stream is idle and its connection has broken, opens a new stream for it.
     fn send_or_reopen(&mut self, mut request: Append) -> Result<(), Disconnected> {
-        if self.owed.is_empty() && self.slot.as_ref().is_some_and(|open| open.replies.is_closed()) {
+        if self.unanswered.is_empty() && self.slot.as_ref().is_some_and(|open| open.replies.is_closed()) {
             *self.slot = None;
         }
-        self.started = true;
-        self.delay_news(&mut request);
+        self.phase = Phase::Sending;
+        self.delay_commit(&mut request);
         self.send(&request)
     }
 
-    fn delay_news(&mut self, request: &mut Append) {
+    fn delay_commit(&mut self, request: &mut Append) {
         let now = Instant::now();
-        if now < self.news_at && !request.entries.is_empty() {
-            request.leader_commit = self.told;
+        if now < self.next_commit_at && !request.entries.is_empty() {
+            request.leader_commit = self.sent_commit;
         } else {
-            self.told = request.leader_commit;
-            self.news_at = now + COMMIT_DELAY;
+            self.sent_commit = request.leader_commit;
+            self.next_commit_at = now + COMMIT_DELAY;
         }
     }
 
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<AppendResult, RpcError>> {
-        let Some(open) = self.slot.as_mut().filter(|_| !self.owed.is_empty()) else { return Poll::Pending };
+        let Some(open) = self.slot.as_mut().filter(|_| !self.unanswered.is_empty()) else {
+            return Poll::Pending;
+        };
         let Poll::Ready(reply) = open.replies.poll_recv(cx) else { return Poll::Pending };
         Poll::Ready(match reply {
             None => Err(unreachable(Disconnected)),
             Some((RaftKind::AppendReply, payload)) => {
-                self.take_owed();
+                self.pop_unanswered();
                 match codec::get_append_result(payload) {
-                    Ok(Ok(Some(last))) if self.log_limit.is_behind(last.index) => Err(RPCError::Network(
+                    Ok(Ok(Some(last))) if self.lag_limit.is_behind(last.index) => Err(RPCError::Network(
                         NetworkError::from_string("the follower lags behind the purged log"),
                     )),
                     result => result.map_err(unreachable),
@@ -245,7 +255,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
 
     /// Sends the held request at once if entries up to `matching` are not committed yet. Their
     /// acknowledgement is being withheld from openraft, and the reply to the held request replaces it.
-    fn ask_again(&mut self, matching: Option<LogId>) -> Result<(), Disconnected> {
+    fn send_held_if_needed(&mut self, matching: Option<LogId>) -> Result<(), Disconnected> {
         match self.held.take_if(|held| held.leader_commit < matching) {
             Some(request) => self.send_or_reopen(request),
             None => Ok(()),
@@ -253,7 +263,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     }
 
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<RpcError> {
-        if self.owed.is_empty() {
+        if self.unanswered.is_empty() {
             return Poll::Pending;
         }
         let late = || RPCError::Network(NetworkError::from_string("timed out waiting for the peer's reply"));
@@ -262,7 +272,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
 
     /// Ends the stream with `last` as its final item, after an error from the peer or the network.
     fn finish<T>(&mut self, last: T) -> Poll<Option<T>> {
-        self.finished = true;
+        self.phase = Phase::Finished;
         *self.slot = None;
         Poll::Ready(Some(last))
     }
@@ -273,7 +283,7 @@ impl<S: Stream<Item = Append> + Unpin> Stream for AppendStream<'_, S> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        if this.finished {
+        if this.phase == Phase::Finished {
             return Poll::Ready(None);
         }
         loop {
@@ -281,14 +291,14 @@ impl<S: Stream<Item = Append> + Unpin> Stream for AppendStream<'_, S> {
                 return this.finish(Err(unreachable(error)));
             }
             match this.poll_reply(cx) {
-                Poll::Ready(Ok(Ok(matching))) if this.dates.may_tell(matching) => {
+                Poll::Ready(Ok(Ok(matching))) if this.ack_filter.may_report(matching) => {
                     return Poll::Ready(Some(Ok(Ok(matching))));
                 }
                 Poll::Ready(Ok(Ok(matching))) => {
-                    if let Err(error) = this.ask_again(matching) {
+                    if let Err(error) = this.send_held_if_needed(matching) {
                         return this.finish(Err(unreachable(error)));
                     }
-                    if let Some(before) = this.dates.hold_back(matching) {
+                    if let Some(before) = this.ack_filter.withhold(matching) {
                         return Poll::Ready(Some(Ok(Ok(Some(before)))));
                     }
                 }
@@ -299,8 +309,8 @@ impl<S: Stream<Item = Append> + Unpin> Stream for AppendStream<'_, S> {
         if let Poll::Ready(error) = this.poll_idle(cx) {
             return this.finish(Err(error));
         }
-        if this.input.is_none() && this.owed.is_empty() && this.held.is_none() {
-            this.finished = true;
+        if this.input.is_none() && this.unanswered.is_empty() && this.held.is_none() {
+            this.phase = Phase::Finished;
             return Poll::Ready(None);
         }
         Poll::Pending
@@ -309,8 +319,8 @@ impl<S: Stream<Item = Append> + Unpin> Stream for AppendStream<'_, S> {
 
 impl<S> Drop for AppendStream<'_, S> {
     fn drop(&mut self) {
-        self.target.mux.unanswered_bytes.fetch_sub(self.owed_bytes as u64, Ordering::Relaxed);
-        if !self.owed.is_empty() {
+        self.target.mux.unanswered_bytes.fetch_sub(self.unanswered_bytes as u64, Ordering::Relaxed);
+        if !self.unanswered.is_empty() {
             *self.slot = None;
         }
     }

@@ -15,7 +15,7 @@ use crate::types::{
     LogId, Member, NodeId, Raft, RaftMetrics, Snapshot, SnapshotData, TypeConfig, Vote, WatchReceiver as _,
 };
 
-type Answer<T, E = RaftError<TypeConfig>> = BoxFuture<'static, Result<T, E>>;
+type Call<T, E = RaftError<TypeConfig>> = BoxFuture<'static, Result<T, E>>;
 
 /// A leader's vote and the addresses of its followers, which is all that is needed to send heartbeats for it.
 pub struct Leadership {
@@ -48,7 +48,7 @@ pub trait RaftHandle: Send + Sync + 'static {
     /// Waits until the state machine has applied `entry`. Never returns if the replica stops before that.
     fn apply_up_to(&self, entry: Option<LogId>) -> BoxFuture<'_, ()>;
     /// Turns openraft's own tick timer for this replica on or off.
-    fn keep_time(&self, on: bool);
+    fn set_ticking(&self, on: bool);
     /// Sends a heartbeat to the followers if this replica leads.
     fn heartbeat(&self) -> BoxFuture<'_, ()>;
     /// Passes AppendEntries requests to the replica in order. The results come in the same order and end
@@ -57,17 +57,17 @@ pub trait RaftHandle: Send + Sync + 'static {
         &self,
         input: BoxStream<'static, Append>,
     ) -> BoxStream<'static, Result<AppendResult, Fatal<TypeConfig>>>;
-    fn vote(&self, request: VoteRequest<TypeConfig>) -> Answer<VoteResponse<TypeConfig>>;
-    fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Answer<VoteResponse<TypeConfig>>;
+    fn vote(&self, request: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>>;
+    fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>>;
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
-    ) -> Answer<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>>;
+    ) -> Call<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>>;
     fn install_snapshot(
         &self,
         vote: Vote,
         snapshot: Snapshot,
-    ) -> Answer<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>>;
+    ) -> Call<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>>;
 }
 
 /// Wraps a running Raft instance in a type-erased handle.
@@ -108,7 +108,7 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
         })
     }
 
-    fn keep_time(&self, on: bool) {
+    fn set_ticking(&self, on: bool) {
         self.0.runtime_config().tick(on);
     }
 
@@ -127,12 +127,12 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
         self.0.stream_append(input).boxed()
     }
 
-    fn vote(&self, request: VoteRequest<TypeConfig>) -> Answer<VoteResponse<TypeConfig>> {
+    fn vote(&self, request: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>> {
         let raft = self.0.clone();
         Box::pin(async move { raft.vote(request).await })
     }
 
-    fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Answer<VoteResponse<TypeConfig>> {
+    fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>> {
         let raft = self.0.clone();
         Box::pin(async move { raft.pre_vote(request).await })
     }
@@ -140,7 +140,7 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
-    ) -> Answer<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
+    ) -> Call<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
         let raft = self.0.clone();
         Box::pin(async move { raft.handle_transfer_leader(request).await })
     }
@@ -149,7 +149,7 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
         &self,
         vote: Vote,
         snapshot: Snapshot,
-    ) -> Answer<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
+    ) -> Call<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
         let raft = self.0.clone();
         Box::pin(async move { raft.install_full_snapshot(vote, snapshot).await })
     }
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_whose_vote_is_not_written_yet_is_none() {
+    fn a_leader_with_an_uncommitted_vote_has_no_leadership() {
         let mut metrics = RaftMetrics::new_initial(1);
         metrics.state = ServerState::Leader;
         metrics.vote = Vote::new(1, 1);

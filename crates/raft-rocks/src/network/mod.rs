@@ -14,38 +14,38 @@
 //! - Peers of another cluster, which uses the same ids, are refused: see [`Registry::cluster`].
 //! - A malformed frame closes only the connection on which it arrived.
 //! - A replica that hears from no leader has openraft's timer turned on: see [`keep_pulse`].
-//! - Leaders keep sending heartbeats for a while when their thread is busy: see [`StandIn`].
-//! - A replica whose directory may be an older copy neither votes nor leads: see [`Registry::doubt`].
+//! - Leaders keep sending heartbeats for a while when their thread is busy: see [`HeartbeatWatchdog`].
+//! - A replica whose directory may be an older copy neither votes nor leads: see [`Registry::withhold_votes`].
 //! - A store is dialled at its current address, not at the one in the membership: see
 //!   [`Peers::set_addresses`].
 //! - Every frame carries its sender's clock and whether its disk is full: see [`Vitals`].
 //! - A broken or timed-out exchange has an unknown outcome: the request may have arrived.
 
+mod ack_filter;
 mod append;
 mod codec;
-mod dates;
-mod doubt;
 mod handle;
-mod log_limit;
+mod heartbeat_timer;
+mod heartbeat_watchdog;
+mod lag_limit;
 mod mux;
+mod node_health;
 mod outbox;
 mod peer;
-mod pulse;
 mod registry;
 mod server;
 mod snapshot;
 mod spool;
-mod stand_in;
-mod vitals;
+mod vote_gate;
 
 pub use handle::{RaftHandle, raft_handle};
+pub use heartbeat_timer::keep_pulse;
+pub use heartbeat_watchdog::HeartbeatWatchdog;
 pub use mux::{Dial, Peers};
+pub use node_health::{CLOCK_SKEW_MAX_MS, Vitals};
 pub use peer::{GroupNetwork, PeerNetwork};
-pub use pulse::keep_pulse;
 pub use registry::Registry;
 pub use server::PeerService;
-pub use stand_in::StandIn;
-pub use vitals::{CLOCK_SKEW_MAX_MS, Vitals};
 
 /// The maximum size of an entry's payload, in bytes. A larger entry could not be sent to followers and would
 /// block all later entries of its group.

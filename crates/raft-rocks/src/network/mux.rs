@@ -24,10 +24,10 @@ use tonic::{Request, transport::Channel};
 
 use super::{
     MESSAGE_BYTES_MAX,
-    log_limit::LogLimit,
+    lag_limit::LagLimit,
+    node_health::Vitals,
     outbox::{Frames, Outbox},
     peer::GroupNetwork,
-    vitals::Vitals,
 };
 use crate::types::Member;
 
@@ -59,7 +59,7 @@ enum State {
 
 /// Selects one of the two connections to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Lane {
+pub(super) enum ConnectionKind {
     /// The connection for log entries.
     Bulk,
     /// The connection for heartbeats, votes and leadership transfers.
@@ -196,7 +196,7 @@ impl Mux {
     }
 
     fn dispatch(&self, frame: RaftFrame) -> Result<(), UnexpectedKind> {
-        self.vitals.hear(self.member.store, frame.clock_ms, frame.disk_full);
+        self.vitals.record(self.member.store, frame.clock_ms, frame.disk_full);
         let mut state = self.state.lock();
         let State::Open(connection) = &mut *state else { return Ok(()) };
         for RaftItem { stream, kind, payload, .. } in frame.items {
@@ -286,7 +286,7 @@ impl Drop for Mux {
     }
 }
 
-type Muxes = HashMap<(Member, Lane), Weak<Mux>>;
+type Muxes = HashMap<(Member, ConnectionKind), Weak<Mux>>;
 
 /// The connections from this node to all of its Raft peers. Cheap to clone. A connection is opened on first
 /// use, and closed when no group uses that peer any more.
@@ -299,7 +299,7 @@ pub struct Peers {
     addresses: watch::Sender<BTreeMap<u64, String>>,
     muxes: Arc<Mutex<Muxes>>,
     /// The limit on follower lag of each group, by group id.
-    log_limits: Arc<Mutex<BTreeMap<u64, Arc<LogLimit>>>>,
+    lag_limits: Arc<Mutex<BTreeMap<u64, Arc<LagLimit>>>>,
 }
 
 impl Peers {
@@ -313,7 +313,7 @@ impl Peers {
             vitals: Vitals::default(),
             addresses: watch::Sender::default(),
             muxes: Arc::default(),
-            log_limits: Arc::default(),
+            lag_limits: Arc::default(),
         }
     }
 
@@ -335,7 +335,7 @@ impl Peers {
     }
 
     /// Returns a copy with the same settings and addresses that opens its own connections.
-    pub(super) fn apart(&self) -> Self {
+    pub(super) fn with_own_connections(&self) -> Self {
         Self { muxes: Arc::default(), ..self.clone() }
     }
 
@@ -351,13 +351,13 @@ impl Peers {
         GroupNetwork::new(self.clone(), group)
     }
 
-    pub(crate) fn log_limit(&self, group: u64) -> Arc<LogLimit> {
-        self.log_limits.lock().entry(group).or_default().clone()
+    pub(crate) fn lag_limit(&self, group: u64) -> Arc<LagLimit> {
+        self.lag_limits.lock().entry(group).or_default().clone()
     }
 
-    pub(super) fn mux(&self, member: &Member, lane: Lane) -> Arc<Mux> {
+    pub(super) fn mux(&self, member: &Member, kind: ConnectionKind) -> Arc<Mux> {
         let mut muxes = self.muxes.lock();
-        let key = (member.clone(), lane);
+        let key = (member.clone(), kind);
         if let Some(mux) = muxes.get(&key).and_then(Weak::upgrade) {
             return mux;
         }
@@ -376,10 +376,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_closed_stream_has_queued_is_not_sent() {
+    async fn queued_items_of_a_closed_stream_are_not_sent() {
         let dial: Dial = Arc::new(|_: &str| Ok(Endpoint::from_static("http://nowhere").connect_lazy()));
         let member = Member { store: 1, addr: "nowhere".to_owned() };
-        let mux = Peers::new(dial, OwnCluster::default()).mux(&member, Lane::Bulk);
+        let mux = Peers::new(dial, OwnCluster::default()).mux(&member, ConnectionKind::Bulk);
         let item = |stream| RaftItem { stream, ..RaftItem::default() };
         // The connection's task cannot send anything, because this test never yields to the runtime.
         let (closed, _replies) = mux.open_append(item(0)).expect("queued");

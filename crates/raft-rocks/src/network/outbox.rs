@@ -12,7 +12,7 @@ use futures::Stream;
 use parking_lot::Mutex;
 use proto::v1::{RaftFrame, RaftItem};
 
-use super::vitals::Vitals;
+use super::node_health::Vitals;
 
 /// The maximum size of a frame in bytes, unless a single item is larger.
 pub(super) const FRAME_BYTES: usize = 1 << 20;

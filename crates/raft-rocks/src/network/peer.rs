@@ -19,8 +19,8 @@ use proto::v1::RaftKind;
 use super::{
     append::{AppendStream, OpenStream, Target, unreachable},
     codec::{self, Append, AppendResult, Malformed},
-    log_limit::LogLimit,
-    mux::{Disconnected, Lane, Peers, Reply},
+    lag_limit::LagLimit,
+    mux::{ConnectionKind, Disconnected, Peers, Reply},
     snapshot,
 };
 use crate::types::{Member, NodeId, Snapshot, SnapshotData, TypeConfig, Vote};
@@ -28,30 +28,30 @@ use crate::types::{Member, NodeId, Snapshot, SnapshotData, TypeConfig, Vote};
 type RpcError = RPCError<TypeConfig>;
 
 /// The initial delay between attempts to send a snapshot. It doubles up to the maximum below.
-const PATIENCE_MIN: Duration = Duration::from_millis(500);
-const PATIENCE_MAX: Duration = Duration::from_secs(5);
+const SNAPSHOT_BACKOFF_MIN: Duration = Duration::from_millis(500);
+const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// The factory that creates openraft's network clients for one group.
 pub struct GroupNetwork {
     peers: Peers,
     group: u64,
-    log_limit: Arc<LogLimit>,
+    lag_limit: Arc<LagLimit>,
 }
 
 impl GroupNetwork {
     pub(super) fn new(peers: Peers, group: u64) -> Self {
-        let log_limit = peers.log_limit(group);
-        Self { peers, group, log_limit }
+        let lag_limit = peers.lag_limit(group);
+        Self { peers, group, lag_limit }
     }
 
-    fn client(&self, replica: NodeId, node: &Member, appends: Lane) -> PeerNetwork {
-        let target = |lane| Target { mux: self.peers.mux(node, lane), group: self.group, replica };
+    fn client(&self, replica: NodeId, node: &Member, appends: ConnectionKind) -> PeerNetwork {
+        let target = |kind| Target { mux: self.peers.mux(node, kind), group: self.group, replica };
         PeerNetwork {
             appends: target(appends),
-            calls: target(Lane::Control),
+            calls: target(ConnectionKind::Control),
             stream: None,
-            log_limit: Arc::default(),
-            is_patient: false,
+            lag_limit: Arc::default(),
+            sends_snapshots: false,
         }
     }
 }
@@ -60,15 +60,15 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     type Network = PeerNetwork;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
-        PeerNetwork { log_limit: self.log_limit.clone(), ..self.client(target, node, Lane::Bulk) }
+        PeerNetwork { lag_limit: self.lag_limit.clone(), ..self.client(target, node, ConnectionKind::Bulk) }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
-        self.client(target, node, Lane::Control)
+        self.client(target, node, ConnectionKind::Control)
     }
 
     async fn new_snapshot_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
-        PeerNetwork { is_patient: true, ..self.client(target, node, Lane::Bulk) }
+        PeerNetwork { sends_snapshots: true, ..self.client(target, node, ConnectionKind::Bulk) }
     }
 }
 
@@ -79,10 +79,10 @@ pub struct PeerNetwork {
     calls: Target,
     stream: Option<OpenStream>,
     /// The group's limit on follower lag if this client replicates entries. Other clients have no limit.
-    log_limit: Arc<LogLimit>,
+    lag_limit: Arc<LagLimit>,
     /// True for a snapshot client, which backs off longer because each attempt copies and sends the entire
     /// state.
-    is_patient: bool,
+    sends_snapshots: bool,
 }
 
 /// A guard that closes a call's stream when the caller stops waiting for the reply.
@@ -133,8 +133,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     type SnapshotData = SnapshotData;
 
     fn backoff(&self) -> Option<Backoff> {
-        let waits = std::iter::successors(Some(PATIENCE_MIN), |wait| Some((*wait * 2).min(PATIENCE_MAX)));
-        self.is_patient.then(|| Backoff::new(waits))
+        let waits = std::iter::successors(Some(SNAPSHOT_BACKOFF_MIN), |wait| {
+            Some((*wait * 2).min(SNAPSHOT_BACKOFF_MAX))
+        });
+        self.sends_snapshots.then(|| Backoff::new(waits))
     }
 
     async fn append_entries(
@@ -144,7 +146,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         use futures::StreamExt;
         let input = futures::stream::iter([request]);
-        let mut results = AppendStream::new(self.appends.clone(), &mut self.stream, &self.log_limit, input);
+        let mut results = AppendStream::new(self.appends.clone(), &mut self.stream, &self.lag_limit, input);
         match results.next().await {
             Some(result) => result.map(AppendEntriesResponse::from),
             None => Err(unreachable(Disconnected)),
@@ -159,7 +161,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     where
         S: Stream<Item = Append> + Send + Unpin + 'static,
     {
-        let results = AppendStream::new(self.appends.clone(), &mut self.stream, &self.log_limit, input);
+        let results = AppendStream::new(self.appends.clone(), &mut self.stream, &self.lag_limit, input);
         Box::pin(std::future::ready(Ok(Box::pin(results) as BoxStream<'s, _>)))
     }
 

@@ -13,21 +13,21 @@ use parking_lot::RwLock;
 use proto::OwnCluster;
 use tokio::{sync::watch, time::Instant};
 
-use super::{doubt::Doubt, handle::RaftHandle, pulse::Pulse, vitals::Vitals};
+use super::{handle::RaftHandle, heartbeat_timer::LeaderContact, node_health::Vitals, vote_gate::VoteGate};
 
 /// A replica that runs on this node, with its state for heartbeats and voting.
 #[derive(Clone)]
-pub(super) struct Hosted {
+pub(super) struct LocalReplica {
     pub group: u64,
     pub replica: u64,
     pub raft: Arc<dyn RaftHandle>,
-    pub pulse: Arc<Pulse>,
+    pub leader_contact: Arc<LeaderContact>,
     /// Withholds the votes of a restarted replica whose data may be outdated. `None` for a new replica.
-    pub doubt: Option<Arc<Doubt>>,
+    pub vote_gate: Option<Arc<VoteGate>>,
     refuse_votes_until: Option<Instant>,
 }
 
-impl Hosted {
+impl LocalReplica {
     /// Returns false while a lease that this replica granted before its restart may still be valid, or while
     /// the replica may have forgotten entries that it acknowledged.
     pub fn may_vote(&self) -> bool {
@@ -36,16 +36,16 @@ impl Hosted {
 
     /// Returns false while this replica may have forgotten entries that it acknowledged.
     pub fn may_lead(&self) -> bool {
-        self.doubt.as_ref().is_none_or(|doubt| doubt.is_over(&*self.raft))
+        self.vote_gate.as_ref().is_none_or(|vote_gate| vote_gate.is_open(&*self.raft))
     }
 }
 
 struct Inner {
     /// The local replicas by group id. The map is ordered so that simulations are deterministic.
-    groups: RwLock<BTreeMap<u64, Hosted>>,
+    groups: RwLock<BTreeMap<u64, LocalReplica>>,
     spool: PathBuf,
     room: AtomicU64,
-    beats: AtomicU64,
+    ticks: AtomicU64,
     cluster: OwnCluster,
     trusted: watch::Sender<bool>,
 }
@@ -72,7 +72,7 @@ impl Registry {
             groups: RwLock::default(),
             spool: directory.into(),
             room: AtomicU64::new(u64::MAX),
-            beats: AtomicU64::new(0),
+            ticks: AtomicU64::new(0),
             cluster: OwnCluster::default(),
             trusted: watch::Sender::new(true),
         };
@@ -107,14 +107,14 @@ impl Registry {
 
     /// Marks this node's data directory as possibly an older copy, whose replicas have forgotten entries and
     /// votes. Call this before starting them. Restarted replicas then neither vote nor lead until
-    /// [`trust`](Self::trust) is called, or until they have applied the first commit position that a leader
-    /// reports to them.
-    pub fn doubt(&self) {
+    /// [`allow_votes`](Self::allow_votes) is called, or until they have applied the first commit position
+    /// that a leader reports to them.
+    pub fn withhold_votes(&self) {
         self.inner.trusted.send_replace(false);
     }
 
     /// Marks this node's data directory as the newest copy, which lets its restarted replicas vote and lead.
-    pub fn trust(&self) {
+    pub fn allow_votes(&self) {
         self.inner.trusted.send_replace(true);
     }
 
@@ -129,8 +129,15 @@ impl Registry {
         raft: Arc<dyn RaftHandle>,
         refuse_votes_until: Option<Instant>,
     ) {
-        let doubt = refuse_votes_until.map(|_| Arc::new(Doubt::new(self.inner.trusted.subscribe())));
-        let hosted = Hosted { group, replica, raft, pulse: Arc::default(), doubt, refuse_votes_until };
+        let vote_gate = refuse_votes_until.map(|_| Arc::new(VoteGate::new(self.inner.trusted.subscribe())));
+        let hosted = LocalReplica {
+            group,
+            replica,
+            raft,
+            leader_contact: Arc::default(),
+            vote_gate,
+            refuse_votes_until,
+        };
         self.inner.groups.write().insert(group, hosted);
     }
 
@@ -138,28 +145,28 @@ impl Registry {
         self.inner.groups.write().remove(&group);
     }
 
-    pub(super) fn get(&self, group: u64, replica: u64) -> Option<Hosted> {
+    pub(super) fn get(&self, group: u64, replica: u64) -> Option<LocalReplica> {
         self.hosted(group).filter(|hosted| hosted.replica == replica)
     }
 
     /// Returns the local replica of `group`, whatever its replica id.
-    pub(super) fn hosted(&self, group: u64) -> Option<Hosted> {
+    pub(super) fn hosted(&self, group: u64) -> Option<LocalReplica> {
         self.inner.groups.read().get(&group).cloned()
     }
 
     /// Returns all local replicas, ordered by group id.
-    pub(super) fn all(&self) -> Vec<Hosted> {
+    pub(super) fn all(&self) -> Vec<LocalReplica> {
         self.inner.groups.read().values().cloned().collect()
     }
 
     /// Counts one tick of the heartbeat timer, which shows the watchdog that the node's thread is not
     /// stalled.
-    pub(super) fn count_beat(&self) {
-        self.inner.beats.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn count_tick(&self) {
+        self.inner.ticks.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn beats(&self) -> u64 {
-        self.inner.beats.load(Ordering::Relaxed)
+    pub(super) fn ticks(&self) -> u64 {
+        self.inner.ticks.load(Ordering::Relaxed)
     }
 
     pub(super) fn spool_directory(&self) -> &PathBuf {
@@ -169,9 +176,9 @@ impl Registry {
     /// Waits until the local replica of `group` is allowed to lead.
     pub(crate) async fn may_lead(&self, group: u64) {
         if let Some(hosted) = self.hosted(group)
-            && let Some(doubt) = &hosted.doubt
+            && let Some(vote_gate) = &hosted.vote_gate
         {
-            doubt.over(&*hosted.raft).await;
+            vote_gate.opened(&*hosted.raft).await;
         }
     }
 }

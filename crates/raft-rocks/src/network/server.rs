@@ -25,10 +25,9 @@ use super::{
     MESSAGE_BYTES_MAX,
     append::WINDOW,
     codec::{self, Append, Malformed},
-    doubt,
     outbox::{Frames, Outbox},
-    registry::{Hosted, Registry},
-    snapshot,
+    registry::{LocalReplica, Registry},
+    snapshot, vote_gate,
 };
 use crate::types::{EntryPayload, Vote};
 
@@ -120,14 +119,14 @@ impl Connection {
         let RaftFrame { items, clock_ms, disk_full } = frame;
         items.into_iter().try_for_each(|item| self.item(item))?;
         if let Some(store) = self.peer {
-            self.registry.vitals().hear(store, clock_ms, disk_full);
+            self.registry.vitals().record(store, clock_ms, disk_full);
         }
         Ok(())
     }
 
     /// Identifies the calling store, if still unknown, by looking up the replica named in `vote` in the
     /// item's group.
-    fn know_peer(&mut self, item: &RaftItem, vote: &Vote) {
+    fn identify_peer(&mut self, item: &RaftItem, vote: &Vote) {
         if self.peer.is_none() {
             let hosted = self.registry.get(item.group, item.to_replica);
             self.peer = hosted.and_then(|hosted| hosted.raft.store_of(vote.leader_id.node_id));
@@ -152,7 +151,7 @@ impl Connection {
 
     fn append(&mut self, item: RaftItem) -> Result<(), Malformed> {
         let request = codec::get_append(item.payload.clone())?;
-        self.know_peer(&item, &request.vote);
+        self.identify_peer(&item, &request.vote);
         // Entries need twice their size on disk: once in the log and later in the state machine.
         let is_full = self.registry.room() <= 2 * item.payload.len() as u64 && carries_data(&request);
         if is_full || (!self.streams.contains_key(&item.stream) && !self.open(&item)) {
@@ -193,8 +192,8 @@ impl Connection {
 
     fn vote(&mut self, item: RaftItem, kind: RaftKind) -> Result<(), Malformed> {
         let request = codec::get_vote_request(item.payload.clone())?;
-        self.know_peer(&item, &request.vote);
-        let hosted = self.registry.get(item.group, item.to_replica).filter(Hosted::may_vote);
+        self.identify_peer(&item, &request.vote);
+        let hosted = self.registry.get(item.group, item.to_replica).filter(LocalReplica::may_vote);
         let reply_kind = match kind {
             RaftKind::PreVote => RaftKind::PreVoteReply,
             _ => RaftKind::VoteReply,
@@ -211,7 +210,7 @@ impl Connection {
 
     fn transfer_leader(&self, item: RaftItem) -> Result<(), Malformed> {
         let request = codec::get_transfer(item.payload.clone())?;
-        let hosted = self.registry.get(item.group, item.to_replica).filter(Hosted::may_lead);
+        let hosted = self.registry.get(item.group, item.to_replica).filter(LocalReplica::may_lead);
         self.answer(item, RaftKind::TransferLeaderReply, hosted, |hosted| async move {
             let response = hosted.raft.transfer_leader(request).await;
             response.ok().map(|response| codec::put_transfer_response(&response))
@@ -225,8 +224,8 @@ impl Connection {
         &self,
         item: RaftItem,
         kind: RaftKind,
-        hosted: Option<Hosted>,
-        call: impl FnOnce(Hosted) -> F,
+        hosted: Option<LocalReplica>,
+        call: impl FnOnce(LocalReplica) -> F,
     ) where
         F: Future<Output = Option<Bytes>> + Send + 'static,
     {
@@ -261,27 +260,32 @@ fn closed(item: &RaftItem) -> RaftItem {
 
 /// Passes the requests of one append stream to a replica and sends back the results, until one fails or the
 /// stream closes.
-async fn serve_append(hosted: Hosted, queued: mpsc::Receiver<Append>, outbox: Outbox, closed: RaftItem) {
+async fn serve_append(
+    hosted: LocalReplica,
+    queued: mpsc::Receiver<Append>,
+    outbox: Outbox,
+    closed: RaftItem,
+) {
     let committed = Arc::new(OnceLock::new());
-    let input = stream::unfold((queued, committed.clone()), |(mut queued, heard)| async move {
+    let input = stream::unfold((queued, committed.clone()), |(mut queued, seen)| async move {
         let request = queued.recv().await?;
-        if heard.get().is_none()
-            && let Some(committed) = doubt::committed(&request)
+        if seen.get().is_none()
+            && let Some(committed) = vote_gate::committed(&request)
         {
-            heard.get_or_init(|| committed);
+            seen.get_or_init(|| committed);
         }
-        Some((request, (queued, heard)))
+        Some((request, (queued, seen)))
     });
     let mut results = hosted.raft.stream_append(input.boxed());
-    let (pulse, mut doubt) = (hosted.pulse, hosted.doubt);
+    let (leader_contact, mut vote_gate) = (hosted.leader_contact, hosted.vote_gate);
     drop(hosted.raft);
     while let Some(Ok(result)) = results.next().await {
         if result.is_ok() {
-            pulse.hear();
+            leader_contact.record();
             if let Some(committed) = committed.get()
-                && let Some(doubt) = doubt.take()
+                && let Some(vote_gate) = vote_gate.take()
             {
-                doubt.hear(*committed);
+                vote_gate.record(*committed);
             }
         }
         if !outbox.push(reply(&closed, RaftKind::AppendReply, codec::put_append_result(&result))) {

@@ -52,20 +52,27 @@ impl SendError {
 /// The progress of an outgoing snapshot, used to detect a stalled transfer.
 struct Progress {
     moved: Notify,
-    state: Mutex<Moving>,
+    state: Mutex<TransferState>,
 }
 
-struct Moving {
+struct TransferState {
     last: Instant,
-    /// The exhausted snapshot stream, once all chunks are sent. It is kept because dropping it signals to its
-    /// creator that the installation has finished or was abandoned.
-    sent: Option<Peekable<SnapshotData>>,
-    /// The error text if the sender could not read its own snapshot.
-    failed: Option<String>,
+    phase: Phase,
+}
+
+/// The stage of an outgoing snapshot transfer.
+enum Phase {
+    /// Chunks are being read and sent.
+    Sending,
+    /// All chunks are sent, and the receiver installs them. The exhausted stream is kept, because dropping it
+    /// signals to its creator that the installation has finished or was abandoned.
+    Installing { _data: Option<Peekable<SnapshotData>> },
+    /// The sender could not read its own snapshot, for the given reason.
+    Failed(String),
 }
 
 impl Progress {
-    fn step(&self, change: impl FnOnce(&mut Moving)) {
+    fn step(&self, change: impl FnOnce(&mut TransferState)) {
         let mut state = self.state.lock();
         state.last = Instant::now();
         change(&mut state);
@@ -77,7 +84,10 @@ impl Progress {
         loop {
             let deadline = {
                 let state = self.state.lock();
-                state.last + if state.sent.is_some() { INSTALL_TIMEOUT } else { IDLE_TIMEOUT }
+                match state.phase {
+                    Phase::Installing { .. } => state.last + INSTALL_TIMEOUT,
+                    Phase::Sending | Phase::Failed(_) => state.last + IDLE_TIMEOUT,
+                }
             };
             tokio::select! {
                 () = tokio::time::sleep_until(deadline) => return,
@@ -135,13 +145,13 @@ impl Stream for Chunks {
             }
             None => {
                 let sent = self.pieces.take();
-                self.progress.step(|state| state.sent = sent);
+                self.progress.step(|state| state.phase = Phase::Installing { _data: sent });
                 Some(SnapshotChunk { last: true, ..self.chunk() })
             }
             // End the stream without a `last` chunk, which makes the receiver discard the snapshot.
             Some(Err(error)) => {
                 self.pieces = None;
-                self.progress.step(|state| state.failed = Some(error.to_string()));
+                self.progress.step(|state| state.phase = Phase::Failed(error.to_string()));
                 None
             }
         })
@@ -159,8 +169,8 @@ pub(super) async fn send(
     let mut client = RaftPeerClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let moving = Moving { last: Instant::now(), sent: None, failed: None };
-    let progress = Arc::new(Progress { moved: Notify::new(), state: Mutex::new(moving) });
+    let transfer = TransferState { last: Instant::now(), phase: Phase::Sending };
+    let progress = Arc::new(Progress { moved: Notify::new(), state: Mutex::new(transfer) });
     let chunks = Chunks {
         group: target.group,
         to_replica: target.replica,
@@ -173,8 +183,8 @@ pub(super) async fn send(
         result = client.snapshot(request) => result,
         () = progress.stalled() => return Err(SendError::Unreachable("the transfer stalled".to_owned())),
     };
-    if let Some(reason) = progress.state.lock().failed.take() {
-        return Err(SendError::Broken(reason));
+    if let Phase::Failed(reason) = &progress.state.lock().phase {
+        return Err(SendError::Broken(reason.clone()));
     }
     let result = result.map_err(|status| SendError::Unreachable(status.to_string()))?.into_inner();
     if !result.error.is_empty() {

@@ -54,7 +54,7 @@ impl Spool {
         let (at, size) = (self.file_bytes, piece.len());
         self.places.push((at, size));
         self.file_bytes += size as u64;
-        aside(move || file.write_all_at(&piece, at)).await
+        run_blocking(move || file.write_all_at(&piece, at)).await
     }
 
     /// Returns the buffered chunks as a stream, in their original order and sizes.
@@ -63,7 +63,7 @@ impl Spool {
         let Some(file) = self.file else { return SnapshotData::new(memory) };
         let read = move |(at, size)| {
             let file = file.clone();
-            aside(move || {
+            run_blocking(move || {
                 let mut piece = vec![0; size];
                 file.read_exact_at(&mut piece, at)?;
                 Ok(Bytes::from(piece))
@@ -74,7 +74,9 @@ impl Spool {
 }
 
 /// Runs blocking file I/O on tokio's blocking pool, so that other tasks do not wait for the disk.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn pieces_come_back_as_they_came() {
+    async fn chunks_are_returned_unchanged() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let piece = |n: u8| Bytes::from(vec![n; (MEMORY_BYTES / 3) as usize + usize::from(n)]);
         let mut spool = Spool::new();

@@ -59,7 +59,7 @@ pub struct Node {
     /// The number of milliseconds by which this node's wall clock is ahead.
     pub ahead_ms: u64,
     /// True if the node's next start treats its directory as possibly an older copy.
-    pub in_doubt: bool,
+    pub may_be_older_copy: bool,
     pub dir: TempDir,
     options: LogOptions,
     groups: u64,
@@ -86,7 +86,8 @@ impl Node {
     pub fn new(id: u64, options: LogOptions, groups: u64) -> Self {
         let dir = tempfile::tempdir().expect("temporary directory");
         let (addr, running, next) = (String::new(), None, None);
-        let mut node = Self { id, addr, ahead_ms: 0, in_doubt: false, dir, options, groups, running, next };
+        let mut node =
+            Self { id, addr, ahead_ms: 0, may_be_older_copy: false, dir, options, groups, running, next };
         node.move_away();
         node
     }
@@ -115,8 +116,8 @@ impl Node {
         let clock = move || 1_700_000_000_000 + ahead_ms + BEGIN.elapsed().as_millis() as u64;
         let vitals = Vitals::new(Arc::new(clock));
         let registry = Registry::spooling_in(self.dir.path()).with_vitals(vitals.clone());
-        if self.in_doubt {
-            registry.doubt();
+        if self.may_be_older_copy {
+            registry.withhold_votes();
         }
         // Use the same acknowledgement slack as storage nodes do.
         let peers = Peers::new(dial(), registry.cluster().clone()).with_slack(timings().election_max / 12);
@@ -316,9 +317,9 @@ impl Cluster {
 
 /// Starts a TCP relay to `addr` that forwards 4 MB per second on each connection and counts the bytes in
 /// `passed`. Returns its address.
-pub async fn slow_way_to(addr: String, passed: Arc<AtomicU64>) -> String {
+pub async fn slow_relay_to(addr: String, passed: Arc<AtomicU64>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
-    let way = listener.local_addr().expect("address").to_string();
+    let relay = listener.local_addr().expect("address").to_string();
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let far = TcpStream::connect(&addr).await.expect("connected");
@@ -328,7 +329,7 @@ pub async fn slow_way_to(addr: String, passed: Arc<AtomicU64>) -> String {
             tokio::spawn(async move { tokio::io::copy(&mut from_far, &mut to_near).await });
         }
     });
-    way
+    relay
 }
 
 async fn pass_slowly(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, passed: Arc<AtomicU64>) {

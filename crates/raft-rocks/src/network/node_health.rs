@@ -40,12 +40,12 @@ struct Inner {
     disk_full: AtomicBool,
     begin: Instant,
     /// The latest clock and disk state of each peer, by store id.
-    heard: Mutex<BTreeMap<u64, Heard>>,
+    seen: Mutex<BTreeMap<u64, PeerHealth>>,
 }
 
 /// The clock offset and disk state of one peer. Times are in milliseconds on this node's monotonic clock.
 #[derive(Clone, Copy)]
-struct Heard {
+struct PeerHealth {
     at: i64,
     disk_full: bool,
     /// The largest offset of the peer's clock from the local monotonic clock in the window that began at
@@ -56,7 +56,7 @@ struct Heard {
     ahead_before: i64,
 }
 
-impl Heard {
+impl PeerHealth {
     fn new(at: i64, ahead: i64, disk_full: bool) -> Self {
         Self { at, disk_full, ahead, since: at, ahead_before: ahead }
     }
@@ -96,7 +96,7 @@ impl Vitals {
     /// epoch.
     pub fn new(clock: Arc<dyn Fn() -> u64 + Send + Sync>) -> Self {
         let (begin, disk_full) = (Instant::now(), AtomicBool::new(false));
-        Self(Arc::new(Inner { clock, disk_full, begin, heard: Mutex::default() }))
+        Self(Arc::new(Inner { clock, disk_full, begin, seen: Mutex::default() }))
     }
 
     /// Sets whether this node reports its disk as full to its peers.
@@ -109,24 +109,24 @@ impl Vitals {
     /// in the same direction, which needs at least three nodes.
     pub fn clock_correction_ms(&self) -> i64 {
         let Some((now, own)) = self.own_clock() else { return 0 };
-        let heard = self.0.heard.lock();
-        let known = heard.values().filter(|heard| now - heard.at < REMEMBERED_MS);
-        correction(known.map(|heard| heard.ahead() - own))
+        let seen = self.0.seen.lock();
+        let known = seen.values().filter(|seen| now - seen.at < REMEMBERED_MS);
+        correction(known.map(|seen| seen.ahead() - own))
     }
 
     /// Returns true unless the clock of `store` is known to disagree with the majority.
     pub fn has_right_time(&self, store: u64) -> bool {
         let Some((_, own)) = self.own_clock() else { return true };
         let right = own + self.clock_correction_ms();
-        let heard = self.0.heard.lock();
-        heard.get(&store).is_none_or(|heard| (heard.ahead() - right).abs() < CLOCK_SKEW_MAX_MS)
+        let seen = self.0.seen.lock();
+        seen.get(&store).is_none_or(|seen| (seen.ahead() - right).abs() < CLOCK_SKEW_MAX_MS)
     }
 
     /// Returns true unless `store` has recently reported that its disk is full.
     pub fn has_room(&self, store: u64) -> bool {
         let now = self.monotonic_ms();
-        let heard = self.0.heard.lock();
-        heard.get(&store).is_none_or(|heard| heard.has_room(now))
+        let seen = self.0.seen.lock();
+        seen.get(&store).is_none_or(|seen| seen.has_room(now))
     }
 
     fn monotonic_ms(&self) -> i64 {
@@ -149,18 +149,18 @@ impl Vitals {
 
     /// Records the clock and disk state from a frame of `store`. Ignores implausible clocks, such as the 0 of
     /// earlier builds.
-    pub(super) fn hear(&self, store: u64, clock_ms: u64, disk_full: bool) {
+    pub(super) fn record(&self, store: u64, clock_ms: u64, disk_full: bool) {
         if !(1..CLOCK_MS_END).contains(&clock_ms) {
             return;
         }
         let now = self.monotonic_ms();
         let ahead = clock_ms as i64 - now;
-        let mut heard = self.0.heard.lock();
-        if let Some(known) = heard.get_mut(&store) {
+        let mut seen = self.0.seen.lock();
+        if let Some(known) = seen.get_mut(&store) {
             return known.update(now, ahead, disk_full);
         }
-        heard.retain(|_, heard| now - heard.at < REMEMBERED_MS);
-        heard.insert(store, Heard::new(now, ahead, disk_full));
+        seen.retain(|_, seen| now - seen.at < REMEMBERED_MS);
+        seen.insert(store, PeerHealth::new(now, ahead, disk_full));
     }
 }
 
@@ -206,39 +206,39 @@ mod tests {
 
     #[test]
     fn late_frames_do_not_set_a_clock_back_but_a_minute_of_them_does() {
-        let mut heard = Heard::new(0, HOUR, false);
-        heard.update(10_000, HOUR - 5_000, false);
-        assert_eq!(heard.ahead(), HOUR);
-        heard.update(20_000, 2 * HOUR, false);
-        assert_eq!(heard.ahead(), 2 * HOUR, "set ahead");
-        heard.update(FRESH_MS, 0, false);
-        assert_eq!(heard.ahead(), 2 * HOUR);
-        heard.update(2 * FRESH_MS, 0, false);
-        assert_eq!(heard.ahead(), 0, "set back");
-        heard.update(9 * FRESH_MS, -HOUR, false);
-        assert_eq!(heard.ahead(), -HOUR, "nothing was heard in between");
+        let mut seen = PeerHealth::new(0, HOUR, false);
+        seen.update(10_000, HOUR - 5_000, false);
+        assert_eq!(seen.ahead(), HOUR);
+        seen.update(20_000, 2 * HOUR, false);
+        assert_eq!(seen.ahead(), 2 * HOUR, "set ahead");
+        seen.update(FRESH_MS, 0, false);
+        assert_eq!(seen.ahead(), 2 * HOUR);
+        seen.update(2 * FRESH_MS, 0, false);
+        assert_eq!(seen.ahead(), 0, "set back");
+        seen.update(9 * FRESH_MS, -HOUR, false);
+        assert_eq!(seen.ahead(), -HOUR, "nothing was heard in between");
     }
 
     #[test]
     fn a_disk_is_full_while_its_node_says_so() {
-        let mut heard = Heard::new(0, HOUR, true);
-        assert!(!heard.has_room(FRESH_MS));
-        heard.update(1, HOUR, false);
-        assert!(heard.has_room(1));
-        heard.update(2, HOUR, true);
-        assert!(!heard.has_room(2));
-        assert!(heard.has_room(10 * FRESH_MS), "nobody knows any more");
+        let mut seen = PeerHealth::new(0, HOUR, true);
+        assert!(!seen.has_room(FRESH_MS));
+        seen.update(1, HOUR, false);
+        assert!(seen.has_room(1));
+        seen.update(2, HOUR, true);
+        assert!(!seen.has_room(2));
+        assert!(seen.has_room(10 * FRESH_MS), "nobody knows any more");
     }
 
     #[test]
-    fn senseless_clocks_of_others_do_not_count() {
+    fn implausible_peer_clocks_are_ignored() {
         let vitals = Vitals::new(Arc::new(|| 1));
         for (store, clock) in [(1, u64::MAX), (2, CLOCK_MS_END), (3, 0)] {
-            vitals.hear(store, clock, false);
+            vitals.record(store, clock, false);
         }
         assert_eq!(vitals.clock_correction_ms(), 0);
-        vitals.hear(4, CLOCK_MS_END - 1, false);
-        vitals.hear(5, CLOCK_MS_END - 1, false);
+        vitals.record(4, CLOCK_MS_END - 1, false);
+        vitals.record(5, CLOCK_MS_END - 1, false);
         assert!(vitals.clock_correction_ms() > 0);
         assert!(vitals.has_right_time(4) && vitals.has_right_time(1));
     }

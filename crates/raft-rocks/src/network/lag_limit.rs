@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The last two purge positions of one group, which define how far a follower may lag.
 #[derive(Default)]
-pub(crate) struct LogLimit {
+pub(crate) struct LagLimit {
     /// The log index up to which the latest purge was requested.
     purging: AtomicU64,
     /// The log index up to which the previous purge was requested.
     purged_before: AtomicU64,
 }
 
-impl LogLimit {
+impl LagLimit {
     /// Records a request to purge the log up to the index `upto`.
     pub fn purge(&self, upto: u64) {
         let before = self.purging.swap(upto, Ordering::Relaxed);

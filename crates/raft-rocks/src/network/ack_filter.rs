@@ -14,8 +14,8 @@ use super::codec::Append;
 use crate::types::LogId;
 
 /// A request without entries that openraft created while earlier requests were unanswered.
-struct News {
-    made: Instant,
+struct CommitNotice {
+    created: Instant,
     /// The id of the last log entry when the request was created.
     last: Option<LogId>,
     /// The sequence number of the sent request whose reply covers this one: itself, or a later one that
@@ -25,26 +25,26 @@ struct News {
 
 /// Tracks when the requests of an append stream were created and sent, to decide which replies openraft may
 /// see.
-pub(super) struct Dates {
+pub(super) struct AckFilter {
     /// The maximum time by which openraft may date an acknowledgement too late.
     slack: Duration,
     answered: u64,
     unanswered: VecDeque<Instant>,
-    news: VecDeque<News>,
+    notices: VecDeque<CommitNotice>,
     /// The last log id acknowledged by the most recent reply that was withheld from openraft.
-    held_back: Option<LogId>,
+    withheld: Option<LogId>,
 }
 
-impl Dates {
+impl AckFilter {
     pub fn new(slack: Duration) -> Self {
-        Self { slack, answered: 0, unanswered: VecDeque::new(), news: VecDeque::new(), held_back: None }
+        Self { slack, answered: 0, unanswered: VecDeque::new(), notices: VecDeque::new(), withheld: None }
     }
 
     /// Records that openraft has created a request, which will be either sent or replaced by a later one.
-    pub fn made(&mut self, request: &Append, now: Instant) {
+    pub fn created(&mut self, request: &Append, now: Instant) {
         if request.entries.is_empty() && !self.unanswered.is_empty() {
             let sent_as = self.answered + self.unanswered.len() as u64 + 1;
-            self.news.push_back(News { made: now, last: request.prev_log_id, sent_as });
+            self.notices.push_back(CommitNotice { created: now, last: request.prev_log_id, sent_as });
         }
     }
 
@@ -54,22 +54,22 @@ impl Dates {
 
     /// Records the reply to the oldest request, and returns true if openraft may see it. A withheld reply is
     /// covered by the reply to a later request.
-    pub fn may_tell(&mut self, matching: Option<LogId>) -> bool {
+    pub fn may_report(&mut self, matching: Option<LogId>) -> bool {
         let Some(sent) = self.unanswered.pop_front() else { return true };
         self.answered += 1;
-        while self.news.front().is_some_and(|news| news.sent_as <= self.answered) {
-            self.news.pop_front();
+        while self.notices.front().is_some_and(|notice| notice.sent_as <= self.answered) {
+            self.notices.pop_front();
         }
-        let taken_for = self.news.iter().take_while(|news| news.last <= matching).last();
-        taken_for.is_none_or(|news| news.made.saturating_duration_since(sent) <= self.slack)
+        let taken_for = self.notices.iter().take_while(|notice| notice.last <= matching).last();
+        taken_for.is_none_or(|notice| notice.created.saturating_duration_since(sent) <= self.slack)
     }
 
     /// Withholds a reply, and returns the previously withheld one if that acknowledged fewer entries. The
     /// earlier reply is safe now, because all requests ending there were created before the newer entries
     /// were sent. Without this, openraft would see no reply at all when a commit announcement follows every
     /// entry.
-    pub fn hold_back(&mut self, matching: Option<LogId>) -> Option<LogId> {
-        let before = std::mem::replace(&mut self.held_back, matching);
+    pub fn withhold(&mut self, matching: Option<LogId>) -> Option<LogId> {
+        let before = std::mem::replace(&mut self.withheld, matching);
         before.filter(|_| before < matching)
     }
 }
@@ -98,53 +98,53 @@ mod tests {
     }
 
     /// Records a request as created and sent `ms` milliseconds after `begin`.
-    fn send(dates: &mut Dates, begin: Instant, ms: u64, last: u64, brings: bool) {
+    fn send(ack_filter: &mut AckFilter, begin: Instant, ms: u64, last: u64, brings: bool) {
         let now = begin + Duration::from_millis(ms);
-        dates.made(&request(last, brings), now);
-        dates.sent(now);
+        ack_filter.created(&request(last, brings), now);
+        ack_filter.sent(now);
     }
 
     #[test]
-    fn an_old_answer_is_not_one_to_later_news() {
-        let (mut dates, begin) = (Dates::new(SLACK), Instant::now());
-        send(&mut dates, begin, 0, 1, true);
-        dates.made(&request(1, false), begin + SLACK * 2);
-        assert!(!dates.may_tell(id(1)), "it would be dated to the news");
+    fn an_old_reply_is_not_credited_to_a_later_commit_notice() {
+        let (mut ack_filter, begin) = (AckFilter::new(SLACK), Instant::now());
+        send(&mut ack_filter, begin, 0, 1, true);
+        ack_filter.created(&request(1, false), begin + SLACK * 2);
+        assert!(!ack_filter.may_report(id(1)), "it would be credited to the notice");
         // The commit announcement was never sent, because the request with the next entry replaces it.
-        send(&mut dates, begin, 200, 2, true);
-        assert!(dates.may_tell(id(2)));
+        send(&mut ack_filter, begin, 200, 2, true);
+        assert!(ack_filter.may_report(id(2)));
     }
 
     #[test]
-    fn news_that_are_answered_or_young_or_of_later_entries_hold_nothing_back() {
-        let (mut dates, begin) = (Dates::new(SLACK), Instant::now());
-        dates.made(&request(1, false), begin);
-        send(&mut dates, begin, 100, 2, true);
-        assert!(dates.may_tell(id(2)), "nothing was owed when the news were made");
+    fn answered_recent_or_later_commit_notices_withhold_no_reply() {
+        let (mut ack_filter, begin) = (AckFilter::new(SLACK), Instant::now());
+        ack_filter.created(&request(1, false), begin);
+        send(&mut ack_filter, begin, 100, 2, true);
+        assert!(ack_filter.may_report(id(2)), "no reply was pending when the notice was created");
 
-        send(&mut dates, begin, 200, 3, true);
-        send(&mut dates, begin, 250, 3, false);
-        assert!(dates.may_tell(id(3)), "young enough");
-        assert!(dates.may_tell(id(3)), "the answer to the news");
+        send(&mut ack_filter, begin, 200, 3, true);
+        send(&mut ack_filter, begin, 250, 3, false);
+        assert!(ack_filter.may_report(id(3)), "young enough");
+        assert!(ack_filter.may_report(id(3)), "the reply to the notice");
 
-        send(&mut dates, begin, 300, 4, true);
-        send(&mut dates, begin, 300, 5, true);
-        send(&mut dates, begin, 400, 5, false);
-        assert!(dates.may_tell(id(4)), "the news end later");
-        assert!(!dates.may_tell(id(5)));
-        assert!(dates.may_tell(id(5)));
+        send(&mut ack_filter, begin, 300, 4, true);
+        send(&mut ack_filter, begin, 300, 5, true);
+        send(&mut ack_filter, begin, 400, 5, false);
+        assert!(ack_filter.may_report(id(4)), "the notice ends at a later entry");
+        assert!(!ack_filter.may_report(id(5)));
+        assert!(ack_filter.may_report(id(5)));
     }
 
     #[test]
-    fn where_news_follow_each_entry_the_answer_before_is_told() {
-        let (mut dates, begin) = (Dates::new(SLACK), Instant::now());
-        send(&mut dates, begin, 0, 1, true);
+    fn the_previous_reply_is_reported_when_a_notice_follows_each_entry() {
+        let (mut ack_filter, begin) = (AckFilter::new(SLACK), Instant::now());
+        send(&mut ack_filter, begin, 0, 1, true);
         for last in 1..10 {
             // Other followers commit the entry, and the next entry is sent, before this follower replies.
-            dates.made(&request(last, false), begin + Duration::from_millis(100 * last - 10));
-            send(&mut dates, begin, 100 * last, last + 1, true);
-            assert!(!dates.may_tell(id(last)));
-            assert_eq!(dates.hold_back(id(last)), id(last - 1).filter(|_| last > 1));
+            ack_filter.created(&request(last, false), begin + Duration::from_millis(100 * last - 10));
+            send(&mut ack_filter, begin, 100 * last, last + 1, true);
+            assert!(!ack_filter.may_report(id(last)));
+            assert_eq!(ack_filter.withhold(id(last)), id(last - 1).filter(|_| last > 1));
         }
     }
 }

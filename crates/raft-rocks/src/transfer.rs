@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use openraft::storage::RaftStateMachine;
 
-use crate::types::{Member, Raft, RaftMetrics, TypeConfig, answering, metrics};
+use crate::{
+    status::{answering, metrics},
+    types::{Member, Raft, RaftMetrics, TypeConfig},
+};
 
 /// The maximum number of entries by which the next leader may lag. It must receive them before it can be
 /// elected.
@@ -14,13 +17,13 @@ const LAG_MAX: u64 = 1_000;
 /// Transfers leadership to another voter for which `may_lead` returns true.
 ///
 /// Returns at once unless this replica leads and a suitable voter has replied within `fresh`. Otherwise
-/// returns when another replica leads, or after `patience`. Once the transfer starts, this replica proposes
+/// returns when another replica leads, or after `timeout`. Once the transfer starts, this replica proposes
 /// nothing and has no lease, because followers vote for the next leader even if they have just heard from
 /// this one. `leaving` is called before any other replica is notified.
 pub async fn hand_over<SM: RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
     fresh: Duration,
-    patience: Duration,
+    timeout: Duration,
     leaving: impl FnOnce(),
     may_lead: impl Fn(&Member) -> bool,
 ) {
@@ -31,7 +34,7 @@ pub async fn hand_over<SM: RaftStateMachine<TypeConfig>>(
     if raft.trigger().transfer_leader(to).await.is_ok() {
         let another = |metrics: &RaftMetrics| metrics.current_leader.is_some_and(|id| id != metrics.id);
         // If the transfer times out, a normal election chooses the next leader.
-        let _ = raft.wait(Some(patience)).metrics(another, "another leads").await;
+        let _ = raft.wait(Some(timeout)).metrics(another, "another leads").await;
     }
 }
 

@@ -47,7 +47,7 @@ async fn proposals_that_others_commit_share_syncs() {
 }
 
 #[tokio::test]
-async fn what_nobody_commits_is_synced_soon() {
+async fn uncommitted_proposals_are_synced_soon() {
     let disk = SimDisk::default();
     let store = open(&disk);
     let mut log = store.group(1).of_replica(1);
@@ -61,7 +61,7 @@ async fn what_nobody_commits_is_synced_soon() {
 }
 
 #[tokio::test]
-async fn what_power_loss_takes_was_not_acknowledged() {
+async fn a_power_loss_drops_only_unacknowledged_entries() {
     for count in [10, 30, 100] {
         let disk = SimDisk::default();
         let store = open(&disk);
@@ -72,18 +72,18 @@ async fn what_power_loss_takes_was_not_acknowledged() {
             log.save_committed(Some(id(1, index))).await.expect("saved");
         }
         disk.power_loss();
-        let mut told = 0;
+        let mut acks = 0;
         for flushed in &mut flushed {
-            told += usize::from(matches!(futures::poll!(flushed), std::task::Poll::Ready(Ok(()))));
+            acks += usize::from(matches!(futures::poll!(flushed), std::task::Poll::Ready(Ok(()))));
         }
         drop((log, store));
         let found = open(&disk).group(1).try_get_log_entries(..).await.expect("read");
-        assert!(told <= found.len() && found.len() < count as usize, "{told} {}", found.len());
+        assert!(acks <= found.len() && found.len() < count as usize, "{acks} {}", found.len());
     }
 }
 
 #[tokio::test]
-async fn votes_and_what_others_proposed_are_synced_at_once() {
+async fn votes_and_follower_appends_are_synced_at_once() {
     let disk = SimDisk::default();
     let store = open(&disk);
     // All test entries are proposed by replica 1, so replica 2 acts as a follower.

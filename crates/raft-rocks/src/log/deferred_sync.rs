@@ -19,19 +19,19 @@ use crate::types::LogId;
 pub enum SyncWhen {
     Now,
     /// Leaves the sync to a later write round or to the periodic check, whichever comes first.
-    Later,
+    Deferred,
 }
 
 /// The maximum number of written bytes whose sync may be deferred.
 const BYTES_MAX: u64 = 256 << 10;
 /// The number of periodic checks after which deferred writes are synced in any case.
-const LOOKS_MAX: u32 = 16;
+const CHECKS_MAX: u32 = 16;
 /// The minimum interval between checks of deferred writes. Twice the measured commit latency is added to it.
-pub(super) const LOOK_AFTER: Duration = Duration::from_millis(3);
-/// The number of write rounds in a period of the preferred sync mode. The other mode is tried for `TRIAL`
-/// rounds in between.
-const PERIOD: u32 = 512;
-const TRIAL: u32 = 8;
+pub(super) const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(3);
+/// The number of write rounds in a period of the preferred sync mode. The other mode is tried for
+/// `TRIAL_ROUNDS` rounds in between.
+const PERIOD_ROUNDS: u32 = 512;
+const TRIAL_ROUNDS: u32 = 8;
 
 /// A running estimate of the median commit latency in one sync mode.
 #[derive(Debug, Clone, Copy, Default)]
@@ -56,53 +56,53 @@ struct Sample {
 
 type Written = (Arc<GroupShared>, LogId);
 
-pub(super) struct Later {
+pub(super) struct DeferredSync {
     /// The last entry that each group has written since the last sync.
     unsynced: Vec<Written>,
     /// A copy of `unsynced` from the previous check. These entries should be committed by the next check.
     seen: Vec<Written>,
-    looks: u32,
+    checks: u32,
     /// True if the next write round must sync, even if nothing is queued.
     due: bool,
     /// True while a task checks the deferred writes periodically.
-    watched: bool,
+    is_checking: bool,
     period: SyncWhen,
-    turns_left: u32,
+    rounds_left: u32,
     /// The number of consecutive deferring periods that ended early because the followers did not commit in
     /// time.
     missed: u32,
     now: Latency,
-    later: Latency,
+    deferred: Latency,
     sample: Option<Sample>,
 }
 
-impl Default for Later {
+impl Default for DeferredSync {
     fn default() -> Self {
         Self {
             unsynced: Vec::new(),
             seen: Vec::new(),
-            looks: 0,
+            checks: 0,
             due: false,
-            watched: false,
+            is_checking: false,
             period: SyncWhen::Now,
-            turns_left: TRIAL,
+            rounds_left: TRIAL_ROUNDS,
             missed: 0,
             now: Latency::default(),
-            later: Latency::default(),
+            deferred: Latency::default(),
             sample: None,
         }
     }
 }
 
-impl Later {
+impl DeferredSync {
     /// Decides when to sync a write round that holds only this node's proposals. `last` yields the last
     /// written entry of each group, and `bytes` is the number of unsynced bytes.
-    pub fn turn(&mut self, last: impl Iterator<Item = Written>, bytes: u64) -> SyncWhen {
+    pub fn decide(&mut self, last: impl Iterator<Item = Written>, bytes: u64) -> SyncWhen {
         self.take_sample();
-        if self.turns_left == 0 {
+        if self.rounds_left == 0 {
             self.next_period();
         }
-        self.turns_left -= 1;
+        self.rounds_left -= 1;
         for (group, id) in last {
             if self.sample.is_none() {
                 self.sample = Some(Sample { group: group.clone(), id, written: Instant::now() });
@@ -120,7 +120,7 @@ impl Later {
         if let Some(at) = committed_at(&group, &id) {
             let latency = match self.period {
                 SyncWhen::Now => &mut self.now,
-                SyncWhen::Later => &mut self.later,
+                SyncWhen::Deferred => &mut self.deferred,
             };
             latency.add(at.saturating_duration_since(written));
         }
@@ -129,15 +129,17 @@ impl Later {
     /// Switches to the other sync mode for a period. Deferring is preferred unless it makes commits more than
     /// 50 % slower.
     fn next_period(&mut self) {
-        let later_pays = match (self.now.0, self.later.0) {
-            (Some(now), Some(later)) => later <= now * 3 / 2,
+        let prefers_deferred = match (self.now.0, self.deferred.0) {
+            (Some(now), Some(deferred)) => deferred <= now * 3 / 2,
             _ => true,
         };
-        (self.period, self.turns_left) = match self.period {
-            SyncWhen::Now => (SyncWhen::Later, if later_pays { PERIOD } else { TRIAL }),
-            SyncWhen::Later => {
+        (self.period, self.rounds_left) = match self.period {
+            SyncWhen::Now => {
+                (SyncWhen::Deferred, if prefers_deferred { PERIOD_ROUNDS } else { TRIAL_ROUNDS })
+            }
+            SyncWhen::Deferred => {
                 self.missed = 0;
-                (SyncWhen::Now, if later_pays { TRIAL } else { 2 * PERIOD })
+                (SyncWhen::Now, if prefers_deferred { TRIAL_ROUNDS } else { 2 * PERIOD_ROUNDS })
             }
         };
     }
@@ -153,23 +155,23 @@ impl Later {
     }
 
     /// Returns true if the caller must start the periodic check of deferred writes, which then runs until
-    /// [`look`](Self::look) returns `None`.
-    pub fn begin_watch(&mut self) -> bool {
-        !std::mem::replace(&mut self.watched, true)
+    /// [`check`](Self::check) returns `None`.
+    pub fn start_checking(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_checking, true)
     }
 
-    /// Returns the time to wait before the next call of [`look`](Self::look).
-    pub fn look_after(&self) -> Duration {
-        LOOK_AFTER + self.now.0.unwrap_or_default() * 2
+    /// Returns the time to wait before the next call of [`check`](Self::check).
+    pub fn check_interval(&self) -> Duration {
+        CHECK_INTERVAL_MIN + self.now.0.unwrap_or_default() * 2
     }
 
     /// Checks the deferred writes and returns whether they must be synced now or may wait. Returns `None` if
     /// there are none.
-    pub fn look(&mut self) -> Option<SyncWhen> {
-        self.watched = !self.unsynced.is_empty();
-        self.due = self.watched && self.must_sync();
-        let when = if self.due { SyncWhen::Now } else { SyncWhen::Later };
-        self.watched.then_some(when)
+    pub fn check(&mut self) -> Option<SyncWhen> {
+        self.is_checking = !self.unsynced.is_empty();
+        self.due = self.is_checking && self.must_sync();
+        let when = if self.due { SyncWhen::Now } else { SyncWhen::Deferred };
+        self.is_checking.then_some(when)
     }
 
     fn must_sync(&mut self) -> bool {
@@ -177,20 +179,20 @@ impl Later {
             // The followers have not committed these entries in time, so the majority needs this node's sync.
             self.sample = None;
             self.period = SyncWhen::Now;
-            self.turns_left = (TRIAL << self.missed).min(2 * PERIOD);
-            self.missed = (self.missed + 1).min(PERIOD.ilog2());
+            self.rounds_left = (TRIAL_ROUNDS << self.missed).min(2 * PERIOD_ROUNDS);
+            self.missed = (self.missed + 1).min(PERIOD_ROUNDS.ilog2());
             return true;
         }
-        self.looks += 1;
+        self.checks += 1;
         self.seen.clone_from(&self.unsynced);
-        self.looks >= LOOKS_MAX
+        self.checks >= CHECKS_MAX
     }
 
     /// Forgets the deferred writes, after they were synced or the log has failed.
     pub fn synced(&mut self) {
         self.unsynced.clear();
         self.seen.clear();
-        self.looks = 0;
+        self.checks = 0;
     }
 }
 
@@ -207,57 +209,59 @@ mod tests {
 
     /// Returns the fraction of write rounds that defer their sync, given the commit latency with and without
     /// an own sync.
-    fn share_of_later(now_ms: u64, later_ms: u64) -> f64 {
-        let mut later = Later::default();
+    fn deferred_fraction(now_ms: u64, deferred_ms: u64) -> f64 {
+        let mut deferred = DeferredSync::default();
         let group = Arc::new(GroupShared { id: 1, state: Default::default() });
-        let turns = 10_000;
-        let waited = (1..=turns).filter(|&index| {
+        let rounds = 10_000;
+        let waited = (1..=rounds).filter(|&index| {
             let id = LogId::new(committed_leader_id(1, 1), index);
-            let when = later.turn(std::iter::once((group.clone(), id)), 0);
-            let took = if when == SyncWhen::Now { now_ms } else { later_ms };
+            let when = deferred.decide(std::iter::once((group.clone(), id)), 0);
+            let took = if when == SyncWhen::Now { now_ms } else { deferred_ms };
             let mut state = group.state.lock();
             state.committed = Some(id);
             state.committed_at = Some(Instant::now() + Duration::from_millis(took));
-            when == SyncWhen::Later
+            when == SyncWhen::Deferred
         });
-        waited.count() as f64 / turns as f64
+        waited.count() as f64 / rounds as f64
     }
 
     #[test]
-    fn turns_wait_unless_the_others_take_much_longer() {
-        assert!(share_of_later(10, 5) > 0.9);
-        assert!(share_of_later(10, 12) > 0.9);
-        assert!(share_of_later(10, 30) < 0.1);
+    fn syncs_are_deferred_unless_commits_get_much_slower() {
+        assert!(deferred_fraction(10, 5) > 0.9);
+        assert!(deferred_fraction(10, 12) > 0.9);
+        assert!(deferred_fraction(10, 30) < 0.1);
     }
 
     #[test]
-    fn turns_do_not_wait_for_others_that_do_not_answer() {
-        let mut later = Later::default();
+    fn syncs_are_not_deferred_when_followers_do_not_reply() {
+        let mut deferred = DeferredSync::default();
         let group = Arc::new(GroupShared { id: 1, state: Default::default() });
         let mut missed = 0;
         for index in 1..=10_000 {
             let id = LogId::new(committed_leader_id(1, 1), index);
-            if later.turn(std::iter::once((group.clone(), id)), 0) == SyncWhen::Later {
-                assert_eq!(later.look(), Some(SyncWhen::Later));
-                assert_eq!(later.look(), Some(SyncWhen::Now));
+            if deferred.decide(std::iter::once((group.clone(), id)), 0) == SyncWhen::Deferred {
+                assert_eq!(deferred.check(), Some(SyncWhen::Deferred));
+                assert_eq!(deferred.check(), Some(SyncWhen::Now));
                 missed += 1;
             }
-            later.synced();
-            assert_eq!(later.look(), None);
+            deferred.synced();
+            assert_eq!(deferred.check(), None);
         }
         assert!((10..20).contains(&missed), "{missed}");
     }
 
     #[test]
-    fn no_turn_waits_for_long() {
-        let mut later = Later { period: SyncWhen::Later, turns_left: 10, ..Later::default() };
+    fn deferred_syncs_are_bounded_in_bytes_and_time() {
+        let mut deferred =
+            DeferredSync { period: SyncWhen::Deferred, rounds_left: 10, ..DeferredSync::default() };
         let group = Arc::new(GroupShared { id: 1, state: Default::default() });
         let id = LogId::new(committed_leader_id(1, 1), 1);
         group.state.lock().committed = Some(id);
         group.state.lock().committed_at = Some(Instant::now());
-        assert_eq!(later.turn(std::iter::once((group.clone(), id)), BYTES_MAX + 1), SyncWhen::Now);
-        assert_eq!(later.turn(std::iter::once((group, id)), 100), SyncWhen::Later);
-        let looks = std::iter::from_fn(|| (later.look() == Some(SyncWhen::Later)).then_some(())).count();
-        assert_eq!(looks as u32, LOOKS_MAX - 1);
+        assert_eq!(deferred.decide(std::iter::once((group.clone(), id)), BYTES_MAX + 1), SyncWhen::Now);
+        assert_eq!(deferred.decide(std::iter::once((group, id)), 100), SyncWhen::Deferred);
+        let checks =
+            std::iter::from_fn(|| (deferred.check() == Some(SyncWhen::Deferred)).then_some(())).count();
+        assert_eq!(checks as u32, CHECKS_MAX - 1);
     }
 }

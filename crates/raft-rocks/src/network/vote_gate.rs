@@ -12,21 +12,21 @@ use crate::types::LogId;
 
 /// Tracks whether one restarted replica may vote: once its directory is confirmed as current, or it has
 /// caught up.
-pub(super) struct Doubt {
+pub(super) struct VoteGate {
     /// True once this node's data directory is known to be the newest copy.
     trusted: watch::Receiver<bool>,
     /// The first commit position that a leader has reported since the replica started.
     committed: watch::Sender<Option<LogId>>,
 }
 
-impl Doubt {
+impl VoteGate {
     pub fn new(trusted: watch::Receiver<bool>) -> Self {
         Self { trusted, committed: watch::Sender::new(None) }
     }
 
     /// Records the commit position from an accepted request of a leader (see [`committed`]). Only the first
     /// one is kept.
-    pub fn hear(&self, committed: LogId) {
+    pub fn record(&self, committed: LogId) {
         self.committed.send_if_modified(|known| {
             let is_first = known.is_none();
             known.get_or_insert(committed);
@@ -34,13 +34,13 @@ impl Doubt {
         });
     }
 
-    pub fn is_over(&self, raft: &dyn RaftHandle) -> bool {
+    pub fn is_open(&self, raft: &dyn RaftHandle) -> bool {
         let committed = *self.committed.borrow();
         *self.trusted.borrow() || committed.is_some_and(|committed| raft.applied() >= Some(committed))
     }
 
     /// Waits until the replica may vote. Never returns if the replica stops before that.
-    pub async fn over(&self, raft: &dyn RaftHandle) {
+    pub async fn opened(&self, raft: &dyn RaftHandle) {
         let (mut trusted, mut committed) = (self.trusted.clone(), self.committed.subscribe());
         let caught_up = async {
             let committed = committed.wait_for(Option::is_some).await.ok().and_then(|committed| *committed);

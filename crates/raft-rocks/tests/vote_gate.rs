@@ -33,13 +33,13 @@ async fn until_it_answers_candidates(node: &Node) {
 }
 
 #[tokio::test]
-async fn who_is_in_doubt_neither_votes_nor_leads() {
+async fn a_possibly_older_copy_neither_votes_nor_leads() {
     let mut cluster = Cluster::start(3).await;
     cluster.write("first").await;
     cluster.converge(1).await;
     (1..=3).for_each(|id| cluster.node(id).kill());
     for id in 1..=3 {
-        cluster.node(id).in_doubt = id < 3;
+        cluster.node(id).may_be_older_copy = id < 3;
         cluster.node(id).start().await;
     }
     // Node 3 started last, so once it replies, the restart delay of the other nodes has passed too.
@@ -48,7 +48,7 @@ async fn who_is_in_doubt_neither_votes_nor_leads() {
         assert_eq!(answers_candidates(node).await, [false; 2]);
         assert_eq!(leads_as(node.raft()), None);
     }
-    cluster.nodes[0].registry().trust();
+    cluster.nodes[0].registry().allow_votes();
     cluster.write("second").await;
     cluster.converge(2).await;
     // Node 2 may vote now, because a leader has brought it up to date.
@@ -56,9 +56,9 @@ async fn who_is_in_doubt_neither_votes_nor_leads() {
 }
 
 #[tokio::test]
-async fn a_new_group_forms_on_a_node_in_doubt() {
+async fn a_new_group_forms_while_votes_are_withheld() {
     let mut node = Node::new(1, small_log(), 1);
-    node.in_doubt = true;
+    node.may_be_older_copy = true;
     let cluster = Cluster::form(vec![node]).await;
     cluster.write("first").await;
     assert_eq!(answers_candidates(&cluster.nodes[0]).await, [true; 2]);
@@ -75,7 +75,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn an_older_copy_elects_nobody_without_what_it_forgot() {
+async fn an_older_copy_does_not_help_elect_a_leader_that_lacks_entries() {
     let mut cluster = Cluster::start(3).await;
     cluster.write("first").await;
     cluster.converge(1).await;
@@ -93,7 +93,7 @@ async fn an_older_copy_elects_nobody_without_what_it_forgot() {
     cluster.node(copied).kill();
     drop(cluster.node(copied).log().await);
     copy(kept.path(), cluster.node(copied).dir.path());
-    cluster.node(copied).in_doubt = true;
+    cluster.node(copied).may_be_older_copy = true;
     cluster.node(copied).start().await;
     cluster.node(behind).start().await;
     until_it_answers_candidates(&cluster.nodes[behind as usize - 1]).await;

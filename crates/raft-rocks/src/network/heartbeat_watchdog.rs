@@ -27,41 +27,41 @@ use super::{
     handle::Leadership,
     mux::Peers,
     peer::PeerNetwork,
-    registry::{Hosted, Registry},
+    registry::{LocalReplica, Registry},
 };
 use crate::types::{NodeId, Vote};
 
 /// The number of missed timer ticks after which the watchdog starts to send heartbeats.
-const MISSING_BEATS_MIN: u32 = 2;
+const MISSED_TICKS_MIN: u32 = 2;
 /// The number of consecutive timer ticks after which the main thread counts as responsive again. A single
 /// tick can occur between two long commands, but its messages are not sent until the second command ends.
-const CALM_BEATS: u32 = 4;
+const RESPONSIVE_TICKS: u32 = 4;
 /// The longest stall that the watchdog covers; then followers may elect a new leader. Equals Redis's default
 /// `cluster-node-timeout`.
-const PATIENCE: Duration = Duration::from_secs(15);
+const STALL_MAX: Duration = Duration::from_secs(15);
 
 /// A handle to the thread that sends heartbeats while the main thread is busy. Dropping the handle stops the
 /// thread.
-pub struct StandIn {
+pub struct HeartbeatWatchdog {
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl StandIn {
+impl HeartbeatWatchdog {
     /// Starts the watchdog for the leaders in `registry`. Call this on the thread that runs
     /// [`super::keep_pulse`] with the interval `heartbeat`.
     pub fn start(registry: Registry, heartbeat: Duration, peers: &Peers) -> io::Result<Self> {
         // The watchdog needs its own connections, because a connection is driven by the thread that opened
         // it.
-        let peers = peers.apart();
-        let watched = Watched::this_thread()?;
+        let peers = peers.with_own_connections();
+        let main_thread = MainThread::this_thread()?;
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
-        let thread = thread::Builder::new().name("stand-in".to_owned()).spawn(move || {
+        let thread = thread::Builder::new().name("raft-watchdog".to_owned()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
                     _ = stopped => {}
-                    () = watch(watched, registry, heartbeat, &peers) => {}
+                    () = watch(main_thread, registry, heartbeat, &peers) => {}
                 }
             });
         })?;
@@ -69,7 +69,7 @@ impl StandIn {
     }
 }
 
-impl Drop for StandIn {
+impl Drop for HeartbeatWatchdog {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
@@ -79,15 +79,15 @@ impl Drop for StandIn {
 }
 
 /// The path of the main thread's `stat` file in `/proc`, which shows the thread's scheduling state.
-struct Watched(PathBuf);
+struct MainThread(PathBuf);
 
-impl Watched {
+impl MainThread {
     fn this_thread() -> io::Result<Self> {
         Ok(Self(PathBuf::from("/proc").join(fs::read_link("/proc/thread-self")?).join("stat")))
     }
 
     /// Returns true if the thread is running or runnable, as opposed to sleeping or waiting for I/O.
-    fn computes(&self) -> bool {
+    fn is_runnable(&self) -> bool {
         let stat = fs::read_to_string(&self.0).unwrap_or_default();
         stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('R'))
     }
@@ -101,26 +101,26 @@ struct Follower {
     network: PeerNetwork,
 }
 
-async fn watch(watched: Watched, registry: Registry, heartbeat: Duration, peers: &Peers) {
+async fn watch(main_thread: MainThread, registry: Registry, heartbeat: Duration, peers: &Peers) {
     // Keep the clients between ticks: a connection closes with its last client, and reconnecting may take
     // several ticks.
     let mut followers = None;
-    let (mut beats, mut calm, mut missing) = (registry.beats(), 0, 0);
+    let (mut ticks, mut calm, mut missing) = (registry.ticks(), 0, 0);
     loop {
         sleep(heartbeat).await;
-        let seen = std::mem::replace(&mut beats, registry.beats());
-        (calm, missing) = match seen == beats {
+        let seen = std::mem::replace(&mut ticks, registry.ticks());
+        (calm, missing) = match seen == ticks {
             true => (0, missing + 1),
-            false if calm + 1 < CALM_BEATS => (calm + 1, missing),
-            false => (CALM_BEATS, 0),
+            false if calm + 1 < RESPONSIVE_TICKS => (calm + 1, missing),
+            false => (RESPONSIVE_TICKS, 0),
         };
-        if missing < MISSING_BEATS_MIN || heartbeat * missing > PATIENCE {
+        if missing < MISSED_TICKS_MIN || heartbeat * missing > STALL_MAX {
             followers = None;
             continue;
         }
-        let leader = |hosted: Hosted| Some((hosted.group, hosted.raft.leadership()?));
+        let leader = |hosted: LocalReplica| Some((hosted.group, hosted.raft.leadership()?));
         let leaders: Vec<_> = registry.all().into_iter().filter_map(leader).collect();
-        if leaders.is_empty() || !watched.computes() {
+        if leaders.is_empty() || !main_thread.is_runnable() {
             continue;
         }
         if followers.is_none() {
@@ -128,7 +128,7 @@ async fn watch(watched: Watched, registry: Registry, heartbeat: Duration, peers:
         }
         // Create the new clients before dropping the old ones, so that the connections stay open.
         let followers = followers.insert(followers_of(leaders, peers).await);
-        let _ = timeout(heartbeat, join_all(followers.iter_mut().map(tell))).await;
+        let _ = timeout(heartbeat, join_all(followers.iter_mut().map(send_heartbeat))).await;
     }
 }
 
@@ -144,10 +144,10 @@ async fn followers_of(leaders: Vec<(u64, Leadership)>, peers: &Peers) -> Vec<Fol
 }
 
 /// Sends one heartbeat, an empty AppendEntries request, to a follower.
-async fn tell(follower: &mut Follower) {
+async fn send_heartbeat(follower: &mut Follower) {
     let heartbeat =
         Append { vote: follower.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-    if let Err(error) = follower.network.append_entries(heartbeat, RPCOption::new(PATIENCE)).await {
+    if let Err(error) = follower.network.append_entries(heartbeat, RPCOption::new(STALL_MAX)).await {
         let Follower { group, replica, .. } = *follower;
         tracing::debug!(group, replica, %error, "cannot send a heartbeat to a follower");
     }

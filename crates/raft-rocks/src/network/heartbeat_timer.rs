@@ -13,54 +13,54 @@ use std::{
 use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::registry::{Hosted, Registry};
+use super::registry::{LocalReplica, Registry};
 
 /// The number of heartbeat intervals without a message from a leader after which openraft's timer is turned
 /// on. openraft waits much longer before it starts an election: a lease plus an election timeout.
-const SILENT_BEATS_MAX: u32 = 2;
+const SILENT_TICKS_MAX: u32 = 2;
 
 /// Counts the heartbeat intervals since a replica last heard from a leader.
-pub(super) struct Pulse {
-    silent_beats: AtomicU32,
+pub(super) struct LeaderContact {
+    silent_ticks: AtomicU32,
 }
 
-impl Default for Pulse {
+impl Default for LeaderContact {
     /// Creates the counter of a replica that has not heard from a leader yet.
     fn default() -> Self {
-        Self { silent_beats: AtomicU32::new(SILENT_BEATS_MAX) }
+        Self { silent_ticks: AtomicU32::new(SILENT_TICKS_MAX) }
     }
 }
 
-impl Pulse {
+impl LeaderContact {
     /// Resets the counter, after the replica has accepted a leader's request and made it durable.
-    pub fn hear(&self) {
-        self.silent_beats.store(0, Ordering::Relaxed);
+    pub fn record(&self) {
+        self.silent_ticks.store(0, Ordering::Relaxed);
     }
 
     /// Counts one more heartbeat interval, and returns true if the replica has heard from a leader recently.
-    fn beat(&self) -> bool {
-        self.silent_beats.fetch_add(1, Ordering::Relaxed) < SILENT_BEATS_MAX
+    fn tick(&self) -> bool {
+        self.silent_ticks.fetch_add(1, Ordering::Relaxed) < SILENT_TICKS_MAX
     }
 }
 
 /// Runs the heartbeat timer of all replicas in `registry` forever. Every `heartbeat` interval, leaders send
 /// heartbeats, and followers that hear from no leader get their election timer turned on.
 pub async fn keep_pulse(registry: Registry, heartbeat: Duration) {
-    let mut beats = interval(heartbeat);
-    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(heartbeat);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        beats.tick().await;
-        registry.count_beat();
+        ticks.tick().await;
+        registry.count_tick();
         let replicas = registry.all();
         // The timeout keeps one stuck replica from delaying the next heartbeats of the others.
-        let _ = timeout(heartbeat, join_all(replicas.iter().map(beat))).await;
+        let _ = timeout(heartbeat, join_all(replicas.iter().map(tick))).await;
     }
 }
 
-async fn beat(hosted: &Hosted) {
+async fn tick(hosted: &LocalReplica) {
     let leads = hosted.raft.leads();
-    let heard = hosted.pulse.beat();
-    hosted.raft.keep_time(!leads && !heard);
+    let seen = hosted.leader_contact.tick();
+    hosted.raft.set_ticking(!leads && !seen);
     if leads {
         hosted.raft.heartbeat().await;
     }
@@ -89,13 +89,13 @@ mod tests {
         types::{LogId, NodeId, Snapshot, TypeConfig, Vote},
     };
 
-    type Answer<T, E = RaftError<TypeConfig>> = BoxFuture<'static, Result<T, E>>;
+    type Call<T, E = RaftError<TypeConfig>> = BoxFuture<'static, Result<T, E>>;
 
     /// A fake replica that records heartbeats and timer switches, and never replies to requests.
     #[derive(Default)]
     struct Replica {
         leads: AtomicBool,
-        keeps_time: AtomicBool,
+        is_ticking: AtomicBool,
         heartbeats: AtomicU32,
     }
 
@@ -120,8 +120,8 @@ mod tests {
             pending().boxed()
         }
 
-        fn keep_time(&self, on: bool) {
-            self.keeps_time.store(on, Ordering::Relaxed);
+        fn set_ticking(&self, on: bool) {
+            self.is_ticking.store(on, Ordering::Relaxed);
         }
 
         fn heartbeat(&self) -> BoxFuture<'_, ()> {
@@ -136,18 +136,18 @@ mod tests {
             stream::pending().boxed()
         }
 
-        fn vote(&self, _: VoteRequest<TypeConfig>) -> Answer<VoteResponse<TypeConfig>> {
+        fn vote(&self, _: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>> {
             pending().boxed()
         }
 
-        fn pre_vote(&self, _: VoteRequest<TypeConfig>) -> Answer<VoteResponse<TypeConfig>> {
+        fn pre_vote(&self, _: VoteRequest<TypeConfig>) -> Call<VoteResponse<TypeConfig>> {
             pending().boxed()
         }
 
         fn transfer_leader(
             &self,
             _: TransferLeaderRequest<TypeConfig>,
-        ) -> Answer<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
+        ) -> Call<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
             pending().boxed()
         }
 
@@ -155,35 +155,35 @@ mod tests {
             &self,
             _: Vote,
             _: Snapshot,
-        ) -> Answer<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
+        ) -> Call<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
             pending().boxed()
         }
     }
 
     #[tokio::test]
-    async fn a_timer_of_its_own_is_for_a_replica_that_hears_no_leader() {
+    async fn only_a_replica_without_leader_contact_ticks() {
         let (replica, registry) = (Arc::new(Replica::default()), Registry::default());
         registry.insert(7, 1, replica.clone(), None);
         let hosted = registry.get(7, 1).expect("hosted");
-        let keeps_time_after_a_beat = async || {
-            beat(&hosted).await;
-            replica.keeps_time.load(Ordering::Relaxed)
+        let is_ticking_after_a_tick = async || {
+            tick(&hosted).await;
+            replica.is_ticking.load(Ordering::Relaxed)
         };
-        assert!(keeps_time_after_a_beat().await, "it was just started");
-        hosted.pulse.hear();
-        assert!(!keeps_time_after_a_beat().await);
-        assert!(!keeps_time_after_a_beat().await, "a heartbeat may be a little late");
-        assert!(keeps_time_after_a_beat().await);
-        hosted.pulse.hear();
-        assert!(!keeps_time_after_a_beat().await);
+        assert!(is_ticking_after_a_tick().await, "it was just started");
+        hosted.leader_contact.record();
+        assert!(!is_ticking_after_a_tick().await);
+        assert!(!is_ticking_after_a_tick().await, "a heartbeat may be a little late");
+        assert!(is_ticking_after_a_tick().await);
+        hosted.leader_contact.record();
+        assert!(!is_ticking_after_a_tick().await);
         assert_eq!(replica.heartbeats.load(Ordering::Relaxed), 0);
 
         replica.leads.store(true, Ordering::Relaxed);
-        for beats in 1..5 {
-            assert!(!keeps_time_after_a_beat().await);
-            assert_eq!(replica.heartbeats.load(Ordering::Relaxed), beats);
+        for ticks in 1..5 {
+            assert!(!is_ticking_after_a_tick().await);
+            assert_eq!(replica.heartbeats.load(Ordering::Relaxed), ticks);
         }
         replica.leads.store(false, Ordering::Relaxed);
-        assert!(keeps_time_after_a_beat().await, "nobody was heard while it led");
+        assert!(is_ticking_after_a_tick().await, "nobody was heard while it led");
     }
 }
