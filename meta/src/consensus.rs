@@ -12,10 +12,10 @@ use tokio::time::{Instant, timeout};
 use topology::FORMAT;
 
 use crate::{
-    lineage::Lineage,
+    history::HistoryId,
     machine::{MetaMachine, Rosters},
-    membership::View,
-    proposal::{Answer, Proposal},
+    membership::GroupView,
+    proposal::{Proposal, ProposalResult},
 };
 
 /// The id of meta's own Raft group in the log store and in Raft messages.
@@ -25,7 +25,7 @@ pub(crate) const META_GROUP: u64 = 0;
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The longest time to wait for a leadership transfer. A transfer takes milliseconds; if it fails, an
 /// election follows.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Consensus {
     pub id: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Consensus {
     /// True if the node was started with an empty Raft log.
     pub is_new: bool,
     /// The history id that the data directory contained when the node started.
-    pub stored_lineage: Option<Lineage>,
+    pub stored_history_id: Option<HistoryId>,
     /// The log entry written by `miraft recover`, if that was the last membership change when the node
     /// started. The entry may not be applied yet.
     pub recovered: Option<LogId>,
@@ -63,7 +63,7 @@ pub(crate) enum ProposeError {
 impl Consensus {
     /// Proposes a change and waits up to `wait` until this node has applied it. Returns the state machine's
     /// result.
-    pub async fn propose(&self, proposal: &Proposal, wait: Duration) -> Result<Answer, ProposeError> {
+    pub async fn propose(&self, proposal: &Proposal, wait: Duration) -> Result<ProposalResult, ProposeError> {
         let unknown = |error: &dyn std::fmt::Display| ProposeError::Unknown(error.to_string());
         let json = serde_json::to_vec(proposal).map_err(|error| unknown(&error))?;
         match timeout(wait, self.raft.client_write(Payload(json.into()))).await {
@@ -133,37 +133,37 @@ impl Consensus {
     }
 
     /// Returns true if every other member has replied to this leader within `silence_max`.
-    pub fn hears_everybody(&self) -> bool {
+    pub fn reaches_all_members(&self) -> bool {
         let view = self.view();
         view.members.keys().all(|id| view.answering.contains(id))
     }
 
     /// Returns true if this node is the only voter of meta's group.
-    pub fn votes_alone(&self) -> bool {
+    pub fn is_only_voter(&self) -> bool {
         let metrics = raft_rocks::metrics(&self.raft);
         metrics.membership_config.membership().voter_ids().eq([self.id])
     }
 
     /// Returns this node's history id, or `None` until the node knows that it is a member of a cluster.
-    pub fn lineage(&self) -> Option<Lineage> {
+    pub fn history_id(&self) -> Option<HistoryId> {
         let roster = self.rosters.borrow();
         let is_member = roster.ids.contains(&self.id);
-        let applied = Lineage::new(&roster.cluster_id, roster.recovered).filter(|_| is_member);
-        applied.max(self.stored_lineage.clone()).map(|lineage| lineage.after(self.recovered))
+        let applied = HistoryId::new(&roster.cluster_id, roster.recovered).filter(|_| is_member);
+        applied.max(self.stored_history_id.clone()).map(|history_id| history_id.after(self.recovered))
     }
 
     /// Registers this node's Raft instance, so that it starts to receive messages from its peers.
-    pub fn admit_peers(&self, registry: &Registry) {
-        self.keep_to_lineage(registry);
+    pub fn register_with(&self, registry: &Registry) {
+        self.refuse_other_histories(registry);
         let handle = raft_rocks::raft_handle(self.raft.clone());
         // Meta uses no read leases, so a restarted node cannot have forgotten one and may vote without delay.
         registry.insert(META_GROUP, self.id, handle, (!self.is_new).then(Instant::now));
     }
 
     /// Makes `registry` refuse Raft peers with a different history id, if this node already knows its own.
-    pub fn keep_to_lineage(&self, registry: &Registry) {
-        if let Some(lineage) = self.lineage() {
-            registry.cluster().learn(&lineage.to_string());
+    pub fn refuse_other_histories(&self, registry: &Registry) {
+        if let Some(history_id) = self.history_id() {
+            registry.cluster().learn(&history_id.to_string());
         }
     }
 
@@ -173,12 +173,12 @@ impl Consensus {
     }
 
     /// Returns the leader's view of meta's group: members, voters, replication progress and reachability.
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> GroupView {
         let metrics = raft_rocks::metrics(&self.raft);
         let membership = metrics.membership_config.membership();
         let replication = metrics.replication.iter().flatten();
         let answering = raft_rocks::answering(&metrics, self.silence_max);
-        View {
+        GroupView {
             own: self.id,
             members: membership.nodes().map(|(id, member)| (*id, member.addr.clone())).collect(),
             voters: membership.voter_ids().collect(),
@@ -209,23 +209,23 @@ impl Consensus {
     }
 
     /// Makes the leader send a heartbeat now, so that every reachable member replies.
-    pub async fn greet(&self) -> Result<(), ProposeError> {
+    pub async fn send_heartbeat(&self) -> Result<(), ProposeError> {
         self.raft.trigger().heartbeat().await.map_err(|error| ProposeError::Unknown(error.to_string()))
     }
 
     /// Transfers leadership to the member `to`. Returns when another node leads, or after a timeout.
-    pub async fn hand_over(&self, to: u64) {
+    pub async fn transfer_leadership(&self, to: u64) {
         if self.raft.trigger().transfer_leader(to).await.is_ok() {
             let another = |metrics: &RaftMetrics| metrics.current_leader.is_some_and(|id| id != self.id);
             // The result is ignored, because the caller looks up the current leader afterwards.
-            let _ = self.raft.wait(Some(HAND_OVER_TIMEOUT)).metrics(another, "another leads").await;
+            let _ = self.raft.wait(Some(TRANSFER_TIMEOUT)).metrics(another, "another leads").await;
         }
     }
 
     /// Transfers leadership to another voter before this node stops.
-    pub async fn leave(&self) {
+    pub async fn step_down(&self) {
         // Meta has no read lease to give up, so the `leaving` callback does nothing.
-        raft_rocks::hand_over(&self.raft, CONFIRM_TIMEOUT, HAND_OVER_TIMEOUT, || (), |_| true).await;
+        raft_rocks::hand_over(&self.raft, CONFIRM_TIMEOUT, TRANSFER_TIMEOUT, || (), |_| true).await;
     }
 
     /// Initializes an empty Raft log with the group's first membership.

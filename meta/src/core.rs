@@ -14,13 +14,13 @@ use topology::{ClusterState, StoreId, Version};
 use crate::{
     consensus::{Consensus, ProposeError},
     machine::{LibraryWatch, States, Watches},
-    proposal::{Answer, Proposal},
+    proposal::{Proposal, ProposalResult},
     tracker::Tracker,
 };
 
 /// One uninterrupted period in which this node is the confirmed leader of meta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Reign {
+pub(crate) struct Leadership {
     pub term: u64,
     /// A counter that distinguishes several periods of leadership within one Raft term.
     pub number: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Reign {
     pub confirmed: Instant,
 }
 
-impl Reign {
+impl Leadership {
     pub fn is_same(&self, other: &Option<Self>) -> bool {
         other.is_some_and(|other| other.number == self.number)
     }
@@ -44,13 +44,13 @@ pub(crate) struct Core {
     pub libraries: LibraryWatch,
     /// The leader's record of heartbeats and leases. The lock is held briefly and never across an await.
     pub tracker: Mutex<Tracker>,
-    pub reign: watch::Sender<Option<Reign>>,
+    pub leadership: watch::Sender<Option<Leadership>>,
     pub hints: watch::Sender<Arc<Vec<LeaderHint>>>,
     /// A counter that increases whenever a node acknowledges a newer version, to wake the requests that wait
     /// for that.
     pub acks: watch::Sender<u64>,
     /// Wakes the leader's loop to run the reconciler.
-    pub look: Notify,
+    pub reconcile: Notify,
     /// Wakes the leader's loop to confirm leadership at once, because a new proxy waits for its first lease.
     pub confirm: Notify,
     pub apply_timeout: Duration,
@@ -60,8 +60,8 @@ pub(crate) struct Core {
 
 /// The reason why a committed change is not known to have taken effect on all nodes.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NotInForce {
-    Deposed,
+pub(crate) enum PropagationError {
+    LeadershipLost,
     Timeout,
 }
 
@@ -81,31 +81,35 @@ impl Core {
             store_states: watches.store_states,
             libraries: watches.libraries,
             tracker: Mutex::new(tracker),
-            reign: watch::Sender::new(None),
+            leadership: watch::Sender::new(None),
             hints: watch::Sender::default(),
             acks: watch::Sender::default(),
-            look: Notify::new(),
+            reconcile: Notify::new(),
             confirm: Notify::new(),
             apply_timeout,
             manual,
         }
     }
 
-    pub fn reign(&self) -> Option<Reign> {
-        *self.reign.borrow()
+    pub fn reign(&self) -> Option<Leadership> {
+        self.leadership()
+    }
+
+    pub fn leadership(&self) -> Option<Leadership> {
+        *self.leadership.borrow()
     }
 
     /// Proposes a change and waits until this node has applied it. A successful proposal also confirms
     /// leadership as of the time of the call, because any later leader that has the entry is elected after
     /// that time.
-    pub async fn propose(&self, proposal: &Proposal, wait: Duration) -> Result<Answer, ProposeError> {
-        let (asked, begun) = (Instant::now(), self.reign());
+    pub async fn propose(&self, proposal: &Proposal, wait: Duration) -> Result<ProposalResult, ProposeError> {
+        let (asked, begun) = (Instant::now(), self.leadership());
         let answer = self.consensus.propose(proposal, wait).await?;
-        self.reign.send_if_modified(|reign| {
-            if begun.is_some_and(|begun| begun.is_same(reign))
-                && let Some(reign) = reign
+        self.leadership.send_if_modified(|leadership| {
+            if begun.is_some_and(|begun| begun.is_same(leadership))
+                && let Some(leadership) = leadership
             {
-                reign.confirmed = reign.confirmed.max(asked);
+                leadership.confirmed = leadership.confirmed.max(asked);
             }
             // Do not notify the watch sessions: they renew leases when they send the new state.
             false
@@ -122,17 +126,17 @@ impl Core {
     /// Waits until no proxy can answer from a cluster state older than `version`: each proxy has acknowledged
     /// that version, or its lease has expired. If `stores` is true, also waits for the connected storage
     /// nodes to acknowledge it.
-    pub async fn in_force(
+    pub async fn wait_for_version(
         &self,
         version: Version,
         stores: bool,
-        reign: &Reign,
+        leadership: &Leadership,
         deadline: Instant,
-    ) -> Result<(), NotInForce> {
+    ) -> Result<(), PropagationError> {
         // Storage nodes are never sent a version that only affects proxies, so wait for the last version that
         // they were sent.
         let store_version = self.store_states.borrow().state.version.min(version);
-        self.until_none(reign, deadline, |tracker, state, now| {
+        self.wait_until_up_to_date(leadership, deadline, |tracker, state, now| {
             tracker.sync(state, now);
             let proxies = tracker.outdated_until(version, now);
             let stores = stores.then(|| tracker.stores_outdated_until(store_version, now)).flatten();
@@ -143,9 +147,13 @@ impl Core {
 
     /// Waits until the current function libraries are in the log of every group that serves slots. Any later
     /// function call, through any proxy, then finds these libraries or newer ones.
-    pub async fn libraries_in_force(&self, reign: &Reign, deadline: Instant) -> Result<(), NotInForce> {
+    pub async fn wait_for_libraries(
+        &self,
+        leadership: &Leadership,
+        deadline: Instant,
+    ) -> Result<(), PropagationError> {
         let version = self.libraries.borrow().version;
-        self.until_none(reign, deadline, |tracker, state, _| {
+        self.wait_until_up_to_date(leadership, deadline, |tracker, state, _| {
             (!tracker.have_libraries(version, state)).then_some(deadline)
         })
         .await
@@ -153,29 +161,29 @@ impl Core {
 
     /// Waits until `outdated` returns `None`, meaning that all nodes are up to date. Otherwise `outdated`
     /// returns the latest time at which to check again.
-    async fn until_none(
+    async fn wait_until_up_to_date(
         &self,
-        reign: &Reign,
+        leadership: &Leadership,
         deadline: Instant,
         outdated: impl Fn(&mut Tracker, &ClusterState, Instant) -> Option<Instant>,
-    ) -> Result<(), NotInForce> {
-        let (mut acks, mut reigns) = (self.acks.subscribe(), self.reign.subscribe());
+    ) -> Result<(), PropagationError> {
+        let (mut acks, mut leaderships) = (self.acks.subscribe(), self.leadership.subscribe());
         loop {
             acks.mark_unchanged();
-            if !reign.is_same(&reigns.borrow_and_update()) {
-                return Err(NotInForce::Deposed);
+            if !leadership.is_same(&leaderships.borrow_and_update()) {
+                return Err(PropagationError::LeadershipLost);
             }
             let now = Instant::now();
             let state = self.states.borrow().clone();
-            let look_again = outdated(&mut self.tracker.lock(), &state.state, now);
-            let Some(look_again) = look_again else { return Ok(()) };
+            let check_at = outdated(&mut self.tracker.lock(), &state.state, now);
+            let Some(check_at) = check_at else { return Ok(()) };
             if now >= deadline {
-                return Err(NotInForce::Timeout);
+                return Err(PropagationError::Timeout);
             }
             tokio::select! {
                 _ = acks.changed() => {}
-                _ = reigns.changed() => {}
-                () = sleep_until(look_again.min(deadline)) => {}
+                _ = leaderships.changed() => {}
+                () = sleep_until(check_at.min(deadline)) => {}
             }
         }
     }

@@ -11,17 +11,17 @@ use topology::FORMAT;
 
 use crate::{core::Core, peers};
 
-const ASK_INTERVAL: Duration = Duration::from_secs(2);
+const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Polls the members' formats while this node leads, until `stop` is cancelled or the cluster uses the newest
 /// format.
-pub(crate) async fn keep_asking(core: Arc<Core>, stop: CancellationToken) {
+pub(crate) async fn poll_formats(core: Arc<Core>, stop: CancellationToken) {
     let ask = async {
-        let mut reigns = core.reign.subscribe();
-        while !is_newest(&core) && reigns.wait_for(Option::is_some).await.is_ok() {
-            let formats = ask_members(&core).await;
-            core.tracker.lock().members_read(formats);
-            sleep(ASK_INTERVAL).await;
+        let mut leaderships = core.leadership.subscribe();
+        while !is_newest(&core) && leaderships.wait_for(Option::is_some).await.is_ok() {
+            let formats = query_members(&core).await;
+            core.tracker.lock().set_meta_formats(formats);
+            sleep(QUERY_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -37,13 +37,13 @@ fn is_newest(core: &Core) -> bool {
 
 /// Returns the newest data format that each meta node reads, by node id. Nodes that do not reply are left
 /// out.
-async fn ask_members(core: &Core) -> BTreeMap<u64, u32> {
+async fn query_members(core: &Core) -> BTreeMap<u64, u32> {
     let members = core.consensus.members().members;
     let ask = |member: MetaMember| async move {
         if member.id == core.consensus.id {
             return Some((member.id, FORMAT));
         }
-        let answer = peers::ask(&core.env, &member.addr, &core.consensus.cluster).await.ok()?;
+        let answer = peers::query(&core.env, &member.addr, &core.consensus.cluster).await.ok()?;
         Some((member.id, answer.view.format))
     };
     join_all(members.into_iter().map(ask)).await.into_iter().flatten().collect()

@@ -17,13 +17,13 @@ pub(crate) struct Identity {
     /// True once a node that picked its own id has become a voter. After that it never rejoins by itself;
     /// operators decide.
     pub has_joined: bool,
-    /// The [`Lineage`](crate::lineage::Lineage) of the node's group, as text. It is stored here because the
-    /// log may not reveal it until a leader is elected.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub lineage: String,
+    /// The [`HistoryId`](crate::history::HistoryId) of the node's group, as text. It is stored here because
+    /// the log may not reveal it until a leader is elected.
+    #[serde(rename = "lineage", default, skip_serializing_if = "String::is_empty")]
+    pub history_id: String,
     /// True if meta was recovered without this node, so that the directory's data is outdated.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_left_behind: bool,
+    #[serde(rename = "is_left_behind", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outdated: bool,
 }
 
 impl Identity {
@@ -51,7 +51,7 @@ impl Identity {
 
     /// Loads or creates the identity of a node with the configured `id`. Fails if the directory belongs to
     /// another id, because its votes would then count for two nodes.
-    pub fn numbered(directory: &Path, id: u64) -> anyhow::Result<Self> {
+    pub fn with_configured_id(directory: &Path, id: u64) -> anyhow::Result<Self> {
         match Self::load(directory)? {
             Some(known) if known.id == id => Ok(known),
             Some(known) => bail!(
@@ -81,25 +81,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_stays_with_its_number() {
+    fn a_directory_keeps_its_node_id() {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("meta");
         assert_eq!(Identity::load(&directory).unwrap(), None);
-        let identity = Identity::numbered(&directory, 3).unwrap();
-        assert_eq!(Identity::numbered(&directory, 3).unwrap(), identity);
-        let refused = Identity::numbered(&directory, 2).unwrap_err().to_string();
+        let identity = Identity::with_configured_id(&directory, 3).unwrap();
+        assert_eq!(Identity::with_configured_id(&directory, 3).unwrap(), identity);
+        let refused = Identity::with_configured_id(&directory, 2).unwrap_err().to_string();
         assert!(refused.contains("belongs to meta node 3, and not to 2"), "{refused}");
-        change(&directory, |identity| identity.is_left_behind = true).unwrap();
-        assert!(Identity::numbered(&directory, 3).unwrap().is_left_behind);
+        change(&directory, |identity| identity.is_outdated = true).unwrap();
+        assert!(Identity::with_configured_id(&directory, 3).unwrap().is_outdated);
     }
 
     #[test]
-    fn what_earlier_builds_wrote_is_read() {
+    fn identity_files_of_earlier_builds_are_compatible() {
         let directory = tempfile::tempdir().unwrap();
         let json = r#"{"id":123456789,"address":"a:1","has_joined":true}"#;
         std::fs::write(directory.path().join(FILE), json).unwrap();
         let identity = Identity::load(directory.path()).unwrap().unwrap();
-        assert_eq!((identity.id, identity.has_joined, identity.is_left_behind), (123_456_789, true, false));
+        assert_eq!((identity.id, identity.has_joined, identity.is_outdated), (123_456_789, true, false));
         assert_eq!(serde_json::to_string(&identity).unwrap(), json, "and they read ours");
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  register, heartbeats          ┌ tracker: leases, acks, leaders (soft) ┐
-//!  ───────────────► service ─────┤                                       ├── reign: reconcile,
+//!  ───────────────► service ─────┤                                       ├── leader: reconcile,
 //!  ◄─────────────── (session)    └ machine: ClusterState (replicated) ───┘   confirm, propose
 //!    state, leases                          ▲                                     │
 //!                                           └──────── consensus (Raft) ◄──────────┘
@@ -20,22 +20,22 @@ mod consensus;
 mod core;
 mod formation;
 mod formats;
-mod gather;
+
+mod discovery;
+mod history;
 mod identity;
-mod lineage;
+mod leadership;
 mod machine;
+mod member_status;
 mod membership;
 mod metrics;
 mod options;
 mod peers;
 mod proposal;
 pub mod recover;
-mod reign;
 mod server;
 mod service;
-mod standing;
 mod tracker;
-mod whereabouts;
 
 pub use options::{Bootstrap, Options};
 pub use server::{Addresses, LogDisk, run, run_with, serve};

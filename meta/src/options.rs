@@ -95,7 +95,7 @@ impl Options {
     }
 
     /// Returns the initial members of the meta group, or `None` if this node is to join an existing group.
-    pub(crate) fn founders(&self, bound: SocketAddr) -> anyhow::Result<Option<BTreeMap<u64, Member>>> {
+    pub(crate) fn initial_members(&self, bound: SocketAddr) -> anyhow::Result<Option<BTreeMap<u64, Member>>> {
         if self.join {
             return Ok(None);
         }
@@ -189,18 +189,18 @@ mod tests {
         let options = Options::default();
         assert_eq!(problems(&options), []);
         let alone = Some(BTreeMap::from([member(1, "10.0.0.1:1")]));
-        assert_eq!(options.founders("10.0.0.1:1".parse().unwrap()).unwrap(), alone);
+        assert_eq!(options.initial_members("10.0.0.1:1".parse().unwrap()).unwrap(), alone);
     }
 
     #[test]
-    fn who_joins_founds_nothing() {
+    fn a_joining_node_has_no_initial_members() {
         let options = Options { id: 4, join: true, peers: vec!["1=a:1".into()], ..Options::default() };
         assert_eq!(problems(&options), []);
-        assert_eq!(options.founders("0.0.0.0:1".parse().unwrap()).unwrap(), None);
+        assert_eq!(options.initial_members("0.0.0.0:1".parse().unwrap()).unwrap(), None);
     }
 
     #[test]
-    fn who_chooses_its_number_has_peers_without_one() {
+    fn a_node_that_picks_its_id_needs_peers_without_ids() {
         let options = |peers: &[&str]| Options {
             id: 0,
             peers: peers.iter().map(|&peer| peer.to_owned()).collect(),

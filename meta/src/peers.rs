@@ -14,57 +14,57 @@ use tonic::{
     metadata::{AsciiMetadataValue, MetadataMap},
 };
 
-use crate::lineage::Lineage;
+use crate::history::HistoryId;
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for reporting a new address. It is long because the leader must commit a log entry before it
 /// replies.
-const TELL_TIMEOUT: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The gRPC metadata key under which a meta node sends its history id in a reply.
-const LINEAGE: &str = "miraft-lineage";
+const HISTORY_ID_KEY: &str = "miraft-lineage";
 /// The gRPC metadata key under which a meta node sends its random process id in a reply.
-const PROCESS: &str = "miraft-process";
+const PROCESS_KEY: &str = "miraft-process";
 
 /// A meta node's reply to a members query: its view of the group, its history id and its process id.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Answer {
+pub(crate) struct PeerReply {
     pub view: MembersResponse,
     /// The node's history id. `None` if the node is not a member, does not know its id yet, or runs an
     /// earlier build.
-    pub lineage: Option<Lineage>,
+    pub history_id: Option<HistoryId>,
     /// A random id that distinguishes processes running from copies of one directory. `None` for an earlier
     /// build.
     pub process: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+pub(crate) enum QueryError {
     Silent,
     /// The node at that address belongs to another cluster.
     Foreign,
 }
 
 /// Queries the meta node at `addr` for its view of the group. `own` identifies the caller's cluster.
-pub(crate) async fn ask(env: &Env, addr: &str, own: &OwnCluster) -> Result<Answer, NoAnswer> {
-    let channel = grpc::channel(env, addr).map_err(|_| NoAnswer::Silent)?;
+pub(crate) async fn query(env: &Env, addr: &str, own: &OwnCluster) -> Result<PeerReply, QueryError> {
+    let channel = grpc::channel(env, addr).map_err(|_| QueryError::Silent)?;
     let mut admin = MetaAdminClient::new(channel);
     let request = own.signed(Request::new(MembersRequest {}));
-    match timeout(ASK_TIMEOUT, admin.members(request)).await {
+    match timeout(QUERY_TIMEOUT, admin.members(request)).await {
         Ok(Ok(response)) => {
-            let (lineage, process) = (lineage_in(response.metadata()), process_in(response.metadata()));
-            Ok(Answer { view: response.into_inner(), lineage, process })
+            let (history_id, process) = (history_id_in(response.metadata()), process_in(response.metadata()));
+            Ok(PeerReply { view: response.into_inner(), history_id, process })
         }
-        Ok(Err(status)) if is_of_another_cluster(&status) => Err(NoAnswer::Foreign),
-        _ => Err(NoAnswer::Silent),
+        Ok(Err(status)) if is_of_another_cluster(&status) => Err(QueryError::Foreign),
+        _ => Err(QueryError::Silent),
     }
 }
 
 /// Encodes a node's reply to a members query, with its history id and process id as gRPC metadata.
-pub(crate) fn answer(answer: Answer) -> Response<MembersResponse> {
+pub(crate) fn encode_reply(answer: PeerReply) -> Response<MembersResponse> {
     let mut response = Response::new(answer.view);
-    let lineage = answer.lineage.map(|lineage| lineage.to_string());
+    let history_id = answer.history_id.map(|history_id| history_id.to_string());
     let process = answer.process.map(|process| process.to_string());
-    for (key, text) in [(LINEAGE, lineage), (PROCESS, process)] {
+    for (key, text) in [(HISTORY_ID_KEY, history_id), (PROCESS_KEY, process)] {
         let text: Option<AsciiMetadataValue> = text.and_then(|text| text.parse().ok());
         if let Some(text) = text {
             response.metadata_mut().insert(key, text);
@@ -73,17 +73,17 @@ pub(crate) fn answer(answer: Answer) -> Response<MembersResponse> {
     response
 }
 
-fn lineage_in(metadata: &MetadataMap) -> Option<Lineage> {
-    Lineage::parse(metadata.get(LINEAGE)?.to_str().ok()?)
+fn history_id_in(metadata: &MetadataMap) -> Option<HistoryId> {
+    HistoryId::parse(metadata.get(HISTORY_ID_KEY)?.to_str().ok()?)
 }
 
 fn process_in(metadata: &MetadataMap) -> Option<u64> {
-    metadata.get(PROCESS)?.to_str().ok()?.parse().ok()
+    metadata.get(PROCESS_KEY)?.to_str().ok()?.parse().ok()
 }
 
 /// Reports to the leader at the address `leader` that the member `id` is now at `addr`. Returns the reason on
 /// failure.
-pub(crate) async fn tell_address(
+pub(crate) async fn report_address(
     env: &Env,
     leader: &str,
     own: &OwnCluster,
@@ -91,7 +91,7 @@ pub(crate) async fn tell_address(
 ) -> Result<(), String> {
     let channel = grpc::channel(env, leader).map_err(|error| error.to_string())?;
     let request = own.signed(Request::new(ChangeAddressRequest { id, addr: addr.to_owned() }));
-    match timeout(TELL_TIMEOUT, MetaAdminClient::new(channel).change_address(request)).await {
+    match timeout(REPORT_TIMEOUT, MetaAdminClient::new(channel).change_address(request)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(grpc::cause_of(&status)),
         Err(_) => Err("no answer".to_owned()),
@@ -103,11 +103,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_says_who_gives_it() {
-        let (lineage, process) = (Lineage::new("c", None), Some(7));
-        let full = answer(Answer { lineage: lineage.clone(), process, ..Answer::default() });
-        assert_eq!((lineage_in(full.metadata()), process_in(full.metadata())), (lineage, process));
-        let earlier = answer(Answer::default());
-        assert_eq!((lineage_in(earlier.metadata()), process_in(earlier.metadata())), (None, None));
+    fn a_reply_carries_its_history_id_and_process_id() {
+        let (history_id, process) = (HistoryId::new("c", None), Some(7));
+        let full =
+            encode_reply(PeerReply { history_id: history_id.clone(), process, ..PeerReply::default() });
+        assert_eq!((history_id_in(full.metadata()), process_in(full.metadata())), (history_id, process));
+        let earlier = encode_reply(PeerReply::default());
+        assert_eq!((history_id_in(earlier.metadata()), process_in(earlier.metadata())), (None, None));
     }
 }

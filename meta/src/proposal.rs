@@ -32,7 +32,7 @@ impl From<Command> for Proposal {
 
 /// The result of applying a proposal, which is remembered by operation id for retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ProposalResult {
     /// The version of the cluster state after the proposal was applied.
     pub version: Version,
     #[serde(default)]
@@ -45,7 +45,7 @@ pub struct Answer {
     pub replies: Vec<Result<String, String>>,
 }
 
-impl Answer {
+impl ProposalResult {
     pub(crate) fn new(result: Result<Outcome, Refused>, version: Version) -> Self {
         match result {
             Ok(Outcome { version, changed, replies }) => {

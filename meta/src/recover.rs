@@ -2,7 +2,7 @@
 //! member after the majority is permanently lost.
 //!
 //! The ids of the former members are never used again. If such a member is started again, it learns that meta
-//! was recovered without it ([`standing`](crate::standing)).
+//! was recovered without it ([`member_status`](crate::member_status)).
 
 use std::{collections::BTreeMap, fs, future::Future, io, path::Path, sync::Arc};
 
@@ -15,8 +15,8 @@ use raft_rocks::{
 
 use crate::{
     consensus::META_GROUP,
+    history::HistoryId,
     identity::{self, Identity},
-    lineage::Lineage,
     machine::MetaMachine,
     options::Options,
     server::{CHECKPOINT, LOG, log_options},
@@ -42,20 +42,20 @@ pub struct StoredMeta {
 /// Describes the data directory of a stopped meta node without changing it.
 pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredMeta> {
     let identity = identity_of(data_dir)?;
-    let stored = apart(|| read(data_dir, identity.id))?;
+    let stored = block_on_new_thread(|| read(data_dir, identity.id))?;
     // Fall back on the identity file, because the log may not reveal the cluster id until a leader is
     // elected.
-    let lineage = Lineage::parse(&identity.lineage).filter(|_| stored.cluster_id.is_empty());
-    let cluster_id = lineage.map_or(stored.cluster_id, |lineage| lineage.cluster_id().to_owned());
+    let history_id = HistoryId::parse(&identity.history_id).filter(|_| stored.cluster_id.is_empty());
+    let cluster_id = history_id.map_or(stored.cluster_id, |history_id| history_id.cluster_id().to_owned());
     Ok(StoredMeta { cluster_id, ..stored })
 }
 
 /// Makes the stopped node with this data directory the only member of meta's group.
 pub fn go_on_alone(data_dir: &Path) -> anyhow::Result<()> {
     let id = identity_of(data_dir)?.id;
-    apart(|| write(data_dir, id))?;
+    block_on_new_thread(|| write(data_dir, id))?;
     // An earlier recovery from another node may have marked this directory as outdated.
-    identity::change(data_dir, |identity| identity.is_left_behind = false)
+    identity::change(data_dir, |identity| identity.is_outdated = false)
 }
 
 fn identity_of(data_dir: &Path) -> anyhow::Result<Identity> {
@@ -70,7 +70,7 @@ fn identity_of(data_dir: &Path) -> anyhow::Result<Identity> {
 
 /// Runs async `work` to completion on a new thread with its own runtime, because the caller may already be
 /// inside one.
-fn apart<T: Send, F: Future<Output = anyhow::Result<T>>>(
+fn block_on_new_thread<T: Send, F: Future<Output = anyhow::Result<T>>>(
     work: impl FnOnce() -> F + Send,
 ) -> anyhow::Result<T> {
     std::thread::scope(|scope| {

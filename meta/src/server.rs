@@ -1,6 +1,6 @@
 //! Starts, runs and stops a meta node.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use daemon::{
@@ -14,7 +14,7 @@ use proto::{
     v1::{meta_admin_server::MetaAdminServer, meta_server::MetaServer},
 };
 use raft_rocks::{
-    AdaptiveExecutor, Durability, InlineExecutor, LogOptions, LogStore, Member, PeerService, Peers, Raft,
+    AdaptiveExecutor, Durability, InlineExecutor, LogOptions, LogStore, PeerService, Peers, Raft,
     RaftMetrics, Registry, SimDisk,
 };
 use tokio_util::sync::CancellationToken;
@@ -23,19 +23,18 @@ use tonic::{Request, service::interceptor::InterceptedService, transport::server
 use crate::{
     consensus::{Consensus, META_GROUP},
     core::Core,
-    formation, formats,
-    gather::Gathering,
-    identity::Identity,
-    lineage::{self, Lineage, begins_recovery},
+    discovery::Discovery,
+    formation::{self, Formation, Startup},
+    formats,
+    history::{self, HistoryId, begins_recovery},
+    leadership::LeaderLoop,
     machine::{MetaMachine, Watches},
-    membership::Membership,
+    member_status::StatusMonitor,
+    membership::MembershipChanger,
     metrics,
     options::{Bootstrap, Options},
-    reign::Ruler,
     service::Service,
-    standing::Observer,
     tracker::Tracker,
-    whereabouts::Whereabouts,
 };
 
 /// The number of applied log entries between two checkpoints.
@@ -88,10 +87,10 @@ pub fn run_with(
     started: Started,
     stop: CancellationToken,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(live(options, env, log_disk, started, stop))
+    Box::pin(run_node(options, env, log_disk, started, stop))
 }
 
-async fn live(
+async fn run_node(
     mut options: Options,
     env: Env,
     log_disk: Option<LogDisk>,
@@ -102,19 +101,19 @@ async fn live(
     let listener =
         env.net.bind(&options.listen).await.with_context(|| format!("listen: {}", options.listen))?;
     let rpc = listener.local_addr()?;
-    let Start { beginning, identity, own_address } = begin(&options, &env, rpc)?;
+    let Startup { formation, identity, own_address } = Startup::prepare(&options, &env, rpc)?;
     let unnumbered_peers = options.unnumbered_peers();
     options.id = identity.id;
 
     let registry = Registry::spooling_in(&options.data_dir);
     let peers = Peers::new(Arc::new(grpc::dialer(&env)), registry.cluster().clone());
-    let stored_lineage = Lineage::parse(&identity.lineage);
-    let about = (unnumbered_peers, stored_lineage);
+    let stored_history_id = HistoryId::parse(&identity.history_id);
+    let about = (unnumbered_peers, stored_history_id);
     let (consensus, watches) = start_raft(&options, &env, &peers, about, log_disk).await?;
     if !consensus.is_new {
-        registry.doubt();
+        registry.withhold_votes();
     }
-    let pulse = raft_rocks::keep_pulse(registry.clone(), options.timings().heartbeat);
+    let timer = raft_rocks::keep_pulse(registry.clone(), options.timings().heartbeat);
     let lease = Duration::from_millis(options.proxy_lease_ms);
     let rebuild_after = match options.rebuild_after_s {
         0 => Duration::MAX,
@@ -125,10 +124,10 @@ async fn live(
     let apply_timeout = Duration::from_millis(options.apply_timeout_ms);
     let manual = options.bootstrap == Bootstrap::Manual;
     let core = Arc::new(Core::new(env.clone(), consensus, watches, tracker, apply_timeout, manual));
-    core.consensus.admit_peers(&registry);
-    let whereabouts = Whereabouts::new(env.clone(), peers, own_address, options.peer_addresses());
-    let directory = (options.data_dir.clone(), identity.is_left_behind);
-    let observer = Observer::new(core.clone(), registry.clone(), whereabouts, directory);
+    core.consensus.register_with(&registry);
+    let discovery = Discovery::new(env.clone(), peers, own_address, options.peer_addresses());
+    let directory = (options.data_dir.clone(), identity.is_outdated);
+    let monitor = StatusMonitor::new(core.clone(), registry.clone(), discovery, directory);
 
     // This token stops the background tasks on every return path. A clean shutdown transfers leadership
     // first.
@@ -137,77 +136,42 @@ async fn live(
     let readiness = Readiness::default();
     let http = start_http(&options, &env, &core, &readiness, &tasks).await?;
     let shutdown = tasks.clone().cancelled_owned();
-    let membership = Membership::new(core.clone());
+    let membership = MembershipChanger::new(core.clone());
     let service = Service::new(core.clone(), membership.clone());
     let router = router(service, core.consensus.cluster.clone(), registry.clone())?;
     let mut serving = tokio::spawn(grpc::serve(listener, router, shutdown));
     started(Addresses { rpc, http });
 
-    tokio::spawn(tasks.clone().run_until_cancelled_owned(pulse));
-    let ruling = tokio::spawn(Ruler::new(core.clone(), options.policy()).run(tasks.clone()));
-    tokio::spawn(membership.finish_what_was_begun(tasks.clone()));
-    tokio::spawn(formats::keep_asking(core.clone(), tasks.clone()));
-    tokio::spawn(lineage::learn(core.clone(), registry, options.data_dir.clone(), tasks.clone()));
+    tokio::spawn(tasks.clone().run_until_cancelled_owned(timer));
+    let leader_loop = tokio::spawn(LeaderLoop::new(core.clone(), options.policy()).run(tasks.clone()));
+    tokio::spawn(membership.finish_interrupted_changes(tasks.clone()));
+    tokio::spawn(formats::poll_formats(core.clone(), tasks.clone()));
+    tokio::spawn(history::learn(core.clone(), registry, options.data_dir.clone(), tasks.clone()));
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
-        lived = belong(&core, &env, &options, beginning) => lived?,
-        observed = observer.watch(&readiness) => match observed? {},
+        result = form_and_checkpoint(&core, &env, &options, formation) => result?,
+        observed = monitor.watch(&readiness) => match observed? {},
         served = &mut serving => anyhow::bail!("the gRPC listener ended: {served:?}"),
     }
     readiness.set(false);
-    core.consensus.leave().await;
+    core.consensus.step_down().await;
     tasks.cancel();
-    ruling.await?;
+    leader_loop.await?;
     core.consensus.raft.shutdown().await?;
     serving.await??;
     Ok(())
 }
 
-/// The way in which a meta node becomes a member of a group.
-enum Beginning {
-    /// The node has a configured id. Holds the group's initial members, or `None` if the node waits to be
-    /// added.
-    Founders(Option<BTreeMap<u64, Member>>),
-    Gathering(Gathering),
-}
-
-/// The identity, address and bootstrap method of a meta node, as determined at its start.
-struct Start {
-    beginning: Beginning,
-    identity: Identity,
-    /// The host:port at which other nodes reach this one, if the configuration gives it.
-    own_address: Option<String>,
-}
-
-/// Loads or creates the node's identity and chooses its bootstrap method. `bound` is the address that it
-/// listens on.
-fn begin(options: &Options, env: &Env, bound: SocketAddr) -> anyhow::Result<Start> {
-    if options.id == 0 {
-        let own = grpc::advertised(&options.advertise, bound)?;
-        let gathering = Gathering::open(&options.data_dir, own.clone(), &*env.entropy)?;
-        let identity = gathering.identity().clone();
-        return Ok(Start { beginning: Beginning::Gathering(gathering), identity, own_address: Some(own) });
-    }
-    let founders = options.founders(bound)?;
-    let identity = Identity::numbered(&options.data_dir, options.id)?;
-    let own_address = match &founders {
-        Some(founders) => founders.get(&options.id).map(|member| member.addr.clone()),
-        None => Some(options.advertise.clone()).filter(|own| !own.is_empty()),
-    };
-    Ok(Start { beginning: Beginning::Founders(founders), identity, own_address })
-}
-
 /// Forms or joins meta's group, and then triggers checkpoints periodically. Returns only with an error, such
 /// as when Raft stops.
-async fn belong(core: &Core, env: &Env, options: &Options, beginning: Beginning) -> anyhow::Result<()> {
-    match beginning {
-        Beginning::Founders(None) => {}
-        Beginning::Founders(Some(founders)) => {
-            formation::form(&core.consensus, env, options, founders).await?;
-        }
-        Beginning::Gathering(gathering) => gathering.take_part(&core.consensus, env).await?,
-    }
+async fn form_and_checkpoint(
+    core: &Core,
+    env: &Env,
+    options: &Options,
+    formation: Formation,
+) -> anyhow::Result<()> {
+    formation.run(&core.consensus, env, options).await?;
     let raft = &core.consensus.raft;
     let mut next = applied_index(&raft_rocks::metrics(raft)) + CHECKPOINT_ENTRIES;
     loop {
@@ -227,13 +191,13 @@ pub(crate) fn log_options(durability: Durability) -> LogOptions {
     LogOptions { durability, segment_bytes: LOG_SEGMENT_BYTES, ..LogOptions::default() }
 }
 
-/// Opens the log and the state machine and starts Raft. Elections stay disabled until [`Observer`] enables
-/// them.
+/// Opens the log and the state machine and starts Raft. Elections stay disabled until [`StatusMonitor`]
+/// enables them.
 async fn start_raft(
     options: &Options,
     env: &Env,
     network: &Peers,
-    (peers, stored_lineage): (Vec<String>, Option<Lineage>),
+    (peers, stored_history_id): (Vec<String>, Option<HistoryId>),
     log_disk: Option<LogDisk>,
 ) -> anyhow::Result<(Consensus, Watches)> {
     let directory = &options.data_dir;
@@ -243,7 +207,7 @@ async fn start_raft(
         Some((disk, executor)) => LogStore::open_on(Arc::new(disk), log_options, executor)?,
         None => LogStore::open(directory.join(LOG), log_options, AdaptiveExecutor)?,
     };
-    let cluster = OwnCluster::of(stored_lineage.as_ref().map_or("", Lineage::cluster_id));
+    let cluster = OwnCluster::of(stored_history_id.as_ref().map_or("", HistoryId::cluster_id));
     let (machine, watches) = MetaMachine::open(directory.join(CHECKPOINT), cluster.clone())?;
     let config = raft_rocks::raft_config(options.timings());
     let log = log.group(META_GROUP);
@@ -264,7 +228,7 @@ async fn start_raft(
         cluster,
         silence_max,
         is_new,
-        stored_lineage,
+        stored_history_id,
         recovered,
         peers,
     };

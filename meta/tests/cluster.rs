@@ -1,8 +1,8 @@
 //! Tests real meta nodes over loopback, with fake storage nodes and proxies.
 
 mod addresses;
+mod formation;
 mod formats;
-mod gathering;
 mod health;
 mod membership;
 mod recovery;
@@ -18,12 +18,12 @@ use proto::{
     OwnCluster,
     v1::{GetStateRequest, Heartbeat, MembersRequest, heartbeat},
 };
-use support::{FakeProxy, FakeStore, Metas, PATIENCE, ProxyView, eventually, is_settled, registration};
+use support::{FakeProxy, FakeStore, Metas, ProxyView, TIMEOUT, eventually, is_settled, registration};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use topology::{Change, ClusterState, Command, FORMAT, Proxy, ProxyId, Slot, SlotSet, StoreId};
 
-fn as_usual(_: &mut meta::Options) {}
+fn default_options(_: &mut meta::Options) {}
 
 /// Shortens proxy leases so that a test can wait for them to expire.
 fn short_leases(options: &mut meta::Options) {
@@ -42,7 +42,7 @@ fn move_slot(state: &ClusterState, except: Option<&ProxyId>) -> Command {
 // covers: T2
 #[tokio::test]
 async fn a_cluster_bootstraps_itself() {
-    let metas = Metas::start(3, as_usual);
+    let metas = Metas::start(3, default_options);
     let (_stores, proxies) = metas.populate(3, 3).await;
     let state = metas.state().await;
     assert_eq!(state.groups.len(), 1);
@@ -60,7 +60,7 @@ async fn a_cluster_bootstraps_itself() {
 
 #[tokio::test]
 async fn one_node_is_a_cluster_too() {
-    let mut metas = Metas::start(1, as_usual);
+    let mut metas = Metas::start(1, default_options);
     let (_stores, _proxies) = metas.populate(3, 1).await;
     let before = metas.state().await;
     metas.stop(1);
@@ -72,8 +72,8 @@ async fn one_node_is_a_cluster_too() {
 
 // covers: R1
 #[tokio::test]
-async fn changes_go_on_when_the_leader_dies() {
-    let mut metas = Metas::start(3, as_usual);
+async fn changes_continue_when_the_leader_dies() {
+    let mut metas = Metas::start(3, default_options);
     let (_stores, proxies) = metas.populate(3, 3).await;
     let before = metas.state().await;
     let leader = metas.leader().await;
@@ -96,7 +96,7 @@ async fn changes_go_on_when_the_leader_dies() {
 // covers: R3, T5
 #[tokio::test]
 async fn a_killed_cluster_comes_back_as_it_was() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     let (_stores, _proxies) = metas.populate(3, 2).await;
     let change = Command::RegisterStore { store: StoreId(77), name: "s77".into(), rpc_addr: "s77:1".into() };
     let first = metas.apply("op-1", &change).await;
@@ -122,7 +122,7 @@ async fn a_killed_cluster_comes_back_as_it_was() {
 // covers: T5
 #[tokio::test]
 async fn without_a_quorum_changes_fail_in_time() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     metas.populate(3, 0).await;
     let leader = metas.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
@@ -131,7 +131,7 @@ async fn without_a_quorum_changes_fail_in_time() {
     }
     let change = Command::RegisterStore { store: StoreId(77), name: "s77".into(), rpc_addr: "s77:1".into() };
     let asked = metas.apply_at(leader, "op", &change, 0);
-    timeout(PATIENCE, asked).await.unwrap().expect_err("no quorum, no change");
+    timeout(TIMEOUT, asked).await.unwrap().expect_err("no quorum, no change");
     for &id in &others {
         metas.start_node(id);
     }
@@ -172,14 +172,14 @@ async fn a_dead_proxy_delays_a_change_by_its_lease_at_most() {
     let dead = proxies.pop().unwrap();
     let change = move_slot(&state, Some(&dead.id));
     drop(dead);
-    let answer = timeout(PATIENCE, metas.apply("", &change)).await.expect("the lease ends");
+    let answer = timeout(TIMEOUT, metas.apply("", &change)).await.expect("the lease ends");
     assert_eq!(answer.error, "");
 }
 
 /// Tests that a connected proxy that has not applied the new topology keeps a change from completing.
 #[tokio::test]
 async fn a_change_is_not_done_before_a_slow_proxy_has_it() {
-    let metas = Metas::start(1, as_usual);
+    let metas = Metas::start(1, default_options);
     let (_stores, proxies) = metas.populate(3, 2).await;
     let state = metas.state().await;
     proxies[0].delay(None);
@@ -217,7 +217,7 @@ async fn a_dead_proxy_is_relieved() {
 
 #[tokio::test]
 async fn a_lost_disk_is_replaced() {
-    let metas = Metas::start(3, as_usual);
+    let metas = Metas::start(3, default_options);
     let (mut stores, _proxies) = metas.populate(3, 1).await;
     drop(stores.pop());
     stores.push(FakeStore::start(metas.client(), 33, "s3"));
@@ -236,7 +236,7 @@ async fn a_lost_disk_is_replaced() {
 // covers: T6
 #[tokio::test]
 async fn of_concurrent_claims_one_wins() {
-    let metas = Metas::start(3, as_usual);
+    let metas = Metas::start(3, default_options);
     let (_stores, proxies) = metas.populate(3, 3).await;
     let slots = SlotSet::from_slots(Slot::new(5));
     let ask = |at: &ProxyId, change: Change| Command::Cluster { at: at.clone(), changes: vec![change] };
@@ -258,8 +258,8 @@ async fn of_concurrent_claims_one_wins() {
 }
 
 #[tokio::test]
-async fn strangers_and_nonsense_are_refused() {
-    let metas = Metas::start(1, as_usual);
+async fn foreign_nodes_and_invalid_requests_are_refused() {
+    let metas = Metas::start(1, default_options);
     metas.state().await;
     let client = metas.client();
     let refused = |request| client.register_storage(request);
@@ -288,8 +288,8 @@ async fn strangers_and_nonsense_are_refused() {
 
 /// Tests that a client skips a meta address that now belongs to another cluster.
 #[tokio::test]
-async fn who_belongs_here_passes_by_another_cluster() {
-    let mut metas = Metas::start(1, as_usual);
+async fn a_client_skips_a_meta_node_of_another_cluster() {
+    let mut metas = Metas::start(1, default_options);
     metas.start_alone(7);
     let has_id = |state: &ClusterState| !state.cluster_id.is_empty();
     eventually("another cluster", async || state_at(&metas, 7).await.filter(has_id)).await;
@@ -305,7 +305,7 @@ async fn who_belongs_here_passes_by_another_cluster() {
             format: FORMAT,
             ..Default::default()
         };
-        let registered = timeout(PATIENCE, client.register_storage(store)).await.expect("in time");
+        let registered = timeout(TIMEOUT, client.register_storage(store)).await.expect("in time");
         assert_eq!(registered.expect("welcome").cluster_id, own);
     }
     assert!(state_at(&metas, 7).await.expect("it answers").stores.is_empty());
@@ -319,8 +319,8 @@ async fn state_at(metas: &Metas, id: u64) -> Option<ClusterState> {
 
 /// Tests that storage nodes are not sent changes that only affect the slots of proxies.
 #[tokio::test]
-async fn storage_nodes_hear_of_what_concerns_them() {
-    let metas = Metas::start(1, as_usual);
+async fn storage_nodes_get_only_the_changes_that_affect_them() {
+    let metas = Metas::start(1, default_options);
     let (_stores, _proxies) = metas.populate(3, 2).await;
     let store = |id: u64| Command::RegisterStore {
         store: StoreId(id),
@@ -344,10 +344,10 @@ async fn storage_nodes_hear_of_what_concerns_them() {
 /// Tests that a copied data directory, or a proxy announcing another's address, is refused while the original
 /// runs.
 #[tokio::test]
-async fn whoever_is_there_keeps_its_place() {
-    let metas = Metas::start(1, as_usual);
+async fn a_running_node_cannot_be_displaced_by_a_duplicate() {
+    let metas = Metas::start(1, default_options);
     let (_stores, proxies) = metas.populate(3, 1).await;
-    let mut door = metas.door(1);
+    let mut meta_service = metas.meta_service(1);
     let store = proto::v1::RegisterStorageRequest {
         store_id: 1,
         name: "s9".into(),
@@ -355,18 +355,18 @@ async fn whoever_is_there_keeps_its_place() {
         format: FORMAT,
         ..Default::default()
     };
-    assert_eq!(door.register_storage(store).await.unwrap_err().code(), tonic::Code::Unavailable);
+    assert_eq!(meta_service.register_storage(store).await.unwrap_err().code(), tonic::Code::Unavailable);
     let proxy = proto::v1::RegisterProxyRequest { incarnation: 1, ..registration(&proxies[0].id, 7000) };
-    let refused = door.register_proxy(proxy.clone()).await.unwrap_err();
+    let refused = meta_service.register_proxy(proxy.clone()).await.unwrap_err();
     assert!(refused.message().contains("announces this address"), "{refused}");
     drop(proxies);
-    timeout(PATIENCE, metas.client().register_proxy(proxy)).await.expect("it has left").unwrap();
+    timeout(TIMEOUT, metas.client().register_proxy(proxy)).await.expect("it has left").unwrap();
 }
 
 /// Tests that thousands of changes cause checkpoints, and that a node that was down catches up by snapshot.
 #[tokio::test]
 async fn checkpoints_carry_what_the_log_no_longer_holds() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     metas.state().await;
     let away = (1..=3).find(|id| *id != 1).unwrap();
     metas.kill(away);

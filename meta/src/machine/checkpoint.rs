@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comes_back_as_written_and_damage_is_found() {
+    fn checkpoints_round_trip_and_damage_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("checkpoint");
         assert_eq!(load(&path).unwrap(), None);
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_version_wrote_is_left_alone() {
+    fn a_checkpoint_of_a_newer_format_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("checkpoint");
         store(&path, FORMAT + 1, b"{}").unwrap();

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use topology::{ClusterState, Command, Libraries, Outcome, Refused};
 
 use crate::{
-    lineage::begins_recovery,
-    proposal::{Answer, Proposal},
+    history::begins_recovery,
+    proposal::{Proposal, ProposalResult},
 };
 
 /// The number of operation results that are remembered for retries. The oldest is evicted first.
@@ -37,7 +37,7 @@ pub(crate) struct Document {
 impl Document {
     /// Applies a membership entry: stores the members, records the voters, and detects whether a recovery
     /// wrote the entry.
-    pub fn take_membership(&mut self, membership: StoredMembership) {
+    pub fn apply_membership(&mut self, membership: StoredMembership) {
         if let (Some(last), Some(id)) = (&self.applied, membership.log_id())
             && begins_recovery(last, id)
         {
@@ -52,12 +52,12 @@ impl Document {
 
     /// Applies a proposal and returns its result. A repeated operation id returns the first result and
     /// changes nothing.
-    pub fn answer(&mut self, proposal: &Proposal) -> Answer {
+    pub fn answer(&mut self, proposal: &Proposal) -> ProposalResult {
         if let Some(answer) = self.operations.get(&proposal.operation) {
             return answer.clone();
         }
         let result = self.apply(proposal);
-        let answer = Answer::new(result, self.state.version);
+        let answer = ProposalResult::new(result, self.state.version);
         self.operations.remember(&proposal.operation, &answer);
         answer
     }
@@ -79,18 +79,18 @@ impl Document {
 
 /// A bounded cache of the most recent results by operation id. It is identical on every replica.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(from = "VecDeque<(String, Answer)>", into = "VecDeque<(String, Answer)>")]
+#[serde(from = "VecDeque<(String, ProposalResult)>", into = "VecDeque<(String, ProposalResult)>")]
 struct Operations {
     oldest_first: VecDeque<String>,
-    answers: HashMap<String, Answer>,
+    answers: HashMap<String, ProposalResult>,
 }
 
 impl Operations {
-    fn get(&self, operation: &str) -> Option<&Answer> {
+    fn get(&self, operation: &str) -> Option<&ProposalResult> {
         self.answers.get(operation)
     }
 
-    fn remember(&mut self, operation: &str, answer: &Answer) {
+    fn remember(&mut self, operation: &str, answer: &ProposalResult) {
         if operation.is_empty() {
             return;
         }
@@ -104,8 +104,8 @@ impl Operations {
     }
 }
 
-impl From<VecDeque<(String, Answer)>> for Operations {
-    fn from(list: VecDeque<(String, Answer)>) -> Self {
+impl From<VecDeque<(String, ProposalResult)>> for Operations {
+    fn from(list: VecDeque<(String, ProposalResult)>) -> Self {
         let mut operations = Self::default();
         for (operation, answer) in &list {
             operations.remember(operation, answer);
@@ -114,7 +114,7 @@ impl From<VecDeque<(String, Answer)>> for Operations {
     }
 }
 
-impl From<Operations> for VecDeque<(String, Answer)> {
+impl From<Operations> for VecDeque<(String, ProposalResult)> {
     fn from(mut operations: Operations) -> Self {
         let take =
             |operation: String| operations.answers.remove(&operation).map(|answer| (operation, answer));
@@ -139,13 +139,13 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_is_told_from_other_changes_of_members() {
+    fn a_recovery_is_distinguished_from_other_membership_changes() {
         let mut document = Document::default();
         let mut take = |membership: StoredMembership, last: Option<(u64, u64)>| {
             // Set the id of the entry that precedes the membership entry.
             document.applied =
                 last.map(|(term, index)| LogId::new(raft_rocks::committed_leader_id(term, 1), index));
-            document.take_membership(membership);
+            document.apply_membership(membership);
             document.recovered.map(|id| id.index)
         };
         assert_eq!(take(members(0, 0, &[1, 2, 3]), None), None, "the first ones");
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn remembered_results_are_bounded() {
         let mut document = Document::default();
         for n in 0..OPERATIONS_MAX + 10 {
             document.answer(&init(&n.to_string(), "c"));

@@ -173,7 +173,7 @@ impl RaftStateMachine<TypeConfig> for MetaMachine {
                 EntryPayload::Normal(payload) => self.apply_normal(payload)?,
                 EntryPayload::Membership(membership) => {
                     let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-                    self.document.take_membership(stored);
+                    self.document.apply_membership(stored);
                     self.publish_roster();
                     Bytes::new()
                 }

@@ -19,12 +19,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use plan::{Refusal, View, Wish};
+pub(crate) use plan::{GroupView, MembershipChange, Refusal};
 use plan::{Step, next_step};
 
 use crate::{
     consensus::ProposeError,
-    core::{Core, Reign},
+    core::{Core, Leadership},
     peers,
 };
 
@@ -32,43 +32,43 @@ use crate::{
 /// timeout.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time that an apparently unreachable member gets to reply before a membership change is refused.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
-const ANSWER_PAUSE: Duration = Duration::from_millis(50);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+const REPLY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Carries out membership changes of meta's group, one at a time across all clones. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Membership {
+pub(crate) struct MembershipChanger {
     core: Arc<Core>,
     /// The lock that serializes membership changes. It is held for the duration of one change.
-    turn: Arc<Mutex<()>>,
+    lock: Arc<Mutex<()>>,
 }
 
 /// The reason why a membership change was refused or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotChanged {
+pub(crate) enum ChangeError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(transparent)]
     Failed(#[from] ProposeError),
 }
 
-impl Membership {
+impl MembershipChanger {
     pub fn new(core: Arc<Core>) -> Self {
-        Self { core, turn: Arc::default() }
+        Self { core, lock: Arc::default() }
     }
 
     /// Changes the membership of meta's group and waits until the change is complete. Repeating a request is
     /// harmless.
-    pub async fn change(&self, wish: Wish) -> Result<(), NotChanged> {
-        let reign = self.core.reign().ok_or(ProposeError::NotLeader)?;
+    pub async fn change(&self, request: MembershipChange) -> Result<(), ChangeError> {
+        let leadership = self.core.leadership().ok_or(ProposeError::NotLeader)?;
         let unknown = |why: &str| ProposeError::Unknown(why.to_owned());
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        let turn = timeout_at(deadline, self.turn.clone().lock_owned()).await;
-        let turn = turn.map_err(|_| unknown("another change of members is still running"))?;
+        let lock = timeout_at(deadline, self.lock.clone().lock_owned()).await;
+        let lock = lock.map_err(|_| unknown("another change of members is still running"))?;
         let core = self.core.clone();
         let work = tokio::spawn(async move {
-            let _turn = turn;
-            carry_out(&core, &reign, &wish).await
+            let _lock = lock;
+            carry_out(&core, &leadership, &request).await
         });
         match timeout_at(deadline, work).await {
             Ok(Ok(done)) => done,
@@ -79,16 +79,18 @@ impl Membership {
 
     /// Finishes a half-done change of voters each time this node becomes the leader, until `stop` is
     /// cancelled.
-    pub async fn finish_what_was_begun(self, stop: CancellationToken) {
-        let mut reigns = self.core.reign.subscribe();
+    pub async fn finish_interrupted_changes(self, stop: CancellationToken) {
+        let mut leaderships = self.core.leadership.subscribe();
         let finish = async {
-            while let Ok(Some(begun)) = reigns.wait_for(Option::is_some).await.map(|reign| *reign) {
+            while let Ok(Some(begun)) =
+                leaderships.wait_for(Option::is_some).await.map(|leadership| *leadership)
+            {
                 if self.core.consensus.view().is_joint
-                    && let Err(error) = self.change(Wish::Settled).await
+                    && let Err(error) = self.change(MembershipChange::FinishJoint).await
                 {
                     tracing::warn!(%error, "cannot finish a half-done change of meta's voters");
                 }
-                if reigns.wait_for(|reign| !begun.is_same(reign)).await.is_err() {
+                if leaderships.wait_for(|leadership| !begun.is_same(leadership)).await.is_err() {
                     return;
                 }
             }
@@ -101,40 +103,44 @@ impl Membership {
 }
 
 /// The outcome of a membership change that ran without an error.
-enum End {
-    AsWished,
+enum Outcome {
+    Done,
     /// The leader itself is to be removed, so it must transfer leadership to `to`, which continues the
     /// change.
-    HandOver {
+    TransferLeadership {
         to: u64,
     },
 }
 
-async fn carry_out(core: &Core, reign: &Reign, wish: &Wish) -> Result<(), NotChanged> {
-    let mut reigns = core.reign.subscribe();
+async fn carry_out(
+    core: &Core,
+    leadership: &Leadership,
+    request: &MembershipChange,
+) -> Result<(), ChangeError> {
+    let mut leaderships = core.leadership.subscribe();
     // Give up when leadership is lost, because Raft may then never reply to the change.
     let end = tokio::select! {
-        end = take_steps(core, wish) => end?,
-        _ = reigns.wait_for(|current| !reign.is_same(current)) => return Err(ProposeError::NotLeader.into()),
+        end = take_steps(core, request) => end?,
+        _ = leaderships.wait_for(|current| !leadership.is_same(current)) => return Err(ProposeError::NotLeader.into()),
     };
     match end {
-        End::AsWished => Ok(()),
-        End::HandOver { to } => {
+        Outcome::Done => Ok(()),
+        Outcome::TransferLeadership { to } => {
             tracing::info!(to, "transferring the leadership of meta");
-            core.consensus.hand_over(to).await;
+            core.consensus.transfer_leadership(to).await;
             Err(ProposeError::NotLeader.into())
         }
     }
 }
 
-async fn take_steps(core: &Core, wish: &Wish) -> Result<End, NotChanged> {
-    let patient_until = Instant::now() + ANSWER_PATIENCE;
+async fn take_steps(core: &Core, request: &MembershipChange) -> Result<Outcome, ChangeError> {
+    let retry_until = Instant::now() + REPLY_TIMEOUT;
     loop {
         let view = core.consensus.view();
-        let step = match next_step(&view, wish) {
-            Err(refusal) if refusal.is_for_silence() && Instant::now() < patient_until => {
-                core.consensus.greet().await?;
-                sleep(ANSWER_PAUSE).await;
+        let step = match next_step(&view, request) {
+            Err(refusal) if refusal.is_transient() && Instant::now() < retry_until => {
+                core.consensus.send_heartbeat().await?;
+                sleep(REPLY_POLL_INTERVAL).await;
                 continue;
             }
             step => step?,
@@ -143,21 +149,21 @@ async fn take_steps(core: &Core, wish: &Wish) -> Result<End, NotChanged> {
             tracing::info!(?step, "changing the members of meta");
         }
         let (change, keep_as_learners) = match step {
-            Step::Done => return Ok(End::AsWished),
-            Step::HandOver { to } => return Ok(End::HandOver { to }),
+            Step::Done => return Ok(Outcome::Done),
+            Step::TransferLeadership { to } => return Ok(Outcome::TransferLeadership { to }),
             // An empty change makes openraft finish the second half of the joint consensus.
-            Step::Settle => (ChangeMembers::AddVoterIds([].into()), true),
+            Step::FinishJoint => (ChangeMembers::AddVoterIds([].into()), true),
             Step::AddLearner { id, addr } => {
-                refuse_unfit(core, &view, &addr).await?;
+                check_new_member(core, &view, &addr).await?;
                 (ChangeMembers::AddNodes(BTreeMap::from([(id, Member { store: id, addr })])), true)
             }
             Step::ChangeAddress { id, addr } => {
-                refuse_absent(core, id, &addr).await?;
+                check_address(core, id, &addr).await?;
                 (ChangeMembers::SetNodes(BTreeMap::from([(id, Member { store: id, addr })])), true)
             }
             Step::AddVoters(ids) => {
                 for addr in ids.iter().filter_map(|id| view.members.get(id)) {
-                    refuse_unfit(core, &view, addr).await?;
+                    check_new_member(core, &view, addr).await?;
                 }
                 (ChangeMembers::AddVoterIds(ids), true)
             }
@@ -172,14 +178,14 @@ async fn take_steps(core: &Core, wish: &Wish) -> Result<End, NotChanged> {
 
 /// Refuses a new member that belongs to another group, whose history and term would disturb this one, or that
 /// is too old to read the log. A node that does not reply cannot be checked and is accepted.
-async fn refuse_unfit(core: &Core, view: &View, addr: &str) -> Result<(), Refusal> {
+async fn check_new_member(core: &Core, view: &GroupView, addr: &str) -> Result<(), Refusal> {
     // Send no cluster id, because a node of another cluster would refuse the request.
-    let Ok(answer) = peers::ask(&core.env, addr, &OwnCluster::default()).await else { return Ok(()) };
+    let Ok(answer) = peers::query(&core.env, addr, &OwnCluster::default()).await else { return Ok(()) };
     let answer = answer.view;
     let mut others = answer.members.iter();
     let is_ours = answer.members.is_empty() || others.any(|m| view.members.get(&m.id) == Some(&m.addr));
     if !is_ours {
-        return Err(Refusal::Stranger(addr.to_owned()));
+        return Err(Refusal::OtherGroup(addr.to_owned()));
     }
     let (reads, format) = (answer.format, core.states.borrow().state.format);
     match reads >= format {
@@ -190,8 +196,8 @@ async fn refuse_unfit(core: &Core, view: &View, addr: &str) -> Result<(), Refusa
 
 /// Refuses a member's new address unless that member replies there. Otherwise its peers would reach no node,
 /// or the wrong one.
-async fn refuse_absent(core: &Core, id: u64, addr: &str) -> Result<(), Refusal> {
-    match peers::ask(&core.env, addr, &core.consensus.cluster).await {
+async fn check_address(core: &Core, id: u64, addr: &str) -> Result<(), Refusal> {
+    match peers::query(&core.env, addr, &core.consensus.cluster).await {
         Ok(answer) if answer.view.own_id == id => Ok(()),
         _ => Err(Refusal::Elsewhere { id, addr: addr.to_owned() }),
     }

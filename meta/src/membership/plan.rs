@@ -11,7 +11,7 @@ const MEMBERS_MAX: usize = 16;
 
 /// The membership and replication progress of meta's group, as its leader sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct View {
+pub(crate) struct GroupView {
     /// The id of this node, which is the leader.
     pub own: u64,
     /// The host:port of each member, by node id.
@@ -29,34 +29,29 @@ pub(crate) struct View {
     pub voted: BTreeSet<u64>,
 }
 
+/// A requested change to the members of meta's group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum MembershipChange {
     /// Finishes any half-done change of voters, and changes nothing else.
-    Settled,
-    Learner {
-        id: u64,
-        addr: String,
-    },
-    Voters(BTreeSet<u64>),
+    FinishJoint,
+    /// Adds the node `id` at `addr` as a learner.
+    AddLearner { id: u64, addr: String },
+    /// Makes these members voters.
+    Promote(BTreeSet<u64>),
     /// Changes the address of the member `id` to `addr`.
-    Address {
-        id: u64,
-        addr: String,
-    },
+    ChangeAddress { id: u64, addr: String },
     /// Takes the vote from these members, and removes them unless `keep_as_learners` is set.
-    Gone {
-        ids: BTreeSet<u64>,
-        keep_as_learners: bool,
-    },
+    Remove { ids: BTreeSet<u64>, keep_as_learners: bool },
 }
 
+/// One action that moves meta's group towards a requested membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     /// The group already has the requested membership.
     Done,
     /// Completes the second half of a change of voters. Members that lose their vote stay as learners, and
     /// are removed only if the caller repeats its request.
-    Settle,
+    FinishJoint,
     AddLearner {
         id: u64,
         addr: String,
@@ -72,7 +67,7 @@ pub(crate) enum Step {
     },
     RemoveLearners(BTreeSet<u64>),
     /// Transfers leadership to `to`, because the current leader is to lose its vote.
-    HandOver {
+    TransferLeadership {
         to: u64,
     },
 }
@@ -93,7 +88,7 @@ pub(crate) enum Refusal {
     #[error("ERR Node id {0} had a vote and was removed, ids are never used again")]
     UsedBefore(u64),
     #[error("ERR The node at {0} belongs to another group, start it with an empty directory and join")]
-    Stranger(String),
+    OtherGroup(String),
     #[error(
         "ERR The node at {addr} reads format {reads} of the cluster's data, which is kept in format {format}: start it \
          with the version that the other meta nodes run"
@@ -117,7 +112,7 @@ pub(crate) enum Refusal {
 impl Refusal {
     /// Returns true if the change was refused because members did not reply, so that a retry may succeed
     /// shortly.
-    pub fn is_for_silence(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Silent(_) | Self::NoQuorum { .. })
     }
 }
@@ -127,20 +122,20 @@ fn list(ids: &BTreeSet<u64>) -> String {
 }
 
 /// Returns the next step that moves meta's group from `view` towards the requested membership.
-pub(crate) fn next_step(view: &View, wish: &Wish) -> Result<Step, Refusal> {
+pub(crate) fn next_step(view: &GroupView, request: &MembershipChange) -> Result<Step, Refusal> {
     if view.is_joint {
-        return Ok(Step::Settle);
+        return Ok(Step::FinishJoint);
     }
-    match wish {
-        Wish::Settled => Ok(Step::Done),
-        Wish::Learner { id, addr } => add_learner(view, *id, addr),
-        Wish::Address { id, addr } => change_address(view, *id, addr),
-        Wish::Voters(ids) => promote(view, ids),
-        Wish::Gone { ids, keep_as_learners } => remove(view, ids, *keep_as_learners),
+    match request {
+        MembershipChange::FinishJoint => Ok(Step::Done),
+        MembershipChange::AddLearner { id, addr } => add_learner(view, *id, addr),
+        MembershipChange::ChangeAddress { id, addr } => change_address(view, *id, addr),
+        MembershipChange::Promote(ids) => promote(view, ids),
+        MembershipChange::Remove { ids, keep_as_learners } => remove(view, ids, *keep_as_learners),
     }
 }
 
-fn add_learner(view: &View, id: u64, addr: &str) -> Result<Step, Refusal> {
+fn add_learner(view: &GroupView, id: u64, addr: &str) -> Result<Step, Refusal> {
     if let Some(known) = view.members.get(&id) {
         return match known == addr {
             true => Ok(Step::Done),
@@ -161,7 +156,7 @@ fn add_learner(view: &View, id: u64, addr: &str) -> Result<Step, Refusal> {
 
 /// Plans the change of a member's address. Another member may still be listed at that address; it reports its
 /// own move.
-fn change_address(view: &View, id: u64, addr: &str) -> Result<Step, Refusal> {
+fn change_address(view: &GroupView, id: u64, addr: &str) -> Result<Step, Refusal> {
     match view.members.get(&id) {
         None => Err(Refusal::UnknownNode(id)),
         Some(known) if known == addr => Ok(Step::Done),
@@ -169,7 +164,7 @@ fn change_address(view: &View, id: u64, addr: &str) -> Result<Step, Refusal> {
     }
 }
 
-fn promote(view: &View, ids: &BTreeSet<u64>) -> Result<Step, Refusal> {
+fn promote(view: &GroupView, ids: &BTreeSet<u64>) -> Result<Step, Refusal> {
     if let Some(&unknown) = ids.iter().find(|id| !view.members.contains_key(id)) {
         return Err(Refusal::UnknownNode(unknown));
     }
@@ -191,7 +186,7 @@ fn promote(view: &View, ids: &BTreeSet<u64>) -> Result<Step, Refusal> {
     Ok(Step::AddVoters(learners))
 }
 
-fn remove(view: &View, ids: &BTreeSet<u64>, keep_as_learners: bool) -> Result<Step, Refusal> {
+fn remove(view: &GroupView, ids: &BTreeSet<u64>, keep_as_learners: bool) -> Result<Step, Refusal> {
     let going: BTreeSet<u64> = ids.intersection(&view.voters).copied().collect();
     if going.is_empty() {
         let learners = ids.iter().copied().filter(|id| view.members.contains_key(id));
@@ -210,20 +205,20 @@ fn remove(view: &View, ids: &BTreeSet<u64>, keep_as_learners: bool) -> Result<St
     }
     check_quorum(view, staying.clone())?;
     match going.contains(&view.own) {
-        true => hand_over(view, staying),
+        true => transfer_leadership(view, staying),
         false => Ok(Step::RemoveVoters { ids: going, keep_as_learners }),
     }
 }
 
 /// Plans a leadership transfer to the reachable remaining voter that has the longest log.
-fn hand_over(view: &View, staying: BTreeSet<u64>) -> Result<Step, Refusal> {
+fn transfer_leadership(view: &GroupView, staying: BTreeSet<u64>) -> Result<Step, Refusal> {
     let answering = staying.intersection(&view.answering).copied();
     let to = answering.max_by_key(|id| view.matched.get(id).copied());
-    to.map(|to| Step::HandOver { to }).ok_or(Refusal::NoQuorum { voters: staying, answering: 0 })
+    to.map(|to| Step::TransferLeadership { to }).ok_or(Refusal::NoQuorum { voters: staying, answering: 0 })
 }
 
 /// Refuses a set of voters unless a majority of them is reachable.
-fn check_quorum(view: &View, voters: BTreeSet<u64>) -> Result<(), Refusal> {
+fn check_quorum(view: &GroupView, voters: BTreeSet<u64>) -> Result<(), Refusal> {
     let answering = voters.intersection(&view.answering).count();
     match answering > voters.len() / 2 {
         true => Ok(()),
@@ -242,9 +237,9 @@ mod tests {
     }
 
     /// Returns a group of the voters 1 (the leader), 2 and 3 and the learner 4, all up to date.
-    fn view() -> View {
+    fn view() -> GroupView {
         let members = BTreeMap::from([1, 2, 3, 4].map(|id| (id, format!("m{id}:1"))));
-        View {
+        GroupView {
             own: 1,
             matched: members.keys().map(|&id| (id, INDEX)).collect(),
             answering: members.keys().copied().collect(),
@@ -256,16 +251,16 @@ mod tests {
         }
     }
 
-    fn learner(id: u64, addr: &str) -> Wish {
-        Wish::Learner { id, addr: addr.to_owned() }
+    fn learner(id: u64, addr: &str) -> MembershipChange {
+        MembershipChange::AddLearner { id, addr: addr.to_owned() }
     }
 
-    fn gone<const N: usize>(list: [u64; N]) -> Wish {
-        Wish::Gone { ids: ids(list), keep_as_learners: false }
+    fn gone<const N: usize>(list: [u64; N]) -> MembershipChange {
+        MembershipChange::Remove { ids: ids(list), keep_as_learners: false }
     }
 
-    fn refusal(view: &View, wish: &Wish) -> String {
-        next_step(view, wish).expect_err("refused").to_string()
+    fn refusal(view: &GroupView, request: &MembershipChange) -> String {
+        next_step(view, request).expect_err("refused").to_string()
     }
 
     #[test]
@@ -281,14 +276,14 @@ mod tests {
         let again = refusal(&view, &learner(9, "m9:1"));
         assert_eq!(again, "ERR Node id 9 had a vote and was removed, ids are never used again");
         let members = (1..=16).map(|id| (id, format!("m{id}:1"))).collect();
-        let full = View { members, ..view };
+        let full = GroupView { members, ..view };
         assert_eq!(refusal(&full, &learner(17, "m17:1")), "ERR Meta has 16 members, no more are accepted");
     }
 
     #[test]
     fn a_member_may_have_another_address() {
         let view = view();
-        let address = |id, addr: &str| Wish::Address { id, addr: addr.to_owned() };
+        let address = |id, addr: &str| MembershipChange::ChangeAddress { id, addr: addr.to_owned() };
         assert_eq!(next_step(&view, &address(2, "m2:1")), Ok(Step::Done));
         let step = Step::ChangeAddress { id: 2, addr: "m3:1".to_owned() };
         assert_eq!(next_step(&view, &address(2, "m3:1")), Ok(step), "3 will say where it is now");
@@ -296,12 +291,12 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_is_for_who_has_caught_up_and_answers() {
+    fn only_a_reachable_learner_that_has_caught_up_is_promoted() {
         let mut view = view();
-        let vote = Wish::Voters(ids([2, 4]));
+        let vote = MembershipChange::Promote(ids([2, 4]));
         assert_eq!(next_step(&view, &vote), Ok(Step::AddVoters(ids([4]))));
-        assert_eq!(next_step(&view, &Wish::Voters(ids([1, 3]))), Ok(Step::Done));
-        assert_eq!(refusal(&view, &Wish::Voters(ids([4, 7]))), "ERR Unknown node 7");
+        assert_eq!(next_step(&view, &MembershipChange::Promote(ids([1, 3]))), Ok(Step::Done));
+        assert_eq!(refusal(&view, &MembershipChange::Promote(ids([4, 7]))), "ERR Unknown node 7");
 
         view.last_index += PROMOTION_LAG_MAX;
         assert_eq!(next_step(&view, &vote), Ok(Step::AddVoters(ids([4]))));
@@ -320,38 +315,38 @@ mod tests {
     #[test]
     fn a_vote_is_taken_then_the_member_removed() {
         let mut view = view();
-        let wish = gone([2, 4, 77]);
+        let request = gone([2, 4, 77]);
         let step = Step::RemoveVoters { ids: ids([2]), keep_as_learners: false };
-        assert_eq!(next_step(&view, &wish), Ok(step));
+        assert_eq!(next_step(&view, &request), Ok(step));
         view.voters.remove(&2);
         view.members.remove(&2);
-        assert_eq!(next_step(&view, &wish), Ok(Step::RemoveLearners(ids([4]))));
+        assert_eq!(next_step(&view, &request), Ok(Step::RemoveLearners(ids([4]))));
         view.members.remove(&4);
-        assert_eq!(next_step(&view, &wish), Ok(Step::Done));
+        assert_eq!(next_step(&view, &request), Ok(Step::Done));
     }
 
     #[test]
     fn demoted_members_may_stay() {
         let mut view = view();
-        let wish = Wish::Gone { ids: ids([3, 4]), keep_as_learners: true };
+        let request = MembershipChange::Remove { ids: ids([3, 4]), keep_as_learners: true };
         let step = Step::RemoveVoters { ids: ids([3]), keep_as_learners: true };
-        assert_eq!(next_step(&view, &wish), Ok(step));
+        assert_eq!(next_step(&view, &request), Ok(step));
         view.voters.remove(&3);
-        assert_eq!(next_step(&view, &wish), Ok(Step::Done));
+        assert_eq!(next_step(&view, &request), Ok(Step::Done));
     }
 
     #[test]
     fn the_leader_hands_over_to_the_nearest_first() {
         let mut view = view();
         view.matched.insert(2, INDEX - 1);
-        assert_eq!(next_step(&view, &gone([1])), Ok(Step::HandOver { to: 3 }));
+        assert_eq!(next_step(&view, &gone([1])), Ok(Step::TransferLeadership { to: 3 }));
         view.answering.remove(&3);
         view.voters.insert(4);
-        assert_eq!(next_step(&view, &gone([1])), Ok(Step::HandOver { to: 4 }));
+        assert_eq!(next_step(&view, &gone([1])), Ok(Step::TransferLeadership { to: 4 }));
     }
 
     #[test]
-    fn a_quorum_that_answers_is_left() {
+    fn a_removal_must_leave_a_reachable_quorum() {
         let mut view = view();
         let all = refusal(&view, &gone([1, 2, 3]));
         assert_eq!(all, "ERR Nodes 1, 2, 3 are the last voters");
@@ -365,11 +360,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_half_done_is_finished_first() {
-        let view = View { is_joint: true, ..view() };
-        for wish in [Wish::Settled, learner(5, "m5:1"), Wish::Voters(ids([4])), gone([2])] {
-            assert_eq!(next_step(&view, &wish), Ok(Step::Settle));
+    fn a_joint_configuration_is_finished_first() {
+        let view = GroupView { is_joint: true, ..view() };
+        for request in [
+            MembershipChange::FinishJoint,
+            learner(5, "m5:1"),
+            MembershipChange::Promote(ids([4])),
+            gone([2]),
+        ] {
+            assert_eq!(next_step(&view, &request), Ok(Step::FinishJoint));
         }
-        assert_eq!(next_step(&View { is_joint: false, ..view }, &Wish::Settled), Ok(Step::Done));
+        assert_eq!(
+            next_step(&GroupView { is_joint: false, ..view }, &MembershipChange::FinishJoint),
+            Ok(Step::Done)
+        );
     }
 }

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use topology::{Change, ClusterState, Command, Refused};
 
 use super::{Service, not_leader};
-use crate::proposal::{Answer, Proposal};
+use crate::proposal::{Proposal, ProposalResult};
 
 const OPERATION_BYTES_MAX: usize = 128;
 /// The maximum size of a command in bytes. It exceeds any valid change, and keeps oversized requests out of
@@ -23,7 +23,7 @@ const APPLY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 #[tonic::async_trait]
 impl MetaAdmin for Service {
     async fn get_state(&self, _: Request<GetStateRequest>) -> Result<Response<GetStateResponse>, Status> {
-        self.reign()?;
+        self.leadership()?;
         if !self.core.consensus.confirm().await {
             return Err(not_leader(&self.core));
         }
@@ -39,7 +39,7 @@ impl MetaAdmin for Service {
     }
 
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Result<Response<GetHealthResponse>, Status> {
-        self.reign()?;
+        self.leadership()?;
         Ok(Response::new(self.health()))
     }
 
@@ -69,7 +69,7 @@ impl MetaAdmin for Service {
     /// topology.
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let request = request.into_inner();
-        let reign = self.reign()?;
+        let leadership = self.leadership()?;
         let wait = match request.timeout_ms {
             0 => self.core.apply_timeout,
             ms => Duration::from_millis(ms.into()).min(APPLY_TIMEOUT_MAX),
@@ -85,13 +85,13 @@ impl MetaAdmin for Service {
         let answer = proposed.map_err(|error| self.propose_status(error))?;
         if answer.error.is_empty() {
             let stores = concerns_stores(&proposal.command);
-            let in_force = match &proposal.command {
-                Command::Libraries { .. } => self.core.libraries_in_force(&reign, deadline).await,
-                _ => self.core.in_force(answer.version, stores, &reign, deadline).await,
+            let propagated = match &proposal.command {
+                Command::Libraries { .. } => self.core.wait_for_libraries(&leadership, deadline).await,
+                _ => self.core.wait_for_version(answer.version, stores, &leadership, deadline).await,
             };
-            in_force.map_err(|error| self.not_in_force_status(error))?;
+            propagated.map_err(|error| self.propagation_status(error))?;
         }
-        let Answer { version, error, replies, .. } = answer;
+        let ProposalResult { version, error, replies, .. } = answer;
         let replies = replies.into_iter().map(|reply| match reply {
             Ok(text) => ChangeReply { text, is_error: false },
             Err(text) => ChangeReply { text, is_error: true },
@@ -111,7 +111,7 @@ fn proposal_of(request: ApplyRequest) -> Result<Proposal, Status> {
     }
     let command: Command = serde_json::from_slice(&request.command)
         .map_err(|error| Status::invalid_argument(format!("command: {error}")))?;
-    match may_be_asked_for(&command) {
+    match is_client_command(&command) {
         true => Ok(Proposal { operation: request.operation_id, ..command.into() }),
         false => Err(Status::invalid_argument("command: meta decides that by itself")),
     }
@@ -156,7 +156,7 @@ fn changes_slots(state: &ClusterState, command: &Command) -> bool {
 
 /// Returns true if clients may submit this command. Commands about leases and observations are reserved for
 /// the leader, whose own records must agree with them.
-fn may_be_asked_for(command: &Command) -> bool {
+fn is_client_command(command: &Command) -> bool {
     use Command::*;
     !matches!(
         command,

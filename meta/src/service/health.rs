@@ -10,8 +10,10 @@ impl Service {
         let published = self.core.states.borrow().clone();
         let (now, clock_ms) = (Instant::now(), self.core.env.clock.now_ms());
         let members = self.core.consensus.member_ids();
-        let leads_for_ms =
-            self.core.reign().map_or(0, |reign| now.duration_since(reign.begun).as_millis() as u64);
+        let leads_for_ms = self
+            .core
+            .leadership()
+            .map_or(0, |leadership| now.duration_since(leadership.begun).as_millis() as u64);
         let tracker = self.core.tracker.lock();
         GetHealthResponse {
             stores: tracker.store_health(&published.state, now),

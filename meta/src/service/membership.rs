@@ -1,5 +1,5 @@
 //! The `MetaAdmin` calls that change the members of meta's own group. Requests are validated here and carried
-//! out by [`Membership`](crate::membership::Membership).
+//! out by [`MembershipChanger`](crate::membership::MembershipChanger).
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use tonic::{Response, Status};
 
 use super::{Service, registration::check_addr};
 use crate::{
-    membership::{NotChanged, Wish},
-    peers::{self, Answer},
+    membership::{ChangeError, MembershipChange},
+    peers::{self, PeerReply},
 };
 
 /// The maximum number of node ids in one request, which is more than meta can have members.
@@ -18,58 +18,58 @@ const IDS_MAX: usize = 256;
 impl Service {
     pub(super) fn members_response(&self) -> Response<MembersResponse> {
         let consensus = &self.core.consensus;
-        let (view, lineage) = (consensus.members(), consensus.lineage());
-        peers::answer(Answer { view, lineage, process: Some(consensus.process) })
+        let (view, history_id) = (consensus.members(), consensus.history_id());
+        peers::encode_reply(PeerReply { view, history_id, process: Some(consensus.process) })
     }
 
     pub(super) async fn change_members(
         &self,
-        request: impl TryInto<Wish, Error = Status>,
+        request: impl TryInto<MembershipChange, Error = Status>,
     ) -> Result<Response<MembersResponse>, Status> {
         match self.membership.change(request.try_into()?).await {
             Ok(()) => Ok(self.members_response()),
             // This status has no leader address in its metadata, so the client does not take it for a
             // redirect.
-            Err(NotChanged::Refused(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
-            Err(NotChanged::Failed(error)) => Err(self.propose_status(error)),
+            Err(ChangeError::Refused(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
+            Err(ChangeError::Failed(error)) => Err(self.propose_status(error)),
         }
     }
 }
 
-impl TryFrom<AddLearnerRequest> for Wish {
+impl TryFrom<AddLearnerRequest> for MembershipChange {
     type Error = Status;
 
     fn try_from(request: AddLearnerRequest) -> Result<Self, Status> {
         check_addr("addr", &request.addr)?;
         match request.id {
             0 => Err(Status::invalid_argument("id: must not be 0")),
-            id => Ok(Self::Learner { id, addr: request.addr }),
+            id => Ok(Self::AddLearner { id, addr: request.addr }),
         }
     }
 }
 
-impl TryFrom<ChangeAddressRequest> for Wish {
+impl TryFrom<ChangeAddressRequest> for MembershipChange {
     type Error = Status;
 
     fn try_from(request: ChangeAddressRequest) -> Result<Self, Status> {
         check_addr("addr", &request.addr)?;
-        Ok(Self::Address { id: request.id, addr: request.addr })
+        Ok(Self::ChangeAddress { id: request.id, addr: request.addr })
     }
 }
 
-impl TryFrom<PromoteRequest> for Wish {
+impl TryFrom<PromoteRequest> for MembershipChange {
     type Error = Status;
 
     fn try_from(request: PromoteRequest) -> Result<Self, Status> {
-        Ok(Self::Voters(some_ids(request.ids)?))
+        Ok(Self::Promote(some_ids(request.ids)?))
     }
 }
 
-impl TryFrom<RemoveRequest> for Wish {
+impl TryFrom<RemoveRequest> for MembershipChange {
     type Error = Status;
 
     fn try_from(request: RemoveRequest) -> Result<Self, Status> {
-        Ok(Self::Gone { ids: some_ids(request.ids)?, keep_as_learners: request.keep_as_learners })
+        Ok(Self::Remove { ids: some_ids(request.ids)?, keep_as_learners: request.keep_as_learners })
     }
 }
 

@@ -4,7 +4,7 @@ mod admin;
 mod health;
 mod membership;
 mod registration;
-mod session;
+mod watch_session;
 
 use std::sync::Arc;
 
@@ -13,24 +13,24 @@ use tonic::Status;
 
 use crate::{
     consensus::ProposeError,
-    core::{Core, NotInForce, Reign},
-    membership::Membership,
+    core::{Core, Leadership, PropagationError},
+    membership::MembershipChanger,
 };
 
 /// The implementation of the `Meta` and `MetaAdmin` gRPC services. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Service {
     core: Arc<Core>,
-    membership: Membership,
+    membership: MembershipChanger,
 }
 
 impl Service {
-    pub fn new(core: Arc<Core>, membership: Membership) -> Self {
+    pub fn new(core: Arc<Core>, membership: MembershipChanger) -> Self {
         Self { core, membership }
     }
 
-    fn reign(&self) -> Result<Reign, Status> {
-        self.core.reign().ok_or_else(|| not_leader(&self.core))
+    fn leadership(&self) -> Result<Leadership, Status> {
+        self.core.leadership().ok_or_else(|| not_leader(&self.core))
     }
 
     fn propose_status(&self, error: ProposeError) -> Status {
@@ -40,10 +40,12 @@ impl Service {
         }
     }
 
-    fn not_in_force_status(&self, error: NotInForce) -> Status {
+    fn propagation_status(&self, error: PropagationError) -> Status {
         let text = match error {
-            NotInForce::Deposed => "committed, but leadership was lost before it was in force everywhere",
-            NotInForce::Timeout => "committed, but not yet in force everywhere",
+            PropagationError::LeadershipLost => {
+                "committed, but leadership was lost before it was in force everywhere"
+            }
+            PropagationError::Timeout => "committed, but not yet in force everywhere",
         };
         Status::deadline_exceeded(text)
     }

@@ -9,8 +9,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use topology::{Command, ProxyId, Refused, Start, StorageNode, StoreId};
 
-use super::{Service, session::Session};
-use crate::{proposal::Answer, tracker::Peer};
+use super::{Service, watch_session::WatchSession};
+use crate::{proposal::ProposalResult, tracker::Peer};
 
 /// The maximum length of a name, host or address in a request, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
@@ -23,7 +23,7 @@ impl Meta for Service {
         request: Request<RegisterStorageRequest>,
     ) -> Result<Response<RegisterStorageResponse>, Status> {
         let request = request.into_inner();
-        self.reign()?;
+        self.leadership()?;
         let store = StoreId(request.store_id);
         check_text("name", &request.name)?;
         check_addr("rpc_addr", &request.rpc_addr)?;
@@ -49,7 +49,7 @@ impl Meta for Service {
         request: Request<RegisterProxyRequest>,
     ) -> Result<Response<RegisterProxyResponse>, Status> {
         let request = request.into_inner();
-        self.reign()?;
+        self.leadership()?;
         let invalid = |text: &str| Status::invalid_argument(text.to_owned());
         let proxy =
             ProxyId::parse(&request.proxy_id).ok_or_else(|| invalid("proxy_id: 40 lower-case hex digits"))?;
@@ -92,11 +92,11 @@ impl Meta for Service {
         request: Request<Streaming<Heartbeat>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let mut heartbeats = request.into_inner();
-        let reign = self.reign()?;
+        let leadership = self.leadership()?;
         let first = heartbeats.message().await?.ok_or_else(|| Status::invalid_argument("no heartbeat"))?;
         let peer = Peer::of(&first).ok_or_else(|| Status::invalid_argument("the heartbeat names no node"))?;
         let (events, outbound) = mpsc::channel(EVENTS_QUEUED);
-        let session = Session::open(self.core.clone(), (peer, first.format), reign, events)?;
+        let session = WatchSession::open(self.core.clone(), (peer, first.format), leadership, events)?;
         tokio::spawn(session.run(first, heartbeats));
         Ok(Response::new(ReceiverStream::new(outbound)))
     }
@@ -160,7 +160,7 @@ impl Service {
         published.state.format < 2 && !stores.values().any(|node| !node.gone && Some(&node.name) == name)
     }
 
-    async fn proposed(&self, command: Command) -> Result<Answer, Status> {
+    async fn proposed(&self, command: Command) -> Result<ProposalResult, Status> {
         let proposed = self.core.propose(&command.into(), self.core.apply_timeout).await;
         proposed.map_err(|error| self.propose_status(error))
     }
@@ -207,7 +207,7 @@ impl Service {
                 None => node.name == name,
                 Some(awaited) => awaited != store && node.name == format!("{name}#{id}"),
             };
-            has_name && !node.gone && tracker.is_there(id, now)
+            has_name && !node.gone && tracker.is_running(id, now)
         };
         match published.state.stores.iter().find(is_taken) {
             None => Ok(()),

@@ -10,7 +10,7 @@ use super::Tracker;
 
 impl Tracker {
     /// Stores the newest data format that each meta node reads, by node id.
-    pub fn members_read(&mut self, formats: BTreeMap<u64, u32>) {
+    pub fn set_meta_formats(&mut self, formats: BTreeMap<u64, u32>) {
         self.meta_formats = formats;
     }
 

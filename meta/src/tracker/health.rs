@@ -9,7 +9,7 @@ use super::{Peer, Tracker};
 
 /// The clock skew, disk space and replica reports from a node's last heartbeat.
 #[derive(Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct HealthSample {
     /// The node's clock minus this node's clock when the heartbeat arrived, in milliseconds.
     clock_skew_ms: i64,
     disk_free_bytes: u64,
@@ -17,7 +17,7 @@ pub(super) struct Figures {
     replicas: Vec<ReplicaReport>,
 }
 
-impl Figures {
+impl HealthSample {
     fn of(heartbeat: &Heartbeat, clock_ms: u64) -> Self {
         Self {
             // The conversion only overflows for a clock that is wrong by millions of years.
@@ -32,15 +32,15 @@ impl Figures {
 
 impl Tracker {
     /// Stores the health data of a heartbeat. `clock_ms` is this node's wall clock at its arrival.
-    pub fn note(&mut self, peer: &Peer, heartbeat: &Heartbeat, clock_ms: u64) {
+    pub fn record_health(&mut self, peer: &Peer, heartbeat: &Heartbeat, clock_ms: u64) {
         let kept = match peer {
-            Peer::Store(id) => self.stores.get_mut(id).map(|track| &mut track.figures),
+            Peer::Store(id) => self.stores.get_mut(id).map(|track| &mut track.health),
             Peer::Proxy(id, incarnation) => {
-                self.proxies.get_mut(&(id.clone(), *incarnation)).map(|track| &mut track.figures)
+                self.proxies.get_mut(&(id.clone(), *incarnation)).map(|track| &mut track.health)
             }
         };
-        if let Some(figures) = kept {
-            *figures = Figures::of(heartbeat, clock_ms);
+        if let Some(health) = kept {
+            *health = HealthSample::of(heartbeat, clock_ms);
         }
     }
 
@@ -53,14 +53,14 @@ impl Tracker {
     fn health_of_store(&self, store: StoreId, now: Instant) -> StoreHealth {
         let unheard = StoreHealth { store_id: store.0, ..StoreHealth::default() };
         let Some(track) = self.stores.get(&store) else { return unheard };
-        let figures = &track.figures;
+        let health = &track.health;
         StoreHealth {
             connected: track.streams > 0,
             heard_ms_ago: track.heard.map(|heard| ms_between(heard, now)),
-            clock_skew_ms: figures.clock_skew_ms,
-            disk_free_bytes: figures.disk_free_bytes,
-            disk_total_bytes: figures.disk_total_bytes,
-            replicas: figures.replicas.clone(),
+            clock_skew_ms: health.clock_skew_ms,
+            disk_free_bytes: health.disk_free_bytes,
+            disk_total_bytes: health.disk_total_bytes,
+            replicas: health.replicas.clone(),
             ..unheard
         }
     }
@@ -77,7 +77,7 @@ impl Tracker {
         ProxyHealth {
             connected: track.streams > 0,
             heard_ms_ago: track.heard.map(|heard| ms_between(heard, now)),
-            clock_skew_ms: track.figures.clock_skew_ms,
+            clock_skew_ms: track.health.clock_skew_ms,
             acked_version: track.acked.0,
             ..unheard
         }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_those_of_the_last_heartbeat() {
+    fn health_comes_from_the_last_heartbeat() {
         let mut state = ClusterState::default();
         state.apply(&Command::Init { cluster_id: "c".into(), replication: 3, format: FORMAT }).unwrap();
         for id in [1, 2] {
@@ -117,8 +117,8 @@ mod tests {
                 replicas: vec![ReplicaReport { group: free, ..ReplicaReport::default() }],
                 ..Heartbeat::default()
             };
-            tracker.heard(&peer, &heartbeat, start);
-            tracker.note(&peer, &heartbeat, 4_250);
+            tracker.record_heartbeat(&peer, &heartbeat, start);
+            tracker.record_health(&peer, &heartbeat, 4_250);
         }
         let later = start + Duration::from_millis(1_500);
         let [one, two] = <[StoreHealth; 2]>::try_from(tracker.store_health(&state, later)).unwrap();

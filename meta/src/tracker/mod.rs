@@ -25,7 +25,7 @@ use topology::{
     reconcile::{LeaderReport, Observed},
 };
 
-use health::Figures;
+use health::HealthSample;
 
 /// The sender of heartbeats: a store, or one process (incarnation) of a proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -56,7 +56,7 @@ impl Peer {
 
 /// The changes that a heartbeat revealed, which decide the waiting tasks to wake.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct HeartbeatChanges {
     /// True if a node acknowledged a newer cluster state, or a group applied newer function libraries.
     pub acked: bool,
     /// True if the node was not known to be alive before, so that the reconciler may have work.
@@ -70,7 +70,7 @@ pub(crate) struct News {
 const REGISTERED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-struct StoreTrack {
+struct TrackedStore {
     registered: Option<Instant>,
     heard: Option<Instant>,
     streams: usize,
@@ -81,24 +81,32 @@ struct StoreTrack {
     hosted: BTreeSet<ReplicaId>,
     /// The ids of this store's replicas that hold no data of their group yet.
     blank: BTreeSet<ReplicaId>,
-    figures: Figures,
+    health: HealthSample,
 }
 
 #[derive(Debug)]
-struct ProxyTrack {
+struct TrackedProxy {
     heard: Option<Instant>,
     streams: usize,
-    figures: Figures,
+    health: HealthSample,
     acked: Version,
     /// The newest data format that the proxy can read.
     format: u32,
     /// The latest time until which the proxy could believe that it holds a lease.
     lease_end: Instant,
-    /// True if the cluster state listed the proxy as live at the last check.
-    live: bool,
-    /// True while the proposed expiry of the proxy's lease may still commit. No lease is granted until the
-    /// state shows the expiry.
-    expiring: bool,
+    liveness: Liveness,
+}
+
+/// The state of a proxy process as the leader tracks it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Liveness {
+    /// The cluster state did not list the proxy as live at the last check.
+    Dead,
+    /// The cluster state listed the proxy as live at the last check.
+    Live,
+    /// The expiry of the proxy's lease has been proposed and may commit at any time. The proxy gets no lease
+    /// until the cluster state shows the expiry.
+    Expiring,
 }
 
 pub(crate) struct Tracker {
@@ -108,8 +116,8 @@ pub(crate) struct Tracker {
     rebuild_after: Duration,
     /// The time at which this node's current leadership began.
     begun: Option<Instant>,
-    stores: HashMap<StoreId, StoreTrack>,
-    proxies: BTreeMap<(ProxyId, u64), ProxyTrack>,
+    stores: HashMap<StoreId, TrackedStore>,
+    proxies: BTreeMap<(ProxyId, u64), TrackedProxy>,
     leaders: BTreeMap<GroupId, (LeaderReport, Instant)>,
     /// The newest version of the function libraries that any replica of each group has applied. That version
     /// is committed in the group, so no later command sees an older one.
@@ -153,16 +161,16 @@ impl Tracker {
     /// period to send a heartbeat.
     pub fn sync(&mut self, state: &ClusterState, now: Instant) {
         for (id, proxy) in state.live_proxies() {
-            self.proxies.entry((id.clone(), proxy.incarnation)).or_insert_with(|| ProxyTrack::new(now));
+            self.proxies.entry((id.clone(), proxy.incarnation)).or_insert_with(|| TrackedProxy::new(now));
         }
         let grace_end = now + with_margin(self.lease);
         for ((id, incarnation), track) in &mut self.proxies {
-            let live = is_live(state, id, *incarnation);
-            if live && !track.live {
+            if !is_live(state, id, *incarnation) {
+                track.liveness = Liveness::Dead;
+            } else if track.liveness == Liveness::Dead {
+                track.liveness = Liveness::Live;
                 track.lease_end = track.lease_end.max(grace_end);
             }
-            track.expiring &= live;
-            track.live = live;
         }
         self.proxies.retain(|(id, incarnation), track| {
             let known = state.proxies.get(id).is_some_and(|p| p.incarnation == *incarnation);
@@ -177,7 +185,7 @@ impl Tracker {
             }
             Peer::Proxy(id, incarnation) => {
                 let track =
-                    self.proxies.entry((id.clone(), *incarnation)).or_insert_with(|| ProxyTrack::new(now));
+                    self.proxies.entry((id.clone(), *incarnation)).or_insert_with(|| TrackedProxy::new(now));
                 track.streams += 1;
             }
         }
@@ -209,7 +217,7 @@ impl Tracker {
     }
 
     /// Returns true if the store's process is connected, or registered within the last few seconds.
-    pub fn is_there(&self, store: StoreId, now: Instant) -> bool {
+    pub fn is_running(&self, store: StoreId, now: Instant) -> bool {
         let registered = self.stores.get(&store).and_then(|track| track.registered);
         registered.is_some_and(|at| now - at < REGISTERED_FOR) || self.is_connected(store, now)
     }
@@ -239,22 +247,22 @@ impl Tracker {
 
     /// Returns true if a process of this proxy other than `incarnation` is currently connected.
     pub fn is_taken(&self, proxy: &ProxyId, incarnation: u64, now: Instant) -> bool {
-        let is_there = |track: &ProxyTrack| {
+        let is_running = |track: &TrackedProxy| {
             track.streams > 0 && track.heard.is_some_and(|heard| now - heard < self.silence)
         };
         self.proxies
             .iter()
-            .any(|((id, other), track)| id == proxy && *other != incarnation && is_there(track))
+            .any(|((id, other), track)| id == proxy && *other != incarnation && is_running(track))
     }
 
-    pub fn heard(&mut self, peer: &Peer, heartbeat: &Heartbeat, now: Instant) -> News {
+    pub fn record_heartbeat(&mut self, peer: &Peer, heartbeat: &Heartbeat, now: Instant) -> HeartbeatChanges {
         match peer {
-            Peer::Store(id) => self.heard_store(*id, heartbeat, now),
-            Peer::Proxy(id, incarnation) => self.heard_proxy((id.clone(), *incarnation), heartbeat, now),
+            Peer::Store(id) => self.record_store(*id, heartbeat, now),
+            Peer::Proxy(id, incarnation) => self.record_proxy((id.clone(), *incarnation), heartbeat, now),
         }
     }
 
-    fn heard_store(&mut self, store: StoreId, heartbeat: &Heartbeat, now: Instant) -> News {
+    fn record_store(&mut self, store: StoreId, heartbeat: &Heartbeat, now: Instant) -> HeartbeatChanges {
         let (acked, reports) = (Version(heartbeat.acked_version), &heartbeat.replicas);
         let track = self.stores.entry(store).or_default();
         track.format = heartbeat.format;
@@ -273,7 +281,7 @@ impl Tracker {
             newer |= report.libraries_version > *known;
             *known = report.libraries_version.max(*known);
         }
-        News { liveness, leaders, acked: newer }
+        HeartbeatChanges { liveness, leaders, acked: newer }
     }
 
     /// Returns true if every group that serves slots has this version of the function libraries, or a newer
@@ -284,15 +292,15 @@ impl Tracker {
         version == 0 || state.groups.iter().filter(serves).all(has)
     }
 
-    fn heard_proxy(&mut self, key: (ProxyId, u64), heartbeat: &Heartbeat, now: Instant) -> News {
+    fn record_proxy(&mut self, key: (ProxyId, u64), heartbeat: &Heartbeat, now: Instant) -> HeartbeatChanges {
         let acked = Version(heartbeat.acked_version);
-        let track = self.proxies.entry(key).or_insert_with(|| ProxyTrack::new(now));
+        let track = self.proxies.entry(key).or_insert_with(|| TrackedProxy::new(now));
         track.format = heartbeat.format;
         let liveness = track.heard.is_none();
         track.heard = Some(now);
         let newer = acked > track.acked;
         track.acked = track.acked.max(acked);
-        News { acked: newer, liveness, leaders: false }
+        HeartbeatChanges { acked: newer, liveness, leaders: false }
     }
 
     /// Updates the known leader of a group from one replica's report. Returns true if anything but the
@@ -347,7 +355,7 @@ impl Tracker {
         let live = is_live(state, id, *incarnation);
         let lease = with_margin(self.lease);
         match self.proxies.get_mut(&(id.clone(), *incarnation)) {
-            Some(track) if live && !track.expiring => {
+            Some(track) if live && track.liveness != Liveness::Expiring => {
                 track.lease_end = track.lease_end.max(arrived + lease);
                 true
             }
@@ -376,11 +384,13 @@ impl Tracker {
         }
         for ((id, incarnation), track) in &mut self.proxies {
             let heard = track.streams > 0 && track.heard.is_some_and(|heard| now - heard < self.lease);
-            if track.live && (track.expiring || track.lease_end <= now) {
-                track.expiring = true;
-                seen.expired_proxies.push((id.clone(), *incarnation));
-            } else if !track.live && heard {
-                seen.returned_proxies.push((id.clone(), *incarnation));
+            if track.liveness == Liveness::Live && track.lease_end <= now {
+                track.liveness = Liveness::Expiring;
+            }
+            match track.liveness {
+                Liveness::Expiring => seen.expired_proxies.push((id.clone(), *incarnation)),
+                Liveness::Dead if heard => seen.returned_proxies.push((id.clone(), *incarnation)),
+                Liveness::Dead | Liveness::Live => {}
             }
         }
         seen
@@ -406,22 +416,21 @@ impl Tracker {
     }
 }
 
-impl ProxyTrack {
+impl TrackedProxy {
     fn new(lease_end: Instant) -> Self {
         Self {
             heard: None,
             streams: 0,
-            figures: Figures::default(),
+            health: HealthSample::default(),
             acked: Version(0),
             format: 0,
             lease_end,
-            live: false,
-            expiring: false,
+            liveness: Liveness::Dead,
         }
     }
 }
 
-impl StoreTrack {
+impl TrackedStore {
     fn is_fresh(&self, now: Instant, silence: Duration) -> bool {
         self.heard.is_some_and(|heard| now - heard < silence)
     }
@@ -493,7 +502,7 @@ mod tests {
         let mut tracker = Tracker::new(LEASE, LEASE);
         tracker.begin(&state, start);
         tracker.connected(&peer, start);
-        assert!(tracker.heard(&peer, &acking(2), start).acked);
+        assert!(tracker.record_heartbeat(&peer, &acking(2), start).acked);
         assert_eq!(tracker.outdated_until(Version(2), start), None);
         assert!(tracker.outdated_until(Version(3), start).is_some());
         assert!(tracker.grant(&peer, start + LEASE, &state));
@@ -511,7 +520,7 @@ mod tests {
         let mut tracker = Tracker::new(LEASE, LEASE);
         tracker.begin(&state, start);
         assert_eq!(tracker.silent_stores(&state, start + LEASE / 2), BTreeSet::new());
-        tracker.heard(&Peer::Store(StoreId(1)), &acking(0), start + LEASE / 2);
+        tracker.record_heartbeat(&Peer::Store(StoreId(1)), &acking(0), start + LEASE / 2);
         assert_eq!(tracker.silent_stores(&state, start + LEASE), [StoreId(2)].into());
         assert_eq!(tracker.silent_stores(&state, start + 2 * LEASE), [StoreId(1), StoreId(2)].into());
     }
@@ -521,14 +530,14 @@ mod tests {
         let (state, start, store) = (state_with_proxy(), Instant::now(), StoreId(1));
         let mut tracker = Tracker::new(LEASE, LEASE);
         tracker.begin(&state, start);
-        assert!(!tracker.is_there(store, start));
+        assert!(!tracker.is_running(store, start));
         tracker.registered(store, start);
-        assert!(tracker.is_there(store, start) && !tracker.is_connected(store, start));
+        assert!(tracker.is_running(store, start) && !tracker.is_connected(store, start));
         let later = start + REGISTERED_FOR;
-        assert!(!tracker.is_there(store, later));
+        assert!(!tracker.is_running(store, later));
         tracker.connected(&Peer::Store(store), later);
-        tracker.heard(&Peer::Store(store), &acking(0), later);
-        assert!(tracker.is_there(store, later));
+        tracker.record_heartbeat(&Peer::Store(store), &acking(0), later);
+        assert!(tracker.is_running(store, later));
     }
 
     /// Tests with three stores, of which one may be silent for its replicas to be rebuilt.
@@ -544,7 +553,7 @@ mod tests {
         tracker.begin(&state, start);
         let mut long_silent = |heard: &[u64], now| {
             for id in heard {
-                tracker.heard(&Peer::Store(StoreId(*id)), &acking(0), now);
+                tracker.record_heartbeat(&Peer::Store(StoreId(*id)), &acking(0), now);
             }
             tracker.observe(&state, state.version, now).long_silent
         };
@@ -561,7 +570,7 @@ mod tests {
         let mut told = |acked_version, blank| {
             let report = ReplicaReport { replica: 5, blank, ..ReplicaReport::default() };
             let heartbeat = Heartbeat { acked_version, replicas: vec![report], ..Heartbeat::default() };
-            tracker.heard(&Peer::Store(StoreId(1)), &heartbeat, start);
+            tracker.record_heartbeat(&Peer::Store(StoreId(1)), &heartbeat, start);
             [start, start + LEASE].map(|now| tracker.observe(&state, state.version, now).blank.len())
         };
         let version = state.version.0;
@@ -581,7 +590,7 @@ mod tests {
         let report = |tracker: &mut Tracker, group, libraries_version| {
             let report = ReplicaReport { group, libraries_version, ..ReplicaReport::default() };
             let heartbeat = Heartbeat { replicas: vec![report], ..Heartbeat::default() };
-            tracker.heard(&Peer::Store(store), &heartbeat, now).acked
+            tracker.record_heartbeat(&Peer::Store(store), &heartbeat, now).acked
         };
         assert!(tracker.have_libraries(0, &state) && !tracker.have_libraries(1, &state));
         assert!(report(&mut tracker, groups[0], 2));
@@ -602,7 +611,7 @@ mod tests {
         tracker.connected(&peer, start);
         let late = start + LONG;
         assert_eq!(tracker.observe(&state, state.version, late).expired_proxies.len(), 1);
-        tracker.heard(&peer, &acking(2), late);
+        tracker.record_heartbeat(&peer, &acking(2), late);
         assert!(!tracker.grant(&peer, late, &state));
         assert_eq!(tracker.observe(&state, state.version, late).expired_proxies.len(), 1, "settled first");
 
@@ -628,7 +637,7 @@ mod tests {
         tracker.sync(&state, start);
         let new = Peer::Proxy(proxy(), 2);
         tracker.connected(&new, start);
-        tracker.heard(&new, &acking(9), start);
+        tracker.record_heartbeat(&new, &acking(9), start);
         assert!(tracker.outdated_until(Version(9), start).is_some(), "the old one may hold a lease");
         assert_eq!(tracker.outdated_until(Version(9), start + LONG), None);
         assert!(!tracker.grant(&Peer::Proxy(proxy(), 1), start, &state));
@@ -650,13 +659,13 @@ mod tests {
             ..Heartbeat::default()
         };
         let (one, two) = (Peer::Store(StoreId(1)), Peer::Store(StoreId(2)));
-        assert!(tracker.heard(&one, &report(1, 5, true), now).leaders);
-        assert!(!tracker.heard(&one, &report(1, 5, true), now).leaders, "nothing new");
-        assert!(!tracker.heard(&two, &report(2, 4, true), now).leaders, "deposed");
-        assert!(tracker.heard(&two, &report(2, 6, true), now).leaders);
+        assert!(tracker.record_heartbeat(&one, &report(1, 5, true), now).leaders);
+        assert!(!tracker.record_heartbeat(&one, &report(1, 5, true), now).leaders, "nothing new");
+        assert!(!tracker.record_heartbeat(&two, &report(2, 4, true), now).leaders, "deposed");
+        assert!(tracker.record_heartbeat(&two, &report(2, 6, true), now).leaders);
         assert_eq!(tracker.hints()[0].store_id, 2);
-        assert!(!tracker.heard(&one, &report(1, 6, false), now).leaders, "not the one we know");
-        assert!(tracker.heard(&two, &report(2, 6, false), now).leaders);
+        assert!(!tracker.record_heartbeat(&one, &report(1, 6, false), now).leaders, "not the one we know");
+        assert!(tracker.record_heartbeat(&two, &report(2, 6, false), now).leaders);
         assert!(tracker.hints().is_empty());
     }
 }

@@ -7,7 +7,7 @@ use tonic::Code;
 use topology::{ClusterState, Command, StoreId};
 
 use super::{
-    as_usual,
+    default_options,
     support::{Metas, eventually, holds_for, name, voters},
 };
 
@@ -38,7 +38,7 @@ async fn change(metas: &Metas, n: u64) {
 // covers: R6
 #[tokio::test]
 async fn a_member_is_found_at_its_new_address_and_a_stranger_at_the_old_one_is_not_taken_for_it() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     let own = metas.until("there is a cluster", has_id).await.cluster_id;
     let leader = metas.leader().await;
     let [one, other] = <[u64; 2]>::try_from((1..=3).filter(|id| *id != leader).collect::<Vec<_>>()).unwrap();
@@ -64,7 +64,7 @@ async fn a_member_is_found_at_its_new_address_and_a_stranger_at_the_old_one_is_n
 // covers: R6
 #[tokio::test]
 async fn all_members_may_move_at_once() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     let before = metas.until("there is a cluster", has_id).await;
     for id in 1..=3 {
         metas.kill(id);
@@ -94,7 +94,7 @@ async fn all_members_may_move_at_once() {
 /// under one id.
 #[tokio::test]
 async fn a_copy_of_a_member_that_runs_waits() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     let own = metas.until("there is a cluster", has_id).await.cluster_id;
     let leader = metas.leader().await;
     let one = leader % 3 + 1;
@@ -128,7 +128,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test]
 async fn an_address_at_which_a_member_does_not_answer_is_refused() {
-    let metas = Metas::start(3, as_usual);
+    let metas = Metas::start(3, default_options);
     metas.until("there is a cluster", has_id).await;
     let leader = metas.leader().await;
     let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);

@@ -7,7 +7,7 @@ use tonic::Code;
 use topology::{Change, ClusterState, Command, FORMAT, Refused, SlotSet, StorageNode, StoreId};
 
 use super::{
-    as_usual,
+    default_options,
     support::{FakeProxy, FakeStore, Metas, eventually, is_settled, registration},
 };
 
@@ -41,7 +41,7 @@ fn store_of(reads: u32) -> RegisterStorageRequest {
 
 #[tokio::test]
 async fn the_format_rises_once_every_process_reads_the_next() {
-    let metas = Metas::start_from(&old_checkpoint(), 3, as_usual);
+    let metas = Metas::start_from(&old_checkpoint(), 3, default_options);
     let start_store = |id: u64, reads| FakeStore::start_reading(metas.client(), id, &format!("s{id}"), reads);
     let mut stores: Vec<FakeStore> = (1..=3).map(|id| start_store(id, 0)).collect();
     let mut proxy = FakeProxy::start_reading(metas.client(), 7000, 0);
@@ -82,18 +82,18 @@ async fn the_format_rises_once_every_process_reads_the_next() {
 }
 
 #[tokio::test]
-async fn who_does_not_read_the_format_is_refused() {
-    let mut metas = Metas::start(1, as_usual);
+async fn a_process_that_cannot_read_the_format_is_refused() {
+    let mut metas = Metas::start(1, default_options);
     metas.until("there is a cluster", |state| state.format == FORMAT).await;
-    let mut door = metas.door(1);
-    let store = door.register_storage(store_of(FORMAT - 1)).await.unwrap_err();
+    let mut meta_service = metas.meta_service(1);
+    let store = meta_service.register_storage(store_of(FORMAT - 1)).await.unwrap_err();
     let unknown = topology::ProxyId::of_address("127.0.0.1", 7000);
     let old = proto::v1::RegisterProxyRequest { format: FORMAT - 1, ..registration(&unknown, 7000) };
-    let proxy = door.register_proxy(old).await.unwrap_err();
+    let proxy = meta_service.register_proxy(old).await.unwrap_err();
     for refused in [store, proxy] {
         assert_eq!(refused.code(), Code::PermissionDenied);
         assert!(refused.message().contains("start it with the version"), "{refused}");
     }
-    door.register_storage(store_of(FORMAT)).await.expect("welcome");
+    meta_service.register_storage(store_of(FORMAT)).await.expect("welcome");
     metas.kill(1);
 }

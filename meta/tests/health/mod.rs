@@ -6,7 +6,7 @@ use proto::v1::{GetHealthRequest, GetHealthResponse, StoreHealth};
 use tonic::Code;
 
 use super::{
-    as_usual,
+    default_options,
     support::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, FakeStore, Metas, eventually, name},
 };
 
@@ -28,8 +28,8 @@ fn late(skew_ms: i64) -> RangeInclusive<i64> {
 
 // covers: T12
 #[tokio::test]
-async fn figures_are_those_of_the_heartbeats() {
-    let metas = Metas::start(3, as_usual);
+async fn health_comes_from_heartbeats() {
+    let metas = Metas::start(3, default_options);
     let (mut stores, proxies) = metas.populate(3, 1).await;
     stores.push(FakeStore::start(metas.skewed_client(SKEW_MS), 4, "s4"));
     let skewed = eventually("the fourth is heard", async || {
@@ -63,8 +63,8 @@ async fn figures_are_those_of_the_heartbeats() {
 }
 
 #[tokio::test]
-async fn only_the_leader_knows() {
-    let metas = Metas::start(3, as_usual);
+async fn only_the_leader_reports_health() {
+    let metas = Metas::start(3, default_options);
     let leader = metas.leader().await;
     let other = (1..=3).find(|id| *id != leader).unwrap();
     let status = metas.admin(other).get_health(GetHealthRequest {}).await.unwrap_err();

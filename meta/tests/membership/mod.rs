@@ -8,7 +8,7 @@ use tonic::Code;
 use topology::{Command, StoreId};
 
 use super::{
-    as_usual,
+    default_options,
     support::{Metas, eventually, holds_for, is_settled, name, voters},
 };
 
@@ -23,7 +23,7 @@ async fn change(metas: &Metas, n: u64) {
 // covers: T12, R6
 #[tokio::test]
 async fn a_node_joins_gets_a_vote_and_carries_on_without_the_old_leader() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     metas.populate(3, 1).await;
     let leader = metas.leader().await;
     metas.start_joining(4);
@@ -56,7 +56,7 @@ async fn a_node_joins_gets_a_vote_and_carries_on_without_the_old_leader() {
 // covers: T12
 #[tokio::test]
 async fn a_learner_that_lags_gets_no_vote() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     metas.start_joining(4);
     metas.add_learner(4, &name(4)).await.unwrap();
     eventually("it has the log", async || {
@@ -85,8 +85,8 @@ async fn a_learner_that_lags_gets_no_vote() {
 
 // covers: T12
 #[tokio::test]
-async fn nonsense_is_refused_with_its_reason() {
-    let mut metas = Metas::start(1, as_usual);
+async fn invalid_changes_are_refused_with_a_reason() {
+    let mut metas = Metas::start(1, default_options);
     let refused = async |asked: Result<_, daemon::meta_client::Refused>, why: &str| {
         let refused = asked.expect_err(why).to_string();
         assert!(refused.contains(why), "{refused}");
@@ -113,7 +113,7 @@ async fn nonsense_is_refused_with_its_reason() {
 // covers: T12, R6
 #[tokio::test]
 async fn the_leader_leaves_and_does_no_harm_afterwards() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     metas.populate(3, 1).await;
     let old = metas.leader().await;
     eventually("it is ready", async || metas.is_ready(old).await.then_some(())).await;
@@ -139,8 +139,8 @@ async fn the_leader_leaves_and_does_no_harm_afterwards() {
 }
 
 #[tokio::test]
-async fn a_quorum_that_answers_is_left() {
-    let mut metas = Metas::start(3, as_usual);
+async fn a_removal_must_leave_a_reachable_quorum() {
+    let mut metas = Metas::start(3, default_options);
     let leader = metas.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     metas.kill(others[0]);
@@ -155,7 +155,7 @@ async fn a_quorum_that_answers_is_left() {
 // covers: T12, R6
 #[tokio::test]
 async fn every_node_is_replaced_while_others_stay_connected() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     let (_stores, proxies) = metas.populate(3, 2).await;
     for old in 1..=3 {
         let new = old + 3;
@@ -188,7 +188,7 @@ async fn every_node_is_replaced_while_others_stay_connected() {
 // covers: T12
 #[tokio::test]
 async fn requests_at_once_and_again_do_no_harm() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     metas.start_joining(4);
     metas.start_joining(5);
     let added = join_all([4, 5, 4, 5, 4].map(async |id| metas.add_learner(id, &name(id)).await));
@@ -211,7 +211,7 @@ async fn requests_at_once_and_again_do_no_harm() {
 /// Tests that a retried membership change completes, however far the killed leader got with it.
 #[tokio::test]
 async fn a_change_outlives_its_leader() {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     metas.start_joining(4);
     metas.join(4).await;
     let leader = metas.leader().await;
@@ -234,7 +234,7 @@ async fn a_change_outlives_its_leader() {
 #[tokio::test]
 async fn a_founder_that_lost_its_log_does_not_begin_anew() {
     for size in [3, 1] {
-        let mut metas = Metas::start(size, as_usual);
+        let mut metas = Metas::start(size, default_options);
         for id in size + 1..=3 {
             metas.start_joining(id);
             metas.join(id).await;

@@ -6,7 +6,7 @@ use meta::recover::{go_on_alone, inspect};
 use topology::{ClusterState, Command, StoreId};
 
 use super::{
-    as_usual,
+    default_options,
     support::{Metas, eventually, holds_for, name, voters},
 };
 
@@ -18,7 +18,7 @@ async fn change(metas: &Metas, n: u64) {
 
 /// Starts three nodes, applies changes, kills all, then recovers meta from node 1 and starts that node.
 async fn recovered() -> Metas {
-    let mut metas = Metas::start(3, as_usual);
+    let mut metas = Metas::start(3, default_options);
     let before = metas.until("there is a cluster", |state| !state.cluster_id.is_empty()).await;
     change(&metas, 1).await;
     change(&metas, 2).await;
@@ -46,7 +46,7 @@ async fn recovered() -> Metas {
 }
 
 /// Waits until the node has recorded that meta was recovered without it.
-async fn until_left_behind(metas: &Metas, id: u64) {
+async fn until_outdated(metas: &Metas, id: u64) {
     eventually("it knows", async || {
         metas.identity(id)?["is_left_behind"].as_bool().filter(|is_left_behind| *is_left_behind)
     })
@@ -55,7 +55,7 @@ async fn until_left_behind(metas: &Metas, id: u64) {
 
 // covers: R6
 #[tokio::test]
-async fn those_that_were_lost_form_no_second_group() {
+async fn outdated_nodes_form_no_second_group() {
     let mut metas = recovered().await;
     for new in [4, 5] {
         metas.start_joining(new);
@@ -65,7 +65,7 @@ async fn those_that_were_lost_form_no_second_group() {
         metas.start_node(old);
     }
     for old in [2, 3] {
-        until_left_behind(&metas, old).await;
+        until_outdated(&metas, old).await;
     }
     assert_eq!(voters(&metas.members().await), [1, 4, 5]);
     change(&metas, 3).await;
@@ -98,7 +98,7 @@ async fn those_that_were_lost_form_no_second_group() {
 /// Tests that outdated nodes that elected a leader while the recovered node was down stop when that node
 /// returns.
 #[tokio::test]
-async fn a_second_group_gives_way_to_what_was_recovered() {
+async fn a_second_group_stops_when_the_recovered_node_returns() {
     let mut metas = recovered().await;
     change(&metas, 3).await;
     metas.kill(1);
@@ -122,8 +122,8 @@ async fn a_second_group_gives_way_to_what_was_recovered() {
 
 /// Tests that outdated nodes that pick their own ids rejoin once their directories are emptied.
 #[tokio::test]
-async fn whoever_begins_with_an_empty_directory_joins_again() {
-    let mut metas = Metas::prepare(3, as_usual);
+async fn an_outdated_node_rejoins_with_an_empty_directory() {
+    let mut metas = Metas::prepare(3, default_options);
     for id in 1..=3 {
         metas.start_unnumbered(id);
     }
@@ -142,7 +142,7 @@ async fn whoever_begins_with_an_empty_directory_joins_again() {
         metas.start_unnumbered(id);
     }
     for old in [2, 3] {
-        until_left_behind(&metas, old).await;
+        until_outdated(&metas, old).await;
         metas.kill(old);
         std::fs::remove_dir_all(metas.data_dir(old)).unwrap();
         metas.start_unnumbered(old);

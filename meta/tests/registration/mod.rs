@@ -5,7 +5,7 @@ use tonic::{Code, Status};
 use topology::{ClusterState, Command, FORMAT, StoreId};
 
 use super::{
-    as_usual,
+    default_options,
     formats::old_checkpoint,
     support::{Metas, eventually},
 };
@@ -27,7 +27,7 @@ async fn register(metas: &Metas, store: u64, name: &str, start: (u64, u64)) -> R
         start_id: start.1,
         ..RegisterStorageRequest::default()
     };
-    let answer = metas.door(1).register_storage(request).await?;
+    let answer = metas.meta_service(1).register_storage(request).await?;
     Ok(answer.into_inner().standing())
 }
 
@@ -51,7 +51,7 @@ fn has_id(state: &ClusterState) -> bool {
 #[tokio::test]
 async fn a_directory_that_has_missed_a_start_is_an_older_copy() {
     use StoreStanding::{StoreAccepted, StoreOutdated};
-    let metas = Metas::start(1, as_usual);
+    let metas = Metas::start(1, default_options);
     metas.until("there is a cluster", has_id).await;
     for (start, expected, why) in [
         ((1, 10), StoreAccepted, "a new one"),
@@ -108,7 +108,7 @@ async fn a_new_directory_waits_for_the_one_that_has_data() {
 async fn a_cluster_of_the_first_format_keeps_its_rules() {
     use StoreStanding::{StoreAccepted, StoreReplaced};
     // The store in the checkpoint never connects, so meta must assume that it runs an earlier build.
-    let metas = Metas::start_from(&old_checkpoint(), 1, as_usual);
+    let metas = Metas::start_from(&old_checkpoint(), 1, default_options);
     for start in [(2, 1), (1, 2)] {
         assert_eq!(registered(&metas, 9, "s9", start).await, StoreAccepted, "starts are not counted");
     }

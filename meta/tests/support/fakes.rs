@@ -16,7 +16,7 @@ use topology::{ClusterState, FORMAT, ProxyId, StoreId};
 pub const DISK_FREE_BYTES: u64 = 30 << 30;
 pub const DISK_TOTAL_BYTES: u64 = 100 << 30;
 /// The delay before a fake store that meta has not accepted registers again.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A fake storage node that registers and sends heartbeats. Dropping it simulates its death.
 pub struct FakeStore {
@@ -34,7 +34,7 @@ impl FakeStore {
         let (ended, name) = (end.clone(), name.to_owned());
         tokio::spawn(async move {
             tokio::select! {
-                () = live_as_store(client, id, name, format) => {}
+                () = run_store(client, id, name, format) => {}
                 () = ended.cancelled() => {}
             }
         });
@@ -42,7 +42,7 @@ impl FakeStore {
     }
 }
 
-async fn live_as_store(client: MetaClient, id: u64, name: String, format: u32) {
+async fn run_store(client: MetaClient, id: u64, name: String, format: u32) {
     loop {
         let request = RegisterStorageRequest {
             store_id: id,
@@ -53,7 +53,7 @@ async fn live_as_store(client: MetaClient, id: u64, name: String, format: u32) {
         };
         let answer = client.register_storage(request).await.expect("a store is welcome");
         if answer.standing() != StoreStanding::StoreAccepted {
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
             continue;
         }
         let first = Heartbeat {
@@ -129,7 +129,7 @@ impl FakeProxy {
         let request = RegisterProxyRequest { format, ..registration(&id, port) };
         tokio::spawn(async move {
             tokio::select! {
-                () = live_as_proxy(client, request, shown, delayed) => {}
+                () = run_proxy(client, request, shown, delayed) => {}
                 () = ended.cancelled() => {}
             }
         });
@@ -157,7 +157,7 @@ pub fn registration(id: &ProxyId, port: u16) -> RegisterProxyRequest {
     }
 }
 
-async fn live_as_proxy(
+async fn run_proxy(
     client: MetaClient,
     request: RegisterProxyRequest,
     view: Arc<Mutex<ProxyView>>,

@@ -32,7 +32,7 @@ use topology::{ClusterState, Command, SlotSet};
 pub use fakes::{DISK_FREE_BYTES, DISK_TOTAL_BYTES, FakeProxy, FakeStore, ProxyView, registration};
 
 /// The timeout for test conditions, longer than any step takes on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type Admin = MetaAdminClient<tonic::transport::Channel>;
 
@@ -242,7 +242,7 @@ impl Metas {
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
-        tokio::time::timeout(PATIENCE, self.asking.admin(call)).await.expect("no answer")
+        tokio::time::timeout(TIMEOUT, self.asking.admin(call)).await.expect("no answer")
     }
 
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<MembersResponse, Refused> {
@@ -273,7 +273,7 @@ impl Metas {
     /// Adds a waiting node as a learner, and promotes it to voter as soon as it has caught up.
     pub async fn join(&self, id: u64) -> MembersResponse {
         self.add_learner(id, &name(id)).await.expect("a new learner");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.promote(&[id]).await {
                 Ok(members) => return members,
@@ -306,13 +306,13 @@ impl Metas {
 
     pub async fn state(&self) -> ClusterState {
         let asked = self.asking.admin(async |mut admin| admin.get_state(GetStateRequest {}).await);
-        let answer = tokio::time::timeout(PATIENCE, asked).await.expect("no answer").unwrap();
+        let answer = tokio::time::timeout(TIMEOUT, asked).await.expect("no answer").unwrap();
         serde_json::from_slice(&answer.state).unwrap()
     }
 
     /// Waits until the cluster state satisfies `wanted`, and returns that state.
     pub async fn until(&self, what: &str, wanted: impl Fn(&ClusterState) -> bool) -> ClusterState {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let state = self.state().await;
             if wanted(&state) {
@@ -334,7 +334,7 @@ impl Metas {
             let request = request.clone();
             async move { admin.apply(request).await }
         });
-        tokio::time::timeout(PATIENCE, asked).await.expect("no answer").unwrap()
+        tokio::time::timeout(TIMEOUT, asked).await.expect("no answer").unwrap()
     }
 
     /// Sends a command to the node `id` once, without retries.
@@ -358,7 +358,7 @@ impl Metas {
     }
 
     /// Returns a client of the node's `Meta` service, where storage nodes and proxies register.
-    pub fn door(&self, id: u64) -> rpc::MetaClient<tonic::transport::Channel> {
+    pub fn meta_service(&self, id: u64) -> rpc::MetaClient<tonic::transport::Channel> {
         rpc::MetaClient::new(daemon::grpc::channel(&self.env, &name(id)).unwrap())
     }
 
@@ -404,7 +404,7 @@ pub fn voters(members: &MembersResponse) -> Vec<u64> {
 
 /// Polls `wanted` until it returns a value, and returns that value. Panics after a timeout.
 pub async fn eventually<T>(what: &str, wanted: impl AsyncFn() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = wanted().await {
             return found;

@@ -11,7 +11,8 @@
 //!
 //! Members that were left out of a recovery could elect one another. A node with data therefore queries the
 //! other voters before it votes, until all have replied or a timeout has passed. If it learns of a newer
-//! [`Lineage`](crate::lineage::Lineage) than its own, it stops taking part and records that in its directory.
+//! [`HistoryId`](crate::history::HistoryId) than its own, it stops taking part and records that in its
+//! directory.
 
 use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 
@@ -23,18 +24,18 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     core::Core,
+    discovery::{Discovery, Survey},
     identity,
-    whereabouts::{Around, Whereabouts},
 };
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between membership checks while this node is not known to be a member.
-const LOOK_SOON: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL_SHORT: Duration = Duration::from_millis(100);
 /// The longest time that a node with data waits for replies from the other voters before it starts to vote.
-const PATIENCE: Duration = Duration::from_secs(3);
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum MemberStatus {
     /// The node knows of no meta group yet.
     Waiting,
     /// The node has a log, but does not know yet which node leads or whether it is still a member.
@@ -42,34 +43,44 @@ enum Standing {
     Member,
     Removed,
     /// Meta was recovered without this node, so its data is outdated.
-    LeftBehind,
+    Outdated,
+}
+
+/// The part that this node takes in meta's elections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Participation {
+    /// The node does not vote yet, because it is still checking that its data is not outdated.
+    Checking,
+    /// The node votes and stands for election.
+    Voting,
+    /// Meta was recovered without this node, which never votes again.
+    Excluded,
 }
 
 /// The task that monitors this node's membership in meta's group, sets its readiness, and enables its
 /// elections.
-pub(crate) struct Observer {
+pub(crate) struct StatusMonitor {
     core: Arc<Core>,
     registry: Registry,
-    whereabouts: Whereabouts,
+    discovery: Discovery,
     /// The node's data directory.
     directory: PathBuf,
-    is_left_behind: bool,
+    participation: Participation,
     started: Instant,
-    /// True once the node votes and stands for election.
-    takes_part: bool,
     missing: Reminder,
 }
 
-impl Observer {
+impl StatusMonitor {
     /// Creates the monitor. If the node has run before, `registry` must already be set to withhold its votes.
     pub fn new(
         core: Arc<Core>,
         registry: Registry,
-        whereabouts: Whereabouts,
-        (directory, is_left_behind): (PathBuf, bool),
+        discovery: Discovery,
+        (directory, is_outdated): (PathBuf, bool),
     ) -> Self {
-        let (started, takes_part, missing) = (Instant::now(), false, Reminder::default());
-        Self { core, registry, whereabouts, directory, is_left_behind, started, takes_part, missing }
+        let participation = if is_outdated { Participation::Excluded } else { Participation::Checking };
+        let (started, missing) = (Instant::now(), Reminder::default());
+        Self { core, registry, discovery, directory, participation, started, missing }
     }
 
     /// Keeps `readiness` up to date. A node becomes ready once it leads or follows a leader, and stays ready,
@@ -77,41 +88,43 @@ impl Observer {
     pub async fn watch(mut self, readiness: &Readiness) -> anyhow::Result<Infallible> {
         let mut known = None;
         loop {
-            let standing = self.find_out(readiness.get()).await?;
-            readiness.set(standing == Standing::Member);
-            if known.replace(standing) != Some(standing) {
-                self.announce(standing);
+            let status = self.check(readiness.get()).await?;
+            readiness.set(status == MemberStatus::Member);
+            if known.replace(status) != Some(status) {
+                self.log_status(status);
             }
-            match standing {
-                Standing::Member | Standing::Removed | Standing::LeftBehind => sleep(LOOK_INTERVAL).await,
-                Standing::Waiting | Standing::CatchingUp => sleep(LOOK_SOON).await,
+            match status {
+                MemberStatus::Member | MemberStatus::Removed | MemberStatus::Outdated => {
+                    sleep(CHECK_INTERVAL).await
+                }
+                MemberStatus::Waiting | MemberStatus::CatchingUp => sleep(CHECK_INTERVAL_SHORT).await,
             }
         }
     }
 
-    fn announce(&self, standing: Standing) {
+    fn log_status(&self, status: MemberStatus) {
         let id = self.core.consensus.id;
-        match standing {
-            Standing::Waiting => tracing::info!(id, "waits for a meta group"),
-            Standing::CatchingUp => tracing::info!(id, "looks for the leader of meta"),
-            Standing::Member => tracing::info!(id, "is a member of meta"),
-            Standing::Removed => tracing::warn!(id, "this node was removed from meta: stop it for good"),
-            Standing::LeftBehind => tracing::warn!("{}", self.left_behind()),
+        match status {
+            MemberStatus::Waiting => tracing::info!(id, "waits for a meta group"),
+            MemberStatus::CatchingUp => tracing::info!(id, "looks for the leader of meta"),
+            MemberStatus::Member => tracing::info!(id, "is a member of meta"),
+            MemberStatus::Removed => tracing::warn!(id, "this node was removed from meta: stop it for good"),
+            MemberStatus::Outdated => tracing::warn!("{}", self.outdated_message()),
         }
     }
 
-    async fn find_out(&mut self, was_member: bool) -> anyhow::Result<Standing> {
-        if self.is_left_behind {
-            return Ok(Standing::LeftBehind);
+    async fn check(&mut self, was_member: bool) -> anyhow::Result<MemberStatus> {
+        if self.participation == Participation::Excluded {
+            return Ok(MemberStatus::Outdated);
         }
         let core = self.core.clone();
         let consensus = &core.consensus;
         let own = consensus.members();
-        self.whereabouts.follow(&own);
+        self.discovery.update_raft_addresses(&own);
         if own.members.is_empty() {
             // A node without a membership has no data that could be outdated, so it may vote at once.
-            self.take_part();
-            return Ok(Standing::Waiting);
+            self.start_voting();
+            return Ok(MemberStatus::Waiting);
         }
         let leads = consensus.leading_term().is_some();
         let follows = raft_rocks::follows(&consensus.raft, consensus.silence_max).await?;
@@ -120,20 +133,21 @@ impl Observer {
         // Raft counts its own start as contact with the leader, so following alone does not prove membership
         // at first.
         let is_member = leads || is_listed && follows && was_member;
-        let is_well = is_member && self.takes_part && (!leads || consensus.hears_everybody());
+        let votes = self.participation == Participation::Voting;
+        let is_healthy = is_member && votes && (!leads || consensus.reaches_all_members());
         if is_member {
             self.missing = Reminder::default();
         }
-        if is_well && self.whereabouts.is_listed(&own) {
-            return Ok(Standing::Member);
+        if is_healthy && self.discovery.is_listed(&own) {
+            return Ok(MemberStatus::Member);
         }
 
-        let around = self.whereabouts.look_around(consensus, &own).await;
-        if self.is_outdated(&around) {
-            self.leave_behind()?;
-            return Ok(Standing::LeftBehind);
+        let survey = self.discovery.survey(consensus, &own).await;
+        if self.finds_newer_history(&survey) {
+            self.mark_outdated()?;
+            return Ok(MemberStatus::Outdated);
         }
-        if let Some(addr) = around.copy_of(own.own_id, consensus.process).filter(|_| !self.takes_part) {
+        if let Some(addr) = survey.copy_of(own.own_id, consensus.process).filter(|_| !votes) {
             if self.missing.is_due() {
                 tracing::warn!(
                     "waits because meta node {} runs at {addr} already: stop one of the two, whose directories are copies \
@@ -141,53 +155,53 @@ impl Observer {
                     own.own_id
                 );
             }
-            return Ok(Standing::CatchingUp);
+            return Ok(MemberStatus::CatchingUp);
         }
         let mut others = own.members.iter().filter(|member| member.voter && member.id != own.own_id);
-        if others.all(|member| around.has(member.id)) || self.started.elapsed() >= PATIENCE {
-            self.take_part();
+        if others.all(|member| survey.has(member.id)) || self.started.elapsed() >= VOTERS_TIMEOUT {
+            self.start_voting();
         }
-        self.whereabouts.tell(consensus, &own, &around).await;
+        self.discovery.report_own_address(consensus, &own, &survey).await;
         if is_member {
-            return Ok(Standing::Member);
+            return Ok(MemberStatus::Member);
         }
-        if says_removed(&around, &own) {
-            return Ok(Standing::Removed);
+        if reports_removal(&survey, &own) {
+            return Ok(MemberStatus::Removed);
         }
-        self.remind(&around, &own);
+        self.log_missing(&survey, &own);
         match is_listed && (follows || was_member) {
-            true => Ok(Standing::Member),
-            false => Ok(Standing::CatchingUp),
+            true => Ok(MemberStatus::Member),
+            false => Ok(MemberStatus::CatchingUp),
         }
     }
 
-    fn take_part(&mut self) {
-        if !self.takes_part {
-            self.takes_part = true;
-            self.registry.trust();
+    fn start_voting(&mut self) {
+        if self.participation == Participation::Checking {
+            self.participation = Participation::Voting;
+            self.registry.allow_votes();
             self.core.consensus.raft.runtime_config().elect(true);
         }
     }
 
     /// Returns true if any queried node belongs to a later recovery of this cluster than this node does.
-    fn is_outdated(&self, around: &Around) -> bool {
-        let Some(own) = self.core.consensus.lineage() else { return false };
-        around
+    fn finds_newer_history(&self, survey: &Survey) -> bool {
+        let Some(own) = self.core.consensus.history_id() else { return false };
+        survey
             .answers()
-            .filter_map(|answer| answer.lineage.as_ref())
-            .any(|other| own.is_left_behind_by(other))
+            .filter_map(|answer| answer.history_id.as_ref())
+            .any(|other| own.is_superseded_by(other))
     }
 
     /// Records that meta was recovered without this node. Fails if the node already votes, because it may be
     /// leading other outdated nodes; after a restart it no longer votes.
-    fn leave_behind(&mut self) -> anyhow::Result<()> {
-        self.is_left_behind = true;
-        identity::change(&self.directory, |identity| identity.is_left_behind = true)?;
-        ensure!(!self.takes_part, self.left_behind());
+    fn mark_outdated(&mut self) -> anyhow::Result<()> {
+        let before = std::mem::replace(&mut self.participation, Participation::Excluded);
+        identity::change(&self.directory, |identity| identity.is_outdated = true)?;
+        ensure!(before != Participation::Voting, self.outdated_message());
         Ok(())
     }
 
-    fn left_behind(&self) -> String {
+    fn outdated_message(&self) -> String {
         let directory = self.directory.display();
         let next = match self.core.consensus.peers.is_empty() {
             true => "start it with `join = true` and an `id` that was never used, and add it to meta",
@@ -199,8 +213,8 @@ impl Observer {
     }
 
     /// Logs periodically which members do not reply while meta has no leader.
-    fn remind(&mut self, around: &Around, own: &MembersResponse) {
-        let missing = own.members.iter().filter(|member| member.id != own.own_id && !around.has(member.id));
+    fn log_missing(&mut self, survey: &Survey, own: &MembersResponse) {
+        let missing = own.members.iter().filter(|member| member.id != own.own_id && !survey.has(member.id));
         let missing: Vec<&str> = missing.map(|member| member.addr.as_str()).collect();
         if !missing.is_empty() && self.missing.is_due() {
             tracing::warn!(
@@ -213,8 +227,8 @@ impl Observer {
 }
 
 /// Returns true if a member with more recent knowledge than this node does not list this node as a member.
-fn says_removed(around: &Around, own: &MembersResponse) -> bool {
-    let better = around.members().map(|answer| &answer.view).find(|answer| knows_better(answer, own));
+fn reports_removal(survey: &Survey, own: &MembersResponse) -> bool {
+    let better = survey.members().map(|answer| &answer.view).find(|answer| is_more_recent(answer, own));
     better.is_some_and(|answer| !is_listed(own.own_id, answer))
 }
 
@@ -224,7 +238,7 @@ fn is_listed(id: u64, view: &MembersResponse) -> bool {
 
 /// Returns true if the replying node has a leader and a log at least as recent as ours, so that its
 /// membership is not older.
-fn knows_better(answer: &MembersResponse, own: &MembersResponse) -> bool {
+fn is_more_recent(answer: &MembersResponse, own: &MembersResponse) -> bool {
     answer.leader != 0 && answer.term >= own.term && answer.last_index >= own.last_index
 }
 
@@ -233,14 +247,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_knows_less_is_not_believed() {
+    fn a_reply_with_an_older_log_or_no_leader_is_not_trusted() {
         let at =
             |leader, term, last_index| MembersResponse { leader, term, last_index, ..Default::default() };
         let own = at(0, 5, 100);
-        assert!(knows_better(&at(2, 5, 100), &own));
-        assert!(knows_better(&at(2, 6, 180), &own));
-        assert!(!knows_better(&at(0, 6, 180), &own), "not settled itself");
-        assert!(!knows_better(&at(2, 4, 180), &own));
-        assert!(!knows_better(&at(2, 6, 99), &own));
+        assert!(is_more_recent(&at(2, 5, 100), &own));
+        assert!(is_more_recent(&at(2, 6, 180), &own));
+        assert!(!is_more_recent(&at(0, 6, 180), &own), "not settled itself");
+        assert!(!is_more_recent(&at(2, 4, 180), &own));
+        assert!(!is_more_recent(&at(2, 6, 99), &own));
     }
 }

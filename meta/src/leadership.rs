@@ -13,7 +13,7 @@ use topology::{
 
 use crate::{
     consensus::ProposeError,
-    core::{Core, Reign},
+    core::{Core, Leadership},
     machine::States,
     proposal::Proposal,
 };
@@ -23,7 +23,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 
 /// The error that ends the leader's loop when this node no longer leads.
-struct Deposed;
+struct LeadershipLost;
 
 /// Returns the interval between leadership confirmations: short enough to renew leases before they expire,
 /// and before other nodes take a silent leader for dead.
@@ -31,50 +31,50 @@ fn confirm_interval(lease: Duration) -> Duration {
     lease.min(SILENCE_MAX) / 4
 }
 
-pub(crate) struct Ruler {
+pub(crate) struct LeaderLoop {
     core: Arc<Core>,
     states: States,
     policy: Policy,
     /// The interval between two confirmations of leadership by a quorum.
     confirm_interval: Duration,
-    reigns: u64,
+    periods: u64,
     /// The number of available storage nodes that was last logged, while the cluster still waits for more.
     too_few: Option<u32>,
 }
 
-impl Ruler {
+impl LeaderLoop {
     pub fn new(core: Arc<Core>, policy: Policy) -> Self {
         let confirm_interval = confirm_interval(core.tracker.lock().lease());
         let states = core.states.clone();
-        Self { core, states, policy, confirm_interval, reigns: 0, too_few: None }
+        Self { core, states, policy, confirm_interval, periods: 0, too_few: None }
     }
 
     /// Runs the leader's loop whenever this node is elected, until `stop` is cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         tokio::select! {
-            () = self.rule_when_elected() => {}
+            () = self.lead_when_elected() => {}
             () = stop.cancelled() => {}
         }
-        self.core.reign.send_replace(None);
+        self.core.leadership.send_replace(None);
     }
 
-    async fn rule_when_elected(&mut self) {
+    async fn lead_when_elected(&mut self) {
         let core = self.core.clone();
         while let Some(term) = core.consensus.elected().await {
-            let Err(Deposed) = self.reign(term).await;
-            core.reign.send_replace(None);
+            let Err(LeadershipLost) = self.lead(term).await;
+            core.leadership.send_replace(None);
             sleep(CONFIRM_PAUSE).await;
         }
     }
 
-    async fn reign(&mut self, term: u64) -> Result<Infallible, Deposed> {
+    async fn lead(&mut self, term: u64) -> Result<Infallible, LeadershipLost> {
         let asked = Instant::now();
         if !self.core.consensus.confirm().await {
-            return Err(Deposed);
+            return Err(LeadershipLost);
         }
         self.begin(term, asked);
         tracing::info!(term, "this node leads meta");
-        let ended = self.rule(term).await;
+        let ended = self.run_while_leading(term).await;
         tracing::info!(term, "this node no longer leads meta");
         ended
     }
@@ -82,15 +82,15 @@ impl Ruler {
     /// Starts a period of leadership, after all earlier entries have been applied. Proxies get a grace period
     /// from now on, which outlasts any lease that an earlier leader granted.
     fn begin(&mut self, term: u64, confirmed: Instant) {
-        self.reigns += 1;
+        self.periods += 1;
         let published = self.states.borrow_and_update().clone();
         self.core.tracker.lock().begin(&published.state, Instant::now());
         self.core.hints.send_replace(Arc::default());
         let begun = Instant::now();
-        self.core.reign.send_replace(Some(Reign { term, number: self.reigns, begun, confirmed }));
+        self.core.leadership.send_replace(Some(Leadership { term, number: self.periods, begun, confirmed }));
     }
 
-    async fn rule(&mut self, term: u64) -> Result<Infallible, Deposed> {
+    async fn run_while_leading(&mut self, term: u64) -> Result<Infallible, LeadershipLost> {
         let core = self.core.clone();
         let mut ticks = interval(self.confirm_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -102,20 +102,20 @@ impl Ruler {
                 _ = ticks.tick() => self.confirm(term).await?,
                 () = core.confirm.notified() => self.confirm(term).await?,
                 _ = self.states.changed() => {}
-                () = core.look.notified() => {}
+                () = core.reconcile.notified() => {}
             }
         }
     }
 
-    async fn confirm(&self, term: u64) -> Result<(), Deposed> {
+    async fn confirm(&self, term: u64) -> Result<(), LeadershipLost> {
         let asked = Instant::now();
         let consensus = &self.core.consensus;
         if !consensus.confirm().await || consensus.leading_term() != Some(term) {
-            return Err(Deposed);
+            return Err(LeadershipLost);
         }
-        self.core.reign.send_modify(|reign| {
-            if let Some(reign) = reign {
-                reign.confirmed = reign.confirmed.max(asked);
+        self.core.leadership.send_modify(|leadership| {
+            if let Some(leadership) = leadership {
+                leadership.confirmed = leadership.confirmed.max(asked);
             }
         });
         Ok(())
@@ -123,7 +123,7 @@ impl Ruler {
 
     /// Proposes the reconciler's next commands until it is time to renew leases. Commands that are left over,
     /// refused or of unknown outcome are retried at the next change or tick.
-    async fn reconcile(&mut self) -> Result<(), Deposed> {
+    async fn reconcile(&mut self) -> Result<(), LeadershipLost> {
         let begun = Instant::now();
         for command in self.next_step() {
             if begun.elapsed() >= self.confirm_interval {
@@ -134,9 +134,10 @@ impl Ruler {
             match self.core.propose(&proposal, PROPOSE_TIMEOUT).await {
                 Ok(answer) if answer.error.is_empty() => {}
                 Ok(answer) => {
-                    tracing::warn!(error = answer.error, command = ?proposal.command, "a change of the reconciler was refused")
+                    let command = &proposal.command;
+                    tracing::warn!(error = answer.error, ?command, "a change of the reconciler was refused");
                 }
-                Err(ProposeError::NotLeader) => return Err(Deposed),
+                Err(ProposeError::NotLeader) => return Err(LeadershipLost),
                 Err(ProposeError::Unknown(error)) => {
                     tracing::warn!(error, "a change of the reconciler has an unknown outcome");
                     return Ok(());

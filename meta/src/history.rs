@@ -4,7 +4,7 @@
 //! may still reappear, with the same cluster id and node ids but without the later changes. Each recovery
 //! therefore starts a new history. Raft peers with a different history id are refused like those of another
 //! cluster, and a node that learns of a newer history than its own stops taking part
-//! ([`standing`](crate::standing)).
+//! ([`member_status`](crate::member_status)).
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
@@ -16,14 +16,14 @@ use crate::{core::Core, identity};
 /// A history id: the id of a cluster together with the last recovery of its meta group. Later recoveries
 /// compare greater.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Lineage {
+pub(crate) struct HistoryId {
     cluster_id: String,
     /// The term, node id and index of the log entry that the last recovery wrote. `None` if meta was never
     /// recovered.
     recovered: Option<[u64; 3]>,
 }
 
-impl Lineage {
+impl HistoryId {
     /// Creates a history id. Returns `None` if the cluster has no id yet.
     pub fn new(cluster_id: &str, recovered: Option<LogId>) -> Option<Self> {
         let first = Self { cluster_id: cluster_id.to_owned(), recovered: None };
@@ -53,14 +53,14 @@ impl Lineage {
     }
 
     /// Returns true if `other` is a later recovery of the same cluster.
-    pub fn is_left_behind_by(&self, other: &Self) -> bool {
+    pub fn is_superseded_by(&self, other: &Self) -> bool {
         self.cluster_id == other.cluster_id && self.recovered < other.recovered
     }
 }
 
 /// Formats the history id as `cluster-term-node-index`, or as the bare cluster id if meta was never
 /// recovered, which is what earlier builds send.
-impl fmt::Display for Lineage {
+impl fmt::Display for HistoryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.cluster_id)?;
         self.recovered.iter().flatten().try_for_each(|number| write!(f, "-{number}"))
@@ -81,8 +81,8 @@ pub(crate) async fn learn(core: Arc<Core>, registry: Registry, directory: PathBu
     let mut rosters = core.consensus.rosters.clone();
     let known = async {
         loop {
-            if let Some(lineage) = core.consensus.lineage() {
-                return lineage;
+            if let Some(history_id) = core.consensus.history_id() {
+                return history_id;
             }
             if rosters.changed().await.is_err() {
                 return std::future::pending().await;
@@ -90,9 +90,9 @@ pub(crate) async fn learn(core: Arc<Core>, registry: Registry, directory: PathBu
         }
     };
     tokio::select! {
-        lineage = known => {
-            core.consensus.keep_to_lineage(&registry);
-            if let Err(error) = identity::change(&directory, |identity| identity.lineage = lineage.to_string()) {
+        history_id = known => {
+            core.consensus.refuse_other_histories(&registry);
+            if let Err(error) = identity::change(&directory, |identity| identity.history_id = history_id.to_string()) {
                 tracing::warn!("cannot store the cluster's history id in the data directory: {error:#}");
             }
         }
@@ -108,27 +108,27 @@ mod tests {
     fn the_last_recovery_counts() {
         let recovered = |term, node, index| {
             let id = LogId::new(raft_rocks::committed_leader_id(term, node), index);
-            Lineage::new("c1", Some(id)).unwrap()
+            HistoryId::new("c1", Some(id)).unwrap()
         };
-        let first = Lineage::new("c1", None).unwrap();
+        let first = HistoryId::new("c1", None).unwrap();
         let (second, third) = (recovered(7, 1, 104), recovered(9, 3, 100));
-        assert!(first.is_left_behind_by(&second) && second.is_left_behind_by(&third));
-        assert!(!second.is_left_behind_by(&first) && !second.is_left_behind_by(&second));
+        assert!(first.is_superseded_by(&second) && second.is_superseded_by(&third));
+        assert!(!second.is_superseded_by(&first) && !second.is_superseded_by(&second));
         let id = LogId::new(raft_rocks::committed_leader_id(7, 1), 104);
         assert_eq!(first.clone().after(Some(id)), second);
         assert_eq!(third.clone().after(Some(id)), third, "an earlier one changes nothing");
-        assert!(!Lineage::new("c2", None).unwrap().is_left_behind_by(&second), "another cluster");
+        assert!(!HistoryId::new("c2", None).unwrap().is_superseded_by(&second), "another cluster");
         assert_eq!((first.to_string(), second.to_string()), ("c1".to_owned(), "c1-7-1-104".to_owned()));
-        for lineage in [first, second, third] {
-            assert_eq!(Lineage::parse(&lineage.to_string()), Some(lineage));
+        for history_id in [first, second, third] {
+            assert_eq!(HistoryId::parse(&history_id.to_string()), Some(history_id));
         }
     }
 
     #[test]
-    fn nonsense_is_no_lineage() {
+    fn malformed_history_ids_are_rejected() {
         for text in ["", "-", "c-", "c-1", "c-1-2", "c-1-2-x", "c-1-2-3-4"] {
-            assert_eq!(Lineage::parse(text), None, "{text}");
+            assert_eq!(HistoryId::parse(text), None, "{text}");
         }
-        assert_eq!(Lineage::new("", None), None);
+        assert_eq!(HistoryId::new("", None), None);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::v1::{MembersRequest, PromoteRequest};
 
 use super::{
-    as_usual,
+    default_options,
     support::{Metas, eventually},
 };
 
@@ -26,8 +26,8 @@ async fn three_voters(metas: &Metas) -> BTreeSet<u64> {
 }
 
 #[tokio::test]
-async fn they_form_a_group_in_any_order_and_whoever_lost_its_directory_returns() {
-    let mut metas = Metas::prepare(3, as_usual);
+async fn nodes_form_a_group_in_any_order_and_rejoin_after_losing_their_directory() {
+    let mut metas = Metas::prepare(3, default_options);
     metas.start_unnumbered(3);
     metas.start_unnumbered(1);
     // Two of the three nodes are enough to form the group.

@@ -27,21 +27,21 @@ use tokio::time::{Instant, sleep};
 use crate::{
     consensus::Consensus,
     identity::{self, Identity},
-    peers::{self, Answer, NoAnswer},
+    peers::{self, PeerReply, QueryError},
 };
 
-const PAUSE: Duration = Duration::from_millis(100);
+const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that a majority waits for the remaining peers before it forms the group without them. A latecomer
 /// becomes a voter only later, and until then the group needs all of its founders.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LATECOMER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The bootstrap state of a meta node that picks its own id and finds its group through its peers' addresses.
-pub(crate) struct Gathering {
+pub(crate) struct SelfNumberedNode {
     directory: PathBuf,
     identity: Identity,
 }
 
-impl Gathering {
+impl SelfNumberedNode {
     /// Reads the node's id from `directory`, or picks one if the directory is new. `own` is the node's
     /// current address.
     pub fn open(directory: &Path, own: String, entropy: &dyn Entropy) -> anyhow::Result<Self> {
@@ -65,23 +65,23 @@ impl Gathering {
     }
 
     /// Forms or joins meta's group. Returns once this node is a voter, or at once if it has been one before.
-    pub async fn take_part(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<()> {
+    pub async fn form_or_join(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<()> {
         if self.identity.has_joined {
             return self.refuse_other_cluster(consensus, env).await;
         }
         let (mut enough_since, mut reminder) = (None, Reminder::default());
         while !consensus.view().voters.contains(&self.identity.id) {
-            let found = self.look_around(consensus, env).await?;
+            let found = self.survey(consensus, env).await?;
             let is_enough = 2 * found.without_group.len() > consensus.peers.len();
             enough_since = if is_enough { enough_since.or_else(|| Some(Instant::now())) } else { None };
-            let is_late = enough_since.is_some_and(|since| since.elapsed() >= PATIENCE);
+            let is_late = enough_since.is_some_and(|since| since.elapsed() >= LATECOMER_TIMEOUT);
             if let Some(group) = found.group() {
                 if let Err(error) = self.join(group, &found, consensus, env).await
                     && reminder.is_due()
                 {
                     tracing::warn!("this node cannot join the meta group yet: {error:#}");
                 }
-            } else if found.may_begin(&consensus.peers, &self.identity.address, is_late) {
+            } else if found.may_initialize(&consensus.peers, &self.identity.address, is_late) {
                 tracing::info!(
                     members = found.without_group.len(),
                     "forming the meta group with its first membership"
@@ -93,7 +93,7 @@ impl Gathering {
                     "no answer from {silent}: check that Miraft runs there and that the port is open"
                 );
             }
-            sleep(PAUSE).await;
+            sleep(QUERY_INTERVAL).await;
         }
         identity::change(&self.directory, |identity| identity.has_joined = true)
     }
@@ -101,12 +101,12 @@ impl Gathering {
     /// Fails if this node is a single-node cluster while a configured peer belongs to another cluster, which
     /// the operator probably meant it to join.
     async fn refuse_other_cluster(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<()> {
-        if !consensus.votes_alone() {
+        if !consensus.is_only_voter() {
             return Ok(());
         }
         for addr in consensus.peers.iter().filter(|addr| **addr != self.identity.address) {
             ensure!(
-                peers::ask(env, addr, &consensus.cluster).await.err() != Some(NoAnswer::Foreign),
+                peers::query(env, addr, &consensus.cluster).await.err() != Some(QueryError::Foreign),
                 "this node has a cluster of its own, and {addr} belongs to another one: to join that one, begin with an \
                  empty `data_dir`"
             );
@@ -114,10 +114,10 @@ impl Gathering {
         Ok(())
     }
 
-    async fn look_around(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<Found> {
-        let mut found = Found::default();
+    async fn survey(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<PeerSurvey> {
+        let mut found = PeerSurvey::default();
         let addresses: BTreeSet<&String> = consensus.peers.iter().chain([&self.identity.address]).collect();
-        let ask = async |addr: &String| (addr.clone(), peers::ask(env, addr, &consensus.cluster).await);
+        let ask = async |addr: &String| (addr.clone(), peers::query(env, addr, &consensus.cluster).await);
         for (addr, answer) in futures::future::join_all(addresses.into_iter().map(ask)).await {
             let Ok(answer) = answer else {
                 found.silent.push(addr);
@@ -146,8 +146,8 @@ impl Gathering {
     /// replaces, adds this node as a learner, or promotes it.
     async fn join(
         &self,
-        group: &Answer,
-        found: &Found,
+        group: &PeerReply,
+        found: &PeerSurvey,
         consensus: &Consensus,
         env: &Env,
     ) -> anyhow::Result<()> {
@@ -182,18 +182,19 @@ impl Gathering {
 
 /// The replies of all configured peers, including this node, to a query for their group.
 #[derive(Debug, Default)]
-struct Found {
+struct PeerSurvey {
     /// The replies of the peers that already belong to a group.
-    groups: Vec<Answer>,
+    groups: Vec<PeerReply>,
     without_group: BTreeMap<u64, Member>,
     silent: Vec<String>,
 }
 
-impl Found {
+impl PeerSurvey {
     /// Returns the reply that best describes the existing group: the one with the newest history id, term and
     /// log index.
-    fn group(&self) -> Option<&Answer> {
-        let knows = |answer: &&Answer| (answer.lineage.clone(), answer.view.term, answer.view.last_index);
+    fn group(&self) -> Option<&PeerReply> {
+        let knows =
+            |answer: &&PeerReply| (answer.history_id.clone(), answer.view.term, answer.view.last_index);
         self.groups.iter().max_by_key(knows)
     }
 
@@ -202,7 +203,7 @@ impl Found {
     }
 
     /// Returns true if the node with the address `own` should write the group's first membership now.
-    fn may_begin(&self, peers: &[String], own: &str, is_late: bool) -> bool {
+    fn may_initialize(&self, peers: &[String], own: &str, is_late: bool) -> bool {
         let answered = self.without_group.len();
         let is_enough = answered == peers.len() || (is_late && answered > peers.len() / 2);
         peers.first().is_some_and(|first| first == own) && is_enough
@@ -219,13 +220,14 @@ mod tests {
     use proto::v1::MembersResponse;
 
     use super::*;
-    use crate::lineage::Lineage;
+    use crate::history::HistoryId;
 
     #[test]
-    fn the_lowest_address_begins_with_all_or_later_with_a_majority() {
+    fn the_lowest_address_initializes_with_all_peers_or_later_with_a_majority() {
         let peers = ["a:1", "b:1", "c:1"].map(str::to_owned);
         let member = |id| (id, Member { store: id, addr: String::new() });
-        let found = |count| Found { without_group: (0..count).map(member).collect(), ..Found::default() };
+        let found =
+            |count| PeerSurvey { without_group: (0..count).map(member).collect(), ..PeerSurvey::default() };
         for (answering, own, is_late, expected) in [
             (3, "a:1", false, true),
             (3, "b:1", true, false),
@@ -234,7 +236,7 @@ mod tests {
             (1, "a:1", true, false),
         ] {
             assert_eq!(
-                found(answering).may_begin(&peers, own, is_late),
+                found(answering).may_initialize(&peers, own, is_late),
                 expected,
                 "{answering} {own} {is_late}"
             );
@@ -242,23 +244,23 @@ mod tests {
     }
 
     #[test]
-    fn what_was_left_behind_does_not_count() {
-        let answer = |lineage: &str, term, last_index| Answer {
+    fn a_group_with_an_older_history_is_ignored() {
+        let answer = |history_id: &str, term, last_index| PeerReply {
             view: MembersResponse { term, last_index, ..Default::default() },
-            lineage: Lineage::parse(lineage),
+            history_id: HistoryId::parse(history_id),
             process: None,
         };
         let groups = vec![answer("c-7-1-104", 8, 106), answer("c-7-1-104", 8, 110), answer("c", 9, 900)];
-        let found = Found { groups, ..Found::default() };
+        let found = PeerSurvey { groups, ..PeerSurvey::default() };
         assert_eq!(found.group().map(|answer| answer.view.last_index), Some(110));
     }
 
     #[test]
-    fn the_number_stays_with_the_directory() {
+    fn a_picked_id_stays_with_the_directory() {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("meta");
         let env = Env::real();
-        let open_as = |own: &str| Gathering::open(&directory, own.to_owned(), &*env.entropy);
+        let open_as = |own: &str| SelfNumberedNode::open(&directory, own.to_owned(), &*env.entropy);
         let node = open_as("a:1").unwrap();
         Identity { has_joined: true, ..node.identity.clone() }.save(&directory).unwrap();
         let moved = open_as("b:1").unwrap().identity;

@@ -13,27 +13,27 @@ use topology::{ClusterState, Version};
 
 use super::not_leader;
 use crate::{
-    core::{Core, Reign},
+    core::{Core, Leadership},
     machine::{LibraryWatch, Published, Rosters, States},
-    tracker::{News, Peer},
+    tracker::{HeartbeatChanges, Peer},
 };
 
 /// The number of heartbeats whose arrival time is kept. It equals the number of send times that the node
 /// keeps.
 const HEARTBEATS_REMEMBERED: usize = 64;
 
-pub(super) struct Session {
+pub(super) struct WatchSession {
     core: Arc<Core>,
     peer: Peer,
     /// The newest data format that the watching node can read.
     format: u32,
-    reign: Reign,
+    leadership: Leadership,
     states: States,
     hints: watch::Receiver<Arc<Vec<LeaderHint>>>,
     rosters: Rosters,
     /// A watch on the function libraries. `None` for proxies, because only storage nodes execute functions.
     libraries: Option<LibraryWatch>,
-    reigns: watch::Receiver<Option<Reign>>,
+    leaderships: watch::Receiver<Option<Leadership>>,
     events: mpsc::Sender<Result<WatchEvent, Status>>,
     arrivals: Arrivals,
 }
@@ -63,17 +63,17 @@ impl Arrivals {
 
 /// The reason why a watch stream ends: the node disconnected, or meta closes the stream with an error status.
 enum End {
-    Left,
-    Told(Status),
+    Disconnected,
+    Closed(Status),
 }
 
-impl Session {
+impl WatchSession {
     /// Opens the watch stream of a node that reads data formats up to `format`. Fails if the node is not
     /// registered.
     pub fn open(
         core: Arc<Core>,
         (peer, format): (Peer, u32),
-        reign: Reign,
+        leadership: Leadership,
         events: mpsc::Sender<Result<WatchEvent, Status>>,
     ) -> Result<Self, Status> {
         let states = match &peer {
@@ -83,12 +83,24 @@ impl Session {
         if !peer.is_known(&states.borrow().state) {
             return Err(unknown_peer());
         }
-        let (hints, reigns) = (core.hints.subscribe(), core.reign.subscribe());
+        let (hints, leaderships) = (core.hints.subscribe(), core.leadership.subscribe());
         let rosters = core.consensus.rosters.clone();
         let libraries = matches!(peer, Peer::Store(_)).then(|| core.libraries.clone());
         let arrivals = Arrivals::default();
         core.tracker.lock().connected(&peer, Instant::now());
-        Ok(Self { core, peer, format, reign, states, hints, rosters, libraries, reigns, events, arrivals })
+        Ok(Self {
+            core,
+            peer,
+            format,
+            leadership,
+            states,
+            hints,
+            rosters,
+            libraries,
+            leaderships,
+            events,
+            arrivals,
+        })
     }
 
     pub async fn run(mut self, first: Heartbeat, mut heartbeats: Streaming<Heartbeat>) {
@@ -96,14 +108,14 @@ impl Session {
             Ok(()) => self.serve(&mut heartbeats).await,
             Err(end) => end,
         };
-        if let End::Told(status) = end {
+        if let End::Closed(status) = end {
             // If the queue is full the status is dropped, and the node only sees the stream close.
             let _ = self.events.try_send(Err(status));
         }
     }
 
     async fn begin(&mut self, first: &Heartbeat) -> Result<(), End> {
-        self.heard(first);
+        self.on_heartbeat(first);
         if let Some(libraries) = &mut self.libraries {
             libraries.mark_changed();
         }
@@ -118,20 +130,20 @@ impl Session {
             let step = tokio::select! {
                 message = heartbeats.message() => match message {
                     Ok(Some(heartbeat)) => {
-                        self.heard(&heartbeat);
+                        self.on_heartbeat(&heartbeat);
                         Ok(())
                     }
-                    Ok(None) | Err(_) => Err(End::Left),
+                    Ok(None) | Err(_) => Err(End::Disconnected),
                 },
                 _ = self.states.changed() => self.send_state(Vec::new()).await,
                 _ = self.hints.changed() => self.send_hints().await,
                 _ = self.rosters.changed() => self.send_meta_addrs().await,
                 () = changed(&mut self.libraries) => self.send_libraries().await,
-                changed = self.reigns.changed() => match changed {
+                changed = self.leaderships.changed() => match changed {
                     Ok(()) => self.renew().await,
-                    Err(_) => Err(End::Left),
+                    Err(_) => Err(End::Disconnected),
                 },
-                () = self.events.closed() => Err(End::Left),
+                () = self.events.closed() => Err(End::Disconnected),
             };
             if let Err(end) = step {
                 return end;
@@ -139,15 +151,15 @@ impl Session {
         }
     }
 
-    fn heard(&mut self, heartbeat: &Heartbeat) {
+    fn on_heartbeat(&mut self, heartbeat: &Heartbeat) {
         let now = Instant::now();
         self.arrivals.note(heartbeat.number, now);
-        let (news, hints) = {
+        let (changes, hints) = {
             let clock_ms = self.core.env.clock.now_ms();
             let mut tracker = self.core.tracker.lock();
-            let news = tracker.heard(&self.peer, heartbeat, now);
-            tracker.note(&self.peer, heartbeat, clock_ms);
-            (news, news.leaders.then(|| tracker.hints()))
+            let changes = tracker.record_heartbeat(&self.peer, heartbeat, now);
+            tracker.record_health(&self.peer, heartbeat, clock_ms);
+            (changes, changes.leaders.then(|| tracker.hints()))
         };
         if let Some(hints) = hints {
             self.core.hints.send_if_modified(|known| {
@@ -156,22 +168,22 @@ impl Session {
                 changed
             });
         }
-        self.spread(news);
+        self.wake_waiters(changes);
     }
 
-    fn spread(&self, news: News) {
-        if news.acked {
+    fn wake_waiters(&self, changes: HeartbeatChanges) {
+        if changes.acked {
             self.core.acks.send_modify(|count| *count += 1);
         }
-        if news.liveness || news.leaders {
-            self.core.look.notify_one();
+        if changes.liveness || changes.leaders {
+            self.core.reconcile.notify_one();
         }
     }
 
     async fn send_state(&mut self, meta_addrs: Vec<String>) -> Result<(), End> {
         let published = self.newest();
         if !self.peer.is_known(&published.state) || self.format < published.state.format {
-            return Err(End::Told(unknown_peer()));
+            return Err(End::Closed(unknown_peer()));
         }
         let hints = self.hints.borrow_and_update().to_vec();
         // Send new libraries in the same event, so that a group never starts to serve slots without the
@@ -229,9 +241,9 @@ impl Session {
 
     /// Renews the node's lease after a confirmation of leadership, or ends the stream if leadership was lost.
     async fn renew(&mut self) -> Result<(), End> {
-        let current = *self.reigns.borrow_and_update();
-        if !self.reign.is_same(&current) {
-            return Err(End::Told(not_leader(&self.core)));
+        let current = *self.leaderships.borrow_and_update();
+        if !self.leadership.is_same(&current) {
+            return Err(End::Closed(not_leader(&self.core)));
         }
         let published = self.states.borrow().clone();
         self.send(self.event_with_lease(&published.state)).await
@@ -241,9 +253,11 @@ impl Session {
     /// the last confirmation of leadership.
     fn event_with_lease(&self, state: &ClusterState) -> WatchEvent {
         let mut event = self.event(state.version);
-        let current = *self.reigns.borrow();
-        let reign = current.filter(|_| self.reign.is_same(&current));
-        if let Some((number, arrived)) = reign.and_then(|reign| self.arrivals.by(reign.confirmed)) {
+        let current = *self.leaderships.borrow();
+        let leadership = current.filter(|_| self.leadership.is_same(&current));
+        if let Some((number, arrived)) =
+            leadership.and_then(|leadership| self.arrivals.by(leadership.confirmed))
+        {
             let mut tracker = self.core.tracker.lock();
             if tracker.grant(&self.peer, arrived, state) {
                 event.lease_ms = u32::try_from(tracker.lease().as_millis()).unwrap_or(u32::MAX);
@@ -259,14 +273,14 @@ impl Session {
     }
 
     async fn send(&self, event: WatchEvent) -> Result<(), End> {
-        self.events.send(Ok(event)).await.map_err(|_| End::Left)
+        self.events.send(Ok(event)).await.map_err(|_| End::Disconnected)
     }
 }
 
-impl Drop for Session {
+impl Drop for WatchSession {
     fn drop(&mut self) {
         self.core.tracker.lock().disconnected(&self.peer);
-        self.core.look.notify_one();
+        self.core.reconcile.notify_one();
     }
 }
 

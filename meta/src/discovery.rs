@@ -16,12 +16,12 @@ use raft_rocks::Peers;
 
 use crate::{
     consensus::Consensus,
-    lineage::Lineage,
-    peers::{self, Answer},
+    history::HistoryId,
+    peers::{self, PeerReply},
 };
 
 /// This node's knowledge of the addresses at which the other members of meta are reached.
-pub(crate) struct Whereabouts {
+pub(crate) struct Discovery {
     env: Env,
     peers: Peers,
     /// The address at which other nodes reach this one. `None` if the configuration does not give it.
@@ -43,13 +43,13 @@ struct Moved {
 
 /// The replies to one round of queries to all known meta addresses, each with the address that it came from.
 #[derive(Debug, Default)]
-pub(crate) struct Around {
+pub(crate) struct Survey {
     /// The replies from the other members of this node's group.
-    members: Vec<(String, Answer)>,
-    strangers: Vec<(String, Answer)>,
+    members: Vec<(String, PeerReply)>,
+    strangers: Vec<(String, PeerReply)>,
 }
 
-impl Whereabouts {
+impl Discovery {
     pub fn new(env: Env, peers: Peers, own: Option<String>, configured: BTreeSet<String>) -> Self {
         let (named, moved, refused) = Default::default();
         Self { env, peers, own, configured, named, moved, refused }
@@ -64,27 +64,27 @@ impl Whereabouts {
 
     /// Queries all known addresses, directs Raft to the addresses at which members replied, and returns the
     /// replies.
-    pub async fn look_around(&mut self, consensus: &Consensus, own: &MembersResponse) -> Around {
+    pub async fn survey(&mut self, consensus: &Consensus, own: &MembersResponse) -> Survey {
         let listed = own.members.iter().map(|member| &member.addr);
         let addresses: BTreeSet<&String> = listed.chain(&self.configured).chain(&self.named).collect();
         let env = &self.env;
         let ask = async |addr: &String| {
-            let answer = peers::ask(env, addr, &consensus.cluster).await.ok()?;
+            let answer = peers::query(env, addr, &consensus.cluster).await.ok()?;
             Some((addr.clone(), answer))
         };
         let answers = join_all(addresses.into_iter().map(ask)).await.into_iter().flatten();
-        let around = Around::of(answers, own, consensus.lineage().as_ref());
-        self.note(&around, own);
-        around
+        let survey = Survey::of(answers, own, consensus.history_id().as_ref());
+        self.record_addresses(&survey, own);
+        survey
     }
 
     /// Records the addresses at which members replied. A member that did not reply keeps its last found
     /// address, unless the membership has listed a new one since.
-    fn note(&mut self, around: &Around, own: &MembersResponse) {
-        let views = around.members.iter().map(|(_, answer)| &answer.view);
+    fn record_addresses(&mut self, survey: &Survey, own: &MembersResponse) {
+        let views = survey.members.iter().map(|(_, answer)| &answer.view);
         self.named = views.flat_map(|view| &view.members).map(|member| member.addr.clone()).collect();
         for member in own.members.iter().filter(|member| member.id != own.own_id) {
-            let answers = around.members.iter().filter(|(_, answer)| answer.view.own_id == member.id);
+            let answers = survey.members.iter().filter(|(_, answer)| answer.view.own_id == member.id);
             let places: Vec<&String> = answers.map(|(addr, _)| addr).collect();
             match places.first() {
                 None => {}
@@ -97,12 +97,12 @@ impl Whereabouts {
                 }
             }
         }
-        self.follow(own);
+        self.update_raft_addresses(own);
     }
 
     /// Gives Raft the current address of each member: the one where it was found, or else the one in the
     /// membership. Without this, Raft would keep using the address that it first connected to.
-    pub fn follow(&mut self, own: &MembersResponse) {
+    pub fn update_raft_addresses(&mut self, own: &MembersResponse) {
         self.moved.retain(|id, moved| own.members.iter().any(|m| m.id == *id && m.addr == moved.from));
         let place =
             |member: &MetaMember| self.moved.get(&member.id).map_or(&member.addr, |moved| &moved.to).clone();
@@ -110,15 +110,20 @@ impl Whereabouts {
     }
 
     /// Reports this node's address to the leader if the membership lists another one and a leader is known.
-    pub async fn tell(&mut self, consensus: &Consensus, own: &MembersResponse, around: &Around) {
+    pub async fn report_own_address(
+        &mut self,
+        consensus: &Consensus,
+        own: &MembersResponse,
+        survey: &Survey,
+    ) {
         let Some(addr) = self.own.clone().filter(|_| !self.is_listed(own)) else { return };
-        let leads = |(_, answer): &&(String, Answer)| answer.view.leader == answer.view.own_id;
+        let leads = |(_, answer): &&(String, PeerReply)| answer.view.leader == answer.view.own_id;
         let leader = match consensus.leading_term() {
             Some(_) => Some(&addr),
-            None => around.members.iter().find(leads).map(|(addr, _)| addr),
+            None => survey.members.iter().find(leads).map(|(addr, _)| addr),
         };
         let Some(leader) = leader else { return };
-        match peers::tell_address(&self.env, leader, &consensus.cluster, (own.own_id, &addr)).await {
+        match peers::report_address(&self.env, leader, &consensus.cluster, (own.own_id, &addr)).await {
             Ok(()) => tracing::info!(addr, "registered this node's new address with meta"),
             Err(reason) if self.refused.is_due() => tracing::warn!(
                 "meta refuses {addr} as the address of this node ({reason}): check the option `advertise`"
@@ -128,13 +133,13 @@ impl Whereabouts {
     }
 }
 
-impl Around {
+impl Survey {
     fn of(
-        answers: impl Iterator<Item = (String, Answer)>,
+        answers: impl Iterator<Item = (String, PeerReply)>,
         own: &MembersResponse,
-        lineage: Option<&Lineage>,
+        history_id: Option<&HistoryId>,
     ) -> Self {
-        let (members, strangers) = answers.partition(|(_, answer)| is_member(answer, own, lineage));
+        let (members, strangers) = answers.partition(|(_, answer)| is_member(answer, own, history_id));
         Self { members, strangers }
     }
 
@@ -143,34 +148,34 @@ impl Around {
         self.members().any(|answer| answer.view.own_id == member)
     }
 
-    pub fn members(&self) -> impl Iterator<Item = &Answer> {
+    pub fn members(&self) -> impl Iterator<Item = &PeerReply> {
         self.members.iter().map(|(_, answer)| answer)
     }
 
     /// Returns the address of a process other than `process` that replied under the node id `id`, if there is
     /// one.
     pub fn copy_of(&self, id: u64, process: u64) -> Option<&str> {
-        let is_copy = |(_, answer): &&(String, Answer)| {
+        let is_copy = |(_, answer): &&(String, PeerReply)| {
             answer.view.own_id == id && answer.process.is_some_and(|other| other != process)
         };
         self.strangers.iter().find(is_copy).map(|(addr, _)| addr.as_str())
     }
 
     /// Returns all replies, including those from nodes that are not known to be members.
-    pub fn answers(&self) -> impl Iterator<Item = &Answer> {
+    pub fn answers(&self) -> impl Iterator<Item = &PeerReply> {
         self.members.iter().chain(&self.strangers).map(|(_, answer)| answer)
     }
 }
 
 /// Returns true if the reply comes from another member of the group that `own` describes.
-fn is_member(answer: &Answer, own: &MembersResponse, lineage: Option<&Lineage>) -> bool {
+fn is_member(answer: &PeerReply, own: &MembersResponse, history_id: Option<&HistoryId>) -> bool {
     let theirs = &answer.view;
     let is_listed = own.members.iter().any(|m| m.id == theirs.own_id) && theirs.own_id != own.own_id;
     // If either history id is unknown, require at least one member with the same id and address in both
     // views.
     let is_shared = |m: &MetaMember| own.members.iter().any(|own| own.id == m.id && own.addr == m.addr);
     is_listed
-        && match (lineage, &answer.lineage) {
+        && match (history_id, &answer.history_id) {
             (Some(own), Some(theirs)) => own == theirs,
             _ => theirs.members.iter().any(is_shared),
         }
@@ -190,16 +195,20 @@ mod tests {
         MembersResponse { own_id, members: members.iter().map(member).collect(), ..Default::default() }
     }
 
-    fn answer(own_id: u64, members: &[(u64, &str)], cluster_id: &str) -> Answer {
-        Answer { view: view(own_id, members), lineage: Lineage::new(cluster_id, None), process: Some(own_id) }
+    fn answer(own_id: u64, members: &[(u64, &str)], cluster_id: &str) -> PeerReply {
+        PeerReply {
+            view: view(own_id, members),
+            history_id: HistoryId::new(cluster_id, None),
+            process: Some(own_id),
+        }
     }
 
     const OLD: [(u64, &str); 3] = [(1, "a:1"), (2, "b:1"), (3, "c:1")];
 
     #[test]
     fn a_stranger_is_not_taken_for_a_member() {
-        let (own, lineage) = (view(1, &OLD), Lineage::new("c", None));
-        let is_member = |answer: Answer| is_member(&answer, &own, lineage.as_ref());
+        let (own, history_id) = (view(1, &OLD), HistoryId::new("c", None));
+        let is_member = |answer: PeerReply| is_member(&answer, &own, history_id.as_ref());
         assert!(is_member(answer(2, &OLD, "c")));
         assert!(is_member(answer(2, &[(1, "x:1"), (2, "y:1")], "c")), "it has missed all changes");
         assert!(is_member(answer(2, &OLD, "")), "it does not know its cluster yet");
@@ -211,40 +220,40 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_this_node_is_told_from_itself() {
-        let around = |process| {
-            let at_old = Answer { process, ..answer(1, &OLD, "c") };
+    fn a_copy_of_this_node_is_distinguished_from_the_node() {
+        let survey = |process| {
+            let at_old = PeerReply { process, ..answer(1, &OLD, "c") };
             let answers = [("a:1".to_owned(), at_old), ("b:1".to_owned(), answer(2, &OLD, "c"))];
-            Around::of(answers.into_iter(), &view(1, &OLD), Lineage::new("c", None).as_ref())
+            Survey::of(answers.into_iter(), &view(1, &OLD), HistoryId::new("c", None).as_ref())
         };
-        assert_eq!(around(Some(7)).copy_of(1, 7), None, "its other address");
-        assert_eq!(around(Some(8)).copy_of(1, 7), Some("a:1"));
-        assert_eq!(around(None).copy_of(1, 7), None, "nobody knows");
+        assert_eq!(survey(Some(7)).copy_of(1, 7), None, "its other address");
+        assert_eq!(survey(Some(8)).copy_of(1, 7), Some("a:1"));
+        assert_eq!(survey(None).copy_of(1, 7), None, "nobody knows");
     }
 
     #[test]
-    fn members_are_called_where_they_are() {
+    fn members_are_dialled_where_they_replied() {
         let env = Env::real();
         let peers = Peers::new(Arc::new(daemon::grpc::dialer(&env)), OwnCluster::default());
-        let mut whereabouts = Whereabouts::new(env, peers, Some("a:1".to_owned()), BTreeSet::new());
-        let lineage = Lineage::new("c", None);
-        let mut look = |members: &[(u64, &str)], answers: &[(&str, u64)]| {
+        let mut discovery = Discovery::new(env, peers, Some("a:1".to_owned()), BTreeSet::new());
+        let history_id = HistoryId::new("c", None);
+        let mut moved_after = |members: &[(u64, &str)], answers: &[(&str, u64)]| {
             let own = view(1, members);
             let answers = answers.iter().map(|&(addr, id)| (addr.to_owned(), answer(id, members, "c")));
-            whereabouts.note(&Around::of(answers, &own, lineage.as_ref()), &own);
-            let moved = whereabouts.moved.iter().map(|(id, moved)| (*id, moved.to.clone()));
+            discovery.record_addresses(&Survey::of(answers, &own, history_id.as_ref()), &own);
+            let moved = discovery.moved.iter().map(|(id, moved)| (*id, moved.to.clone()));
             moved.collect::<Vec<_>>()
         };
-        assert_eq!(look(&OLD, &[("b:1", 2), ("c:1", 3)]), []);
+        assert_eq!(moved_after(&OLD, &[("b:1", 2), ("c:1", 3)]), []);
         assert_eq!(
-            look(&OLD, &[("b:1", 3), ("c:1", 2)]),
+            moved_after(&OLD, &[("b:1", 3), ("c:1", 2)]),
             [(2, "c:1".to_owned()), (3, "b:1".to_owned())],
             "exchanged"
         );
-        assert_eq!(look(&OLD, &[("c:1", 3), ("d:1", 2)]), [(2, "d:1".to_owned())]);
-        assert_eq!(look(&OLD, &[]), [(2, "d:1".to_owned())], "it is away");
-        assert_eq!(look(&OLD, &[("b:1", 2), ("d:1", 2)]), [], "it has both addresses");
-        assert_eq!(look(&OLD, &[("d:1", 2)]), [(2, "d:1".to_owned())]);
-        assert_eq!(look(&[(1, "a:1"), (2, "e:1")], &[]), [], "the group knows better");
+        assert_eq!(moved_after(&OLD, &[("c:1", 3), ("d:1", 2)]), [(2, "d:1".to_owned())]);
+        assert_eq!(moved_after(&OLD, &[]), [(2, "d:1".to_owned())], "it is away");
+        assert_eq!(moved_after(&OLD, &[("b:1", 2), ("d:1", 2)]), [], "it has both addresses");
+        assert_eq!(moved_after(&OLD, &[("d:1", 2)]), [(2, "d:1".to_owned())]);
+        assert_eq!(moved_after(&[(1, "a:1"), (2, "e:1")], &[]), [], "the group knows better");
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{consensus::Consensus, options::Options, peers};
 
-const ASK_INTERVAL: Duration = Duration::from_millis(100);
+const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 /// The name of a marker file in the data directory of a node that has lost its log. The file holds the reason
 /// why the node refuses to start. It is needed because the group may have sent the node a new log, which
 /// would hide the loss.
@@ -26,11 +26,11 @@ const LOST: &str = "lost";
 
 /// The state of a peer's Raft log, as that peer reports it during bootstrap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Log {
+enum PeerLog {
     Empty,
-    Begun,
+    Initialized,
     /// The peer belongs to a group that does not include this node.
-    Strange,
+    OtherGroup,
     /// The peer did not reply.
     Unknown,
 }
@@ -43,67 +43,67 @@ pub(crate) async fn form(
     options: &Options,
     members: BTreeMap<u64, Member>,
 ) -> anyhow::Result<()> {
-    let begins = members.keys().next() == Some(&consensus.id);
-    let listened = Instant::now() + consensus.silence_max;
+    let is_first = members.keys().next() == Some(&consensus.id);
+    let listen_until = Instant::now() + consensus.silence_max;
     let mut reminder = Reminder::default();
     loop {
         if consensus.raft.is_initialized().await? {
             // Only the lowest id initializes the group. If that node started empty and now has a log, an
             // older group sent it.
-            return if begins && consensus.is_new { give_up(options) } else { Ok(()) };
+            return if is_first && consensus.is_new { mark_log_lost(options) } else { Ok(()) };
         }
         let others: Vec<&Member> =
             members.iter().filter(|(id, _)| **id != consensus.id).map(|(_, member)| member).collect();
         let me = &members[&consensus.id];
-        let logs = join_all(others.iter().map(|member| ask(env, &member.addr, consensus, me))).await;
-        if begins && logs.contains(&Log::Begun) {
-            return give_up(options);
+        let logs = join_all(others.iter().map(|member| query_log(env, &member.addr, consensus, me))).await;
+        if is_first && logs.contains(&PeerLog::Initialized) {
+            return mark_log_lost(options);
         }
-        let empty = 1 + logs.iter().filter(|log| **log == Log::Empty).count();
+        let empty = 1 + logs.iter().filter(|log| **log == PeerLog::Empty).count();
         let is_alone = members.len() == 1;
-        if begins && empty > members.len() / 2 && (!is_alone || Instant::now() >= listened) {
+        if is_first && empty > members.len() / 2 && (!is_alone || Instant::now() >= listen_until) {
             tracing::info!(members = members.len(), "forming the meta group with its first membership");
             return consensus.initialize(members).await;
         }
-        remind(&mut reminder, &others, &logs);
-        sleep(ASK_INTERVAL).await;
+        log_missing(&mut reminder, &others, &logs);
+        sleep(QUERY_INTERVAL).await;
     }
 }
 
-fn remind(reminder: &mut Reminder, others: &[&Member], logs: &[Log]) {
+fn log_missing(reminder: &mut Reminder, others: &[&Member], logs: &[PeerLog]) {
     let at = |wanted| {
         let found = others.iter().zip(logs).filter(move |(_, log)| **log == wanted);
         found.map(|(member, _)| member.addr.as_str()).collect::<Vec<_>>().join(", ")
     };
-    let (silent, strange) = (at(Log::Unknown), at(Log::Strange));
-    if silent.is_empty() && strange.is_empty() || !reminder.is_due() {
+    let (silent, other_group) = (at(PeerLog::Unknown), at(PeerLog::OtherGroup));
+    if silent.is_empty() && other_group.is_empty() || !reminder.is_due() {
         return;
     }
     if !silent.is_empty() {
         tracing::warn!("no answer from {silent}: start the meta nodes there, or correct the option `peers`");
     }
-    if !strange.is_empty() {
+    if !other_group.is_empty() {
         tracing::warn!(
-            "{strange} belongs to a group that does not know this node: correct the option `peers`"
+            "{other_group} belongs to a group that does not know this node: correct the option `peers`"
         );
     }
 }
 
-async fn ask(env: &Env, addr: &str, consensus: &Consensus, me: &Member) -> Log {
-    let Ok(answer) = peers::ask(env, addr, &consensus.cluster).await else { return Log::Unknown };
+async fn query_log(env: &Env, addr: &str, consensus: &Consensus, me: &Member) -> PeerLog {
+    let Ok(answer) = peers::query(env, addr, &consensus.cluster).await else { return PeerLog::Unknown };
     let members = &answer.view.members;
     if members.is_empty() {
-        Log::Empty
+        PeerLog::Empty
     } else if members.iter().any(|member| member.id == consensus.id && member.addr == me.addr) {
-        Log::Begun
+        PeerLog::Initialized
     } else {
-        Log::Strange
+        PeerLog::OtherGroup
     }
 }
 
 /// Records that this node has lost its log while its group still exists, and returns an error that says what
 /// to do.
-fn give_up(options: &Options) -> anyhow::Result<()> {
+fn mark_log_lost(options: &Options) -> anyhow::Result<()> {
     let id = options.id;
     let why = format!(
         "meta node {id} has lost its log, but its group still exists: remove it there with \
