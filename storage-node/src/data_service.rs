@@ -8,7 +8,7 @@ use std::{
 };
 
 use daemon::local::{DataStream, LocalData};
-use futures::{Stream, StreamExt};
+
 use proto::{
     Caller, OwnCluster,
     v1::{DataReply, DataRequest, Refusal, data_server::Data},
@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::{
     group::{Incoming, ReplyQueue},
     node::Replicas,
+    proxy_stream::{ProxyStream, StreamHandler},
 };
 
 /// The gRPC service that passes batches of commands from proxies to the replicas of this node.
@@ -35,14 +36,14 @@ impl DataService {
 
 #[tonic::async_trait]
 impl Data for DataService {
-    type StreamStream = Replies;
+    type StreamStream = ProxyStream<DataHandler>;
 
     async fn stream(
         &self,
         request: Request<Streaming<DataRequest>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        let call = Call::new(&self.replicas, self.cluster.admit(&request)?);
-        Ok(Response::new(Replies { call, requests: request.into_inner(), ended: false }))
+        let caller = self.cluster.admit(&request)?;
+        Ok(Response::new(ProxyStream::new(caller, request.into_inner(), DataHandler::new(&self.replicas))))
     }
 }
 
@@ -56,43 +57,48 @@ pub struct LocalService {
 
 impl LocalData for LocalService {
     fn open(&self, caller: &Request<()>) -> Result<Box<dyn DataStream>, Status> {
-        let call = Call::new(&self.replicas, self.cluster.admit(caller)?);
+        let caller = self.cluster.admit(caller)?;
         let stopped = Box::pin(self.stopped.clone().cancelled_owned());
-        Ok(Box::new(LocalStream { call, stopped }))
+        Ok(Box::new(LocalStream { caller, handler: DataHandler::new(&self.replicas), stopped }))
     }
 }
 
 struct LocalStream {
-    call: Call,
+    caller: Caller,
+    handler: DataHandler,
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl DataStream for LocalStream {
     fn send(&mut self, request: DataRequest) {
-        self.call.accept(request);
+        self.handler.handle(request);
     }
 
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Option<DataReply>> {
-        if self.call.caller.is_foreign() || self.stopped.as_mut().poll(cx).is_ready() {
+        if self.caller.is_foreign() || self.stopped.as_mut().poll(cx).is_ready() {
             return Poll::Ready(None);
         }
-        self.call.queue.poll_message(cx).map(Some)
+        self.handler.queue.poll_message(cx).map(Some)
     }
 }
 
 /// The state of one proxy worker's stream: routes its batches to replicas and queues the replies for it.
-struct Call {
-    caller: Caller,
+pub struct DataHandler {
     replicas: Replicas,
     queue: Arc<ReplyQueue>,
 }
 
-impl Call {
-    fn new(replicas: &Replicas, caller: Caller) -> Self {
-        Self { caller, replicas: replicas.clone(), queue: Arc::default() }
+impl DataHandler {
+    fn new(replicas: &Replicas) -> Self {
+        Self { replicas: replicas.clone(), queue: Arc::default() }
     }
+}
 
-    fn accept(&self, message: DataRequest) {
+impl StreamHandler for DataHandler {
+    type Request = DataRequest;
+    type Reply = DataReply;
+
+    fn handle(&mut self, message: DataRequest) {
         for batch in message.batches {
             let incoming = Incoming::new(batch, self.queue.clone());
             match self.replicas.get(incoming.batch.group) {
@@ -101,39 +107,15 @@ impl Call {
             }
         }
     }
-}
 
-impl Drop for Call {
-    fn drop(&mut self) {
-        self.queue.close();
+    fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<DataReply, Status>> {
+        self.queue.poll_message(cx).map(Ok)
     }
 }
 
-/// The gRPC response stream to a proxy worker. Polling it also reads the proxy's requests, so one task serves
-/// both directions, and all replies queued between two polls are sent in one message.
-pub struct Replies {
-    call: Call,
-    requests: Streaming<DataRequest>,
-    ended: bool,
-}
-
-impl Stream for Replies {
-    type Item = Result<DataReply, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        while !self.ended {
-            match self.requests.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(message))) if !self.call.caller.is_foreign() => self.call.accept(message),
-                Poll::Ready(_) => self.ended = true,
-                Poll::Pending => break,
-            }
-        }
-        match self.call.queue.poll_message(cx) {
-            Poll::Ready(message) => Poll::Ready(Some(Ok(message))),
-            // The proxy has disconnected, so no client waits for the replies that are still in flight.
-            Poll::Pending if self.ended => Poll::Ready(None),
-            Poll::Pending => Poll::Pending,
-        }
+impl Drop for DataHandler {
+    fn drop(&mut self) {
+        self.queue.close();
     }
 }
 

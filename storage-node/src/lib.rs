@@ -14,6 +14,7 @@ mod group;
 mod metrics;
 mod node;
 mod options;
+mod proxy_stream;
 pub mod recover;
 
 pub use contents::{GroupContents, contents};

@@ -1,8 +1,8 @@
 //! Offline recovery: lists the replicas in the data directory of a stopped storage node, and makes one
 //! replica the only member of its group after the majority is permanently lost.
 
+mod read_only_disk;
 mod replay;
-mod shown;
 #[cfg(test)]
 mod tests;
 
@@ -22,8 +22,8 @@ use crate::{
     node::{GROUPS, LOG, Stopped, group_dir},
     options::Options,
 };
+use read_only_disk::ReadOnlyDisk;
 use replay::Replay;
-use shown::Shown;
 
 /// A description of the data directory of a stopped storage node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,17 +59,17 @@ pub struct StoredGroup {
 /// Describes the data directory of a stopped node without changing it.
 pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredNode> {
     let stopped = Stopped::find(data_dir)?;
-    let groups = apart(async || {
+    let groups = block_on_new_thread(async || {
         if !data_dir.join(GROUPS).exists() {
             return Ok(Vec::new());
         }
         let engine = engine(data_dir)?;
-        let log = open_log(Arc::new(Shown::new(data_dir.join(LOG))))?;
+        let log = open_log(Arc::new(ReadOnlyDisk::new(data_dir.join(LOG))))?;
         let mut groups = Vec::new();
         for group in engine.groups()? {
             if let Some(replica) = engine.replica_of(group)? {
-                let shown = show(&engine, log.group(group), group, replica).await;
-                groups.push(shown.with_context(|| format!("group {group}"))?);
+                let described = describe_group(&engine, log.group(group), group, replica).await;
+                groups.push(described.with_context(|| format!("group {group}"))?);
             }
         }
         anyhow::Ok(groups)
@@ -85,7 +85,12 @@ pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredNode> {
 
 /// Describes one stored replica. Starts Raft on it with elections disabled, so that openraft interprets the
 /// log.
-async fn show(engine: &Engine, log: GroupLog, group: u64, replica: u64) -> anyhow::Result<StoredGroup> {
+async fn describe_group(
+    engine: &Engine,
+    log: GroupLog,
+    group: u64,
+    replica: u64,
+) -> anyhow::Result<StoredGroup> {
     let state = Arc::new(Mutex::new(GroupState::open(engine.open_to_read(group)?)?));
     let config = raft_rocks::raft_config(Options::default().timings());
     let peers = Peers::new(Arc::new(grpc::dialer(&Env::real())), proto::OwnCluster::default());
@@ -126,7 +131,7 @@ pub fn go_on_alone(data_dir: &Path, group: u64) -> anyhow::Result<()> {
     let Applied { log_id, membership, .. } = stored_applied(&engine.open(group)?)?;
     // Record the cut-off first, or the old replicas would be added to the group again.
     CutOff::load(&group_dir(data_dir, group), replica)?.begin()?;
-    apart(async || {
+    block_on_new_thread(async || {
         let log = open_log(Arc::new(RealDisk::open(&data_dir.join(LOG))?))?;
         raft_rocks::make_only_voter(log.group(group), replica, (log_id, membership)).await
     })
@@ -148,7 +153,7 @@ fn open_log(disk: Arc<dyn Disk>) -> io::Result<LogStore> {
 
 /// Runs async `work` to completion on a new thread with its own runtime, because the caller may already be
 /// inside one.
-fn apart<T: Send, E: From<io::Error> + Send, F: Future<Output = Result<T, E>>>(
+fn block_on_new_thread<T: Send, E: From<io::Error> + Send, F: Future<Output = Result<T, E>>>(
     work: impl FnOnce() -> F + Send,
 ) -> Result<T, E> {
     thread::scope(|scope| {

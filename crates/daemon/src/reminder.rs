@@ -13,12 +13,14 @@ const INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Reminder {
     due_at: Instant,
+    /// The reason that was last passed to [`is_due_for`](Self::is_due_for).
+    reason: Option<String>,
 }
 
 impl Default for Reminder {
     /// Starts the timer for a wait that begins now.
     fn default() -> Self {
-        Self { due_at: Instant::now() + PATIENCE }
+        Self { due_at: Instant::now() + PATIENCE, reason: None }
     }
 }
 
@@ -33,6 +35,15 @@ impl Reminder {
         is_due
     }
 
+    /// Returns true if a log message with this reason is due, and then schedules the next one. A reason that
+    /// differs from the last one is due at once.
+    pub fn is_due_for(&mut self, reason: &str) -> bool {
+        if self.reason.as_deref() != Some(reason) {
+            *self = Self { due_at: Instant::now(), reason: Some(reason.to_owned()) };
+        }
+        self.is_due()
+    }
+
     /// Sleeps until a log message is due, and schedules the next one.
     pub async fn due(&mut self) {
         sleep_until(self.due_at).await;
@@ -43,6 +54,15 @@ impl Reminder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_new_reason_is_due_at_once() {
+        let mut reminder = Reminder::default();
+        let due = ["a", "a", "b", "b"].map(|reason| reminder.is_due_for(reason));
+        assert_eq!(due, [true, false, true, false]);
+        reminder.due_at = Instant::now();
+        assert!(reminder.is_due_for("b"));
+    }
 
     #[tokio::test]
     async fn each_time_counts_once() {

@@ -15,8 +15,8 @@ const PAGE_BYTES: usize = 1 << 20;
 pub struct Pages {
     db: Option<DB>,
     path: PathBuf,
-    next: Bound<Vec<u8>>,
-    done: bool,
+    /// The position at which the next page starts. `None` after the last page.
+    next: Option<Bound<Vec<u8>>>,
 }
 
 impl Pages {
@@ -28,15 +28,15 @@ impl Pages {
         checkpoint.create_checkpoint(&path).map_err(io::Error::other)?;
         let frozen =
             DB::open_for_read_only(&rocksdb::Options::default(), &path, false).map_err(io::Error::other)?;
-        Ok(Self { db: Some(frozen), path, next: Bound::Included(Vec::new()), done: false })
+        Ok(Self { db: Some(frozen), path, next: Some(Bound::Included(Vec::new())) })
     }
 
     /// Returns the next page of pairs in key order (length-prefixed key, length-prefixed value, …), or `None`
     /// at the end.
     pub fn next_page(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(db) = self.db.as_ref().filter(|_| !self.done) else { return Ok(None) };
+        let (Some(db), Some(next)) = (&self.db, &self.next) else { return Ok(None) };
         let mut iterator = db.raw_iterator();
-        match &self.next {
+        match next {
             Bound::Included(key) => iterator.seek(key),
             Bound::Excluded(key) => {
                 iterator.seek(key);
@@ -50,12 +50,12 @@ impl Pages {
         while page.len() < PAGE_BYTES {
             let Some((key, value)) = iterator.item() else {
                 iterator.status().map_err(io::Error::other)?;
-                self.done = true;
+                self.next = None;
                 break;
             };
             put_bytes(&mut page, key);
             put_bytes(&mut page, value);
-            self.next = Bound::Excluded(key.to_vec());
+            self.next = Some(Bound::Excluded(key.to_vec()));
             iterator.next();
         }
         Ok((!page.is_empty()).then(|| Bytes::from(page)))

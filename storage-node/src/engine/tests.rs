@@ -8,7 +8,7 @@ const KEYS: u32 = 10_000;
 const VALUE: [u8; 1000] = [7; 1000];
 
 #[test]
-fn what_a_snapshot_brings_is_compressed_and_has_filters() {
+fn snapshot_data_is_compressed_and_has_filters() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "lz4").unwrap();
     let mut builder = engine.open(1).unwrap().next_generation(&engine).unwrap();

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_told_on_the_channels_that_are_wanted() {
+    fn an_event_is_published_on_the_enabled_channels() {
         let told = |classes: &[u8]| {
             let wanted = Classes::parse(classes).unwrap();
             let announced = Announced::new(wanted, 3, b"k", Event::list("lpush"));

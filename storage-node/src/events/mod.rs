@@ -9,11 +9,11 @@
 //! - Events reach a stream in the order in which they took effect.
 //! - A stream whose proxy does not read its events is closed; it never delays another stream.
 
-mod book;
-mod changed;
+mod changed_keys;
 mod keyspace;
 mod outbox;
 mod service;
+mod subscriptions;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,12 +28,12 @@ use parking_lot::Mutex;
 use proto::v1::{Event, EventChanged, EventMessage, EventQuestion, EventTold, event, event_question::About};
 use tokio::sync::Notify;
 
-use book::Book;
-pub use book::{Full, Kind};
-pub use changed::ChangedKeys;
+pub use changed_keys::ChangedKeys;
 pub use keyspace::Announced;
 use outbox::Outbox;
 pub use service::{EventsService, watch_leadership};
+use subscriptions::Subscriptions;
+pub use subscriptions::{Full, Kind};
 
 /// The id of the proxy that published a message, and the id that this proxy gave the message.
 #[derive(Debug, Clone, Copy, Default)]
@@ -44,7 +44,7 @@ pub struct Origin {
 
 #[derive(Default)]
 struct State {
-    book: Book,
+    subscriptions: Subscriptions,
     streams: BTreeMap<u64, Arc<Outbox>>,
     last_stream: u64,
 }
@@ -74,8 +74,8 @@ impl Hub {
     fn leave(&self, stream: u64) {
         let mut state = self.state.lock();
         state.streams.remove(&stream);
-        state.book.drop_stream(stream);
-        self.broadcasts.store(state.book.has_prefixes(), Relaxed);
+        state.subscriptions.drop_stream(stream);
+        self.broadcasts.store(state.subscriptions.has_prefixes(), Relaxed);
     }
 
     /// Sets the number of clients on the proxy stream `stream` that subscribe to a topic. Zero unsubscribes
@@ -89,10 +89,10 @@ impl Hub {
         subscribers: u64,
     ) -> Result<(), Full> {
         let mut state = self.state.lock();
-        let was_in_use = !state.book.is_empty();
-        state.book.subscribe(stream, group, kind, name, subscribers)?;
+        let was_in_use = !state.subscriptions.is_empty();
+        state.subscriptions.subscribe(stream, group, kind, name, subscribers)?;
         if kind == Kind::Prefix {
-            self.broadcasts.store(state.book.has_prefixes(), Relaxed);
+            self.broadcasts.store(state.subscriptions.has_prefixes(), Relaxed);
         }
         if !was_in_use {
             self.in_use.notify_one();
@@ -103,8 +103,8 @@ impl Hub {
     /// Sends a message to all subscribers of its channel and returns the number of receiving clients.
     pub fn publish(&self, group: u64, kind: Kind, channel: Bytes, payload: Bytes, origin: Origin) -> u64 {
         let state = self.state.lock();
-        let audience = state.book.audience(group, kind, &channel);
-        for stream in &audience.streams {
+        let recipients = state.subscriptions.recipients(group, kind, &channel);
+        for stream in &recipients.streams {
             let Some(outbox) = state.streams.get(stream) else { continue };
             outbox.push(event::Event::Message(EventMessage {
                 group,
@@ -115,27 +115,27 @@ impl Hub {
                 id: origin.id,
             }));
         }
-        audience.receivers
+        recipients.receivers
     }
 
     /// Counts the clients that would receive a message on `channel`, from this node's subscriptions only. The
     /// leader of every group knows all patterns, but only the leader of a channel's slot knows that channel's
     /// subscribers.
     pub fn receivers(&self, group: u64, kind: Kind, channel: &[u8]) -> u64 {
-        self.state.lock().book.receivers(group, kind, channel)
+        self.state.lock().subscriptions.receivers(group, kind, channel)
     }
 
     /// Answers a `PUBSUB` query about the subscriptions of `group`. Returns `None` for an unknown query from
     /// a newer proxy.
-    fn told(&self, group: u64, kind: Kind, name: &[u8], question: &EventQuestion) -> Option<EventTold> {
+    fn query(&self, group: u64, kind: Kind, name: &[u8], question: &EventQuestion) -> Option<EventTold> {
         let about = About::try_from(question.about).ok()?;
-        let book = &self.state.lock().book;
+        let subscriptions = &self.state.lock().subscriptions;
         let counted = |count| EventTold { count, ..EventTold::default() };
         Some(match about {
-            About::Subscribers => counted(book.subscribers(group, kind, name)),
-            About::Count => counted(book.count(group, kind) as u64),
+            About::Subscribers => counted(subscriptions.subscribers(group, kind, name)),
+            About::Count => counted(subscriptions.count(group, kind) as u64),
             About::Names => {
-                let (names, next) = book.names(group, kind, name, &question.from);
+                let (names, next) = subscriptions.names(group, kind, name, &question.from);
                 EventTold { names, next: next.unwrap_or_default(), ..EventTold::default() }
             }
         })
@@ -143,7 +143,7 @@ impl Hub {
 
     /// Publishes keyspace notifications for keys of `group` to their subscribers.
     pub fn announce(&self, group: u64, events: &[Announced]) {
-        if !self.state.lock().book.has_group(group) {
+        if !self.state.lock().subscriptions.has_group(group) {
             return;
         }
         for (channel, payload) in events.iter().flat_map(Announced::messages) {
@@ -161,7 +161,7 @@ impl Hub {
     pub fn announce_changes(&self, group: u64, changed: &ChangedKeys) {
         let state = self.state.lock();
         let mut flushed = BTreeSet::new();
-        for (prefix, streams) in state.book.prefixes(group) {
+        for (prefix, streams) in state.subscriptions.prefixes(group) {
             let event = changed.event(group, prefix);
             for stream in streams {
                 let Some(outbox) = state.streams.get(&stream) else { continue };
@@ -179,8 +179,8 @@ impl Hub {
     /// Drops all subscriptions of a group that this node no longer leads, and notifies their streams.
     pub fn close(&self, group: u64) {
         let mut state = self.state.lock();
-        let streams = state.book.drop_group(group);
-        self.broadcasts.store(state.book.has_prefixes(), Relaxed);
+        let streams = state.subscriptions.drop_group(group);
+        self.broadcasts.store(state.subscriptions.has_prefixes(), Relaxed);
         for stream in streams {
             if let Some(outbox) = state.streams.get(&stream) {
                 outbox.push(event::Event::ClosedGroup(group));
@@ -190,15 +190,15 @@ impl Hub {
 
     /// Returns the ids of the groups that have at least one subscription.
     fn groups(&self) -> Vec<u64> {
-        self.state.lock().book.groups().collect()
+        self.state.lock().subscriptions.groups().collect()
     }
 }
 
 /// Returns the approximate memory size of a queued event, in bytes.
-fn weight(event: &event::Event) -> usize {
+fn memory_bytes(event: &event::Event) -> usize {
     let content = match event {
         event::Event::Message(message) => message.channel.len() + message.payload.len(),
-        event::Event::Changed(changed) => changed::weight(changed),
+        event::Event::Changed(changed) => changed_keys::memory_bytes(changed),
         event::Event::Answer(answer) => {
             let names = answer.told.iter().flat_map(|told| &told.names);
             names.map(|name| name.len() + size_of::<Bytes>()).sum()
@@ -226,7 +226,7 @@ mod tests {
         }
     }
 
-    fn say(hub: &Hub, channel: &'static [u8], text: &'static [u8]) -> u64 {
+    fn publish(hub: &Hub, channel: &'static [u8], text: &'static [u8]) -> u64 {
         let (channel, text) = (Bytes::from_static(channel), Bytes::from_static(text));
         hub.publish(GROUP, Kind::Channel, channel, text, Origin::default())
     }
@@ -247,23 +247,23 @@ mod tests {
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 2).unwrap();
         hub.subscribe(one, GROUP, Kind::Pattern, b"n*", 1).unwrap();
         hub.subscribe(two, GROUP, Kind::Pattern, b"*s", 3).unwrap();
-        assert_eq!(say(&hub, b"news", b"a"), 6);
-        assert_eq!(say(&hub, b"nothing", b"b"), 1);
-        assert_eq!(say(&hub, b"other", b"c"), 0);
+        assert_eq!(publish(&hub, b"news", b"a"), 6);
+        assert_eq!(publish(&hub, b"nothing", b"b"), 1);
+        assert_eq!(publish(&hub, b"other", b"c"), 0);
         assert_eq!(texts(&first), ["a", "b"]);
         assert_eq!(texts(&second), ["a"]);
     }
 
     #[test]
-    fn who_leaves_gets_nothing_and_is_not_counted() {
+    fn an_unsubscribed_stream_gets_nothing_and_is_not_counted() {
         let hub = Hub::default();
         let (one, first) = hub.join();
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 1).unwrap();
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 0).unwrap();
-        assert_eq!(say(&hub, b"news", b"a"), 0);
+        assert_eq!(publish(&hub, b"news", b"a"), 0);
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 1).unwrap();
         hub.leave(one);
-        assert_eq!(say(&hub, b"news", b"a"), 0);
+        assert_eq!(publish(&hub, b"news", b"a"), 0);
         assert!(texts(&first).is_empty() && hub.groups().is_empty());
     }
 
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_told_by_prefix_and_once_for_each() {
+    fn changes_are_sent_once_per_prefix() {
         let hub = Hub::default();
         let ((one, first), (two, second)) = (hub.join(), hub.join());
         assert!(!hub.broadcasts());
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_takes_nothing_is_ended() {
+    fn a_stream_that_is_not_read_is_closed() {
         let hub = Hub::default();
         let (one, first) = hub.join();
         hub.subscribe(one, GROUP, Kind::Channel, b"news", 1).unwrap();

@@ -9,7 +9,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use proto::v1::{Event, EventReply, event};
 
-use super::weight;
+use super::memory_bytes;
 
 /// The maximum number of queued bytes, not counting the largest event. Above it the proxy is assumed not to
 /// read, and its stream is closed.
@@ -43,7 +43,7 @@ impl Outbox {
         if queue.bytes > OUTBOX_BYTES_MAX + queue.longest {
             *queue = Queue { overrun: true, ..Queue::default() };
         } else {
-            let bytes = weight(&event);
+            let bytes = memory_bytes(&event);
             queue.bytes += bytes;
             queue.longest = queue.longest.max(bytes);
             queue.events.push_back(Event { event: Some(event) });
@@ -69,7 +69,7 @@ impl Outbox {
         while bytes < MESSAGE_BYTES
             && let Some(event) = queue.events.pop_front()
         {
-            bytes += event.event.as_ref().map_or(0, weight);
+            bytes += event.event.as_ref().map_or(0, memory_bytes);
             events.push(event);
         }
         queue.bytes -= bytes;

@@ -2,15 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    pin::Pin,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use futures::{Stream, StreamExt};
 use proto::{
-    Caller, OwnCluster,
+    OwnCluster,
     v1::{
         EventAnswer, EventItem, EventReply, EventRequest, EventTold, Refusal, TopicKind, event,
         event_item::Action, event_question::About, events_server::Events,
@@ -20,10 +18,13 @@ use tonic::{Request, Response, Status, Streaming};
 use topology::notifications;
 
 use super::{Hub, Kind, Origin, outbox::Outbox};
-use crate::node::Replicas;
+use crate::{
+    node::Replicas,
+    proxy_stream::{ProxyStream, StreamHandler},
+};
 
 /// The interval between checks that this node still leads the groups that have subscriptions here.
-const LOOK: Duration = Duration::from_millis(250);
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The gRPC service that passes the subscriptions and messages of proxies to the node's [`Hub`].
 pub struct EventsService {
@@ -40,7 +41,7 @@ impl EventsService {
 
 #[tonic::async_trait]
 impl Events for EventsService {
-    type StreamStream = Conversation;
+    type StreamStream = ProxyStream<EventsHandler>;
 
     async fn stream(
         &self,
@@ -48,23 +49,15 @@ impl Events for EventsService {
     ) -> Result<Response<Self::StreamStream>, Status> {
         let caller = self.cluster.admit(&request)?;
         let (number, outbox) = self.hub.join();
-        Ok(Response::new(Conversation {
-            caller,
-            requests: request.into_inner(),
-            replicas: self.replicas.clone(),
-            hub: self.hub.clone(),
-            number,
-            outbox,
-            refused: BTreeMap::new(),
-            ended: false,
-        }))
+        let (replicas, hub) = (self.replicas.clone(), self.hub.clone());
+        let handler = EventsHandler { replicas, hub, number, outbox, refused: BTreeMap::new() };
+        Ok(Response::new(ProxyStream::new(caller, request.into_inner(), handler)))
     }
 }
 
-/// The gRPC response stream of events to one proxy. Polling it also reads and handles the proxy's requests.
-pub struct Conversation {
-    caller: Caller,
-    requests: Streaming<EventRequest>,
+/// The state of one proxy's event stream: handles its subscriptions and messages, and queues the events for
+/// it.
+pub struct EventsHandler {
     replicas: Replicas,
     hub: Arc<Hub>,
     number: u64,
@@ -72,12 +65,11 @@ pub struct Conversation {
     /// The number of the proxy's last refused attempt, by group. Further items of that attempt are refused
     /// too, which keeps items in order.
     refused: BTreeMap<u64, u64>,
-    ended: bool,
 }
 
 /// The result of an accepted request item (subscribe, publish or query).
 #[derive(Default)]
-struct Taken {
+struct Accepted {
     /// The number of clients that received the message, if the item was a publish.
     receivers: u64,
     /// The answer, if the item was a `PUBSUB` query.
@@ -96,13 +88,16 @@ impl From<Refusal> for Refused {
     }
 }
 
-impl Conversation {
-    fn accept(&mut self, message: EventRequest) {
+impl StreamHandler for EventsHandler {
+    type Request = EventRequest;
+    type Reply = EventReply;
+
+    fn handle(&mut self, message: EventRequest) {
         for item in message.items {
             let mut answer =
                 EventAnswer { id: item.id, group: item.group, attempt: item.attempt, ..Default::default() };
-            match self.take(message.publisher, item) {
-                Ok(Taken { receivers, told }) => (answer.receivers, answer.told) = (receivers, told),
+            match self.accept(message.publisher, item) {
+                Ok(Accepted { receivers, told }) => (answer.receivers, answer.told) = (receivers, told),
                 Err(refused) => {
                     answer.refusal = refused.reason.into();
                     answer.leader_hint = refused.leader_hint;
@@ -112,13 +107,27 @@ impl Conversation {
         }
     }
 
-    fn take(&mut self, publisher: u64, item: EventItem) -> Result<Taken, Refused> {
+    fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Result<EventReply, Status>> {
+        self.outbox.poll_message(cx).map(|reply| {
+            reply.ok_or_else(|| {
+                tracing::warn!(
+                    stream = self.number,
+                    "closing the stream of a proxy that does not read its events"
+                );
+                Status::resource_exhausted("events are not taken")
+            })
+        })
+    }
+}
+
+impl EventsHandler {
+    fn accept(&mut self, publisher: u64, item: EventItem) -> Result<Accepted, Refused> {
         let (group, attempt) = (item.group, item.attempt);
-        let is_behind_a_refused_one = self.refused.get(&group).is_some_and(|&last| attempt <= last);
-        if is_behind_a_refused_one {
+        let follows_refused = self.refused.get(&group).is_some_and(|&last| attempt <= last);
+        if follows_refused {
             return Err(Refusal::NotLeader.into());
         }
-        if let Err(refused) = self.may_take(&item) {
+        if let Err(refused) = self.check_accept(&item) {
             self.refused.insert(group, attempt);
             return Err(refused);
         }
@@ -126,28 +135,28 @@ impl Conversation {
         match item.action {
             Some(Action::Subscribers(count)) => {
                 let subscribed = self.hub.subscribe(self.number, group, kind, &item.name, count);
-                subscribed.map(|()| Taken::default()).map_err(|_full| Refusal::Overloaded.into())
+                subscribed.map(|()| Accepted::default()).map_err(|_full| Refusal::Overloaded.into())
             }
             Some(Action::Payload(payload)) => {
                 let origin = Origin { publisher, id: item.id };
                 let receivers = self.hub.publish(group, kind, item.name, payload, origin);
-                Ok(Taken { receivers, told: None })
+                Ok(Accepted { receivers, told: None })
             }
             Some(Action::Question(question)) => {
-                let told = self.hub.told(group, kind, &item.name, &question);
-                Ok(Taken { receivers: 0, told })
+                let told = self.hub.query(group, kind, &item.name, &question);
+                Ok(Accepted { receivers: 0, told })
             }
             // An unknown action from a newer proxy is acknowledged and ignored.
-            None => Ok(Taken::default()),
+            None => Ok(Accepted::default()),
         }
     }
 
-    fn may_take(&self, item: &EventItem) -> Result<(), Refused> {
+    fn check_accept(&self, item: &EventItem) -> Result<(), Refused> {
         let replica = self.replicas.get(item.group).ok_or(Refusal::UnknownGroup)?;
         if !replica.leads_alone() {
             return Err(Refused { reason: Refusal::NotLeader, leader_hint: replica.leader_hint() });
         }
-        if meets_at_its_slot(item) && !replica.owns(topology::slot_of(&item.name)) {
+        if is_routed_by_slot(item) && !replica.owns(topology::slot_of(&item.name)) {
             return Err(Refusal::WrongGroup.into());
         }
         Ok(())
@@ -155,7 +164,7 @@ impl Conversation {
 }
 
 /// Returns true if only the group that owns the slot of the topic's name may accept this item.
-fn meets_at_its_slot(item: &EventItem) -> bool {
+fn is_routed_by_slot(item: &EventItem) -> bool {
     match (item.kind(), &item.action) {
         (_, Some(Action::Question(question))) => question.about() == About::Subscribers,
         (TopicKind::Pattern | TopicKind::Prefix, _) => false,
@@ -165,34 +174,7 @@ fn meets_at_its_slot(item: &EventItem) -> bool {
     }
 }
 
-impl Stream for Conversation {
-    type Item = Result<EventReply, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        while !self.ended {
-            match self.requests.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(message))) if !self.caller.is_foreign() => self.accept(message),
-                Poll::Ready(_) => self.ended = true,
-                Poll::Pending => break,
-            }
-        }
-        match self.outbox.poll_message(cx) {
-            Poll::Ready(Some(reply)) => Poll::Ready(Some(Ok(reply))),
-            Poll::Ready(None) => {
-                tracing::warn!(
-                    stream = self.number,
-                    "closing the stream of a proxy that does not read its events"
-                );
-                self.ended = true;
-                Poll::Ready(Some(Err(Status::resource_exhausted("events are not taken"))))
-            }
-            Poll::Pending if self.ended => Poll::Ready(None),
-            Poll::Pending => Poll::Pending,
-        }
-    }
-}
-
-impl Drop for Conversation {
+impl Drop for EventsHandler {
     fn drop(&mut self) {
         self.hub.leave(self.number);
     }
@@ -203,19 +185,22 @@ impl Drop for Conversation {
 pub async fn watch_leadership(hub: Arc<Hub>, replicas: Replicas) {
     loop {
         hub.in_use.notified().await;
-        let mut doubtful: Vec<u64> = Vec::new();
+        let mut without_lease_before: Vec<u64> = Vec::new();
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
             let groups = hub.groups();
             if groups.is_empty() {
                 break;
             }
             let leads = |group: &u64| replicas.get(*group).is_some_and(|replica| replica.leads_alone());
-            let in_doubt: Vec<u64> = groups.into_iter().filter(|group| !leads(group)).collect();
+            let without_lease: Vec<u64> = groups.into_iter().filter(|group| !leads(group)).collect();
             // Close a group only after two failed checks in a row, because a lease may lapse briefly on a
             // busy machine.
-            in_doubt.iter().filter(|group| doubtful.contains(group)).for_each(|&group| hub.close(group));
-            doubtful = in_doubt;
+            without_lease
+                .iter()
+                .filter(|group| without_lease_before.contains(group))
+                .for_each(|&group| hub.close(group));
+            without_lease_before = without_lease;
         }
     }
 }

@@ -19,26 +19,29 @@ use anyhow::Context;
 use daemon::{
     env::{Entropy, Env},
     meta_client::{MetaClient, Refused},
+    reminder::Reminder,
 };
 use proto::{
     OwnCluster,
     v1::{RegisterStorageRequest, RegisterStorageResponse, StoreStanding},
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::{
-    home::{self, Found, Home},
+    data_dir::{self, DataDir, Inspection},
     identity::Identity,
 };
 use crate::{faults::Faults, options::Options};
 
 /// The time after which a node with an existing data directory starts without meta's approval.
-const META_PATIENCE: Duration = Duration::from_secs(5);
-const ASK_AGAIN: Duration = Duration::from_millis(1_500);
-const REMIND_EVERY: Duration = Duration::from_secs(10);
+const META_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two registrations of a node that meta makes wait.
+const RETRY_PAUSE: Duration = Duration::from_millis(1_500);
+/// The time after which a new node stops waiting for meta's reply and inspects its data directory again.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which a running node registers a new start with meta. Copies of its disk from before that
 /// start are then recognized as older copies.
-const RENEW_EVERY: Duration = Duration::from_secs(600);
+const RENEW_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Registers one storage node and its data directory with meta.
 pub struct Admission {
@@ -53,16 +56,24 @@ pub struct Admission {
 
 /// A data directory that the node may open.
 pub struct Admitted {
-    pub home: Home,
-    /// True if meta has accepted the directory. If false, the directory may be an older copy.
-    pub is_confirmed: bool,
-    /// True if the directory has just been initialized for a new node.
-    pub is_new: bool,
+    pub data_dir: DataDir,
+    pub approval: Approval,
+}
+
+/// Meta's approval of a data directory that the node opens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Approval {
+    /// Meta has not replied yet, so the directory may be an older copy.
+    Pending,
+    /// Meta has accepted the existing directory as the newest copy.
+    Existing,
+    /// Meta has accepted a new node, whose directory has just been initialized.
+    New,
 }
 
 /// The reason why a node cannot continue with the data directory that it found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lack {
+enum DirProblem {
     Missing,
     Empty,
     Outdated,
@@ -93,85 +104,97 @@ impl Admission {
 
     /// Waits until the node has a data directory that it may open, and returns that directory.
     pub async fn admit(&self) -> anyhow::Result<Admitted> {
-        let (mut newcomer, mut reminder) = (Identity::new(&*self.entropy), Reminder::default());
-        let mut patience = META_PATIENCE;
+        let (mut new_identity, mut reminder) = (Identity::new(&*self.entropy), Reminder::default());
+        let mut meta_timeout = META_TIMEOUT;
         // A store that was given up is never accepted again, so meta is not asked about it twice.
         let mut given_up = None;
         loop {
-            let (found, lack) = match home::look(&self.dir)? {
-                Found::Vacant(vacant) if vacant.is_missing() => (Found::Vacant(vacant), Lack::Missing),
-                Found::Vacant(vacant) => (Found::Vacant(vacant), Lack::Empty),
-                Found::Home(home) if given_up == Some(home.identity().store_id) => {
-                    (Found::Home(home), Lack::Replaced)
+            let (found, problem) = match data_dir::inspect(&self.dir)? {
+                Inspection::Uninitialized(uninitialized) if uninitialized.is_missing() => {
+                    (Inspection::Uninitialized(uninitialized), DirProblem::Missing)
                 }
-                Found::Home(mut home) => {
-                    self.cluster.learn(&home.identity().cluster_id);
-                    let Ok(standing) = timeout(patience, self.go_on(&mut home)).await else {
+                Inspection::Uninitialized(uninitialized) => {
+                    (Inspection::Uninitialized(uninitialized), DirProblem::Empty)
+                }
+                Inspection::Initialized(data_dir) if given_up == Some(data_dir.identity().store_id) => {
+                    (Inspection::Initialized(data_dir), DirProblem::Replaced)
+                }
+                Inspection::Initialized(mut data_dir) => {
+                    self.cluster.learn(&data_dir.identity().cluster_id);
+                    let Ok(verdict) = timeout(meta_timeout, self.register_new_start(&mut data_dir)).await
+                    else {
                         tracing::warn!(
                             "meta has not accepted this node yet: starting anyway, but it will not vote or lead \
                              until it is accepted"
                         );
-                        return Ok(Admitted { home, is_confirmed: false, is_new: false });
+                        return Ok(Admitted { data_dir, approval: Approval::Pending });
                     };
-                    let lack = match standing? {
+                    let problem = match verdict? {
                         StoreStanding::StoreAccepted => {
-                            return Ok(Admitted { home, is_confirmed: true, is_new: false });
+                            return Ok(Admitted { data_dir, approval: Approval::Existing });
                         }
-                        StoreStanding::StoreWaits => Lack::Unknown,
+                        StoreStanding::StoreWaits => DirProblem::Unknown,
                         StoreStanding::StoreReplaced => {
-                            given_up = Some(home.identity().store_id);
-                            Lack::Replaced
+                            given_up = Some(data_dir.identity().store_id);
+                            DirProblem::Replaced
                         }
-                        StoreStanding::StoreOutdated => Lack::Outdated,
+                        StoreStanding::StoreOutdated => DirProblem::Outdated,
                     };
-                    (Found::Home(home), lack)
+                    (Inspection::Initialized(data_dir), problem)
                 }
             };
-            if matches!(found, Found::Home(_)) {
+            if matches!(found, Inspection::Initialized(_)) {
                 // Meta has rejected this directory, so the node must not start with it even if meta stops
                 // answering.
-                patience = Duration::MAX;
+                meta_timeout = Duration::MAX;
             }
-            let standing = if lack == Lack::Unknown {
+            let verdict = if problem == DirProblem::Unknown {
                 StoreStanding::StoreWaits
             } else {
                 // Time out and check the directory again: its disk may be mounted while meta is unreachable.
-                let Ok(answer) = timeout(REMIND_EVERY, self.register(&newcomer)).await else { continue };
+                let Ok(answer) = timeout(REGISTER_TIMEOUT, self.register(&new_identity)).await else {
+                    continue;
+                };
                 let answer = answer?;
-                newcomer = newcomer.accepted(&answer.cluster_id)?;
+                new_identity = new_identity.accepted(&answer.cluster_id)?;
                 answer.standing()
             };
-            match standing {
+            match verdict {
                 StoreStanding::StoreAccepted => {
-                    let home = self.begin(found, newcomer)?;
-                    return Ok(Admitted { home, is_confirmed: true, is_new: true });
+                    let data_dir = self.initialize_dir(found, new_identity)?;
+                    return Ok(Admitted { data_dir, approval: Approval::New });
                 }
-                StoreStanding::StoreWaits => reminder.say(lack.explained(&self.dir, &self.name)),
+                StoreStanding::StoreWaits => {
+                    let reason = problem.explain(&self.dir, &self.name);
+                    if reminder.is_due_for(&reason) {
+                        tracing::warn!("{reason}");
+                    }
+                }
                 // Meta gave up the new store before it held any data, so try again with another identity.
                 StoreStanding::StoreReplaced | StoreStanding::StoreOutdated => {
-                    newcomer = Identity::new(&*self.entropy);
+                    new_identity = Identity::new(&*self.entropy);
                 }
             }
-            sleep(ASK_AGAIN).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Initializes the data directory for a new node, moving any old data aside.
-    fn begin(&self, found: Found, identity: Identity) -> anyhow::Result<Home> {
+    fn initialize_dir(&self, found: Inspection, identity: Identity) -> anyhow::Result<DataDir> {
         let (store, dir) = (identity.store_id, self.dir.display());
         match found {
-            Found::Vacant(vacant) => {
+            Inspection::Uninitialized(uninitialized) => {
                 tracing::info!(store, "joins as a new storage node, with its data in {dir}");
-                vacant.settle(identity)
+                uninitialized.initialize(identity)
             }
-            Found::Home(home) => {
-                let (home, aside) = home.begin_anew(identity)?;
+            Inspection::Initialized(data_dir) => {
+                let (data_dir, aside) = data_dir.reinitialize(identity)?;
                 tracing::warn!(
                     store,
                     "joins as a new storage node; its old data is in {}, which may be deleted",
                     aside.display()
                 );
-                Ok(home)
+                Ok(data_dir)
             }
         }
     }
@@ -179,28 +202,28 @@ impl Admission {
     /// Registers a new start of an existing data directory with meta and returns meta's verdict. If the
     /// previous start is not known to be accepted, that start is registered first, and a new one is recorded
     /// only if meta accepts it.
-    async fn go_on(&self, home: &mut Home) -> anyhow::Result<StoreStanding> {
-        let identity = home.identity();
+    async fn register_new_start(&self, data_dir: &mut DataDir) -> anyhow::Result<StoreStanding> {
+        let identity = data_dir.identity();
         if identity.start.is_some() && !identity.start_accepted {
-            let standing = self.tell(home).await?;
-            if standing != StoreStanding::StoreAccepted {
-                return Ok(standing);
+            let verdict = self.register_last_start(data_dir).await?;
+            if verdict != StoreStanding::StoreAccepted {
+                return Ok(verdict);
             }
         }
-        home.start_again(&*self.entropy)?;
-        self.tell(home).await
+        data_dir.record_start(&*self.entropy)?;
+        self.register_last_start(data_dir).await
     }
 
-    async fn tell(&self, home: &mut Home) -> anyhow::Result<StoreStanding> {
-        let response = self.register(home.identity()).await?;
-        let standing = match response.standing() {
+    async fn register_last_start(&self, data_dir: &mut DataDir) -> anyhow::Result<StoreStanding> {
+        let response = self.register(data_dir.identity()).await?;
+        let verdict = match response.standing() {
             StoreStanding::StoreOutdated if self.faults.older_copy => StoreStanding::StoreAccepted,
-            standing => standing,
+            verdict => verdict,
         };
-        if standing == StoreStanding::StoreAccepted {
-            home.accepted(&response.cluster_id)?;
+        if verdict == StoreStanding::StoreAccepted {
+            data_dir.record_accepted(&response.cluster_id)?;
         }
-        Ok(standing)
+        Ok(verdict)
     }
 
     async fn register(&self, identity: &Identity) -> Result<RegisterStorageResponse, Refused> {
@@ -219,24 +242,24 @@ impl Admission {
 
     /// Registers a new start for a node that is already running. Returns true if meta still accepts its data
     /// directory.
-    pub async fn confirm(&self, home: &mut Home) -> anyhow::Result<bool> {
-        let standing = self.go_on(home).await?;
-        if standing != StoreStanding::StoreAccepted {
+    pub async fn confirm(&self, data_dir: &mut DataDir) -> anyhow::Result<bool> {
+        let verdict = self.register_new_start(data_dir).await?;
+        if verdict != StoreStanding::StoreAccepted {
             tracing::warn!(
-                ?standing,
+                ?verdict,
                 "meta rejected the data in {}: stopping all replicas",
                 self.dir.display()
             );
         }
-        Ok(standing == StoreStanding::StoreAccepted)
+        Ok(verdict == StoreStanding::StoreAccepted)
     }
 
     /// Registers a new start with meta periodically while the node runs. Returns when meta rejects the data
     /// directory.
-    pub async fn renew(&self, home: &mut Home) -> anyhow::Result<()> {
+    pub async fn renew(&self, data_dir: &mut DataDir) -> anyhow::Result<()> {
         loop {
-            sleep(RENEW_EVERY).await;
-            match self.confirm(home).await {
+            sleep(RENEW_INTERVAL).await;
+            match self.confirm(data_dir).await {
                 Ok(true) => {}
                 Ok(false) => return Ok(()),
                 Err(error) if error.is::<Refused>() => return Err(error),
@@ -247,9 +270,9 @@ impl Admission {
     }
 }
 
-impl Lack {
+impl DirProblem {
     /// Returns the log message that explains why the node waits and what the operator can do.
-    fn explained(self, dir: &Path, name: &str) -> String {
+    fn explain(self, dir: &Path, name: &str) -> String {
         let dir = dir.display();
         let replace = format!("`miraft cluster storage replace {name}`");
         match self {
@@ -269,20 +292,6 @@ impl Lack {
                 "waits because storage node {name} has its data in another directory than {dir}: start it with that one, \
                  or run {replace} if the data is lost"
             ),
-        }
-    }
-}
-
-/// Logs why the node waits: at once when the reason changes, and then periodically.
-#[derive(Default)]
-struct Reminder(Option<(String, Instant)>);
-
-impl Reminder {
-    fn say(&mut self, reason: String) {
-        let is_due = |(last, at): &(String, Instant)| *last != reason || at.elapsed() >= REMIND_EVERY;
-        if self.0.as_ref().is_none_or(is_due) {
-            tracing::warn!("{reason}");
-            self.0 = Some((reason, Instant::now()));
         }
     }
 }

@@ -12,7 +12,7 @@ use topology::{ClusterState, Group, GroupId, StoreId};
 ///
 /// Only the store that leads the most groups transfers, one group at a time, until no store on another host
 /// leads two fewer. Returns `None` while any group has no leader or is changing its members.
-pub fn surplus(
+pub fn next_transfer(
     state: &ClusterState,
     leaders: &BTreeMap<GroupId, StoreId>,
     own: StoreId,
@@ -20,7 +20,7 @@ pub fn surplus(
 ) -> Option<(GroupId, StoreId)> {
     let mut led: BTreeMap<StoreId, usize> = BTreeMap::new();
     for (id, group) in &state.groups {
-        let leader = leaders.get(id).filter(|leader| is_calm(group, **leader))?;
+        let leader = leaders.get(id).filter(|leader| is_stable(group, **leader))?;
         *led.entry(*leader).or_default() += 1;
     }
     let (&busiest, &most) = led.iter().max_by_key(|(store, count)| (**count, Reverse(**store)))?;
@@ -37,7 +37,7 @@ pub fn surplus(
     moves.filter(|(_, store)| may_take(store)).min_by_key(|(_, store)| count(*store))
 }
 
-fn is_calm(group: &Group, leader: StoreId) -> bool {
+fn is_stable(group: &Group, leader: StoreId) -> bool {
     group.formed && group.leaving.is_empty() && group.replicas.iter().any(|replica| replica.store == leader)
 }
 
@@ -78,7 +78,7 @@ mod tests {
     fn settled(state: &ClusterState, stores: &[u64], may_lead: impl Fn(StoreId) -> bool) -> Vec<usize> {
         let mut leaders = led_by(state, stores);
         let next = |leaders: &BTreeMap<GroupId, StoreId>| {
-            let moves = state.stores.keys().filter_map(|&own| surplus(state, leaders, own, &may_lead));
+            let moves = state.stores.keys().filter_map(|&own| next_transfer(state, leaders, own, &may_lead));
             let moves: Vec<_> = moves.collect();
             assert!(moves.len() <= 1, "one at a time: {moves:?}");
             moves.first().copied()
@@ -108,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_moves_while_anything_is_on_its_way() {
+    fn nothing_is_transferred_while_a_group_is_unstable() {
         let mut state = state(&["a", "b", "c"], 3);
         let leaders = led_by(&state, &[1, 1, 1]);
         let moves = |state: &ClusterState, leaders: &BTreeMap<GroupId, StoreId>| {
-            surplus(state, leaders, StoreId(1), |_| true).is_some()
+            next_transfer(state, leaders, StoreId(1), |_| true).is_some()
         };
         assert!(moves(&state, &leaders));
         assert!(!moves(&state, &led_by(&state, &[1, 1])), "a group has no leader");

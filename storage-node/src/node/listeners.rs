@@ -15,7 +15,7 @@ use raft_rocks::PeerService;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::{Addresses, setup::Served};
+use super::{Addresses, setup::NodeState};
 use crate::{
     data_service::{DataService, LocalService},
     events::EventsService,
@@ -32,31 +32,31 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Binds the listeners and serves requests until `end` is cancelled. Replicas may be added to `served`
+    /// Binds the listeners and serves requests until `end` is cancelled. Replicas may be added to `state`
     /// later.
     pub async fn start(
         options: &Options,
         env: &Env,
-        served: &Served,
+        state: &NodeState,
         readiness: &Readiness,
         end: &CancellationToken,
     ) -> anyhow::Result<Self> {
         let listener = env.net.bind(&options.listen).await;
-        let listener = listener.map_err(|error| refused("listen", &options.listen, &error))?;
+        let listener = listener.map_err(|error| bind_error("listen", &options.listen, &error))?;
         let rpc = listener.local_addr()?;
         let advertise = grpc::advertised(&options.advertise, rpc)?;
         let http = match &options.http_listen {
             Some(addr) => {
-                let registry = crate::metrics::registry(served.replicas.clone());
+                let registry = crate::metrics::registry(state.replicas.clone());
                 let bound = http::start(env, addr, registry, readiness.clone(), end.clone()).await;
-                Some(bound.map_err(|error| refused("http_listen", addr, &error))?)
+                Some(bound.map_err(|error| bind_error("http_listen", addr, &error))?)
             }
             None => None,
         };
-        let cluster = served.registry.cluster().clone();
-        let local = LocalService { replicas: served.replicas.clone(), cluster, stopped: end.clone() };
+        let cluster = state.registry.cluster().clone();
+        let local = LocalService { replicas: state.replicas.clone(), cluster, stopped: end.clone() };
         let local = env.local.add(&advertise, Arc::new(local));
-        let server = tokio::spawn(serve(listener, served.clone(), end.clone()));
+        let server = tokio::spawn(serve(listener, state.clone(), end.clone()));
         Ok(Self { addresses: Addresses { rpc, http }, advertise, server, _local: local })
     }
 
@@ -66,8 +66,8 @@ impl Listeners {
     }
 }
 
-async fn serve(listener: Box<dyn Listener>, served: Served, end: CancellationToken) {
-    let Served { replicas, registry, events } = served;
+async fn serve(listener: Box<dyn Listener>, state: NodeState, end: CancellationToken) {
+    let NodeState { replicas, registry, events } = state;
     let cluster = registry.cluster().clone();
     let router = grpc::server()
         .add_service(
@@ -87,7 +87,7 @@ async fn serve(listener: Box<dyn Listener>, served: Served, end: CancellationTok
 }
 
 /// Turns a failure to bind an address into an error that names the option to change.
-fn refused(option: &str, addr: &str, error: &io::Error) -> anyhow::Error {
+fn bind_error(option: &str, addr: &str, error: &io::Error) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::AddrInUse => anyhow!(
             "cannot listen on {addr}, which is in use by another process: stop that one, or choose another port with \
@@ -102,13 +102,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_cannot_listen_is_told_what_to_change() {
-        let taken = refused("http_listen", "h:1", &io::ErrorKind::AddrInUse.into()).to_string();
+    fn a_bind_error_names_the_option_to_change() {
+        let taken = bind_error("http_listen", "h:1", &io::ErrorKind::AddrInUse.into()).to_string();
         assert!(
             taken.contains("h:1") && taken.ends_with("choose another port with `http_listen`"),
             "{taken}"
         );
-        let foreign = refused("listen", "h:1", &io::ErrorKind::AddrNotAvailable.into()).to_string();
+        let foreign = bind_error("listen", "h:1", &io::ErrorKind::AddrNotAvailable.into()).to_string();
         assert!(foreign.contains("h:1") && foreign.ends_with("correct the option `listen`"), "{foreign}");
     }
 }

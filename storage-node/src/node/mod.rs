@@ -3,21 +3,21 @@
 //! A node starts in this order:
 //!
 //! - bind the listeners ([`listeners`]);
-//! - inspect the data directory ([`home`]) and ask meta whether it may be used ([`admission`]);
-//! - open the log and RocksDB ([`setup`]) and start the replicas ([`member`]).
+//! - inspect the data directory ([`data_dir`]) and ask meta whether it may be used ([`admission`]);
+//! - open the log and RocksDB ([`setup`]) and start the replicas ([`running`]).
 //!
 //! If meta rejects the directory while the node runs, the node returns to the second step.
 
 mod admission;
 mod balance;
+mod data_dir;
 mod disk;
-mod home;
 mod identity;
 mod listeners;
-mod member;
 mod reconcile;
 mod replicas;
 mod report;
+mod running;
 mod setup;
 
 use std::{net::SocketAddr, time::Duration};
@@ -25,7 +25,7 @@ use std::{net::SocketAddr, time::Duration};
 use anyhow::Context;
 use daemon::{env::Env, http::Readiness};
 use futures::future::LocalBoxFuture;
-use raft_rocks::{LogStore, StandIn};
+use raft_rocks::{HeartbeatWatchdog, LogStore};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -34,14 +34,14 @@ use crate::{
     group::{Blocking, ReplicaConfig},
     options::Options,
 };
-use admission::Admission;
-pub(crate) use home::{GROUPS, LOG, Stopped, group_dir};
+use admission::{Admission, Approval};
+pub(crate) use data_dir::{GROUPS, LOG, Stopped, group_dir};
 use listeners::Listeners;
-use member::Node;
 pub use replicas::Replicas;
+use running::Node;
 #[cfg(test)]
 pub(crate) use setup::replica_config;
-use setup::{Served, open_log};
+use setup::{NodeState, open_log};
 
 /// The addresses on which a started node listens.
 #[derive(Debug, Clone)]
@@ -96,25 +96,25 @@ pub fn run_with(
     started: Started,
     stop: CancellationToken,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(live(options, env, switches, started, stop))
+    Box::pin(run_node(options, env, switches, started, stop))
 }
 
-async fn live(
+async fn run_node(
     options: Options,
     env: Env,
     mut switches: TestSwitches,
     started: Started,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let (served, readiness) = (Served::new(&options, &env), Readiness::default());
+    let (state, readiness) = (NodeState::new(&options, &env), Readiness::default());
     // The listeners have their own token: proxies and peers must be served until leadership has been
     // transferred.
     let serving = CancellationToken::new();
     let _end = serving.clone().drop_guard();
-    let listeners = Listeners::start(&options, &env, &served, &readiness, &serving).await?;
+    let listeners = Listeners::start(&options, &env, &state, &readiness, &serving).await?;
     started(listeners.addresses.clone());
 
-    let cluster = served.registry.cluster().clone();
+    let cluster = state.registry.cluster().clone();
     let admission = Admission::new(&options, &env, cluster, &listeners.advertise, switches.faults)?;
     let is_simulated = switches.log_disk.is_some();
     let mut simulated_log = None::<LogStore>;
@@ -125,24 +125,24 @@ async fn live(
         };
         let log = simulated_log.map_or_else(|| open_log(&options, &mut switches), Ok)?;
         simulated_log = is_simulated.then(|| log.clone());
-        if admitted.is_new {
+        if admitted.approval == Approval::New {
             // A simulated disk lies outside the data directory, so the previous node's log must be cleared
             // explicitly.
             for group in log.recovered_groups() {
                 log.remove_group(group).await?;
             }
         }
-        let config = served.open(options.clone(), &env, log, &switches)?;
+        let config = state.open(options.clone(), &env, log, &switches)?;
         // This token stops the background tasks when the node's main loop returns.
-        let living = serving.child_token();
-        let stand_in = keep_alive(&config, &served.replicas, &living)?;
-        let store = admitted.home.identity().store_id;
-        let node = Node::new(config, served.replicas.clone(), store, readiness.clone());
-        let lost = node.live(&admission, admitted, &stop).await?;
-        living.cancel();
-        drop(stand_in);
-        if let Some(lost) = lost {
-            lost.closed().await?;
+        let background = serving.child_token();
+        let watchdog = spawn_background_tasks(&config, &state.replicas, &background)?;
+        let store = admitted.data_dir.identity().store_id;
+        let node = Node::new(config, state.replicas.clone(), store, readiness.clone());
+        let rejected = node.run(&admission, admitted, &stop).await?;
+        background.cancel();
+        drop(watchdog);
+        if let Some(rejected) = rejected {
+            rejected.closed().await?;
         }
     }
     serving.cancel();
@@ -152,27 +152,27 @@ async fn live(
 
 /// Starts the node's background tasks (Raft heartbeats, pub/sub leadership check, disk monitor), which run
 /// until `end` is cancelled.
-fn keep_alive(
+fn spawn_background_tasks(
     config: &ReplicaConfig,
     replicas: &Replicas,
     end: &CancellationToken,
-) -> anyhow::Result<Option<StandIn>> {
+) -> anyhow::Result<Option<HeartbeatWatchdog>> {
     let heartbeat = config.options.timings().heartbeat;
-    let pulse = raft_rocks::keep_pulse(config.registry.clone(), heartbeat);
-    tokio::spawn(end.clone().run_until_cancelled_owned(pulse));
+    let timer = raft_rocks::keep_pulse(config.registry.clone(), heartbeat);
+    tokio::spawn(end.clone().run_until_cancelled_owned(timer));
     let watching = watch_leadership(config.events.clone(), replicas.clone());
     tokio::spawn(end.clone().run_until_cancelled_owned(watching));
     let guarding = disk::guard(config.clone(), replicas.clone());
     tokio::spawn(end.clone().run_until_cancelled_owned(guarding));
-    stand_in(config, heartbeat)
+    start_watchdog(config, heartbeat)
 }
 
 /// Starts the thread that sends heartbeats while the main thread is busy. Returns `None` in the
 /// single-threaded simulation.
-fn stand_in(config: &ReplicaConfig, heartbeat: Duration) -> anyhow::Result<Option<StandIn>> {
+fn start_watchdog(config: &ReplicaConfig, heartbeat: Duration) -> anyhow::Result<Option<HeartbeatWatchdog>> {
     if config.blocking == Blocking::Inline {
         return Ok(None);
     }
-    let started = StandIn::start(config.registry.clone(), heartbeat, &config.peers);
+    let started = HeartbeatWatchdog::start(config.registry.clone(), heartbeat, &config.peers);
     started.map(Some).context("cannot start a thread")
 }

@@ -16,16 +16,16 @@ use raft_rocks::{Member, NodeId};
 use tokio::time::Instant;
 use topology::{ClusterState, Group, GroupId, ReplicaId, StoreId};
 
-use super::{Replicas, balance::surplus, home::group_dir};
+use super::{Replicas, balance::next_transfer, data_dir::group_dir};
 use crate::group::{Assigned, CutOff, Desired, Replica, ReplicaConfig};
 
 /// The delay between the attempts of a new group's replicas to initialize it. The first replica tries at
 /// once, and each further one this much later, in case the earlier ones are down.
-const FORM_AFTER: Duration = Duration::from_secs(2);
+const INITIALIZE_STAGGER: Duration = Duration::from_secs(2);
 /// The delay before retrying replicas that could not be started or deleted.
-const TRY_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which a node checks whether it should transfer leadership of a group to balance the load.
-const BALANCE_EVERY: Duration = Duration::from_secs(30);
+const BALANCE_INTERVAL: Duration = Duration::from_secs(30);
 
 pub struct Reconciler {
     config: ReplicaConfig,
@@ -39,11 +39,11 @@ pub struct Reconciler {
     /// The groups that may hold data here but that meta does not know. Each is logged only once.
     unknown: BTreeSet<GroupId>,
     /// The time of the last attempt to start missing replicas.
-    tried: Instant,
+    last_start_attempt: Instant,
     /// The store that leads each group, as last reported by meta.
     leaders: BTreeMap<GroupId, StoreId>,
     /// The time of the last check of the leader balance.
-    balanced: Instant,
+    last_balance_check: Instant,
 }
 
 impl Reconciler {
@@ -56,9 +56,9 @@ impl Reconciler {
             libraries: Arc::default(),
             unformed: BTreeMap::new(),
             unknown: BTreeSet::new(),
-            tried: Instant::now(),
+            last_start_attempt: Instant::now(),
             leaders: BTreeMap::new(),
-            balanced: Instant::now(),
+            last_balance_check: Instant::now(),
         }
     }
 
@@ -80,10 +80,10 @@ impl Reconciler {
         }
         if !update.state.is_empty() {
             match serde_json::from_slice(&update.state) {
-                Ok(state) => self.take_state(state),
+                Ok(state) => self.set_state(state),
                 Err(error) => return tracing::error!(%error, "cannot parse the cluster state from meta"),
             }
-            self.remove_renewed().await;
+            self.remove_replaced().await;
             self.remove_left().await;
             self.start_missing().await;
             self.assign();
@@ -93,7 +93,7 @@ impl Reconciler {
         }
     }
 
-    fn take_state(&mut self, state: ClusterState) {
+    fn set_state(&mut self, state: ClusterState) {
         let unformed = state.groups.iter().filter(|(_, group)| !group.formed).map(|(id, _)| *id);
         let since = |id: GroupId| self.unformed.get(&id).copied().unwrap_or_else(Instant::now);
         self.unformed = unformed.map(|id| (id, since(id))).collect();
@@ -104,10 +104,10 @@ impl Reconciler {
 
     /// Returns true if it is this node's turn to initialize a new Raft group. All nodes use the same initial
     /// members, so it is safe if several do so.
-    fn may_form(&self, id: GroupId, founders: &BTreeMap<NodeId, Member>) -> bool {
-        let place = founders.values().position(|founder| founder.store == self.store.0);
+    fn may_initialize(&self, id: GroupId, initial_members: &BTreeMap<NodeId, Member>) -> bool {
+        let place = initial_members.values().position(|member| member.store == self.store.0);
         let (Some(place), Some(since)) = (place, self.unformed.get(&id)) else { return false };
-        since.elapsed() >= FORM_AFTER * place as u32
+        since.elapsed() >= INITIALIZE_STAGGER * place as u32
     }
 
     fn assign(&self) {
@@ -140,14 +140,14 @@ impl Reconciler {
     /// Runs the periodic work: retries replicas that could not be started or deleted, drives membership,
     /// balances leaders.
     pub async fn tick(&mut self) {
-        if self.tried.elapsed() >= TRY_AGAIN_AFTER {
+        if self.last_start_attempt.elapsed() >= RETRY_INTERVAL {
             self.remove_left().await;
             self.start_missing().await;
             self.assign();
         }
         self.drive().await;
-        if self.balanced.elapsed() >= BALANCE_EVERY {
-            self.balanced = Instant::now();
+        if self.last_balance_check.elapsed() >= BALANCE_INTERVAL {
+            self.last_balance_check = Instant::now();
             self.balance();
         }
     }
@@ -156,7 +156,9 @@ impl Reconciler {
     fn balance(&self) {
         let vitals = self.config.registry.vitals();
         let may_lead = |store: StoreId| vitals.has_room(store.0) && vitals.has_right_time(store.0);
-        let Some((group, store)) = surplus(&self.state, &self.leaders, self.store, may_lead) else { return };
+        let Some((group, store)) = next_transfer(&self.state, &self.leaders, self.store, may_lead) else {
+            return;
+        };
         if let Some(replica) = self.replicas.get(group.0) {
             tracing::info!(group = group.0, store = store.0, "transferring leadership to a less loaded node");
             tokio::spawn(async move { replica.hand_over_if(|member| member.store == store.0).await });
@@ -191,9 +193,9 @@ impl Reconciler {
                 }
                 continue;
             }
-            let founders = self.founders(group);
-            if self.may_form(*id, &founders)
-                && let Err(error) = replica.initialize(founders).await
+            let initial_members = self.initial_members(group);
+            if self.may_initialize(*id, &initial_members)
+                && let Err(error) = replica.initialize(initial_members).await
             {
                 tracing::warn!(group = id.0, %error, "cannot initialize the group yet, will retry");
             }
@@ -202,7 +204,7 @@ impl Reconciler {
 
     /// Removes the replicas of groups that never formed and that meta has replaced. Ids are never reused, so
     /// a group whose id is at least the state's `next_id` is only newer than that state, and is kept.
-    async fn remove_renewed(&mut self) {
+    async fn remove_replaced(&mut self) {
         for replica in self.replicas.all() {
             let id = GroupId(replica.shared().group);
             if id.0 >= self.state.next_id || self.state.groups.contains_key(&id) {
@@ -282,14 +284,14 @@ impl Reconciler {
     }
 
     async fn start_missing(&mut self) {
-        self.tried = Instant::now();
+        self.last_start_attempt = Instant::now();
         for (id, group) in &self.state.groups {
             let Some(mine) = self.own_replica(*id, group) else { continue };
             let is_departing = |replica: NodeId| {
                 group.leaving.iter().chain(&group.left).any(|departing| departing.id.0 == replica)
             };
             match self.replicas.get(id.0) {
-                Some(running) if running.has_failed() => self.give_up(*id, &running).await,
+                Some(running) if running.has_failed() => self.stop_failed(*id, &running).await,
                 Some(running) if running.id() == mine.id.0 || is_departing(running.id()) => {}
                 Some(running) => {
                     tracing::error!(
@@ -325,7 +327,7 @@ impl Reconciler {
 
     /// Stops a failed replica. The next reconciliation restarts it from disk, since the cause may have been
     /// temporary.
-    async fn give_up(&self, group: GroupId, failed: &Replica) {
+    async fn stop_failed(&self, group: GroupId, failed: &Replica) {
         tracing::error!(group = group.0, "replica failed: it will be restarted");
         self.replicas.remove(group.0);
         if let Err(error) = failed.stop(false).await {
@@ -352,7 +354,7 @@ impl Reconciler {
 
     /// Returns the initial members of a new group, which are its voters. The leader adds the other replicas
     /// later.
-    fn founders(&self, group: &Group) -> BTreeMap<NodeId, Member> {
+    fn initial_members(&self, group: &Group) -> BTreeMap<NodeId, Member> {
         let replicas: Vec<ReplicaId> = group.replicas.iter().map(|replica| replica.id).collect();
         let voters = Group::voters(&replicas, self.state.replication as usize, &BTreeSet::new());
         self.members(group).into_iter().filter(|(id, _)| voters.contains(&ReplicaId(*id))).collect()

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{
     Replicas, TestSwitches,
-    home::{GROUPS, LOG},
+    data_dir::{GROUPS, LOG},
 };
 use crate::{
     engine::Engine,
@@ -21,13 +21,13 @@ use crate::{
 
 /// The shared state that the listeners serve from. It is created empty, before the data directory is opened.
 #[derive(Clone)]
-pub struct Served {
+pub struct NodeState {
     pub replicas: Replicas,
     pub registry: Registry,
     pub events: Arc<Hub>,
 }
 
-impl Served {
+impl NodeState {
     pub fn new(options: &Options, env: &Env) -> Self {
         let clock = env.clock.clone();
         let vitals = Vitals::new(Arc::new(move || clock.now_ms()));
@@ -92,5 +92,5 @@ pub(crate) fn replica_config(
     mut switches: TestSwitches,
 ) -> anyhow::Result<ReplicaConfig> {
     let log = open_log(&options, &mut switches)?;
-    Served::new(&options, env).open(options, env, log, &switches)
+    NodeState::new(&options, env).open(options, env, log, &switches)
 }

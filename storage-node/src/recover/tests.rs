@@ -12,7 +12,7 @@ use crate::{
     node::replica_config,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const GROUP: u64 = 5;
 const REPLICA: u64 = 7;
 
@@ -36,7 +36,7 @@ async fn until_leading(replica: &Replica) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, leading).await.expect("it leads");
+    tokio::time::timeout(TIMEOUT, leading).await.expect("it leads");
 }
 
 /// Creates a stopped replica of a three-member group whose other two members are lost.
@@ -58,7 +58,7 @@ fn left_alone(dir: &TempDir) {
         let (raft, voters) = (replica.raft().clone(), ChangeMembers::ReplaceAllVoters([7, 8, 9].into()));
         tokio::spawn(async move { raft.change_membership(voters, false).await });
         let is_joint = |metrics: &raft_rocks::RaftMetrics| metrics.membership_config.voter_ids().count() == 3;
-        replica.raft().wait(Some(PATIENCE)).metrics(is_joint, "three vote").await.expect("three vote");
+        replica.raft().wait(Some(TIMEOUT)).metrics(is_joint, "three vote").await.expect("three vote");
         replica.stop(true).await.expect("stopped");
     });
 }
@@ -66,7 +66,7 @@ fn left_alone(dir: &TempDir) {
 /// Runs `life` on its own runtime, so that all files it opened are closed when it returns, as if a process
 /// had exited.
 fn in_a_process_of_its_own<F: Future<Output = ()>>(life: impl FnOnce() -> F + Send) {
-    apart(async || {
+    block_on_new_thread(async || {
         life().await;
         io::Result::Ok(())
     })
@@ -74,16 +74,16 @@ fn in_a_process_of_its_own<F: Future<Output = ()>>(life: impl FnOnce() -> F + Se
 }
 
 #[test]
-fn a_copy_is_shown_and_goes_on_alone() {
+fn a_replica_is_inspected_and_made_the_only_member() {
     let dir = tempfile::tempdir().expect("temporary directory");
     left_alone(&dir);
-    let shown = inspect(dir.path()).expect("shown");
-    assert_eq!((shown.store, shown.cluster_id.as_str(), shown.start_number), (3, "c", 2));
-    let [group] = &shown.groups[..] else { panic!("{shown:?}") };
+    let described = inspect(dir.path()).expect("shown");
+    assert_eq!((described.store, described.cluster_id.as_str(), described.start_number), (3, "c", 2));
+    let [group] = &described.groups[..] else { panic!("{described:?}") };
     assert_eq!((group.group, group.replica, group.time_ms), (GROUP, REPLICA, 1234));
     assert_eq!(group.voters.keys().copied().collect::<Vec<_>>(), [7, 8, 9]);
     assert_eq!(group.voters[&8], "127.0.0.1:8");
-    assert_eq!(inspect(dir.path()).expect("shown"), shown, "it was only looked at");
+    assert_eq!(inspect(dir.path()).expect("shown"), described, "it was only looked at");
 
     go_on_alone(dir.path(), GROUP).expect("written");
     let alone = inspect(dir.path()).expect("shown");
@@ -98,14 +98,14 @@ fn a_copy_is_shown_and_goes_on_alone() {
 }
 
 #[test]
-fn only_the_directories_of_stopped_nodes_are_looked_at() {
+fn only_directories_of_stopped_nodes_are_inspected() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let complaint = |dir: &TempDir| inspect(dir.path()).expect_err("refused").to_string();
-    assert!(complaint(&dir).contains("is no data directory of a storage node"));
+    let error_text = |dir: &TempDir| inspect(dir.path()).expect_err("refused").to_string();
+    assert!(error_text(&dir).contains("is no data directory of a storage node"));
     fs::write(dir.path().join("identity.json"), r#"{"store_id": 3, "cluster_id": "c"}"#).expect("written");
     assert_eq!(inspect(dir.path()).expect("shown").groups, []);
     assert!(go_on_alone(dir.path(), GROUP).is_err());
     let running = fs::File::create(dir.path().join("LOCK")).expect("created");
     running.try_lock().expect("locked");
-    assert!(complaint(&dir).contains("in use by another process"));
+    assert!(error_text(&dir).contains("in use by another process"));
 }

@@ -15,14 +15,14 @@ use topology::{ClusterState, Command, Start, StoreId};
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const NAME: &str = "node";
 
 /// A fake meta node with a real cluster state. It places all groups on the first store that registers.
 #[derive(Clone, Default)]
-struct OneMeta(Arc<Mutex<ClusterState>>);
+struct FakeMeta(Arc<Mutex<ClusterState>>);
 
-impl OneMeta {
+impl FakeMeta {
     /// Starts the fake meta node's gRPC server and returns its address.
     async fn start(&self, env: &Env) -> String {
         let init = Command::Init { cluster_id: "c".to_owned(), replication: 1, format: topology::FORMAT };
@@ -67,7 +67,7 @@ impl OneMeta {
 }
 
 #[tonic::async_trait]
-impl Meta for OneMeta {
+impl Meta for FakeMeta {
     type WatchStream = stream::Pending<Result<WatchEvent, Status>>;
 
     async fn register_storage(
@@ -92,7 +92,7 @@ impl Meta for OneMeta {
 
 /// A storage node that a test can start repeatedly on the same directory.
 struct Node {
-    meta: OneMeta,
+    meta: FakeMeta,
     admission: Arc<Admission>,
     place: tempfile::TempDir,
 }
@@ -100,7 +100,7 @@ struct Node {
 impl Node {
     /// Creates a node that holds a replica, so that meta depends on its data directory.
     async fn with_data() -> Self {
-        let (meta, env) = (OneMeta::default(), Env::real());
+        let (meta, env) = (FakeMeta::default(), Env::real());
         let place = tempfile::tempdir().expect("temporary directory");
         let options = Options {
             data_dir: place.path().join("data"),
@@ -110,8 +110,8 @@ impl Node {
         };
         let admission = Admission::new(&options, &env, OwnCluster::default(), "h:1", Faults::default());
         let node = Self { meta, admission: Arc::new(admission.expect("options")), place };
-        assert!(node.admitted().await.is_new);
-        fs::create_dir(node.dir().join(home::LOG)).expect("created");
+        assert_eq!(node.admitted().await.approval, Approval::New);
+        fs::create_dir(node.dir().join(data_dir::LOG)).expect("created");
         assert!(node.meta.apply(&Command::Bootstrap { groups: 1 }));
         node
     }
@@ -143,16 +143,16 @@ impl Node {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, waiting).await.expect("it waits");
+        timeout(TIMEOUT, waiting).await.expect("it waits");
     }
 }
 
 async fn until_admitted(starting: JoinHandle<anyhow::Result<Admitted>>) -> Admitted {
-    timeout(PATIENCE, starting).await.expect("admitted in time").expect("no panic").expect("admitted")
+    timeout(TIMEOUT, starting).await.expect("admitted in time").expect("no panic").expect("admitted")
 }
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to.join(home::LOG)).expect("created");
+    fs::create_dir_all(to.join(data_dir::LOG)).expect("created");
     fs::copy(from.join("identity.json"), to.join("identity.json")).expect("copied");
 }
 
@@ -166,7 +166,7 @@ async fn a_directory_that_was_not_mounted_is_found_when_it_is() {
     assert!(!node.dir().exists(), "nothing is written");
     fs::rename(node.aside(), node.dir()).expect("moved back");
     let admitted = until_admitted(starting).await;
-    assert_eq!((admitted.home.identity().store_id, admitted.is_new), (store.0, false));
+    assert_eq!((admitted.data_dir.identity().store_id, admitted.approval), (store.0, Approval::Existing));
     assert_eq!(node.meta.store(), store);
 }
 
@@ -188,7 +188,7 @@ async fn an_older_copy_waits_however_often_it_is_tried() {
     let (starting, store) = (node.starting(), node.meta.store());
     assert!(node.meta.apply(&Command::AcceptStore { store }));
     let admitted = until_admitted(starting).await;
-    assert_eq!((admitted.home.identity().store_id, admitted.is_new), (store.0, false));
+    assert_eq!((admitted.data_dir.identity().store_id, admitted.approval), (store.0, Approval::Existing));
 }
 
 #[tokio::test]
@@ -197,9 +197,9 @@ async fn data_that_was_given_up_is_moved_aside() {
     let store = node.meta.store();
     assert!(node.meta.apply(&Command::GiveUpStore { store }));
     let admitted = node.admitted().await;
-    assert!(admitted.is_new && admitted.home.identity().store_id != store.0);
-    assert!(!node.dir().join(home::LOG).exists());
-    assert!(node.dir().join("replaced").join(home::LOG).exists());
+    assert!(admitted.approval == Approval::New && admitted.data_dir.identity().store_id != store.0);
+    assert!(!node.dir().join(data_dir::LOG).exists());
+    assert!(node.dir().join("replaced").join(data_dir::LOG).exists());
     drop(admitted);
-    assert!(!node.admitted().await.is_new, "it goes on with what it has begun");
+    assert_eq!(node.admitted().await.approval, Approval::Existing, "it keeps the new directory");
 }

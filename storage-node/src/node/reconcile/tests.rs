@@ -10,7 +10,7 @@ use super::*;
 use crate::{
     Blocking, Options, TestSwitches,
     group::effects::EffectsBuilder,
-    node::{member::start_known_replicas, replica_config},
+    node::{replica_config, running::start_known_replicas},
 };
 
 const WAIT: Duration = Duration::from_secs(30);
@@ -76,7 +76,7 @@ async fn a_replica_that_failed_is_started_again() {
     let config = configured(dir.path(), &SimDisk::default());
     let replicas = Replicas::default();
     let mut reconciler = Reconciler::new(config, replicas.clone(), STORE);
-    reconciler.take_state(state(&[STORE]));
+    reconciler.set_state(state(&[STORE]));
     reconciler.start_missing().await;
     let replica = replicas.all().pop().expect("it runs");
     replica.raft().shutdown().await.expect("stopped");
@@ -161,7 +161,7 @@ async fn a_removal_that_was_interrupted_is_finished_at_the_next_start() {
 }
 
 #[tokio::test]
-async fn what_is_left_of_a_group_goes_without_the_log_of_another_that_has_its_number() {
+async fn deleting_a_retired_group_keeps_the_log_of_a_live_group_with_its_id() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let (config, replicas) = (configured(dir.path(), &SimDisk::default()), Replicas::default());
     let mut reconciler = Reconciler::new(config.clone(), replicas.clone(), STORE);
@@ -210,7 +210,7 @@ async fn replaced(
 }
 
 #[tokio::test]
-async fn a_replica_goes_on_until_it_has_left_its_group() {
+async fn a_replica_runs_until_it_has_left_its_group() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let (config, replicas) = (configured(dir.path(), &SimDisk::default()), Replicas::default());
     let (mut reconciler, mut state, group, replica) = replaced(&config, &replicas).await;
@@ -222,7 +222,7 @@ async fn a_replica_goes_on_until_it_has_left_its_group() {
 }
 
 #[tokio::test]
-async fn a_copy_that_went_on_alone_is_kept_though_it_had_left() {
+async fn a_recovered_replica_is_kept_although_it_had_left() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let (config, replicas) = (configured(dir.path(), &SimDisk::default()), Replicas::default());
     let (mut reconciler, mut state, group, replica) = replaced(&config, &replicas).await;

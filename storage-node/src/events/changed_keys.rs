@@ -40,13 +40,13 @@ impl ChangedKeys {
             .take_while(|(key, _)| key.starts_with(prefix))
             .map(|(key, &writer)| (key.clone(), writer))
             .unzip();
-        let is_told = !keys.is_empty();
-        is_told.then(|| EventChanged { group, prefix: prefix.clone(), keys, writers, everything: false })
+        let has_keys = !keys.is_empty();
+        has_keys.then(|| EventChanged { group, prefix: prefix.clone(), keys, writers, everything: false })
     }
 }
 
 /// Returns the approximate memory size of a queued invalidation event, in bytes.
-pub fn weight(changed: &EventChanged) -> usize {
+pub fn memory_bytes(changed: &EventChanged) -> usize {
     changed.keys.iter().map(|key| key.len() + size_of::<Bytes>() + size_of::<u64>()).sum()
 }
 
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_not_alone_in_a_change_is_told_of_it() {
+    fn all_clients_are_notified_of_a_key_with_several_writers() {
         let mut changed = ChangedKeys::default();
         for (key, writer) in [("a", 1), ("b", 1), ("a", 2), ("b", 1)] {
             changed.add(Bytes::from(key), writer);

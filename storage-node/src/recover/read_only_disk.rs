@@ -6,15 +6,15 @@ use std::{fs::File, io, os::unix::fs::FileExt as _, path::PathBuf, sync::Arc};
 use raft_rocks::log::{Disk, DiskFile};
 
 /// A log directory that is read from the file system and ignores all writes.
-pub struct Shown(PathBuf);
+pub struct ReadOnlyDisk(PathBuf);
 
-impl Shown {
+impl ReadOnlyDisk {
     pub fn new(dir: PathBuf) -> Self {
         Self(dir)
     }
 }
 
-impl Disk for Shown {
+impl Disk for ReadOnlyDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let entries = match self.0.read_dir() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -24,12 +24,12 @@ impl Disk for Shown {
     }
 
     fn create(&self, _: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(Unwritten { file: None, bytes }))
+        Ok(Arc::new(ReadOnlyFile { file: None, bytes }))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = File::open(self.0.join(name))?;
-        Ok(Arc::new(Unwritten { bytes: file.metadata()?.len(), file: Some(file) }))
+        Ok(Arc::new(ReadOnlyFile { bytes: file.metadata()?.len(), file: Some(file) }))
     }
 
     fn remove(&self, _: &str) -> io::Result<()> {
@@ -47,12 +47,12 @@ impl Disk for Shown {
 
 /// A log file that ignores writes: either an existing file, or a placeholder for one that the log wanted to
 /// create.
-struct Unwritten {
+struct ReadOnlyFile {
     file: Option<File>,
     bytes: u64,
 }
 
-impl DiskFile for Unwritten {
+impl DiskFile for ReadOnlyFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.bytes)
     }

@@ -18,18 +18,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Replicas,
-    admission::{Admission, Admitted},
-    home::Home,
+    admission::{Admission, Admitted, Approval},
+    data_dir::DataDir,
     reconcile::{Reconciler, remove_retired},
     report::Reporter,
 };
 use crate::group::{Replica, ReplicaConfig, Shared};
 
-const HOUSEKEEPING: Duration = Duration::from_millis(500);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum time to wait for the log and the databases to close after meta has rejected the data
 /// directory.
-const CLOSING_MAX: Duration = Duration::from_secs(30);
-const CLOSING_LOOK: Duration = Duration::from_millis(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running storage node, from its admission until it stops or meta rejects its data directory.
 pub struct Node {
@@ -44,32 +44,33 @@ impl Node {
 
     /// Runs the node until `stop` is cancelled or meta rejects the data directory, and returns the directory
     /// in the second case. Transfers leadership and flushes all replicas before returning.
-    pub async fn live(
+    pub async fn run(
         self,
         admission: &Admission,
         admitted: Admitted,
         stop: &CancellationToken,
-    ) -> anyhow::Result<Option<Lost>> {
+    ) -> anyhow::Result<Option<RejectedDir>> {
         let Reporter { config, replicas, .. } = &self.reporter;
-        let Admitted { mut home, mut is_confirmed, .. } = admitted;
+        let Admitted { mut data_dir, approval } = admitted;
+        let mut is_confirmed = approval != Approval::Pending;
         match is_confirmed {
-            true => config.registry.trust(),
-            false => config.registry.doubt(),
+            true => config.registry.allow_votes(),
+            false => config.registry.withhold_votes(),
         }
         start_known_replicas(config, replicas).await?;
-        let mut is_own = true;
-        while is_own && !stop.is_cancelled() {
+        let mut is_accepted = true;
+        while is_accepted && !stop.is_cancelled() {
             if !is_confirmed {
                 tokio::select! {
                     () = stop.cancelled() => break,
-                    confirmed = admission.confirm(&mut home) => is_own = confirmed?,
+                    confirmed = admission.confirm(&mut data_dir) => is_accepted = confirmed?,
                     () = failure_of(&config.log) => {}
                 }
                 self.check_log()?;
             }
-            if is_own {
-                config.registry.trust();
-                is_own = self.follow_meta(admission, &mut home, stop).await?;
+            if is_accepted {
+                config.registry.allow_votes();
+                is_accepted = self.follow_meta(admission, &mut data_dir, stop).await?;
                 self.readiness.set(false);
                 is_confirmed = false;
             }
@@ -83,7 +84,7 @@ impl Node {
             }
             replicas.remove(replica.shared().group);
         }
-        Ok((!is_own).then_some(Lost { home, replicas: stopped }))
+        Ok((!is_accepted).then_some(RejectedDir { data_dir, replicas: stopped }))
     }
 
     /// Applies meta's updates and sends heartbeats until `stop` is cancelled or meta no longer knows this
@@ -91,22 +92,22 @@ impl Node {
     async fn follow_meta(
         &self,
         admission: &Admission,
-        home: &mut Home,
+        data_dir: &mut DataDir,
         stop: &CancellationToken,
     ) -> anyhow::Result<bool> {
         let Reporter { config, replicas, store } = &self.reporter;
         let (heartbeat, mut updates) = admission.meta.watch(self.reporter.heartbeat());
-        let mut renewal = pin!(admission.renew(home));
+        let mut renewal = pin!(admission.renew(data_dir));
         let mut reconciler = Reconciler::new(config.clone(), replicas.clone(), *store);
-        let mut heard = Instant::now();
-        let mut tick = interval(HOUSEKEEPING);
+        let mut last_update = Instant::now();
+        let mut tick = interval(HOUSEKEEPING_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(true),
                 update = updates.next() => {
                     let Some(update) = update else { return Ok(true) };
-                    heard = Instant::now();
+                    last_update = Instant::now();
                     reconciler.take_update(&update).await;
                     if !update.state.is_empty() {
                         // Refresh the replica reports first, so that they are at least as new as the
@@ -117,7 +118,7 @@ impl Node {
                 }
                 () = config.report.notified() => self.reporter.update(&heartbeat),
                 _ = tick.tick() => {
-                    self.keep_house(&mut reconciler, &heartbeat, heard).await?;
+                    self.housekeeping(&mut reconciler, &heartbeat, last_update).await?;
                 }
                 refused = &mut renewal => return refused.map(|()| false),
             }
@@ -125,17 +126,17 @@ impl Node {
     }
 
     /// Runs the periodic work: checks the log, reconciles replicas, and updates the heartbeat and readiness.
-    /// `heard` is the time of the last update from meta.
-    async fn keep_house(
+    /// `last_update` is the time of the last update from meta.
+    async fn housekeeping(
         &self,
         reconciler: &mut Reconciler,
         heartbeat: &HeartbeatSender,
-        heard: Instant,
+        last_update: Instant,
     ) -> anyhow::Result<()> {
         self.check_log()?;
         reconciler.tick().await;
         self.reporter.update(heartbeat);
-        self.readiness.set(heard.elapsed() < SILENCE_MAX && reconciler.is_up_to_date().await);
+        self.readiness.set(last_update.elapsed() < SILENCE_MAX && reconciler.is_up_to_date().await);
         Ok(())
     }
 
@@ -148,22 +149,22 @@ impl Node {
 }
 
 /// A data directory that meta has rejected, and the stopped replicas that may still have files open in it.
-pub struct Lost {
-    home: Home,
+pub struct RejectedDir {
+    data_dir: DataDir,
     replicas: Vec<Weak<Shared>>,
 }
 
-impl Lost {
+impl RejectedDir {
     /// Waits until the log and all databases in the rejected directory are closed.
     pub async fn closed(self) -> anyhow::Result<()> {
         let begun = Instant::now();
-        while self.home.has_open_log() || self.replicas.iter().any(|replica| replica.strong_count() > 0) {
-            let is_patient = begun.elapsed() < CLOSING_MAX;
+        while self.data_dir.has_open_log() || self.replicas.iter().any(|replica| replica.strong_count() > 0) {
+            let is_in_time = begun.elapsed() < CLOSE_TIMEOUT;
             anyhow::ensure!(
-                is_patient,
+                is_in_time,
                 "the data directory that meta rejected is still open: restart this node"
             );
-            sleep(CLOSING_LOOK).await;
+            sleep(CLOSE_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -190,6 +191,6 @@ pub(super) async fn start_known_replicas(config: &ReplicaConfig, replicas: &Repl
 /// Waits until the Raft log has failed.
 async fn failure_of(log: &LogStore) {
     while !log.is_failed() {
-        sleep(HOUSEKEEPING).await;
+        sleep(HOUSEKEEPING_INTERVAL).await;
     }
 }

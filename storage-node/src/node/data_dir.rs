@@ -37,38 +37,42 @@ pub fn group_dir(data_dir: &Path, group: u64) -> PathBuf {
 }
 
 /// The result of inspecting the path of a data directory: an initialized directory, or none.
-pub enum Found {
-    Home(Home),
-    Vacant(Vacant),
+pub enum Inspection {
+    Initialized(DataDir),
+    Uninitialized(Uninitialized),
 }
 
 /// Inspects the path of a data directory, and locks the directory against other processes if it exists.
-pub fn look(dir: &Path) -> anyhow::Result<Found> {
+pub fn inspect(dir: &Path) -> anyhow::Result<Inspection> {
     let Some(lock) = lock_directory(dir)? else {
         check_writable(dir)?;
-        return Ok(Found::Vacant(Vacant { dir: dir.to_owned(), lock: None }));
+        return Ok(Inspection::Uninitialized(Uninitialized { dir: dir.to_owned(), lock: None }));
     };
     if let Some(identity) = Identity::load(dir)? {
-        return Ok(Found::Home(Home { dir: dir.to_owned(), identity, _locks: [lock, lock_file(dir)?] }));
+        return Ok(Inspection::Initialized(DataDir {
+            dir: dir.to_owned(),
+            identity,
+            _locks: [lock, lock_file(dir)?],
+        }));
     }
     finish_moving(dir)?;
     check_writable(dir)?;
-    Ok(Found::Vacant(Vacant { dir: dir.to_owned(), lock: Some(lock) }))
+    Ok(Inspection::Uninitialized(Uninitialized { dir: dir.to_owned(), lock: Some(lock) }))
 }
 
 /// A path that is not a data directory yet: the directory is missing or has no identity file.
-pub struct Vacant {
+pub struct Uninitialized {
     dir: PathBuf,
     lock: Option<fs::File>,
 }
 
-impl Vacant {
+impl Uninitialized {
     /// Returns true if the directory does not exist at all.
     pub fn is_missing(&self) -> bool {
         self.lock.is_none()
     }
 
-    pub fn settle(self, identity: Identity) -> anyhow::Result<Home> {
+    pub fn initialize(self, identity: Identity) -> anyhow::Result<DataDir> {
         let Self { dir, lock } = self;
         let lock = match lock {
             Some(lock) => lock,
@@ -78,38 +82,42 @@ impl Vacant {
             }
         };
         let file = lock_file(&dir)?;
-        let is_vacant = Identity::load(&dir)?.is_none();
-        ensure!(is_vacant, "data_dir {} now contains the data of a node: restart this node", dir.display());
+        let is_uninitialized = Identity::load(&dir)?.is_none();
+        ensure!(
+            is_uninitialized,
+            "data_dir {} now contains the data of a node: restart this node",
+            dir.display()
+        );
         identity.save(&dir)?;
-        Ok(Home { dir, identity, _locks: [lock, file] })
+        Ok(DataDir { dir, identity, _locks: [lock, file] })
     }
 }
 
 /// The initialized data directory of a storage node. The directory stays locked until this value is dropped.
-pub struct Home {
+pub struct DataDir {
     dir: PathBuf,
     identity: Identity,
     _locks: [fs::File; 2],
 }
 
-impl Home {
+impl DataDir {
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
     /// Records a new start in the identity file. This must happen before the start is registered with meta.
-    pub fn start_again(&mut self, entropy: &dyn Entropy) -> anyhow::Result<()> {
-        self.change(self.identity.started_again(entropy))
+    pub fn record_start(&mut self, entropy: &dyn Entropy) -> anyhow::Result<()> {
+        self.replace_identity(self.identity.started_again(entropy))
     }
 
     /// Records in the identity file that meta of the cluster `cluster_id` has accepted the last start.
-    pub fn accepted(&mut self, cluster_id: &str) -> anyhow::Result<()> {
-        self.change(self.identity.accepted(cluster_id)?)
+    pub fn record_accepted(&mut self, cluster_id: &str) -> anyhow::Result<()> {
+        self.replace_identity(self.identity.accepted(cluster_id)?)
     }
 
     /// Replaces the identity file. Fails if the file is not the expected one: after the disk was unmounted,
     /// another directory may be visible at the same path.
-    fn change(&mut self, identity: Identity) -> anyhow::Result<()> {
+    fn replace_identity(&mut self, identity: Identity) -> anyhow::Result<()> {
         let is_here = Identity::load(&self.dir)?.as_ref() == Some(&self.identity);
         ensure!(
             is_here,
@@ -129,7 +137,7 @@ impl Home {
 
     /// Reinitializes the directory for a new, empty node. Moves the current content into `replaced`, deleting
     /// any content that was moved there earlier. Returns the new directory and the path of the old content.
-    pub fn begin_anew(self, identity: Identity) -> anyhow::Result<(Home, PathBuf)> {
+    pub fn reinitialize(self, identity: Identity) -> anyhow::Result<(DataDir, PathBuf)> {
         let Self { dir, _locks: [lock, file], .. } = self;
         let aside = dir.join(REPLACED);
         let cleared = if aside.exists() { fs::remove_dir_all(&aside) } else { Ok(()) };
@@ -139,7 +147,7 @@ impl Home {
         // The identity file moves first, so after a crash the directory belongs to no store.
         move_aside(&dir, &[identity::FILE, LOG, GROUPS])?;
         drop(file);
-        Ok((Vacant { dir, lock: Some(lock) }.settle(identity)?, aside))
+        Ok((Uninitialized { dir, lock: Some(lock) }.initialize(identity)?, aside))
     }
 }
 
@@ -261,22 +269,22 @@ mod tests {
         Identity::new(&*Env::real().entropy)
     }
 
-    fn vacant(dir: &Path) -> Vacant {
-        match look(dir).expect("looked") {
-            Found::Vacant(vacant) => vacant,
-            Found::Home(home) => panic!("somebody is here: {:?}", home.identity),
+    fn uninitialized(dir: &Path) -> Uninitialized {
+        match inspect(dir).expect("looked") {
+            Inspection::Uninitialized(uninitialized) => uninitialized,
+            Inspection::Initialized(initialized) => panic!("somebody is here: {:?}", initialized.identity),
         }
     }
 
-    fn home(dir: &Path) -> Home {
-        match look(dir).expect("looked") {
-            Found::Home(home) => home,
-            Found::Vacant(_) => panic!("nobody is here"),
+    fn initialized(dir: &Path) -> DataDir {
+        match inspect(dir).expect("looked") {
+            Inspection::Initialized(initialized) => initialized,
+            Inspection::Uninitialized(_) => panic!("nobody is here"),
         }
     }
 
-    fn complaint(dir: &Path) -> String {
-        look(dir).err().map(|error| format!("{error:#}")).expect("refused")
+    fn error_text(dir: &Path) -> String {
+        inspect(dir).err().map(|error| format!("{error:#}")).expect("refused")
     }
 
     fn names(dir: &Path) -> Vec<String> {
@@ -287,57 +295,57 @@ mod tests {
     }
 
     /// Creates the subdirectories that a running node would create in `dir`.
-    fn live_in(dir: &Path) {
+    fn create_content(dir: &Path) {
         fs::create_dir_all(dir.join(LOG)).expect("created");
         fs::create_dir_all(group_dir(dir, 1)).expect("created");
     }
 
     #[test]
-    fn looking_creates_nothing() {
+    fn inspecting_creates_nothing() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        assert!(!vacant(dir.path()).is_missing());
+        assert!(!uninitialized(dir.path()).is_missing());
         assert!(names(dir.path()).is_empty());
         let missing = dir.path().join("a/b");
-        assert!(vacant(&missing).is_missing());
+        assert!(uninitialized(&missing).is_missing());
         assert!(names(dir.path()).is_empty());
         let identity = identity();
-        drop(vacant(&missing).settle(identity.clone()).expect("settled"));
-        assert_eq!(home(&missing).identity, identity);
+        drop(uninitialized(&missing).initialize(identity.clone()).expect("settled"));
+        assert_eq!(initialized(&missing).identity, identity);
     }
 
     #[test]
     fn a_directory_is_for_one_process() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let first = vacant(dir.path());
-        assert!(complaint(dir.path()).contains("in use by another process"));
-        let first = first.settle(identity()).expect("settled");
-        assert!(complaint(dir.path()).contains("in use by another process"));
+        let first = uninitialized(dir.path());
+        assert!(error_text(dir.path()).contains("in use by another process"));
+        let first = first.initialize(identity()).expect("settled");
+        assert!(error_text(dir.path()).contains("in use by another process"));
         drop(first);
         // An earlier build locks only the `LOCK` file, not the directory.
         let earlier = lock_file(dir.path()).expect("locked");
-        assert!(complaint(dir.path()).contains("in use by another process"));
+        assert!(error_text(dir.path()).contains("in use by another process"));
         drop(earlier);
-        home(dir.path());
+        initialized(dir.path());
     }
 
     #[test]
-    fn what_is_no_data_directory_is_left_alone() {
+    fn a_path_that_is_not_a_data_directory_is_refused() {
         let dir = tempfile::tempdir().expect("temporary directory");
         fs::create_dir(dir.path().join(LOG)).expect("created");
-        assert!(complaint(dir.path()).contains("has `log` but no identity.json"));
+        assert!(error_text(dir.path()).contains("has `log` but no identity.json"));
         let file = dir.path().join("file");
         fs::write(&file, "").expect("written");
-        assert!(complaint(&file).contains("is a file"));
+        assert!(error_text(&file).contains("is a file"));
     }
 
     #[test]
-    fn who_begins_anew_keeps_the_last_content_only() {
+    fn reinitializing_keeps_only_the_last_content() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let mut last = vacant(dir.path()).settle(identity()).expect("settled");
+        let mut last = uninitialized(dir.path()).initialize(identity()).expect("settled");
         for _ in 0..2 {
-            live_in(dir.path());
+            create_content(dir.path());
             let replaced = last.identity.clone();
-            let (new, aside) = last.begin_anew(identity()).expect("begun");
+            let (new, aside) = last.reinitialize(identity()).expect("begun");
             assert_eq!(names(dir.path()), [LOCK, identity::FILE, REPLACED]);
             assert_eq!(names(&aside), [GROUPS, identity::FILE, LOG]);
             assert_eq!(Identity::load(&aside).expect("read"), Some(replaced));
@@ -348,12 +356,12 @@ mod tests {
     #[test]
     fn a_move_that_was_interrupted_is_finished() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        drop(vacant(dir.path()).settle(identity()).expect("settled"));
-        live_in(dir.path());
+        drop(uninitialized(dir.path()).initialize(identity()).expect("settled"));
+        create_content(dir.path());
         let aside = dir.path().join(REPLACED);
         fs::create_dir(&aside).expect("created");
         move_aside(dir.path(), &[identity::FILE, LOG]).expect("moved");
-        vacant(dir.path());
+        uninitialized(dir.path());
         assert_eq!(names(&aside), [GROUPS, identity::FILE, LOG]);
     }
 
@@ -362,14 +370,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("mounted");
         let entropy = Env::real().entropy;
-        drop(vacant(&path).settle(identity()).expect("settled"));
-        let mut here = home(&path);
-        here.accepted("c").expect("written");
-        here.start_again(&*entropy).expect("written");
-        let number = |home: &Home| home.identity.start.map(|start| start.number);
+        drop(uninitialized(&path).initialize(identity()).expect("settled"));
+        let mut here = initialized(&path);
+        here.record_accepted("c").expect("written");
+        here.record_start(&*entropy).expect("written");
+        let number = |initialized: &DataDir| initialized.identity.start.map(|start| start.number);
         assert_eq!((number(&here), here.identity.start_accepted), (Some(2), false));
         fs::rename(&path, dir.path().join("elsewhere")).expect("moved");
         fs::create_dir(&path).expect("created");
-        assert!(here.start_again(&*entropy).is_err() && names(&path).is_empty());
+        assert!(here.record_start(&*entropy).is_err() && names(&path).is_empty());
     }
 }

@@ -105,13 +105,13 @@ impl Group {
 
 /// The recipients of a published message: the proxy streams to send it to, and the number of clients.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Audience {
+pub struct Recipients {
     pub streams: BTreeSet<u64>,
     /// The number of receiving clients. A client counts once for each of its matching subscriptions.
     pub receivers: u64,
 }
 
-impl Audience {
+impl Recipients {
     fn add(&mut self, streams: &Streams) {
         self.streams.extend(streams.keys());
         self.receivers += streams.values().sum::<u64>();
@@ -120,11 +120,11 @@ impl Audience {
 
 /// The subscriptions of all groups that this node leads.
 #[derive(Debug, Default)]
-pub struct Book {
+pub struct Subscriptions {
     groups: BTreeMap<u64, Group>,
 }
 
-impl Book {
+impl Subscriptions {
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
@@ -185,20 +185,20 @@ impl Book {
         }
     }
 
-    pub fn audience(&self, group: u64, kind: Kind, channel: &[u8]) -> Audience {
-        let mut audience = Audience::default();
-        let Some(group) = self.groups.get(&group) else { return audience };
+    pub fn recipients(&self, group: u64, kind: Kind, channel: &[u8]) -> Recipients {
+        let mut recipients = Recipients::default();
+        let Some(group) = self.groups.get(&group) else { return recipients };
         if kind == Kind::Shard {
-            group.shards.get(channel).into_iter().for_each(|streams| audience.add(streams));
-            return audience;
+            group.shards.get(channel).into_iter().for_each(|streams| recipients.add(streams));
+            return recipients;
         }
-        group.channels.get(channel).into_iter().for_each(|streams| audience.add(streams));
+        group.channels.get(channel).into_iter().for_each(|streams| recipients.add(streams));
         for (pattern, streams) in &group.patterns {
             if datatypes::glob::matches(pattern, channel) {
-                audience.add(streams);
+                recipients.add(streams);
             }
         }
-        audience
+        recipients
     }
 
     /// Returns true if any group has a subscription to a key prefix (broadcast client tracking).
@@ -282,81 +282,84 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_and_kinds_are_apart() {
-        let mut book = Book::default();
-        book.subscribe(1, 5, Kind::Channel, b"a", 1).unwrap();
-        book.subscribe(2, 5, Kind::Shard, b"a", 4).unwrap();
-        book.subscribe(3, 5, Kind::Pattern, b"?", 8).unwrap();
-        book.subscribe(4, 6, Kind::Channel, b"a", 16).unwrap();
-        let audience = |group, kind| {
-            let found = book.audience(group, kind, b"a");
+    fn groups_and_kinds_are_separate() {
+        let mut subscriptions = Subscriptions::default();
+        subscriptions.subscribe(1, 5, Kind::Channel, b"a", 1).unwrap();
+        subscriptions.subscribe(2, 5, Kind::Shard, b"a", 4).unwrap();
+        subscriptions.subscribe(3, 5, Kind::Pattern, b"?", 8).unwrap();
+        subscriptions.subscribe(4, 6, Kind::Channel, b"a", 16).unwrap();
+        let recipients = |group, kind| {
+            let found = subscriptions.recipients(group, kind, b"a");
             (found.streams.into_iter().collect::<Vec<_>>(), found.receivers)
         };
-        assert_eq!(audience(5, Kind::Channel), (vec![1, 3], 9));
-        assert_eq!(audience(5, Kind::Shard), (vec![2], 4));
-        assert_eq!(audience(6, Kind::Channel), (vec![4], 16));
-        assert_eq!(audience(7, Kind::Channel), (vec![], 0));
+        assert_eq!(recipients(5, Kind::Channel), (vec![1, 3], 9));
+        assert_eq!(recipients(5, Kind::Shard), (vec![2], 4));
+        assert_eq!(recipients(6, Kind::Channel), (vec![4], 16));
+        assert_eq!(recipients(7, Kind::Channel), (vec![], 0));
     }
 
     #[test]
-    fn subscriptions_are_told_by_name() {
-        let mut book = Book::default();
+    fn subscriptions_are_counted_and_listed_by_name() {
+        let mut subscriptions = Subscriptions::default();
         let all: Vec<String> = (10..30).map(|number| format!("a{number}")).collect();
         for (stream, name) in (1..).zip(&all) {
-            book.subscribe(stream, 5, Kind::Channel, name.as_bytes(), 2).unwrap();
-            book.subscribe(1, 5, Kind::Channel, name.as_bytes(), 3).unwrap();
+            subscriptions.subscribe(stream, 5, Kind::Channel, name.as_bytes(), 2).unwrap();
+            subscriptions.subscribe(1, 5, Kind::Channel, name.as_bytes(), 3).unwrap();
         }
-        book.subscribe(1, 5, Kind::Pattern, b"a*", 9).unwrap();
-        assert_eq!(book.subscribers(5, Kind::Channel, b"a10"), 3);
-        assert_eq!(book.subscribers(5, Kind::Channel, b"a11"), 5);
-        assert_eq!([5, 6].map(|group| book.subscribers(group, Kind::Shard, b"a11")), [0, 0]);
-        let counts = [Kind::Channel, Kind::Pattern, Kind::Shard].map(|kind| book.count(5, kind));
-        assert_eq!((counts, book.count(6, Kind::Channel)), ([20, 1, 0], 0));
+        subscriptions.subscribe(1, 5, Kind::Pattern, b"a*", 9).unwrap();
+        assert_eq!(subscriptions.subscribers(5, Kind::Channel, b"a10"), 3);
+        assert_eq!(subscriptions.subscribers(5, Kind::Channel, b"a11"), 5);
+        assert_eq!([5, 6].map(|group| subscriptions.subscribers(group, Kind::Shard, b"a11")), [0, 0]);
+        let counts = [Kind::Channel, Kind::Pattern, Kind::Shard].map(|kind| subscriptions.count(5, kind));
+        assert_eq!((counts, subscriptions.count(6, Kind::Channel)), ([20, 1, 0], 0));
 
         let (mut told, mut from, mut answers) = (Vec::new(), Some(Bytes::new()), 0);
         while let Some(first) = from {
-            let (names, next) = book.names(5, Kind::Channel, b"a?[02468]", &first);
+            let (names, next) = subscriptions.names(5, Kind::Channel, b"a?[02468]", &first);
             told.extend(names);
             (from, answers) = (next, answers + 1);
         }
         assert!(told.iter().eq(all.iter().step_by(2)), "{told:?}");
         assert!(answers > 5, "an answer is short");
-        assert_eq!(book.names(6, Kind::Channel, b"*", b""), (Vec::new(), None));
+        assert_eq!(subscriptions.names(6, Kind::Channel, b"*", b""), (Vec::new(), None));
     }
 
     #[test]
     fn nothing_is_kept_without_subscribers() {
-        let mut book = Book::default();
+        let mut subscriptions = Subscriptions::default();
         let kinds = [Kind::Channel, Kind::Pattern, Kind::Shard, Kind::Prefix];
         for kind in kinds {
-            book.subscribe(1, 5, kind, b"a", 1).unwrap();
-            book.subscribe(2, 5, kind, b"a", 1).unwrap();
+            subscriptions.subscribe(1, 5, kind, b"a", 1).unwrap();
+            subscriptions.subscribe(2, 5, kind, b"a", 1).unwrap();
         }
-        book.subscribe(1, 6, Kind::Channel, b"b", 1).unwrap();
-        assert_eq!(book.drop_group(6), BTreeSet::from([1]));
-        book.drop_stream(1);
-        assert_eq!(book.prefixes(5).map(|(_, streams)| streams.count()).sum::<usize>(), 1);
+        subscriptions.subscribe(1, 6, Kind::Channel, b"b", 1).unwrap();
+        assert_eq!(subscriptions.drop_group(6), BTreeSet::from([1]));
+        subscriptions.drop_stream(1);
+        assert_eq!(subscriptions.prefixes(5).map(|(_, streams)| streams.count()).sum::<usize>(), 1);
         for kind in kinds {
-            book.subscribe(2, 5, kind, b"a", 0).unwrap();
-            book.subscribe(2, 5, kind, b"never", 0).unwrap();
+            subscriptions.subscribe(2, 5, kind, b"a", 0).unwrap();
+            subscriptions.subscribe(2, 5, kind, b"never", 0).unwrap();
         }
-        assert!(book.is_empty() && !book.has_prefixes());
+        assert!(subscriptions.is_empty() && !subscriptions.has_prefixes());
     }
 
     #[test]
     fn long_names_are_bounded_in_bytes() {
-        let mut book = Book::default();
+        let mut subscriptions = Subscriptions::default();
         let name = |letter: u8| vec![letter; NAMES_BYTES_MAX / 2];
-        assert_eq!(book.subscribe(1, 5, Kind::Channel, &vec![b'x'; NAMES_BYTES_MAX + 1], 1), Err(Full));
-        assert!(book.is_empty());
-        book.subscribe(1, 5, Kind::Channel, &name(b'a'), 1).unwrap();
-        (1..=2).for_each(|stream| book.subscribe(stream, 5, Kind::Pattern, &name(b'b'), 1).unwrap());
-        assert_eq!(book.subscribe(1, 5, Kind::Shard, b"c", 1), Err(Full));
-        book.subscribe(1, 6, Kind::Shard, b"c", 1).unwrap();
-        book.drop_stream(1);
-        book.subscribe(1, 5, Kind::Channel, &name(b'c'), 1).unwrap();
-        assert_eq!(book.subscribe(1, 5, Kind::Shard, b"c", 1), Err(Full));
-        book.subscribe(1, 5, Kind::Channel, &name(b'c'), 0).unwrap();
-        book.subscribe(1, 5, Kind::Shard, b"c", 1).unwrap();
+        assert_eq!(
+            subscriptions.subscribe(1, 5, Kind::Channel, &vec![b'x'; NAMES_BYTES_MAX + 1], 1),
+            Err(Full)
+        );
+        assert!(subscriptions.is_empty());
+        subscriptions.subscribe(1, 5, Kind::Channel, &name(b'a'), 1).unwrap();
+        (1..=2).for_each(|stream| subscriptions.subscribe(stream, 5, Kind::Pattern, &name(b'b'), 1).unwrap());
+        assert_eq!(subscriptions.subscribe(1, 5, Kind::Shard, b"c", 1), Err(Full));
+        subscriptions.subscribe(1, 6, Kind::Shard, b"c", 1).unwrap();
+        subscriptions.drop_stream(1);
+        subscriptions.subscribe(1, 5, Kind::Channel, &name(b'c'), 1).unwrap();
+        assert_eq!(subscriptions.subscribe(1, 5, Kind::Shard, b"c", 1), Err(Full));
+        subscriptions.subscribe(1, 5, Kind::Channel, &name(b'c'), 0).unwrap();
+        subscriptions.subscribe(1, 5, Kind::Shard, b"c", 1).unwrap();
     }
 }
