@@ -1,8 +1,6 @@
 //! Tests that the log is written on the runtime while syncs are fast, and on its own thread while they are
 //! slow.
 
-mod common;
-
 use std::{
     io,
     path::Path,
@@ -13,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use common::{entry, id};
 use parking_lot::Mutex;
 use raft_rocks::{
     log::{Disk, DiskFile, RealDisk},
@@ -161,24 +158,13 @@ async fn concurrent_operations_share_a_sync_on_a_slow_disk() {
 
 #[tokio::test]
 async fn a_stuck_sync_does_not_block_the_runtime() {
-    use openraft::{storage::RaftLogStorage, type_config::TypeConfigExt};
     let dir = tempfile::tempdir().expect("temporary directory");
     let watch = Arc::new(Watch::default());
     let store = open(dir.path(), &watch);
     watch.slow.store(true, Ordering::Relaxed);
-    let (mut log, mut other) = (store.group(1).of_replica(1), store.group(2));
+    let mut other = store.group(2);
     vote(&mut other, 1).await;
     vote(&mut other, 2).await;
-    // Append enough proposals for the writer to start deferring syncs.
-    let mut acks = Vec::new();
-    for index in 0..50 {
-        let (tx, rx) = TypeConfig::oneshot();
-        log.append(vec![entry(1, index, b"a proposal")], IOFlushed::signal(tx)).await.expect("appended");
-        acks.push(rx);
-        log.save_committed(Some(id(1, index))).await.expect("saved");
-        taken(&watch);
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
     watch.stuck.store(true, Ordering::Relaxed);
     let voted = tokio::spawn(async move { vote(&mut other, 3).await });
     let rescue = {
@@ -188,14 +174,11 @@ async fn a_stuck_sync_does_not_block_the_runtime() {
             watch.stuck.swap(false, Ordering::Relaxed)
         })
     };
-    // Wait long enough for the periodic check of deferred writes to run.
+    // This timer fires only if the stuck sync does not block the runtime.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let goes_on = watch.stuck.swap(false, Ordering::Relaxed);
     rescue.thread().unpark();
     voted.await.expect("voted");
-    for rx in acks {
-        rx.await.expect("told").expect("synced");
-    }
     rescue.join().expect("joined");
     assert!(goes_on, "the runtime waited for the disk");
 }

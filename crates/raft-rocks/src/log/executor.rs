@@ -14,10 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::{
-    deferred_sync::{CHECK_INTERVAL_MIN, SyncWhen},
-    writer::LogWriter,
-};
+use super::writer::LogWriter;
 
 /// A strategy for running the log writer, such as on a thread or on the caller's runtime.
 pub trait LogExecutor: 'static {
@@ -59,24 +56,12 @@ struct SharedWriter {
 }
 
 impl SharedWriter {
-    /// Runs one write round: writes the queued operations, and syncs and acknowledges them unless the sync is
-    /// deferred. Returns false if there was nothing to do.
-    fn run_round(self: &Arc<Self>, runtime: Option<&Handle>, thread: &Thread) -> bool {
+    /// Runs one write round: writes, syncs and acknowledges the queued operations. Returns false if there were none.
+    fn run_round(&self) -> bool {
         let mut writer = self.writer.lock();
         let Some(writer) = &mut *writer else { return false };
-        match (writer.write(), runtime) {
-            (None, _) => return false,
-            (Some(SyncWhen::Deferred), Some(runtime)) if !self.stop.load(Ordering::Acquire) => {
-                if writer.start_checking() {
-                    let (shared, thread) = (self.clone(), thread.clone());
-                    runtime.spawn(async move {
-                        check_deferred(&shared.writer, || run_on_runtime(shared.clone(), thread.clone()))
-                            .await;
-                    });
-                }
-                return true;
-            }
-            _ => {}
+        if !writer.write() {
+            return false;
         }
         let begin = Instant::now();
         writer.sync();
@@ -122,7 +107,7 @@ impl LogExecutor for AdaptiveExecutor {
 fn run_in_thread(shared: &Arc<SharedWriter>, runtime: Option<&Handle>) {
     let thread = std::thread::current();
     loop {
-        let took = shared.run_round(runtime, &thread);
+        let took = shared.run_round();
         if shared.stop.load(Ordering::Acquire) {
             // Write out the remaining queue before the thread exits.
             if took {
@@ -148,32 +133,8 @@ async fn run_on_runtime(shared: Arc<SharedWriter>, thread: Thread) {
         if shared.is_slow() {
             return thread.unpark();
         }
-        if !shared.run_round(Some(&Handle::current()), &thread) {
+        if !shared.run_round() {
             return;
-        }
-    }
-}
-
-/// Checks deferred syncs periodically and starts a write round when one is due, until none is left. Uses
-/// `try_lock`, because the holder of the writer may be waiting for the disk and must not block the runtime.
-async fn check_deferred<T: Future<Output = ()>>(writer: &WriterCell, run_round: impl Fn() -> T) {
-    loop {
-        let after = match writer.try_lock() {
-            None => CHECK_INTERVAL_MIN,
-            Some(writer) => match &*writer {
-                None => return,
-                Some(writer) => writer.check_interval(),
-            },
-        };
-        tokio::time::sleep(after).await;
-        let Some(when) = writer.try_lock().map(|mut writer| writer.as_mut().and_then(LogWriter::check))
-        else {
-            continue;
-        };
-        match when {
-            None => return,
-            Some(SyncWhen::Deferred) => {}
-            Some(SyncWhen::Now) => run_round().await,
         }
     }
 }
@@ -191,9 +152,6 @@ impl LogDriver for Adaptive {
     /// Writes out the queue and joins the writer's thread, so that the log directory can be opened again.
     fn stop(&mut self) {
         self.shared.stop.store(true, Ordering::Release);
-        if let Some(writer) = &mut *self.shared.writer.lock() {
-            writer.sync_soon();
-        }
         self.thread.unpark();
         if let Some(join) = self.join.take()
             && join.join().is_err()
@@ -231,9 +189,6 @@ struct Inline {
 }
 
 struct InlineParts {
-    /// The lock that serializes write rounds, so that one round's callbacks never acknowledge the unsynced
-    /// writes of the next.
-    round: tokio::sync::Mutex<()>,
     writer: WriterCell,
     delays: Mutex<Delays>,
 }
@@ -247,31 +202,20 @@ impl InlineParts {
 impl LogExecutor for InlineExecutor {
     fn start(self: Box<Self>, writer: LogWriter) -> io::Result<Box<dyn LogDriver>> {
         let runtime = Handle::try_current().map_err(io::Error::other)?;
-        let (round, writer) = (tokio::sync::Mutex::default(), Mutex::new(Some(writer)));
-        let parts = InlineParts { round, writer, delays: Mutex::new(self.delays) };
+        let parts = InlineParts { writer: Mutex::new(Some(writer)), delays: Mutex::new(self.delays) };
         Ok(Box::new(Inline { runtime, parts: Arc::new(parts) }))
     }
 }
 
+/// Runs write rounds until the queue is empty. Only one such task runs at a time, because the queue asks for a
+/// wake-up only after a round has found it empty.
 async fn run_inline(parts: Arc<InlineParts>) {
-    let _round = parts.round.lock().await;
-    while let Some(when) = parts.with_writer(LogWriter::write).flatten() {
-        if when == SyncWhen::Deferred {
-            start_checking_inline(&parts);
-            continue;
-        }
+    while parts.with_writer(LogWriter::write) == Some(true) {
         let (before_sync, before_callbacks) = (parts.delays.lock())();
         delay(before_sync).await;
         parts.with_writer(LogWriter::sync);
         delay(before_callbacks).await;
         parts.with_writer(LogWriter::complete);
-    }
-}
-
-fn start_checking_inline(parts: &Arc<InlineParts>) {
-    if parts.with_writer(LogWriter::start_checking) == Some(true) {
-        let parts = parts.clone();
-        tokio::spawn(async move { check_deferred(&parts.writer, || run_inline(parts.clone())).await });
     }
 }
 

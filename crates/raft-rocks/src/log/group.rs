@@ -9,7 +9,6 @@ use std::{
 
 use futures::{Stream, TryStreamExt, stream};
 use openraft::{LogState, RaftLogReader, storage::RaftLogStorage};
-use tokio::time::Instant;
 
 use super::{
     index::Lookup,
@@ -17,26 +16,22 @@ use super::{
     segments,
     store::Handle,
 };
-use crate::types::{Entry, EntryPayload, IOFlushed, LogId, TypeConfig, Vote};
+use crate::types::{Entry, IOFlushed, LogId, TypeConfig, Vote};
 
 /// The Raft log of one group, which is also its log reader. Clones are cheap and refer to the same log.
 #[derive(Clone)]
 pub struct GroupLog {
     group: Arc<GroupShared>,
     store: Arc<Handle>,
-    /// The id of the local replica, if the sync of its own proposals may be deferred.
-    proposer: Option<u64>,
 }
 
 impl GroupLog {
     pub(super) fn new(group: Arc<GroupShared>, store: Arc<Handle>) -> Self {
-        Self { group, store, proposer: None }
+        Self { group, store }
     }
 
-    /// Allows deferring the sync of entries that `replica` itself proposes, since its followers can commit
-    /// them without it.
-    pub fn of_replica(self, replica: u64) -> Self {
-        Self { proposer: Some(replica), ..self }
+    pub fn of_replica(self, _replica: u64) -> Self {
+        self
     }
 
     /// Returns true if the log holds a vote or an entry. The replica has then run before and may have
@@ -44,11 +39,6 @@ impl GroupLog {
     pub fn has_history(&self) -> bool {
         let state = self.group.state.lock();
         state.vote.is_some() || state.last().is_some()
-    }
-
-    fn proposed(&self, entry: &Entry) -> bool {
-        self.proposer == Some(entry.log_id.leader_id.node_id)
-            && matches!(entry.payload, EntryPayload::Normal(_))
     }
 
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -143,10 +133,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let newly_dirty = {
             let mut state = self.group.state.lock();
-            if state.committed != committed {
-                state.committed = committed;
-                state.committed_at = Some(Instant::now());
-            }
+            state.committed = committed;
             !std::mem::replace(&mut state.committed_dirty, true)
         };
         if newly_dirty {
@@ -172,8 +159,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
                 state.append(entry)?;
             }
         }
-        let proposed = entries.iter().all(|entry| self.proposed(entry));
-        self.store.push(Op::Append { group: self.group.clone(), entries, proposed, done });
+        self.store.push(Op::Append { group: self.group.clone(), entries, done });
         Ok(())
     }
 

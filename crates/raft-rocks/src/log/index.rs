@@ -6,8 +6,6 @@
 
 use std::{collections::VecDeque, io};
 
-use tokio::time::Instant;
-
 use super::record::HEADER_BYTES;
 use crate::types::{CommittedLeaderId, Entry, EntryPayload, LogId, Vote};
 
@@ -57,8 +55,6 @@ pub(super) fn memory_bytes(payload: &EntryPayload) -> usize {
 pub(super) struct GroupState {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
-    /// The time at which `committed` last changed. `None` if it has not changed since the log was opened.
-    pub committed_at: Option<Instant>,
     /// True while a change of `committed` is queued and not yet written to the log.
     pub committed_dirty: bool,
     pub purged: Option<LogId>,

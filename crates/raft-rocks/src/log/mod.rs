@@ -12,7 +12,6 @@
 //! Invariants:
 //! - A callback reports success only after everything queued before it is durable (durability
 //!   `fsync`) or handed to the operating system (`os`).
-//! - The sync of a node's own proposals may be deferred ([`SyncWhen`]); their callbacks wait for it.
 //! - Callbacks fire in the order of the queue, so in the order of each group's calls.
 //! - After a failed write or sync the store stays failed and acknowledges nothing more. The sync is not
 //!   retried, because a retry would not cover the lost writes.
@@ -20,7 +19,6 @@
 //!   first. The remaining segments therefore always suffice for recovery.
 //! - `committed` is a hint: it is written with the next operation, and no caller waits for it.
 
-mod deferred_sync;
 pub mod disk;
 pub mod executor;
 mod group;
@@ -34,7 +32,6 @@ pub mod sim;
 mod store;
 mod writer;
 
-pub use deferred_sync::SyncWhen;
 pub use disk::{Disk, DiskFile, RealDisk};
 pub use executor::{AdaptiveExecutor, InlineExecutor, LogDriver, LogExecutor};
 pub use group::GroupLog;

@@ -19,40 +19,14 @@ pub(super) struct GroupShared {
 pub(super) type Done = oneshot::Sender<std::io::Result<()>>;
 
 pub(super) enum Op {
-    /// Appends entries. `proposed` is true if this node proposed them, so that its followers sync them too.
-    Append {
-        group: Arc<GroupShared>,
-        entries: Vec<Entry>,
-        proposed: bool,
-        done: IOFlushed,
-    },
-    Vote {
-        group: u64,
-        vote: Vote,
-        done: Done,
-    },
-    Truncate {
-        group: u64,
-        last: Option<LogId>,
-        done: Done,
-    },
-    Purge {
-        group: u64,
-        upto: LogId,
-    },
-    Remove {
-        group: u64,
-        done: Done,
-    },
+    Append { group: Arc<GroupShared>, entries: Vec<Entry>, done: IOFlushed },
+    Vote { group: u64, vote: Vote, done: Done },
+    Truncate { group: u64, last: Option<LogId>, done: Done },
+    Purge { group: u64, upto: LogId },
+    Remove { group: u64, done: Done },
 }
 
 impl Op {
-    /// Returns true if the sync of this operation may be deferred, because other nodes can commit its
-    /// entries.
-    pub fn may_defer(&self) -> bool {
-        matches!(self, Op::Append { proposed: true, .. })
-    }
-
     /// Returns the memory size of the operation's entries, in bytes.
     pub fn bytes(&self) -> u64 {
         match self {

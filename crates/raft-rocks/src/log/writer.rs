@@ -8,11 +8,9 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{Arc, atomic::Ordering},
-    time::Duration,
 };
 
 use super::{
-    deferred_sync::{DeferredSync, SyncWhen},
     disk::{Disk, DiskFile},
     index::Location,
     queue::{Done, GroupShared, Op},
@@ -74,7 +72,6 @@ pub struct LogWriter {
     placed: Vec<PlacedEntries>,
     /// The error of the current write round, if it has failed.
     failure: Option<Failure>,
-    deferred_sync: DeferredSync,
     /// True if a purge, a group removal or a new segment may have made old segments unnecessary.
     may_free: bool,
 }
@@ -109,7 +106,6 @@ impl LogWriter {
             callback_bytes: 0,
             placed: Vec::new(),
             failure: None,
-            deferred_sync: DeferredSync::default(),
             may_free: true,
         };
         match start.last {
@@ -145,67 +141,27 @@ impl LogWriter {
         self.checkpoint()
     }
 
-    /// Writes all queued operations and returns when to sync them. Returns `None` if nothing was queued and
-    /// no sync is due.
-    pub fn write(&mut self) -> Option<SyncWhen> {
-        let is_due = self.deferred_sync.take_due();
-        let mut when = SyncWhen::Now;
+    /// Writes all queued operations to the log, without syncing them. Returns false if none was queued.
+    pub fn write(&mut self) -> bool {
         let mut ops = std::mem::take(&mut self.ops);
         let mut committed = std::mem::take(&mut self.committed);
         let any = self.shared.queue.drain(&mut ops, &mut committed);
         if any {
             self.callback_bytes += ops.iter().map(Op::bytes).sum::<u64>();
-            let may_defer = ops.iter().all(Op::may_defer);
             let failed_before = self.shared.is_failed();
             let result = match failed_before {
                 true => Err(io::Error::other("the log store failed earlier")),
                 false => self.encode_all(&mut ops, &committed).and_then(|()| self.write_buffer()),
             };
-            if let Err(error) = result {
-                self.fail(error, ops.drain(..));
-            } else {
-                if may_defer {
-                    when = self.sync_mode();
-                }
-                self.publish_locations();
+            match result {
+                Ok(()) => self.publish_locations(),
+                Err(error) => self.fail(error, ops.drain(..)),
             }
         }
         ops.clear();
         committed.clear();
         (self.ops, self.committed) = (ops, committed);
-        (any || is_due).then_some(if is_due { SyncWhen::Now } else { when })
-    }
-
-    /// Decides whether to defer the sync of a write round that holds only this node's own proposals.
-    fn sync_mode(&mut self) -> SyncWhen {
-        if self.shared.options.durability == Durability::Os {
-            return SyncWhen::Now;
-        }
-        let bytes = self.current.as_ref().map_or(0, |current| current.end - current.durable);
-        let last = |(group, placed): &PlacedEntries| Some((group.clone(), placed.last()?.0));
-        self.deferred_sync.decide(self.placed.iter().filter_map(last), bytes)
-    }
-
-    /// Forces the next write round to sync all deferred writes.
-    pub fn sync_soon(&mut self) {
-        self.deferred_sync.make_due();
-    }
-
-    /// Returns true if, after a deferred sync, the caller must start calling [`check`](Self::check)
-    /// periodically until it returns `None`.
-    pub fn start_checking(&mut self) -> bool {
-        self.deferred_sync.start_checking()
-    }
-
-    /// Returns the time to wait before the next check of deferred writes.
-    pub fn check_interval(&self) -> Duration {
-        self.deferred_sync.check_interval()
-    }
-
-    /// Checks the deferred writes and returns whether a write round must sync them now. Returns `None` if
-    /// there are none.
-    pub fn check(&mut self) -> Option<SyncWhen> {
-        self.deferred_sync.check()
+        any
     }
 
     /// Syncs the written records to disk, unless durability is `os` or the store has failed.
@@ -244,7 +200,6 @@ impl LogWriter {
         self.failure = Some(Failure(error.kind(), error.to_string()));
         self.buffer.clear();
         self.placed.clear();
-        self.deferred_sync.synced();
         for op in rest {
             self.callbacks.extend(match op {
                 Op::Append { done, .. } => Some(Callback::Flushed(done)),
@@ -275,7 +230,7 @@ impl LogWriter {
     /// Encodes one operation. Registers its callback first, so that the callback receives any error.
     fn encode(&mut self, op: Op) -> io::Result<()> {
         match op {
-            Op::Append { group, entries, done, .. } => {
+            Op::Append { group, entries, done } => {
                 self.callbacks.push(Callback::Flushed(done));
                 self.encode_entries(group, entries)
             }
@@ -455,7 +410,6 @@ impl LogWriter {
             current.file.sync()?;
             current.durable = current.end;
         }
-        self.deferred_sync.synced();
         Ok(())
     }
 

@@ -220,7 +220,7 @@ async fn serve(
 
 async fn replica(id: u64, group: u64, store: &LogStore, peers: &Peers, registry: &Registry) -> Replica {
     let machine = MemoryMachine::default();
-    let log = store.group(group).of_replica(id);
+    let log = store.group(group);
     let ran_before = log.has_history();
     let quiet = if ran_before { timings().election_max } else { Duration::ZERO };
     let network = peers.network(group);
