@@ -6,11 +6,15 @@ use std::{future::Future, pin::Pin, rc::Rc, sync::Arc};
 
 use bytes::Bytes;
 use proto::v1::{Aside, Changed, DeniedCall, RunningScript};
-use resp::Reply;
+
 use tokio::time::Instant;
 use topology::{GroupId, Namespaces, Slot, SlotSet};
 
-use crate::backend::Announced;
+use crate::routing::Announced;
+pub use crate::routing::RouteError;
+
+/// The id of a client connection, as CLIENT ID shows it.
+pub type ClientId = u64;
 
 /// Selects the group that executes a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +54,7 @@ pub struct Sink {
     /// The id of the client connection that sent the command, even if `to` merges several replies. Commands
     /// of one connection for one slot are executed in the order of submission. Commands of different
     /// connections may overtake each other: reads do not wait for other clients' writes to be durable.
-    pub origin: u64,
+    pub origin: ClientId,
 }
 
 /// A receiver of replies: a client connection, or an object that merges the replies to a split command.
@@ -99,7 +103,7 @@ pub trait Submit {
 
     /// Calls the closure with the slot owners that this proxy announces to cluster clients. Does nothing
     /// while no topology is known.
-    fn with_announced(&self, _look: &mut dyn FnMut(&Announced)) {}
+    fn with_announced(&self, _visit: &mut dyn FnMut(&Announced)) {}
 
     /// Sends a blocking command (BLPOP …), which waits on the storage node until it is served or `end`
     /// resolves. `command` is one command in `commands::wire` encoding, with [`commands::wire::FLAG_WAIT`]
@@ -138,11 +142,11 @@ pub trait Submit {
 pub trait Caches {
     /// Records that `client` is about to receive a value of `key`, and that the storage node will report
     /// changes of the key.
-    fn has_read(&self, client: u64, key: &[u8]);
+    fn has_read(&self, client: ClientId, key: &[u8]);
 
     /// Reports that `client` received replies to reads that the storage node may not be tracking, so its
     /// cache must be invalidated.
-    fn is_unsure(&self, client: u64);
+    fn is_unsure(&self, client: ClientId);
 
     /// Reports that keys have changed which tracking clients had read through this worker.
     fn changed(&self, changed: Changed);
@@ -168,10 +172,10 @@ pub trait Notices {
     fn running(&self, script: &RunningScript);
 
     /// Reports that ACL rules denied a call in a script that `client` ran.
-    fn denied(&self, client: u64, call: &DeniedCall);
+    fn denied(&self, client: ClientId, call: &DeniedCall);
 
     /// Returns true if the client has disconnected or is being closed.
-    fn is_closed(&self, _client: u64) -> bool {
+    fn is_closed(&self, _client: ClientId) -> bool {
         false
     }
 }
@@ -182,7 +186,7 @@ impl Notices for () {
 
     fn running(&self, _: &RunningScript) {}
 
-    fn denied(&self, _: u64, _: &DeniedCall) {}
+    fn denied(&self, _: ClientId, _: &DeniedCall) {}
 }
 
 /// A future that resolves when a blocking command should stop waiting.
@@ -200,34 +204,37 @@ pub enum Waited {
     Ended,
 }
 
-/// The reason why a command got no reply from a storage node. Its `Display` text is the client's error reply.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RouteError {
-    /// No group serves the slot, or the cluster is not up. The command was not executed.
-    #[error("CLUSTERDOWN {0}")]
-    ClusterDown(&'static str),
-    /// Slots moved while the command was queued, so its keys are now in different groups. The command was not
-    /// executed.
-    #[error("TRYAGAIN Multiple keys request during rehashing of slot")]
-    Scattered,
-    /// The deadline passed before any leader accepted the command. The command was not executed.
-    #[error("CLUSTERDOWN The cluster is down: no leader answered in time")]
-    Timeout,
-    /// The deadline passed after a write was sent. The write may or may not have been executed.
-    #[error("UNKNOWN The outcome of the command is unknown: the write was sent but not acknowledged in time")]
-    Unknown,
-    /// The queues are full. The command was not executed.
-    #[error("OVERLOADED Too many commands are waiting, try again later")]
-    Overloaded,
-}
-
-impl RouteError {
-    /// The error for when no group serves any slot, or no topology is known yet.
-    pub const NO_CLUSTER: Self = Self::ClusterDown("The cluster is down");
-}
-
-impl From<RouteError> for Reply {
-    fn from(error: RouteError) -> Self {
-        Reply::error(error.to_string())
+/// Delivers replies to their targets, calls `before_flush`, and then, if `flush` is set, flushes once each
+/// target that asked for it.
+///
+/// Targets are flushed in the order in which they asked, never by address, so that the simulation is
+/// deterministic. `before_flush` pushes cache invalidations; running it before the flush puts them into the
+/// same socket write as the replies, so a client that sees its write acknowledged does not keep using its
+/// stale cache.
+pub fn deliver(
+    replies: impl Iterator<Item = (Sink, Result<Bytes, RouteError>)>,
+    flush: bool,
+    before_flush: impl FnOnce(),
+) {
+    let mut to_flush: Vec<(usize, Rc<dyn ReplyTarget>)> = Vec::new();
+    for (asked, (sink, result)) in replies.enumerate() {
+        let wants_flush = sink.to.reply(sink.token, result);
+        let is_last = to_flush.last().is_some_and(|(_, last)| address_of(last) == address_of(&sink.to));
+        if flush && wants_flush && !is_last {
+            to_flush.push((asked, sink.to));
+        }
     }
+    if to_flush.len() > 1 {
+        to_flush.sort_unstable_by_key(|(asked, target)| (address_of(target), *asked));
+        to_flush.dedup_by_key(|(_, target)| address_of(target));
+        to_flush.sort_unstable_by_key(|(asked, _)| *asked);
+    }
+    before_flush();
+    for (_, target) in to_flush {
+        target.flush();
+    }
+}
+
+fn address_of(target: &Rc<dyn ReplyTarget>) -> usize {
+    Rc::as_ptr(target).cast::<()>().addr()
 }

@@ -22,10 +22,12 @@ mod local;
 mod options;
 mod pubsub;
 mod requests;
+mod routing;
 mod server;
 mod settings;
 mod stats;
 mod tracking;
+mod transport;
 mod users;
 mod worker;
 

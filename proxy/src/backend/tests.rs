@@ -1,6 +1,7 @@
-//! Tests of the backend, including its I/O, against fake storage nodes and a fake meta node.
+//! Tests of the backend, including its I/O, against fake storage nodes.
 
 use std::{
+    cell::{Cell, RefCell},
     collections::{BTreeSet, VecDeque},
     pin::Pin,
     sync::{
@@ -10,24 +11,26 @@ use std::{
 };
 
 use commands::wire;
-use daemon::{grpc, meta_client::MetaClient};
+use daemon::grpc;
 use proto::v1::{
-    BatchReply, DataRequest, Heartbeat, LeaderHint, Refusal, RegisterProxyRequest, RegisterProxyResponse,
-    RegisterStorageRequest, RegisterStorageResponse, WatchEvent,
+    Batch, BatchReply, Changed, DataReply, DataRequest, Refusal,
     data_server::{Data, DataServer},
-    meta_server::{Meta, MetaServer},
 };
-use tokio::{sync::oneshot, task::LocalSet};
+use tokio::{
+    sync::{Notify, oneshot},
+    task::{LocalSet, spawn_local},
+};
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
-use topology::{ClusterState, Group, Replica, ReplicaId, SlotSet, StorageNode, Version};
+use topology::{ClusterState, Group, Replica, ReplicaId, SlotSet, StorageNode, StoreId, Version};
 
 use super::*;
 use crate::{
-    backend_api::{Target, Waited},
+    backend_api::{ReplyTarget, RouteError, Target, Waited},
     clients::{ClientInfo, Side},
     cluster::health::{self, Health},
     options::Options,
+    routing::Topology,
     server::script_reports,
     users,
     worker::Shared,
@@ -91,66 +94,6 @@ impl Data for Store {
         let store = self.clone();
         let answer = move |request: Result<DataRequest, Status>| request.map(|r| store.answer(r));
         Ok(Response::new(Box::pin(requests.into_inner().map(answer))))
-    }
-}
-
-/// A fake meta node that grants a lease for every heartbeat and records the acknowledged versions.
-#[derive(Clone)]
-struct MetaNode {
-    state: ClusterState,
-    leader: Option<String>,
-    acked: Arc<Mutex<Vec<u64>>>,
-}
-
-impl MetaNode {
-    fn check_leader(&self) -> Result<(), Status> {
-        let Some(leader) = &self.leader else { return Ok(()) };
-        let mut status = Status::failed_precondition("not the leader");
-        status.metadata_mut().insert("miraft-leader", leader.parse().expect("ascii"));
-        Err(status)
-    }
-}
-
-#[tonic::async_trait]
-impl Meta for MetaNode {
-    type WatchStream = Replies<WatchEvent>;
-
-    async fn register_storage(
-        &self,
-        _: Request<RegisterStorageRequest>,
-    ) -> Result<Response<RegisterStorageResponse>, Status> {
-        Err(Status::unimplemented("no storage here"))
-    }
-
-    async fn register_proxy(
-        &self,
-        _: Request<RegisterProxyRequest>,
-    ) -> Result<Response<RegisterProxyResponse>, Status> {
-        self.check_leader()?;
-        Ok(Response::new(RegisterProxyResponse::default()))
-    }
-
-    async fn watch(
-        &self,
-        heartbeats: Request<Streaming<Heartbeat>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        self.check_leader()?;
-        let node = self.clone();
-        let answer = move |heartbeat: Result<Heartbeat, Status>| {
-            let heartbeat = heartbeat?;
-            node.acked.lock().expect("not poisoned").push(heartbeat.acked_version);
-            let is_new = heartbeat.acked_version < node.state.version.0;
-            let state = if is_new { serde_json::to_vec(&node.state).expect("JSON") } else { Vec::new() };
-            Ok(WatchEvent {
-                state: state.into(),
-                version: node.state.version.0,
-                lease_ms: 60_000,
-                leaders: vec![LeaderHint { group: 1, store_id: 1, term: 1 }],
-                answers: heartbeat.number,
-                ..WatchEvent::default()
-            })
-        };
-        Ok(Response::new(Box::pin(heartbeats.into_inner().map(answer))))
     }
 }
 
@@ -242,17 +185,8 @@ fn backend_with(
     caches: Option<Rc<dyn Caches>>,
 ) -> (Backend, tokio::sync::watch::Sender<Topology>) {
     let (writer, receiver) = tokio::sync::watch::channel(topology(state));
-    (
-        Backend::start(
-            Env::real(),
-            Topologies::new(receiver),
-            Limits::default(),
-            Arc::default(),
-            caches,
-            Rc::new(()),
-        ),
-        writer,
-    )
+    let hooks = Hooks { encoding_limits: Box::new(Vec::new), caches, notices: Rc::new(()) };
+    (Backend::start(Env::real(), Topologies::new(receiver), Limits::default(), hooks), writer)
 }
 
 /// A fake client-side cache that records how many replies and flushes the client had seen when an
@@ -275,7 +209,7 @@ impl Caches for Cache {
 }
 
 #[tokio::test]
-async fn changes_are_told_behind_the_replies_and_before_these_are_written() {
+async fn invalidations_come_after_the_replies_and_before_the_flush() {
     let router = grpc::server().add_service(DataServer::new(Store::default()));
     let (address, _stop) = serve(router).await;
     let test = async {
@@ -302,7 +236,7 @@ async fn replies_come_back_in_few_messages() {
         }
         assert!(client.flushes.get() < 100, "{} flushes", client.flushes.get());
         assert!(store.batches.load(SeqCst) < 100, "{:?} batches", store.batches);
-        assert_eq!(backend.core.session.borrow().waiting_bytes(), 0);
+        assert_eq!(backend.driver.router.borrow().queued_bytes(), 0);
     };
     local.run_until(test).await;
 }
@@ -336,7 +270,7 @@ async fn the_leader_is_found_through_a_hint_and_past_a_dead_node() {
 }
 
 #[tokio::test]
-async fn groups_that_do_not_answer_are_known_without_clients() {
+async fn unresponsive_groups_are_detected_without_client_traffic() {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));
     let (address, _stop) = serve(router).await;
@@ -356,7 +290,7 @@ async fn groups_that_do_not_answer_are_known_without_clients() {
 }
 
 #[tokio::test]
-async fn what_waited_to_write_leaves_a_session_until_the_next_write() {
+async fn the_next_write_reports_the_session_of_a_blocking_write_as_finished() {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));
     let (address, _stop) = serve(router).await;
@@ -367,20 +301,20 @@ async fn what_waited_to_write_leaves_a_session_until_the_next_write() {
         client.round(&backend, 1).await;
         for writes in [false, true] {
             let slot = Slot::new(1).expect("valid");
-            let waited = backend.wait(slot, blpop(), writes, Box::pin(async {})).await;
-            assert_eq!(waited, Ok(Waited::Ended));
+            let outcome = backend.wait(slot, blpop(), writes, Box::pin(async {})).await;
+            assert_eq!(outcome, Ok(Waited::Ended));
         }
         client.round(&backend, 1).await;
-        assert!(backend.core.attempts.borrow().is_empty());
+        assert!(backend.driver.one_shots.borrow().is_empty());
     };
     LocalSet::new().run_until(test).await;
     let received = store.received.lock().expect("not poisoned");
     assert_eq!(received.iter().map(|batch| batch.seq).collect::<Vec<_>>(), [1, 0, 0, 1, 1, 2]);
-    assert_eq!(received[5].finished_sessions, [received[4].session], "and named once");
+    assert_eq!(received[5].finished_sessions, [received[4].session], "the finished session is reported once");
 }
 
 #[tokio::test]
-async fn what_may_have_been_served_follows_its_slot_only_when_told_to() {
+async fn a_blocking_write_follows_its_slot_only_after_the_old_group_refused_it() {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));
     let (address, _stop) = serve(router).await;
@@ -417,11 +351,15 @@ async fn what_may_have_been_served_follows_its_slot_only_when_told_to() {
     assert_eq!(groups(), [1, 1, 1, 1, 2]);
     let received = store.received.lock().expect("not poisoned");
     let claims = received.iter().filter(|batch| batch.group == 1 && batch.topology_version == 4);
-    assert_eq!(claims.count(), 0, "the old group is told that the slot is its own");
+    assert_eq!(
+        claims.count(),
+        0,
+        "the old group must not get the new version, or it would skip its slot check"
+    );
 }
 
 #[tokio::test]
-async fn what_waits_for_keys_that_have_parted_is_answered() {
+async fn a_blocking_command_fails_when_its_keys_are_in_different_groups() {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));
     let (address, _stop) = serve(router).await;
@@ -439,11 +377,11 @@ async fn what_waits_for_keys_that_have_parted_is_answered() {
     assert_eq!(LocalSet::new().run_until(test).await, Err(RouteError::Scattered));
     let received = store.received.lock().expect("not poisoned");
     let sent: Vec<_> = received.iter().map(|batch| (batch.group, batch.topology_version)).collect();
-    assert_eq!(sent, [(1, 0)], "the group is not told that the keys are its own");
+    assert_eq!(sent, [(1, 0)], "version 0 makes the group check the slots itself");
 }
 
 #[tokio::test]
-async fn what_came_without_a_password_is_not_executed_once_one_is_needed() {
+async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));
     let (address, _stop) = serve(router).await;
@@ -456,9 +394,10 @@ async fn what_came_without_a_password_is_not_executed_once_one_is_needed() {
     };
     let test = async {
         let (writer, reader) = tokio::sync::watch::channel(Topology::unknown());
-        let notices = Rc::new(notices::Listener { shared: shared.clone(), number: 0 });
+        let notices = Rc::new(script_reports::Listener { shared: shared.clone(), number: 0 });
         let (topologies, limits) = (Topologies::new(reader), Limits::default());
-        let backend = Backend::start(Env::real(), topologies, limits, Arc::default(), None, notices);
+        let hooks = Hooks { encoding_limits: Box::new(Vec::new), caches: None, notices };
+        let backend = Backend::start(Env::real(), topologies, limits, hooks);
         let (early, late) = (Rc::new(Client::default()), Rc::new(Client::default()));
         connect(2);
         let target = Target::Slot(Slot::new(1).expect("valid"));
@@ -477,7 +416,7 @@ async fn what_came_without_a_password_is_not_executed_once_one_is_needed() {
         default.require(b"hush");
         let default = topology::User { id: 1, rules: acl::latin1(&default.stored()) };
         let by_name = [("default".to_owned(), default)].into();
-        accounts::update(&shared, &topology::Users { revision: 1, by_name });
+        users::update(&shared, &topology::Users { revision: 1, by_name });
         connect(1);
         writer.send(topology(state([&address, &address]))).expect("it is followed");
         late.round(&backend, 1).await;
@@ -488,7 +427,7 @@ async fn what_came_without_a_password_is_not_executed_once_one_is_needed() {
 }
 
 #[tokio::test]
-async fn a_change_is_in_force_before_who_follows_it_has_had_a_turn() {
+async fn catch_up_switches_topology_before_the_background_task_does() {
     let test = async {
         let mut state = state(["127.0.0.1:1"; 2]);
         let group = state.groups.get_mut(&GroupId(1)).expect("it is there");
@@ -518,11 +457,11 @@ fn blpop_of(args: &[&[u8]]) -> Bytes {
 }
 
 /// Runs a BLPOP whose attempts get `refusals`, cancels it after `attempts` attempts, and gives the
-/// cancellation the refusals `of_end`. Returns the outcome and the total number of batches sent.
-async fn waited(
+/// cancellation the refusals `cancel_refusals`. Returns the outcome and the total number of batches sent.
+async fn run_blpop(
     attempts: usize,
     refusals: &[Refusal],
-    of_end: &'static [Refusal],
+    cancel_refusals: &'static [Refusal],
 ) -> (Result<Waited, RouteError>, usize) {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));
@@ -537,12 +476,14 @@ async fn waited(
                 while received(&store) < attempts {
                     tokio::task::yield_now().await;
                 }
-                store.refusals.lock().expect("not poisoned").extend(of_end);
+                store.refusals.lock().expect("not poisoned").extend(cancel_refusals);
             }
         };
         let outcome = backend.wait(Slot::new(1).expect("valid"), blpop(), true, Box::pin(end)).await;
         // The cancellation is retried until it is answered, even after the client has stopped waiting.
-        while outcome != Err(RouteError::Overloaded) && received(&store) < attempts + of_end.len() + 1 {
+        while outcome != Err(RouteError::Overloaded)
+            && received(&store) < attempts + cancel_refusals.len() + 1
+        {
             tokio::task::yield_now().await;
         }
         outcome
@@ -552,39 +493,10 @@ async fn waited(
 }
 
 #[tokio::test]
-async fn too_much_to_do_is_final_only_for_what_nobody_knows_of() {
+async fn overloaded_is_final_only_for_the_first_attempt() {
     use Refusal::{Overloaded, UnknownOutcome};
-    assert_eq!(waited(9, &[Overloaded], &[]).await, (Err(RouteError::Overloaded), 1));
-    assert_eq!(waited(3, &[UnknownOutcome, Overloaded], &[Overloaded]).await, (Ok(Waited::Ended), 5));
+    assert_eq!(run_blpop(9, &[Overloaded], &[]).await, (Err(RouteError::Overloaded), 1));
+    assert_eq!(run_blpop(3, &[UnknownOutcome, Overloaded], &[Overloaded]).await, (Ok(Waited::Ended), 5));
     // Past the patience of the client.
-    assert_eq!(waited(1, &[], &[Overloaded; 6]).await, (Err(RouteError::Unknown), 8));
-}
-
-// covers: T4
-#[tokio::test]
-async fn the_link_finds_the_leader_of_meta_and_acknowledges_versions() {
-    let acked = Arc::new(Mutex::new(Vec::new()));
-    let leading = MetaNode { state: state(["a:1", "b:1"]), leader: None, acked: acked.clone() };
-    let (leader, _stop) = serve(grpc::server().add_service(MetaServer::new(leading.clone()))).await;
-    let following = MetaNode { leader: Some(leader), ..leading };
-    let (follower, _stop) = serve(grpc::server().add_service(MetaServer::new(following))).await;
-    let options = LinkOptions {
-        announce_host: "127.0.0.1".to_owned(),
-        announce_port: 6379,
-        announce_hostname: String::new(),
-    };
-    let (run, topologies) =
-        link(&Env::real(), MetaClient::new(Env::real(), vec![follower]), options, Box::new(|_| ()));
-    let running = tokio::spawn(run);
-    let deadline = Instant::now() + Duration::from_secs(10);
-    let routes = topologies.fresh_until(deadline).await.expect("a lease");
-    assert_eq!(routes.version, Version(3));
-    assert_eq!(topologies.newest().leaders.len(), 1);
-    let acknowledged = async {
-        while !acked.lock().expect("not poisoned").contains(&3) {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout_at(deadline, acknowledged).await.expect("at once, not with the next heartbeat");
-    running.abort();
+    assert_eq!(run_blpop(1, &[], &[Overloaded; 6]).await, (Err(RouteError::Unknown), 8));
 }

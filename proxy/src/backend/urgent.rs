@@ -8,40 +8,49 @@ use tokio::time::{sleep, timeout};
 use topology::{GroupId, StoreId};
 
 use super::{
-    Core,
-    waiting::{Next, first, judge, next_replica},
+    Driver,
+    one_shot::{Outcome, first_reply, next_replica},
 };
-use crate::backend_api::RouteError;
+use crate::{
+    routing::RouteError,
+    transport::{Backoff, DelayRange},
+};
 
-/// The delay between failed attempts.
-const RETRY: Duration = Duration::from_millis(20);
+/// The delay between failed attempts. It does not grow, because `TIMEOUT` bounds the number of attempts.
+const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 20 };
 /// The timeout of an urgent command. It can be short, because a group without a leader runs no script.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a read-only command, in `commands::wire` encoding, to the leader of `group` and returns the reply.
-pub(super) async fn ask(core: Rc<Core>, group: GroupId, command: Bytes) -> Result<Bytes, RouteError> {
-    timeout(PATIENCE, insist(&core, group, command)).await.unwrap_or(Err(RouteError::Timeout))
+pub(super) async fn send(driver: Rc<Driver>, group: GroupId, command: Bytes) -> Result<Bytes, RouteError> {
+    timeout(TIMEOUT, send_until_answered(&driver, group, command)).await.unwrap_or(Err(RouteError::Timeout))
 }
 
-async fn insist(core: &Rc<Core>, group: GroupId, command: Bytes) -> Result<Bytes, RouteError> {
+async fn send_until_answered(
+    driver: &Rc<Driver>,
+    group: GroupId,
+    command: Bytes,
+) -> Result<Bytes, RouteError> {
     let mut target: Option<StoreId> = None;
+    let mut backoff = Backoff::new(RETRY_DELAYS);
     loop {
-        let believed = core.session.borrow().target_of(group);
-        if let Some(store) = target.or(believed) {
-            let topology_version = core.session.borrow().routes().version.0;
+        let presumed = driver.router.borrow().target_of(group);
+        if let Some(store) = target.or(presumed) {
+            let topology_version = driver.router.borrow().routes().version.0;
             let batch =
                 Batch { group: group.0, topology_version, commands: command.clone(), ..Batch::default() };
-            let answer = core.attempt(store, batch).await;
-            match answer.map_or(Next::Elsewhere, |reply| judge(reply, store)) {
-                Next::Done(outcome) => return first(&outcome?),
-                Next::Ask(hinted) => {
-                    target = Some(hinted);
+            match Outcome::of(driver.send_once(store, batch).await, store) {
+                Outcome::Done(replies) => return first_reply(&replies?),
+                Outcome::Redirected(leader) => {
+                    target = Some(leader);
                     continue;
                 }
-                Next::Elsewhere | Next::OtherGroup => target = next_replica(core, group, store),
-                Next::Later => return Err(RouteError::Overloaded),
+                Outcome::LeaderUnknown | Outcome::WrongGroup => {
+                    target = next_replica(driver.router.borrow().routes(), group, store);
+                }
+                Outcome::Overloaded => return Err(RouteError::Overloaded),
             }
         }
-        sleep(RETRY).await;
+        sleep(backoff.next_delay()).await;
     }
 }

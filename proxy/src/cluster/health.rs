@@ -16,10 +16,11 @@ use tokio::{
 use topology::GroupId;
 
 use crate::{
-    backend::{Backend, Heard, Topologies},
+    backend::{Backend, Heard},
     backend_api::Submit as _,
     clients::Side,
     requests::internal::{Asker, ask_group},
+    routing::Topologies,
 };
 
 /// The time between two health checks, unless a reply or a new topology triggers one earlier.

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use topology::ClusterState;
 
 use crate::{
-    backend::{LinkOptions, Topologies},
     options::Options,
+    routing::{LinkOptions, Topologies},
 };
 
 /// Returns the announced address: the configured host and port, or by default those of the bound listener.

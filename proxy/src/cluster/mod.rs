@@ -49,10 +49,10 @@ pub use self::{
     role::Role,
 };
 use crate::{
-    backend::{LinkOptions, Routes, Topologies},
     backend_api::RouteError,
     clients::Side,
     cluster::health::Health,
+    routing::{LinkOptions, Routes, Topologies},
 };
 
 /// The maximum time that a CLUSTER reply waits for a new lease from meta.

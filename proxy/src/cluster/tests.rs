@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use topology::{FORMAT, Group, GroupId, SlotSet, Version};
 
 use super::*;
-use crate::backend::Topology;
+use crate::routing::Topology;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -11,10 +11,10 @@ use resp::Reply;
 use topology::{Slot, slot_of};
 
 use crate::{
-    backend::{Announced, Relation},
     clients::Side,
     connection::Connection,
     options::Moved,
+    routing::{Announced, Relation},
 };
 
 /// Returns the redirection or error that replaces a command on the cluster listener, or `None` if the command

@@ -4,31 +4,31 @@
 //! If a leader runs an older version that does not support queries, this proxy reports only its own
 //! subscribers.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use proto::v1::{EventQuestion, EventTold, event_question::About};
 use tokio::sync::oneshot;
 use topology::{Slot, slot_of};
 
-use super::{Hub, Kind, Topic, Waiter};
-use crate::{backend_api::RouteError, worker::Shared};
+use super::{Host, Hub, Kind, Topic, state::Waiter};
+use crate::routing::RouteError;
 
 /// The receiver of a leader's answer to a query. The answer is `None` if the leader does not support queries.
 pub(super) type Answer = oneshot::Receiver<Result<Option<EventTold>, RouteError>>;
 
 /// Answers PUBSUB subcommands for the whole cluster by querying the group leaders.
-pub struct Census<'a>(pub &'a Shared);
+pub struct Census<'a, H>(pub &'a Arc<H>);
 
-impl Census<'_> {
+impl<H: Host> Census<'_, H> {
     /// Returns the number of clients in the whole cluster that subscribe to each of the named topics.
     pub async fn subscribers(&self, kind: Kind, names: &[&[u8]]) -> Result<Vec<u64>, RouteError> {
         let topics = names.iter().map(|name| (slot_of(name), Topic::new(kind, name)));
-        let answers = self.ask(topics, About::Subscribers, &Bytes::new());
+        let answers = self.query(topics, About::Subscribers, &Bytes::new());
         let mut counts = Vec::with_capacity(names.len());
         for (name, answer) in names.iter().zip(answers) {
-            let told = received(answer).await?;
-            counts.push(told.map_or_else(|| self.0.pubsub.subscribers(kind, name), |told| told.count));
+            let found = received(answer).await?;
+            counts.push(found.map_or_else(|| self.0.hub().subscribers(kind, name), |found| found.count));
         }
         Ok(counts)
     }
@@ -36,11 +36,11 @@ impl Census<'_> {
     /// Returns the number of patterns with subscribers. One leader is asked, since every leader knows all
     /// patterns.
     pub async fn patterns(&self) -> Result<u64, RouteError> {
-        let slot = self.slots()?.first().copied().ok_or(RouteError::ClusterDown("Hash slot not served"))?;
+        let slot = self.slots()?.first().copied().ok_or(RouteError::SLOT_NOT_SERVED)?;
         let asked = [(slot, Topic::new(Kind::Pattern, b""))];
-        let answer = self.ask(asked, About::Count, &Bytes::new()).remove(0);
-        let told = received(answer).await?;
-        Ok(told.map_or_else(|| self.0.pubsub.topics(Kind::Pattern), |told| told.count))
+        let answer = self.query(asked, About::Count, &Bytes::new()).remove(0);
+        let found = received(answer).await?;
+        Ok(found.map_or_else(|| self.0.hub().topics(Kind::Pattern), |found| found.count))
     }
 
     /// Returns the sorted names of the topics that have subscribers and match `pattern`.
@@ -50,40 +50,40 @@ impl Census<'_> {
             let mut from = Bytes::new();
             loop {
                 let asked = [(slot, Topic::new(kind, pattern))];
-                let answer = self.ask(asked, About::Names, &from).remove(0);
-                let Some(told) = received(answer).await? else {
-                    names.extend(self.0.pubsub.names(kind, pattern));
+                let answer = self.query(asked, About::Names, &from).remove(0);
+                let Some(found) = received(answer).await? else {
+                    names.extend(self.0.hub().names(kind, pattern));
                     break;
                 };
                 // Copy each name: as a slice it would keep the whole message in memory.
-                names.extend(told.names.iter().map(|name| Bytes::copy_from_slice(name)));
-                if told.next <= from {
+                names.extend(found.names.iter().map(|name| Bytes::copy_from_slice(name)));
+                if found.next <= from {
                     break;
                 }
-                from = told.next;
+                from = found.next;
             }
         }
         Ok(names)
     }
 
     fn slots(&self) -> Result<Vec<Slot>, RouteError> {
-        self.0.pubsub.state.lock().lanes.slot_of_each()
+        self.0.hub().state.lock().lanes.one_slot_per_group()
     }
 
-    fn ask(
+    fn query(
         &self,
         topics: impl IntoIterator<Item = (Slot, Topic)>,
         about: About,
         from: &Bytes,
     ) -> Vec<Answer> {
-        self.0.pubsub.ask(self.0.now_ms(), topics, about, from)
+        self.0.hub().query(self.0.now_ms(), topics, about, from)
     }
 }
 
 impl Hub {
     /// Sends the same kind of query for several topics, each to the leader of the group that serves the given
     /// slot.
-    pub(super) fn ask(
+    pub(super) fn query(
         &self,
         now_ms: u64,
         topics: impl IntoIterator<Item = (Slot, Topic)>,
@@ -95,10 +95,10 @@ impl Hub {
         for (slot, topic) in topics {
             let (done, answer) = oneshot::channel();
             let question = EventQuestion { about: about.into(), from: from.clone() };
-            state.lanes.ask(now_ms, slot, topic, question, Waiter::Question(done));
+            state.lanes.query(now_ms, slot, topic, question, Waiter::Query(done));
             answers.push(answer);
         }
-        self.settle(state, now_ms);
+        self.apply_effects(state, now_ms);
         answers
     }
 }

@@ -1,23 +1,26 @@
 //! A lane: the ordered queue of subscription changes, messages and queries for the leader of one group.
 //!
-//! Invariants: `queue[..sent]` is in flight to the presumed leader in the current attempt, and the rest is
-//! unsent. Replies arrive in queue order. The ids of messages ascend along the queue. `held` contains the
-//! subscriptions that a leader has acknowledged; they are sent to a new leader before anything else.
+//! Invariants: the items in flight are a prefix of the window, and their replies arrive in that order. The
+//! ids of messages ascend along the window. The subscriptions that a leader has acknowledged are sent to a
+//! new leader before anything else.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::v1::{EventItem, EventQuestion, event_item};
-use smallvec::SmallVec;
 use topology::{GroupId, Slot, StoreId, slot_of};
 
 use super::topic::Topic;
-use crate::backend::{RoutedGroup, replica_after};
+use crate::{
+    routing::{RouteError, RoutedGroup},
+    transport::{DelayRange, LeaderTracker, Pending, Window},
+};
 
-/// The base of the delay between attempts to find the leader, in milliseconds. It doubles up to
-/// `PAUSE_MAX_MS`.
-const PAUSE_MIN_MS: u64 = 10;
-const PAUSE_MAX_MS: u64 = 200;
+/// The delays between attempts to find the leader.
+const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 200 };
+
+/// The result of an item. For a published message, the number is how many clients it was sent to.
+pub type Outcome = Result<u64, RouteError>;
 
 /// The request that an item makes of a group's leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +29,7 @@ pub enum Action {
     Subscribers(u64),
     Publish(Bytes),
     /// Queries the subscriptions in the group that serves this slot.
-    Tell(Slot, EventQuestion),
+    Query(Slot, EventQuestion),
 }
 
 /// One request in a lane: a subscription change, a message or a query.
@@ -41,16 +44,13 @@ pub struct Item<W> {
     pub deadline_ms: u64,
     /// True if the item is dropped instead of resent when the lane restarts, as for one that restores a
     /// subscription at a new leader.
-    pub restores: bool,
-    /// True if the item was in flight when an attempt ended without a reply, so that it may have been
-    /// executed.
-    pub in_doubt: bool,
+    pub drop_on_restart: bool,
 }
 
 impl<W> Item<W> {
     /// Creates an item. Its id and deadline are assigned when it is queued.
     pub fn new(topic: Topic, action: Action, waiter: Option<W>) -> Self {
-        Self { id: 0, topic, action, waiter, deadline_ms: u64::MAX, restores: false, in_doubt: false }
+        Self { id: 0, topic, action, waiter, deadline_ms: u64::MAX, drop_on_restart: false }
     }
 
     pub fn is_message(&self) -> bool {
@@ -63,16 +63,22 @@ impl<W> Item<W> {
         matches!(self.action, Action::Subscribers(_))
     }
 
+    /// Returns true if the item is a message or query whose waiter has timed out, so that it need not be
+    /// sent.
+    fn is_abandoned(&self) -> bool {
+        !self.is_subscription() && self.waiter.is_none()
+    }
+
     /// Returns the slot whose leader must receive this message or query.
     pub fn slot(&self) -> Slot {
         match self.action {
-            Action::Tell(slot, _) => slot,
+            Action::Query(slot, _) => slot,
             Action::Publish(_) | Action::Subscribers(_) => slot_of(&self.topic.name),
         }
     }
 
     /// Returns true if the item sets a subscriber count above zero.
-    pub fn begins(&self) -> bool {
+    pub fn has_subscribers(&self) -> bool {
         matches!(self.action, Action::Subscribers(1..))
     }
 
@@ -80,7 +86,7 @@ impl<W> Item<W> {
     pub fn weight(&self) -> usize {
         let content = match &self.action {
             Action::Publish(payload) => payload.len(),
-            Action::Tell(_, question) => question.from.len(),
+            Action::Query(_, question) => question.from.len(),
             Action::Subscribers(_) => 0,
         };
         size_of::<Self>() + self.topic.name.len() + content
@@ -90,7 +96,7 @@ impl<W> Item<W> {
         let action = match &self.action {
             Action::Subscribers(count) => event_item::Action::Subscribers(*count),
             Action::Publish(payload) => event_item::Action::Payload(payload.clone()),
-            Action::Tell(_, question) => event_item::Action::Question(question.clone()),
+            Action::Query(_, question) => event_item::Action::Question(question.clone()),
         };
         EventItem {
             id: self.id,
@@ -105,180 +111,130 @@ impl<W> Item<W> {
 
 /// The store to try next after an attempt has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
-    /// This store, which a refusal or meta named as the leader.
-    Store(StoreId),
-    /// The next replica, because the leader is unknown.
-    Another,
-    /// The same store: it is the leader, but does not serve the slot yet.
-    Same,
+pub enum Retry {
+    /// Try the store that a refusal or meta named as the leader, or else the next replica.
+    Redirect(Option<StoreId>),
+    /// Try the same store again: it is the leader, but does not serve the slot yet.
+    SameStore,
 }
 
 /// The ordered queue of requests for one group's leader, with the state of sending and resending them.
 #[derive(Debug)]
 pub struct Lane<W> {
     group: GroupId,
-    pub replicas: SmallVec<[StoreId; 4]>,
-    /// The store that is presumed to lead the group.
-    pub target: Option<StoreId>,
+    pub leader: LeaderTracker,
+    pub window: Window<Item<W>>,
+    /// The number of the current attempt. After refusing one item, a leader refuses the rest of that attempt.
     attempt: u64,
-    /// The number of failed attempts since the last accepted item.
-    failures: u32,
-    /// The end of the backoff delay, in milliseconds; nothing is sent before it.
-    pub not_before_ms: u64,
     /// The subscriber count that was last queued for each topic.
-    pub known: BTreeMap<Topic, u64>,
-    held: BTreeMap<Topic, u64>,
-    pub queue: VecDeque<Item<W>>,
-    sent: usize,
+    pub queued_counts: BTreeMap<Topic, u64>,
+    /// The subscriber count that a leader last acknowledged for each topic.
+    acknowledged_counts: BTreeMap<Topic, u64>,
 }
 
 impl<W> Lane<W> {
-    pub fn new(group: &RoutedGroup, leader: Option<StoreId>) -> Self {
-        let leader = leader.filter(|store| group.replicas.contains(store));
+    /// Creates a lane that first sends to `reported_leader` if that is a replica, else to the first replica.
+    pub fn new(group: &RoutedGroup, reported_leader: Option<StoreId>) -> Self {
+        let mut leader = LeaderTracker::new(RETRY_DELAYS);
+        leader.set_replicas(&group.replicas);
+        leader.redirect(reported_leader.filter(|store| group.replicas.contains(store)));
         Self {
             group: group.id,
-            replicas: group.replicas.clone(),
-            target: leader.or(group.replicas.first().copied()),
+            leader,
+            window: Window::default(),
             attempt: 1,
-            failures: 0,
-            not_before_ms: 0,
-            known: BTreeMap::new(),
-            held: BTreeMap::new(),
-            queue: VecDeque::new(),
-            sent: 0,
+            queued_counts: BTreeMap::new(),
+            acknowledged_counts: BTreeMap::new(),
         }
     }
 
-    pub fn push(&mut self, item: Item<W>) {
+    pub fn push(&mut self, item: Pending<Item<W>>) {
         if let Action::Subscribers(count) = item.action {
-            match count {
-                0 => self.known.remove(&item.topic),
-                _ => self.known.insert(item.topic.clone(), count),
-            };
+            set_count(&mut self.queued_counts, &item.topic, count);
         }
-        self.queue.push_back(item);
+        self.window.push_back(item);
     }
 
     /// Returns the approximate memory use of all queued items, in bytes.
     pub fn weight(&self) -> usize {
-        self.queue.iter().map(Item::weight).sum()
+        self.window.iter().map(|item| item.weight()).sum()
     }
 
-    /// Returns true if there are unsent items and no backoff delay holds them back.
-    pub fn is_due(&self, now_ms: u64) -> bool {
-        self.sent < self.queue.len() && now_ms >= self.not_before_ms
-    }
-
-    pub fn has_unsent(&self) -> bool {
-        self.sent < self.queue.len()
+    /// Returns the store to send to, if there are unsent items and no backoff delay holds them back.
+    pub fn ready_target(&self, now_ms: u64) -> Option<StoreId> {
+        self.leader.target().filter(|_| self.window.has_unsent() && !self.leader.is_backing_off(now_ms))
     }
 
     /// Appends about `bytes` bytes of unsent items to `out` and marks them as in flight. Returns their
     /// weight.
     pub fn collect(&mut self, bytes: usize, out: &mut Vec<EventItem>) -> usize {
         let mut taken = 0;
-        while taken < bytes
-            && let Some(item) = self.queue.get(self.sent)
-        {
+        while taken < bytes && self.window.has_unsent() {
+            let item = self.window.mark_sent(self.window.in_flight());
             taken += item.weight();
             out.push(item.to_proto(self.group, self.attempt));
-            self.sent += 1;
         }
         taken
     }
 
     /// Returns true if a reply with this id and attempt number belongs to the oldest item in flight.
     pub fn expects(&self, id: u64, attempt: u64) -> bool {
-        attempt == self.attempt && self.sent > 0 && self.queue.front().is_some_and(|item| item.id == id)
+        attempt == self.attempt && self.window.in_flight() > 0 && self.window[0].id == id
     }
 
-    /// Removes and returns the oldest item, which has been answered. `taken` is true if the leader executed
-    /// it.
-    pub fn answered(&mut self, taken: bool) -> Option<Item<W>> {
-        let item = self.queue.pop_front()?;
-        self.sent = self.sent.saturating_sub(1);
-        self.failures = 0;
-        if let (Action::Subscribers(count), true) = (&item.action, taken) {
-            match count {
-                0 => self.held.remove(&item.topic),
-                count => self.held.insert(item.topic.clone(), *count),
-            };
+    /// Removes and returns the oldest item, which has been answered. `executed` is false if the leader was
+    /// overloaded.
+    pub fn answered(&mut self, executed: bool) -> Option<Item<W>> {
+        let item = self.window.remove(0)?.into_message();
+        self.leader.succeeded();
+        if let (Action::Subscribers(count), true) = (&item.action, executed) {
+            set_count(&mut self.acknowledged_counts, &item.topic, *count);
         }
         Some(item)
     }
 
-    /// Marks all items in flight as unsent and not executed: after refusing one item, a leader refuses the
-    /// rest of that attempt.
-    pub fn refused(&mut self) {
-        self.sent = 0;
-    }
-
-    /// Marks all items in flight as unsent and possibly executed, because their replies will not arrive.
-    pub fn lose(&mut self) {
-        self.queue.iter_mut().take(self.sent).for_each(|item| item.in_doubt = true);
-        self.sent = 0;
-    }
-
     /// Starts a new attempt, which restores the acknowledged subscriptions and then resends all unanswered
     /// items in order. Messages and queries without a waiter are dropped.
-    pub fn restart(&mut self, now_ms: u64, next: Next, next_id: &mut u64) {
-        self.lose();
+    pub fn restart(&mut self, now_ms: u64, retry: Retry, last_id: &mut u64) {
+        self.window.mark_all_lost();
+        self.window.drop_unsent(|item| item.drop_on_restart || item.is_abandoned(), Item::weight);
         self.attempt += 1;
-        self.failures += 1;
-        self.queue.retain(|item| !item.restores && (item.waiter.is_some() || item.is_subscription()));
-        for (topic, &count) in self.held.iter().rev() {
-            *next_id += 1;
+        for (topic, &count) in self.acknowledged_counts.iter().rev() {
+            *last_id += 1;
             let item = Item::new(topic.clone(), Action::Subscribers(count), None);
-            self.queue.push_front(Item { id: *next_id, restores: true, ..item });
+            self.window.push_front(Item { id: *last_id, drop_on_restart: true, ..item });
         }
-        let hinted = match next {
-            Next::Store(store) => Some(store).filter(|store| self.replicas.contains(store)),
-            Next::Another | Next::Same => None,
-        };
-        if next != Next::Same {
-            self.target = hinted.or_else(|| replica_after(&self.replicas, self.target));
+        self.leader.failed(now_ms, None);
+        if let Retry::Redirect(hint) = retry {
+            self.leader.redirect(hint.filter(|&store| self.leader.is_replica(store)));
         }
-        let is_sure = hinted.is_some() && self.failures == 1;
-        let pause_ms = (PAUSE_MIN_MS << self.failures.min(10)).min(PAUSE_MAX_MS);
-        self.not_before_ms = if is_sure { 0 } else { now_ms + pause_ms };
     }
 
-    /// Removes the waiters whose deadline has passed, and drops unsent messages and queries without a waiter.
-    /// Returns the waiters, each with a flag that is true if its message may have been delivered, and the
-    /// bytes dropped.
-    pub fn expire(&mut self, now_ms: u64) -> (Vec<(W, bool)>, usize) {
-        let mut expired = Vec::new();
-        for (at, item) in self.queue.iter_mut().enumerate() {
+    /// Adds an error to `results` for each waiter whose deadline has passed, and drops unsent messages and
+    /// queries without a waiter. Returns the bytes dropped.
+    pub fn expire(&mut self, now_ms: u64, results: &mut Vec<(W, Outcome)>) -> usize {
+        let before = results.len();
+        for item in self.window.iter_mut() {
             if item.deadline_ms > now_ms {
-                if item.restores || item.waiter.is_none() {
+                if item.drop_on_restart || item.waiter.is_none() {
                     continue;
                 }
                 break;
             }
-            let may_be_out = item.is_message() && (at < self.sent || item.in_doubt);
-            expired.extend(item.waiter.take().map(|waiter| (waiter, may_be_out)));
+            let may_be_delivered = item.is_message() && item.may_have_arrived();
+            let error = if may_be_delivered { RouteError::Unknown } else { RouteError::Timeout };
+            results.extend(item.waiter.take().map(|waiter| (waiter, Err(error))));
         }
-        if expired.is_empty() {
-            return (expired, 0);
-        }
-        let (mut at, sent, mut dropped) = (0, self.sent, 0);
-        self.queue.retain(|item| {
-            let is_over = at >= sent && !item.is_subscription() && item.waiter.is_none();
-            dropped += if is_over { item.weight() } else { 0 };
-            at += 1;
-            !is_over
-        });
-        (expired, dropped)
+        if results.len() == before { 0 } else { self.window.drop_unsent(Item::is_abandoned, Item::weight) }
     }
 
-    /// Removes and returns the unsent items for which `is_elsewhere` returns true.
-    pub fn extract(&mut self, is_elsewhere: impl Fn(&Item<W>) -> bool) -> Vec<Item<W>> {
+    /// Removes and returns the unsent items for which `has_moved` returns true.
+    pub fn extract(&mut self, has_moved: impl Fn(&Item<W>) -> bool) -> Vec<Pending<Item<W>>> {
         let mut extracted = Vec::new();
-        let mut at = self.sent;
-        while at < self.queue.len() {
-            match is_elsewhere(&self.queue[at]) {
-                true => extracted.extend(self.queue.remove(at)),
+        let mut at = self.window.in_flight();
+        while at < self.window.len() {
+            match has_moved(&self.window[at]) {
+                true => extracted.extend(self.window.remove(at)),
                 false => at += 1,
             }
         }
@@ -288,27 +244,31 @@ impl<W> Lane<W> {
     /// Removes the subscription to a topic that has moved to another group. Returns the waiters of its
     /// pending changes, and the bytes dropped.
     pub fn forget(&mut self, topic: &Topic) -> (Vec<W>, usize) {
-        self.held.remove(topic);
-        self.known.remove(topic);
-        let (mut waiters, mut dropped, mut at) = (Vec::new(), 0, 0);
-        let sent = self.sent;
-        self.queue.retain_mut(|item| {
-            let concerned = item.is_subscription() && item.topic == *topic;
-            let is_dropped = concerned && at >= sent;
-            if concerned {
-                waiters.extend(item.waiter.take());
-                // An item in flight stays queued for its reply, but must not be resent.
-                item.restores = true;
-            }
-            dropped += if is_dropped { item.weight() } else { 0 };
-            at += 1;
-            !is_dropped
-        });
-        (waiters, dropped)
+        self.acknowledged_counts.remove(topic);
+        self.queued_counts.remove(topic);
+        let is_for_topic = |item: &Item<W>| item.is_subscription() && item.topic == *topic;
+        let mut waiters = Vec::new();
+        for item in self.window.iter_mut().filter(|item| is_for_topic(item)) {
+            waiters.extend(item.waiter.take());
+            // An item in flight stays queued for its reply, but must not be resent.
+            item.drop_on_restart = true;
+        }
+        (waiters, self.window.drop_unsent(is_for_topic, Item::weight))
     }
 
-    /// Returns the deadline of the first item that has a waiter, in milliseconds.
-    pub fn first_deadline_ms(&self) -> Option<u64> {
-        self.queue.iter().find(|item| item.waiter.is_some()).map(|item| item.deadline_ms)
+    /// Returns the time in milliseconds at which the backoff delay of unsent items ends or the first waiter
+    /// times out, whichever comes first.
+    pub fn next_timer_ms(&self, now_ms: u64) -> Option<u64> {
+        let is_delayed = self.window.has_unsent() && self.leader.is_backing_off(now_ms);
+        let deadline_ms = self.window.iter().find(|item| item.waiter.is_some()).map(|item| item.deadline_ms);
+        is_delayed.then(|| self.leader.not_before_ms()).into_iter().chain(deadline_ms).min()
     }
+}
+
+/// Stores a topic's subscriber count in `counts`, or removes the topic if the count is 0.
+pub fn set_count(counts: &mut BTreeMap<Topic, u64>, topic: &Topic, count: u64) {
+    match count {
+        0 => counts.remove(topic),
+        _ => counts.insert(topic.clone(), count),
+    };
 }

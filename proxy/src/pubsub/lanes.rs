@@ -11,47 +11,42 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::{
-    OwnCluster,
-    v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Refusal},
-};
+use proto::v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Refusal};
 use topology::{GroupId, Slot, StoreId, slot_of};
 
 use super::{
-    lane::{Action, Item, Lane, Next},
+    lane::{Action, Item, Lane, Outcome, Retry, set_count},
     topic::{Kind, Topic},
 };
 use crate::{
-    backend::{Relation, RoutedGroup, Routes},
-    backend_api::RouteError,
+    routing::{Relation, RouteError, RoutedGroup, Routes},
+    transport::{Pending, hinted_leader},
 };
 
 /// The maximum number of bytes queued in all lanes together. Beyond it, new messages and subscriptions are
 /// refused.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The approximate maximum size of one request message on an event stream, in bytes.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// The longest interval between two checks of deadlines, in milliseconds.
 const TICK_MS: u64 = 100;
-
-/// The result of an item. For a published message, the number is how many clients it was sent to.
-pub type Outcome = Result<u64, RouteError>;
 
 /// The actions that the caller must carry out after an event in the lanes.
 #[derive(Debug)]
 pub struct Effects<W> {
     /// The stores for which items are ready to be sent.
     pub wake: BTreeSet<StoreId>,
-    pub done: Vec<(W, Outcome)>,
+    /// The results of subscription changes and messages, and the errors of queries, each with its waiter.
+    pub results: Vec<(W, Outcome)>,
     /// The answers to queries, each with its waiter; `None` if the storage node does not support queries.
-    pub told: Vec<(W, Option<EventTold>)>,
-    /// True if `tick` is due earlier than `next_pause_ms` last said.
-    pub rearm: bool,
+    pub answers: Vec<(W, Option<EventTold>)>,
+    /// True if `tick` is due earlier than `next_delay_ms` last said.
+    pub reset_timer: bool,
 }
 
 impl<W> Default for Effects<W> {
     fn default() -> Self {
-        Self { wake: BTreeSet::new(), done: Vec::new(), told: Vec::new(), rearm: false }
+        Self { wake: BTreeSet::new(), results: Vec::new(), answers: Vec::new(), reset_timer: false }
     }
 }
 
@@ -69,7 +64,7 @@ pub struct Lanes<W> {
     deadline_ms: u64,
     effects: Effects<W>,
     /// True if the timer is running, so that `tick` will be called without a further request.
-    armed: bool,
+    is_timer_running: bool,
 }
 
 impl<W> Lanes<W> {
@@ -83,13 +78,13 @@ impl<W> Lanes<W> {
             bytes: 0,
             deadline_ms,
             effects: Effects::default(),
-            armed: false,
+            is_timer_running: false,
         }
     }
 
     pub fn has_effects(&self) -> bool {
-        let Effects { wake, done, told, rearm } = &self.effects;
-        *rearm || !(wake.is_empty() && done.is_empty() && told.is_empty())
+        let Effects { wake, results, answers, reset_timer } = &self.effects;
+        *reset_timer || !(wake.is_empty() && results.is_empty() && answers.is_empty())
     }
 
     pub fn take_effects(&mut self) -> Effects<W> {
@@ -98,25 +93,25 @@ impl<W> Lanes<W> {
 
     /// Checks that new subscriptions to `topics` can be queued: their slots are served and the lanes are not
     /// full. Unsubscribing needs no such check, because there is at most one for each subscription.
-    pub fn can_tell(&self, topics: &[Topic]) -> Result<(), RouteError> {
-        topics.iter().try_for_each(|topic| self.places(topic).map(drop))?;
+    pub fn check_subscribable(&self, topics: &[Topic]) -> Result<(), RouteError> {
+        topics.iter().try_for_each(|topic| self.groups_of(topic).map(drop))?;
         if self.is_full() { Err(RouteError::Overloaded) } else { Ok(()) }
     }
 
     fn is_full(&self) -> bool {
-        self.bytes > WAITING_BYTES_MAX
+        self.bytes > QUEUED_BYTES_MAX
     }
 
     /// Returns the groups whose leaders must know the topic's subscribers, or an error if its slot is not
     /// served.
-    fn places(&self, topic: &Topic) -> Result<Vec<GroupId>, RouteError> {
+    fn groups_of(&self, topic: &Topic) -> Result<Vec<GroupId>, RouteError> {
         if !self.routes.is_known() {
             return Err(RouteError::NO_CLUSTER);
         }
         match topic.slot() {
             Some(slot) => {
                 let group = self.routes.group_of(slot);
-                Ok(vec![group.ok_or(RouteError::ClusterDown("Hash slot not served"))?])
+                Ok(vec![group.ok_or(RouteError::SLOT_NOT_SERVED)?])
             }
             None => Ok(self.routes.serving().map(|group| group.id).collect()),
         }
@@ -124,37 +119,34 @@ impl<W> Lanes<W> {
 
     /// Queues the new subscriber count of a topic for every leader that must know it. Calls `waiter` once for
     /// each of these leaders, and returns their number.
-    pub fn subscribers(
+    pub fn set_subscribers(
         &mut self,
         now_ms: u64,
         topic: &Topic,
         count: u64,
         waiter: impl Fn() -> Option<W>,
     ) -> usize {
-        match count {
-            0 => self.topics.remove(topic),
-            _ => self.topics.insert(topic.clone(), count),
-        };
-        let places = self.places(topic).unwrap_or_default();
-        for &group in &places {
+        set_count(&mut self.topics, topic, count);
+        let groups = self.groups_of(topic).unwrap_or_default();
+        for &group in &groups {
             self.enqueue(now_ms, group, topic.clone(), Action::Subscribers(count), waiter());
         }
-        places.len()
+        groups.len()
     }
 
     /// Queues a message for the leader of its channel. The result appears later in the effects.
     pub fn publish(&mut self, now_ms: u64, topic: Topic, payload: Bytes, waiter: W) {
-        self.send(now_ms, Item::new(topic, Action::Publish(payload), Some(waiter)));
+        self.route(now_ms, Pending::new(Item::new(topic, Action::Publish(payload), Some(waiter))));
     }
 
     /// Queues a query for the leader of the group that serves `slot`. The answer appears later in the
     /// effects.
-    pub fn ask(&mut self, now_ms: u64, slot: Slot, topic: Topic, question: EventQuestion, waiter: W) {
-        self.send(now_ms, Item::new(topic, Action::Tell(slot, question), Some(waiter)));
+    pub fn query(&mut self, now_ms: u64, slot: Slot, topic: Topic, question: EventQuestion, waiter: W) {
+        self.route(now_ms, Pending::new(Item::new(topic, Action::Query(slot, question), Some(waiter))));
     }
 
     /// Returns one slot of each group that serves slots.
-    pub fn slot_of_each(&self) -> Result<Vec<Slot>, RouteError> {
+    pub fn one_slot_per_group(&self) -> Result<Vec<Slot>, RouteError> {
         if !self.routes.is_known() {
             return Err(RouteError::NO_CLUSTER);
         }
@@ -163,38 +155,37 @@ impl<W> Lanes<W> {
     }
 
     /// Queues a message or a query for the group that currently serves its slot, or fails it.
-    fn send(&mut self, now_ms: u64, message: Item<W>) {
-        let place = self.routes.group_of(message.slot());
-        let error = match place {
+    fn route(&mut self, now_ms: u64, mut message: Pending<Item<W>>) {
+        let group = self.routes.group_of(message.slot());
+        let error = match group {
             _ if !self.routes.is_known() => RouteError::NO_CLUSTER,
-            None => RouteError::ClusterDown("Hash slot not served"),
+            None => RouteError::SLOT_NOT_SERVED,
             Some(_) if self.is_full() => RouteError::Overloaded,
             Some(group) => return self.push(now_ms, group, message),
         };
-        let error = if message.in_doubt && message.is_message() { RouteError::Unknown } else { error };
-        self.effects.done.extend(message.waiter.map(|waiter| (waiter, Err(error))));
+        let error = if message.is_in_doubt() && message.is_message() { RouteError::Unknown } else { error };
+        self.effects.results.extend(message.waiter.take().map(|waiter| (waiter, Err(error))));
     }
 
     fn enqueue(&mut self, now_ms: u64, group: GroupId, topic: Topic, action: Action, waiter: Option<W>) {
-        self.push(now_ms, group, Item::new(topic, action, waiter));
+        self.push(now_ms, group, Pending::new(Item::new(topic, action, waiter)));
     }
 
-    fn push(&mut self, now_ms: u64, group: GroupId, item: Item<W>) {
+    fn push(&mut self, now_ms: u64, group: GroupId, mut item: Pending<Item<W>>) {
         self.last_id += 1;
-        let item = Item { id: self.last_id, deadline_ms: now_ms + self.deadline_ms, ..item };
+        item.id = self.last_id;
+        item.deadline_ms = now_ms + self.deadline_ms;
         if !self.lanes.contains_key(&group) {
-            let Some(routed) = self.routes.groups().iter().find(|routed| routed.id == group) else { return };
+            let Some(routed) = self.routes.group(group) else { return };
             let leader = self.leaders.get(&group).map(|hint| StoreId(hint.store_id));
             self.lanes.insert(group, Lane::new(routed, leader));
         }
         let Some(lane) = self.lanes.get_mut(&group) else { return };
         self.bytes += item.weight();
         lane.push(item);
-        if lane.is_due(now_ms) {
-            self.effects.wake.extend(lane.target);
-        }
-        self.effects.rearm |= !self.armed;
-        self.armed = true;
+        self.effects.wake.extend(lane.ready_target(now_ms));
+        self.effects.reset_timer |= !self.is_timer_running;
+        self.is_timer_running = true;
     }
 
     /// Returns the items to send to `store` now, and marks them as in flight.
@@ -202,20 +193,15 @@ impl<W> Lanes<W> {
         let mut items = Vec::new();
         let mut room = MESSAGE_BYTES;
         for lane in self.lanes.values_mut() {
-            if lane.target == Some(store) && lane.is_due(now_ms) {
+            if lane.ready_target(now_ms) == Some(store) {
                 room = room.saturating_sub(lane.collect(room, &mut items));
             }
         }
         items
     }
 
-    /// Returns the RPC address (host:port) of a store.
-    pub fn address(&self, store: StoreId) -> Option<Arc<str>> {
-        self.routes.address(store).cloned()
-    }
-
-    pub fn cluster(&self) -> OwnCluster {
-        self.routes.cluster()
+    pub fn routes(&self) -> &Arc<Routes> {
+        &self.routes
     }
 
     /// Returns true if the key's slot is announced for another cluster node than this proxy or its master.
@@ -229,76 +215,72 @@ impl<W> Lanes<W> {
     pub fn answered(&mut self, now_ms: u64, store: StoreId, answer: &EventAnswer) -> Option<Topic> {
         let group = GroupId(answer.group);
         let lane = self.lanes.get_mut(&group)?;
-        if lane.target != Some(store) || !lane.expects(answer.id, answer.attempt) {
+        if lane.leader.target() != Some(store) || !lane.expects(answer.id, answer.attempt) {
             return None;
         }
-        let next = match answer.refusal() {
+        let retry = match answer.refusal() {
             Refusal::None | Refusal::Overloaded => {
-                let taken = answer.refusal() == Refusal::None;
-                let item = lane.answered(taken)?;
+                let executed = answer.refusal() == Refusal::None;
+                let item = lane.answered(executed)?;
                 self.bytes = self.bytes.saturating_sub(item.weight());
-                let begins = taken && item.waiter.is_none() && item.begins();
-                if let (true, Action::Tell(..)) = (taken, &item.action) {
-                    self.effects.told.extend(item.waiter.map(|waiter| (waiter, answer.told.clone())));
+                let is_renewed = executed && item.waiter.is_none() && item.has_subscribers();
+                if let (true, Action::Query(..)) = (executed, &item.action) {
+                    self.effects.answers.extend(item.waiter.map(|waiter| (waiter, answer.told.clone())));
                     return None;
                 }
-                let outcome = if taken { Ok(answer.receivers) } else { Err(RouteError::Overloaded) };
-                self.effects.done.extend(item.waiter.map(|waiter| (waiter, outcome)));
-                return (begins && item.topic.kind == Kind::Prefix).then_some(item.topic);
+                let outcome = if executed { Ok(answer.receivers) } else { Err(RouteError::Overloaded) };
+                self.effects.results.extend(item.waiter.map(|waiter| (waiter, outcome)));
+                return (is_renewed && item.topic.kind == Kind::Prefix).then_some(item.topic);
             }
-            Refusal::WrongGroup => Next::Same,
-            _ => match StoreId(answer.leader_hint) {
-                hint if hint.0 != 0 && hint != store => Next::Store(hint),
-                _ => Next::Another,
-            },
+            Refusal::WrongGroup => Retry::SameStore,
+            _ => Retry::Redirect(hinted_leader(answer.leader_hint)),
         };
-        lane.refused();
-        self.restart(now_ms, group, next);
-        if next == Next::Same {
+        lane.window.mark_all_refused();
+        self.restart(now_ms, group, retry);
+        if retry == Retry::SameStore {
             self.move_messages(now_ms);
         }
         None
     }
 
     /// Handles a store's notice that it no longer leads `group` and has dropped its subscriptions.
-    pub fn closed(&mut self, now_ms: u64, store: StoreId, group: GroupId) {
-        if self.lanes.get(&group).is_some_and(|lane| lane.target == Some(store)) {
-            self.restart(now_ms, group, Next::Another);
+    pub fn group_closed(&mut self, now_ms: u64, store: StoreId, group: GroupId) {
+        if self.lanes.get(&group).is_some_and(|lane| lane.leader.target() == Some(store)) {
+            self.restart(now_ms, group, Retry::Redirect(None));
         }
     }
 
     /// Restarts every lane that was sending to `store`, because the stream to it has ended.
     pub fn disconnected(&mut self, now_ms: u64, store: StoreId) {
-        let there = |(_, lane): &(&GroupId, &Lane<W>)| lane.target == Some(store);
-        let groups: Vec<GroupId> = self.lanes.iter().filter(there).map(|(group, _)| *group).collect();
+        let is_target = |(_, lane): &(&GroupId, &Lane<W>)| lane.leader.target() == Some(store);
+        let groups: Vec<GroupId> = self.lanes.iter().filter(is_target).map(|(group, _)| *group).collect();
         for group in groups {
-            self.restart(now_ms, group, Next::Another);
+            self.restart(now_ms, group, Retry::Redirect(None));
         }
     }
 
-    fn restart(&mut self, now_ms: u64, group: GroupId, next: Next) {
+    fn restart(&mut self, now_ms: u64, group: GroupId, retry: Retry) {
         let Some(lane) = self.lanes.get_mut(&group) else { return };
         let before = lane.weight();
-        lane.restart(now_ms, next, &mut self.last_id);
+        lane.restart(now_ms, retry, &mut self.last_id);
         self.bytes = (self.bytes + lane.weight()).saturating_sub(before);
-        if lane.is_due(now_ms) {
-            self.effects.wake.extend(lane.target);
-        }
-        self.effects.rearm = true;
-        self.armed = true;
+        self.effects.wake.extend(lane.ready_target(now_ms));
+        self.effects.reset_timer = true;
+        self.is_timer_running = true;
     }
 
     /// Applies the leader hints that meta sent.
-    pub fn leaders(&mut self, now_ms: u64, hints: &[LeaderHint]) {
+    pub fn leaders_reported(&mut self, now_ms: u64, hints: &[LeaderHint]) {
         for hint in hints {
             let (group, store) = (GroupId(hint.group), StoreId(hint.store_id));
             if self.leaders.get(&group).is_some_and(|known| known.term >= hint.term) {
                 continue;
             }
             self.leaders.insert(group, *hint);
-            let is_news = |lane: &Lane<W>| lane.target != Some(store) && lane.replicas.contains(&store);
-            if self.lanes.get(&group).is_some_and(is_news) {
-                self.restart(now_ms, group, Next::Store(store));
+            let is_new_leader =
+                |lane: &Lane<W>| lane.leader.target() != Some(store) && lane.leader.is_replica(store);
+            if self.lanes.get(&group).is_some_and(is_new_leader) {
+                self.restart(now_ms, group, Retry::Redirect(Some(store)));
             }
         }
     }
@@ -308,7 +290,7 @@ impl<W> Lanes<W> {
         if routes.version == self.routes.version {
             return;
         }
-        let moved = !self.routes.lost_to(&routes).is_empty();
+        let moved = !self.routes.moved_slots(&routes).is_empty();
         self.routes = routes;
         let mut changed = moved;
         let serving: BTreeMap<GroupId, RoutedGroup> =
@@ -317,10 +299,10 @@ impl<W> Lanes<W> {
         let known: Vec<GroupId> = self.lanes.keys().copied().collect();
         for group in known {
             match serving.get(&group) {
-                Some(routed) => self.follow_replicas(now_ms, routed),
+                Some(routed) => self.update_replicas(now_ms, routed),
                 None => {
                     changed = true;
-                    self.give_up(now_ms, group);
+                    self.remove_lane(now_ms, group);
                 }
             }
         }
@@ -330,36 +312,39 @@ impl<W> Lanes<W> {
         }
     }
 
-    fn follow_replicas(&mut self, now_ms: u64, routed: &RoutedGroup) {
+    /// Updates the replicas of a lane, and restarts it if its target is no longer one of them.
+    fn update_replicas(&mut self, now_ms: u64, routed: &RoutedGroup) {
         let Some(lane) = self.lanes.get_mut(&routed.id) else { return };
-        lane.replicas.clone_from(&routed.replicas);
-        if lane.target.is_none_or(|target| !routed.replicas.contains(&target)) {
-            self.restart(now_ms, routed.id, Next::Another);
+        lane.leader.set_replicas(&routed.replicas);
+        if !lane.leader.targets_replica() {
+            self.restart(now_ms, routed.id, Retry::Redirect(None));
         }
     }
 
     /// Removes the lane of a group that no longer serves any slot, and reroutes the items that have a waiter.
-    fn give_up(&mut self, now_ms: u64, group: GroupId) {
+    fn remove_lane(&mut self, now_ms: u64, group: GroupId) {
         let Some(mut lane) = self.lanes.remove(&group) else { return };
-        lane.lose();
-        for mut item in lane.queue {
+        lane.window.mark_all_lost();
+        for mut item in lane.window.take_all() {
             self.bytes = self.bytes.saturating_sub(item.weight());
-            let Some(waiter) = item.waiter.take() else { continue };
-            match item.is_subscription() {
-                true => self.wait_elsewhere(now_ms, &item.topic, waiter),
-                false => self.send(now_ms, Item { waiter: Some(waiter), ..item }),
+            if item.is_subscription() {
+                if let Some(waiter) = item.waiter.take() {
+                    self.move_waiter(now_ms, &item.topic, waiter);
+                }
+            } else if item.waiter.is_some() {
+                self.route(now_ms, item);
             }
         }
     }
 
     /// Makes the waiter of a subscription change wait for the topic's new group instead.
-    fn wait_elsewhere(&mut self, now_ms: u64, topic: &Topic, waiter: W) {
+    fn move_waiter(&mut self, now_ms: u64, topic: &Topic, waiter: W) {
         let count = self.topics.get(topic).copied().unwrap_or(0);
-        match self.places(topic).ok().and_then(|places| places.first().copied()) {
+        match self.groups_of(topic).ok().and_then(|groups| groups.first().copied()) {
             Some(group) => {
                 self.enqueue(now_ms, group, topic.clone(), Action::Subscribers(count), Some(waiter));
             }
-            None => self.effects.done.push((waiter, Ok(0))),
+            None => self.effects.results.push((waiter, Ok(0))),
         }
     }
 
@@ -371,9 +356,9 @@ impl<W> Lanes<W> {
         let lanes: Vec<GroupId> = self.lanes.keys().copied().collect();
         for group in lanes {
             let Some(lane) = self.lanes.get_mut(&group) else { continue };
-            let known: Vec<Topic> = lane.known.keys().cloned().collect();
+            let known: Vec<Topic> = lane.queued_counts.keys().cloned().collect();
             for topic in known {
-                if self.places(&topic).is_ok_and(|places| places.contains(&group)) {
+                if self.groups_of(&topic).is_ok_and(|groups| groups.contains(&group)) {
                     continue;
                 }
                 let forgotten = self.lanes.get_mut(&group).map(|lane| lane.forget(&topic));
@@ -384,15 +369,15 @@ impl<W> Lanes<W> {
             }
         }
         for (topic, count) in topics {
-            for group in self.places(&topic).unwrap_or_default() {
-                let known = self.lanes.get(&group).and_then(|lane| lane.known.get(&topic));
+            for group in self.groups_of(&topic).unwrap_or_default() {
+                let known = self.lanes.get(&group).and_then(|lane| lane.queued_counts.get(&topic));
                 if known != Some(&count) {
                     self.enqueue(now_ms, group, topic.clone(), Action::Subscribers(count), None);
                 }
             }
         }
         for (topic, waiter) in waiting {
-            self.wait_elsewhere(now_ms, &topic, waiter);
+            self.move_waiter(now_ms, &topic, waiter);
         }
     }
 
@@ -401,14 +386,14 @@ impl<W> Lanes<W> {
         let mut moved = Vec::new();
         for (group, lane) in &mut self.lanes {
             let routes = &self.routes;
-            let is_elsewhere =
+            let has_moved =
                 |item: &Item<W>| !item.is_subscription() && routes.group_of(item.slot()) != Some(*group);
-            moved.extend(lane.extract(is_elsewhere));
+            moved.extend(lane.extract(has_moved));
         }
         for item in moved {
             self.bytes = self.bytes.saturating_sub(item.weight());
             if item.waiter.is_some() {
-                self.send(now_ms, item);
+                self.route(now_ms, item);
             }
         }
     }
@@ -417,26 +402,18 @@ impl<W> Lanes<W> {
     /// ended.
     pub fn tick(&mut self, now_ms: u64) {
         for lane in self.lanes.values_mut() {
-            let (expired, dropped) = lane.expire(now_ms);
+            let dropped = lane.expire(now_ms, &mut self.effects.results);
             self.bytes = self.bytes.saturating_sub(dropped);
-            let outcome =
-                |may_be_out: bool| Err(if may_be_out { RouteError::Unknown } else { RouteError::Timeout });
-            self.effects.done.extend(expired.into_iter().map(|(waiter, out)| (waiter, outcome(out))));
-            if lane.is_due(now_ms) {
-                self.effects.wake.extend(lane.target);
-            }
+            self.effects.wake.extend(lane.ready_target(now_ms));
         }
     }
 
     /// Returns the milliseconds until `tick` is due, or `None` if all lanes are empty.
-    pub fn next_pause_ms(&mut self, now_ms: u64) -> Option<u64> {
-        let pauses = self.lanes.values().filter(|lane| !lane.queue.is_empty()).map(|lane| {
-            let paused = lane.has_unsent() && lane.not_before_ms > now_ms;
-            let retry_ms = if paused { lane.not_before_ms } else { u64::MAX };
-            retry_ms.min(lane.first_deadline_ms().unwrap_or(u64::MAX)).min(now_ms + TICK_MS)
-        });
-        let next_ms = pauses.min();
-        self.armed = next_ms.is_some();
+    pub fn next_delay_ms(&mut self, now_ms: u64) -> Option<u64> {
+        let busy = self.lanes.values().filter(|lane| !lane.window.is_empty());
+        let next_ms =
+            busy.map(|lane| lane.next_timer_ms(now_ms).unwrap_or(u64::MAX).min(now_ms + TICK_MS)).min();
+        self.is_timer_running = next_ms.is_some();
         next_ms.map(|at| at.saturating_sub(now_ms))
     }
 

@@ -11,8 +11,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::spawn_local};
 
-use super::lanes::Outcome;
-use crate::{backend::deliver, backend_api::Sink};
+use super::lane::Outcome;
+use crate::backend_api::{Sink, deliver};
 
 /// A queue of PUBLISH results that any thread fills and one worker empties. Its size is bounded by the number
 /// of publications that the worker's clients have pending.

@@ -21,25 +21,28 @@ mod lane;
 mod lanes;
 mod mailbox;
 mod registry;
+mod state;
 mod stream;
 #[cfg(test)]
 pub mod tests;
 mod topic;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
 use commands::glob;
+use daemon::env::Env;
 use parking_lot::{Mutex, MutexGuard};
-use proto::v1::{Event, EventChanged, EventMessage, EventReply, EventTold, TopicKind, event};
+use proto::v1::{Event, EventChanged, EventReply, event};
 use tokio::sync::{Notify, oneshot};
-use topology::{StoreId, notifications};
+use topology::{GroupId, StoreId};
 
 pub use self::{
     census::Census,
@@ -48,18 +51,31 @@ pub use self::{
     topic::{Kind, Topic},
 };
 use self::{
-    lanes::Lanes,
-    registry::{Message, Registry},
-    stream::Writer,
+    lane::Outcome,
+    state::{Completion, State, Waiter},
 };
 use crate::{
-    backend_api::RouteError,
+    backend_api::ClientId,
     clients::{OutputLimits, Subscriber, SubscriptionCounts},
+    routing::{RouteError, Topology},
+    transport::SendSignal,
 };
 
-/// The maximum number of (publisher, group) pairs whose last message id is kept for deduplication. Beyond it,
-/// the table is cleared.
-const SEEN_MAX: usize = 4096;
+/// The process that a hub runs in, as far as the event streams and PUBSUB queries need it.
+pub trait Host: Send + Sync + 'static {
+    fn hub(&self) -> &Hub;
+
+    fn env(&self) -> &Env;
+
+    /// Returns the monotonic time in milliseconds, from the clock that all callers of the hub use.
+    fn now_ms(&self) -> u64;
+
+    /// Returns the current limits on the bytes queued for one subscriber.
+    fn output_limits(&self) -> OutputLimits;
+
+    /// Passes an event about the keys with a subscribed prefix to client tracking.
+    fn on_key_news(&self, news: KeyNews);
+}
 
 /// An event about the keys with a subscribed prefix, for CLIENT TRACKING BCAST.
 pub enum KeyNews {
@@ -68,44 +84,8 @@ pub enum KeyNews {
     Renewed(Bytes),
 }
 
-/// The receiver of the result of a request to a leader.
-enum Waiter {
-    /// A pending subscribe or unsubscribe command, identified by its ticket number.
-    Ticket(u64),
-    /// A client's PUBLISH, whose result goes into its worker's mailbox under this number.
-    Mail(Arc<Mailbox>, u64),
-    /// A task that awaits the number of clients that a message was sent to.
-    Once(oneshot::Sender<lanes::Outcome>),
-    /// A task that awaits the answer to a PUBSUB query.
-    Question(oneshot::Sender<Result<Option<EventTold>, RouteError>>),
-}
-
-/// A subscribe or unsubscribe command that is waiting for leaders to acknowledge it.
-struct Ticket {
-    /// The number of acknowledgements still outstanding.
-    left: usize,
-    client: u64,
-    topics: Vec<Topic>,
-    subscribes: bool,
-    failed: Option<RouteError>,
-    done: oneshot::Sender<Result<(), RouteError>>,
-}
-
 /// A receiver that resolves when the leaders have acknowledged a subscription change, or when it has failed.
 pub type Settled = oneshot::Receiver<Result<(), RouteError>>;
-
-struct State {
-    registry: Registry,
-    lanes: Lanes<Waiter>,
-    tickets: BTreeMap<u64, Ticket>,
-    last_ticket: u64,
-    /// The id of the last message delivered, for each (publisher, group). Used to drop duplicates.
-    seen: BTreeMap<(u64, u64), u64>,
-    /// The senders of the streams that are open or being opened, by store.
-    writers: BTreeMap<StoreId, Arc<Writer>>,
-    /// The stores to which a stream must be opened.
-    wanted: BTreeSet<StoreId>,
-}
 
 /// The pub/sub counters of the process.
 #[derive(Debug, Default)]
@@ -130,17 +110,8 @@ impl Hub {
     /// Creates a hub. `publisher` identifies this process; a request fails if no leader accepts it within
     /// `deadline_ms`.
     pub fn new(publisher: u64, deadline_ms: u64) -> Self {
-        let state = State {
-            registry: Registry::default(),
-            lanes: Lanes::new(deadline_ms),
-            tickets: BTreeMap::new(),
-            last_ticket: 0,
-            seen: BTreeMap::new(),
-            writers: BTreeMap::new(),
-            wanted: BTreeSet::new(),
-        };
         Self {
-            state: Mutex::new(state),
+            state: Mutex::new(State::new(deadline_ms)),
             changed: Notify::new(),
             publisher: publisher.max(1),
             figures: Figures::default(),
@@ -157,7 +128,7 @@ impl Hub {
         topics: &[Topic],
     ) -> Result<(Vec<usize>, Settled), RouteError> {
         let mut state = self.state.lock();
-        state.lanes.can_tell(topics)?;
+        state.lanes.check_subscribable(topics)?;
         let client = subscriber.info.id;
         let mut added = Vec::new();
         let mut shown = Vec::with_capacity(topics.len());
@@ -167,8 +138,8 @@ impl Hub {
             }
             shown.push(state.registry.counts(client).shown(topic.kind));
         }
-        let settled = state.tell(now_ms, client, added, true);
-        self.settle(state, now_ms);
+        let settled = state.queue_counts(now_ms, client, added, true);
+        self.apply_effects(state, now_ms);
         Ok((shown, settled))
     }
 
@@ -188,8 +159,8 @@ impl Hub {
             removed.extend(state.registry.remove(client, topic).map(|left| (topic.clone(), left)));
             shown.push(state.registry.counts(client).shown(topic.kind));
         }
-        let settled = state.tell(now_ms, client, removed, false);
-        self.settle(state, now_ms);
+        let settled = state.queue_counts(now_ms, client, removed, false);
+        self.apply_effects(state, now_ms);
         (shown, settled)
     }
 
@@ -198,8 +169,8 @@ impl Hub {
     pub fn follow_prefixes(&self, now_ms: u64, prefixes: &[Bytes], follow: bool) -> Settled {
         let mut state = self.state.lock();
         let topic = |prefix: &Bytes| (Topic { kind: Kind::Prefix, name: prefix.clone() }, u64::from(follow));
-        let settled = state.tell(now_ms, 0, prefixes.iter().map(topic).collect(), false);
-        self.settle(state, now_ms);
+        let settled = state.queue_counts(now_ms, 0, prefixes.iter().map(topic).collect(), false);
+        self.apply_effects(state, now_ms);
         settled
     }
 
@@ -207,7 +178,7 @@ impl Hub {
     /// not full.
     pub fn knows_leaders(&self) -> Result<(), RouteError> {
         let anywhere = Topic { kind: Kind::Prefix, name: Bytes::new() };
-        self.state.lock().lanes.can_tell(&[anywhere])
+        self.state.lock().lanes.check_subscribable(&[anywhere])
     }
 
     /// Returns the id that identifies this process as a publisher.
@@ -216,11 +187,11 @@ impl Hub {
     }
 
     /// Returns the topics of one kind that a client subscribes to.
-    pub fn topics_of(&self, client: u64, kind: Kind) -> Vec<Topic> {
+    pub fn topics_of(&self, client: ClientId, kind: Kind) -> Vec<Topic> {
         self.state.lock().registry.topics_of(client, kind)
     }
 
-    pub fn counts(&self, client: u64) -> SubscriptionCounts {
+    pub fn counts(&self, client: ClientId) -> SubscriptionCounts {
         self.state.lock().registry.counts(client)
     }
 
@@ -228,29 +199,24 @@ impl Hub {
     pub fn leave(&self, now_ms: u64, subscriber: &Subscriber) {
         let mut state = self.state.lock();
         for (topic, left) in state.registry.leave(subscriber.info.id) {
-            state.lanes.subscribers(now_ms, &topic, left, || None);
+            state.lanes.set_subscribers(now_ms, &topic, left, || None);
         }
-        self.settle(state, now_ms);
+        self.apply_effects(state, now_ms);
     }
 
     /// Publishes a client's message. The result is put into its worker's mailbox under `number`.
     pub fn publish(&self, now_ms: u64, topic: Topic, payload: Bytes, (mailbox, number): (Arc<Mailbox>, u64)) {
         let mut state = self.state.lock();
-        state.lanes.publish(now_ms, topic, payload, Waiter::Mail(mailbox, number));
-        self.settle(state, now_ms);
+        state.lanes.publish(now_ms, topic, payload, Waiter::Mailbox(mailbox, number));
+        self.apply_effects(state, now_ms);
     }
 
     /// Publishes a message. The returned receiver resolves to the number of clients that it was sent to.
-    pub fn publish_once(
-        &self,
-        now_ms: u64,
-        topic: Topic,
-        payload: Bytes,
-    ) -> oneshot::Receiver<lanes::Outcome> {
+    pub fn publish_once(&self, now_ms: u64, topic: Topic, payload: Bytes) -> oneshot::Receiver<Outcome> {
         let (done, outcome) = oneshot::channel();
         let mut state = self.state.lock();
         state.lanes.publish(now_ms, topic, payload, Waiter::Once(done));
-        self.settle(state, now_ms);
+        self.apply_effects(state, now_ms);
         outcome
     }
 
@@ -275,11 +241,50 @@ impl Hub {
         self.state.lock().registry.clients()
     }
 
+    /// Switches to a new topology and its leader hints.
+    fn switch_topology(&self, now_ms: u64, topology: Topology) {
+        let mut state = self.state.lock();
+        state.lanes.routes_changed(now_ms, topology.routes);
+        state.lanes.leaders_reported(now_ms, &topology.leaders);
+        self.apply_effects(state, now_ms);
+    }
+
+    /// Fails the items whose deadline has passed. Returns the time until the next tick, or `None` if nothing
+    /// is pending.
+    fn tick(&self, now_ms: u64) -> Option<Duration> {
+        let mut state = self.state.lock();
+        state.lanes.tick(now_ms);
+        let delay = state.lanes.next_delay_ms(now_ms).map(Duration::from_millis);
+        self.apply_effects(state, now_ms);
+        delay
+    }
+
+    /// Registers a stream for each store that has items waiting and no stream yet. The caller must run them.
+    fn take_streams_to_open(&self) -> Vec<(StoreId, Arc<SendSignal>)> {
+        let mut state = self.state.lock();
+        let stores = std::mem::take(&mut state.streams_to_open);
+        let register = |store| {
+            let signal = Arc::new(SendSignal::default());
+            signal.wake();
+            state.streams.insert(store, signal.clone());
+            (store, signal)
+        };
+        stores.into_iter().map(register).collect()
+    }
+
+    /// Handles the end of the event stream to `store`.
+    fn disconnected(&self, now_ms: u64, store: StoreId) {
+        let mut state = self.state.lock();
+        state.streams.remove(&store);
+        state.lanes.disconnected(now_ms, store);
+        self.apply_effects(state, now_ms);
+    }
+
     /// Handles a message from the event stream of `store`. Returns the events in it that concern client
     /// tracking.
     fn received(&self, now_ms: u64, limits: OutputLimits, store: StoreId, reply: EventReply) -> Vec<KeyNews> {
         let mut state = self.state.lock();
-        let (mut told, mut news) = (Vec::new(), Vec::new());
+        let (mut completions, mut news) = (Vec::new(), Vec::new());
         for event in reply.events.into_iter().filter_map(|Event { event }| event) {
             match event {
                 event::Event::Answer(answer) => {
@@ -287,10 +292,10 @@ impl Hub {
                     news.extend(renewed.map(|topic| KeyNews::Renewed(topic.name)));
                     // Activate subscriptions right away, so that they receive the messages that follow in
                     // this reply.
-                    state.tell_waiters(now_ms, &mut told);
+                    state.take_effects(now_ms, &mut completions);
                 }
                 event::Event::ClosedGroup(group) => {
-                    state.lanes.closed(now_ms, store, topology::GroupId(group));
+                    state.lanes.group_closed(now_ms, store, GroupId(group));
                 }
                 event::Event::Changed(changed) => news.push(KeyNews::Changed(changed)),
                 event::Event::Message(message) => {
@@ -300,147 +305,38 @@ impl Hub {
                 }
             }
         }
-        self.finish(state, now_ms, told);
+        self.apply_effects_with(state, now_ms, completions);
         news
     }
 
     /// Carries out the pending effects of the lanes, and releases the lock.
-    fn settle(&self, state: MutexGuard<'_, State>, now_ms: u64) {
+    fn apply_effects(&self, state: MutexGuard<'_, State>, now_ms: u64) {
         if state.lanes.has_effects() {
-            self.finish(state, now_ms, Vec::new());
+            self.apply_effects_with(state, now_ms, Vec::new());
         }
     }
 
-    fn finish(&self, mut state: MutexGuard<'_, State>, now_ms: u64, mut told: Vec<Told>) {
-        let (wake, rearm) = state.tell_waiters(now_ms, &mut told);
+    /// Carries out the pending effects of the lanes, releases the lock, and then wakes streams and waiters.
+    fn apply_effects_with(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        now_ms: u64,
+        mut completions: Vec<Completion>,
+    ) {
+        let (wake, reset_timer) = state.take_effects(now_ms, &mut completions);
         let mut to_wake = Vec::new();
-        let mut is_wanted = rearm;
+        let mut wakes_task = reset_timer;
         for store in wake {
-            match state.writers.get(&store) {
-                Some(writer) => to_wake.push(writer.clone()),
-                None => is_wanted |= state.wanted.insert(store),
+            match state.streams.get(&store) {
+                Some(signal) => to_wake.push(signal.clone()),
+                None => wakes_task |= state.streams_to_open.insert(store),
             }
         }
         drop(state);
-        if is_wanted {
+        if wakes_task {
             self.changed.notify_one();
         }
-        to_wake.iter().for_each(|writer| writer.wake());
-        told.into_iter().for_each(Told::deliver);
-    }
-}
-
-/// A result that is delivered to its waiter after the lock has been released.
-struct Told(Waiter, lanes::Outcome);
-
-impl Told {
-    fn deliver(self) {
-        match self {
-            Self(Waiter::Mail(mailbox, number), outcome) => mailbox.put(number, outcome),
-            // The receiver may have been dropped.
-            Self(Waiter::Once(done), outcome) => drop(done.send(outcome)),
-            Self(Waiter::Question(done), outcome) => drop(done.send(outcome.map(|_| None))),
-            Self(Waiter::Ticket(_), _) => {}
-        }
-    }
-}
-
-impl State {
-    /// Queues the changed subscriber counts of one command for the leaders, and creates a ticket that waits
-    /// for their acknowledgements.
-    fn tell(&mut self, now_ms: u64, client: u64, changed: Vec<(Topic, u64)>, subscribes: bool) -> Settled {
-        let (done, settled) = oneshot::channel();
-        self.last_ticket += 1;
-        let number = self.last_ticket;
-        let mut left = 0;
-        for (topic, count) in &changed {
-            left += self.lanes.subscribers(now_ms, topic, *count, || Some(Waiter::Ticket(number)));
-        }
-        let topics = changed.into_iter().map(|(topic, _)| topic).collect();
-        let ticket = Ticket { left, client, topics, subscribes, failed: None, done };
-        match left {
-            0 => self.conclude(now_ms, ticket),
-            _ => drop(self.tickets.insert(number, ticket)),
-        }
-        settled
-    }
-
-    /// Takes the effects of the lanes: completes tickets and queries, and adds the other results to `told`.
-    /// Returns the stores to wake, and whether the timer must be recomputed.
-    fn tell_waiters(&mut self, now_ms: u64, told: &mut Vec<Told>) -> (BTreeSet<StoreId>, bool) {
-        let (mut wake, mut rearm) = (BTreeSet::new(), false);
-        while self.lanes.has_effects() {
-            let effects = self.lanes.take_effects();
-            wake.extend(effects.wake);
-            rearm |= effects.rearm;
-            for (waiter, answer) in effects.told {
-                if let Waiter::Question(done) = waiter {
-                    // The receiver may have been dropped.
-                    let _ = done.send(Ok(answer));
-                }
-            }
-            for (waiter, outcome) in effects.done {
-                match waiter {
-                    Waiter::Ticket(number) => self.answered(now_ms, number, outcome),
-                    waiter => told.push(Told(waiter, outcome)),
-                }
-            }
-        }
-        (wake, rearm)
-    }
-
-    fn answered(&mut self, now_ms: u64, number: u64, outcome: lanes::Outcome) {
-        let Some(ticket) = self.tickets.get_mut(&number) else { return };
-        ticket.left -= 1;
-        ticket.failed = ticket.failed.take().or(outcome.err());
-        if ticket.left == 0
-            && let Some(ticket) = self.tickets.remove(&number)
-        {
-            self.conclude(now_ms, ticket);
-        }
-    }
-
-    fn conclude(&mut self, now_ms: u64, ticket: Ticket) {
-        let Ticket { client, topics, subscribes, failed, done, .. } = ticket;
-        for topic in topics.iter().filter(|_| subscribes) {
-            match failed {
-                None => self.registry.activate(client, topic),
-                Some(_) => {
-                    if let Some(left) = self.registry.remove(client, topic) {
-                        self.lanes.subscribers(now_ms, topic, left, || None);
-                    }
-                }
-            }
-        }
-        // The client may have disconnected.
-        let _ = done.send(failed.map_or(Ok(()), Err));
-    }
-
-    fn deliver(&mut self, message: EventMessage, limits: OutputLimits, now_ms: u64) -> u64 {
-        if message.publisher != 0 && !self.is_new(&message) {
-            return 0;
-        }
-        let kind = match message.kind() {
-            TopicKind::Shard => Kind::Shard,
-            TopicKind::Channel | TopicKind::Pattern | TopicKind::Prefix => Kind::Channel,
-        };
-        let EventMessage { channel, payload, publisher, .. } = message;
-        // A Redis cluster node sends keyspace notifications only for its own keys, but messages that clients
-        // publish reach all nodes.
-        let key = notifications::key_of(&channel, &payload).filter(|_| publisher == 0);
-        let is_elsewhere = key.is_some_and(|key| self.lanes.is_elsewhere(key));
-        self.registry.deliver(&Message { kind, channel, payload, is_elsewhere }, limits, now_ms)
-    }
-
-    /// Records a message's id, and returns true unless the message is a duplicate of one already delivered.
-    fn is_new(&mut self, message: &EventMessage) -> bool {
-        let from = (message.publisher, message.group);
-        if self.seen.len() >= SEEN_MAX && !self.seen.contains_key(&from) {
-            self.seen.clear();
-        }
-        let last = self.seen.entry(from).or_insert(0);
-        let is_new = message.id > *last;
-        *last = (*last).max(message.id);
-        is_new
+        to_wake.iter().for_each(|signal| signal.wake());
+        completions.into_iter().for_each(Completion::deliver);
     }
 }

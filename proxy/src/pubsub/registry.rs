@@ -10,16 +10,19 @@ use commands::glob;
 use resp::{Protocol, Reply, encode};
 
 use super::topic::{Kind, Topic};
-use crate::clients::{OutputLimits, Pushed, Side, Subscriber, SubscriptionCounts};
+use crate::{
+    backend_api::ClientId,
+    clients::{OutputLimits, Pushed, Side, Subscriber, SubscriptionCounts},
+};
 
 /// One client's subscription to one topic.
-struct Seat {
+struct Subscription {
     subscriber: Arc<Subscriber>,
     /// True once the leaders have acknowledged the subscription; only then are messages delivered.
     active: bool,
 }
 
-type Seats = BTreeMap<u64, Seat>;
+type Subscribers = BTreeMap<ClientId, Subscription>;
 
 /// A published message that is to be delivered to the subscribers in this process.
 #[derive(Debug, Clone)]
@@ -34,8 +37,8 @@ pub struct Message {
 }
 
 impl Message {
-    fn concerns(&self, seat: &Seat) -> bool {
-        seat.active && !(self.is_elsewhere && seat.subscriber.info.side == Side::Cluster)
+    fn is_for(&self, subscription: &Subscription) -> bool {
+        subscription.active && !(self.is_elsewhere && subscription.subscriber.info.side == Side::Cluster)
     }
 }
 
@@ -63,13 +66,13 @@ impl SubscriptionCounts {
 
 /// The topics that one client subscribes to.
 #[derive(Default)]
-struct Subscriptions {
+struct ClientTopics {
     topics: BTreeSet<Topic>,
     /// The number of `topics` of each kind, cached because every confirmation shows it.
     counts: SubscriptionCounts,
 }
 
-impl Subscriptions {
+impl ClientTopics {
     /// Adds a topic, and returns true if it was not subscribed to before.
     fn add(&mut self, topic: &Topic) -> bool {
         let is_new = self.topics.insert(topic.clone());
@@ -92,19 +95,19 @@ impl Subscriptions {
 /// The subscriptions of this process's clients, indexed by topic and by client.
 #[derive(Default)]
 pub struct Registry {
-    channels: BTreeMap<Bytes, Seats>,
-    patterns: BTreeMap<Bytes, Seats>,
-    shards: BTreeMap<Bytes, Seats>,
-    clients: BTreeMap<u64, Subscriptions>,
+    channels: BTreeMap<Bytes, Subscribers>,
+    patterns: BTreeMap<Bytes, Subscribers>,
+    shards: BTreeMap<Bytes, Subscribers>,
+    clients: BTreeMap<ClientId, ClientTopics>,
 }
 
 impl Registry {
     /// Returns the names of the topics of one kind that have subscribers.
     pub fn names(&self, kind: Kind) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.seats(kind).keys()
+        self.by_topic(kind).keys()
     }
 
-    fn seats(&self, kind: Kind) -> &BTreeMap<Bytes, Seats> {
+    fn by_topic(&self, kind: Kind) -> &BTreeMap<Bytes, Subscribers> {
         match kind {
             Kind::Channel => &self.channels,
             Kind::Pattern => &self.patterns,
@@ -114,7 +117,7 @@ impl Registry {
         }
     }
 
-    fn seats_mut(&mut self, kind: Kind) -> &mut BTreeMap<Bytes, Seats> {
+    fn by_topic_mut(&mut self, kind: Kind) -> &mut BTreeMap<Bytes, Subscribers> {
         match kind {
             Kind::Channel => &mut self.channels,
             Kind::Pattern => &mut self.patterns,
@@ -129,16 +132,16 @@ impl Registry {
     }
 
     pub fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
-        self.seats(kind).get(name).map_or(0, BTreeMap::len)
+        self.by_topic(kind).get(name).map_or(0, BTreeMap::len)
     }
 
     /// Returns the topics of one kind that a client subscribes to, sorted by name.
-    pub fn topics_of(&self, client: u64, kind: Kind) -> Vec<Topic> {
+    pub fn topics_of(&self, client: ClientId, kind: Kind) -> Vec<Topic> {
         let topics = self.clients.get(&client).into_iter().flat_map(|client| &client.topics);
         topics.filter(|topic| topic.kind == kind).cloned().collect()
     }
 
-    pub fn counts(&self, client: u64) -> SubscriptionCounts {
+    pub fn counts(&self, client: ClientId) -> SubscriptionCounts {
         self.clients.get(&client).map(|client| client.counts).unwrap_or_default()
     }
 
@@ -146,39 +149,39 @@ impl Registry {
     /// already subscribed.
     pub fn add(&mut self, subscriber: &Arc<Subscriber>, topic: &Topic) -> Option<u64> {
         let client = subscriber.info.id;
-        let subscriptions = self.clients.entry(client).or_default();
-        if !subscriptions.add(topic) {
+        let client_topics = self.clients.entry(client).or_default();
+        if !client_topics.add(topic) {
             return None;
         }
-        subscriber.info.set_subscriptions(subscriptions.counts);
-        let seats = self.seats_mut(topic.kind).entry(topic.name.clone()).or_default();
-        seats.insert(client, Seat { subscriber: subscriber.clone(), active: false });
-        Some(seats.len() as u64)
+        subscriber.info.set_subscriptions(client_topics.counts);
+        let subscribers = self.by_topic_mut(topic.kind).entry(topic.name.clone()).or_default();
+        subscribers.insert(client, Subscription { subscriber: subscriber.clone(), active: false });
+        Some(subscribers.len() as u64)
     }
 
     /// Starts delivering a topic's messages to a client, if it is still subscribed.
-    pub fn activate(&mut self, client: u64, topic: &Topic) {
-        let seats = self.seats_mut(topic.kind).get_mut(&topic.name);
-        if let Some(seat) = seats.and_then(|seats| seats.get_mut(&client)) {
-            seat.active = true;
+    pub fn activate(&mut self, client: ClientId, topic: &Topic) {
+        let subscribers = self.by_topic_mut(topic.kind).get_mut(&topic.name);
+        if let Some(subscription) = subscribers.and_then(|subscribers| subscribers.get_mut(&client)) {
+            subscription.active = true;
         }
     }
 
     /// Removes a subscription. Returns the topic's remaining subscriber count, or `None` if the client was
     /// not subscribed.
-    pub fn remove(&mut self, client: u64, topic: &Topic) -> Option<u64> {
-        let subscriptions = self.clients.get_mut(&client)?;
-        if !subscriptions.remove(topic) {
+    pub fn remove(&mut self, client: ClientId, topic: &Topic) -> Option<u64> {
+        let client_topics = self.clients.get_mut(&client)?;
+        if !client_topics.remove(topic) {
             return None;
         }
-        let counts = subscriptions.counts;
-        if subscriptions.topics.is_empty() {
+        let counts = client_topics.counts;
+        if client_topics.topics.is_empty() {
             self.clients.remove(&client);
         }
-        let all = self.seats_mut(topic.kind);
-        let seats = all.get_mut(&topic.name)?;
-        seats.remove(&client)?.subscriber.info.set_subscriptions(counts);
-        let left = seats.len() as u64;
+        let all = self.by_topic_mut(topic.kind);
+        let subscribers = all.get_mut(&topic.name)?;
+        subscribers.remove(&client)?.subscriber.info.set_subscriptions(counts);
+        let left = subscribers.len() as u64;
         if left == 0 {
             all.remove(&topic.name);
         }
@@ -186,7 +189,7 @@ impl Registry {
     }
 
     /// Removes all subscriptions of a client. Returns each of its topics with the remaining subscriber count.
-    pub fn leave(&mut self, client: u64) -> Vec<(Topic, u64)> {
+    pub fn leave(&mut self, client: ClientId) -> Vec<(Topic, u64)> {
         let topics = self.clients.get(&client).map(|client| client.topics.clone()).unwrap_or_default();
         let left = |topic: Topic| self.remove(client, &topic).map(|left| (topic, left));
         topics.into_iter().filter_map(left).collect()
@@ -196,20 +199,20 @@ impl Registry {
     /// clients that were closed for exceeding their output limit.
     pub fn deliver(&self, message: &Message, limits: OutputLimits, now_ms: u64) -> u64 {
         let mut cut_off = 0;
-        let mut give = |seats: &Seats, pattern: Option<&Bytes>| {
+        let mut push_to = |subscribers: &Subscribers, pattern: Option<&Bytes>| {
             let mut frames = Frames::new(message, pattern);
-            for seat in seats.values().filter(|seat| message.concerns(seat)) {
-                let frame = frames.of(seat.subscriber.is_resp3());
-                cut_off += u64::from(seat.subscriber.push(frame, limits, now_ms) == Pushed::CutOff);
+            for subscription in subscribers.values().filter(|subscription| message.is_for(subscription)) {
+                let frame = frames.of(subscription.subscriber.is_resp3());
+                cut_off += u64::from(subscription.subscriber.push(frame, limits, now_ms) == Pushed::CutOff);
             }
         };
-        if let Some(seats) = self.seats(message.kind).get(&message.channel) {
-            give(seats, None);
+        if let Some(subscribers) = self.by_topic(message.kind).get(&message.channel) {
+            push_to(subscribers, None);
         }
         if message.kind == Kind::Channel {
-            for (pattern, seats) in &self.patterns {
+            for (pattern, subscribers) in &self.patterns {
                 if glob::matches(pattern, &message.channel) {
-                    give(seats, Some(pattern));
+                    push_to(subscribers, Some(pattern));
                 }
             }
         }
@@ -263,13 +266,13 @@ mod tests {
         registry.activate(subscriber.info.id, topic);
     }
 
-    fn say(registry: &Registry, kind: Kind, channel: &'static str) {
+    fn publish(registry: &Registry, kind: Kind, channel: &'static str) {
         let (channel, payload) = (Bytes::from(channel), Bytes::from("hi"));
         let message = Message { kind, channel, payload, is_elsewhere: false };
         assert_eq!(registry.deliver(&message, LIMITS, 0), 0);
     }
 
-    fn heard(subscriber: &Subscriber) -> String {
+    fn received(subscriber: &Subscriber) -> String {
         let mut text = Vec::new();
         subscriber.take(usize::MAX, |bytes| text.extend_from_slice(bytes));
         String::from_utf8(text).unwrap()
@@ -285,13 +288,13 @@ mod tests {
         }
         join(&mut registry, &three, &topic(Kind::Pattern, "n*"));
         join(&mut registry, &two, &topic(Kind::Shard, "news"));
-        say(&registry, Kind::Channel, "news");
-        say(&registry, Kind::Shard, "news");
+        publish(&registry, Kind::Channel, "news");
+        publish(&registry, Kind::Shard, "news");
         let message = "3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2\r\nhi\r\n";
         let shard = "*3\r\n$8\r\nsmessage\r\n$4\r\nnews\r\n$2\r\nhi\r\n";
-        assert_eq!(heard(&two), format!("*{message}{shard}"));
+        assert_eq!(received(&two), format!("*{message}{shard}"));
         let by_pattern = ">4\r\n$8\r\npmessage\r\n$2\r\nn*\r\n$4\r\nnews\r\n$2\r\nhi\r\n";
-        assert_eq!(heard(&three), format!(">{message}{by_pattern}"));
+        assert_eq!(received(&three), format!(">{message}{by_pattern}"));
     }
 
     #[test]
@@ -301,19 +304,19 @@ mod tests {
         let news = topic(Kind::Channel, "news");
         assert_eq!(registry.add(&one, &news), Some(1));
         assert_eq!(registry.add(&one, &news), None);
-        say(&registry, Kind::Channel, "news");
-        assert_eq!(heard(&one), "");
+        publish(&registry, Kind::Channel, "news");
+        assert_eq!(received(&one), "");
         registry.activate(1, &news);
-        say(&registry, Kind::Channel, "news");
-        assert_ne!(heard(&one), "");
+        publish(&registry, Kind::Channel, "news");
+        assert_ne!(received(&one), "");
         assert_eq!(registry.remove(1, &news), Some(0));
         assert_eq!(registry.remove(1, &news), None);
-        say(&registry, Kind::Channel, "news");
-        assert_eq!(heard(&one), "");
+        publish(&registry, Kind::Channel, "news");
+        assert_eq!(received(&one), "");
     }
 
     #[test]
-    fn who_leaves_leaves_everything() {
+    fn leaving_ends_all_subscriptions() {
         let mut registry = Registry::default();
         let (one, two) = (subscriber(1), subscriber(2));
         let topics = [topic(Kind::Channel, "a"), topic(Kind::Pattern, "a"), topic(Kind::Shard, "a")];

@@ -1,8 +1,11 @@
 //! Tests of the pub/sub hub against fake storage nodes.
 
-use std::{future::poll_fn, task::Poll};
+use std::{collections::BTreeMap, future::poll_fn};
 
-use proto::v1::{EventAnswer, EventItem, EventQuestion, Refusal, event_item::Action, event_question::About};
+use proto::v1::{
+    EventAnswer, EventItem, EventMessage, EventQuestion, EventTold, Refusal, TopicKind, event_item::Action,
+    event_question::About,
+};
 use topology::{
     ClusterState, FORMAT, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId, SlotSet, StorageNode, Version,
     slot_of,
@@ -10,12 +13,11 @@ use topology::{
 
 use super::*;
 use crate::{
-    backend::Routes,
     clients::{
         Side,
         subscriber::tests::{subscriber, subscriber_at},
     },
-    worker::Shared,
+    routing::Routes,
 };
 
 const DEADLINE_MS: u64 = 1000;
@@ -156,14 +158,14 @@ impl World {
     fn adopt(&self, routes: Arc<Routes>) {
         let mut state = self.hub.state.lock();
         state.lanes.routes_changed(self.now_ms, routes);
-        self.hub.settle(state, self.now_ms);
+        self.hub.apply_effects(state, self.now_ms);
     }
 
     /// Advances the clock by 400 ms, exchanging all messages between the hub and the nodes.
     fn run(&mut self) {
         for _ in 0..20 {
             self.now_ms += 20;
-            self.hub.tick_for_tests(self.now_ms);
+            self.hub.tick(self.now_ms);
             for (store, node) in (1..).zip(&mut self.nodes) {
                 exchange(&self.hub, self.now_ms, store, node);
             }
@@ -174,9 +176,7 @@ impl World {
     fn fail_over(&mut self) {
         self.nodes[0] = Node { elsewhere: Some(2), ..Node::default() };
         self.nodes[1].elsewhere = None;
-        let mut state = self.hub.state.lock();
-        state.lanes.disconnected(self.now_ms, StoreId(1));
-        self.hub.settle(state, self.now_ms);
+        self.hub.disconnected(self.now_ms, StoreId(1));
     }
 
     fn subscribe(&self, subscriber: &Arc<Subscriber>, kind: Kind, names: &[&str]) -> (Vec<usize>, Settled) {
@@ -184,26 +184,18 @@ impl World {
         self.hub.subscribe(self.now_ms, subscriber, &topics).unwrap()
     }
 
-    fn publish(&self, channel: &str, text: &str) -> oneshot::Receiver<lanes::Outcome> {
+    fn publish(&self, channel: &str, text: &str) -> oneshot::Receiver<Outcome> {
         let (done, outcome) = oneshot::channel();
         let mut state = self.hub.state.lock();
         let topic = Topic::new(Kind::Channel, channel.as_bytes());
         state.lanes.publish(self.now_ms, topic, Bytes::from(text.to_owned()), Waiter::Once(done));
-        self.hub.settle(state, self.now_ms);
+        self.hub.apply_effects(state, self.now_ms);
         outcome
     }
 }
 
-impl Hub {
-    fn tick_for_tests(&self, now_ms: u64) {
-        let mut state = self.state.lock();
-        state.lanes.tick(now_ms);
-        self.settle(state, now_ms);
-    }
-}
-
 /// Takes the payloads that were delivered to a subscriber.
-fn heard(subscriber: &Subscriber) -> Vec<String> {
+fn received(subscriber: &Subscriber) -> Vec<String> {
     let mut text = Vec::new();
     subscriber.take(usize::MAX, |bytes| text.extend_from_slice(bytes));
     let text = String::from_utf8(text).unwrap();
@@ -220,13 +212,13 @@ fn a_subscription_is_confirmed_when_the_leader_knows() {
     let one = subscriber(1);
     let (counts, mut settled) = world.subscribe(&one, Kind::Channel, &["a", "b", "a"]);
     assert_eq!(counts, [1, 2, 2]);
-    assert!(settled.try_recv().is_err(), "nobody knows yet");
+    assert!(settled.try_recv().is_err(), "no leader has acknowledged yet");
     world.run();
     assert_eq!(settled.try_recv(), Ok(Ok(())));
     let mut outcome = world.publish("a", "text1");
     world.run();
     assert_eq!(outcome.try_recv(), Ok(Ok(1)));
-    assert_eq!(heard(&one), ["text1"]);
+    assert_eq!(received(&one), ["text1"]);
 
     let (counts, mut settled) =
         world.hub.unsubscribe(world.now_ms, &one, &world.hub.topics_of(1, Kind::Channel));
@@ -277,11 +269,11 @@ fn a_pattern_and_a_notification_channel_are_known_to_every_leader() {
     let outcomes: Vec<_> = (0..20).map(|n| world.publish(&format!("a{n}"), &format!("text{n}"))).collect();
     world.run();
     assert!(outcomes.into_iter().all(|mut outcome| outcome.try_recv() == Ok(Ok(1))));
-    assert_eq!(heard(&one).len(), 20);
+    assert_eq!(received(&one).len(), 20);
 }
 
 #[test]
-fn cluster_clients_are_told_of_the_keys_of_their_node() {
+fn cluster_clients_get_notifications_only_for_their_nodes_keys() {
     let id = |port| ProxyId::of_address("h", port);
     let proxy = |slots| Proxy { slots, live: true, ..Proxy::default() };
     let replica = Proxy { master_id: Some(id(2)), ..proxy(SlotSet::default()) };
@@ -307,12 +299,12 @@ fn cluster_clients_are_told_of_the_keys_of_their_node() {
             }
         }
         world.run();
-        assert_eq!(heard(&plain).len(), 6);
+        assert_eq!(received(&plain).len(), 6);
         let tags = ["bar", "c", "foo"];
         let expected = told
             .iter()
             .flat_map(|&group| [format!("text{group}"), format!("text{group}{{{}}}", tags[group - 1])]);
-        assert_eq!(heard(&clustered), expected.collect::<Vec<_>>());
+        assert_eq!(received(&clustered), expected.collect::<Vec<_>>());
     }
 }
 
@@ -333,12 +325,12 @@ fn messages_wait_for_the_next_leader_in_order_and_come_once() {
     outcomes.extend((10..20).map(|n| world.publish("a", &format!("text{n}"))));
     world.run();
     assert!(outcomes.into_iter().all(|mut outcome| outcome.try_recv() == Ok(Ok(1))));
-    assert_eq!(heard(&one), texts(0..20));
+    assert_eq!(received(&one), texts(0..20));
     assert_eq!(world.hub.state.lock().lanes.bytes(), 0);
 }
 
 #[test]
-fn what_follows_a_refused_message_does_not_overtake_it() {
+fn later_messages_do_not_overtake_a_refused_one() {
     let mut world = World::new(1);
     let one = subscriber(1);
     let _ = world.subscribe(&one, Kind::Channel, &["a"]);
@@ -352,7 +344,7 @@ fn what_follows_a_refused_message_does_not_overtake_it() {
     }
     world.nodes[1].elsewhere = Some(1);
     world.run();
-    assert_eq!(heard(&one), texts(0..2));
+    assert_eq!(received(&one), texts(0..2));
 }
 
 #[test]
@@ -370,7 +362,7 @@ fn a_closed_group_is_subscribed_to_again() {
 }
 
 #[test]
-fn nothing_remains_of_a_subscription_that_nobody_took() {
+fn a_subscription_that_no_leader_accepts_is_undone() {
     let mut world = World::new(1);
     world.nodes = [1, 2].map(|_| Node { elsewhere: Some(0), ..Node::default() });
     let one = subscriber(1);
@@ -390,7 +382,7 @@ fn nothing_remains_of_a_subscription_that_nobody_took() {
 }
 
 #[test]
-fn a_message_that_may_be_out_is_not_called_lost() {
+fn a_message_that_may_have_been_delivered_fails_as_unknown() {
     let mut world = World::new(1);
     let mut delivered = world.publish("a", "text1");
     // The leader accepts the message, and dies before it replies.
@@ -423,7 +415,7 @@ fn topics_and_messages_follow_their_slots() {
     world.run();
     assert_eq!(settled.try_recv(), Ok(Ok(())));
     assert!(outcomes.into_iter().all(|mut outcome| matches!(outcome.try_recv(), Ok(Ok(1..)))));
-    assert_eq!(heard(&one).len(), 30);
+    assert_eq!(received(&one).len(), 30);
     for (group, kind, name) in world.nodes[0].topics.keys() {
         let at_home = after.group_of(slot_of(name)) == Some(GroupId(*group));
         assert!(*kind == TopicKind::Pattern || at_home, "{name:?} is known to group {group}");
@@ -438,19 +430,19 @@ fn topics_and_messages_follow_their_slots() {
 }
 
 #[test]
-fn questions_follow_the_leader_and_the_slot() {
+fn queries_follow_the_leader_and_the_slot() {
     let mut world = World::new(1);
     let one = subscriber(1);
     let _ = world.subscribe(&one, Kind::Channel, &["a"]);
-    let ask = |world: &World| {
+    let query = |world: &World| {
         let topics = [(slot_of(b"a"), Topic::new(Kind::Channel, b"a"))];
-        world.hub.ask(world.now_ms, topics, About::Subscribers, &Bytes::new()).remove(0)
+        world.hub.query(world.now_ms, topics, About::Subscribers, &Bytes::new()).remove(0)
     };
-    let mut under_way = ask(&world);
+    let mut under_way = query(&world);
     // The leader receives the subscription and the query, but dies before it replies.
     hand_over(&world.hub, world.now_ms, 1, &mut world.nodes[0]);
     world.fail_over();
-    let mut waiting = ask(&world);
+    let mut waiting = query(&world);
     world.adopt(routes(2, 3));
     world.run();
     for answer in [&mut under_way, &mut waiting] {
@@ -458,11 +450,11 @@ fn questions_follow_the_leader_and_the_slot() {
         assert_eq!(told.count, 1);
     }
     world.nodes[1].answers_nothing = true;
-    let mut not_understood = ask(&world);
+    let mut not_understood = query(&world);
     world.run();
     assert_eq!(not_understood.try_recv(), Ok(Ok(None)));
     world.nodes[1].elsewhere = Some(0);
-    let mut refused = ask(&world);
+    let mut refused = query(&world);
     for _ in 0..4 {
         world.run();
     }
@@ -473,7 +465,7 @@ fn questions_follow_the_leader_and_the_slot() {
 }
 
 #[test]
-fn what_waits_is_bounded() {
+fn queued_messages_are_bounded() {
     let world = World::new(1);
     let large = "x".repeat(1 << 20);
     let mut outcomes: Vec<_> = (0..80).map(|_| world.publish("a", &large)).collect();
@@ -497,7 +489,7 @@ fn subscriptions_that_no_leader_takes_are_bounded() {
 }
 
 #[test]
-fn without_a_topology_nobody_is_kept_waiting() {
+fn subscribing_without_a_topology_fails_at_once() {
     let hub = Hub::new(1, DEADLINE_MS);
     let topic = Topic::new(Kind::Channel, b"a");
     assert!(matches!(hub.subscribe(0, &subscriber(1), &[topic]), Err(RouteError::ClusterDown(_))));
@@ -505,33 +497,33 @@ fn without_a_topology_nobody_is_kept_waiting() {
 }
 
 /// Delivers the message "hi" on `channel` to the hub, as if a leader had sent it.
-pub fn say(shared: &Shared, channel: &'static str) {
+pub fn say(host: &Arc<impl Host>, channel: &'static str) {
     let (channel, payload) = (Bytes::from(channel), Bytes::from("hi"));
     let message = EventMessage { channel, payload, ..EventMessage::default() };
     let events = vec![Event { event: Some(event::Event::Message(message)) }];
-    let limits = shared.settings.pubsub_limits();
-    shared.pubsub.received(shared.now_ms(), limits, StoreId(1), EventReply { events });
+    let limits = host.output_limits();
+    host.hub().received(host.now_ms(), limits, StoreId(1), EventReply { events });
 }
 
-/// Acts as the leader of all groups for the hub of `shared`, for as long as the future is polled.
-pub async fn lead(shared: Arc<Shared>) {
+/// Acts as the leader of all groups for the hub of `host`, for as long as the future is polled.
+pub async fn lead(host: Arc<impl Host>) {
     let mut node = Node::default();
-    let writer = Arc::new(Writer::default());
+    let signal = Arc::new(SendSignal::default());
     {
-        let mut state = shared.pubsub.state.lock();
-        state.lanes.routes_changed(shared.now_ms(), routes(1, 2));
-        state.writers.insert(StoreId(1), writer.clone());
-        shared.pubsub.settle(state, shared.now_ms());
+        let mut state = host.hub().state.lock();
+        state.lanes.routes_changed(host.now_ms(), routes(1, 2));
+        state.streams.insert(StoreId(1), signal.clone());
+        host.hub().apply_effects(state, host.now_ms());
     }
     loop {
-        poll_fn(|cx| if writer.is_woken(cx) { Poll::Ready(()) } else { Poll::Pending }).await;
+        poll_fn(|cx| signal.poll_woken(cx)).await;
         loop {
-            hand_over(&shared.pubsub, shared.now_ms(), 1, &mut node);
+            hand_over(host.hub(), host.now_ms(), 1, &mut node);
             if node.events.is_empty() {
                 break;
             }
             let reply = EventReply { events: std::mem::take(&mut node.events) };
-            shared.pubsub.received(shared.now_ms(), shared.settings.pubsub_limits(), StoreId(1), reply);
+            host.hub().received(host.now_ms(), host.output_limits(), StoreId(1), reply);
         }
     }
 }

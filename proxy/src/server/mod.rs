@@ -5,7 +5,7 @@
 
 mod listener;
 mod metrics;
-mod script_reports;
+pub mod script_reports;
 
 use std::{collections::BTreeSet, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use topology::ClusterState;
 
 use crate::{
-    backend::{Backend, Limits, LinkOptions, Topologies, link},
-    clients::Side,
+    backend::{Backend, Hooks, Limits},
+    clients::{OutputLimits, Side},
     cluster::{
         Cluster,
         health::{self, Health},
@@ -32,6 +32,7 @@ use crate::{
     },
     options::Options,
     pubsub,
+    routing::{LinkOptions, Topologies, link},
     server::metrics::ProxyMetrics,
     settings::Number,
     stats::rates,
@@ -170,14 +171,13 @@ impl Plan {
         };
         let env = self.shared.env.clone();
         let caches = Rc::new(tracking::Reader { shared: self.shared.clone(), worker: number });
-        let backend = Backend::start(
-            env,
-            self.topologies.clone(),
-            limits,
-            self.shared.settings.small.clone(),
-            Some(caches),
-            Rc::new(script_reports::Listener { shared: self.shared.clone(), number }),
-        );
+        let encoding_limits = self.shared.settings.small.clone();
+        let hooks = Hooks {
+            encoding_limits: Box::new(move || encoding_limits.numbers()),
+            caches: Some(caches),
+            notices: Rc::new(script_reports::Listener { shared: self.shared.clone(), number }),
+        };
+        let backend = Backend::start(env, self.topologies.clone(), limits, hooks);
         let (env, topologies, health) =
             (self.shared.env.clone(), self.topologies.clone(), self.shared.health.clone());
         if number == 0 {
@@ -215,6 +215,28 @@ impl Plan {
             drop(ended);
         })?;
         Ok(())
+    }
+}
+
+impl pubsub::Host for Shared {
+    fn hub(&self) -> &pubsub::Hub {
+        &self.pubsub
+    }
+
+    fn env(&self) -> &Env {
+        &self.env
+    }
+
+    fn now_ms(&self) -> u64 {
+        Shared::now_ms(self)
+    }
+
+    fn output_limits(&self) -> OutputLimits {
+        self.settings.pubsub_limits()
+    }
+
+    fn on_key_news(&self, news: pubsub::KeyNews) {
+        self.tracking.heard(self, news);
     }
 }
 
@@ -314,7 +336,7 @@ mod tests {
     use topology::{Group, GroupId, ProxyId, SlotSet, Version};
 
     use super::*;
-    use crate::backend::{Routes, Topology};
+    use crate::routing::{Routes, Topology};
 
     #[tokio::test]
     async fn the_port_of_another_proxy_is_not_shared() {

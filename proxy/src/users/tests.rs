@@ -11,10 +11,10 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{Access, Account, Accounts, Edit, Editor, Refusal, Table};
 use crate::{
-    backend::{LinkOptions, Topologies, Topology},
     clients::{ClientInfo, Side},
     cluster::Cluster,
     options::Options,
+    routing::{LinkOptions, Topologies, Topology},
     worker::Shared,
 };
 

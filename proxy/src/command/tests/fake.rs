@@ -17,8 +17,8 @@ use resp::{Protocol, Reply, encode};
 use topology::{GroupId, SLOT_COUNT, Slot, SlotSet, slot_of};
 
 use crate::{
-    backend,
     backend_api::{Outgoing, ReplyTarget, RouteError, Sink, Submit, Target},
+    routing,
 };
 
 const LEFT: GroupId = GroupId(1);
@@ -54,7 +54,7 @@ pub struct Fake {
     /// A callback that runs at the next `catch_up`.
     pub meanwhile: Cell<Option<Box<dyn FnOnce()>>>,
     /// The announced topology that cluster clients see; `None` if none is known.
-    pub announced: RefCell<Option<backend::Announced>>,
+    pub announced: RefCell<Option<routing::Announced>>,
 }
 
 /// Counts the keys of one database that belong to `group`.
@@ -85,7 +85,7 @@ impl Fake {
     /// Delivers the held replies and runs the callback before any of them is written.
     pub fn release_and(&self, tell: impl FnOnce()) {
         let held = std::mem::take(&mut *self.held.borrow_mut());
-        backend::deliver(held.into_iter(), true, tell);
+        crate::backend_api::deliver(held.into_iter(), true, tell);
     }
 
     /// Delivers the held reply at index `at`.
@@ -213,7 +213,7 @@ impl Submit for Fake {
         Arc::new(if has_none { SlotSet::default() } else { SlotSet::share(0, 2) })
     }
 
-    fn with_announced(&self, look: &mut dyn FnMut(&backend::Announced)) {
+    fn with_announced(&self, look: &mut dyn FnMut(&routing::Announced)) {
         if let Some(announced) = &*self.announced.borrow() {
             look(announced);
         }

@@ -27,10 +27,10 @@ use tokio::{
 
 use self::fake::Fake;
 use crate::{
-    backend::{Topologies, Topology},
     clients::{ClientInfo, Side},
     cluster::Cluster,
     options::Options,
+    routing::{Topologies, Topology},
     users::{self, initial_users},
     worker::{Shared, Worker},
 };
@@ -39,8 +39,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The capacity in bytes of the in-memory pipe between client and proxy.
 const PIPE_BYTES: usize = 256 * 1024;
 
-fn identity(port: u16) -> crate::backend::LinkOptions {
-    crate::backend::LinkOptions {
+fn identity(port: u16) -> crate::routing::LinkOptions {
+    crate::routing::LinkOptions {
         announce_host: "127.0.0.1".to_owned(),
         announce_port: port,
         announce_hostname: String::new(),

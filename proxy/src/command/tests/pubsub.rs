@@ -4,9 +4,9 @@ use topology::{ClusterState, FORMAT, Proxy, ProxyId, SlotSet};
 
 use super::*;
 use crate::{
-    backend::Announced,
     options::Moved,
     pubsub::tests::{lead, say},
+    routing::Announced,
 };
 
 /// Runs a test with a fake leader that serves every Pub/Sub channel.

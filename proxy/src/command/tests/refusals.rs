@@ -4,7 +4,7 @@ use tokio::time::Instant;
 use topology::{ClusterState, FORMAT, Proxy, ProxyId, SlotSet};
 
 use super::*;
-use crate::{backend::Announced, users::tests::users};
+use crate::{routing::Announced, users::tests::users};
 
 const CROSSING: &str = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 

@@ -12,10 +12,10 @@ use topology::{
     ClusterState, Group, GroupId, Replica, ReplicaId, Slot, SlotSet, StorageNode, StoreId, Version,
 };
 
-use super::{Effects, Limits, Origin, Session};
+use super::{BatchRouter, Effects, Limits, Recipient};
 use crate::{
-    backend::routes::Routes,
-    backend_api::{Outgoing, RouteError, Target},
+    backend_api::{ClientId, Outgoing, Target},
+    routing::{RouteError, Routes},
 };
 
 /// A test double for a reply sink, which identifies a command by client and number.
@@ -25,8 +25,8 @@ struct Tag {
     number: u64,
 }
 
-impl Origin for Tag {
-    fn origin(&self) -> u64 {
+impl Recipient for Tag {
+    fn client(&self) -> ClientId {
         self.origin
     }
 }
@@ -59,7 +59,7 @@ fn routes(version: u64, groups: &[(u64, &[u16], &[u64])]) -> Arc<Routes> {
     Arc::new(Routes::of(state, &topology::ProxyId::of_address("h", 1)))
 }
 
-fn submit(session: &mut Session<Tag>, now_ms: u64, at: u16, tag: Tag, write: bool) {
+fn submit(router: &mut BatchRouter<Tag>, now_ms: u64, at: u16, tag: Tag, write: bool) {
     let args: [&[u8]; 3] = [&at.to_le_bytes(), &tag.origin.to_le_bytes(), &tag.number.to_le_bytes()];
     let id = if write { WRITE } else { READ };
     let command = Outgoing {
@@ -72,19 +72,19 @@ fn submit(session: &mut Session<Tag>, now_ms: u64, at: u16, tag: Tag, write: boo
         writer: 0,
         announced: false,
     };
-    session.submit(now_ms, &command, tag);
+    router.submit(now_ms, &command, tag);
 }
 
-fn effects(session: &mut Session<Tag>) -> Effects<Tag> {
+fn effects(router: &mut BatchRouter<Tag>) -> Effects<Tag> {
     let mut effects = Effects::default();
-    session.take_effects(&mut effects);
+    router.take_effects(&mut effects);
     effects
 }
 
 type Answer = (Tag, Result<Bytes, RouteError>);
 
-fn answers(session: &mut Session<Tag>) -> Vec<Answer> {
-    effects(session).replies
+fn answers(router: &mut BatchRouter<Tag>) -> Vec<Answer> {
+    effects(router).replies
 }
 
 /// Encodes one reply for each command of a batch, as computed by `reply`.

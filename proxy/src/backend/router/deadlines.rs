@@ -6,17 +6,13 @@
 //! only to consume its sequence number, so that nothing is executed long after the client got its error. Its
 //! commands are freed at once, so an unresponsive group cannot fill the queue limits.
 
-use bytes::Bytes;
-
 use super::{
-    NOWHERE, Origin, Session,
-    batch::{Closed, Commands, Entry, Filling, Flight, Payload, Unanswered},
+    BatchRouter, Recipient, Replies, UNROUTED,
+    batch::{ClosedBatch, ClosedCommands, Commands, Entry, OpenBatch, Payload},
 };
-use crate::backend_api::RouteError;
+use crate::{backend_api::ClientId, routing::RouteError, transport::Pending};
 
-type Replies<S> = Vec<(S, Result<Bytes, RouteError>)>;
-
-impl<S: Origin> Session<S> {
+impl<S: Recipient> BatchRouter<S> {
     /// Fails the commands of queue `at` whose deadline has passed.
     pub(super) fn expire(&mut self, now_ms: u64, at: usize) {
         let queue = &mut self.queues[at];
@@ -25,45 +21,40 @@ impl<S: Origin> Session<S> {
         for batch in queue.unanswered.iter_mut().filter(|b| b.commands.deadline_min_ms <= now_ms) {
             freed += expire_batch(batch, now_ms, replies);
         }
-        queue.unanswered.retain(|b| {
-            let keep = b.in_flight() || b.has_sink() || (b.seq > 0 && b.flight != Flight::Withdrawn);
-            freed += if keep { 0 } else { b.commands.weight() };
-            keep
-        });
-        for window in &mut queue.windows {
-            for lane in [&mut window.reads, &mut window.writes] {
-                if lane.deadline_min_ms <= now_ms {
-                    let before = lane.weight();
-                    *lane = take_expired(std::mem::take(lane), now_ms, replies);
-                    freed += before - lane.weight();
-                }
+        let is_obsolete = |b: &ClosedBatch<S>| !b.is_awaited() && (b.seq == 0 || b.is_withdrawn());
+        freed += queue.unanswered.drop_unsent(is_obsolete, ClosedBatch::weight);
+        queue.backlog.edit_batches(|batch| {
+            if batch.deadline_min_ms <= now_ms {
+                let before = batch.weight();
+                *batch = take_expired(std::mem::take(batch), now_ms, replies);
+                freed += before - batch.weight();
             }
-        }
-        queue.windows.retain(|w| !w.is_empty());
-        self.waiting_bytes -= freed;
+        });
+        self.queued_bytes -= freed;
     }
 
     /// Fails the commands that are waiting for the first topology and whose clients have been closed in the
     /// meantime.
-    pub fn expire_closed(&mut self, now_ms: u64, is_closed: impl Fn(u64) -> bool) {
-        for window in &mut self.queues[NOWHERE].windows {
-            for lane in [&mut window.reads, &mut window.writes] {
-                let closed = |e: &&mut Entry<S>| e.sink.as_ref().is_some_and(|sink| is_closed(sink.origin()));
-                for entry in lane.entries.iter_mut().filter(closed) {
-                    (entry.deadline_ms, lane.deadline_min_ms) = (now_ms, now_ms);
-                }
+    pub fn expire_closed(&mut self, now_ms: u64, is_closed: impl Fn(ClientId) -> bool) {
+        self.queues[UNROUTED].backlog.edit_batches(|batch| {
+            let closed = |e: &&mut Entry<S>| e.sink.as_ref().is_some_and(|sink| is_closed(sink.client()));
+            for entry in batch.entries.iter_mut().filter(closed) {
+                (entry.deadline_ms, batch.deadline_min_ms) = (now_ms, now_ms);
             }
-        }
-        self.expire(now_ms, NOWHERE);
+        });
+        self.expire(now_ms, UNROUTED);
     }
 }
 
 /// Fails the expired commands of one unanswered batch. Returns the weight freed, in bytes.
-fn expire_batch<S: Origin>(batch: &mut Unanswered<S>, now_ms: u64, replies: &mut Replies<S>) -> usize {
-    let not_executed = !batch.unknown && !batch.in_flight();
-    let freed = if not_executed || batch.flight == Flight::Withdrawn {
+fn expire_batch<S: Recipient>(
+    batch: &mut Pending<ClosedBatch<S>>,
+    now_ms: u64,
+    replies: &mut Replies<S>,
+) -> usize {
+    let freed = if !batch.may_be_executed() {
         let before = batch.commands.weight();
-        let commands = std::mem::replace(&mut batch.commands, Filling::default().close());
+        let commands = std::mem::take(&mut batch.commands);
         batch.commands = take_expired(commands, now_ms, replies).close();
         before - batch.commands.weight()
     } else {
@@ -75,26 +66,26 @@ fn expire_batch<S: Origin>(batch: &mut Unanswered<S>, now_ms: u64, replies: &mut
             }
             let error = if entry.write { RouteError::Unknown } else { RouteError::Timeout };
             let sink = entry.sink.take();
-            sink.iter().for_each(|sink| sink.late(commands.encoded(at)));
+            sink.iter().for_each(|sink| sink.report_slow(commands.encoded(at)));
             replies.extend(sink.map(|sink| (sink, Err(error))));
         }
         commands.deadline_min_ms = earliest_deadline(commands);
         0
     };
-    freed + batch.withdraw_unwanted()
+    freed + batch.withdraw_if_abandoned()
 }
 
 /// Fails the expired commands of a batch that was certainly not executed, and returns the remaining commands.
-fn take_expired<S: Origin, B: AsRef<[u8]>>(
+fn take_expired<S: Recipient, B: AsRef<[u8]>>(
     commands: Commands<S, B>,
     now_ms: u64,
     replies: &mut Replies<S>,
-) -> Filling<S> {
-    let mut rest = Filling::default();
+) -> OpenBatch<S> {
+    let mut rest = OpenBatch::default();
     commands.each(|mut entry, bytes| {
         if entry.deadline_ms <= now_ms {
             let sink = entry.sink.take();
-            sink.iter().for_each(|sink| sink.late(bytes));
+            sink.iter().for_each(|sink| sink.report_slow(bytes));
             replies.extend(sink.map(|sink| (sink, Err(RouteError::Timeout))));
         } else if entry.sink.is_some() {
             rest.push(entry, &Payload::Encoded(bytes));
@@ -103,7 +94,7 @@ fn take_expired<S: Origin, B: AsRef<[u8]>>(
     rest
 }
 
-fn earliest_deadline<S>(commands: &Closed<S>) -> u64 {
+fn earliest_deadline<S>(commands: &ClosedCommands<S>) -> u64 {
     let waiting = |e: &&Entry<S>| e.sink.is_some();
     commands.entries.iter().filter(waiting).map(|e| e.deadline_ms).min().unwrap_or(u64::MAX)
 }

@@ -13,7 +13,7 @@ pub struct Announced {
     /// The slots that this proxy is the master of.
     own: Arc<SlotSet>,
     /// The slots that this proxy serves reads for: its own, or its master's if it is announced as a replica.
-    seen: Arc<SlotSet>,
+    readable: Arc<SlotSet>,
     masters: Vec<Master>,
 }
 
@@ -57,11 +57,11 @@ impl Announced {
             })
             .collect();
         if known != SlotSet::all() {
-            masters.extend(strangers(state, realm));
+            masters.extend(unmet_masters(state, realm));
         }
         let own = Arc::new(view.myself().slots.clone());
-        let seen = if my_master.is_some() { Arc::new(view.my_slots().clone()) } else { own.clone() };
-        Self { known, own, seen, masters }
+        let readable = if my_master.is_some() { Arc::new(view.my_slots().clone()) } else { own.clone() };
+        Self { known, own, readable, masters }
     }
 
     /// Returns true if every slot is assigned to a cluster node that this proxy knows.
@@ -82,7 +82,7 @@ impl Announced {
     /// Returns the slots that a cluster client's whole-database command covers on this proxy: the proxy's own
     /// slots, except that a read on a replica covers its master's slots.
     pub fn here(&self, writes: bool) -> &Arc<SlotSet> {
-        if writes { &self.own } else { &self.seen }
+        if writes { &self.own } else { &self.readable }
     }
 
     /// Returns this proxy's relation to the master of `slot`, and that master's address.
@@ -92,7 +92,7 @@ impl Announced {
 }
 
 /// Returns the masters of all realms other than `realm`, that is, those that this proxy has not met.
-fn strangers(state: &ClusterState, realm: u64) -> impl Iterator<Item = Master> {
+fn unmet_masters(state: &ClusterState, realm: u64) -> impl Iterator<Item = Master> {
     let realms: BTreeSet<u64> = state.proxies.values().map(|proxy| proxy.realm).collect();
     let roles = realms
         .into_iter()

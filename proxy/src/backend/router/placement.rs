@@ -6,14 +6,10 @@ use commands::{GroupCommand, Id, wire};
 use smallvec::SmallVec;
 use topology::{GroupId, Slot, SlotSet, slot_of};
 
-use super::{
-    NOWHERE, Origin, Session,
-    batch::{Flight, Payload},
-    queue::{Moving, Queue},
-};
+use super::{BatchRouter, Recipient, UNROUTED, batch::Payload, queue::Queue};
 use crate::{
-    backend::routes::Routes,
-    backend_api::{RouteError, Target},
+    backend_api::Target,
+    routing::{RouteError, Routes},
 };
 
 /// A set of slots that moved to another group while the old group still had commands pending. New commands
@@ -25,46 +21,42 @@ pub(super) struct Barrier {
     slots: SlotSet,
 }
 
-pub(super) enum Place {
-    Queue(usize),
-    Nobody(RouteError),
-}
-
 type Slots = SmallVec<[Slot; 8]>;
 
-impl<S: Origin> Session<S> {
-    pub(super) fn place(&self, target: Target, payload: &Payload<'_>) -> Place {
-        let slots = self.slots_in_doubt(payload);
+impl<S: Recipient> BatchRouter<S> {
+    /// Returns the index of the queue that a command must join, or the error with which it fails.
+    pub(super) fn place(&self, target: Target, payload: &Payload<'_>) -> Result<usize, RouteError> {
+        let slots = self.slots_to_check(payload);
         let (index, own) = match target {
             Target::Slot(slot) => (self.routes.index_of(slot), Some(slot)),
             Target::Group(group) => (self.routes.groups().iter().position(|g| g.id == group), None),
         };
         let barrier = |slot| self.barriers.iter().find(|b| b.slots.contains(slot)).map(|b| b.queue);
         if let Some(at) = own.into_iter().chain(slots.iter().copied()).find_map(barrier) {
-            return Place::Queue(at);
+            return Ok(at);
         }
-        let not_served = RouteError::ClusterDown("Hash slot not served");
+
         let Some(index) = index else {
             return match target {
-                _ if !self.routes.is_known() => Place::Queue(NOWHERE),
-                Target::Slot(_) => Place::Nobody(not_served),
+                _ if !self.routes.is_known() => Ok(UNROUTED),
+                Target::Slot(_) => Err(RouteError::SLOT_NOT_SERVED),
                 Target::Group(_) => {
-                    Place::Nobody(RouteError::ClusterDown("The group is not part of the cluster any more"))
+                    Err(RouteError::ClusterDown("The group is not part of the cluster any more"))
                 }
             };
         };
         let mut others = slots.iter().map(|&slot| self.routes.index_of(slot));
         match others.find(|&other| other != Some(index)) {
-            None => Place::Queue(self.by_route[index]),
-            Some(None) => Place::Nobody(not_served),
-            Some(Some(_)) => Place::Nobody(RouteError::Scattered),
+            None => Ok(self.by_route[index]),
+            Some(None) => Err(RouteError::SLOT_NOT_SERVED),
+            Some(Some(_)) => Err(RouteError::Scattered),
         }
     }
 
     /// Returns the slots of a command's keys if they must be checked: because the keys may have been split
     /// across groups since the command was built, or because one may be behind a barrier. Otherwise returns
     /// no slots.
-    fn slots_in_doubt(&self, payload: &Payload<'_>) -> Slots {
+    fn slots_to_check(&self, payload: &Payload<'_>) -> Slots {
         let mut slots = Slots::new();
         match payload {
             // A transaction may have been delayed while its scripts were loaded, so its slots may have moved.
@@ -93,13 +85,14 @@ impl<S: Origin> Session<S> {
         }
         let old = std::mem::replace(&mut self.routes, routes);
         self.index_groups();
-        self.raise_barriers(&old);
+        self.add_barriers(&old);
         for at in 0..self.queues.len() {
-            self.settle(now_ms, at);
+            self.advance(now_ms, at);
         }
-        self.drop_vanished(now_ms);
+        self.reroute_removed_groups(now_ms);
     }
 
+    /// Creates the queues of new groups, updates the replicas of all, and rebuilds `by_route`.
     fn index_groups(&mut self) {
         let routes = self.routes.clone();
         self.by_route.clear();
@@ -116,27 +109,26 @@ impl<S: Origin> Session<S> {
 
     /// Adds a barrier for the slots that each busy group has lost, so that new commands for them wait for the
     /// old group's pending commands.
-    fn raise_barriers(&mut self, old: &Routes) {
-        let lost = old.lost_to(&self.routes);
-        let version = self.routes.version;
+    fn add_barriers(&mut self, old: &Routes) {
+        let lost = old.moved_slots(&self.routes);
+
         for (at, queue) in self.queues.iter_mut().enumerate().filter(|(_, q)| !q.is_idle()) {
             let slots = SlotSet::from_slots(lost.iter().filter(|(g, _)| *g == queue.group).map(|&(_, s)| s));
             if slots.is_empty() {
                 continue;
             }
-            queue.moving.get_or_insert(Moving { version, retry_at_ms: 0 });
+            queue.slots_moved();
             self.barriers.push(Barrier { queue: at, slots });
         }
     }
 
     /// Reroutes the pending commands of groups that have left the topology, since they will never reply.
-    fn drop_vanished(&mut self, now_ms: u64) {
-        for at in NOWHERE + 1..self.queues.len() {
+    fn reroute_removed_groups(&mut self, now_ms: u64) {
+        for at in UNROUTED + 1..self.queues.len() {
             if self.by_route.contains(&at) || self.queues[at].is_idle() {
                 continue;
             }
-            self.queues[at].lose_all();
-            self.queues[at].target = None;
+            self.queues[at].group_removed();
             self.reroute(now_ms, at);
         }
     }
@@ -145,14 +137,12 @@ impl<S: Origin> Session<S> {
     /// been executed fail instead.
     pub(super) fn reroute(&mut self, now_ms: u64, at: usize) {
         self.barriers.retain(|b| b.queue != at);
-        let batches: Vec<_> = self.queues[at].take_all().collect();
-        for batch in batches {
-            self.waiting_bytes -= batch.commands.weight();
-            let unknown = batch.unknown;
-            batch.commands.each(|mut entry, bytes| {
-                if unknown && entry.write && batch.flight != Flight::Withdrawn {
-                    let answer = entry.sink.take().map(|sink| (sink, Err(RouteError::Unknown)));
-                    self.effects.replies.extend(answer);
+        for batch in self.queues[at].take_all() {
+            self.queued_bytes -= batch.weight();
+            let may_be_executed = batch.may_be_executed();
+            batch.into_message().commands.each(|entry, bytes| {
+                if may_be_executed && entry.write {
+                    self.effects.replies.extend(entry.sink.map(|sink| (sink, Err(RouteError::Unknown))));
                 } else if entry.sink.is_some() {
                     self.dispatch(now_ms, entry, &Payload::Encoded(bytes));
                 }

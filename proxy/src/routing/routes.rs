@@ -10,7 +10,7 @@ use topology::{ClusterState, Group, GroupId, Namespaces, ProxyId, SLOT_COUNT, Sl
 use super::announced::Announced;
 
 /// The table entry for a slot that no group serves.
-const NOBODY: u16 = u16::MAX;
+const UNSERVED: u16 = u16::MAX;
 
 /// A group's id and the stores to which its commands can be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,11 +89,15 @@ impl Routes {
     /// Returns the index into `groups()` of the group that serves `slot`.
     pub fn index_of(&self, slot: Slot) -> Option<usize> {
         let index = self.slots[usize::from(slot.number())];
-        (index != NOBODY).then_some(usize::from(index))
+        (index != UNSERVED).then_some(usize::from(index))
     }
 
     pub fn group_of(&self, slot: Slot) -> Option<GroupId> {
         self.index_of(slot).map(|at| self.groups[at].id)
+    }
+
+    pub fn group(&self, id: GroupId) -> Option<&RoutedGroup> {
+        self.groups.iter().find(|group| group.id == id)
     }
 
     pub fn groups(&self) -> &[RoutedGroup] {
@@ -117,7 +121,7 @@ impl Routes {
     }
 
     /// Returns each slot whose group differs in `newer`, together with its old group.
-    pub fn lost_to(&self, newer: &Routes) -> Vec<(GroupId, Slot)> {
+    pub fn moved_slots(&self, newer: &Routes) -> Vec<(GroupId, Slot)> {
         if Arc::ptr_eq(&self.slots, &newer.slots) {
             return Vec::new();
         }
@@ -138,21 +142,13 @@ fn in_order(state: &ClusterState) -> Vec<(GroupId, &Group)> {
 
 /// Builds the table that maps each slot to its group's position in `in_order`.
 fn index(state: &ClusterState) -> Arc<[u16]> {
-    let mut slots = vec![NOBODY; usize::from(SLOT_COUNT)];
+    let mut slots = vec![UNSERVED; usize::from(SLOT_COUNT)];
     for (at, (_, group)) in in_order(state).into_iter().enumerate() {
         for slot in group.slots.iter() {
             slots[usize::from(slot.number())] = at as u16;
         }
     }
     slots.into()
-}
-
-/// Returns the replica after `asked` in round-robin order, or the first replica if `asked` is not in the
-/// list.
-pub fn replica_after(replicas: &[StoreId], asked: Option<StoreId>) -> Option<StoreId> {
-    let at = replicas.iter().position(|&replica| Some(replica) == asked);
-    let next = at.map_or(0, |at| (at + 1) % replicas.len());
-    replicas.get(next).copied()
 }
 
 #[cfg(test)]
@@ -194,14 +190,14 @@ mod tests {
     }
 
     #[test]
-    fn lost_slots_are_those_that_changed_hands() {
+    fn moved_slots_are_those_with_another_group() {
         let old = of(state(&[(7, 0), (9, 1)]));
         let new = of(state(&[(7, 0), (8, 1), (9, 2)]));
-        for (group, slot) in old.lost_to(&new) {
+        for (group, slot) in old.moved_slots(&new) {
             assert_eq!(old.group_of(slot), Some(group));
             assert_ne!(new.group_of(slot), Some(group));
         }
-        assert!(old.lost_to(&old).is_empty());
+        assert!(old.moved_slots(&old).is_empty());
     }
 
     #[test]
@@ -215,15 +211,5 @@ mod tests {
             assert!(SlotSet::all().iter().all(|slot| last.group_of(slot) == state.owner(slot)));
             assert_eq!(last.groups(), of(state).groups());
         }
-    }
-
-    #[test]
-    fn replicas_are_asked_in_turn() {
-        let replicas = [StoreId(4), StoreId(2)];
-        let asked = [None, Some(StoreId(4)), Some(StoreId(2)), Some(StoreId(9))];
-        let next = asked.map(|asked| replica_after(&replicas, asked).map(|store| store.0));
-        assert_eq!(next, [Some(4), Some(2), Some(4), Some(4)]);
-        assert_eq!(replica_after(&replicas[..1], Some(StoreId(4))), Some(StoreId(4)), "the only one");
-        assert_eq!(replica_after(&[], Some(StoreId(4))), None);
     }
 }

@@ -18,7 +18,7 @@ use topology::{ClusterState, FORMAT, ProxyId, Version};
 use super::topologies::{Topologies, Topology};
 
 /// The delay before registering again after meta refused this proxy or the watch stream ended.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The address under which this proxy is announced to cluster clients. It also determines the proxy's id.
 #[derive(Debug, Clone)]
@@ -73,19 +73,19 @@ impl Link {
     async fn run(self) {
         loop {
             match self.meta.register_proxy(self.registration()).await {
-                Ok(_) => self.follow().await,
+                Ok(_) => self.watch().await,
                 Err(refused) => tracing::error!(%refused, "meta refused to register this proxy; retrying"),
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Publishes the updates that meta sends, until meta no longer knows this proxy or sends a malformed
     /// state.
-    async fn follow(&self) {
+    async fn watch(&self) {
         let (heartbeat, mut updates) = self.meta.watch(self.heartbeat());
         while let Some(update) = updates.next().await {
-            match self.take(update) {
+            match self.apply(update) {
                 Ok(None) => {}
                 Ok(Some(version)) => heartbeat.update(|h| h.acked_version = version.0),
                 Err(error) => {
@@ -97,7 +97,7 @@ impl Link {
     }
 
     /// Publishes one update from meta. Returns the version of the topology if it is a new one.
-    fn take(&self, update: Update) -> Result<Option<Version>, serde_json::Error> {
+    fn apply(&self, update: Update) -> Result<Option<Version>, serde_json::Error> {
         let mut routes = None;
         if !update.state.is_empty() {
             let state: ClusterState = serde_json::from_slice(&update.state)?;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use proto::v1::LeaderHint;
 use tokio::{sync::watch, time::Instant};
 
-use super::routes::Routes;
-use crate::backend_api::RouteError;
+use super::{RouteError, Routes};
 
 /// A routing table together with the leader hints and the lease that meta sent for it.
 #[derive(Debug, Clone)]
@@ -54,7 +53,7 @@ impl Topologies {
     }
 
     /// Returns the newest topology if this receiver has not seen it yet.
-    pub fn take_news(&mut self) -> Option<Topology> {
+    pub fn take_update(&mut self) -> Option<Topology> {
         let is_new = self.0.has_changed().unwrap_or(false);
         is_new.then(|| self.0.borrow_and_update().clone())
     }
@@ -72,17 +71,18 @@ impl Topologies {
 
     /// Returns the routing table once it has a valid lease, or an error if it has none by `deadline`.
     pub async fn fresh_until(&self, deadline: Instant) -> Result<Arc<Routes>, RouteError> {
-        let mut news = self.clone();
+        let mut receiver = self.clone();
         loop {
             // Mark the current value as seen before checking it, so that no later update is missed.
-            news.0.borrow_and_update();
-            if let Some(routes) = news.fresh() {
+            receiver.0.borrow_and_update();
+            if let Some(routes) = receiver.fresh() {
                 return Ok(routes);
             }
-            let gone = RouteError::ClusterDown("The topology cannot be confirmed: meta does not answer");
-            match tokio::time::timeout_at(deadline, news.changed()).await {
+            let unconfirmed =
+                RouteError::ClusterDown("The topology cannot be confirmed: meta does not answer");
+            match tokio::time::timeout_at(deadline, receiver.changed()).await {
                 Ok(true) => {}
-                Ok(false) | Err(_) => return Err(gone),
+                Ok(false) | Err(_) => return Err(unconfirmed),
             }
         }
     }

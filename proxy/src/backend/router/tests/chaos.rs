@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use proto::v1::{Batch, BatchReply, Refusal};
 
 use super::*;
-use crate::backend::session::backoff::Rng;
+use crate::transport::Random;
 
 const SLOTS: u16 = 4;
 const ORIGINS: u64 = 3;
@@ -30,7 +30,7 @@ const SHORT_DEADLINE_MS: u64 = 60;
 
 /// The model of a group. All replicas share one state, and one of them is the leader.
 #[derive(Default)]
-struct Replicated {
+struct ModelGroup {
     leader: u64,
     stores: Vec<u64>,
     owned: HashSet<u16>,
@@ -68,7 +68,7 @@ enum Expected {
 /// The numbers of the executed writes, in execution order, for each (slot, client).
 type Executed = HashMap<(u16, u64), Vec<u64>>;
 
-impl Replicated {
+impl ModelGroup {
     /// Processes a batch at the replica on store `at`, and returns the reply.
     fn receive(&mut self, at: u64, batch: &Batch, version: u64, executed: &mut Executed) -> BatchReply {
         let refuse = |refusal: Refusal| BatchReply {
@@ -119,10 +119,10 @@ fn execute(command: &wire::WireCommand<'_>, executed: &mut Executed) -> Vec<u8> 
 }
 
 struct World {
-    rng: Rng,
-    session: Session<Tag>,
+    rng: Random,
+    router: BatchRouter<Tag>,
     now_ms: u64,
-    groups: BTreeMap<u64, Replicated>,
+    groups: BTreeMap<u64, ModelGroup>,
     version: u64,
     executed: Executed,
     /// The messages in transit to each store, in order. A store processes all batches of one message
@@ -141,7 +141,7 @@ struct World {
 
 impl World {
     fn new(seed: u64, faults: Faults) -> Self {
-        let group = |stores: &[u64], owned: &[u16]| Replicated {
+        let group = |stores: &[u64], owned: &[u16]| ModelGroup {
             leader: stores[0],
             stores: stores.to_vec(),
             owned: owned.iter().copied().collect(),
@@ -150,8 +150,8 @@ impl World {
         let deadline_ms = if faults.deadlines { SHORT_DEADLINE_MS } else { DEADLINE_MS };
         let limits = Limits { deadline_ms, batch_bytes_max: 120, ..Limits::default() };
         let mut world = Self {
-            rng: Rng::new(seed),
-            session: Session::new(limits, seed),
+            rng: Random::new(seed),
+            router: BatchRouter::new(limits, seed),
             now_ms: 0,
             groups: BTreeMap::from([(7, group(&[1, 2, 3], &[0, 1])), (8, group(&[2, 3, 4], &[2, 3]))]),
             version: 1,
@@ -183,7 +183,7 @@ impl World {
         let groups: Vec<_> = owned.iter().map(|(id, s, r)| (*id, s.as_slice(), r.as_slice())).collect();
         let missing = usize::from(SLOTS) - owned.iter().map(|(_, s, _)| s.len()).sum::<usize>();
         if missing == 0 {
-            self.session.routes_changed(self.now_ms, routes(self.version, &groups));
+            self.router.routes_changed(self.now_ms, routes(self.version, &groups));
         }
     }
 
@@ -198,7 +198,7 @@ impl World {
             log.push(tag.number);
         }
         self.expected.insert(tag, expected);
-        submit(&mut self.session, self.now_ms, at, tag, write);
+        submit(&mut self.router, self.now_ms, at, tag, write);
     }
 
     fn store(&mut self) -> u64 {
@@ -206,7 +206,7 @@ impl World {
     }
 
     fn collect(&mut self, store: u64) {
-        let batches = self.session.collect(self.now_ms, StoreId(store));
+        let batches = self.router.collect(self.now_ms, StoreId(store));
         if !batches.is_empty() {
             self.requests.entry(store).or_default().push(batches);
         }
@@ -255,7 +255,7 @@ impl World {
             let refused = waiting.iter().position(|r| r.refusal != 0).unwrap_or(waiting.len() - 1);
             let at = self.pick(refused + 1);
             let reply = self.replies.get_mut(&store).expect("just seen").remove(at);
-            self.session.reply(self.now_ms, reply);
+            self.router.reply(self.now_ms, reply);
         }
     }
 
@@ -264,7 +264,7 @@ impl World {
         let lost = if self.faults.stragglers { lost } else { Vec::new() };
         self.stragglers.extend(lost.into_iter().flatten().map(|batch| (store, batch)));
         self.replies.remove(&store);
-        self.session.disconnected(self.now_ms, StoreId(store));
+        self.router.disconnected(self.now_ms, StoreId(store));
     }
 
     fn straggle(&mut self) {
@@ -316,7 +316,7 @@ impl World {
             38 => self.publish(),
             _ => {
                 self.now_ms += self.rng.next_u64() % 30;
-                self.session.tick(self.now_ms);
+                self.router.tick(self.now_ms);
             }
         }
         self.check_answers();
@@ -329,9 +329,9 @@ impl World {
         let mut rounds = 0;
         while !self.expected.is_empty() {
             rounds += 1;
-            assert!(rounds < 10_000, "{} commands are stuck: {:#?}", self.expected.len(), self.session);
+            assert!(rounds < 10_000, "{} commands are stuck: {:#?}", self.expected.len(), self.router);
             self.now_ms += 5;
-            self.session.tick(self.now_ms);
+            self.router.tick(self.now_ms);
             for store in STORES {
                 self.collect(store);
                 while !self.requests.entry(store).or_default().is_empty() {
@@ -379,7 +379,7 @@ impl World {
     }
 
     fn check_answers(&mut self) {
-        for (tag, result) in answers(&mut self.session) {
+        for (tag, result) in answers(&mut self.router) {
             let expected = self.expected.remove(&tag).unwrap_or_else(|| panic!("{tag:?} answered twice"));
             let reply = match result {
                 Ok(reply) => reply,
@@ -417,7 +417,7 @@ fn run(seed: u64, faults: Faults) {
         let failed = &world.failed;
         assert!(world.may_have(&executed, submitted), "{key:?}: {executed:?} of {submitted:?}, {failed:?}");
     }
-    assert_eq!(world.session.waiting_bytes(), 0);
+    assert_eq!(world.router.queued_bytes(), 0);
 }
 
 fn run_all(faults: Faults) {
@@ -437,12 +437,12 @@ fn moving_slots_under_failures_keeps_the_order() {
 }
 
 #[test]
-fn nothing_is_lost_or_doubled_by_all_of_it() {
+fn all_faults_together_lose_and_duplicate_nothing() {
     run_all(Faults { failures: true, stragglers: true, moves: true, deadlines: false });
 }
 
 #[test]
-fn what_runs_out_of_time_is_executed_once_or_never() {
+fn timed_out_writes_are_executed_at_most_once() {
     for (stragglers, moves) in [(false, false), (true, false), (false, true), (true, true)] {
         run_all(Faults { failures: true, stragglers, moves, deadlines: true });
     }

@@ -1,0 +1,203 @@
+//! Runs a blocking command (BLPOP and the like), which waits on the storage node until it is served.
+//!
+//! The command is sent alone, in a session of its own, with sequence number 1. The group's leader keeps it in
+//! memory and replies with the log entry of the write that serves it. If the leader changes, the stream
+//! breaks or the slot moves, the same batch is sent to the new leader, which replies from its session table
+//! if the command was already served.
+//!
+//! To cancel the command, the proxy sends a no-op batch with the same session and sequence number. Whichever
+//! of the two batches is executed first wins, and the other gets the same reply. So an element is popped at
+//! most once, and a client that times out has popped nothing. For the same reason the command follows a moved
+//! slot only after the old group has refused it: only that group knows whether it was already served. If the
+//! command's keys are then in different groups, it fails.
+//!
+//! A read-only blocking command has no sequence number: it may be served twice, and leaves no state in the
+//! group.
+
+use std::{rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use commands::{Id, wire};
+use proto::v1::Batch;
+use tokio::{task::spawn_local, time::sleep};
+use topology::{GroupId, Slot, StoreId};
+
+use super::{
+    Driver,
+    one_shot::{Outcome, first_reply, next_replica},
+    router::{Seq, SessionId},
+};
+use crate::{
+    backend_api::{End, Waited},
+    routing::RouteError,
+    transport::{Backoff, DelayRange},
+};
+
+const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 500 };
+/// The time a client waits for its blocking command to be cancelled before it is told that the outcome is
+/// unknown. Extended while the group runs a script.
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 1000 } else { 10_000 });
+
+/// The extent to which storage nodes may know of a blocking command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    /// No group knows of the command, so it needs no cancellation.
+    Unsent,
+    /// The command was sent, so it must be cancelled at its group.
+    Sent,
+    /// An attempt was lost with its stream, and may still be executed at any later time.
+    InDoubt,
+}
+
+/// The state of one blocking command.
+pub(super) struct BlockingCommand {
+    driver: Rc<Driver>,
+    slot: Slot,
+    session: SessionId,
+    /// The sequence number of the batch: 1, or 0 if the command only reads.
+    seq: Seq,
+    /// The group and the store to which the last attempt was sent, or to which a refusal redirected it.
+    target: Option<(GroupId, StoreId)>,
+    delivery: Delivery,
+    backoff: Backoff,
+}
+
+impl BlockingCommand {
+    pub fn new(driver: Rc<Driver>, slot: Slot, writes: bool) -> Self {
+        let (session, seq) = (driver.env.entropy.next_u64(), Seq::from(writes));
+        let backoff = Backoff::new(RETRY_DELAYS);
+        Self { driver, slot, session, seq, target: None, delivery: Delivery::Unsent, backoff }
+    }
+
+    /// Sends `command` (in `commands::wire` encoding) and retries until it is served, or cancels it when
+    /// `cancel` resolves.
+    pub async fn run(mut self, command: Bytes, cancel: End) -> Result<Waited, RouteError> {
+        let served = tokio::select! {
+            biased;
+            served = self.send_until_answered(&command) => Some(served?),
+            () = cancel => None,
+        };
+        let Some(reply) = served else { return self.cancel_with_timeout().await };
+        self.finish_session();
+        Ok(Waited::Served(reply))
+    }
+
+    /// Queues the session id for reporting as finished, so that the group can forget the session. Skipped if
+    /// a lost attempt may still arrive and need the recorded outcome. (The command itself cannot arrive after
+    /// its cancellation, which uses the same stream.) Unreported sessions expire eventually.
+    fn finish_session(&self) {
+        if let Some((group, _)) = self.target.filter(|_| self.seq > 0 && self.delivery != Delivery::InDoubt) {
+            self.driver.one_shots.borrow_mut().finish_session(group, self.session);
+        }
+    }
+
+    /// Cancels the command. If that takes too long the client gets an error, but the cancellation continues
+    /// in the background: otherwise the command could pop an element that no client receives.
+    async fn cancel_with_timeout(self) -> Result<Waited, RouteError> {
+        let error = if self.seq > 0 { RouteError::Unknown } else { RouteError::Timeout };
+        let timeout = cancel_timeout(self.driver.clone(), self.slot);
+        let mut cancelling = Box::pin(self.cancel());
+        tokio::select! {
+            outcome = &mut cancelling => outcome,
+            () = timeout => {
+                spawn_local(cancelling);
+                Err(error)
+            }
+        }
+    }
+
+    /// Sends the cancellation until it is answered. Returns the command's reply if it was served first.
+    async fn cancel(mut self) -> Result<Waited, RouteError> {
+        if self.delivery == Delivery::Unsent {
+            return Ok(Waited::Ended);
+        }
+        let mut command = Vec::new();
+        wire::put_command(&mut command, Id::StopWaiting as u16, 0, 0, &[]);
+        let outcome = match self.send_until_answered(&command.into()).await? {
+            ok if ok == b"+OK\r\n".as_slice() => Waited::Ended,
+            served => Waited::Served(served),
+        };
+        self.finish_session();
+        Ok(outcome)
+    }
+
+    /// Sends one encoded command under this session and sequence number, following the leader and the slot,
+    /// and returns its reply.
+    async fn send_until_answered(&mut self, command: &Bytes) -> Result<Bytes, RouteError> {
+        loop {
+            if let Some((group, store)) = self.choose_target() {
+                let is_first = self.delivery == Delivery::Unsent;
+                if is_first {
+                    self.delivery = Delivery::Sent;
+                }
+                let attempt = self.driver.send_once(store, self.batch(group, command.clone())).await;
+                if attempt.is_err() {
+                    self.delivery = Delivery::InDoubt;
+                }
+                match Outcome::of(attempt, store) {
+                    Outcome::Done(replies) => return first_reply(&replies?),
+                    Outcome::Redirected(leader) => {
+                        self.target = Some((group, leader));
+                        continue;
+                    }
+                    Outcome::LeaderUnknown => {
+                        let next = next_replica(self.driver.router.borrow().routes(), group, store);
+                        self.target = next.map(|next| (group, next));
+                    }
+                    Outcome::WrongGroup if self.is_scattered(command) => return Err(RouteError::Scattered),
+                    Outcome::WrongGroup => {
+                        self.target = None;
+                        if self.delivery == Delivery::Sent {
+                            self.delivery = Delivery::Unsent;
+                        }
+                    }
+                    Outcome::Overloaded if is_first => return Err(RouteError::Overloaded),
+                    // An earlier attempt may have been served or may still be blocked there, so retry until a
+                    // reply says which.
+                    Outcome::Overloaded => {}
+                }
+            }
+            sleep(self.backoff.next_delay()).await;
+        }
+    }
+
+    /// Returns the destination of the next attempt: the store that the last attempt or refusal chose, else
+    /// the presumed leader of the slot's group.
+    fn choose_target(&mut self) -> Option<(GroupId, StoreId)> {
+        let found = self.driver.router.borrow().leader_of(self.slot);
+        let stays = |(group, _): &(GroupId, _)| self.seq > 0 || found.is_some_and(|found| found.0 == *group);
+        self.target = self.target.filter(stays).or(found);
+        self.target
+    }
+
+    fn batch(&self, group: GroupId, commands: Bytes) -> Batch {
+        let router = self.driver.router.borrow();
+        // If a key has left the group, version 0 is sent, so that the group checks the slots itself.
+        let is_owner = router.has_keys(group, &commands);
+        Batch {
+            group: group.0,
+            topology_version: if is_owner { router.routes().version.0 } else { 0 },
+            session: self.session,
+            seq: self.seq,
+            commands,
+            ..Batch::default()
+        }
+    }
+
+    /// Returns true if the command's keys are no longer all in the group of its first key.
+    fn is_scattered(&self, command: &[u8]) -> bool {
+        let router = self.driver.router.borrow();
+        let group = router.routes().group_of(self.slot);
+        group.is_some_and(|group| !router.has_keys(group, command))
+    }
+}
+
+/// Sleeps for `CANCEL_TIMEOUT`, and again for as long as the group that serves `slot` runs a script.
+async fn cancel_timeout(driver: Rc<Driver>, slot: Slot) {
+    loop {
+        sleep(CANCEL_TIMEOUT).await;
+        if !driver.router.borrow().runs_script(driver.clock.now_ms(), slot) {
+            return;
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! Connects a worker's pure router to the outside: feeds it the time, topologies and replies, and carries out
+//! its effects.
+//!
+//! Invariant: the router is never borrowed while a reply target is called, so a target may submit further
+//! commands.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
+
+use daemon::env::Env;
+use proto::v1::{Batch, BatchReply, Changed, DataReply, DataRequest, LeaderHint};
+use tokio::{
+    sync::Notify,
+    task::spawn_local,
+    time::{Instant, sleep},
+};
+use topology::{GroupId, StoreId};
+
+use super::{
+    Hooks,
+    node::Node,
+    one_shot::{Lost, OneShots},
+    router::{BatchId, BatchRouter, Effects, Limits},
+};
+use crate::{
+    backend_api::{Sink, deliver},
+    routing::{Topologies, Topology},
+};
+
+/// The interval at which a worker with no pending commands checks its timers.
+const IDLE_TICK: Duration = Duration::from_millis(500);
+
+/// The source of the router's timestamps, which are milliseconds since the worker started.
+pub(super) struct Clock {
+    start: Instant,
+    recent_ms: Cell<u64>,
+}
+
+impl Clock {
+    pub fn now_ms(&self) -> u64 {
+        self.advance_to(Instant::now())
+    }
+
+    /// Returns the last reading of the clock. While commands are pending a timer keeps it recent, so that
+    /// submitting a command need not read the clock.
+    pub fn recent_ms(&self) -> u64 {
+        self.recent_ms.get()
+    }
+
+    fn advance_to(&self, now: Instant) -> u64 {
+        let now_ms = now.duration_since(self.start).as_millis() as u64;
+        self.recent_ms.set(now_ms);
+        now_ms
+    }
+}
+
+/// The state that the backend's tasks on one worker share.
+pub(super) struct Driver {
+    pub env: Env,
+    pub clock: Clock,
+    pub router: RefCell<BatchRouter<Sink>>,
+    pub one_shots: RefCell<OneShots>,
+    /// The arrival time of the message whose replies are being delivered, if a delivery is in progress.
+    pub replies_arrived_at: Cell<Option<Instant>>,
+    /// Notified when congestion may have ended.
+    pub uncongested: Notify,
+    hooks: Hooks,
+    nodes: RefCell<HashMap<StoreId, Rc<Node>>>,
+    /// An empty `Effects` whose buffers are reused, to avoid allocations.
+    spare_effects: RefCell<Effects<Sink>>,
+    /// A second receiver of topologies, for `catch_up`, which cannot wait until the task that follows the
+    /// topology runs.
+    topologies: RefCell<Topologies>,
+    /// The store that leads each group, as meta last reported.
+    reported_leaders: RefCell<HashMap<GroupId, StoreId>>,
+    /// Notified after this worker has switched to a newer topology.
+    topology_changed: Notify,
+    /// Notified when the router's next timer may be due earlier than was last computed.
+    timer_changed: Notify,
+}
+
+impl Driver {
+    /// Creates the driver, and spawns the tasks that run its timers and follow the topology.
+    pub fn start(env: Env, topologies: Topologies, limits: Limits, hooks: Hooks) -> Rc<Self> {
+        let driver = Rc::new(Self {
+            clock: Clock { start: Instant::now(), recent_ms: Cell::new(0) },
+            router: RefCell::new(BatchRouter::new(limits, env.entropy.next_u64())),
+            env,
+            one_shots: RefCell::default(),
+            replies_arrived_at: Cell::default(),
+            uncongested: Notify::new(),
+            hooks,
+            nodes: RefCell::default(),
+            spare_effects: RefCell::default(),
+            topologies: RefCell::new(topologies.clone()),
+            reported_leaders: RefCell::default(),
+            topology_changed: Notify::new(),
+            timer_changed: Notify::new(),
+        });
+        spawn_local(driver.clone().run_timers());
+        spawn_local(driver.clone().follow_topology(topologies));
+        driver
+    }
+
+    /// Returns the RPC address (host:port) of a store.
+    pub fn address(&self, store: StoreId) -> Option<Arc<str>> {
+        self.router.borrow().routes().address(store).cloned()
+    }
+
+    /// Waits until the topology no longer lists `store` at `address`. The stream must then be closed, because
+    /// another storage node may be listening at the old address.
+    pub async fn address_changed(&self, store: StoreId, address: &Option<Arc<str>>) {
+        loop {
+            let changed = self.topology_changed.notified();
+            if self.address(store) != *address {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Returns true if a batch is ready to be sent to `store`.
+    pub fn has_batches_for(&self, store: StoreId) -> bool {
+        self.one_shots.borrow().has_batches_for(store)
+            || self.router.borrow().has_batches_for(self.clock.now_ms(), store)
+    }
+
+    /// Builds the next message for `store` from the batches that are ready, or returns `None` if none is.
+    pub fn collect(&self, store: StoreId) -> Option<DataRequest> {
+        let mut batches = self.router.borrow_mut().collect(self.clock.now_ms(), store);
+        let mut one_shots = self.one_shots.borrow_mut();
+        for batch in batches.iter_mut().filter(|batch| batch.seq > 0) {
+            batch.finished_sessions = one_shots.take_finished_sessions(GroupId(batch.group));
+        }
+        batches.extend(one_shots.collect(store));
+        if batches.is_empty() {
+            return None;
+        }
+        let (limits, shows_calls) = ((self.hooks.encoding_limits)(), self.hooks.notices.wants_calls());
+        for batch in &mut batches {
+            batch.limits.clone_from(&limits);
+            batch.shows_calls = shows_calls;
+        }
+        Some(DataRequest { batches })
+    }
+
+    /// Handles one message from a storage node, and delivers its replies.
+    pub fn received(self: &Rc<Self>, message: DataReply) {
+        let now = Instant::now();
+        let now_ms = self.clock.advance_to(now);
+        {
+            let mut router = self.router.borrow_mut();
+            let mut one_shots = self.one_shots.borrow_mut();
+            for running in &message.running {
+                self.hooks.notices.running(running);
+                router.script_running(now_ms, GroupId(running.group));
+            }
+            for reply in message.replies.into_iter().filter_map(|reply| one_shots.reply(reply)) {
+                router.reply(now_ms, reply);
+            }
+        }
+        self.replies_arrived_at.set(Some(now));
+        self.apply_effects_with(true, message.changes);
+        self.replies_arrived_at.set(None);
+    }
+
+    /// Handles the end of the stream to `store`. `has_received` is true if the stream had delivered any
+    /// message.
+    pub fn disconnected(self: &Rc<Self>, store: StoreId, has_received: bool) {
+        if let Some(caches) = self.hooks.caches.as_ref().filter(|_| has_received) {
+            caches.stream_lost();
+        }
+        self.one_shots.borrow_mut().disconnected(store);
+        self.router.borrow_mut().disconnected(self.clock.now_ms(), store);
+        self.apply_effects(true);
+    }
+
+    /// Carries out the router's pending effects: wakes streams, resets the timer and delivers replies.
+    pub fn apply_effects(self: &Rc<Self>, flush: bool) {
+        self.apply_effects_with(flush, Vec::new());
+    }
+
+    /// Carries out the router's pending effects, and reports the cache invalidations (`changes`) that arrived
+    /// with the replies.
+    fn apply_effects_with(self: &Rc<Self>, flush: bool, changes: Vec<Changed>) {
+        let Hooks { caches, notices, .. } = &self.hooks;
+        let mut effects = self.spare_effects.take();
+        self.router.borrow_mut().take_effects(&mut effects);
+        for store in effects.wake.drain(..) {
+            self.node(store).wake();
+        }
+        if std::mem::take(&mut effects.reset_timer) {
+            self.timer_changed.notify_one();
+        }
+        if let Some(caches) = caches {
+            effects.tracked_reads.drain(..).for_each(|(client, key)| caches.has_read(client, &key));
+        }
+        effects.side_effects.drain(..).for_each(|side_effects| notices.aside(side_effects));
+        effects.denied.drain(..).for_each(|(client, call)| notices.denied(client, &call));
+        // Invalidations follow the replies, because some replies contain the values from before the change.
+        deliver(effects.replies.drain(..), flush, || {
+            if let Some(caches) = caches {
+                effects.untracked_clients.drain(..).for_each(|client| caches.is_unsure(client));
+                changes.into_iter().for_each(|changed| caches.changed(changed));
+            }
+        });
+        self.spare_effects.replace(effects);
+        if flush && !self.router.borrow().is_congested(true) {
+            self.uncongested.notify_waiters();
+        }
+    }
+
+    /// Sends a batch to `store` once, bypassing the router and its retries, and waits for the reply.
+    pub async fn send_once(self: &Rc<Self>, store: StoreId, batch: Batch) -> Result<BatchReply, Lost> {
+        let (id, reply) = self.one_shots.borrow_mut().send(store, batch);
+        let _guard = OneShotGuard { driver: self, id };
+        self.node(store).wake();
+        reply.await.unwrap_or(Err(Lost))
+    }
+
+    /// Returns the connection to `store`, and spawns its task on first use.
+    fn node(self: &Rc<Self>, store: StoreId) -> Rc<Node> {
+        let mut nodes = self.nodes.borrow_mut();
+        let node = nodes.entry(store).or_insert_with(|| {
+            let node = Node::new(store);
+            spawn_local(node.clone().run(self.clone()));
+            node
+        });
+        node.clone()
+    }
+
+    async fn run_timers(self: Rc<Self>) {
+        loop {
+            let now_ms = self.clock.now_ms();
+            let next_ms = self.router.borrow().next_timer_ms(now_ms);
+            let delay = next_ms.map_or(IDLE_TICK, |at| Duration::from_millis(at.saturating_sub(now_ms)));
+            tokio::select! {
+                () = sleep(delay) => {}
+                () = self.timer_changed.notified() => {}
+            }
+            self.router.borrow_mut().tick(self.clock.now_ms());
+            self.apply_effects(true);
+        }
+    }
+
+    async fn follow_topology(self: Rc<Self>, mut topologies: Topologies) {
+        loop {
+            self.switch_topology(topologies.newest());
+            if !topologies.changed().await {
+                return;
+            }
+        }
+    }
+
+    /// Switches to the newest topology immediately, if the process has a newer one than this worker.
+    pub fn catch_up(self: &Rc<Self>) {
+        let Some(topology) = self.topologies.borrow_mut().take_update() else { return };
+        if topology.routes.version > self.router.borrow().routes().version {
+            self.switch_topology(topology);
+        }
+    }
+
+    fn switch_topology(self: &Rc<Self>, Topology { routes, leaders, .. }: Topology) {
+        self.invalidate_caches_on_new_leader(&leaders);
+        {
+            let mut router = self.router.borrow_mut();
+            if !router.routes().is_known() {
+                // The first topology brings the ACL users, so clients that turn out to need a password have
+                // just been closed.
+                router.expire_closed(self.clock.now_ms(), |client| self.hooks.notices.is_closed(client));
+            }
+            router.routes_changed(self.clock.now_ms(), routes);
+            router.leaders_reported(self.clock.now_ms(), &leaders);
+        }
+        self.topology_changed.notify_waiters();
+        self.apply_effects(true);
+    }
+
+    /// Invalidates client-side caches if meta reports a new leader for a group: an old leader that hangs
+    /// cannot report that it was replaced.
+    fn invalidate_caches_on_new_leader(&self, hints: &[LeaderHint]) {
+        let mut leaders = self.reported_leaders.borrow_mut();
+        let mut has_changed = false;
+        for hint in hints {
+            let leader = StoreId(hint.store_id);
+            has_changed |= leaders.insert(GroupId(hint.group), leader).is_some_and(|old| old != leader);
+        }
+        if let Some(caches) = self.hooks.caches.as_ref().filter(|_| has_changed) {
+            caches.stream_lost();
+        }
+    }
+}
+
+/// A guard that unregisters a one-shot batch when its caller stops waiting for the reply.
+struct OneShotGuard<'a> {
+    driver: &'a Driver,
+    id: BatchId,
+}
+
+impl Drop for OneShotGuard<'_> {
+    fn drop(&mut self) {
+        self.driver.one_shots.borrow_mut().forget(self.id);
+    }
+}

@@ -1,0 +1,227 @@
+//! Batches of commands: those still being filled, and those awaiting their reply.
+
+use bytes::Bytes;
+use commands::wire;
+
+use super::{BatchId, Recipient, Seq};
+use crate::{
+    backend_api::{ClientId, Outgoing, Target},
+    transport::Pending,
+};
+
+/// The approximate memory, in bytes, that a queued command uses in addition to its encoding.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// The bookkeeping for one command in a batch.
+#[derive(Debug)]
+pub(super) struct Entry<S> {
+    /// The destination of the reply; `None` once the client has been answered, which a timeout may do before
+    /// the batch's reply arrives.
+    pub sink: Option<S>,
+    pub target: Target,
+    pub write: bool,
+    /// True if the command's batch must list the slots that this proxy announces.
+    pub announced: bool,
+    pub deadline_ms: u64,
+}
+
+/// A command to append to a batch: newly submitted, or already encoded in a batch that is being rerouted.
+pub(super) enum Payload<'a> {
+    Command(&'a Outgoing<'a>),
+    Encoded(&'a [u8]),
+}
+
+impl Payload<'_> {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Payload::Command(c) => wire::put_command_of(c.writer, out, c.id, c.flags, c.db, c.args),
+            Payload::Encoded(bytes) => out.extend_from_slice(bytes),
+        }
+    }
+}
+
+/// The encoded commands of a batch, with the bookkeeping for each.
+#[derive(Debug)]
+pub(super) struct Commands<S, B> {
+    pub bytes: B,
+    pub entries: Vec<Entry<S>>,
+    /// The offset in `bytes` at which each command's encoding ends.
+    pub ends: Vec<usize>,
+    pub has_write: bool,
+    /// True if any command comes from a client with CLIENT TRACKING on.
+    pub has_tracked: bool,
+    /// True if any command is restricted to the slots that this proxy announces.
+    pub has_announced: bool,
+    /// The earliest deadline of any command in the batch, in milliseconds.
+    pub deadline_min_ms: u64,
+}
+
+/// The commands of a batch that is still being filled.
+pub(super) type OpenBatch<S> = Commands<S, Vec<u8>>;
+/// The commands of a closed batch, whose encoding is shared with the messages that carry it.
+pub(super) type ClosedCommands<S> = Commands<S, Bytes>;
+
+impl<S, B: AsRef<[u8]>> Commands<S, B> {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the approximate memory use of the batch in bytes, which counts towards the queue limits.
+    pub fn weight(&self) -> usize {
+        self.bytes.as_ref().len() + self.entries.len() * ENTRY_OVERHEAD_BYTES
+    }
+
+    /// Returns the encoding of the command at index `at`.
+    pub fn encoded(&self, at: usize) -> &[u8] {
+        let start = at.checked_sub(1).map_or(0, |last| self.ends[last]);
+        &self.bytes.as_ref()[start..self.ends[at]]
+    }
+
+    /// Returns true if the command at index `at` comes from a client with CLIENT TRACKING on.
+    pub fn is_tracked(&self, at: usize) -> bool {
+        wire::is_tracked(self.encoded(at))
+    }
+
+    /// Returns the client id of the command at index `at`, if that client still waits for the reply.
+    pub fn client_of(&self, at: usize) -> Option<ClientId>
+    where
+        S: Recipient,
+    {
+        self.entries.get(at)?.sink.as_ref().map(Recipient::client)
+    }
+
+    /// Extends the deadline of every unanswered command to at least `deadline_ms`.
+    pub fn extend_deadlines(&mut self, deadline_ms: u64) {
+        let waiting = self.entries.iter_mut().filter(|entry| entry.sink.is_some());
+        waiting.for_each(|entry| entry.deadline_ms = entry.deadline_ms.max(deadline_ms));
+    }
+
+    /// Consumes the batch, calling `visit` with each command's entry and encoding, in order.
+    pub fn each(mut self, mut visit: impl FnMut(Entry<S>, &[u8])) {
+        for (at, entry) in std::mem::take(&mut self.entries).into_iter().enumerate() {
+            visit(entry, self.encoded(at));
+        }
+    }
+}
+
+impl<S, B: Default> Default for Commands<S, B> {
+    fn default() -> Self {
+        Self {
+            bytes: B::default(),
+            entries: Vec::new(),
+            ends: Vec::new(),
+            has_write: false,
+            has_tracked: false,
+            has_announced: false,
+            deadline_min_ms: u64::MAX,
+        }
+    }
+}
+
+impl<S: Recipient> OpenBatch<S> {
+    /// Appends a command, and returns the number of bytes by which the batch's weight grows.
+    pub fn push(&mut self, entry: Entry<S>, payload: &Payload<'_>) -> usize {
+        let before = self.bytes.len();
+        payload.put(&mut self.bytes);
+        self.has_tracked |= wire::is_tracked(&self.bytes[before..]);
+        self.has_write |= entry.write;
+        self.has_announced |= entry.announced;
+        self.deadline_min_ms = self.deadline_min_ms.min(entry.deadline_ms);
+        self.entries.push(entry);
+        self.ends.push(self.bytes.len());
+        self.bytes.len() - before + ENTRY_OVERHEAD_BYTES
+    }
+
+    pub fn close(self) -> ClosedCommands<S> {
+        let Commands { bytes, entries, ends, has_write, has_tracked, has_announced, deadline_min_ms } = self;
+        let bytes = Bytes::from(bytes);
+        Commands { bytes, entries, ends, has_write, has_tracked, has_announced, deadline_min_ms }
+    }
+}
+
+/// The progress of withdrawing a batch, that is, of making sure that its commands are never executed under
+/// its sequence number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Withdrawal {
+    /// The batch is sent with its commands.
+    None,
+    /// The batch is to be resent without its commands. That only consumes the sequence number, or fetches the
+    /// replies if an earlier attempt was executed.
+    Requested,
+    /// The batch is certain never to be executed, and its commands are waiting to be rerouted. Its sequence
+    /// number, if it had one, was consumed by an empty batch.
+    Confirmed,
+}
+
+/// The progress of the latest attempt to send a batch.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    /// The id under which the batch was sent; the reply carries it.
+    pub id: BatchId,
+    /// The time, in milliseconds, when the batch was sent or last received a chunk of its reply.
+    pub active_at_ms: u64,
+    /// The number of commands whose replies have been delivered.
+    pub answered: usize,
+    /// The tracked keys that were reported for commands whose replies have not arrived yet.
+    pub tracked_reads: Bytes,
+}
+
+/// A batch that accepts no further commands, and whose reply has not fully arrived yet.
+#[derive(Debug)]
+pub(super) struct ClosedBatch<S> {
+    /// The sequence number of the batch, or 0 if it contains only reads.
+    pub seq: Seq,
+    pub commands: ClosedCommands<S>,
+    pub withdrawal: Withdrawal,
+    pub attempt: Attempt,
+}
+
+impl<S: Recipient> ClosedBatch<S> {
+    pub fn new(seq: Seq, commands: OpenBatch<S>) -> Self {
+        Self { seq, commands: commands.close(), withdrawal: Withdrawal::None, attempt: Attempt::default() }
+    }
+
+    pub fn weight(&self) -> usize {
+        self.commands.weight()
+    }
+
+    /// Returns true if any client still waits for a reply from this batch.
+    pub fn is_awaited(&self) -> bool {
+        self.commands.entries.iter().any(|e| e.sink.is_some())
+    }
+
+    /// Returns true if the batch is certain never to be executed, so that its commands may be rerouted.
+    pub fn is_withdrawn(&self) -> bool {
+        self.withdrawal == Withdrawal::Confirmed
+    }
+
+    /// Makes all further attempts send the batch without its commands.
+    pub fn request_withdrawal(&mut self) {
+        if self.withdrawal == Withdrawal::None {
+            self.withdrawal = Withdrawal::Requested;
+        }
+    }
+
+    /// Drops the commands if no client waits for them any more, so that the batch is resent empty. Returns
+    /// the weight freed, in bytes.
+    pub fn withdraw_if_abandoned(&mut self) -> usize {
+        if self.is_awaited() {
+            return 0;
+        }
+        self.request_withdrawal();
+        std::mem::take(&mut self.commands).weight()
+    }
+}
+
+impl<S: Recipient> Pending<ClosedBatch<S>> {
+    /// Returns true if the batch is waiting to be sent or resent.
+    pub(super) fn needs_sending(&self) -> bool {
+        !self.is_in_flight() && !self.is_withdrawn()
+    }
+
+    /// Returns true if the batch's commands may have been executed, or may still be by an attempt already
+    /// made.
+    pub(super) fn may_be_executed(&self) -> bool {
+        self.may_have_arrived() && !self.is_withdrawn()
+    }
+}

@@ -1,0 +1,42 @@
+//! The limits of a router, and their defaults.
+
+use std::sync::{Arc, atomic::AtomicI64};
+
+/// The limits on the size, number and age of the commands and batches that one worker queues.
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// The maximum number of write batches in flight per group; further commands accumulate in larger
+    /// batches. A leader delays its next log entry until the clients it just answered send again, and they do
+    /// so one by one, so this limit must allow for most of them.
+    pub write_batches_in_flight_max: usize,
+    /// The maximum number of read-only batches in flight per group.
+    pub read_batches_in_flight_max: usize,
+    /// The size in bytes at which a batch accepts no further command.
+    pub batch_bytes_max: usize,
+    /// The size in bytes at which a message accepts no further batch.
+    pub message_bytes_max: usize,
+    /// The number of queued bytes at which the proxy stops reading from clients that already wait for
+    /// replies.
+    pub queued_bytes_congested: usize,
+    /// The number of queued bytes at which new commands are refused.
+    pub queued_bytes_max: usize,
+    /// The time in milliseconds after which an unanswered command fails.
+    pub deadline_ms: u64,
+    /// The latency in microseconds from which a command is reported as slow; negative disables the reports.
+    pub late_us: Arc<AtomicI64>,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            write_batches_in_flight_max: 64,
+            read_batches_in_flight_max: 4,
+            batch_bytes_max: 1 << 20,
+            message_bytes_max: 4 << 20,
+            queued_bytes_congested: 64 << 20,
+            queued_bytes_max: 256 << 20,
+            deadline_ms: 10_000,
+            late_us: Arc::new(AtomicI64::new(-1)),
+        }
+    }
+}

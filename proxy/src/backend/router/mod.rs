@@ -1,0 +1,302 @@
+//! Routes one worker's commands: picks their group, batches them, picks the storage node, and retries after
+//! failures. This module is pure: time, randomness, topologies and replies are its inputs; replies for
+//! clients, stores to wake and batches to send are its outputs. [`super::driver`] does the I/O.
+//!
+//! Exactly once: each batch with a write has a sequence number, contiguous per session and group. The batch
+//! is resent under the same number until it is answered; if it was executed before a failure, the storage
+//! node replies from its session table. A batch that is refused because its slots moved is *withdrawn*: an
+//! empty batch consumes its number, and its commands are rerouted only after that is confirmed, so no earlier
+//! attempt can still be executed.
+//!
+//! Order: the commands of one connection for one slot are executed in the order of submission, across retries
+//! and slot moves (`Barrier`). There are two exceptions, both within one client's pipeline, where an observer
+//! sees the commands as concurrent. A read that is resent after a failure may see a later write, because
+//! reads are not recorded in the session table. And a request that arrives after its stream broke may be
+//! executed between two of the empty batches that withdraw it and its neighbours.
+
+mod backlog;
+mod batch;
+mod deadlines;
+mod health;
+mod limits;
+mod placement;
+mod queue;
+mod replies;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashMap, sync::Arc};
+
+use bytes::Bytes;
+use proto::v1::{Aside, Batch, DeniedCall, LeaderHint};
+use topology::{GroupId, Slot, StoreId};
+
+use self::{
+    batch::{Entry, Payload},
+    placement::Barrier,
+    queue::{MessageBuilder, Queue},
+};
+pub use self::{health::Heard, limits::Limits};
+use crate::{
+    backend_api::{ClientId, Outgoing},
+    routing::{RouteError, Routes},
+    transport::Random,
+};
+
+/// The interval, in milliseconds, at which command deadlines are checked.
+const SWEEP_MS: u64 = 50;
+/// The index of the queue that holds commands submitted before the first topology arrived.
+const UNROUTED: usize = 0;
+
+/// The id of one attempt to send a batch, unique on its stream. The reply carries the same id.
+pub type BatchId = u64;
+/// The random id of a session, under which a group records the write batches that it has executed.
+pub type SessionId = u64;
+/// The sequence number of a write batch within its session, counted from 1. Read-only batches have 0.
+pub type Seq = u64;
+/// A list of command results, each with its recipient.
+type Replies<S> = Vec<(S, Result<Bytes, RouteError>)>;
+
+/// The destination of one command's reply, as far as the router needs to know it.
+pub trait Recipient {
+    /// Returns the id of the client connection. Commands with the same id keep their order.
+    fn client(&self) -> ClientId;
+
+    /// Reports that the command was slow, just before its reply is delivered. `command` is its wire encoding.
+    fn report_slow(&self, _command: &[u8]) {}
+}
+
+/// The actions that the router's caller must carry out after an event.
+#[derive(Debug)]
+pub struct Effects<S> {
+    /// The side effects of scripts, to be reported before the scripts' replies.
+    pub side_effects: Vec<Aside>,
+    /// The calls in scripts that ACL rules denied, each with the id of the client that ran the script.
+    pub denied: Vec<(ClientId, DeniedCall)>,
+    /// The results to deliver to clients, in arrival order.
+    pub replies: Replies<S>,
+    /// The keys that the storage node now tracks for these replies, each with the id of the client that read
+    /// it.
+    pub tracked_reads: Vec<(ClientId, Bytes)>,
+    /// The ids of tracking clients whose reads the storage node did not record.
+    pub untracked_clients: Vec<ClientId>,
+    /// The stores for which `collect` now has batches to send.
+    pub wake: Vec<StoreId>,
+    /// True if `next_timer_ms` may now return an earlier time than before.
+    pub reset_timer: bool,
+}
+
+impl<S> Default for Effects<S> {
+    fn default() -> Self {
+        Self {
+            side_effects: Vec::new(),
+            denied: Vec::new(),
+            replies: Vec::new(),
+            tracked_reads: Vec::new(),
+            untracked_clients: Vec::new(),
+            wake: Vec::new(),
+            reset_timer: false,
+        }
+    }
+}
+
+/// The state machine that routes, batches and retries the commands of one worker.
+#[derive(Debug)]
+pub struct BatchRouter<S> {
+    limits: Limits,
+    rng: Random,
+    routes: Arc<Routes>,
+    /// The queues: first the one for commands submitted before any topology, then one for each group ever
+    /// seen.
+    queues: Vec<Queue<S>>,
+    by_group: HashMap<GroupId, usize>,
+    /// The index into `queues` for each group, in the order of `routes.groups()`.
+    by_route: Vec<usize>,
+    barriers: Vec<Barrier>,
+    /// The number of batches sent so far, including resent ones.
+    batch_count: u64,
+    /// The total weight, in bytes, of all commands that are queued or in flight.
+    queued_bytes: usize,
+    effects: Effects<S>,
+}
+
+impl<S: Recipient> BatchRouter<S> {
+    /// Returns the time after which an unanswered command fails.
+    pub fn deadline(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.limits.deadline_ms)
+    }
+
+    pub fn new(limits: Limits, seed: u64) -> Self {
+        Self {
+            limits,
+            rng: Random::new(seed),
+            routes: Arc::new(Routes::empty()),
+            queues: vec![Queue::unrouted()],
+            by_group: HashMap::new(),
+            by_route: Vec::new(),
+            barriers: Vec::new(),
+            batch_count: 0,
+            queued_bytes: 0,
+            effects: Effects::default(),
+        }
+    }
+
+    /// Moves the pending effects into `into`, which must be empty and whose buffers are reused.
+    pub fn take_effects(&mut self, into: &mut Effects<S>) {
+        std::mem::swap(&mut self.effects, into);
+    }
+
+    pub fn has_effects(&self) -> bool {
+        !self.effects.side_effects.is_empty()
+            || !self.effects.replies.is_empty()
+            || !self.effects.wake.is_empty()
+            || self.effects.reset_timer
+    }
+
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
+    /// Returns true if the proxy should pause reading from a client. A client that `waits` for replies is
+    /// paused earlier; other clients are read for longer, so that they can still send a command that ends the
+    /// congestion.
+    pub fn is_congested(&self, waits: bool) -> bool {
+        let Limits { queued_bytes_congested: congested, queued_bytes_max: max, .. } = self.limits;
+        self.queued_bytes >= if waits { congested } else { congested.midpoint(max) }
+    }
+
+    pub fn routes(&self) -> &Arc<Routes> {
+        &self.routes
+    }
+
+    /// Returns the group that serves `slot`, and the store that is presumed to lead it.
+    pub fn leader_of(&self, slot: Slot) -> Option<(GroupId, StoreId)> {
+        let index = self.routes.index_of(slot)?;
+        let queue = &self.queues[self.by_route[index]];
+        Some((queue.group, queue.target()?))
+    }
+
+    /// Queues a command for its group. If it fails immediately, its error is added to the effects.
+    pub fn submit(&mut self, now_ms: u64, command: &Outgoing<'_>, sink: S) {
+        if self.queued_bytes >= self.limits.queued_bytes_max {
+            return self.effects.replies.push((sink, Err(RouteError::Overloaded)));
+        }
+        let deadline_ms = now_ms + self.limits.deadline_ms;
+        let Outgoing { target, write, announced, .. } = *command;
+        let entry = Entry { sink: Some(sink), target, write, announced, deadline_ms };
+        self.dispatch(now_ms, entry, &Payload::Command(command));
+    }
+
+    /// Appends a command to the queue that `place` chooses, or fails it.
+    fn dispatch(&mut self, now_ms: u64, entry: Entry<S>, payload: &Payload<'_>) {
+        match self.place(entry.target, payload) {
+            Ok(at) => {
+                let queue = &mut self.queues[at];
+                queue.activity.submitted(now_ms);
+                self.queued_bytes += queue.backlog.push(entry, payload, self.limits.batch_bytes_max);
+                self.effects.wake.extend(queue.take_wake(now_ms, &self.limits));
+            }
+            Err(error) => self.effects.replies.extend(entry.sink.map(|sink| (sink, Err(error)))),
+        }
+    }
+
+    /// Returns the batches that can be sent to `store` now, and marks them as in flight.
+    pub fn collect(&mut self, now_ms: u64, store: StoreId) -> Vec<Batch> {
+        let mut message = MessageBuilder {
+            now_ms,
+            routes: &self.routes,
+            limits: &self.limits,
+            batch_count: &mut self.batch_count,
+            queue: 0,
+            batches: Vec::new(),
+            bytes: 0,
+        };
+        for (at, queue) in self.queues.iter_mut().enumerate() {
+            if queue.target() == Some(store) && !message.is_full() {
+                message.queue = at;
+                queue.collect(&mut message);
+            }
+        }
+        message.batches
+    }
+
+    /// Returns true if a batch is ready to be sent to `store`.
+    pub fn has_batches_for(&self, now_ms: u64, store: StoreId) -> bool {
+        self.queues.iter().any(|q| q.target() == Some(store) && q.can_send(now_ms, &self.limits))
+    }
+
+    /// Handles a broken or failed stream to `store`: its batches are resent to another replica.
+    pub fn disconnected(&mut self, now_ms: u64, store: StoreId) {
+        for at in 0..self.queues.len() {
+            let queue = &mut self.queues[at];
+            if queue.target() == Some(store) && queue.disconnected(now_ms, &mut self.rng) {
+                self.effects.reset_timer = true;
+                self.advance(now_ms, at);
+            }
+        }
+    }
+
+    /// Applies the leader hints that meta sent.
+    pub fn leaders_reported(&mut self, now_ms: u64, leaders: &[LeaderHint]) {
+        for hint in leaders {
+            let Some(&at) = self.by_group.get(&GroupId(hint.group)) else { continue };
+            self.queues[at].leader_reported(now_ms, StoreId(hint.store_id), hint.term);
+            self.advance(now_ms, at);
+        }
+    }
+
+    /// Records that `group` is running a long script, which suspends the deadlines of its commands.
+    pub fn script_running(&mut self, now_ms: u64, group: GroupId) {
+        if let Some(&at) = self.by_group.get(&group) {
+            self.queues[at].activity.script_running(now_ms);
+        }
+    }
+
+    /// Returns true if the group that serves `slot` recently reported a running script.
+    pub fn runs_script(&self, now_ms: u64, slot: Slot) -> bool {
+        let index = self.routes.index_of(slot);
+        index.is_some_and(|index| self.queues[self.by_route[index]].activity.runs_script(now_ms))
+    }
+
+    /// Returns the store that is presumed to lead `group`.
+    pub fn target_of(&self, group: GroupId) -> Option<StoreId> {
+        self.queues[*self.by_group.get(&group)?].target()
+    }
+
+    /// Expires deadlines and ends backoff delays. Call this at the time that `next_timer_ms` returns.
+    pub fn tick(&mut self, now_ms: u64) {
+        for at in 0..self.queues.len() {
+            let queue = &mut self.queues[at];
+            if queue.is_idle() {
+                continue;
+            }
+            if !queue.activity.runs_script(now_ms) {
+                queue.abandon_stale(now_ms, self.limits.deadline_ms, &mut self.rng);
+                self.expire(now_ms, at);
+            }
+            self.advance(now_ms, at);
+        }
+    }
+
+    /// Returns the time at which `tick` is next due, or `None` if no command is pending.
+    pub fn next_timer_ms(&self, now_ms: u64) -> Option<u64> {
+        let sweep = now_ms + SWEEP_MS;
+        let busy = self.queues.iter().filter(|q| !q.is_idle());
+        busy.map(|q| q.next_timer_ms().filter(|&t| t > now_ms).map_or(sweep, |t| t.min(sweep))).min()
+    }
+
+    /// Advances a queue after an event: finishes draining, renews a lost session, reroutes withdrawn
+    /// commands, and wakes the stream if there is something to send.
+    fn advance(&mut self, now_ms: u64, at: usize) {
+        let queue = &mut self.queues[at];
+        queue.finish_draining(now_ms);
+        if queue.needs_new_session() {
+            queue.start_session(self.rng.next_u64(), &mut self.effects.replies);
+        }
+        self.queued_bytes -= queue.take_freed_bytes();
+        if queue.can_reroute(now_ms, &self.routes) {
+            self.reroute(now_ms, at);
+        }
+        self.effects.wake.extend(self.queues[at].take_wake(now_ms, &self.limits));
+    }
+}

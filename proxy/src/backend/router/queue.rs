@@ -1,0 +1,360 @@
+//! The queue of one group's commands: first batches that are being filled, then unanswered batches, in order.
+//!
+//! Invariants:
+//! - The sequence numbers of the unanswered write batches ascend, up to `last_seq`.
+//! - No new batch is sent while an earlier one must be resent, and resending starts only when every attempt
+//!   in flight has been answered or abandoned. So a leader sees a session's batches in order, and at most one
+//!   attempt of each at a time.
+//! - After the target changes, nothing is sent to the new one until no attempt is in flight.
+
+mod recovery;
+
+use bytes::Bytes;
+use proto::v1::{Batch, SlotRanges};
+use topology::{GroupId, SlotSet, StoreId, Version};
+
+use self::recovery::DRAIN_MS;
+use super::{
+    BatchId, Limits, Recipient, Seq, SessionId,
+    backlog::{Backlog, BatchKind},
+    batch::{Attempt, ClosedBatch, Withdrawal},
+    health::Activity,
+};
+use crate::{
+    routing::Routes,
+    transport::{Backoff, DelayRange, LeaderTracker, Pending, Window},
+};
+
+/// The number of low bits of a batch id that hold the index of the batch's queue.
+const QUEUE_BITS: u32 = 16;
+/// The delays before a batch is resent, and before commands that a group refused are rerouted.
+const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 2, max_ms: 100 };
+
+/// The phase of sending that a queue is in.
+///
+/// ```text
+/// Open ── refusal, timeout, broken stream ──► Recovering ── drained and backed off: resend ──► Open
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Batches are sent as soon as the limits allow.
+    Open,
+    /// An attempt failed at `since_ms`. Nothing is sent until the other attempts in flight have been answered
+    /// or abandoned (draining), and the backoff delay has passed.
+    Recovering { since_ms: u64 },
+}
+
+/// The reason why a queue's commands must be routed again, which also determines when.
+///
+/// While a reroute is pending no new batch is sent, and batches that fail are withdrawn instead of resent.
+/// It is independent of the [`Phase`]: withdrawing may itself fail and need recovery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reroute {
+    /// No topology is known yet. The commands are routed when the first one arrives.
+    NoTopology,
+    /// A new topology moved slots away from the group. The commands are rerouted as soon as all batches sent
+    /// have been answered or withdrawn.
+    SlotsMoved,
+    /// The group refused a batch with WRONG_GROUP. The commands are rerouted when the routing table reaches
+    /// `version`, or at `retry_at_ms` at the latest.
+    Refused { version: Version, retry_at_ms: u64 },
+}
+
+impl Reroute {
+    /// Returns the time in milliseconds from which the reroute is due even without a new topology.
+    fn due_at_ms(self) -> u64 {
+        match self {
+            Self::NoTopology => u64::MAX,
+            Self::SlotsMoved => 0,
+            Self::Refused { retry_at_ms, .. } => retry_at_ms,
+        }
+    }
+
+    fn is_due(self, now_ms: u64, routes: &Routes) -> bool {
+        match self {
+            Self::NoTopology => routes.is_known(),
+            Self::SlotsMoved => true,
+            Self::Refused { version, retry_at_ms } => routes.version >= version || now_ms >= retry_at_ms,
+        }
+    }
+}
+
+/// The session under which one worker's write batches for one group are numbered, so that the group executes
+/// each exactly once.
+#[derive(Debug)]
+struct WriteSession {
+    id: SessionId,
+    /// The sequence number of the newest write batch, or 0 before the first.
+    last_seq: Seq,
+    /// True if the group has lost or expired the session, so that a new one must be started.
+    is_lost: bool,
+}
+
+impl WriteSession {
+    fn new(id: SessionId) -> Self {
+        Self { id, last_seq: 0, is_lost: false }
+    }
+
+    fn next_seq(&mut self) -> Seq {
+        self.last_seq += 1;
+        self.last_seq
+    }
+}
+
+/// The pending commands for one group, with the state of sending and retrying them.
+#[derive(Debug)]
+pub(super) struct Queue<S> {
+    pub group: GroupId,
+    pub backlog: Backlog<S>,
+    pub unanswered: Window<ClosedBatch<S>>,
+    pub activity: Activity,
+    session: WriteSession,
+    leader: LeaderTracker,
+    /// The Raft term of the newest leader that meta has reported.
+    leader_term: u64,
+    phase: Phase,
+    reroute: Option<Reroute>,
+    /// The backoff between reroutes after WRONG_GROUP; reset when a batch is executed.
+    reroute_backoff: Backoff,
+    /// True if the stream to the leader has been woken and has not collected batches yet.
+    stream_woken: bool,
+    /// The weight, in bytes, of the batches dropped since the router last subtracted it from its total.
+    freed_bytes: usize,
+}
+
+impl<S: Recipient> Queue<S> {
+    pub fn new(group: GroupId, session: SessionId) -> Self {
+        Self {
+            group,
+            backlog: Backlog::new(),
+            unanswered: Window::default(),
+            activity: Activity::default(),
+            session: WriteSession::new(session),
+            leader: LeaderTracker::new(RETRY_DELAYS),
+            leader_term: 0,
+            phase: Phase::Open,
+            reroute: None,
+            reroute_backoff: Backoff::new(RETRY_DELAYS),
+            stream_woken: false,
+            freed_bytes: 0,
+        }
+    }
+
+    /// Creates the queue for commands that are submitted before the first topology arrives.
+    pub fn unrouted() -> Self {
+        Self { reroute: Some(Reroute::NoTopology), ..Self::new(GroupId(u64::MAX), 0) }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.unanswered.is_empty() && self.backlog.is_empty()
+    }
+
+    /// Returns the store that is presumed to lead the group.
+    pub fn target(&self) -> Option<StoreId> {
+        self.leader.target()
+    }
+
+    /// Returns the store whose stream must be woken, if batches are ready and the stream has not been woken
+    /// yet.
+    pub fn take_wake(&mut self, now_ms: u64, limits: &Limits) -> Option<StoreId> {
+        if self.stream_woken || !self.can_send(now_ms, limits) {
+            return None;
+        }
+        self.stream_woken = self.target().is_some();
+        self.target()
+    }
+
+    /// Returns the weight, in bytes, of the batches that were dropped since the last call.
+    pub fn take_freed_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.freed_bytes)
+    }
+
+    /// Returns true if a batch can be sent or resent now.
+    pub fn can_send(&self, now_ms: u64, limits: &Limits) -> bool {
+        if self.leader.is_backing_off(now_ms) {
+            return false;
+        }
+        match self.phase {
+            Phase::Open => {
+                let must_resend =
+                    self.unanswered.has_unsent() && self.unanswered.iter().any(|b| b.needs_sending());
+                must_resend || self.can_send_new(limits)
+            }
+            Phase::Recovering { .. } => {
+                self.is_drained(now_ms) && (!self.is_all_withdrawn() || self.can_send_new(limits))
+            }
+        }
+    }
+
+    /// Returns true if the backlog has a batch, and the limits on batches in flight allow sending it.
+    fn can_send_new(&self, limits: &Limits) -> bool {
+        let Some(kind) = self.backlog.next_kind().filter(|_| self.reroute.is_none()) else { return false };
+        let (max, are_writes) = match kind {
+            BatchKind::Reads => (limits.read_batches_in_flight_max, false),
+            BatchKind::Writes => (limits.write_batches_in_flight_max, true),
+        };
+        let same_kind = self.unanswered.iter().filter(|b| b.is_in_flight() && (b.seq > 0) == are_writes);
+        self.unanswered.in_flight() < max || same_kind.count() < max
+    }
+
+    /// Returns the time at which a delay ends that holds back sending or rerouting. It may be in the past.
+    pub fn next_timer_ms(&self) -> Option<u64> {
+        let reroute_ms = self.reroute.map(Reroute::due_at_ms).filter(|_| self.is_all_withdrawn());
+        let resend_ms = match self.phase {
+            Phase::Open => None,
+            Phase::Recovering { since_ms } if self.unanswered.in_flight() > 0 => Some(since_ms + DRAIN_MS),
+            Phase::Recovering { .. } => Some(self.leader.not_before_ms()),
+        };
+        reroute_ms.into_iter().chain(resend_ms).min()
+    }
+
+    fn is_all_withdrawn(&self) -> bool {
+        self.unanswered.iter().all(|b| b.is_withdrawn())
+    }
+
+    /// Appends the batches that can be sent now to `message`, and marks them as in flight.
+    pub fn collect(&mut self, message: &mut MessageBuilder<'_>) {
+        self.stream_woken = false;
+        if self.leader.is_backing_off(message.now_ms) {
+            return;
+        }
+        if self.phase != Phase::Open && !self.finish_draining(message.now_ms) {
+            return;
+        }
+        self.phase = Phase::Open;
+        let acked_seq = self.acked_seq();
+        for at in 0..self.unanswered.len() {
+            if self.unanswered[at].needs_sending() {
+                self.send(at, acked_seq, message);
+            }
+        }
+        while self.can_send_new(message.limits)
+            && !message.is_full()
+            && let Some(commands) = self.backlog.pop()
+        {
+            let seq = if commands.has_write { self.session.next_seq() } else { 0 };
+            self.unanswered.push_back(Pending::new(ClosedBatch::new(seq, commands)));
+            self.send(self.unanswered.len() - 1, acked_seq, message);
+        }
+    }
+
+    /// Starts a new attempt for the batch at position `at`, and appends it to `message`.
+    fn send(&mut self, at: usize, acked_seq: Seq, message: &mut MessageBuilder<'_>) {
+        let batch = self.unanswered.mark_sent(at);
+        let id = message.next_id();
+        batch.attempt = Attempt { id, active_at_ms: message.now_ms, ..Attempt::default() };
+        let commands = match batch.withdrawal {
+            Withdrawal::None => batch.commands.bytes.clone(),
+            Withdrawal::Requested | Withdrawal::Confirmed => Bytes::new(),
+        };
+        let announced = batch.commands.has_announced.then(|| ranges(message.routes.announced().here(false)));
+        message.bytes += commands.len();
+        message.batches.push(Batch {
+            group: self.group.0,
+            topology_version: message.routes.version.0,
+            id,
+            session: self.session.id,
+            seq: batch.seq,
+            acked_seq,
+            commands,
+            announced,
+            ..Batch::default()
+        });
+    }
+
+    /// Returns the highest sequence number up to which all batches have been answered.
+    fn acked_seq(&self) -> Seq {
+        self.unanswered.iter().find(|b| b.seq > 0).map_or(self.session.last_seq, |b| b.seq - 1)
+    }
+
+    /// Returns the position of the batch that is in flight under `id`, or `None` if that attempt was
+    /// abandoned.
+    pub fn position(&self, id: BatchId) -> Option<usize> {
+        self.unanswered.iter().position(|b| b.is_in_flight() && b.attempt.id == id)
+    }
+
+    /// Handles a successful reply to the batch at position `at`. Returns true if the reply contains the
+    /// results for the batch's clients; otherwise the batch stays queued, to be resent or rerouted.
+    pub fn accept_reply(&mut self, now_ms: u64, at: usize, is_empty: bool) -> bool {
+        let batch = &self.unanswered[at];
+        if batch.seq == 0 && self.unanswered.iter().take(at).any(|b| b.seq > 0 && b.needs_sending()) {
+            // An earlier write batch must be resent, so these reads may have missed its writes.
+            self.unanswered.mark_refused(at);
+            return false;
+        }
+        self.leader.succeeded();
+        self.activity.replied(now_ms);
+        if batch.withdrawal == Withdrawal::Requested && is_empty && batch.is_awaited() {
+            self.unanswered.mark_refused(at);
+            self.unanswered[at].withdrawal = Withdrawal::Confirmed;
+            return false;
+        }
+        self.reroute_backoff.reset();
+        true
+    }
+
+    /// Updates the group's replicas from a new topology, and picks a new target if the old one is no longer a
+    /// replica.
+    pub fn set_replicas(&mut self, replicas: &[StoreId]) {
+        self.leader.set_replicas(replicas);
+        if !self.leader.targets_replica() && self.unanswered.in_flight() == 0 {
+            self.leader.set_target(replicas.first().copied());
+            self.stream_woken = false;
+        }
+    }
+
+    /// Schedules a reroute because the group has lost slots, unless one is pending already.
+    pub fn slots_moved(&mut self) {
+        self.reroute.get_or_insert(Reroute::SlotsMoved);
+    }
+
+    /// Returns true if a reroute is due, and no batch of this queue can be executed any more.
+    pub fn can_reroute(&self, now_ms: u64, routes: &Routes) -> bool {
+        self.reroute.is_some_and(|reroute| reroute.is_due(now_ms, routes)) && self.is_all_withdrawn()
+    }
+
+    /// Removes and returns all batches, in order, so that their commands can be rerouted.
+    pub fn take_all(&mut self) -> Vec<Pending<ClosedBatch<S>>> {
+        self.reroute = None;
+        self.phase = Phase::Open;
+        self.stream_woken = false;
+        let unsent = self.backlog.take_all().map(|commands| Pending::new(ClosedBatch::new(0, commands)));
+        self.unanswered.take_all().into_iter().chain(unsent).collect()
+    }
+}
+
+/// Collects the batches of several queues into one message for a storage node.
+pub(super) struct MessageBuilder<'a> {
+    pub now_ms: u64,
+    pub routes: &'a Routes,
+    pub limits: &'a Limits,
+    /// The router's count of the batches that it has sent, from which their ids are derived.
+    pub batch_count: &'a mut u64,
+    /// The index of the queue whose batches are being added.
+    pub queue: usize,
+    pub batches: Vec<Batch>,
+    /// The total size in bytes of the commands in `batches`.
+    pub bytes: usize,
+}
+
+impl MessageBuilder<'_> {
+    pub fn is_full(&self) -> bool {
+        self.bytes >= self.limits.message_bytes_max
+    }
+
+    fn next_id(&mut self) -> BatchId {
+        *self.batch_count += 1;
+        (*self.batch_count << QUEUE_BITS) | self.queue as u64
+    }
+}
+
+/// Returns the index of the queue that sent the batch with this id.
+pub(super) fn queue_of(id: BatchId) -> usize {
+    (id & ((1 << QUEUE_BITS) - 1)) as usize
+}
+
+fn ranges(slots: &SlotSet) -> SlotRanges {
+    SlotRanges {
+        bounds: slots.ranges().iter().flat_map(|&(first, last)| [first.into(), last.into()]).collect(),
+    }
+}

@@ -1,0 +1,143 @@
+//! Matches the replies of storage nodes to their batches, and splits them into the results of single
+//! commands.
+
+use std::{ops::Range, sync::atomic::Ordering::Relaxed};
+
+use bytes::Bytes;
+use commands::wire;
+use proto::v1::{BatchReply, DeniedCall, Refusal};
+
+use super::{BatchRouter, Recipient, batch::ClosedCommands, queue::queue_of};
+use crate::routing::RouteError;
+
+impl<S: Recipient> BatchRouter<S> {
+    /// Handles a storage node's reply to one batch.
+    pub fn reply(&mut self, now_ms: u64, reply: BatchReply) {
+        let at = queue_of(reply.id);
+        let Some(queue) = self.queues.get_mut(at) else { return };
+        // Ignore the reply to an abandoned attempt: the resent batch gets its own.
+        let Some(position) = queue.position(reply.id) else { return };
+        if reply.refusal != i32::from(Refusal::None) {
+            queue.refused(now_ms, position, &reply, &self.routes, &mut self.rng);
+            self.effects.reset_timer = true;
+        } else if queue.accept_reply(now_ms, position, reply.replies.is_empty()) {
+            self.executed(now_ms, at, position, reply);
+        }
+        self.advance(now_ms, at);
+    }
+
+    /// Delivers the reply, or one chunk of it, to the batch at `position` in queue `at`. The batch leaves the
+    /// queue with its last chunk.
+    fn executed(&mut self, now_ms: u64, at: usize, position: usize, reply: BatchReply) {
+        let BatchReply { replies, reads, aside, more, .. } = reply;
+        let batch = &mut self.queues[at].unanswered[position];
+        let mut commands = std::mem::take(&mut batch.commands);
+        let mut attempt = std::mem::take(&mut batch.attempt);
+        let from = attempt.answered;
+        if commands.has_tracked {
+            // The first chunk of a reply lists the tracked keys of the whole batch.
+            let earlier = std::mem::take(&mut attempt.tracked_reads);
+            let reads = reads.map(|reads| if reads.is_empty() { earlier } else { reads });
+            let to = if more { from + count(&replies) } else { commands.entries.len() };
+            attempt.tracked_reads = self.report_tracked_reads(&commands, from..to, reads);
+        }
+        if let Some(mut side_effects) = aside {
+            let denied = std::mem::take(&mut side_effects.denied);
+            let with_client = |call: DeniedCall| Some((commands.client_of(call.command as usize)?, call));
+            self.effects.denied.extend(denied.into_iter().filter_map(with_client));
+            self.effects.side_effects.push(side_effects);
+        }
+        attempt.answered = self.deliver(now_ms, &mut commands, from, &replies, more);
+        let unanswered = &mut self.queues[at].unanswered;
+        if more {
+            commands.extend_deadlines(now_ms + self.limits.deadline_ms);
+            attempt.active_at_ms = now_ms;
+            unanswered[position].commands = commands;
+            unanswered[position].attempt = attempt;
+        } else {
+            unanswered.remove(position);
+            self.queued_bytes -= commands.weight();
+        }
+    }
+
+    /// Reports the keys that the storage node tracks for the commands in `answered`. Returns the keys of
+    /// later commands, which must wait for their replies: a client that got an invalidation before the reply
+    /// would cache the stale reply.
+    fn report_tracked_reads(
+        &mut self,
+        commands: &ClosedCommands<S>,
+        answered: Range<usize>,
+        reads: Option<Bytes>,
+    ) -> Bytes {
+        let client = |at: usize| commands.client_of(at);
+        let mut rest = Vec::new();
+        match reads {
+            Some(reads) => {
+                for (at, key) in wire::reads(&reads) {
+                    if at < answered.end {
+                        let read = client(at).map(|client| (client, reads.slice_ref(key)));
+                        self.effects.tracked_reads.extend(read);
+                    } else {
+                        wire::put_read(&mut rest, at, key);
+                    }
+                }
+            }
+            None => {
+                let tracked = answered.filter(|&at| commands.is_tracked(at));
+                self.effects.untracked_clients.extend(tracked.filter_map(client));
+                self.effects.untracked_clients.dedup();
+            }
+        }
+        rest.into()
+    }
+
+    /// Delivers `replies` to the commands from index `from` on. Returns the index of the first command still
+    /// without a reply, which is the end of the batch unless `more` chunks follow.
+    fn deliver(
+        &mut self,
+        now_ms: u64,
+        commands: &mut ClosedCommands<S>,
+        from: usize,
+        replies: &Bytes,
+        more: bool,
+    ) -> usize {
+        if self.is_slow(now_ms, commands.deadline_min_ms) {
+            self.report_slow(now_ms, commands, from);
+        }
+        let mut rest: &[u8] = replies;
+        for (at, entry) in commands.entries.iter_mut().enumerate().skip(from) {
+            if more && rest.is_empty() {
+                return at;
+            }
+            let result = match wire::take_bytes(&mut rest) {
+                Ok(b"+OK\r\n") => Ok(Bytes::from_static(b"+OK\r\n")),
+                Ok(bytes) => Ok(replies.slice_ref(bytes)),
+                Err(wire::Malformed) => Err(RouteError::Unknown),
+            };
+            self.effects.replies.extend(entry.sink.take().map(|sink| (sink, result)));
+        }
+        commands.entries.len()
+    }
+
+    /// Returns true if a command with this deadline has waited long enough to be reported as slow.
+    fn is_slow(&self, now_ms: u64, deadline_ms: u64) -> bool {
+        // The slow log measures with another clock, so err on the side of reporting.
+        const MARGIN_MS: u64 = 2;
+        let waited_ms = (now_ms + self.limits.deadline_ms + MARGIN_MS).saturating_sub(deadline_ms);
+        u64::try_from(self.limits.late_us.load(Relaxed)).is_ok_and(|limit| waited_ms * 1000 >= limit)
+    }
+
+    /// Reports the slow commands of a batch, from index `from` on, to their recipients.
+    pub(super) fn report_slow(&self, now_ms: u64, commands: &ClosedCommands<S>, from: usize) {
+        for (at, entry) in commands.entries.iter().enumerate().skip(from) {
+            if let Some(sink) = entry.sink.as_ref().filter(|_| self.is_slow(now_ms, entry.deadline_ms)) {
+                sink.report_slow(commands.encoded(at));
+            }
+        }
+    }
+}
+
+/// Returns the number of encoded replies in the buffer.
+fn count(mut replies: &[u8]) -> usize {
+    std::iter::from_fn(|| wire::take_bytes(&mut replies).ok()).count()
+}

@@ -1,0 +1,25 @@
+//! The proxy's copy of the cluster topology: which group serves each slot, which proxy is announced as its
+//! master, and the link to meta that keeps both current.
+//!
+//! ```text
+//! meta ─► link (one per process) ─► Topologies ─► Routes ─┬─► slot → group → replicas
+//!                                                         └─► Announced: slot → master
+//! ```
+//!
+//! This module sends no command, and depends on no other module of the proxy.
+
+mod announced;
+mod error;
+mod link;
+mod routes;
+#[cfg(test)]
+mod tests;
+mod topologies;
+
+pub use self::{
+    announced::{Announced, Relation},
+    error::RouteError,
+    link::{LinkOptions, link},
+    routes::{RoutedGroup, Routes},
+    topologies::{Topologies, Topology},
+};

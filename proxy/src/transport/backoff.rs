@@ -1,0 +1,97 @@
+//! Exponential backoff with an upper limit and optional jitter.
+
+use std::time::Duration;
+
+/// A deterministic random number generator (SplitMix64) for jitter and session ids.
+#[derive(Debug)]
+pub struct Random(u64);
+
+impl Random {
+    pub fn new(seed: u64) -> Self {
+        Self(seed)
+    }
+
+    pub fn next_u64(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.0;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^ (z >> 31)
+    }
+}
+
+/// The shortest and the longest delay of a backoff, in milliseconds.
+#[derive(Debug, Clone, Copy)]
+pub struct DelayRange {
+    pub first_ms: u64,
+    pub max_ms: u64,
+}
+
+/// Counts consecutive failures, and computes a retry delay that doubles with each of them.
+#[derive(Debug)]
+pub struct Backoff {
+    range: DelayRange,
+    failures: u32,
+}
+
+impl Backoff {
+    pub fn new(range: DelayRange) -> Self {
+        Self { range, failures: 0 }
+    }
+
+    /// Returns the number of failures since the last reset.
+    pub fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    /// Records a success, so that the next delay is the shortest one again.
+    pub fn reset(&mut self) {
+        self.failures = 0;
+    }
+
+    /// Records a failure, and returns the delay before the next attempt in milliseconds.
+    pub fn next_delay_ms(&mut self) -> u64 {
+        let factor = 2u64.saturating_pow(self.failures);
+        self.failures = self.failures.saturating_add(1);
+        self.range.first_ms.saturating_mul(factor).min(self.range.max_ms)
+    }
+
+    /// Records a failure, and returns the delay before the next attempt.
+    pub fn next_delay(&mut self) -> Duration {
+        Duration::from_millis(self.next_delay_ms())
+    }
+
+    /// Records a failure, and returns a random number of milliseconds between half of the next delay and all
+    /// of it. The jitter keeps the workers of many proxies from retrying at a new leader all at once.
+    pub fn next_jittered_ms(&mut self, random: &mut Random) -> u64 {
+        let half_ms = self.next_delay_ms() / 2;
+        half_ms + random.next_u64() % (half_ms + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RANGE: DelayRange = DelayRange { first_ms: 2, max_ms: 100 };
+
+    #[test]
+    fn delays_double_up_to_the_limit_until_a_reset() {
+        let mut backoff = Backoff::new(RANGE);
+        assert_eq!([(); 8].map(|()| backoff.next_delay_ms()), [2, 4, 8, 16, 32, 64, 100, 100]);
+        backoff.reset();
+        assert_eq!((backoff.next_delay_ms(), backoff.failures()), (2, 1));
+    }
+
+    #[test]
+    fn jittered_delays_grow_and_are_bounded() {
+        let (mut backoff, mut random) = (Backoff::new(RANGE), Random::new(7));
+        for attempt in 1..100 {
+            let delay = backoff.next_jittered_ms(&mut random);
+            assert!((1..=RANGE.max_ms).contains(&delay), "attempt {attempt}: {delay}");
+        }
+        assert!(backoff.next_jittered_ms(&mut random) >= RANGE.max_ms / 2);
+        backoff.reset();
+        assert!(backoff.next_jittered_ms(&mut random) <= RANGE.first_ms);
+    }
+}

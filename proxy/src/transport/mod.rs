@@ -1,0 +1,23 @@
+//! Delivers messages to the leader of a group, in order and across failures. The transport has two users:
+//! [`crate::backend`] sends batches of commands, and [`crate::pubsub`] sends subscriptions and publications.
+//!
+//! ```text
+//! user ─ push ─► Window ─ send ─► Requests ─► stream ─► the store that LeaderTracker names
+//!                  ▲                             │
+//!                  └─ reply, refusal, or loss ───┴─► LeaderTracker: Backoff, then another replica
+//! ```
+//!
+//! Each user keeps one [`Window`] and one [`LeaderTracker`] per group. Both are pure: the time is a
+//! parameter. The users differ in their delays, and in what their protocols do about a refusal.
+
+mod backoff;
+mod leader;
+mod stream;
+mod window;
+
+pub use self::{
+    backoff::{Backoff, DelayRange, Random},
+    leader::{LeaderTracker, hinted_leader, replica_after},
+    stream::{Linger, Requests, SendSignal, StreamError, receive_all},
+    window::{Pending, Window},
+};
