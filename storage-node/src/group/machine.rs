@@ -13,16 +13,18 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use raft_rocks::{
-    ApplyItem, EntryPayload, LogId, RaftSnapshotBuilder, RaftStateMachine, Response, Snapshot, SnapshotData,
-    SnapshotMeta, StoredMembership, TypeConfig,
+    ApplyItem, CommittedLeaderId, EntryPayload, LogId, Raft, RaftSnapshotBuilder, RaftStateMachine, Response,
+    Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig,
 };
 
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Shared,
-    counts::recount::Recount,
-    state::{Applied, GroupState},
+    shared::Shared,
+    store::{
+        counts::recount::Recount,
+        state::{Applied, GroupState},
+    },
 };
 use crate::engine::{Engine, EngineError, Pages};
 
@@ -51,11 +53,11 @@ impl Blocking {
 }
 
 /// The metadata of a snapshot, set when its data is frozen. It lives as long as the snapshot's data.
-type Taken = OnceLock<SnapshotMeta>;
+type FrozenMeta = OnceLock<SnapshotMeta>;
 
 /// The snapshots handed to Raft, oldest first: the announced metadata of each, and a weak reference that
 /// shows whether it is still in use.
-type Sending = Vec<(SnapshotMeta, Weak<Taken>)>;
+type Sending = Vec<(SnapshotMeta, Weak<FrozenMeta>)>;
 
 /// The Raft state machine of one replica. Clones are cheap and refer to the same state machine.
 #[derive(Clone)]
@@ -103,19 +105,23 @@ impl StateMachine {
         // Allow flushes again, because RocksDB may wait for compactions and the entries applied meanwhile
         // must not pile up in memory.
         drop(flushing);
-        self.heed(self.blocking.run(move || db.flush()).await?)?;
+        self.record_write(self.blocking.run(move || db.flush()).await?)?;
+        debug_assert!(
+            applied.index() <= self.shared.state.lock().stored_index(),
+            "durable ≤ stored must hold"
+        );
         *self.durable.lock() = applied;
         Ok(())
     }
 
     /// Counts consecutive failed writes to RocksDB. On a leader, a failure is also flagged so that leadership
     /// moves before the replica stops. A full disk is not flagged, since leadership then moves by free space.
-    fn heed(&self, outcome: Result<(), EngineError>) -> io::Result<()> {
+    fn record_write(&self, outcome: Result<(), EngineError>) -> io::Result<()> {
         match &outcome {
             Ok(()) => self.failures.store(0, Relaxed),
             Err(_) => {
                 self.failures.fetch_add(1, Relaxed);
-                if self.shared.is_serving() && !self.shared.room.is_used_up() {
+                if self.shared.is_serving() && !self.shared.node.disk_space.is_used_up() {
                     self.shared.state.lock().note_disk_failure();
                 }
             }
@@ -126,7 +132,7 @@ impl StateMachine {
     /// Returns true if writes to RocksDB keep failing although the disk has space. After some errors RocksDB
     /// refuses all writes until it is reopened.
     pub fn is_stuck(&self) -> bool {
-        self.failures.load(Relaxed) >= FAILURES_MAX && !self.shared.room.is_used_up()
+        self.failures.load(Relaxed) >= FAILURES_MAX && !self.shared.node.disk_space.is_used_up()
     }
 
     /// Returns the index of the last entry whose effects survive a crash without the log.
@@ -147,7 +153,7 @@ impl StateMachine {
     async fn flush_layer(&self) -> io::Result<Applied> {
         let job = self.shared.state.lock().start_flush();
         let running = job.clone();
-        self.heed(self.blocking.run(move || running.run()).await?)?;
+        self.record_write(self.blocking.run(move || running.run()).await?)?;
         self.shared.state.lock().finish_flush();
         Ok(job.applied.clone())
     }
@@ -157,7 +163,7 @@ impl StateMachine {
     async fn flush_if_due(&self) -> io::Result<()> {
         loop {
             let (due, backlogged) = {
-                let share = self.shared.delta_share.bytes();
+                let share = self.shared.node.delta_share.bytes();
                 let state = self.shared.state.lock();
                 (state.wants_flush(share), state.is_backlogged(share))
             };
@@ -169,7 +175,7 @@ impl StateMachine {
                 let machine = self.clone();
                 tokio::spawn(async move {
                     let _one = one;
-                    machine.report(machine.flush().await);
+                    machine.log_flush(machine.flush().await);
                 });
                 return Ok(());
             }
@@ -177,7 +183,7 @@ impl StateMachine {
                 return Ok(());
             }
             let one = self.flushing.lock().await;
-            if self.report(self.flush().await) {
+            if self.log_flush(self.flush().await) {
                 return Ok(());
             }
             if self.is_stuck() {
@@ -192,7 +198,7 @@ impl StateMachine {
     }
 
     /// Logs the error of a failed flush. Returns true if the flush succeeded.
-    fn report(&self, flushed: io::Result<Applied>) -> bool {
+    fn log_flush(&self, flushed: io::Result<Applied>) -> bool {
         if let Err(error) = &flushed {
             tracing::error!(group = self.shared.group, %error, "cannot write the state to RocksDB; retrying");
         }
@@ -200,9 +206,9 @@ impl StateMachine {
     }
 
     /// Recounts the keys per slot whenever they are unknown, and returns once they are known for good.
-    pub async fn know_slots(self) {
-        while !self.knows_slots() {
-            if self.shared.desired.load().format > 0
+    pub async fn ensure_slot_counts(self) {
+        while !self.has_slot_counts() {
+            if self.shared.meta.desired().format > 0
                 && let Err(error) = self.count_slots().await
             {
                 tracing::warn!(group = self.shared.group, %error, "cannot count the keys per slot; retrying");
@@ -212,7 +218,7 @@ impl StateMachine {
     }
 
     /// Returns true if the key counts per slot are known and all future entries will name their slots.
-    fn knows_slots(&self) -> bool {
+    fn has_slot_counts(&self) -> bool {
         let applied = &self.shared.state.lock().applied;
         applied.slots_counted && applied.format > 0
     }
@@ -251,21 +257,22 @@ impl StateMachine {
     }
 
     /// Flushes the state and returns the pages of a frozen copy of the database.
-    async fn freeze(self, taken: Arc<Taken>) -> io::Result<Pages> {
+    async fn freeze(self, frozen_meta: Arc<FrozenMeta>) -> io::Result<Pages> {
         let _one = self.flushing.lock().await;
         let applied = self.flush().await?;
         let db = self.shared.state.lock().db().clone();
-        let name = format!("{:016x}", self.shared.entropy.next_u64());
+        let name = format!("{:016x}", self.shared.node.entropy.next_u64());
         let pages = self.blocking.run(move || db.pages(&name)).await??;
-        taken.get_or_init(|| meta_of(&applied));
+        frozen_meta.get_or_init(|| meta_of(&applied));
         Ok(pages)
     }
 
     /// Returns the stream of a snapshot's pages. The state is frozen when the first page is requested.
-    fn pages(&self, taken: Arc<Taken>) -> impl Stream<Item = io::Result<Bytes>> + Send + use<> {
+    fn pages(&self, frozen_meta: Arc<FrozenMeta>) -> impl Stream<Item = io::Result<Bytes>> + Send + use<> {
         let (machine, blocking) = (self.clone(), self.blocking);
         // Spawn a task, so that dropping the stream cannot cancel a flush halfway.
-        let frozen = async move { tokio::spawn(machine.freeze(taken)).await.map_err(io::Error::other)? };
+        let frozen =
+            async move { tokio::spawn(machine.freeze(frozen_meta)).await.map_err(io::Error::other)? };
         let next = move |mut pages: Pages| async move {
             let next = move || pages.next_page().map(|page| page.map(|page| (page, pages)));
             blocking.run(next).await?
@@ -277,12 +284,24 @@ impl StateMachine {
     /// durable state. On a full disk, the log is not kept for snapshots being sent.
     fn purgeable(&self) -> SnapshotMeta {
         let sending = self.sending.lock();
-        let mut under_way = sending.iter().filter(|(_, data)| data.strong_count() > 0);
-        match under_way.next() {
-            Some((begun, _)) if !self.shared.room.is_used_up() => begun.clone(),
+        let mut in_use = sending.iter().filter(|(_, data)| data.strong_count() > 0);
+        match in_use.next() {
+            Some((begun, _)) if !self.shared.node.disk_space.is_used_up() => begun.clone(),
             _ => meta_of(&self.durable.lock()),
         }
     }
+}
+
+/// Returns the store id of the group's leader, or 0 if it is unknown.
+pub fn leader_hint(raft: &Raft<StateMachine>) -> u64 {
+    raft_rocks::leader_member(raft).map_or(0, |member| member.store)
+}
+
+/// Returns true if this replica, elected as `leader`, holds a lease, so that no other replica can be leader
+/// now.
+pub fn holds_lease(shared: &Shared, raft: &Raft<StateMachine>, leader: &CommittedLeaderId) -> bool {
+    !shared.status.has_handed_over(leader.term)
+        && raft_rocks::holds_lease(raft, leader, shared.settings.lease)
 }
 
 fn meta_of(applied: &Applied) -> SnapshotMeta {
@@ -348,11 +367,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if meta.last_log_id.is_none() {
             return Ok(None);
         }
-        let taken = Arc::new(Taken::new());
+        let frozen_meta = Arc::new(FrozenMeta::new());
         let mut sending = self.sending.lock();
         sending.retain(|(_, data)| data.strong_count() > 0);
-        sending.push((meta.clone(), Arc::downgrade(&taken)));
-        let snapshot = SnapshotData::taken_late(self.pages(taken.clone()), taken);
+        sending.push((meta.clone(), Arc::downgrade(&frozen_meta)));
+        let snapshot = SnapshotData::taken_late(self.pages(frozen_meta.clone()), frozen_meta);
         Ok(Some(Snapshot { meta, snapshot }))
     }
 }

@@ -126,7 +126,7 @@ fn watch(config: &ReplicaConfig, replicas: &Replicas) -> u64 {
     let reserve = config.options.disk_reserve_bytes;
     config.registry.set_room(left.saturating_sub(reserve / 2));
     let room = left.saturating_sub(reserve);
-    if config.room.set(room) {
+    if config.disk_space.set(room) {
         tracing::warn!(
             free_bytes = space.free,
             to_flush_bytes = taken,

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use topology::{ClusterState, Group, GroupId, ReplicaId, StoreId};
 
 use super::{Replicas, balance::next_transfer, data_dir::group_dir};
-use crate::group::{Assigned, CutOff, Desired, Replica, ReplicaConfig};
+use crate::group::{AssignedLibraries, CutOff, Desired, Replica, ReplicaConfig};
 
 /// The delay between the attempts of a new group's replicas to initialize it. The first replica tries at
 /// once, and each further one this much later, in case the earlier ones are down.
@@ -33,7 +33,7 @@ pub struct Reconciler {
     store: StoreId,
     state: ClusterState,
     /// The libraries of Redis functions that meta last sent.
-    libraries: Arc<Assigned>,
+    libraries: Arc<AssignedLibraries>,
     /// The groups that are not initialized yet, each with the time at which this node first saw it.
     unformed: BTreeMap<GroupId, Instant>,
     /// The groups that may hold data here but that meta does not know. Each is logged only once.
@@ -76,7 +76,7 @@ impl Reconciler {
         }
         if let Some(libraries) = &update.libraries {
             let each = libraries.libraries.iter().map(|library| &library[..]);
-            self.libraries = Arc::new(Assigned::new(libraries.version, each));
+            self.libraries = Arc::new(AssignedLibraries::new(libraries.version, each));
         }
         if !update.state.is_empty() {
             match serde_json::from_slice(&update.state) {

@@ -48,7 +48,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let state = shared.state.lock();
     let membership = metrics.membership_config.membership();
     let leads = replica.is_serving();
-    let namespaces = shared.namespaces.lock().clone();
+    let namespaces = shared.meta.conflicts();
     ReplicaReport {
         group: shared.group,
         replica: shared.replica,
@@ -58,7 +58,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         applied_index: state.applied.index(),
         voters: if leads { membership.voter_ids().collect() } else { Vec::new() },
         learners: if leads { membership.learner_ids().collect() } else { Vec::new() },
-        cut_off: if leads { shared.desired.load().cut_off.clone() } else { Vec::new() },
+        cut_off: if leads { shared.meta.desired().cut_off.clone() } else { Vec::new() },
         keys: state.applied.key_counts.sum(),
         slots_version: state.applied.slots_version,
         libraries_version: group::libraries_version(&state),

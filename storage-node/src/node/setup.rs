@@ -15,7 +15,7 @@ use super::{
 use crate::{
     engine::Engine,
     events::Hub,
-    group::{Budget, Pacer, ReplicaConfig},
+    group::{Budget, CommitDelay, ReplicaConfig},
     options::{Durability, Options},
 };
 
@@ -61,10 +61,10 @@ impl NodeState {
             peers: peers.with_slack(slack).with_vitals(registry.vitals().clone()),
             registry,
             blocking: switches.blocking,
-            room: Arc::default(),
+            disk_space: Arc::default(),
             report: Arc::default(),
             events: self.events.clone(),
-            pacer: Arc::new(Pacer::new(Instant::now())),
+            commit_delay: Arc::new(CommitDelay::new(Instant::now())),
             faults: switches.faults,
         })
     }

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     TestSwitches,
-    group::{Replica, effects::EffectsBuilder},
+    group::{EffectsBuilder, Replica},
     node::replica_config,
 };
 

@@ -1,9 +1,36 @@
 //! Admission of batches: each write batch of a session is executed exactly once, in sequence order.
 
+use std::collections::HashMap;
+
 use proto::v1::{BatchReply, Refusal};
 
-use super::{Evaluator, Waiting};
-use crate::group::{inbox::Incoming, state::GroupState};
+use super::Evaluator;
+use crate::group::{queues::Incoming, store::state::GroupState};
+
+/// The last evaluated sequence number of each session that is ahead of the replicated session table.
+#[derive(Default)]
+pub struct SessionSeqs(HashMap<u64, u64>);
+
+impl SessionSeqs {
+    pub fn get(&self, session: u64) -> Option<u64> {
+        self.0.get(&session).copied()
+    }
+
+    pub fn set(&mut self, session: u64, seq: u64) {
+        self.0.insert(session, seq);
+    }
+
+    pub fn remove(&mut self, session: u64) {
+        self.0.remove(&session);
+    }
+
+    /// Forgets a session if the replicated session table, which is at `committed_seq`, has caught up with it.
+    pub fn forget_if_committed(&mut self, session: u64, committed_seq: u64) {
+        if self.get(session) == Some(committed_seq) {
+            self.remove(session);
+        }
+    }
+}
 
 impl Evaluator {
     /// Executes a batch if it only reads or is the next of its session. Otherwise sends its stored reply or a
@@ -17,23 +44,23 @@ impl Evaluator {
         if seq == 0 {
             // Never refuse a batch that is partly answered, because the proxy would resend it from its first
             // command.
-            if incoming.done == 0 && incoming.sink.is_crowded() {
+            if incoming.done == 0 && incoming.sink.is_backlogged() {
                 return incoming.refuse(Refusal::Overloaded, 0, 0);
             }
             return self.evaluate(state, incoming);
         }
         let committed = state.sessions.get(session);
         let last_committed = committed.map_or(0, |s| s.last_seq);
-        let last = self.evaluated_seq.get(&session).copied().unwrap_or(0).max(last_committed);
+        let last = self.session_seqs.get(session).unwrap_or(0).max(last_committed);
         if seq == last + 1 {
-            self.evaluated_seq.insert(session, seq);
+            self.session_seqs.set(session, seq);
             self.evaluate(state, incoming);
         } else if seq > last {
             // If the proxy has acknowledged an earlier batch, the session existed and has been dropped since.
             let expired = last == 0 && incoming.batch.acked_seq > 0;
             let refusal = if expired { Refusal::SessionExpired } else { Refusal::OutOfOrder };
             incoming.refuse(self.as_leader(refusal), 0, 0);
-        } else if self.shared.faults.lost_session {
+        } else if self.shared.settings.faults.lost_session {
             self.evaluate(state, incoming);
         } else if seq <= last_committed {
             match committed.and_then(|s| s.replies_of(seq)) {
@@ -43,36 +70,8 @@ impl Evaluator {
                 }
                 None => incoming.refuse(self.as_leader(Refusal::SessionExpired), 0, 0),
             }
-        } else {
-            self.join_in_flight(incoming);
+        } else if !self.proposals.attach_retry(&incoming) {
+            incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
         }
-    }
-
-    /// Attaches a retried batch to its first copy, which is not committed yet, so that it gets the same
-    /// reply.
-    fn join_in_flight(&mut self, incoming: Incoming) {
-        let (session, seq) = (incoming.batch.session, incoming.batch.seq);
-        for waiting in self.all_waiting() {
-            if let Some(first) = waiting.iter_mut().find(|w| w.session == session && w.seq == seq) {
-                let (sink, id) = (Some(incoming.sink), incoming.batch.id);
-                if first.sink.is_none() {
-                    (first.sink, first.id, first.reads) = (sink, id, None);
-                } else {
-                    let (replies, aside) = (first.replies.clone(), first.aside.clone());
-                    waiting.push(Waiting {
-                        sink,
-                        id,
-                        session,
-                        seq,
-                        replies,
-                        reads: None,
-                        aside,
-                        more: false,
-                    });
-                }
-                return;
-            }
-        }
-        incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
     }
 }

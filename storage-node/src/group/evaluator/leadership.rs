@@ -1,31 +1,41 @@
 //! Starting and ending a leadership, and checking that this replica still leads.
 
 use proto::v1::Refusal;
-use raft_rocks::ReadPolicy;
+use raft_rocks::{Raft, ReadPolicy};
 use tokio::time::Instant;
 
-use super::{Evaluator, Role, time::Time};
+use super::{Evaluator, Role, time::GroupTime};
 use crate::{
-    group::{execute::Served, inbox::refused},
+    group::{
+        execution::Served,
+        machine::{self, StateMachine, leader_hint},
+        queues::refused,
+        shared::Shared,
+    },
     options::Reads,
 };
+
+impl Role {
+    /// Returns true if this replica serves and holds a lease, so that no other replica can be leader now.
+    pub(super) fn holds_lease(&self, shared: &Shared, raft: &Raft<StateMachine>) -> bool {
+        matches!(self, Self::Serving(leader) if machine::holds_lease(shared, raft, leader))
+    }
+}
 
 impl Evaluator {
     /// Discards everything that is evaluated and not applied, and refuses all waiting batches. Proxies learn
     /// the outcome of their writes by retrying under the same session.
     pub(super) fn step_down(&mut self) {
         let refusal = Refusal::UnknownOutcome;
-        let hint = self.shared.leader_hint(&self.raft);
+        let hint = leader_hint(&self.raft);
         self.drop_suspended(hint);
-        self.all_waiting().flatten().for_each(|waiting| waiting.refuse(refusal, hint));
-        for incoming in self.backlog.drain(..) {
-            incoming.refuse(Refusal::NotLeader, hint, 0);
-        }
-        self.lose_readers();
-        for Served { sink, id, .. } in self.served.drain(..) {
+        self.proposals.refuse_held(hint);
+        self.refuse_backlog(hint, 0);
+        self.stop_tracking();
+        for Served { sink, id, .. } in self.executor.take_served() {
             sink.push(refused(id, refusal, hint, 0));
         }
-        self.clients.waiters.refuse_where(|_| Some(refusal), hint, 0);
+        self.observers.blocked.refuse_where(|_| Some(refusal), hint, 0);
         // Reset the evaluator, because none of its state is valid in another leadership.
         *self = Self::new(self.shared.clone(), self.raft.clone());
     }
@@ -47,6 +57,7 @@ impl Evaluator {
         }
     }
 
+    /// Starts serving if this replica was elected and has applied the first entry of its term.
     pub(super) fn serve_if_caught_up(&mut self) {
         let Role::CatchingUp(leader) = &self.role else { return };
         let shared = self.shared.clone();
@@ -55,8 +66,8 @@ impl Evaluator {
             tracing::info!(group = shared.group, term = leader.term, "this replica now leads its group");
             self.role = Role::Serving(*leader);
             self.log_format = state.applied.format;
-            self.time = Time::new(state.applied.time_ms, Instant::now());
-            self.overlay.begin(&state);
+            self.time = GroupTime::new(state.applied.time_ms, Instant::now());
+            self.pending.begin(&state);
             drop(state);
             self.advance_time();
             self.adopt();
@@ -72,14 +83,14 @@ impl Evaluator {
 
     /// Returns true if this replica is known to lead right now, by its lease or by asking a quorum.
     pub(super) async fn leads_now(&mut self) -> bool {
-        let holds_lease = self.shared.reads == Reads::Lease && self.lease_holds();
-        holds_lease || self.shared.faults.stale_read || self.confirm().await
+        let holds_lease = self.shared.settings.reads == Reads::Lease && self.holds_lease();
+        holds_lease || self.shared.settings.faults.stale_read || self.confirm().await
     }
 
     /// Asks a quorum whether this replica still leads. Returns false after a timeout.
     async fn confirm(&mut self) -> bool {
         let confirm = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match tokio::time::timeout(self.shared.lease, confirm).await {
+        match tokio::time::timeout(self.shared.settings.lease, confirm).await {
             Ok(Ok(_)) => true,
             Ok(Err(error)) => {
                 tracing::debug!(group = self.shared.group, %error, "the quorum did not confirm leadership");
@@ -92,11 +103,10 @@ impl Evaluator {
     /// Returns `refusal` if this replica holds the lease, and `NotLeader` otherwise. Without the lease, a
     /// newer leader may have state that makes the refusal wrong.
     pub(super) fn as_leader(&self, refusal: Refusal) -> Refusal {
-        if self.lease_holds() { refusal } else { Refusal::NotLeader }
+        if self.holds_lease() { refusal } else { Refusal::NotLeader }
     }
 
-    pub(super) fn lease_holds(&self) -> bool {
-        let Role::Serving(serving) = &self.role else { return false };
-        self.shared.holds_lease(&self.raft, serving)
+    pub(super) fn holds_lease(&self) -> bool {
+        self.role.holds_lease(&self.shared, &self.raft)
     }
 }

@@ -16,37 +16,44 @@ use tokio::time::{Duration, Instant};
 
 use super::{Evaluator, Role};
 use crate::group::{
-    execute::{self, Executed},
-    inbox::{Incoming, ReplyQueue, add_sink},
-    view::{EntryId, Extent},
+    EntrySeq,
+    execution::{Executed, SuspendedBatch, scripts::Scripts},
+    queues::{Incoming, ReplyQueue, add_sink},
+    view::BatchStart,
 };
 
 /// The number of times that the evaluator yields between two slices: about the number of task hops that a
 /// request takes in this node.
-const TURNS: usize = 8;
+const YIELDS: usize = 8;
 /// The time that a script runs before waiting proxies are first notified of it.
-const TELL_AFTER: Duration = Duration::from_millis(10);
+const NOTIFY_AFTER: Duration = Duration::from_millis(10);
 /// The interval between notifications that a script is still running.
-const TELL_EVERY: Duration = Duration::from_millis(250);
+const NOTIFY_EVERY: Duration = Duration::from_millis(250);
 
 /// A batch that is suspended between two time slices, with the streams that wait behind it.
 pub(super) struct Suspended {
     incoming: Incoming,
-    batch: execute::Suspended,
+    batch: SuspendedBatch,
     /// The streams that are notified of the running script.
     sinks: Vec<Arc<ReplyQueue>>,
-    tell_at: Instant,
+    notify_at: Instant,
     /// True if the client tracking table was cleared while the batch was suspended, so its reads are no
     /// longer tracked.
-    pub lost_readers: bool,
+    lost_tracking: bool,
 }
 
 impl Suspended {
-    pub fn settle(&mut self, eid: EntryId) {
-        self.batch.settle(eid);
+    pub fn settle(&mut self, entry_seq: EntrySeq) {
+        self.batch.settle(entry_seq);
     }
 
-    fn tell(&self, group: u64, over: bool) {
+    /// Records that the client tracking table was cleared, including the keys that this batch has read.
+    pub fn lose_tracking(&mut self) {
+        self.lost_tracking = true;
+    }
+
+    /// Notifies the waiting streams that the batch's script is still running, or is `over`.
+    fn notify(&self, group: u64, over: bool) {
         let Some(script) = self.batch.script() else { return };
         let running = RunningScript {
             group,
@@ -54,10 +61,11 @@ impl Suspended {
             function: script.is_function,
             over,
         };
-        self.sinks.iter().for_each(|sink| sink.tell(running));
+        self.sinks.iter().for_each(|sink| sink.push_running(running));
     }
 
-    fn answer(&self, incoming: &Incoming, scripts: &execute::scripts::Scripts) {
+    /// Answers SCRIPT KILL, FUNCTION KILL or FUNCTION STATS for the running script.
+    fn answer(&self, incoming: &Incoming, scripts: &Scripts) {
         let Some(Ok(command)) = wire::commands(&incoming.batch.commands).next() else { return };
         let Some(script) = self.batch.script() else { return };
         let reply = match command.args.first() {
@@ -77,76 +85,55 @@ fn respond(incoming: &Incoming, reply: &Reply, protocol: Protocol) {
     incoming.sink.push(BatchReply { id, replies: replies.into(), ..BatchReply::default() });
 }
 
-/// The size of the pending entry just before a batch began.
-pub(super) struct Front {
-    eid: EntryId,
-    extent: Extent,
-    is_empty: bool,
-}
-
 /// Yields several times, so that the node's other tasks can run.
-pub(super) async fn breathe() {
-    for _ in 0..TURNS {
+pub(super) async fn yield_between_slices() {
+    for _ in 0..YIELDS {
         tokio::task::yield_now().await;
     }
 }
 
 impl Evaluator {
-    /// Marks the start of a batch in the pending entry. The batch's writes get a new entry number, so that
-    /// the effects before them can be proposed without the batch.
-    pub(super) fn front(&mut self) -> Front {
-        let extent = Extent {
-            effects: self.effects.mark(),
-            keys: self.written.keys.len(),
-            events: self.written.events.len(),
-            told: self.written.told.len(),
-        };
-        let front = Front { eid: self.eid, extent, is_empty: self.effects.is_empty() };
-        self.eid += u64::from(!front.is_empty);
-        front
-    }
-
-    pub(super) fn suspend(&mut self, incoming: Incoming, mut batch: execute::Suspended, front: &Front) {
+    /// Suspends a batch, and proposes the effects collected before it as an entry of their own.
+    pub(super) fn suspend(&mut self, incoming: Incoming, mut batch: SuspendedBatch, start: &BatchStart) {
         if let Role::Serving(leader) = self.role
-            && !front.is_empty
+            && start.follows_effects
         {
-            let mut effects = self.effects.split(&front.extent.effects);
-            let written = self.written.split(&front.extent);
-            self.send(leader, front.eid, &mut effects, written);
-            batch.shift(&front.extent);
+            let header = self.next_header(leader);
+            self.proposals.push(self.pending.seal_before(start, &header), &self.raft, leader);
+            batch.shift(&start.extent);
         }
-        let (sinks, tell_at) = (Vec::new(), Instant::now() + TELL_AFTER);
-        self.suspended = Some(Suspended { incoming, batch, sinks, tell_at, lost_readers: false });
+        let (sinks, notify_at) = (Vec::new(), Instant::now() + NOTIFY_AFTER);
+        self.suspended = Some(Suspended { incoming, batch, sinks, notify_at, lost_tracking: false });
     }
 
     /// Runs the next time slice of the suspended batch.
-    pub(super) async fn go_on(&mut self) {
+    pub(super) async fn resume(&mut self) {
         let Some(mut suspended) = self.suspended.take() else { return };
         if suspended.batch.script().is_some() {
             self.answer_urgent(&suspended);
-            self.tell_running(&mut suspended);
+            self.notify_running(&mut suspended);
         }
-        let Suspended { incoming, batch, sinks, tell_at, lost_readers } = suspended;
+        let Suspended { incoming, batch, sinks, notify_at, lost_tracking } = suspended;
         let is_function = batch.script().is_some_and(|script| script.is_function);
         let shared = self.shared.clone();
-        let mut executed = self.execute(&shared.state.lock(), &incoming, Some(batch));
+        let mut executed = self.execution(&shared.state.lock(), &incoming).resume(batch);
         if let Executed::Suspended(batch) = executed {
-            self.suspended = Some(Suspended { incoming, batch: *batch, sinks, tell_at, lost_readers });
+            self.suspended = Some(Suspended { incoming, batch: *batch, sinks, notify_at, lost_tracking });
             return;
         }
         if let Executed::Done { reads, .. } = &mut executed
-            && lost_readers
+            && lost_tracking
         {
             *reads = None;
         }
         let over = RunningScript { group: shared.group, function: is_function, over: true, ran_ms: 0 };
-        sinks.iter().for_each(|sink| sink.tell(over));
+        sinks.iter().for_each(|sink| sink.push_running(over));
         // The lease may have expired while the batch was suspended.
         if incoming.batch.seq == 0 && !self.leads_now().await {
             return incoming.refuse(Refusal::NotLeader, 0, 0);
         }
-        self.conclude(&shared.state.lock(), incoming, executed);
-        self.tell_what_reads_did();
+        self.finish_batch(&shared.state.lock(), incoming, executed);
+        self.send_read_notifications();
     }
 
     /// Answers the queued SCRIPT KILL, FUNCTION KILL and FUNCTION STATS commands while a script is running.
@@ -154,27 +141,27 @@ impl Evaluator {
         let urgent: VecDeque<Incoming>;
         (urgent, self.backlog) = self.backlog.drain(..).partition(Incoming::is_urgent);
         let incoming = urgent.into_iter().chain(self.shared.inbox.take_urgent());
-        incoming.for_each(|incoming| suspended.answer(&incoming, &self.clients.scripts));
+        incoming.for_each(|incoming| suspended.answer(&incoming, self.executor.scripts()));
     }
 
-    fn tell_running(&self, suspended: &mut Suspended) {
+    fn notify_running(&self, suspended: &mut Suspended) {
         let now = Instant::now();
-        if now < suspended.tell_at {
+        if now < suspended.notify_at {
             return;
         }
-        suspended.tell_at = now + TELL_EVERY;
+        suspended.notify_at = now + NOTIFY_EVERY;
         let sinks = &mut suspended.sinks;
         sinks.retain(|sink| !sink.is_closed());
         add_sink(sinks, &suspended.incoming.sink);
         self.backlog.iter().for_each(|incoming| add_sink(sinks, &incoming.sink));
         self.shared.inbox.add_sinks(sinks);
-        suspended.tell(self.shared.group, false);
+        suspended.notify(self.shared.group, false);
     }
 
     /// Discards the suspended batch and refuses it. None of its effects were proposed.
     pub(super) fn drop_suspended(&mut self, leader_hint: u64) {
         if let Some(suspended) = self.suspended.take() {
-            suspended.tell(self.shared.group, true);
+            suspended.notify(self.shared.group, true);
             suspended.incoming.refuse(Refusal::NotLeader, leader_hint, 0);
         }
     }

@@ -11,33 +11,41 @@
 use proto::v1::Refusal;
 use tokio::time::Instant;
 
-use super::{Evaluator, past::Past};
-use crate::group::effects::FORMAT_SETTING_TIME;
+use super::{Evaluator, idle_sessions::IdleSessions};
+use crate::group::store::effects::FORMAT_SETTING_TIME;
 
 /// The most milliseconds by which group time may be ahead of the clock before it counts as wrong. Two clocks
 /// that both agree with the majority can be almost this far apart.
 const AHEAD_MAX_MS: u64 = 4_000;
 
-pub(super) struct Time {
-    /// The group time, in milliseconds, at the instant `at`.
-    ms: u64,
-    at: Instant,
+/// The leader's group time.
+pub(super) struct GroupTime {
+    /// The group time of the current evaluation, in milliseconds.
+    now_ms: u64,
+    /// The group time, in milliseconds, at the instant `base_at`, from which it runs on while the clock is
+    /// behind.
+    base_ms: u64,
+    base_at: Instant,
 }
 
-impl Time {
+impl GroupTime {
     pub fn new(ms: u64, at: Instant) -> Self {
-        Self { ms, at }
+        Self { now_ms: ms, base_ms: ms, base_at: at }
     }
 
-    /// Returns the current group time: the clock's time, or a later one while the clock is behind.
-    pub fn now_ms(&mut self, clock_ms: u64, now: Instant) -> u64 {
-        let passed_ms = now.saturating_duration_since(self.at).as_millis() as u64;
-        let slow_ms = self.ms + passed_ms - passed_ms / 10;
-        if clock_ms <= slow_ms {
-            return slow_ms;
+    /// Returns the group time, in milliseconds, as of the last advance.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Advances group time and returns it: the clock's time, or a later one while the clock is behind.
+    fn advance(&mut self, clock_ms: u64, now: Instant) -> u64 {
+        let passed_ms = now.saturating_duration_since(self.base_at).as_millis() as u64;
+        self.now_ms = self.base_ms + passed_ms - passed_ms / 10;
+        if clock_ms > self.now_ms {
+            *self = Self::new(clock_ms, now);
         }
-        *self = Self::new(clock_ms, now);
-        clock_ms
+        self.now_ms
     }
 }
 
@@ -45,9 +53,9 @@ impl Evaluator {
     /// Advances group time from the clock. Called only between two evaluations.
     pub(super) fn advance_time(&mut self) {
         let (shared, now) = (&self.shared, Instant::now());
-        let clock_ms = shared.clock.now_ms().saturating_add_signed(shared.vitals.clock_correction_ms());
-        self.time_ms = self.time.now_ms(clock_ms, now);
-        let ahead_ms = self.time_ms - clock_ms;
+        let clock_ms =
+            shared.node.clock.now_ms().saturating_add_signed(shared.node.vitals.clock_correction_ms());
+        let ahead_ms = self.time.advance(clock_ms, now) - clock_ms;
         if ahead_ms > AHEAD_MAX_MS && self.format() >= FORMAT_SETTING_TIME {
             tracing::warn!(
                 group = shared.group,
@@ -64,14 +72,15 @@ impl Evaluator {
     /// deletes only a limited number of keys. The alternative would be to expire all other keys early. Client
     /// caches are therefore invalidated, and blocked commands are refused so that they are retried.
     fn set_time_back(&mut self, ms: u64, now: Instant) {
-        (self.time_ms, self.time) = (ms, Time::new(ms, now));
-        self.effects.set_time();
-        self.clients.tracking.forget_all(&mut self.written.told);
-        self.written.changed.flushed |= self.shared.events.broadcasts();
-        self.clients.waiters.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
+        self.time = GroupTime::new(ms, now);
+        self.pending.effects().set_time();
+        let notifications = self.pending.notifications();
+        self.observers.tracking.invalidate_all(&mut notifications.invalidations);
+        notifications.changed.flushed |= self.shared.node.events.broadcasts();
+        self.observers.blocked.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
         // Reset the idle times of sessions and keys, which were recorded in the wrong group time.
-        self.past = Past::new(self.shared.session_idle);
-        self.overlay.forget_uses();
+        self.idle_sessions = IdleSessions::new(self.shared.settings.session_idle);
+        self.pending.reset_access_times();
     }
 }
 
@@ -82,20 +91,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_is_set_back_is_waited_for_without_standing_still() {
+    fn group_time_slows_down_until_a_clock_that_was_set_back_catches_up() {
         const AHEAD: u64 = 1_800;
         let begin = Instant::now();
-        let (mut time, mut last) = (Time::new(0, begin), 0);
+        let (mut time, mut last) = (GroupTime::new(0, begin), 0);
         // The clock is ahead at first and then correct; it is read every 7 ms.
-        for passed in (0..4_000).map(|look| 7 * look) {
+        for passed in (0..4_000).map(|step| 7 * step) {
             let clock = 1_000_000 + passed + if passed < 3_500 { AHEAD } else { 0 };
-            let now = time.now_ms(clock, begin + Duration::from_millis(passed));
+            let now = time.advance(clock, begin + Duration::from_millis(passed));
             assert!(now >= last && now >= clock, "{last}, then {now} where the clock says {clock}");
             last = now;
             let ahead = (AHEAD + 350).saturating_sub(passed / 10).min(AHEAD);
             let expected = if passed < 3_500 { clock } else { clock + ahead };
             assert!(now.abs_diff(expected) < 20, "{now} instead of {expected}");
         }
-        assert_eq!(last, 1_000_000 + 7 * 3_999, "they have met");
+        assert_eq!(last, 1_000_000 + 7 * 3_999, "the clock has caught up");
     }
 }

@@ -6,7 +6,7 @@ use raft_rocks::{LogStore, Peers, Raft};
 use tokio_util::sync::CancellationToken;
 
 use super::ReplicaConfig;
-use crate::group::{Room, StateMachine};
+use crate::group::{machine::StateMachine, shared::DiskSpace};
 
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
 /// The most log that a node keeps, as a multiple of `checkpoint_log_bytes`, even if a lagging follower needs
@@ -23,13 +23,13 @@ pub(super) struct Checkpoints {
     peers: Peers,
     group: u64,
     log_bytes: u64,
-    room: Arc<Room>,
+    disk_space: Arc<DiskSpace>,
 }
 
 impl Checkpoints {
     pub fn new(config: &ReplicaConfig, group: u64, machine: StateMachine, raft: Raft<StateMachine>) -> Self {
-        let (log, peers, room) = (config.log.clone(), config.peers.clone(), config.room.clone());
-        Self { machine, raft, log, peers, group, log_bytes: config.options.checkpoint_log_bytes, room }
+        let (log, peers, disk_space) = (config.log.clone(), config.peers.clone(), config.disk_space.clone());
+        Self { machine, raft, log, peers, group, log_bytes: config.options.checkpoint_log_bytes, disk_space }
     }
 
     pub async fn run(self, stop: CancellationToken) {
@@ -44,13 +44,13 @@ impl Checkpoints {
                 _ = tick.tick() => {}
             }
             let written = self.log.group_written_bytes(self.group);
-            let in_the_way = self.in_the_way();
+            let too_old = self.too_old();
             let is_due = written.saturating_sub(covered) >= self.log_bytes
-                || in_the_way.is_some_and(|index| index > self.machine.durable_index());
-            if !is_due && in_the_way.is_none() {
+                || too_old.is_some_and(|index| index > self.machine.durable_index());
+            if !is_due && too_old.is_none() {
                 continue;
             }
-            match self.purge(is_due, in_the_way).await {
+            match self.purge(is_due, too_old).await {
                 Ok(()) if is_due => covered = written,
                 Ok(()) => {}
                 Err(error) => tracing::error!(group = self.group, %error, "checkpoint failed"),
@@ -64,25 +64,25 @@ impl Checkpoints {
     }
 
     /// Returns the index of the group's last entry that is too old to keep, even for a lagging follower.
-    fn in_the_way(&self) -> Option<u64> {
-        let kept = if self.room.is_used_up() { 0 } else { LOG_KEPT * self.log_bytes };
+    fn too_old(&self) -> Option<u64> {
+        let kept = if self.disk_space.is_used_up() { 0 } else { LOG_KEPT * self.log_bytes };
         self.log.last_before(self.group, kept)
     }
 
     /// Lets Raft purge the durable entries, except those that it keeps for followers; entries up to
-    /// `in_the_way` are purged regardless. Entries that become durable in this call are purged at the next
+    /// `too_old` are purged regardless. Entries that become durable in this call are purged at the next
     /// tick.
-    async fn purge(&self, with_checkpoint: bool, in_the_way: Option<u64>) -> anyhow::Result<()> {
+    async fn purge(&self, with_checkpoint: bool, too_old: Option<u64>) -> anyhow::Result<()> {
         // Purge before triggering a snapshot, because a snapshot resets the purge limit to
         // `log_keep_entries`.
-        if let Some(index) = in_the_way {
+        if let Some(index) = too_old {
             raft_rocks::purge_log(&self.raft, &self.peers, self.group, index).await?;
         }
         if with_checkpoint {
             self.machine.checkpoint().await?;
         }
         let known = raft_rocks::metrics(&self.raft).snapshot.map_or(0, |last| last.index);
-        if with_checkpoint || in_the_way.is_some_and(|index| index > known) {
+        if with_checkpoint || too_old.is_some_and(|index| index > known) {
             self.raft.trigger().snapshot().await?;
         }
         Ok(())

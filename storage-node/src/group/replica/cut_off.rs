@@ -18,27 +18,47 @@ use crate::group::Desired;
 
 const FILE: &str = "CUT_OFF";
 
+/// The phase of a replica's recovery.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Recovery {
+    /// The replica was not recovered, or the recovery is complete. There is no file.
+    None,
+    /// The replica continues alone, and meta has not been reached since. The file holds 0.
+    AwaitingMeta,
+    /// Every other replica with an id below this one is cut off.
+    Below(NodeId),
+}
+
+impl Recovery {
+    /// Returns the phase that a number in the file stands for.
+    fn from_stored(below: NodeId) -> Self {
+        if below == 0 { Self::AwaitingMeta } else { Self::Below(below) }
+    }
+}
+
 /// The persistent record of which former members a recovery has cut off from this replica's group.
 pub struct CutOff {
     path: PathBuf,
     own: NodeId,
-    /// The id below which other replicas are cut off, as in the file; `None` if there is no file.
-    below: Mutex<Option<NodeId>>,
+    /// The contents of the file.
+    recovery: Mutex<Recovery>,
 }
 
 impl CutOff {
     /// Loads the record of the replica `own` from its group's directory `dir`.
     pub fn load(dir: &Path, own: NodeId) -> io::Result<Self> {
         let path = dir.join(FILE);
-        let below = match fs::read_to_string(&path) {
+        let recovery = match fs::read_to_string(&path) {
             Ok(text) => {
                 let number = text.trim().parse();
-                Some(number.map_err(|_| io::Error::other(format!("{}: not a number", path.display())))?)
+                Recovery::from_stored(
+                    number.map_err(|_| io::Error::other(format!("{}: not a number", path.display())))?,
+                )
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Recovery::None,
             Err(error) => return Err(error),
         };
-        Ok(Self { path, own, below: Mutex::new(below) })
+        Ok(Self { path, own, recovery: Mutex::new(recovery) })
     }
 
     /// Records that the replica is about to continue alone.
@@ -49,18 +69,18 @@ impl CutOff {
     /// Returns true if this replica was recovered and the members that were cut off have not been replaced
     /// yet.
     pub fn is_remembered(&self) -> bool {
-        self.below.lock().is_some()
+        *self.recovery.lock() != Recovery::None
     }
 
     /// Stores meta's next replica id as the boundary, unless a boundary is already stored or there was no
     /// recovery.
     pub fn learn(&self, next_id: NodeId) -> io::Result<()> {
-        let is_new = *self.below.lock() == Some(0);
+        let is_new = *self.recovery.lock() == Recovery::AwaitingMeta;
         if is_new { self.write(next_id) } else { Ok(()) }
     }
 
     pub fn contains(&self, replica: NodeId) -> bool {
-        replica != self.own && self.below.lock().is_some_and(|below| replica < below)
+        replica != self.own && matches!(*self.recovery.lock(), Recovery::Below(below) if replica < below)
     }
 
     /// Returns true if the leader no longer needs the record: either meta has replaced all members that were
@@ -73,17 +93,17 @@ impl CutOff {
     }
 
     pub fn forget(&self) -> io::Result<()> {
-        let mut below = self.below.lock();
-        if below.is_some() {
+        let mut recovery = self.recovery.lock();
+        if *recovery != Recovery::None {
             fs::remove_file(&self.path)?;
-            *below = None;
+            *recovery = Recovery::None;
         }
         Ok(())
     }
 
     fn write(&self, below: NodeId) -> io::Result<()> {
         files::replace(&self.path, files::DEFAULT_MODE, format!("{below}\n").as_bytes())?;
-        *self.below.lock() = Some(below);
+        *self.recovery.lock() = Recovery::from_stored(below);
         Ok(())
     }
 }
@@ -107,19 +127,19 @@ mod tests {
     }
 
     #[test]
-    fn former_members_are_told_from_new_ones_until_they_are_replaced() {
+    fn former_members_are_cut_off_until_they_are_replaced() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let open = || CutOff::load(dir.path(), 5).expect("loaded");
         assert!(!open().is_remembered() && !open().contains(4));
         open().begin().expect("written");
-        assert!(open().is_remembered() && !open().contains(4), "nobody knows yet who is new");
+        assert!(open().is_remembered() && !open().contains(4), "the boundary is not known yet");
         open().learn(8).expect("written");
         open().learn(20).expect("nothing to do");
         let cut_off = open();
         assert_eq!([4, 5, 7, 8].map(|id| cut_off.contains(id)), [true, false, true, false]);
 
         let alone = members(&[5]);
-        assert!(!cut_off.is_over(&alone, &Desired::default()), "meta has not been heard");
+        assert!(!cut_off.is_over(&alone, &Desired::default()), "meta has not been reached");
         assert!(!cut_off.is_over(&alone, &desired(&[5], &[4, 7])));
         assert!(!cut_off.is_over(&alone, &desired(&[5, 8, 9], &[])), "the new ones are not there yet");
         assert!(cut_off.is_over(&members(&[5, 8, 9]), &desired(&[5, 8, 9], &[])));

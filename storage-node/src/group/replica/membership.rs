@@ -1,16 +1,13 @@
 //! Membership changes: the leader moves its group's members towards those that meta wants, one step at a
 //! time.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft_rocks::{
     ChangeMembers, Member, Membership, NodeId, Precondition, RaftMetrics, StoredMembership, TypeConfig,
 };
 
-use super::{HAND_OVER_PATIENCE, LAG_MAX, Replica};
+use super::{HAND_OVER_TIMEOUT, LAG_MAX, Replica};
 use crate::group::Desired;
 
 /// The next membership change that a leader makes.
@@ -42,11 +39,11 @@ fn next_step(
         return Some(Step::Add(new));
     }
     let wanted: BTreeSet<NodeId> = desired.members.iter().map(|(id, _)| *id).collect();
-    let given_up = known.difference(&wanted).filter(|id| !voting.contains(id));
-    let given_up: BTreeSet<NodeId> = given_up.copied().collect();
+    let unwanted = known.difference(&wanted).filter(|id| !voting.contains(id));
+    let unwanted: BTreeSet<NodeId> = unwanted.copied().collect();
     let is_joint = members.get_joint_config().len() > 1;
-    if !given_up.is_empty() && !is_joint {
-        return Some(Step::Remove(given_up));
+    if !unwanted.is_empty() && !is_joint {
+        return Some(Step::Remove(unwanted));
     }
     let mut voters = desired.voters(&voting);
     if !voters.iter().all(|id| voting.contains(id) || has_caught_up(*id)) {
@@ -69,7 +66,7 @@ impl Replica {
     /// undo its predecessor's changes.
     pub async fn drive_membership(&self) -> anyhow::Result<()> {
         let Ok(_one) = self.changing.try_lock() else { return Ok(()) };
-        let desired = self.shared.desired.load_full();
+        let desired = self.shared.meta.desired_owned();
         let (version, present) = {
             let applied = &self.shared.state.lock().applied;
             (applied.slots_version, applied.membership.clone())
@@ -125,8 +122,9 @@ impl Replica {
     /// Transfers leadership to a replica for which `may_lead` returns true, if this one leads.
     pub async fn hand_over_if(&self, may_lead: impl Fn(&Member) -> bool) {
         let term = raft_rocks::metrics(&self.raft).current_term;
-        let leaving = || self.shared.left_term.store(term, Ordering::Relaxed);
-        raft_rocks::hand_over(&self.raft, self.shared.lease, HAND_OVER_PATIENCE, leaving, may_lead).await;
+        let leaving = || self.shared.status.hand_over(term);
+        raft_rocks::hand_over(&self.raft, self.shared.settings.lease, HAND_OVER_TIMEOUT, leaving, may_lead)
+            .await;
     }
 
     /// Returns true if Raft considers this replica the leader of its group.
@@ -201,7 +199,10 @@ mod tests {
         assert_eq!(steps(alone.clone(), &desired(&[1, 2], 3)), ["Add"]);
         assert_eq!(steps(members(&[&[1]], &[2]), &desired(&[1, 2, 3], 3)), ["Add", "Vote"]);
         assert_eq!(steps(alone, &desired(&[1, 2], 2)), ["Add", "Vote"], "two copies are wanted");
-        assert!(desired(&[1, 2], 3).is_settled(&members(&[&[1, 2]], &[])), "nobody loses a vote by that");
+        assert!(
+            desired(&[1, 2], 3).is_settled(&members(&[&[1, 2]], &[])),
+            "existing voters keep their votes"
+        );
     }
 
     #[test]
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn who_lags_gets_no_vote_and_holds_up_the_others() {
+    fn a_lagging_learner_delays_the_change_of_voters() {
         let present = members(&[&[1]], &[2, 3]);
         assert_eq!(next_step(1, &present, &desired(&[1, 2, 3], 3), |id| id == 2), None);
     }
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_changes_while_meta_has_not_said_who_is_wanted() {
+    fn nothing_changes_while_the_desired_members_are_unknown() {
         assert!(desired(&[], 3).is_settled(&members(&[&[1, 2]], &[3])));
     }
 }

@@ -11,7 +11,7 @@ use topology::Slot;
 
 use super::{checkpoints::LOG_KEPT, *};
 use crate::{
-    group::{Incoming, ReplyQueue, effects::EffectsBuilder},
+    group::{EffectsBuilder, Incoming, ReplyQueue},
     node::{TestSwitches, replica_config},
 };
 
@@ -53,7 +53,7 @@ async fn write(replica: &Replica, key: u64) {
 }
 
 #[tokio::test]
-async fn a_quiet_group_does_not_keep_what_others_write() {
+async fn an_idle_group_does_not_keep_the_shared_log_from_being_purged() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let config = config(dir.path());
     let (quiet, busy) = (alone(&config, 1).await, alone(&config, 2).await);
@@ -68,7 +68,7 @@ async fn a_quiet_group_does_not_keep_what_others_write() {
     };
     tokio::time::timeout(WAIT, freed).await.expect("old segments are freed");
     // On a nearly full disk, the replicas purge as much of the log as possible.
-    config.room.set(0);
+    config.disk_space.set(0);
     let freed = async {
         while config.log.usage().segments > 1 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -78,7 +78,7 @@ async fn a_quiet_group_does_not_keep_what_others_write() {
 }
 
 #[tokio::test]
-async fn a_replica_whose_database_takes_nothing_more_ends() {
+async fn a_replica_stops_when_its_database_keeps_refusing_writes() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let replica = alone(&config(dir.path()), 1).await;
     write(&replica, 0).await;
@@ -113,7 +113,7 @@ async fn purgeable(machine: &mut StateMachine) -> Option<LogId> {
 }
 
 #[tokio::test]
-async fn the_log_is_kept_from_where_a_snapshot_under_way_begins() {
+async fn the_log_is_kept_after_a_snapshot_that_is_being_sent() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let replica = Replica::start(&config(dir.path()), 1, 1).await.expect("started");
     let mut machine = replica.machine.clone();
@@ -133,7 +133,7 @@ async fn the_log_is_kept_from_where_a_snapshot_under_way_begins() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_taken_when_it_is_asked_for() {
+async fn a_snapshot_is_frozen_when_its_data_is_read() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let config = config(dir.path());
     let sender = Replica::start(&config, 1, 1).await.expect("started");
@@ -155,7 +155,7 @@ async fn a_snapshot_is_taken_when_it_is_asked_for() {
 }
 
 #[tokio::test]
-async fn a_replica_that_failed_refuses_what_still_comes() {
+async fn a_failed_replica_refuses_further_batches() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let replica = alone(&config(dir.path()), 1).await;
     replica.raft.shutdown().await.expect("stopped");

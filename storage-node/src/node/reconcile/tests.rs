@@ -9,7 +9,7 @@ use topology::Command;
 use super::*;
 use crate::{
     Blocking, Options, TestSwitches,
-    group::effects::EffectsBuilder,
+    group::EffectsBuilder,
     node::{replica_config, running::start_known_replicas},
 };
 
@@ -122,7 +122,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
         replica.raft().client_write(Payload(effects.finish(term, 0))).await.expect("written");
     }
     // A nearly full disk makes the replica purge as much of its log as it can.
-    config.room.set(0);
+    config.disk_space.set(0);
     let freed = async {
         while config.log.usage().segments > 1 {
             tokio::time::sleep(Duration::from_millis(5)).await;

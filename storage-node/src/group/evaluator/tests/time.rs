@@ -53,7 +53,7 @@ async fn a_clock_that_was_an_hour_ahead_leaves_nothing_that_expires_early() {
 }
 
 #[tokio::test]
-async fn who_went_by_the_wrong_time_is_told_to_ask_again() {
+async fn setting_time_back_invalidates_caches_and_refuses_blocked_commands() {
     let leader = Leader::start().await;
     let right_ms = leader.clock.0.fetch_add(HOUR_MS, Ordering::Relaxed);
     let reader = leader.send(0, 0, &[(Id::Get, FLAG_TRACKED, &["k"])]);

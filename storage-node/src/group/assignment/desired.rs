@@ -1,0 +1,111 @@
+//! The configuration that meta wants a group to have, and the link through which a replica receives it and
+//! reports back.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
+use raft_rocks::{Member, Membership, NodeId};
+use tokio::sync::{Notify, futures::Notified};
+use topology::{Classes, Group, Namespaces, ReplicaId, SlotSet, namespace::Found};
+
+use super::libraries::AssignedLibraries;
+
+/// The configuration that meta wants the group to have, as this node last received it.
+#[derive(Debug, Default)]
+pub struct Desired {
+    pub version: u64,
+    /// The format number in which the cluster writes logs and state.
+    pub format: u32,
+    pub slots: SlotSet,
+    /// The group's replicas, in meta's order. Empty if the node of any replica is unknown.
+    pub members: Vec<(NodeId, Member)>,
+    /// The number of replicas that the group should have once there are enough nodes.
+    pub replication: usize,
+    /// Further replicas that meta still lists, but that `miraft recover` has excluded from the group for
+    /// good.
+    pub cut_off: Vec<NodeId>,
+    pub libraries: Arc<AssignedLibraries>,
+    /// The classes of keyspace events to publish.
+    pub notifications: Classes,
+    pub namespaces: Namespaces,
+}
+
+impl Desired {
+    /// Returns the replicas that should be voters, given the current voters.
+    pub fn voters(&self, voting: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let replicas: Vec<ReplicaId> = self.members.iter().map(|(id, _)| ReplicaId(*id)).collect();
+        let voting = voting.iter().copied().map(ReplicaId).collect();
+        let voters = Group::voters(&replicas, self.replication, &voting);
+        voters.into_iter().map(|id| id.0).collect()
+    }
+
+    /// Returns true if the Raft membership matches the desired one, or if the desired one is not known yet.
+    pub fn is_settled(&self, members: &Membership) -> bool {
+        let [voting] = &members.get_joint_config()[..] else { return self.members.is_empty() };
+        let wanted: BTreeSet<NodeId> = self.members.iter().map(|(id, _)| *id).collect();
+        wanted.is_empty() || members.nodes().map(|(id, _)| id).eq(&wanted) && *voting == self.voters(voting)
+    }
+}
+
+/// The latest configuration that a replica has received from meta, and the results that it reports back.
+pub struct MetaLink {
+    desired: ArcSwap<Desired>,
+    /// Notified whenever the leader should check `desired` again.
+    changed: Notify,
+    /// The result of the leader's last search for keys that conflict with a changing namespace rule.
+    conflicts: Mutex<Found>,
+    /// Notified when the replica has something new to report to meta.
+    report: Arc<Notify>,
+}
+
+impl MetaLink {
+    pub fn new(report: Arc<Notify>) -> Self {
+        Self { desired: ArcSwap::default(), changed: Notify::new(), conflicts: Mutex::default(), report }
+    }
+
+    /// Returns the desired configuration, for brief use.
+    pub fn desired(&self) -> Guard<Arc<Desired>> {
+        self.desired.load()
+    }
+
+    /// Returns the desired configuration, for use across an await.
+    pub fn desired_owned(&self) -> Arc<Desired> {
+        self.desired.load_full()
+    }
+
+    pub fn set_desired(&self, desired: Desired) {
+        self.desired.store(Arc::new(desired));
+        self.changed.notify_one();
+    }
+
+    /// Waits until the desired configuration changes, or the search for conflicts should continue.
+    pub fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    /// Wakes the evaluator, once it has done its other work, to continue the search for conflicts.
+    pub(super) fn schedule_search(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Returns the result of the last completed search for keys that conflict with a namespace rule.
+    pub fn conflicts(&self) -> Found {
+        self.conflicts.lock().clone()
+    }
+
+    /// Returns the topology version of the newest namespace rule whose conflicts are known.
+    pub(super) fn searched_version(&self) -> u64 {
+        self.conflicts.lock().version.0
+    }
+
+    pub(super) fn report_conflicts(&self, found: Found) {
+        *self.conflicts.lock() = found;
+        self.request_report();
+    }
+
+    /// Makes the node report to meta without waiting for its next heartbeat.
+    pub fn request_report(&self) {
+        self.report.notify_one();
+    }
+}

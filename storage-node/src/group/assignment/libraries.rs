@@ -1,0 +1,68 @@
+//! The function libraries in the replicated state of a group. Meta keeps them for the whole cluster, and each
+//! group copies them into its log, so that FCALL sees the libraries of one point in that log.
+//!
+//! ```text
+//! FF 05 00  →  version:u64be
+//! FF 05 01  →  ( length:varint library )*          libraries as `scripting::Library` encodes them
+//! ```
+
+use bytes::Bytes;
+use commands::wire;
+use datatypes::kv::{Kv, KvMut, StoreError};
+
+use crate::group::store::state::GroupState;
+
+/// The function libraries that meta has assigned to all groups.
+#[derive(Debug, Default)]
+pub struct AssignedLibraries {
+    /// The version of the libraries; 0 until meta has sent any.
+    pub version: u64,
+    /// The libraries, encoded as groups store them.
+    pub encoded: Bytes,
+}
+
+impl AssignedLibraries {
+    pub fn new<'a>(version: u64, libraries: impl IntoIterator<Item = &'a [u8]>) -> Self {
+        let mut encoded = Vec::new();
+        libraries.into_iter().for_each(|library| wire::put_bytes(&mut encoded, library));
+        Self { version, encoded: encoded.into() }
+    }
+}
+
+const VERSION_KEY: [u8; 3] = [0xFF, 0x05, 0x00];
+const LIBRARIES_KEY: [u8; 3] = [0xFF, 0x05, 0x01];
+
+/// Writes the libraries from meta into the state if they are newer than the stored ones. Returns true if it
+/// wrote them.
+pub fn adopt(view: &mut dyn KvMut, assigned: &AssignedLibraries) -> Result<bool, StoreError> {
+    if assigned.version <= version(view.as_kv())? {
+        return Ok(false);
+    }
+    let number = Bytes::copy_from_slice(&assigned.version.to_be_bytes());
+    view.put(Bytes::from_static(&VERSION_KEY), number);
+    view.put(Bytes::from_static(&LIBRARIES_KEY), assigned.encoded.clone());
+    Ok(true)
+}
+
+/// Returns the version of the libraries in the applied state, or 0 if it cannot be read.
+pub fn applied_version(state: &GroupState) -> u64 {
+    let stored = state.get(&VERSION_KEY).unwrap_or_else(|_| {
+        state.note_disk_failure();
+        None
+    });
+    stored.map_or(0, number)
+}
+
+/// Returns the encoded libraries in `view`.
+pub fn encoded(view: &mut dyn Kv) -> Result<Bytes, StoreError> {
+    Ok(view.get(&LIBRARIES_KEY)?.unwrap_or_default())
+}
+
+/// Returns the version of the libraries in `view`; 0 if there are none.
+pub fn version(view: &mut dyn Kv) -> Result<u64, StoreError> {
+    Ok(view.get(&VERSION_KEY)?.map_or(0, number))
+}
+
+fn number(stored: Bytes) -> u64 {
+    stored[..].try_into().map_or(0, u64::from_be_bytes)
+}

@@ -1,0 +1,80 @@
+//! Adopts meta's assignment as leader, and refuses or invalidates whatever relied on the previous one.
+
+use bytes::Bytes;
+use datatypes::key;
+use proto::v1::Refusal;
+
+use super::Evaluator;
+use crate::group::{EntrySeq, assignment::Desired, store::state::GroupState};
+
+impl Evaluator {
+    /// Adds meta's latest libraries, slots and namespace rules to the pending entry. Does nothing while a
+    /// batch is suspended; the next tick tries again.
+    pub(super) fn adopt(&mut self) {
+        if self.suspended.is_some() {
+            return;
+        }
+        let shared = self.shared.clone();
+        let (desired, state) = (shared.meta.desired_owned(), shared.state.lock());
+        // Adopt the libraries first, so that no slot is served without the libraries that were loaded before
+        // it was assigned.
+        match self.assignment.adopt_libraries(&desired.libraries, &state, &mut self.pending) {
+            Ok(true) => {}
+            // The libraries do not fit into the pending entry; the next tick tries again.
+            Ok(false) => return,
+            Err(error) => {
+                tracing::error!(group = shared.group, %error, "cannot store the function libraries; retrying");
+                return;
+            }
+        }
+        if self.assignment.adopt_slots(&desired, &state.applied, &mut self.pending) {
+            // Invalidate all tracked keys, because this group will not see changes in the slots that it
+            // loses.
+            self.observers.tracking.invalidate_all(&mut self.pending.notifications().invalidations);
+            let stays =
+                |head: &Bytes| key::parse_head(head).is_some_and(|at| desired.slots.contains(at.slot));
+            self.reroute_blocked(desired.version, |head| !stays(head));
+        }
+        if self.assignment.adopt_namespaces(&desired, &state.applied, &mut self.pending) {
+            // Refuse commands blocked on names that a rule covers: when served, they would write without
+            // being checked against the rules.
+            let is_covered = |head: &Bytes| {
+                key::parse_head(head).is_some_and(|at| desired.namespaces.of(at.key).is_some())
+            };
+            self.reroute_blocked(desired.version, is_covered);
+        }
+        self.search_conflicts(&desired, &state);
+    }
+
+    /// Refuses the commands that are blocked on an affected key, so that their proxies route them again.
+    fn reroute_blocked(&mut self, topology_version: u64, is_affected: impl Fn(&Bytes) -> bool) {
+        let refusal = self.as_leader(Refusal::WrongGroup);
+        let refusal = |heads: &[Bytes]| heads.iter().any(&is_affected).then_some(refusal);
+        self.observers.blocked.refuse_where(refusal, 0, topology_version);
+    }
+
+    /// Continues the adoption of whatever the entries up to `settled` have applied.
+    pub(super) fn on_assignment_settled(&mut self, settled: EntrySeq) {
+        // Report new libraries at once, because a client's FUNCTION command waits for that.
+        if self.assignment.take_settled_libraries(settled) {
+            self.shared.meta.request_report();
+        }
+        if !self.assignment.has_proposed() {
+            return;
+        }
+        let shared = self.shared.clone();
+        let state = shared.state.lock();
+        if self.assignment.forget_applied(&state.applied) && self.suspended.is_none() {
+            self.search_conflicts(&shared.meta.desired_owned(), &state);
+        }
+    }
+
+    fn search_conflicts(&mut self, desired: &Desired, state: &GroupState) {
+        let (meta, now_ms) = (&self.shared.meta, self.time.now_ms());
+        if let Err(error) = self.assignment.search_conflicts(meta, desired, state, &mut self.pending, now_ms)
+        {
+            let group = self.shared.group;
+            tracing::error!(group, %error, "cannot search for keys that conflict with a namespace rule; retrying");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The path of a batch through the evaluator: from the inbox, through execution, to its reply.
+
+use bytes::Bytes;
+use proto::v1::{Aside, Batch, Refusal};
+use tokio::time::Instant;
+
+use super::{Evaluator, proposals::HeldReply};
+use crate::group::{
+    execution::{Executed, Execution},
+    machine::leader_hint,
+    queues::{Incoming, refused},
+    store::state::GroupState,
+};
+
+/// The size of the pending entry, in bytes, at which the evaluator stops adding batches to it.
+const ENTRY_BYTES_MAX: usize = 4 << 20;
+
+impl Evaluator {
+    /// Returns true if the evaluator is ready to take new batches from the inbox.
+    pub(super) fn takes_batches(&self) -> bool {
+        self.backlog.is_empty() && self.pending.len() < ENTRY_BYTES_MAX && self.may_evaluate()
+    }
+
+    /// Returns true if batches may be evaluated: no batch is suspended, and no entry is queued behind the one
+    /// in flight.
+    pub(super) fn may_evaluate(&self) -> bool {
+        self.suspended.is_none() && !self.proposals.has_queued()
+    }
+
+    /// Returns true if the next batch is partly executed. The node's other tasks run before it continues.
+    fn has_partial_read(&self) -> bool {
+        self.backlog.front().is_some_and(|incoming| incoming.done > 0)
+    }
+
+    /// Returns true if a partly executed read batch can continue now.
+    pub(super) fn can_continue_read(&self) -> bool {
+        self.has_partial_read() && self.pending.len() < ENTRY_BYTES_MAX && self.may_evaluate()
+    }
+
+    /// Takes new batches from the inbox and evaluates as many as the pending entry has space for.
+    pub(super) async fn evaluate_backlog(&mut self) {
+        if self.takes_batches() {
+            self.backlog.extend(self.shared.inbox.take());
+        }
+        if !self.backlog.is_empty() && self.may_evaluate() {
+            self.drain_backlog().await;
+        }
+    }
+
+    /// Refuses all batches of the backlog, because this replica does not lead or cannot prove that it does.
+    pub(super) fn refuse_backlog(&mut self, leader_hint: u64, topology_version: u64) {
+        for incoming in self.backlog.drain(..) {
+            incoming.refuse(Refusal::NotLeader, leader_hint, topology_version);
+        }
+    }
+
+    async fn drain_backlog(&mut self) {
+        if !self.is_serving() {
+            let version = self.shared.state.lock().applied.slots_version;
+            return self.refuse_backlog(leader_hint(&self.raft), version);
+        }
+        // Read the clock before confirming leadership, so that anything a newer leader does happens after
+        // this time.
+        self.advance_time();
+        if !self.may_read().await {
+            return self.refuse_backlog(0, 0);
+        }
+        let shared = self.shared.clone();
+        let state = shared.state.lock();
+        while self.pending.len() < ENTRY_BYTES_MAX && self.suspended.is_none() {
+            let Some(incoming) = self.backlog.pop_front() else { break };
+            self.admit(&state, incoming);
+            if self.has_partial_read() {
+                break;
+            }
+        }
+        self.send_read_notifications();
+    }
+
+    /// Executes an admitted batch for one time slice, and then suspends it or handles its result.
+    pub(super) fn evaluate(&mut self, state: &GroupState, incoming: Incoming) {
+        let start = self.pending.mark_batch();
+        match self.execution(state, &incoming).run() {
+            Executed::Suspended(batch) => self.suspend(incoming, *batch, &start),
+            executed => self.finish_batch(state, incoming, executed),
+        }
+    }
+
+    pub(super) fn execution<'a>(
+        &'a mut self,
+        state: &'a GroupState,
+        incoming: &'a Incoming,
+    ) -> Execution<'a> {
+        let (assignment, time_ms) = (self.assignment.in_force(&state.applied), self.time.now_ms());
+        self.executor.begin(incoming, state, assignment, &mut self.pending, &mut self.observers, time_ms)
+    }
+
+    /// Sends the reply to an executed batch, or holds it back until the entry that it depends on is settled.
+    pub(super) fn finish_batch(&mut self, state: &GroupState, incoming: Incoming, executed: Executed) {
+        let (replies, seen, commands, reads, side_effects, more) = match executed {
+            Executed::Done { replies, seen, commands, reads, side_effects, more } => {
+                let side_effects = (side_effects != Aside::default()).then(|| Box::new(side_effects));
+                (Bytes::from(replies), seen, commands, reads.map(Bytes::from), side_effects, more)
+            }
+            Executed::Blocked(heads) => {
+                // A blocked batch uses up its sequence number only when it is served.
+                self.session_seqs.remove(incoming.batch.session);
+                return self.observers.blocked.block(incoming, heads);
+            }
+            Executed::Refused(refusal) => return self.refuse_admitted(state, &incoming, refusal),
+            Executed::Suspended(_) => unreachable!("a suspended batch is resumed, not finished"),
+        };
+        let Incoming { batch, sink, due, .. } = incoming;
+        // A part of a batch's reply must not overtake the earlier parts.
+        let mut due = seen.max(due);
+        if batch.seq > 0 {
+            self.proposals.count_commands(commands);
+            self.shared.node.commit_delay.arrived(commands, Instant::now());
+            let effects = self.pending.effects();
+            effects.session(batch.session, batch.seq, batch.acked_seq, &replies);
+            batch.finished_sessions.iter().for_each(|&id| effects.drop_session(id));
+            due = self.pending.entry_seq();
+        }
+        if due == self.pending.entry_seq() && self.pending.is_empty() {
+            // The batch read an expired key. Delete expired keys now, so that there is an entry for the reply
+            // to wait for.
+            self.expire(state);
+        }
+        if self.pending.is_empty() {
+            // The batch's writes were rolled back, so its reply need not wait for the pending entry.
+            due = due.min(self.pending.latest_entry());
+        }
+        self.hold_served();
+        let Batch { id, session, seq, .. } = batch;
+        let reply =
+            HeldReply { sink: Some(sink.clone()), id, session, seq, replies, reads, side_effects, more };
+        if more {
+            self.backlog.push_front(Incoming { batch, sink, done: commands, due });
+        }
+        if self.shared.settings.faults.early_reply {
+            return reply.send();
+        }
+        self.proposals.send_after(due, reply);
+    }
+
+    /// Refuses a batch that was admitted but not executed, and frees its sequence number.
+    fn refuse_admitted(&mut self, state: &GroupState, incoming: &Incoming, refusal: Refusal) {
+        let Batch { id, session, seq, .. } = incoming.batch;
+        if seq > 0 {
+            self.session_seqs.set(session, seq - 1);
+            let committed = state.sessions.get(session).map_or(0, |session| session.last_seq);
+            self.session_seqs.forget_if_committed(session, committed);
+        }
+        let version = state.applied.slots_version.max(self.shared.meta.desired().version);
+        let refusal = if seq > 0 { self.as_leader(refusal) } else { refusal };
+        incoming.sink.push(refused(id, refusal, 0, version));
+    }
+
+    /// Holds back the replies to served blocked commands until the pending entry, which served them, is
+    /// settled.
+    pub(super) fn hold_served(&mut self) {
+        for served in self.executor.take_served() {
+            if served.seq > 0 {
+                self.session_seqs.set(served.session, served.seq);
+            }
+            self.proposals.hold(served.into());
+        }
+    }
+}

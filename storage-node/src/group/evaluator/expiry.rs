@@ -1,0 +1,110 @@
+//! Active expiry: the leader deletes expired keys through the log.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+use datatypes::{expiry::Round, kv::Savepoints as _};
+use proto::v1::Batch;
+
+use super::Evaluator;
+use crate::group::{EntrySeq, queues::Incoming, store::state::GroupState, view::Pending};
+
+/// The most expired keys that one entry deletes. An entry that writes more keys may delete as many as it
+/// writes, so that expiry keeps up with any write rate.
+const EXPIRE_PER_ENTRY: usize = 1000;
+
+/// The result of the last search for expired keys, which says when the next search is needed.
+#[derive(Default)]
+pub struct ExpirySchedule {
+    /// The entry that was pending when a search last found no expired key.
+    checked_entry: EntrySeq,
+    /// The group time before which no key expires, unless `checked_entry` or a later entry writes.
+    next_ms: u64,
+    /// The entry that reached the limit of deletions while more keys had expired.
+    overdue: Option<EntrySeq>,
+}
+
+impl ExpirySchedule {
+    /// Returns the milliseconds until the next key expires. Returns `None` if a key may have expired already,
+    /// or something was written since the last search.
+    pub fn quiet_for_ms(&self, pending: &Pending, now_ms: u64) -> Option<u64> {
+        let is_unchanged = pending.is_empty() && self.checked_entry == pending.entry_seq();
+        (is_unchanged && now_ms < self.next_ms).then(|| self.next_ms - now_ms)
+    }
+}
+
+impl Evaluator {
+    /// Continues deleting expired keys in the next entry if the previous entry reached its limit of
+    /// deletions.
+    pub(super) fn expire_overdue(&mut self) {
+        let is_next = self.expiry.overdue.is_some_and(|entry_seq| entry_seq < self.pending.entry_seq());
+        if is_next && self.proposals.is_empty() && self.may_evaluate() {
+            self.expire_keys();
+        }
+    }
+
+    /// Locks the state and adds the deletion of expired keys to the pending entry.
+    pub(super) fn expire_keys(&mut self) {
+        let shared = self.shared.clone();
+        self.expire(&shared.state.lock());
+    }
+
+    /// Adds the deletion of expired keys to the pending entry.
+    pub(super) fn expire(&mut self, state: &GroupState) {
+        self.expiry.overdue = None;
+        let (entry_seq, now_ms) = (self.pending.entry_seq(), self.time.now_ms());
+        if self.expiry.quiet_for_ms(&self.pending, now_ms).is_some() {
+            return;
+        }
+        let before = self.pending.writes();
+        let broadcasts = self.shared.node.events.broadcasts();
+        let is_observed = broadcasts || !self.observers.is_empty();
+        let settings = self.pending.settings();
+        settings.event_classes = self.shared.meta.desired().notifications;
+        settings.observed = is_observed;
+        // Start a new batch, so that the previous batch's replies do not count against the entry's size
+        // limit.
+        self.pending.effects().begin_batch();
+        let mut view = self.pending.view(state);
+        match datatypes::active_expire(&mut view, now_ms, before.max(EXPIRE_PER_ENTRY)) {
+            // The deletions do not fit into this entry; the next entry will take them.
+            _ if view.is_overfull() => {
+                view.discard();
+            }
+            Ok(Round { expired, is_full }) => {
+                self.expiry.overdue = is_full.then_some(entry_seq);
+                self.shared.stats.expired_keys.fetch_add(expired as u64, Ordering::Relaxed);
+                if expired == 0
+                    && self.proposals.is_empty()
+                    && let Ok(next) = datatypes::next_expiry(&mut view)
+                {
+                    (self.expiry.checked_entry, self.expiry.next_ms) = (entry_seq, next.unwrap_or(u64::MAX));
+                }
+                view.commit();
+                if is_observed {
+                    let changes = self.pending.changes_since(before);
+                    self.observers.expired(&changes, broadcasts, self.pending.notifications());
+                    self.retry_blocked(state, changes.heads);
+                }
+            }
+            Err(error) => {
+                tracing::error!(group = self.shared.group, %error, "cannot delete expired keys; retrying");
+                view.discard();
+            }
+        }
+    }
+
+    /// Retries the commands blocked on expired keys, so that XREADGROUP fails when its stream has expired.
+    fn retry_blocked(&mut self, state: &GroupState, expired: Vec<Bytes>) {
+        let has_blocked = |head: &Bytes| self.observers.blocked.is_blocked_on(head);
+        let expired: VecDeque<_> = expired.into_iter().filter(has_blocked).collect();
+        if !expired.is_empty() {
+            let empty_batch = Incoming::new(Batch::default(), Arc::default());
+            self.execution(state, &empty_batch).serve(expired);
+            self.hold_served();
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! The evaluator: the task that executes a group's commands, like a single-threaded Redis, and replicates
+//! their effects through Raft.
+//!
+//! It takes batches in order, executes their commands against the committed state plus the overlay of
+//! uncommitted writes, and collects the effects of all waiting batches into one log entry, the *pending*
+//! entry. An entry that was handed to Raft is *in flight*; it is *settled* once the evaluator knows that it
+//! is applied. Invariants:
+//!
+//! - The evaluator serves only between applying the first entry of its own term and losing leadership.
+//! - An entry is proposed only under the leadership in which it was evaluated.
+//! - A reply is sent only after every write that its command made or read is committed and applied.
+//! - A batch is executed only if it is the next one of its session, counting the batches in flight.
+//! - While a write batch is partly executed, no other batch is executed.
+
+mod admission;
+mod adoption;
+mod batches;
+mod expiry;
+mod idle_sessions;
+mod leadership;
+mod notifications;
+mod proposals;
+mod suspended;
+#[cfg(test)]
+mod tests;
+mod ticks;
+mod time;
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use proto::v1::Refusal;
+use raft_rocks::{CommittedLeaderId, Raft, WatchReceiver as _};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    admission::SessionSeqs,
+    expiry::ExpirySchedule,
+    idle_sessions::IdleSessions,
+    proposals::{Outcome, Proposals},
+    suspended::{Suspended, yield_between_slices},
+    time::GroupTime,
+};
+use super::{
+    assignment::Assignment,
+    execution::Executor,
+    machine::StateMachine,
+    observers::Observers,
+    queues::Incoming,
+    shared::{Phase, Shared},
+    view::{EntryHeader, Pending},
+};
+
+/// The interval of the leader's periodic work.
+const TICK: Duration = Duration::from_millis(100);
+
+/// The leadership phase of this replica.
+enum Role {
+    Follower,
+    /// The replica was elected, but has not applied the first entry of its term yet.
+    CatchingUp(CommittedLeaderId),
+    Serving(CommittedLeaderId),
+}
+
+/// The task that executes the batches of one group while this replica leads. Its state is reset with each
+/// leadership.
+pub struct Evaluator {
+    shared: Arc<Shared>,
+    raft: Raft<StateMachine>,
+    role: Role,
+    /// The newest format that the cluster was known to write when the last entry was proposed.
+    log_format: u32,
+    time: GroupTime,
+    /// The batches that were taken from the inbox and are not evaluated yet.
+    backlog: VecDeque<Incoming>,
+    suspended: Option<Suspended>,
+    session_seqs: SessionSeqs,
+    executor: Executor,
+    pending: Pending,
+    proposals: Proposals,
+    observers: Observers,
+    assignment: Assignment,
+    expiry: ExpirySchedule,
+    idle_sessions: IdleSessions,
+}
+
+impl Evaluator {
+    pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
+        Self {
+            role: Role::Follower,
+            log_format: 0,
+            time: GroupTime::new(0, Instant::now()),
+            backlog: VecDeque::new(),
+            suspended: None,
+            session_seqs: SessionSeqs::default(),
+            executor: Executor::new(shared.clone(), raft.clone()),
+            pending: Pending::default(),
+            proposals: Proposals::default(),
+            observers: Observers::new(shared.node.entropy.next_u64()),
+            assignment: Assignment::default(),
+            expiry: ExpirySchedule::default(),
+            idle_sessions: IdleSessions::new(shared.settings.session_idle),
+            shared,
+            raft,
+        }
+    }
+
+    /// Runs the evaluator until `stop` is cancelled or the group's Raft has shut down.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let mut server = self.raft.server_metrics();
+        let mut tick = std::pin::pin!(tokio::time::sleep(TICK));
+        let mut delay_timer = std::pin::pin!(tokio::time::sleep(TICK));
+        let mut ticks_slowly = false;
+        self.follow_leadership();
+        let _guard = ExitGuard { shared: self.shared.clone(), stop: stop.clone() };
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                // This branch precedes proposal outcomes, so that repeated refusals cannot hide a change of
+                // leader.
+                changed = server.changed() => {
+                    if changed.is_err() {
+                        break;
+                    }
+                    self.follow_leadership();
+                    tick.as_mut().reset(Instant::now() + TICK);
+                }
+                outcome = self.proposals.first_outcome() => self.on_outcome(outcome),
+                () = self.shared.meta.changed() => {
+                    if self.is_serving() {
+                        self.adopt();
+                    }
+                }
+                () = self.shared.applied.notified(), if matches!(self.role, Role::CatchingUp(_)) => {
+                    self.serve_if_caught_up();
+                }
+                () = self.shared.inbox.ready(), if self.takes_batches() => {}
+                () = self.shared.node.commit_delay.opened(delay_timer.as_mut()), if self.has_entry() => {}
+                () = yield_between_slices(), if self.suspended.is_some() || self.can_continue_read() => {}
+                () = &mut tick => {
+                    self.on_tick();
+                    let interval = self.tick_interval();
+                    ticks_slowly = interval > TICK;
+                    tick.as_mut().reset(Instant::now() + interval);
+                }
+            }
+            self.work().await;
+            if ticks_slowly && self.tick_interval() <= TICK {
+                ticks_slowly = false;
+                tick.as_mut().reset(Instant::now() + TICK);
+            }
+        }
+        self.step_down();
+    }
+
+    fn is_serving(&self) -> bool {
+        matches!(self.role, Role::Serving(_))
+    }
+
+    /// Evaluates the waiting batches and proposes the pending entry.
+    async fn work(&mut self) {
+        if self.suspended.is_some() {
+            self.resume().await;
+        }
+        self.evaluate_backlog().await;
+        self.expire_overdue();
+        if self.has_entry() && self.shared.node.commit_delay.is_open(Instant::now()) {
+            // Yield first, so that batches about to arrive join this entry and replies are sent before the
+            // disk gets busy.
+            tokio::task::yield_now().await;
+            self.evaluate_backlog().await;
+            self.propose();
+        }
+        self.shared.set_phase(if self.is_serving() { Phase::Serving } else { Phase::NotServing });
+    }
+
+    /// Returns true if the pending entry has effects and no entry is in flight. With one entry in flight at a
+    /// time, entries grow with the load: batches that arrive meanwhile join the next entry.
+    fn has_entry(&self) -> bool {
+        !self.pending.is_empty() && self.suspended.is_none() && self.proposals.is_empty()
+    }
+
+    /// Proposes the pending entry, if it has effects and no entry is in flight.
+    fn propose(&mut self) {
+        let Role::Serving(leader) = self.role else { return };
+        if self.has_entry() {
+            let header = self.next_header(leader);
+            self.proposals.push(self.pending.seal(&header), &self.raft, leader);
+        }
+    }
+
+    /// Returns the header of the entry that is about to be proposed, and remembers its format.
+    fn next_header(&mut self, leader: CommittedLeaderId) -> EntryHeader {
+        self.log_format = self.format();
+        EntryHeader { term: leader.term, time_ms: self.time.now_ms(), format: self.log_format }
+    }
+
+    /// Returns the newest format that the cluster is known to write.
+    fn format(&self) -> u32 {
+        self.log_format.max(self.shared.meta.desired().format)
+    }
+
+    /// Settles the oldest entry in flight and sends its replies and notifications, or steps down if it
+    /// failed.
+    fn on_outcome(&mut self, outcome: Outcome) {
+        let Some(proposed_at) = outcome else {
+            // Raft may still consider this replica the leader. Only the next tick checks that, so that a
+            // leader whose proposals are refused does not spin.
+            return self.step_down();
+        };
+        let Some(entry) = self.proposals.settle_first() else { return };
+        let entry_seq = entry.entry_seq;
+        self.pending.settle(entry_seq, &entry.written);
+        self.suspended.iter_mut().for_each(|suspended| suspended.settle(entry_seq));
+        self.shared.node.commit_delay.answered(entry.commands, proposed_at, Instant::now());
+        entry.held.iter().for_each(|reply| self.session_seqs.forget_if_committed(reply.session, reply.seq));
+        self.send_settled(entry);
+        self.on_assignment_settled(entry_seq);
+    }
+}
+
+/// A guard that closes the inbox when the evaluator ends. Unless the evaluator was asked to stop, the guard
+/// marks the replica as failed, so that the node restarts it.
+struct ExitGuard {
+    shared: Arc<Shared>,
+    stop: CancellationToken,
+}
+
+impl Drop for ExitGuard {
+    fn drop(&mut self) {
+        self.shared.set_phase(if self.stop.is_cancelled() { Phase::NotServing } else { Phase::Failed });
+        for incoming in self.shared.inbox.close() {
+            incoming.refuse(Refusal::NotLeader, 0, 0);
+        }
+    }
+}

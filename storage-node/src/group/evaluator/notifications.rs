@@ -1,0 +1,66 @@
+//! Sends keyspace events and invalidations of client caches, in the right order with the replies.
+
+use std::mem::take;
+
+use super::{
+    Evaluator,
+    proposals::{HeldReply, InFlight},
+};
+use crate::group::observers::{Notifications, send_invalidations, send_lost_invalidations};
+
+impl Evaluator {
+    /// Sends the notifications and the held replies of an entry that is settled.
+    pub(super) fn send_settled(&self, entry: InFlight) {
+        let (group, hub) = (self.shared.group, &self.shared.node.events);
+        let Notifications { events, invalidations, changed } = entry.written.notifications;
+        if !events.is_empty() {
+            hub.announce(group, &events);
+        }
+        if !changed.is_empty() {
+            hub.announce_changes(group, &changed);
+        }
+        entry.held.into_iter().for_each(HeldReply::send);
+        // Send invalidations after the replies, because some replies contain the values from before the
+        // change.
+        send_invalidations(group, invalidations);
+    }
+
+    /// Sends the keyspace events and invalidations caused by commands that wrote nothing. If an entry is in
+    /// flight they are sent after it, because replies that must precede them may be waiting for that entry.
+    pub(super) fn send_read_notifications(&mut self) {
+        if !self.pending.is_empty() || self.suspended.is_some() {
+            return;
+        }
+        let Notifications { events, invalidations, .. } = self.pending.notifications();
+        if let Some(last) = self.proposals.notifications().next_back() {
+            last.events.append(events);
+            last.invalidations.append(invalidations);
+            return;
+        }
+        if !events.is_empty() {
+            self.shared.node.events.announce(self.shared.group, &take(events));
+        }
+        send_invalidations(self.shared.group, take(invalidations));
+    }
+
+    /// Clears the client tracking table and notifies every stream in it that all its keys may have changed.
+    pub(super) fn stop_tracking(&mut self) {
+        let mut invalidations = take(&mut self.pending.notifications().invalidations);
+        invalidations.extend(self.proposals.notifications().flat_map(|held| held.invalidations.drain(..)));
+        self.observers.tracking.invalidate_all(&mut invalidations);
+        self.suspended.iter_mut().for_each(|suspended| suspended.lose_tracking());
+        send_lost_invalidations(self.shared.group, invalidations.into_iter());
+        if self.shared.node.events.broadcasts() {
+            self.shared.node.events.close(self.shared.group);
+        }
+    }
+
+    /// Invalidates all tracked keys once the lease has been missing for several ticks. A leader that is cut
+    /// off would otherwise never report the changes that a new leader makes.
+    pub(super) fn stop_stale_tracking(&mut self) {
+        let is_stale = self.observers.is_tracking_stale(|| self.role.holds_lease(&self.shared, &self.raft));
+        if is_stale {
+            self.stop_tracking();
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! The entries that are on their way through Raft, and the replies that are held back until those entries are
+//! settled.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use proto::v1::{Aside, BatchReply, Refusal};
+use raft_rocks::{CommittedLeaderId, Payload, Raft};
+use tokio::time::Instant;
+
+use crate::group::{
+    EntrySeq,
+    execution::Served,
+    machine::StateMachine,
+    observers::Notifications,
+    queues::{Incoming, ReplyQueue, refused},
+    view::{SealedEntry, Written},
+};
+
+/// The pause before a proposal is retried that Raft refused because the lease had expired.
+const LEASE_PAUSE: Duration = Duration::from_millis(20);
+
+/// The result of a proposal: the time at which the now applied entry was proposed, or `None` if this replica
+/// cannot know whether the entry will be committed.
+pub type Outcome = Option<Instant>;
+
+/// A reply that is held back until the log entry that it depends on is settled.
+pub struct HeldReply {
+    /// The stream to send the reply to; `None` once the proxy has been asked to retry.
+    pub sink: Option<Arc<ReplyQueue>>,
+    /// The id of the batch on its stream.
+    pub id: u64,
+    pub session: u64,
+    pub seq: u64,
+    pub replies: Bytes,
+    /// The keys read for clients that use CLIENT TRACKING; `None` in the reply to a retried batch.
+    pub reads: Option<Bytes>,
+    pub side_effects: Option<Box<Aside>>,
+    /// True if the replies to further commands of the batch follow.
+    pub more: bool,
+}
+
+impl HeldReply {
+    pub fn send(self) {
+        let Self { id, replies, reads, more, .. } = self;
+        if let Some(sink) = self.sink {
+            let aside = self.side_effects.map(|side_effects| *side_effects);
+            sink.push(BatchReply { id, replies, reads, aside, more, ..BatchReply::default() });
+        }
+    }
+
+    fn refuse(&mut self, refusal: Refusal, leader_hint: u64) {
+        if let Some(sink) = self.sink.take() {
+            sink.push(refused(self.id, refusal, leader_hint, 0));
+        }
+    }
+}
+
+impl From<Served> for HeldReply {
+    fn from(Served { sink, id, session, seq, replies }: Served) -> Self {
+        Self { sink: Some(sink), id, session, seq, replies, reads: None, side_effects: None, more: false }
+    }
+}
+
+/// A log entry that was proposed to Raft, or is queued behind the entry that was.
+pub struct InFlight {
+    /// The entry's sequence number. Its writes are tagged with this number, or with a lower one that is above
+    /// the previous entry's.
+    pub entry_seq: EntrySeq,
+    /// The future that proposes the entry. It is polled only once all earlier entries are settled.
+    proposal: BoxFuture<'static, Outcome>,
+    /// The number of commands in the entry's write batches.
+    pub commands: u64,
+    pub written: Written,
+    pub held: Vec<HeldReply>,
+}
+
+/// The entries in flight, oldest first, and the replies that wait for them or for the pending entry.
+#[derive(Default)]
+pub struct Proposals {
+    in_flight: VecDeque<InFlight>,
+    /// The replies that wait for the pending entry.
+    held: Vec<HeldReply>,
+    /// The number of commands in the pending entry's write batches.
+    commands: u64,
+    /// The sequence number of the last settled entry.
+    settled: EntrySeq,
+}
+
+impl Proposals {
+    /// Returns true if no entry is in flight.
+    pub fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Returns true if an entry is queued behind the one that Raft is working on.
+    pub fn has_queued(&self) -> bool {
+        self.in_flight.len() > 1
+    }
+
+    /// Counts the commands of a write batch towards the pending entry.
+    pub fn count_commands(&mut self, commands: u64) {
+        self.commands += commands;
+    }
+
+    /// Sends a reply once the entry `due` is settled, which may be at once.
+    pub fn send_after(&mut self, due: EntrySeq, reply: HeldReply) {
+        if due <= self.settled {
+            return reply.send();
+        }
+        match self.in_flight.iter_mut().find(|entry| entry.entry_seq >= due) {
+            Some(entry) => entry.held.push(reply),
+            None => self.held.push(reply),
+        }
+    }
+
+    /// Holds a reply back until the pending entry is settled.
+    pub fn hold(&mut self, reply: HeldReply) {
+        self.held.push(reply);
+    }
+
+    /// Queues an entry for proposal, together with the replies that waited for the pending entry.
+    pub fn push(&mut self, entry: SealedEntry, raft: &Raft<StateMachine>, leader: CommittedLeaderId) {
+        self.in_flight.push_back(InFlight {
+            entry_seq: entry.entry_seq,
+            proposal: Box::pin(propose(raft.clone(), Payload(entry.encoded), leader)),
+            commands: std::mem::take(&mut self.commands),
+            written: entry.written,
+            held: std::mem::take(&mut self.held),
+        });
+    }
+
+    /// Proposes the oldest entry in flight and returns the outcome. Never resolves if no entry is in flight.
+    pub async fn first_outcome(&mut self) -> Outcome {
+        match self.in_flight.front_mut() {
+            Some(entry) => entry.proposal.as_mut().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Removes and returns the oldest entry in flight, which Raft has applied.
+    pub fn settle_first(&mut self) -> Option<InFlight> {
+        let entry = self.in_flight.pop_front()?;
+        self.settled = entry.entry_seq;
+        Some(entry)
+    }
+
+    /// Returns the notifications of each entry in flight, oldest first.
+    pub fn notifications(&mut self) -> impl DoubleEndedIterator<Item = &mut Notifications> {
+        self.in_flight.iter_mut().map(|entry| &mut entry.written.notifications)
+    }
+
+    /// Attaches a retried batch to its first copy, which is not committed yet, so that it gets the same
+    /// reply. Returns false if no reply to that batch is held.
+    pub fn attach_retry(&mut self, retry: &Incoming) -> bool {
+        let (id, session, seq) = (retry.batch.id, retry.batch.session, retry.batch.seq);
+        for held in self.all_held() {
+            let Some(first) = held.iter_mut().find(|reply| reply.session == session && reply.seq == seq)
+            else {
+                continue;
+            };
+            let sink = Some(retry.sink.clone());
+            if first.sink.is_none() {
+                (first.sink, first.id, first.reads) = (sink, id, None);
+            } else {
+                let (replies, side_effects) = (first.replies.clone(), first.side_effects.clone());
+                held.push(HeldReply {
+                    sink,
+                    id,
+                    session,
+                    seq,
+                    replies,
+                    reads: None,
+                    side_effects,
+                    more: false,
+                });
+            }
+            return true;
+        }
+        false
+    }
+
+    /// Refuses all batches whose replies are held, with an unknown outcome. The replies of write batches are
+    /// kept for retries.
+    pub fn refuse_held(&mut self, leader_hint: u64) {
+        for held in self.all_held() {
+            held.iter_mut().for_each(|reply| reply.refuse(Refusal::UnknownOutcome, leader_hint));
+            held.retain(|reply| reply.seq > 0);
+        }
+    }
+
+    /// Returns the held replies of each entry in flight, and then those of the pending entry.
+    fn all_held(&mut self) -> impl Iterator<Item = &mut Vec<HeldReply>> {
+        let in_flight = self.in_flight.iter_mut().map(|entry| &mut entry.held);
+        in_flight.chain(std::iter::once(&mut self.held))
+    }
+}
+
+/// Proposes an entry and waits until it is applied. Raft refuses proposals while the lease is expired, which
+/// a long command can cause. Such a refusal has no effect, so the proposal is retried until another replica
+/// leads.
+async fn propose(raft: Raft<StateMachine>, payload: Payload, leader: CommittedLeaderId) -> Outcome {
+    let proposed_at = Instant::now();
+    loop {
+        let (responder, outcome) = raft_rocks::write_responder();
+        let accepted = raft.write(payload.clone()).with_leader(leader).responder(responder).await;
+        match accepted.ok().and(outcome.await.ok()) {
+            Some(Err(error)) if raft_rocks::lacks_lease(&error) => tokio::time::sleep(LEASE_PAUSE).await,
+            outcome => return matches!(outcome, Some(Ok(_))).then_some(proposed_at),
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Reacts to a command's writes: invalidates WATCH tokens and client caches, and serves blocked commands in
+//! the order in which they blocked.
+
+use std::{
+    collections::{HashSet, VecDeque},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use commands::{
+    Args, CommandError, Id, Spec,
+    handler::stream,
+    wire::{self, WireCommand},
+};
+use datatypes::{key, kv::Kv, record};
+use proto::v1::Batch;
+use resp::Reply;
+
+use super::{Execution, protocol, reply_of};
+use crate::group::{EntrySeq, observers::Position, queues::ReplyQueue};
+
+/// A blocked command that has been served. Its reply is sent once the pending entry is settled.
+pub struct Served {
+    pub sink: Arc<ReplyQueue>,
+    /// The id of the command's batch.
+    pub id: u64,
+    pub session: u64,
+    /// The batch's sequence number; 0 if the command only reads.
+    pub seq: u64,
+    pub replies: Bytes,
+}
+
+/// The result of one attempt to serve a blocked command.
+enum Attempt {
+    Served,
+    /// The command stays blocked, but other commands blocked on the key may be served.
+    StillBlocked,
+    /// The command stays blocked and the key does not exist, so only XREADGROUP commands still need an
+    /// attempt.
+    KeyMissing,
+}
+
+impl Execution<'_> {
+    /// Notifies watchers, client caches and blocked commands of the keys written after the first `before`
+    /// keys.
+    pub(super) fn notify_observers(&mut self, before: usize) {
+        let changed = self.record_changes(before);
+        self.serve(changed);
+    }
+
+    /// Retries the commands that are blocked on the changed keys.
+    pub fn serve(&mut self, mut changed: VecDeque<Bytes>) {
+        while let Some(head) = changed.pop_front() {
+            let (mut from, mut is_gone) = (0, false);
+            while let Some(position) = self.observers.blocked.next(&head, from, is_gone) {
+                from = position + 1;
+                let before = self.pending.writes();
+                match self.attempt(position, &head) {
+                    Attempt::Served => changed.extend(self.record_changes(before)),
+                    Attempt::StillBlocked => {}
+                    Attempt::KeyMissing => is_gone = true,
+                }
+            }
+        }
+    }
+
+    /// Invalidates watches and client caches for the keys written after the first `before` keys. Returns,
+    /// without duplicates, the changed keys that commands are blocked on.
+    fn record_changes(&mut self, before: usize) -> VecDeque<Bytes> {
+        let changes = self.pending.changes_since(before);
+        self.invalidate_caches(&changes);
+        if changes.flushed {
+            // The flush may have covered only one database, so check which watched keys are really gone.
+            for head in self.observers.watches.existing() {
+                if !self.is_stored(&head) {
+                    self.observers.watches.changed(&head);
+                }
+            }
+        }
+        let mut seen = HashSet::new();
+        let mut ready = VecDeque::new();
+        if changes.flushed {
+            // Retry all blocked commands, so that XREADGROUP fails if its stream was flushed.
+            let mut heads = self.observers.blocked.heads();
+            heads.sort_unstable();
+            seen.extend(heads.iter().cloned());
+            ready.extend(heads);
+        }
+        for (at, head) in changes.heads.into_iter().enumerate() {
+            self.observers.watches.changed(&head);
+            let may_serve = at < changes.written && self.observers.blocked.is_blocked_on(&head);
+            if may_serve && seen.insert(head.clone()) {
+                ready.push_back(head);
+            }
+        }
+        ready
+    }
+
+    /// Executes the blocked command at `position` again, after the key with the head record `head` has
+    /// changed.
+    fn attempt(&mut self, position: Position, head: &[u8]) -> Attempt {
+        let Some(blocked) = self.observers.blocked.get(position) else { return Attempt::StillBlocked };
+        let encoded = blocked.batch.commands.clone();
+        let Some(Ok(command)) = wire::commands(&encoded).next() else { return Attempt::StillBlocked };
+        let Some(spec) = commands::by_id(command.id) else { return Attempt::StillBlocked };
+        self.tracking.writer = command.writer;
+        let (result, _) = self.call(spec, &command);
+        match result {
+            Err(CommandError::WouldBlock(_)) if !self.is_stored(head) => return Attempt::KeyMissing,
+            Err(CommandError::WouldBlock(_)) => return Attempt::StillBlocked,
+            Err(CommandError::WrongType) if self.is_of_another_type(spec, head) => {
+                return Attempt::StillBlocked;
+            }
+            _ => {}
+        }
+        self.reply_to(position, &reply_of(result), protocol(&command));
+        Attempt::Served
+    }
+
+    /// Unblocks the command at `position` and adds its reply to the pending entry.
+    fn reply_to(&mut self, position: Position, reply: &Reply, protocol: resp::Protocol) {
+        let Some(blocked) = self.observers.blocked.remove(position) else { return };
+        let mut encoded = Vec::new();
+        resp::encode(reply, protocol, &mut encoded);
+        let mut replies = Vec::with_capacity(encoded.len() + 5);
+        wire::put_bytes(&mut replies, &encoded);
+        let (Batch { id, session, seq, .. }, replies) = (blocked.batch, Bytes::from(replies));
+        match seq {
+            // The reply to a read is not stored in the entry, so it does not count towards the entry's size.
+            0 => self.pending.effects().release_reply(replies.len()),
+            _ => self.pending.effects().session(session, seq, 0, &replies),
+        }
+        self.served.push(Served { sink: blocked.sink, id, session, seq, replies });
+    }
+
+    /// Writes the arguments with which a blocked XREAD must be resent: a zero byte, then the arguments with
+    /// `$` replaced by the current last ids. Writes nothing for other commands.
+    pub(super) fn pin_last_ids(&mut self, command: &WireCommand<'_>, out: &mut Vec<u8>) {
+        if command.id != Id::Xread as u16 {
+            return;
+        }
+        let cx = self.context(command);
+        let mut view = self.pending.view(self.state);
+        let pinned = stream::resolve_last_ids(&mut view, &Args::new(&command.args), &cx);
+        view.discard();
+        if let Ok(Some(args)) = pinned {
+            out.push(0);
+            args.iter().for_each(|arg| wire::put_bytes(out, arg));
+        }
+    }
+
+    fn is_stored(&mut self, head: &[u8]) -> bool {
+        self.stored(head).is_some()
+    }
+
+    /// Returns true if a blocking command that failed with `error` should block. A wrong type also blocks it,
+    /// because its first attempt found no key of a wrong type.
+    pub(super) fn should_block(&mut self, error: &CommandError, command: &WireCommand<'_>) -> bool {
+        match (error, commands::by_id(command.id)) {
+            (CommandError::WouldBlock(_), _) => true,
+            (CommandError::WrongType, Some(spec)) => {
+                let mut awaited = spec.awaited_positions(&command.args);
+                awaited.any(|at| self.is_of_another_type(spec, &key::head(command.db, command.args[at])))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns true if the key has a different type than the command waits for, so the command stays blocked
+    /// until the type is right. Always false for XREADGROUP, which fails instead.
+    fn is_of_another_type(&mut self, spec: &Spec, head: &[u8]) -> bool {
+        let found = self.stored(head).and_then(|stored| Some(record::peek(&stored).ok()?.0));
+        !spec.on_nokey && found != spec.awaits
+    }
+
+    fn stored(&mut self, head: &[u8]) -> Option<Bytes> {
+        let mut view = self.pending.view(self.state);
+        let stored = view.get(head).ok().flatten();
+        let _: EntrySeq = view.discard();
+        stored
+    }
+}
+
+/// Returns the storage keys of the head records of a command's keys.
+pub(super) fn heads(command: &WireCommand<'_>) -> Vec<Bytes> {
+    let Some(spec) = commands::by_id(command.id) else { return Vec::new() };
+    spec.key_positions(&command.args).map(|at| key::head(command.db, command.args[at])).collect()
+}

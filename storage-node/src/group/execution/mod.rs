@@ -1,0 +1,284 @@
+//! Executes the commands of one batch in order, and serves the blocked commands that their writes unblock.
+
+mod batch;
+mod blocking;
+mod disk_limit;
+mod info;
+mod replication;
+mod routing;
+pub mod scripts;
+mod tracking;
+mod transaction;
+
+use std::{sync::Arc, time::Duration};
+
+use commands::{
+    Args, CommandError, Cx, GroupCommand, Handler, Id, Spec,
+    error::NamespaceError,
+    namespace::Task,
+    wire::{self, FLAG_WAIT, WireCommand},
+};
+use datatypes::{
+    Limits, Random,
+    kv::{DATABASES, SHARDS},
+};
+use proto::v1::Aside;
+use raft_rocks::Raft;
+use resp::{Protocol, Reply};
+
+pub use self::{
+    batch::{Executed, SuspendedBatch},
+    blocking::Served,
+};
+use self::{
+    disk_limit::DiskLimit, routing::Routing, scripts::Scripts, tracking::TrackingState,
+    transaction::TransactionProgress,
+};
+use super::{
+    EntrySeq, assignment::InForce, machine::StateMachine, observers::Observers, queues::Incoming,
+    shared::Shared, store::state::GroupState, view::Pending,
+};
+
+/// The time after which a batch or transaction yields to other work, so that the node keeps sending
+/// heartbeats.
+const SLICE: Duration = Duration::from_millis(10);
+
+/// The result of a command, and the latest unsettled entry that it depends on (0 if none).
+type Outcome = (Result<Reply, CommandError>, EntrySeq);
+
+/// The result of running one command for at most one time slice.
+enum Step {
+    Done(Outcome),
+    Interrupted(Box<Interrupted>),
+}
+
+/// The saved state of a command that has used up its time slice.
+enum Interrupted {
+    /// A script is paused between two slices.
+    Script(scripts::Paused),
+    /// A transaction has stopped between two of its commands, or inside a script that is one of them.
+    Transaction(TransactionProgress, Option<scripts::Paused>),
+}
+
+impl Interrupted {
+    fn script(&self) -> Option<&scripts::Paused> {
+        match self {
+            Self::Script(script) => Some(script),
+            Self::Transaction(_, script) => script.as_ref(),
+        }
+    }
+
+    fn script_mut(&mut self) -> Option<&mut scripts::Paused> {
+        match self {
+            Self::Script(script) => Some(script),
+            Self::Transaction(_, script) => script.as_mut(),
+        }
+    }
+
+    fn into_script(self) -> Option<scripts::Paused> {
+        match self {
+            Self::Script(script) => Some(script),
+            Self::Transaction(_, script) => script,
+        }
+    }
+}
+
+/// Starts the execution of batches, and keeps the state that lasts from one batch to the next within a
+/// leadership.
+pub struct Executor {
+    shared: Arc<Shared>,
+    raft: Raft<StateMachine>,
+    scripts: Scripts,
+    /// The source of each command's random seed.
+    random: Random,
+    /// The blocked commands that were served and whose replies the evaluator has not taken yet.
+    served: Vec<Served>,
+}
+
+impl Executor {
+    pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
+        let random = Random::new(shared.node.entropy.next_u64());
+        Self { shared, raft, scripts: Scripts::default(), random, served: Vec::new() }
+    }
+
+    /// Prepares one time slice of a batch, at the group time `time_ms`.
+    pub fn begin<'a>(
+        &'a mut self,
+        incoming: &'a Incoming,
+        state: &'a GroupState,
+        assignment: InForce<'a>,
+        pending: &'a mut Pending,
+        observers: &'a mut Observers,
+        time_ms: u64,
+    ) -> Execution<'a> {
+        let shared = &*self.shared;
+        let desired = shared.meta.desired();
+        let settings = pending.settings();
+        settings.event_classes = desired.notifications;
+        settings.command_bytes = shared.settings.command_bytes;
+        Execution {
+            shared,
+            raft: &self.raft,
+            scripts: &mut self.scripts,
+            random: &mut self.random,
+            served: &mut self.served,
+            incoming,
+            state,
+            pending,
+            observers,
+            time_ms,
+            routing: Routing::new(assignment, &desired, &incoming.batch),
+            limits: commands::limits::from_numbers(&incoming.batch.limits),
+            disk: DiskLimit(shared.node.disk_space.bytes()),
+            tracking: TrackingState::new(shared.node.events.broadcasts()),
+            side_effects: Aside::default(),
+        }
+    }
+
+    pub fn scripts(&self) -> &Scripts {
+        &self.scripts
+    }
+
+    /// Takes the blocked commands that were served since the last call.
+    pub fn take_served(&mut self) -> impl Iterator<Item = Served> {
+        self.served.drain(..)
+    }
+}
+
+/// One time slice of a batch, with the state and settings that its commands run against.
+pub struct Execution<'a> {
+    shared: &'a Shared,
+    raft: &'a Raft<StateMachine>,
+    scripts: &'a mut Scripts,
+    random: &'a mut Random,
+    served: &'a mut Vec<Served>,
+    incoming: &'a Incoming,
+    state: &'a GroupState,
+    pending: &'a mut Pending,
+    observers: &'a mut Observers,
+    /// The group time, in milliseconds, that all commands of this slice see.
+    time_ms: u64,
+    routing: Routing<'a>,
+    /// The size limits of the compact encodings of collections.
+    limits: Limits,
+    disk: DiskLimit,
+    tracking: TrackingState,
+    /// The side effects of this batch's scripts: published messages, statistics and ACL denials.
+    side_effects: Aside,
+}
+
+impl Execution<'_> {
+    /// Checks one command and dispatches it to its handler.
+    fn run_one(&mut self, session: u64, command: &WireCommand<'_>) -> Step {
+        self.set_no_touch(command);
+        let Some(spec) = commands::by_id(command.id) else {
+            let unknown = "ERR unknown command id: the proxy is newer than this node";
+            return Step::Done((Ok(Reply::error(unknown)), 0));
+        };
+        if command.db >= DATABASES {
+            return Step::Done((Err(CommandError::DatabaseOutOfRange), 0));
+        }
+        if self.routing.violates_namespaces(spec, command) {
+            return Step::Done((Err(NamespaceError::Changing.into()), 0));
+        }
+        if self.disk.refuses(spec, command, self.pending) {
+            return Step::Done((Err(CommandError::DiskFull), 0));
+        }
+        Step::Done(match spec.group_command() {
+            None => self.call(spec, command),
+            Some(GroupCommand::Script(what)) => return self.script(what, spec, command),
+            Some(GroupCommand::Transaction) => return self.transact(command),
+            Some(GroupCommand::Watch) => self.watch(command),
+            Some(GroupCommand::StopWaiting) => {
+                self.observers.blocked.remove_session(session);
+                (Ok(Reply::OK), 0)
+            }
+            Some(GroupCommand::Replication) => self.replication(command),
+            Some(GroupCommand::Spread) => self.call_on_shards(command),
+            Some(GroupCommand::Figures) => self.info_counters(command),
+        })
+    }
+
+    /// Runs the next time slice of an interrupted command.
+    fn resume_one(&mut self, command: &WireCommand<'_>, interrupted: Interrupted) -> Step {
+        self.set_no_touch(command);
+        match (interrupted, &*command.args) {
+            (Interrupted::Script(script), _) => self.resume_script(command, script),
+            (Interrupted::Transaction(progress, script), [_, commands]) => {
+                self.run_queued(commands, progress, script)
+            }
+            (Interrupted::Transaction(..), _) => Step::Done((Err(CommandError::Syntax), 0)),
+        }
+    }
+
+    /// Sets whether the command updates the idle time of its keys (CLIENT NO-TOUCH).
+    fn set_no_touch(&mut self, command: &WireCommand<'_>) {
+        let is_requested = command.flags & wire::FLAG_NO_TOUCH != 0;
+        self.pending.settings().no_touch = is_requested && command.id != Id::Touch as u16;
+    }
+
+    /// Returns the context for one command, with a fresh random seed.
+    fn context(&mut self, command: &WireCommand<'_>) -> Cx {
+        Cx {
+            now_ms: self.time_ms,
+            db: if command.flags & wire::FLAG_SHARD == 0 { command.db } else { command.db | SHARDS },
+            seed: self.random.next_u64(),
+            protocol: protocol(command),
+            in_script: false,
+            reach: self.routing.reach(command),
+            limits: self.limits,
+        }
+    }
+
+    /// Runs the handler of one command atomically: on failure its writes are rolled back.
+    fn call(&mut self, spec: &Spec, command: &WireCommand<'_>) -> Outcome {
+        if self.tracking.tracks_reads() {
+            self.track_keys(spec, command);
+        }
+        let (cx, scope) = (self.context(command), self.routing.scope(command));
+        let (mut view, args) = (self.pending.view(self.state).with_scope(scope), Args::new(&command.args));
+        let result = match spec.handler() {
+            Some(Handler::Read(run)) => run(&mut view, &args, &cx),
+            Some(Handler::Write(run)) => run(&mut view, &args, &cx),
+            None => Ok(Reply::error("ERR the command is not for storage nodes")),
+        };
+        match result {
+            // Discard the writes of a blocking retry: the first attempt has already recorded the consumer.
+            Err(error) if spec.waits(command.flags) => (Err(error), view.discard()),
+            result => view.finish(result),
+        }
+    }
+
+    /// Runs a command on several shards of a namespace. Fails unless this group has all of those shards.
+    fn call_on_shards(&mut self, command: &WireCommand<'_>) -> Outcome {
+        let Some(task) = Task::decode(&command.args) else { return (Err(CommandError::Syntax), 0) };
+        let here = task.shards.iter().all(|&slot| self.routing.slots().contains(slot));
+        if !here || !task.name().is_some_and(|name| self.routing.is_namespace(name)) {
+            return (Err(NamespaceError::Changing.into()), 0);
+        }
+        self.track_namespace(&task);
+        let cx = Cx { db: command.db | SHARDS, ..self.context(command) };
+        let mut view = self.pending.view(self.state);
+        let result = task.run(&mut view, &cx);
+        view.finish(result)
+    }
+}
+
+/// Returns true if the command blocks until it can be served.
+fn blocks(command: &WireCommand<'_>) -> bool {
+    command.flags & FLAG_WAIT != 0
+        && commands::by_id(command.id).is_some_and(|spec| spec.waits(command.flags))
+}
+
+/// Converts a command's result into its reply. A command that would block gets its null reply.
+fn reply_of(result: Result<Reply, CommandError>) -> Reply {
+    match result {
+        Ok(reply) => reply,
+        Err(CommandError::WouldBlock(null)) => null.into(),
+        Err(error) => error.into(),
+    }
+}
+
+fn protocol(command: &WireCommand<'_>) -> Protocol {
+    if command.flags & wire::FLAG_RESP3 != 0 { Protocol::Resp3 } else { Protocol::Resp2 }
+}

@@ -1,0 +1,120 @@
+//! Checks that a proxy routed its commands by the slots and namespace rules that are in force in this group.
+
+use commands::{
+    GroupCommand, Id, Reach, Spec,
+    wire::{self, FLAG_ANY_SLOTS, FLAG_SHARD, WireCommand},
+};
+use proto::v1::{Batch, Refusal, SlotRanges};
+use topology::{
+    Namespaces, SlotSet,
+    namespace::{Phase, name_of},
+};
+
+use crate::group::{
+    assignment::{Desired, InForce},
+    view::{Scope, reach},
+};
+
+/// Returns true if the command is SWAPDB and the group is searching for keys that conflict with a namespace
+/// rule. SWAPDB could move keys from a database not yet searched into one already searched.
+pub fn evades_search(rules: &Namespaces, spec: &Spec) -> bool {
+    spec.id == Id::Swapdb && rules.changing().next().is_some()
+}
+
+/// The group's slots and namespace rules, compared with the topology by which the proxy routed one batch.
+#[derive(Clone, Copy)]
+pub struct Routing<'a> {
+    group: InForce<'a>,
+    /// The topology version by which the proxy routed the batch.
+    proxy_version: u64,
+    /// The slots of which the sending proxy is announced as master.
+    announced: Option<&'a SlotRanges>,
+    /// True if the proxy routed by exactly the group's slots and namespace rules, so that no key needs
+    /// checking.
+    is_exact: bool,
+}
+
+impl<'a> Routing<'a> {
+    pub fn new(group: InForce<'a>, desired: &Desired, batch: &'a Batch) -> Self {
+        let is_exact = desired.version > 0
+            && batch.topology_version == desired.version
+            && *group.slots == desired.slots
+            && *group.namespaces == desired.namespaces;
+        Self { group, proxy_version: batch.topology_version, announced: batch.announced.as_ref(), is_exact }
+    }
+
+    pub fn slots(&self) -> &'a SlotSet {
+        self.group.slots
+    }
+
+    pub fn namespaces(&self) -> &'a Namespaces {
+        self.group.namespaces
+    }
+
+    /// Returns which keys the command may access besides those that it names.
+    pub fn reach(&self, command: &WireCommand<'_>) -> Reach {
+        reach(command.flags & FLAG_ANY_SLOTS != 0, self.group.slots)
+    }
+
+    /// Returns the slots that the command covers if it, or a command that it calls, works on a whole
+    /// database. Such commands never block.
+    pub fn scope(&self, command: &WireCommand<'_>) -> Scope<'a> {
+        Scope::of(command.flags & FLAG_ANY_SLOTS != 0, self.announced, self.group.slots)
+    }
+
+    /// Checks that all keys of the batch belong to this group. A batch is refused as a whole, before any
+    /// command runs.
+    pub fn check(&self, commands: &[u8]) -> Result<(), Refusal> {
+        if self.is_exact {
+            return Ok(());
+        }
+        for command in wire::commands(commands) {
+            let Ok(command) = command else { break };
+            let Some(spec) = commands::by_id(command.id) else { continue };
+            if !self.owns_keys(spec, &command) || self.has_older_rules(spec, &command) {
+                return Err(Refusal::WrongGroup);
+            }
+            if let (Some(GroupCommand::Transaction), [watched, commands]) =
+                (spec.group_command(), &*command.args)
+            {
+                self.check(commands)?;
+                let mut watched = wire::watched(watched).filter_map(Result::ok);
+                if !watched.all(|w| self.group.slots.contains(topology::slot_of(w.key))) {
+                    return Err(Refusal::WrongGroup);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn owns_keys(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
+        spec.key_positions(&command.args)
+            .all(|at| self.group.slots.contains(topology::slot_of(command.args[at])))
+    }
+
+    /// Returns true if the command treats a namespace as an ordinary key or the reverse, or uses a name whose
+    /// rule is being added or removed. The batch's topology version is ignored, because the proxy may have
+    /// built the command under an older one.
+    pub fn violates_namespaces(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
+        let is_shard = command.flags & FLAG_SHARD != 0;
+        if self.group.namespaces.is_empty() && !is_shard {
+            return false;
+        }
+        let violates = |at: usize| match is_shard {
+            true => name_of(command.args[at]).is_none_or(|name| !self.is_namespace(name)),
+            false => self.group.namespaces.of(command.args[at]).is_some(),
+        };
+        evades_search(self.group.namespaces, spec) || spec.key_positions(&command.args).any(violates)
+    }
+
+    /// Returns true if the command conflicts with the group's namespace rules and the proxy has newer rules,
+    /// which the group will receive.
+    fn has_older_rules(&self, spec: &Spec, command: &WireCommand<'_>) -> bool {
+        self.proxy_version > self.group.namespaces_version && self.violates_namespaces(spec, command)
+    }
+
+    /// Returns true if `name` is covered by a namespace rule that is in force.
+    pub fn is_namespace(&self, name: &[u8]) -> bool {
+        self.group.namespaces.phase_of(name) == Some(Phase::Active)
+    }
+}

@@ -1,0 +1,371 @@
+//! EVAL, FCALL and the other scripting commands. A script is one command of its group that calls other
+//! commands.
+//!
+//! The scripts and libraries of a group are part of its replicated state; their compiled form in a Lua engine
+//! is only a cache. A script runs in time slices and is [`Paused`] between them.
+
+mod authorization;
+mod cache;
+mod deadline;
+mod engines;
+mod libraries;
+mod request;
+mod side_effects;
+
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use commands::{
+    CommandError, ScriptCommand, Spec, functions,
+    replication::Progress,
+    wire::{self, FLAG_ANY_SLOTS, FLAG_TRY, WireCommand},
+};
+use proto::v1::{Aside, Publication};
+use resp::Reply;
+use scripting::{LogLevel, ScriptError, Standing, TableHost, sha1_hex};
+use topology::Namespaces;
+
+pub use self::cache::count as stored_count;
+use self::{
+    authorization::{Restrictions, ScriptUser},
+    deadline::Deadline,
+    engines::{Lua, Ticket},
+    request::ScriptRequest,
+    side_effects::SideEffects,
+};
+use super::{Execution, Interrupted, Outcome, Step};
+use crate::{
+    events::{Hub, Kind},
+    group::view::{self, Scope, View},
+};
+
+/// The time for which a script sees a frozen clock, as in Redis, which reads its clock again once it replies
+/// BUSY to other clients. A script that polls the clock therefore waits at least this long.
+const CLOCK_FROZEN_FOR: Duration = Duration::from_secs(5);
+
+/// The leader's cache of the scripts and libraries in the replicated state.
+#[derive(Default)]
+pub struct Scripts {
+    digests: cache::StoredDigests,
+    libraries: libraries::LibraryCache,
+    /// The group time at which the last script began, and the number of earlier scripts in the same
+    /// millisecond.
+    begun: (u64, u64),
+}
+
+impl Scripts {
+    /// Registers the start of a script and returns the microseconds to add to its TIME reply. Scripts often
+    /// use TIME as a unique id, so scripts that start in the same millisecond get different times.
+    fn begin(&mut self, now_ms: u64) -> Duration {
+        let before = if self.begun.0 == now_ms { self.begun.1 + 1 } else { 0 };
+        self.begun = (now_ms, before);
+        Duration::from_micros(before.min(999))
+    }
+
+    /// Returns the reply to FUNCTION STATS while a script is running.
+    pub fn stats(&self, running: &Paused) -> Reply {
+        functions::stats(running.shown(), self.libraries.last().engines())
+    }
+}
+
+/// A script that is paused between two time slices.
+pub struct Paused {
+    pub view: view::Paused,
+    ticket: Ticket,
+    standing: Standing,
+    stored: Option<String>,
+    side_effects: SideEffects,
+    /// The name and arguments of the command that started the script.
+    words: Arc<[Bytes]>,
+    /// True if FCALL started the script.
+    pub is_function: bool,
+    time_offset: Duration,
+}
+
+impl Paused {
+    /// Handles SCRIPT KILL or FUNCTION KILL. Unlike in Redis, a script that has written can be killed,
+    /// because its writes are rolled back.
+    pub fn kill(&self, is_function: bool) -> Reply {
+        match self.is_function == is_function {
+            true => {
+                self.ticket.inspect(|lua| lua.deadline.kill());
+                Reply::OK
+            }
+            false => busy(self.is_function),
+        }
+    }
+
+    /// Returns the time since the script started.
+    pub fn ran(&self) -> Duration {
+        self.ticket.inspect(|lua| lua.deadline.ran()).unwrap_or_default()
+    }
+
+    fn shown(&self) -> Reply {
+        let shown = |lua: &Lua| {
+            functions::running(lua.run.name(), &self.words, lua.deadline.ran().as_millis() as u64)
+        };
+        self.ticket.inspect(shown).unwrap_or(Reply::Null)
+    }
+}
+
+/// Returns the BUSY error for SCRIPT KILL while a function runs, or for FUNCTION KILL while a script runs.
+fn busy(is_function: bool) -> Reply {
+    CommandError::Busy { function: is_function }.into()
+}
+
+impl<'e> Execution<'e> {
+    /// Executes a scripting command, or the first time slice of its script.
+    pub(super) fn script(&mut self, what: ScriptCommand, spec: &Spec, command: &WireCommand<'_>) -> Step {
+        let limited = authorization::take(command);
+        let (command, user) = match &limited {
+            Some((command, user)) => (command, Some(&**user)),
+            None => (command, None),
+        };
+        let cx = self.context(command);
+        let deadline = Deadline::new(self.shared.settings.script_limit);
+        let slots = self.routing.slots();
+        let serves = |slot| slots.contains(slot);
+        let progress = self.progress(0);
+        let env = self.environment(&serves, &progress, user, spec.full_name, command);
+        // On a full disk, EVAL does not store its script; only SCRIPT LOAD does.
+        let stores_script = !self.disk.is_full();
+        let request = ScriptRequest {
+            spec,
+            args: &command.args,
+            cx,
+            deadline,
+            stores_script,
+            any_slots: env.any_slots,
+        };
+        let view = self.pending.view(self.state);
+        let mut view = view.with_scope(env.scope);
+        let scripts = &mut *self.scripts;
+        let done = match request.begin(what, scripts, &mut view) {
+            Some(Ok(active)) => {
+                let active = ActiveScript { time_offset: scripts.begin(cx.now_ms), ..active };
+                let reads = self.tracking.tracks_reads().then(Reads::default);
+                let step = active.run_slice(
+                    &env,
+                    view,
+                    &mut scripts.digests,
+                    &mut self.side_effects,
+                    reads.as_ref(),
+                );
+                self.track_reads(reads);
+                return step;
+            }
+            Some(Err(failed)) => Err(failed),
+            None => request.execute(what, scripts, &mut view),
+        };
+        let outcome = match done {
+            Ok(reply) => view.finish(Ok(reply)),
+            // Roll back everything that the failed command wrote.
+            Err(failed) => (Ok(failed.into()), view.discard()),
+        };
+        if what == ScriptCommand::Store && outcome.0.is_err() {
+            // The write was rolled back, so remove the script from the cache of stored digests.
+            scripts.digests.forget(&sha1_hex(command.args[0]));
+        }
+        Step::Done(outcome)
+    }
+
+    /// Runs the next time slice of a paused script.
+    pub(super) fn resume_script(&mut self, command: &WireCommand<'_>, paused: Paused) -> Step {
+        let limited = authorization::take(command);
+        let user = limited.as_ref().map(|(_, user)| &**user);
+        let slots = self.routing.slots();
+        let serves = |slot| slots.contains(slot);
+        let progress = self.progress(0);
+        let env = self.environment(&serves, &progress, user, "", command);
+        let Paused { view, ticket, standing, stored, side_effects, words, is_function, time_offset } = paused;
+        let view = self.pending.resume_view(self.state, view).with_scope(env.scope);
+        let Some(lua) = ticket.redeem() else {
+            let lost = ScriptError::Machine("the script is lost".to_owned());
+            return Step::Done((Ok(lost.into()), view.discard()));
+        };
+        lua.deadline.begin_slice();
+        let words = Some(words);
+        let active = ActiveScript { lua, standing, stored, side_effects, words, is_function, time_offset };
+        let reads = self.tracking.tracks_reads().then(Reads::default);
+        let digests = &mut self.scripts.digests;
+        let step = active.run_slice(&env, view, digests, &mut self.side_effects, reads.as_ref());
+        self.track_reads(reads);
+        step
+    }
+
+    fn environment<'s>(
+        &self,
+        serves: &'s dyn Fn(datatypes::Slot) -> bool,
+        progress: &'s dyn Fn() -> Progress,
+        user: Option<&'s ScriptUser>,
+        name: &'static str,
+        command: &'s WireCommand<'_>,
+    ) -> Environment<'s>
+    where
+        'e: 's,
+    {
+        let (namespaces, hub) = (self.routing.namespaces(), &*self.shared.node.events);
+        let (group, shows_calls, is_full) =
+            (self.shared.group, self.incoming.batch.shows_calls, self.disk.is_full());
+        let has = |flag: u8| command.flags & flag != 0;
+        Environment {
+            serves,
+            progress,
+            namespaces,
+            user,
+            hub,
+            group,
+            shows_calls,
+            is_full,
+            is_guessed: has(FLAG_TRY),
+            any_slots: has(FLAG_ANY_SLOTS),
+            scope: self.routing.scope(command),
+            name,
+            args: &command.args,
+        }
+    }
+
+    fn track_reads(&mut self, reads: Option<Reads>) {
+        let reads = reads.map(RefCell::into_inner).unwrap_or_default();
+        reads.iter().for_each(|key| self.track_key(key));
+    }
+}
+
+/// The keys that a script has read during one time slice.
+type Reads = RefCell<BTreeSet<Vec<u8>>>;
+
+/// The environment of a script, which stays the same in all its time slices.
+struct Environment<'a> {
+    serves: &'a dyn Fn(datatypes::Slot) -> bool,
+    /// Reports which replicas have the last applied entry, for WAIT.
+    progress: &'a dyn Fn() -> Progress,
+    /// The namespace rules. Scripts may not access the keys that they cover.
+    namespaces: &'a Namespaces,
+    /// The ACL user that the script runs as; `None` for an unrestricted user.
+    user: Option<&'a ScriptUser>,
+    hub: &'a Hub,
+    group: u64,
+    /// True if the commands that the script calls are to be reported for MONITOR.
+    shows_calls: bool,
+    /// True if the disk is full, so that commands that need more space fail.
+    is_full: bool,
+    /// True if the proxy guessed the group. If the script's first key is in another group, the script is
+    /// rolled back and the reply names that key's slot.
+    is_guessed: bool,
+    /// True if the script may use keys from different slots of this group.
+    any_slots: bool,
+    /// The slots that whole-database commands cover.
+    scope: Scope<'a>,
+    /// The name of the command that started the script.
+    name: &'static str,
+    args: &'a [&'a [u8]],
+}
+
+impl Environment<'_> {
+    fn words(&self) -> Arc<[Bytes]> {
+        std::iter::once(self.name.as_bytes())
+            .chain(self.args.iter().copied())
+            .map(Bytes::copy_from_slice)
+            .collect()
+    }
+}
+
+/// A script during a time slice.
+struct ActiveScript {
+    lua: Lua,
+    standing: Standing,
+    /// The digest of the script, if this EVAL stored it.
+    stored: Option<String>,
+    side_effects: SideEffects,
+    /// The name and arguments of the command that started the script; `None` during the first slice.
+    words: Option<Arc<[Bytes]>>,
+    is_function: bool,
+    /// The offset added to the script's TIME reply; see [`Scripts::begin`].
+    time_offset: Duration,
+}
+
+impl ActiveScript {
+    /// Runs the script for one time slice, and then pauses it, commits it or rolls it back.
+    fn run_slice(
+        mut self,
+        env: &Environment<'_>,
+        mut view: View<'_>,
+        digests: &mut cache::StoredDigests,
+        batch: &mut Aside,
+        reads: Option<&Reads>,
+    ) -> Step {
+        let Some(result) = self.run_lua(env, &mut view, reads) else {
+            let Self { lua, standing, stored, side_effects, words, is_function, time_offset } = self;
+            let (view, ticket) = (view.pause(), lua.park());
+            let words = words.unwrap_or_else(|| env.words());
+            let script =
+                Paused { view, ticket, standing, stored, side_effects, words, is_function, time_offset };
+            return Step::Interrupted(Box::new(Interrupted::Script(script)));
+        };
+        engines::put_back(self.lua.engine);
+        if let Some(slot) = self.standing.elsewhere().filter(|_| env.is_guessed && result.is_ok()) {
+            self.stored.iter().for_each(|digest| digests.forget(digest));
+            let answer = Bytes::copy_from_slice(&wire::elsewhere(slot));
+            return Step::Done((Ok(Reply::Raw(answer)), view.discard()));
+        }
+        result.iter().for_each(|reply| self.side_effects.tally.told(reply));
+        let succeeded = result.is_ok();
+        self.side_effects.report(batch, succeeded);
+        let outcome: Outcome = match result {
+            Ok(reply) => view.finish(Ok(reply)),
+            // Roll back everything that the failed script wrote.
+            Err(error) => (Ok(error.into()), view.discard()),
+        };
+        if !succeeded || outcome.0.is_err() {
+            // The rolled-back writes may include the script's own body, so remove it from the cache of stored
+            // digests.
+            self.stored.iter().for_each(|digest| digests.forget(digest));
+        }
+        Step::Done(outcome)
+    }
+
+    /// Runs Lua until the script ends, or returns `None` when its time slice is over.
+    fn run_lua(
+        &mut self,
+        env: &Environment<'_>,
+        view: &mut View<'_>,
+        reads: Option<&Reads>,
+    ) -> Option<Result<Reply, ScriptError>> {
+        let mut log = |level: LogLevel, text: &[u8]| {
+            tracing::info!(?level, "{}", String::from_utf8_lossy(text));
+        };
+        let is_namespace = |key: &[u8]| env.namespaces.of(key).is_some();
+        let restrictions = Restrictions { namespaces: env.namespaces, user: env.user, scope: env.scope };
+        let side_effects = RefCell::new(&mut self.side_effects);
+        let mut publish = |shard: bool, channel: &[u8], payload: &[u8]| {
+            let copy = Bytes::copy_from_slice;
+            let message = Publication { shard, channel: copy(channel), payload: copy(payload) };
+            let kept = side_effects.borrow_mut().publish(message);
+            let kind = if shard { Kind::Shard } else { Kind::Channel };
+            kept.then(|| env.hub.receivers(env.group, kind, channel))
+        };
+        let note_read = |key: &[u8]| {
+            if let Some(reads) = reads {
+                reads.borrow_mut().insert(key.to_vec());
+            }
+        };
+        let mut show = |db: u8, argv: &[&[u8]]| side_effects.borrow_mut().show(db, argv);
+        let ran = self.lua.deadline.ran();
+        let mut host = TableHost::standing(view, self.standing, env.serves, &mut log)
+            .without(&is_namespace)
+            .full(env.is_full)
+            .across_slots(env.any_slots)
+            .late_by(if ran < CLOCK_FROZEN_FOR { self.time_offset } else { ran })
+            .limited_to(Some(&restrictions))
+            .telling_reads(reads.is_some().then_some(&note_read))
+            .replicated(env.progress)
+            .publishing(&mut publish)
+            .showing(env.shows_calls.then_some(&mut show as &mut scripting::Show<'_>));
+        let result = self.lua.engine.go_on(&mut self.lua.run, &mut host);
+        self.standing = host.stands();
+        let tally = host.tally();
+        self.side_effects.tally.add(tally);
+        self.side_effects.deny(env.user.map(ScriptUser::take_denied).unwrap_or_default());
+        result
+    }
+}

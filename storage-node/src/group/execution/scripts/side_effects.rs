@@ -1,0 +1,71 @@
+//! The effects of a script other than writes, which the proxy receives with the batch's reply.
+
+use bytes::Bytes;
+use proto::v1::{Aside, CalledCommand, CalledError, DeniedCall, Publication, ShownCall};
+use scripting::Tally;
+
+use super::authorization::DENIED_MAX;
+
+/// The most bytes of messages that one script may publish. Further messages are refused.
+const PUBLISHED_BYTES_MAX: usize = 16 << 20;
+
+/// The most bytes of one script's calls that are reported for MONITOR.
+const SHOWN_BYTES_MAX: usize = 1 << 20;
+
+/// The side effects of a script other than writes: published messages, call statistics, calls for MONITOR and
+/// ACL denials.
+#[derive(Default)]
+pub struct SideEffects {
+    published: Vec<Publication>,
+    published_bytes: usize,
+    pub tally: Tally,
+    shown: Vec<ShownCall>,
+    shown_bytes: usize,
+    denied: Vec<DeniedCall>,
+}
+
+impl SideEffects {
+    /// Records a published message. Returns false if the script has exceeded its limit of message bytes.
+    pub fn publish(&mut self, message: Publication) -> bool {
+        let bytes = size_of::<Publication>() + message.channel.len() + message.payload.len();
+        let has_room = self.published_bytes + bytes <= PUBLISHED_BYTES_MAX;
+        if has_room {
+            self.published_bytes += bytes;
+            self.published.push(message);
+        }
+        has_room
+    }
+
+    /// Records ACL denials, as many as the limit for one script allows.
+    pub fn deny(&mut self, denied: Vec<DeniedCall>) {
+        let allowed = DENIED_MAX.saturating_sub(self.denied.len());
+        self.denied.extend(denied.into_iter().take(allowed));
+    }
+
+    /// Records a call of the script for MONITOR, unless the script has exceeded its limit of such bytes.
+    pub fn show(&mut self, db: u8, argv: &[&[u8]]) {
+        self.shown_bytes += size_of::<ShownCall>() + argv.iter().map(|word| word.len()).sum::<usize>();
+        if self.shown_bytes <= SHOWN_BYTES_MAX {
+            let words = argv.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+            self.shown.push(ShownCall { db: db.into(), words });
+        }
+    }
+
+    /// Adds the side effects to the batch's reply. Published messages are added only if the script
+    /// `succeeded`.
+    pub fn report(self, batch: &mut Aside, succeeded: bool) {
+        let Self { published, tally: Tally { commands, errors }, shown, denied, .. } = self;
+        if succeeded {
+            batch.published.extend(published);
+        }
+        batch.called.extend(commands.into_iter().map(|called| CalledCommand {
+            id: called.id as u32,
+            calls: called.calls,
+            rejected: called.rejected,
+            failed: called.failed,
+        }));
+        batch.errors.extend(errors.into_iter().map(|(code, count)| CalledError { code: code.into(), count }));
+        batch.shown.extend(shown);
+        batch.denied.extend(denied);
+    }
+}

@@ -1,0 +1,122 @@
+//! WATCH and MULTI … EXEC. The proxy queues the commands of a transaction and sends them as one command.
+
+use commands::{
+    CommandError, GroupCommand, Spec,
+    error::NamespaceError,
+    wire::{self, WireCommand},
+};
+use datatypes::{Reader, key};
+use resp::Reply;
+use tokio::time::Instant;
+
+use super::{Execution, Interrupted, Outcome, SLICE, Step, reply_of, scripts};
+use crate::group::EntrySeq;
+
+/// The replies of the commands of a transaction that have been executed so far.
+#[derive(Default)]
+pub struct TransactionProgress {
+    replies: Vec<Reply>,
+    latest: EntrySeq,
+}
+
+impl Execution<'_> {
+    /// Starts watching the keys of WATCH, and replies with one token for each.
+    pub(super) fn watch(&mut self, command: &WireCommand<'_>) -> Outcome {
+        self.pending.settings().observed = true;
+        let mut tokens = Vec::with_capacity(command.args.len());
+        for name in &command.args {
+            match self.exists(command.db, name).0 {
+                Ok(exists) => {
+                    let token = self.observers.watches.watch(key::head(command.db, name), exists);
+                    tokens.push(Reply::bulk(token));
+                }
+                Err(error) => return (Err(error), 0),
+            }
+        }
+        (Ok(Reply::Array(tokens)), 0)
+    }
+
+    /// Executes MULTI … EXEC: no other command runs in between, and all effects go into one entry. As in
+    /// Redis, a command that fails gets an error reply and the other commands still run.
+    pub(super) fn transact(&mut self, command: &WireCommand<'_>) -> Step {
+        let [watched, commands] = &*command.args else { return Step::Done((Err(CommandError::Syntax), 0)) };
+        for watched in wire::watched(watched) {
+            let Ok(watched) = watched else { return Step::Done((Err(CommandError::Syntax), 0)) };
+            match self.exists(watched.db, watched.key) {
+                (Ok(exists), seen) => {
+                    let head = key::head(watched.db, watched.key);
+                    if !self.observers.watches.is_current(&head, watched.token, exists) {
+                        return Step::Done((Ok(Reply::NullArray), seen));
+                    }
+                }
+                (Err(error), seen) => return Step::Done((Err(error), seen)),
+            }
+        }
+        let any = |check: fn(&Self, &Spec, &WireCommand<'_>) -> bool| {
+            let is_match = |command: WireCommand<'_>| {
+                commands::by_id(command.id).is_some_and(|spec| check(self, spec, &command))
+            };
+            wire::commands(commands).filter_map(Result::ok).any(is_match)
+        };
+        if !self.routing.namespaces().is_empty()
+            && any(|this, spec, command| this.routing.violates_namespaces(spec, command))
+        {
+            return Step::Done((Err(NamespaceError::Changing.into()), 0));
+        }
+        if self.disk.is_tight() && any(|this, spec, command| this.disk.refuses(spec, command, this.pending)) {
+            return Step::Done((Err(CommandError::DiskFull), 0));
+        }
+        // Refuse whole-database commands that span several groups. Outside a transaction the proxy merges the
+        // replies of all groups, but inside one it cannot.
+        for command in wire::commands(commands).filter_map(Result::ok) {
+            let Some(spec) = commands::by_id(command.id).filter(|spec| spec.is_about_all_keys()) else {
+                continue;
+            };
+            if !self.routing.scope(&command).is_here() {
+                return Step::Done((Err(CommandError::SeveralGroups(spec.full_name)), 0));
+            }
+        }
+        self.run_queued(commands, TransactionProgress::default(), None)
+    }
+
+    /// Executes the remaining commands of a transaction, the first of which may be a paused script. Stops
+    /// between two commands when the time slice is over.
+    pub(super) fn run_queued(
+        &mut self,
+        commands: &[u8],
+        mut progress: TransactionProgress,
+        mut paused: Option<scripts::Paused>,
+    ) -> Step {
+        let (begun, begun_at) = (progress.replies.len(), Instant::now());
+        for command in wire::commands(commands).skip(begun) {
+            let Ok(command) = command else { break };
+            if progress.replies.len() > begun && begun_at.elapsed() >= SLICE {
+                return Step::Interrupted(Box::new(Interrupted::Transaction(progress, None)));
+            }
+            let what = commands::by_id(command.id).and_then(Spec::group_command);
+            let step = match (paused.take(), what) {
+                (Some(script), _) => self.resume_script(&command, script),
+                (None, Some(GroupCommand::Script(_)) | None) => self.run_one(0, &command),
+                (None, Some(_)) => Step::Done((Err(CommandError::Syntax), 0)),
+            };
+            match step {
+                Step::Done((result, seen)) => {
+                    progress.latest = progress.latest.max(seen);
+                    progress.replies.push(reply_of(result));
+                }
+                Step::Interrupted(inner) => {
+                    let script = inner.into_script();
+                    return Step::Interrupted(Box::new(Interrupted::Transaction(progress, script)));
+                }
+            }
+        }
+        Step::Done((Ok(Reply::Array(progress.replies)), progress.latest))
+    }
+
+    /// Returns whether a key exists, and the latest unsettled entry that the answer depends on.
+    fn exists(&mut self, db: u8, key: &[u8]) -> (Result<bool, CommandError>, EntrySeq) {
+        let mut view = self.pending.view(self.state);
+        let found = Reader::new(&mut view, db, self.time_ms).peek(key);
+        (found.map(|record| record.is_some()).map_err(CommandError::Store), view.discard())
+    }
+}

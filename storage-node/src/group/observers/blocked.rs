@@ -1,0 +1,231 @@
+//! The commands that are blocked on keys, such as BLPOP. They are kept in the leader's memory for one
+//! leadership.
+//!
+//! A blocking command is alone in its batch, which has its own session and the sequence number 1, or 0 if it
+//! only reads. Nothing is logged for it until a write serves it; its reply is then part of that write's
+//! entry. When leadership ends, the batch is refused and the proxy resends it to the next leader under the
+//! same session, so a command that was already served gets its reply from the session table.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use proto::v1::{Batch, Refusal};
+
+use crate::group::queues::{Incoming, ReplyQueue};
+
+/// The most commands that may be blocked in one group.
+const BLOCKED_MAX: usize = 100_000;
+/// The number of blocked commands that one tick checks for a closed stream.
+const CHECKS_PER_TICK: usize = 1000;
+
+/// The position of a command in the order in which commands blocked.
+pub type Position = u64;
+
+/// A blocked command.
+pub struct BlockedCommand {
+    pub batch: Batch,
+    pub sink: Arc<ReplyQueue>,
+    /// The storage keys of the head records that the command is blocked on.
+    heads: Vec<Bytes>,
+}
+
+impl BlockedCommand {
+    /// Returns true if the command is XREADGROUP, which must also be woken when its stream is deleted.
+    fn is_xreadgroup(&self) -> bool {
+        let id = commands::wire::first_id(&self.batch.commands);
+        id.and_then(commands::by_id).is_some_and(|spec| spec.on_nokey)
+    }
+}
+
+/// The commands that are blocked on one key.
+#[derive(Default)]
+struct Queue {
+    positions: BTreeSet<Position>,
+    /// The XREADGROUP commands among `positions`.
+    readers: BTreeSet<Position>,
+}
+
+/// All blocked commands of a group, indexed by key and by session.
+#[derive(Default)]
+pub struct BlockedCommands {
+    next_position: Position,
+    waiting: BTreeMap<Position, BlockedCommand>,
+    by_head: HashMap<Bytes, Queue>,
+    by_session: HashMap<u64, Position>,
+    /// The position at which the next check for closed streams continues.
+    next_check: Position,
+}
+
+impl BlockedCommands {
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    #[cfg(test)]
+    pub fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Blocks a command on the given keys. A command that is resent keeps its position in the queue.
+    pub fn block(&mut self, incoming: Incoming, heads: Vec<Bytes>) {
+        let Incoming { batch, sink, .. } = incoming;
+        if let Some(command) = self.by_session.get(&batch.session).and_then(|at| self.waiting.get_mut(at)) {
+            command.batch.id = batch.id;
+            command.sink = sink;
+            return;
+        }
+        if self.waiting.len() >= BLOCKED_MAX {
+            return Incoming::new(batch, sink).refuse(Refusal::Overloaded, 0, 0);
+        }
+        let position = self.next_position;
+        self.next_position += 1;
+        self.by_session.insert(batch.session, position);
+        let command = BlockedCommand { batch, sink, heads };
+        for head in &command.heads {
+            let queue = self.by_head.entry(head.clone()).or_default();
+            queue.positions.insert(position);
+            queue.readers.extend(command.is_xreadgroup().then_some(position));
+        }
+        self.waiting.insert(position, command);
+    }
+
+    pub fn is_blocked_on(&self, head: &[u8]) -> bool {
+        self.by_head.contains_key(head)
+    }
+
+    /// Returns the head keys of all keys that commands are blocked on.
+    pub fn heads(&self) -> Vec<Bytes> {
+        self.by_head.keys().cloned().collect()
+    }
+
+    /// Returns the first command at or after position `from` that is blocked on a key. If the key `is_gone`,
+    /// only XREADGROUP commands are considered.
+    pub fn next(&self, head: &[u8], from: Position, is_gone: bool) -> Option<Position> {
+        let queue = self.by_head.get(head)?;
+        let positions = if is_gone { &queue.readers } else { &queue.positions };
+        positions.range(from..).next().copied()
+    }
+
+    /// Returns the blocked command at `position`. If its stream is closed, removes it and returns `None`.
+    pub fn get(&mut self, position: Position) -> Option<&BlockedCommand> {
+        if self.waiting.get(&position)?.sink.is_closed() {
+            self.remove(position);
+            return None;
+        }
+        self.waiting.get(&position)
+    }
+
+    pub fn remove(&mut self, position: Position) -> Option<BlockedCommand> {
+        let command = self.waiting.remove(&position)?;
+        self.by_session.remove(&command.batch.session);
+        for head in &command.heads {
+            if let Some(queue) = self.by_head.get_mut(head) {
+                queue.readers.remove(&position);
+                queue.positions.remove(&position);
+                if queue.positions.is_empty() {
+                    self.by_head.remove(head);
+                }
+            }
+        }
+        Some(command)
+    }
+
+    /// Removes the blocked command of a session without replying to it. The batch that cancelled it gets the
+    /// reply.
+    pub fn remove_session(&mut self, session: u64) {
+        if let Some(&position) = self.by_session.get(&session) {
+            self.remove(position);
+        }
+    }
+
+    /// Removes and refuses each blocked command for whose keys `refusal` returns a reason.
+    pub fn refuse_where(&mut self, refusal: impl Fn(&[Bytes]) -> Option<Refusal>, hint: u64, version: u64) {
+        let refused: Vec<_> = self
+            .waiting
+            .iter()
+            .filter_map(|(&position, command)| refusal(&command.heads).map(|reason| (position, reason)))
+            .collect();
+        for (position, reason) in refused {
+            if let Some(BlockedCommand { batch, sink, .. }) = self.remove(position) {
+                Incoming::new(batch, sink).refuse(reason, hint, version);
+            }
+        }
+    }
+
+    /// Removes blocked commands whose stream is closed, checking a limited number in each call.
+    pub fn remove_closed(&mut self) {
+        let positions: Vec<Position> =
+            self.waiting.range(self.next_check..).take(CHECKS_PER_TICK).map(|(&at, _)| at).collect();
+        self.next_check =
+            positions.last().filter(|_| positions.len() == CHECKS_PER_TICK).map_or(0, |last| last + 1);
+        for position in positions {
+            self.get(position);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn incoming(session: u64, id: u64) -> Incoming {
+        let batch = Batch { session, id, seq: 1, ..Batch::default() };
+        Incoming::new(batch, Arc::default())
+    }
+
+    fn heads(names: &[&'static str]) -> Vec<Bytes> {
+        names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect()
+    }
+
+    #[test]
+    fn a_resent_command_keeps_its_position() {
+        let mut blocked = BlockedCommands::default();
+        blocked.block(incoming(1, 10), heads(&["a", "b"]));
+        blocked.block(incoming(2, 20), heads(&["a"]));
+        blocked.block(incoming(1, 11), heads(&["a", "b"]));
+        let ids = [0, 1].map(|position| blocked.get(position).unwrap().batch.id);
+        assert_eq!(ids, [11, 20]);
+        let next = |from, is_gone| blocked.next(b"a", from, is_gone);
+        assert_eq!(
+            (next(0, false), next(1, false), next(2, false), next(0, true)),
+            (Some(0), Some(1), None, None)
+        );
+        blocked.remove(0);
+        assert!(!blocked.is_blocked_on(b"b") && blocked.is_blocked_on(b"a"));
+        blocked.remove_session(2);
+        assert!(blocked.is_empty() && blocked.by_head.is_empty() && blocked.by_session.is_empty());
+    }
+
+    #[test]
+    fn commands_of_closed_streams_are_removed() {
+        let mut blocked = BlockedCommands::default();
+        let (gone, here) = (incoming(1, 1), incoming(2, 2));
+        let sink = gone.sink.clone();
+        blocked.block(here, heads(&["b"]));
+        for session in 3..2500 {
+            blocked.block(Incoming { sink: sink.clone(), ..incoming(session, 1) }, heads(&["c"]));
+        }
+        blocked.block(gone, heads(&["a"]));
+        sink.close();
+        assert!(blocked.get(1).is_none());
+        (0..3).for_each(|_| blocked.remove_closed());
+        assert_eq!(blocked.len(), 1);
+        blocked.remove_closed();
+        assert!(blocked.is_blocked_on(b"b"));
+    }
+
+    #[test]
+    fn refused_commands_are_removed() {
+        let mut blocked = BlockedCommands::default();
+        let refused = incoming(1, 1);
+        let sink = refused.sink.clone();
+        blocked.block(refused, heads(&["a"]));
+        blocked.block(incoming(2, 2), heads(&["b"]));
+        blocked.refuse_where(|heads| (heads[0] == "a").then_some(Refusal::WrongGroup), 0, 3);
+        assert_eq!(blocked.len(), 1);
+        assert_eq!(sink.take()[0].topology_version, 3);
+    }
+}

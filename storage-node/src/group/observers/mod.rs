@@ -1,0 +1,86 @@
+//! The clients that must learn when a key changes: those that watch it, are blocked on it, or cache it.
+//!
+//! None of this is replicated. It lives in the leader's memory and ends with the leadership.
+
+mod blocked;
+mod tracking;
+mod watches;
+
+use bytes::Bytes;
+
+pub use self::{
+    blocked::{BlockedCommands, Position},
+    tracking::{Invalidation, Tracking, send_invalidations, send_lost_invalidations},
+    watches::Watches,
+};
+use crate::events::{Announced, ChangedKeys};
+
+/// The number of ticks without a lease after which another replica may be leading. A single tick is not
+/// enough, because the lease can lapse briefly on a busy machine.
+const TICKS_WITHOUT_LEASE_MAX: u32 = 2;
+
+/// The keys that the most recent commands changed.
+#[derive(Default)]
+pub struct Changes {
+    /// The storage keys of the changed keys' head records.
+    pub heads: Vec<Bytes>,
+    /// The number of leading `heads` whose record was written. The other keys already had elements, so they
+    /// cannot unblock a command.
+    pub written: usize,
+    /// True if a flush has also deleted an unknown set of keys.
+    pub flushed: bool,
+}
+
+/// The notifications that are held with a log entry and sent once that entry is settled.
+#[derive(Default)]
+pub struct Notifications {
+    /// The keyspace events to publish.
+    pub events: Vec<Announced>,
+    /// The invalidations for streams through which a changed key was read.
+    pub invalidations: Vec<Invalidation>,
+    /// The changed keys for clients that track by prefix. Collected only while such clients exist.
+    pub changed: ChangedKeys,
+}
+
+/// The leader's tables of watched keys, blocked commands and tracked keys.
+pub struct Observers {
+    pub watches: Watches,
+    pub blocked: BlockedCommands,
+    pub tracking: Tracking,
+    /// The number of consecutive ticks at which keys were tracked and the lease was missing.
+    ticks_without_lease: u32,
+}
+
+impl Observers {
+    /// Creates empty tables. `generation` is passed to [`Watches::new`].
+    pub fn new(generation: u64) -> Self {
+        Self {
+            watches: Watches::new(generation),
+            blocked: BlockedCommands::default(),
+            tracking: Tracking::default(),
+            ticks_without_lease: 0,
+        }
+    }
+
+    /// Returns true if no client watches, tracks or is blocked on any key.
+    pub fn is_empty(&self) -> bool {
+        self.watches.is_empty() && self.blocked.is_empty() && self.tracking.is_empty()
+    }
+
+    /// Invalidates the cached copies and the watches of keys that expiry has deleted.
+    pub fn expired(&mut self, changes: &Changes, broadcasts: bool, notifications: &mut Notifications) {
+        self.tracking.invalidate(changes, 0, broadcasts, notifications);
+        changes.heads.iter().for_each(|head| self.watches.expired(head));
+    }
+
+    /// Counts one tick. Returns true if keys are tracked and the lease has been missing for so many ticks
+    /// that a new leader may be changing them.
+    pub fn is_tracking_stale(&mut self, holds_lease: impl FnOnce() -> bool) -> bool {
+        if self.tracking.is_empty() || holds_lease() {
+            self.ticks_without_lease = 0;
+            return false;
+        }
+        self.ticks_without_lease = (self.ticks_without_lease + 1) % TICKS_WITHOUT_LEASE_MAX;
+        self.ticks_without_lease == 0
+    }
+}

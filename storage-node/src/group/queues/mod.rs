@@ -1,0 +1,7 @@
+//! The queues between the streams of proxies and a group's evaluator: batches in, replies out.
+
+mod inbox;
+mod replies;
+
+pub use inbox::{Inbox, Incoming, add_sink, refused};
+pub use replies::ReplyQueue;

@@ -1,0 +1,382 @@
+//! The queue of replies and invalidations that wait to be sent on one stream to a proxy.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::atomic::{AtomicBool, Ordering},
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use commands::wire;
+use futures::task::AtomicWaker;
+use parking_lot::Mutex;
+use proto::v1::{BatchReply, Changed, DataReply, RunningScript};
+
+/// The bytes of invalidated keys that may be queued for one stream. Beyond that, all keys of their groups are
+/// invalidated at once.
+const CHANGES_BYTES_MAX: usize = 16 << 20;
+/// The estimated memory, in bytes, that a queued invalidation takes in addition to its key.
+const CHANGE_OVERHEAD_BYTES: usize = 48;
+
+/// The size at which a message takes no more replies, and at which a long reply is cut into chunks, so that
+/// short replies on the same stream do not wait for long ones.
+const CHUNK_BYTES: usize = 1 << 20;
+/// The most batches per stream that are tracked as partly answered. A stream normally has far fewer.
+const UNFINISHED_MAX: usize = 4096;
+/// The bytes of replies that may be queued for one stream before its read batches are refused.
+const REPLIES_BYTES_MAX: usize = 1 << 30;
+
+/// An invalidation that is sent only after the replies that were queued before it.
+struct QueuedInvalidation {
+    /// The numbers of short and long replies that must have been sent before this invalidation.
+    after: [u64; 2],
+    changed: Changed,
+}
+
+/// The replies and notifications queued for one stream.
+#[derive(Default)]
+struct Queues {
+    short: VecDeque<BatchReply>,
+    /// Chunks of long replies, and parts of batches that are answered incrementally, in order.
+    long: VecDeque<BatchReply>,
+    /// The total bytes of the short and long replies.
+    bytes: usize,
+    /// The numbers of short and long replies sent so far.
+    sent: [u64; 2],
+    /// The ids of batches whose last part has not been queued yet.
+    unfinished: Vec<u64>,
+    /// Invalidations of keys that were read through this stream.
+    changes: VecDeque<QueuedInvalidation>,
+    changes_bytes: usize,
+    running: Vec<RunningScript>,
+}
+
+/// The outgoing queue of one stream, shared by all groups. The replies queued since the last message form the
+/// next one.
+#[derive(Default)]
+pub struct ReplyQueue {
+    queues: Mutex<Queues>,
+    waker: AtomicWaker,
+    closed: AtomicBool,
+}
+
+impl ReplyQueue {
+    pub fn push(&self, reply: BatchReply) {
+        if self.is_closed() {
+            return;
+        }
+        let mut queues = self.queues.lock();
+        queues.bytes += reply.replies.len();
+        let is_part = queues.is_part(&reply);
+        match reply.replies.len() > CHUNK_BYTES {
+            true => queues.long.extend(chunks(reply)),
+            false if is_part => queues.long.push_back(reply),
+            false => queues.short.push_back(reply),
+        }
+        drop(queues);
+        self.waker.wake();
+    }
+
+    /// Returns true if so many reply bytes are queued that reads for this stream should be refused.
+    pub fn is_backlogged(&self) -> bool {
+        self.queues.lock().bytes > REPLIES_BYTES_MAX
+    }
+
+    /// Queues a notification that a long script is running, or has ended.
+    pub fn push_running(&self, running: RunningScript) {
+        self.queues.lock().running.push(running);
+        self.waker.wake();
+    }
+
+    /// Queues the invalidation of a key that was read through this stream. The client `writer` changed the
+    /// key and is not notified; 0 excludes no client.
+    pub fn invalidate_key(&self, group: u64, key: Bytes, writer: u64) {
+        if self.is_closed() {
+            return;
+        }
+        let mut queues = self.queues.lock();
+        queues.changes_bytes += change_weight(&key);
+        let after = queues.end();
+        match queues.changes.back_mut() {
+            Some(QueuedInvalidation { after: last, changed })
+                if *last == after && changed.group == group && !changed.everything =>
+            {
+                changed.keys.push(key);
+                changed.writers.push(writer);
+            }
+            _ => {
+                let changed = Changed { group, keys: vec![key], writers: vec![writer], everything: false };
+                queues.changes.push_back(QueuedInvalidation { after, changed });
+            }
+        }
+        if queues.changes_bytes > CHANGES_BYTES_MAX {
+            queues.collapse_invalidations();
+        }
+        drop(queues);
+        self.waker.wake();
+    }
+
+    /// Queues the invalidation of all keys of `group` that were read through this stream.
+    pub fn invalidate_group(&self, group: u64) {
+        if !self.is_closed() {
+            self.queues.lock().invalidate_group(group);
+            self.waker.wake();
+        }
+    }
+
+    /// Marks the stream as ended. Later replies are dropped.
+    pub fn close(&self) {
+        self.closed.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Relaxed)
+    }
+
+    #[cfg(test)]
+    pub fn take(&self) -> Vec<BatchReply> {
+        let mut queues = self.queues.lock();
+        (queues.bytes, queues.sent) = (0, queues.end());
+        let Queues { short, long, .. } = &mut *queues;
+        short.drain(..).chain(long.drain(..)).collect()
+    }
+
+    #[cfg(test)]
+    pub fn take_changes(&self) -> Vec<Changed> {
+        let mut queues = self.queues.lock();
+        queues.changes_bytes = 0;
+        queues.changes.drain(..).map(|queued| queued.changed).collect()
+    }
+
+    /// Polls for the next message to send on the stream.
+    pub fn poll_message(&self, cx: &mut Context<'_>) -> Poll<DataReply> {
+        self.waker.register(cx.waker());
+        let mut queues = self.queues.lock();
+        let replies = queues.take_replies();
+        let changes = queues.take_changes();
+        let running = std::mem::take(&mut queues.running);
+        match replies.is_empty() && changes.is_empty() && running.is_empty() {
+            true => Poll::Pending,
+            false => Poll::Ready(DataReply { replies, changes, running }),
+        }
+    }
+}
+
+impl Queues {
+    /// Returns true if this reply is one of several parts of a batch's reply, and keeps track of the
+    /// unfinished batches.
+    fn is_part(&mut self, reply: &BatchReply) -> bool {
+        match self.unfinished.iter().position(|&id| id == reply.id) {
+            Some(_) if reply.more => true,
+            Some(at) => {
+                self.unfinished.remove(at);
+                true
+            }
+            None => {
+                if reply.more {
+                    // Bound the list, because the last part never arrives for a batch that was refused
+                    // midway.
+                    self.unfinished.truncate(UNFINISHED_MAX - 1);
+                    self.unfinished.insert(0, reply.id);
+                }
+                reply.more
+            }
+        }
+    }
+
+    /// Takes the replies for the next message: short replies first, and then one chunk of a long reply.
+    fn take_replies(&mut self) -> Vec<BatchReply> {
+        let (mut taken, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES
+            && let Some(reply) = self.short.pop_front()
+        {
+            bytes += reply.replies.len();
+            taken.push(reply);
+        }
+        self.sent[0] += taken.len() as u64;
+        if let Some(chunk) = self.long.pop_front() {
+            bytes += chunk.replies.len();
+            taken.push(chunk);
+            self.sent[1] += 1;
+        }
+        self.bytes -= bytes;
+        taken
+    }
+
+    /// Returns the numbers of short and long replies that will have been sent once the queues are empty.
+    fn end(&self) -> [u64; 2] {
+        [self.sent[0] + self.short.len() as u64, self.sent[1] + self.long.len() as u64]
+    }
+
+    /// Takes the invalidations whose preceding replies have all been sent. An invalidation never waits for a
+    /// reply queued after it.
+    fn take_changes(&mut self) -> Vec<Changed> {
+        let sent = self.sent;
+        let is_due =
+            |queued: &mut QueuedInvalidation| queued.after[0] <= sent[0] && queued.after[1] <= sent[1];
+        let mut taken = Vec::new();
+        while let Some(QueuedInvalidation { changed, .. }) = self.changes.pop_front_if(is_due) {
+            self.changes_bytes -= changed.keys.iter().map(|key| change_weight(key)).sum::<usize>();
+            taken.push(changed);
+        }
+        taken
+    }
+
+    fn invalidate_group(&mut self, group: u64) {
+        let after = self.end();
+        let changed = Changed { group, everything: true, ..Changed::default() };
+        self.changes.push_back(QueuedInvalidation { after, changed });
+    }
+
+    /// Replaces the queued invalidations of single keys by one invalidation of all keys for each group.
+    fn collapse_invalidations(&mut self) {
+        let mut groups = BTreeSet::new();
+        self.changes.retain(|QueuedInvalidation { changed, .. }| {
+            if !changed.everything {
+                groups.insert(changed.group);
+            }
+            changed.everything
+        });
+        groups.into_iter().for_each(|group| self.invalidate_group(group));
+        self.changes_bytes = 0;
+    }
+}
+
+/// Returns the estimated memory, in bytes, of a queued invalidation of `key`.
+fn change_weight(key: &[u8]) -> usize {
+    key.len() + CHANGE_OVERHEAD_BYTES
+}
+
+/// Cuts a long batch reply into chunks at command boundaries. The first chunk carries the tracked reads and
+/// side effects.
+fn chunks(reply: BatchReply) -> Vec<BatchReply> {
+    let BatchReply { id, replies: whole, reads, mut aside, more: more_follows, .. } = reply;
+    let mut chunks = Vec::new();
+    let (mut rest, mut begin): (&[u8], usize) = (&whole, 0);
+    while wire::take_bytes(&mut rest).is_ok() {
+        let end = whole.len() - rest.len();
+        if end - begin >= CHUNK_BYTES || rest.is_empty() {
+            let reads = reads.as_ref().map(|reads| if begin == 0 { reads.clone() } else { Bytes::new() });
+            let (replies, aside) = (whole.slice(begin..end), aside.take());
+            let more = more_follows || !rest.is_empty();
+            chunks.push(BatchReply { id, replies, reads, aside, more, ..BatchReply::default() });
+            begin = end;
+        }
+    }
+    chunks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply(id: u64, sizes: &[usize]) -> BatchReply {
+        let mut replies = Vec::new();
+        sizes.iter().for_each(|&size| wire::put_bytes(&mut replies, &vec![id as u8; size]));
+        BatchReply {
+            id,
+            replies: replies.into(),
+            reads: Some(Bytes::from_static(b"r")),
+            ..BatchReply::default()
+        }
+    }
+
+    fn next(queue: &ReplyQueue) -> Option<DataReply> {
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        match queue.poll_message(&mut cx) {
+            Poll::Ready(message) => Some(message),
+            Poll::Pending => None,
+        }
+    }
+
+    #[test]
+    fn short_replies_do_not_wait_for_long_ones_and_changes_wait_for_all() {
+        let queue = ReplyQueue::default();
+        let sizes = [CHUNK_BYTES / 2; 9];
+        queue.push(reply(1, &sizes));
+        queue.push(reply(2, &[10]));
+        queue.invalidate_key(1, Bytes::from_static(b"a"), 0);
+        let whole = reply(1, &sizes).replies;
+        let (mut messages, mut long) = (0, Vec::new());
+        while let Some(message) = next(&queue) {
+            messages += 1;
+            let ids: Vec<u64> = message.replies.iter().map(|reply| reply.id).collect();
+            assert_eq!(ids, if messages == 1 { vec![2, 1] } else { vec![1] });
+            let chunk = message.replies.last().unwrap();
+            assert_eq!(chunk.reads.as_ref().unwrap().is_empty(), messages > 1, "the reads are sent once");
+            long.extend_from_slice(&chunk.replies);
+            assert_eq!(chunk.more, long.len() < whole.len());
+            assert_eq!(message.changes.len(), usize::from(!chunk.more));
+        }
+        assert_eq!((messages, &long[..]), (5, &whole[..]));
+        assert_eq!(queue.queues.lock().bytes, 0);
+    }
+
+    #[test]
+    fn changes_wait_for_no_reply_that_came_later() {
+        let queue = ReplyQueue::default();
+        let two_chunks = || queue.push(reply(1, &[CHUNK_BYTES; 2]));
+        for key in ["a", "b"] {
+            two_chunks();
+            queue.invalidate_key(1, Bytes::from(key), 0);
+        }
+        // Keep pushing replies, so that the queue is never empty.
+        let queued = (0..6).map(|_| {
+            two_chunks();
+            let changes = next(&queue).expect("a message").changes;
+            changes.into_iter().flat_map(|changed| changed.keys).collect::<Vec<_>>()
+        });
+        let queued: Vec<_> = queued.enumerate().filter(|(_, keys)| !keys.is_empty()).collect();
+        assert_eq!(queued, [(1, vec![Bytes::from("a")]), (3, vec![Bytes::from("b")])]);
+        assert_eq!(queue.queues.lock().changes_bytes, 0);
+    }
+
+    #[test]
+    fn parts_of_a_batch_keep_their_order() {
+        let long = 3 * CHUNK_BYTES;
+        for sizes in [[long, 10, 10], [10, long, 10], [10, 10, long]] {
+            let queue = ReplyQueue::default();
+            // Queue more short replies than fit into one message.
+            (10..25).for_each(|id| queue.push(reply(id, &[CHUNK_BYTES / 10])));
+            for (at, size) in sizes.into_iter().enumerate() {
+                queue.push(BatchReply { more: at < 2, ..reply(1, &[size]) });
+            }
+            let messages = std::iter::from_fn(|| next(&queue));
+            let of_batch = messages.flat_map(|message| message.replies).filter(|reply| reply.id == 1);
+            let parts: Vec<(usize, bool)> = of_batch.map(|part| (part.replies.len(), part.more)).collect();
+            let expected = sizes.map(|size| reply(1, &[size]).replies.len());
+            assert_eq!(parts, [(expected[0], true), (expected[1], true), (expected[2], false)]);
+            assert!(queue.queues.lock().unfinished.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_message_is_not_much_longer_than_a_chunk() {
+        let queue = ReplyQueue::default();
+        (0..100).for_each(|id| queue.push(reply(id, &[CHUNK_BYTES / 10])));
+        let mut seen = 0;
+        while let Some(message) = next(&queue) {
+            let bytes: usize = message.replies.iter().map(|reply| reply.replies.len()).sum();
+            assert!(bytes < 2 * CHUNK_BYTES);
+            seen += message.replies.len();
+        }
+        assert_eq!(seen, 100);
+    }
+
+    #[test]
+    fn changes_of_a_group_travel_together_and_are_bounded() {
+        let queue = ReplyQueue::default();
+        queue.invalidate_key(1, Bytes::from_static(b"a"), 0);
+        queue.invalidate_key(1, Bytes::from_static(b"b"), 7);
+        queue.invalidate_group(2);
+        let changes = queue.take_changes();
+        assert_eq!((changes.len(), changes[0].keys.len(), &changes[0].writers[..]), (2, 2, &[0, 7][..]));
+        let large = Bytes::from(vec![b'x'; 1 << 20]);
+        (0..20).for_each(|_| queue.invalidate_key(1, large.clone(), 0));
+        let changes = queue.take_changes();
+        assert!(changes[0].everything && changes.iter().map(|c| c.keys.len()).sum::<usize>() < 20);
+        queue.close();
+        queue.invalidate_key(1, large, 0);
+        assert!(queue.take_changes().is_empty());
+    }
+}

@@ -1,0 +1,225 @@
+//! The life cycle of one replica: starting it, querying its status and stopping it.
+
+mod checkpoints;
+mod cut_off;
+mod membership;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use anyhow::Context;
+use daemon::env::Env;
+use raft_rocks::{LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
+use tokio::{sync::Notify, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use self::checkpoints::Checkpoints;
+pub use self::cut_off::CutOff;
+use super::{
+    assignment::{Desired, MetaLink},
+    evaluator::Evaluator,
+    machine::{self, Blocking, StateMachine},
+    queues::Incoming,
+    shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared},
+    store::{memory::Budget, state::GroupState},
+};
+use crate::{
+    engine::Engine,
+    events::Hub,
+    faults::Faults,
+    node::group_dir,
+    options::{Options, Reads},
+};
+
+/// The number of entries that a replica may lag behind and still count as up to date.
+const LAG_MAX: u64 = 1000;
+/// The time to wait for a leadership transfer, which normally takes one round trip. If it fails, the group
+/// has to wait for an election.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time without a message from the leader after which a follower counts as disconnected.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The settings and services that all replicas of a node share.
+#[derive(Clone)]
+pub struct ReplicaConfig {
+    pub options: Options,
+    pub env: Env,
+    pub engine: Engine,
+    /// The node's memory budget for changes that are not in RocksDB yet.
+    pub delta: Arc<Budget>,
+    pub log: LogStore,
+    pub peers: Peers,
+    pub registry: Registry,
+    pub blocking: Blocking,
+    pub disk_space: Arc<DiskSpace>,
+    /// Notified when a replica has something new to report to meta.
+    pub report: Arc<Notify>,
+    pub events: Arc<Hub>,
+    pub commit_delay: Arc<CommitDelay>,
+    pub faults: Faults,
+}
+
+impl ReplicaConfig {
+    /// Returns the node's services for a new replica, which takes a share of the memory budget.
+    fn node_services(&self) -> NodeServices {
+        NodeServices {
+            clock: self.env.clock.clone(),
+            entropy: self.env.entropy.clone(),
+            vitals: self.registry.vitals().clone(),
+            disk_space: self.disk_space.clone(),
+            delta_share: self.delta.share(),
+            events: self.events.clone(),
+            commit_delay: self.commit_delay.clone(),
+        }
+    }
+}
+
+/// A running replica.
+pub struct Replica {
+    shared: Arc<Shared>,
+    raft: Raft<StateMachine>,
+    machine: StateMachine,
+    log: LogStore,
+    registry: Registry,
+    stop: CancellationToken,
+    /// Serializes membership changes.
+    changing: Arc<tokio::sync::Mutex<()>>,
+    cut_off: CutOff,
+}
+
+impl Replica {
+    /// Opens the replica's state and starts its Raft and its evaluator on the current runtime.
+    pub async fn start(config: &ReplicaConfig, group: u64, replica: u64) -> anyhow::Result<Self> {
+        let options = &config.options;
+        let db = config.engine.open(group).context("open the group's database")?;
+        let state = GroupState::open(db)?;
+        let cut_off = CutOff::load(&group_dir(&options.data_dir, group), replica)?;
+        let (meta, settings) = (MetaLink::new(config.report.clone()), Settings::new(options, config.faults));
+        let shared = Arc::new(Shared::new(group, replica, state, meta, settings, config.node_services()));
+        let stop = CancellationToken::new();
+        let machine = StateMachine::new(shared.clone(), config.engine.clone(), config.blocking, stop.clone());
+        let log = config.log.group(group).of_replica(replica);
+        let voted_before = log.has_history();
+        let timings = options.timings();
+        let raft_config = raft_config(timings);
+        let raft = Raft::new(replica, raft_config, config.peers.network(group), log, machine.clone())
+            .await
+            .context("start Raft")?;
+        let quiet = timings.election_max;
+        let refuse_votes_until = voted_before.then(|| Instant::now() + quiet);
+        config.registry.insert(group, replica, raft_handle(raft.clone()), refuse_votes_until);
+        let quiet = if voted_before { quiet } else { Duration::ZERO };
+        let elections = raft_rocks::elect_after(raft.clone(), config.registry.clone(), group, quiet);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(elections));
+        tokio::spawn(Evaluator::new(shared.clone(), raft.clone()).run(stop.clone()));
+        let checkpoints = Checkpoints::new(config, group, machine.clone(), raft.clone());
+        tokio::spawn(checkpoints.run(stop.clone()));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(machine.clone().ensure_slot_counts()));
+        let (log, registry) = (config.log.clone(), config.registry.clone());
+        Ok(Self { shared, raft, machine, log, registry, stop, changing: Arc::default(), cut_off })
+    }
+
+    pub fn id(&self) -> u64 {
+        self.shared.replica
+    }
+
+    pub fn submit(&self, incoming: Incoming) {
+        self.shared.inbox.push(incoming);
+    }
+
+    pub fn set_desired(&self, desired: Desired) {
+        self.shared.meta.set_desired(desired);
+    }
+
+    /// Returns true if this replica is the leader and accepts batches.
+    pub fn is_serving(&self) -> bool {
+        self.shared.is_serving()
+    }
+
+    /// Returns true if this replica is serving and, as far as clocks can be trusted, no other replica has
+    /// become leader.
+    pub fn leads_alone(&self) -> bool {
+        let holds_lease = || {
+            let leader = raft_rocks::leads_as(&self.raft);
+            leader.is_some_and(|leader| machine::holds_lease(&self.shared, &self.raft, &leader))
+        };
+        self.is_serving() && (self.shared.settings.reads == Reads::Quorum || holds_lease())
+    }
+
+    /// Returns true if this replica is the leader, or is in contact with the leader and lags by only a few
+    /// entries.
+    pub async fn is_up_to_date(&self) -> bool {
+        if self.is_serving() {
+            return self.leads_alone();
+        }
+        let metrics = raft_rocks::metrics(&self.raft);
+        let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+        let lacks = index(metrics.cluster_committed).saturating_sub(index(metrics.last_applied));
+        lacks <= LAG_MAX && raft_rocks::follows(&self.raft, LEADER_SILENCE_MAX).await.unwrap_or(false)
+    }
+
+    /// Returns the store id of the group's leader, or 0 if it is unknown.
+    pub fn leader_hint(&self) -> u64 {
+        machine::leader_hint(&self.raft)
+    }
+
+    /// Returns true if the group serves the slot according to its applied log.
+    pub fn owns(&self, slot: topology::Slot) -> bool {
+        self.shared.state.lock().applied.slots.contains(slot)
+    }
+
+    /// Returns true if the replica has ended without being stopped, for example because Raft failed.
+    pub fn has_failed(&self) -> bool {
+        self.shared.status.phase() == Phase::Failed
+    }
+
+    /// Returns the record of the former members that `miraft recover` has excluded from this replica's group.
+    pub fn cut_off(&self) -> &CutOff {
+        &self.cut_off
+    }
+
+    /// Returns true if this replica is a voter in a membership that is not changing, so that a majority of
+    /// that membership is decisive.
+    pub fn votes(&self) -> bool {
+        let metrics = raft_rocks::metrics(&self.raft);
+        let members = metrics.membership_config.membership();
+        let is_joint = members.get_joint_config().len() > 1;
+        let is_settled =
+            members.learner_ids().next().is_none() || self.shared.meta.desired().is_settled(members);
+        !is_joint && is_settled && members.voter_ids().any(|id| id == self.id())
+    }
+
+    /// Returns the bytes of the log that the group still needs.
+    pub fn log_bytes(&self) -> u64 {
+        self.log.group_bytes(self.shared.group)
+    }
+
+    pub fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    pub fn raft(&self) -> &Raft<StateMachine> {
+        &self.raft
+    }
+
+    /// Initializes the Raft group with these members, unless this replica is already initialized.
+    pub async fn initialize(&self, members: BTreeMap<u64, Member>) -> anyhow::Result<()> {
+        if self.raft.is_initialized().await? {
+            return Ok(());
+        }
+        tracing::info!(group = self.shared.group, members = members.len(), "initializing the Raft group");
+        self.raft.initialize(members).await?;
+        Ok(())
+    }
+
+    /// Stops Raft and the evaluator. If `checkpoint` is true, also makes the state durable.
+    pub async fn stop(&self, checkpoint: bool) -> io::Result<()> {
+        self.stop.cancel();
+        self.registry.remove(self.shared.group);
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(group = self.shared.group, %error, "Raft did not stop cleanly");
+        }
+        if checkpoint { self.machine.checkpoint().await } else { Ok(()) }
+    }
+}

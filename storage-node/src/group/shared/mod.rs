@@ -1,0 +1,92 @@
+//! The state, settings and handles that the tasks of one replica share: its evaluator, its state machine, and
+//! the node that hosts it.
+
+mod commit_delay;
+mod disk_space;
+mod settings;
+mod status;
+
+use std::sync::{Arc, atomic::AtomicU64};
+
+use daemon::env::{Clock, Entropy};
+use parking_lot::Mutex;
+use raft_rocks::Vitals;
+use tokio::sync::Notify;
+
+use self::status::Status;
+pub use self::{commit_delay::CommitDelay, disk_space::DiskSpace, settings::Settings, status::Phase};
+use super::{
+    assignment::MetaLink,
+    queues::Inbox,
+    store::{memory::Share, state::GroupState},
+};
+use crate::events::Hub;
+
+/// The counters of one replica.
+#[derive(Debug, Default)]
+pub struct GroupStats {
+    pub expired_keys: AtomicU64,
+}
+
+/// The services of the storage node that a replica uses.
+pub struct NodeServices {
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Arc<dyn Entropy>,
+    /// The clock and disk status that other nodes have reported.
+    pub vitals: Vitals,
+    pub disk_space: Arc<DiskSpace>,
+    /// This group's share of the memory for changes that are not in RocksDB yet.
+    pub delta_share: Share,
+    /// The node's Pub/Sub hub, which delivers published messages to subscribers.
+    pub events: Arc<Hub>,
+    pub commit_delay: Arc<CommitDelay>,
+}
+
+/// The state, settings and handles that the tasks of one replica share.
+pub struct Shared {
+    pub group: u64,
+    pub replica: u64,
+    /// The replicated state. The lock is held while a batch is evaluated or an entry is applied, never across
+    /// an await. In practice one thread uses it; the lock exists because Raft's tasks must be `Send`.
+    pub state: Mutex<GroupState>,
+    pub meta: MetaLink,
+    pub stats: GroupStats,
+    /// Notified whenever log entries have been applied to the state.
+    pub(super) applied: Notify,
+    pub(super) inbox: Inbox,
+    pub(super) settings: Settings,
+    pub(super) node: NodeServices,
+    pub(super) status: Status,
+}
+
+impl Shared {
+    pub(super) fn new(
+        group: u64,
+        replica: u64,
+        state: GroupState,
+        meta: MetaLink,
+        settings: Settings,
+        node: NodeServices,
+    ) -> Self {
+        let (stats, applied, inbox, status) = Default::default();
+        Self { group, replica, state: Mutex::new(state), meta, stats, applied, inbox, settings, node, status }
+    }
+
+    /// Publishes the evaluator's phase. When serving starts or ends, meta gets a report; when it ends, the
+    /// group's subscriptions are closed.
+    pub(super) fn set_phase(&self, phase: Phase) {
+        let (was_serving, is_serving) =
+            (self.status.replace_phase(phase) == Phase::Serving, phase == Phase::Serving);
+        if was_serving && !is_serving {
+            self.node.events.close(self.group);
+        }
+        if was_serving != is_serving {
+            self.meta.request_report();
+        }
+    }
+
+    /// Returns true if this replica is the leader and accepts batches.
+    pub fn is_serving(&self) -> bool {
+        self.status.phase() == Phase::Serving
+    }
+}

@@ -1,0 +1,43 @@
+//! The node's options in the form in which a replica uses them.
+
+use std::time::Duration;
+
+use crate::{
+    faults::Faults,
+    group::view::default_command_bytes,
+    options::{Durability, Options, Reads},
+};
+
+/// The settings of a replica, which do not change while it runs.
+pub struct Settings {
+    pub reads: Reads,
+    /// True if an entry counts as written only after the log is synced to disk.
+    pub durable: bool,
+    /// The time after a quorum's acknowledgement during which the leader answers reads without asking the
+    /// quorum again.
+    pub lease: Duration,
+    /// The time without a batch after which a session is dropped.
+    pub session_idle: Duration,
+    /// The longest time that a script may run.
+    pub script_limit: Duration,
+    /// The most memory, in bytes, that one command may allocate.
+    pub command_bytes: u64,
+    pub faults: Faults,
+}
+
+impl Settings {
+    pub fn new(options: &Options, faults: Faults) -> Self {
+        Self {
+            reads: options.reads,
+            durable: options.durability == Durability::Fsync,
+            lease: options.lease(),
+            session_idle: Duration::from_secs(options.session_idle_s),
+            script_limit: Duration::from_millis(options.script_limit_ms),
+            command_bytes: match options.command_memory_bytes {
+                0 => default_command_bytes(),
+                bytes => bytes as u64,
+            },
+            faults,
+        }
+    }
+}

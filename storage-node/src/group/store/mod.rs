@@ -1,0 +1,15 @@
+//! The replicated state of a group, and the format of the log entries that change it.
+//!
+//! Every replica runs this code, and none of it evaluates commands: applying an entry only copies its
+//! effects.
+
+pub mod counts;
+pub mod effects;
+pub mod memory;
+pub mod patch;
+mod range_cache;
+mod scan;
+mod sessions;
+pub mod state;
+
+pub use scan::Direction;

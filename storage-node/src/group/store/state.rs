@@ -1,0 +1,491 @@
+//! The replicated state of one group on this node: RocksDB, and in front of it the applied changes that are
+//! not written to RocksDB yet.
+//!
+//! Invariants:
+//! - RocksDB always holds the state of exactly one applied index, because data, applied record and sessions
+//!   are written in one batch. After a crash the log replays the later entries.
+//! - durable ≤ stored (in RocksDB) ≤ applied ≤ committed. The log is purged only up to durable.
+//! - A read checks the delta, then the frozen layer, then RocksDB, and uses the first that has the key. The
+//!   frozen layer is kept after RocksDB has it too, so that recent writes are read from memory.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use datatypes::kv::Visit;
+use parking_lot::Mutex;
+use raft_rocks::{LogId, StoredMembership};
+use serde::{Deserialize, Serialize};
+use topology::{Namespaces, SlotSet};
+
+use super::{
+    counts::{ChangeKind, CountChange, KeyCounts, SlotCounts},
+    effects::{Effects, Malformed, Op},
+    memory::{Found, Layer, Value},
+    range_cache::RangeCache,
+    scan::{Direction, Layers},
+    sessions::Sessions,
+};
+use crate::engine::{EngineError, GroupDb, WriteBatch};
+
+const APPLIED_KEY: &[u8] = &[0xFF, 0x01];
+const SESSION_PREFIX: [u8; 2] = [0xFF, 0x02];
+const SESSION_END: [u8; 2] = [0xFF, 0x03];
+
+/// The number of keys at which the delta is flushed to RocksDB regardless of its size. It is below 7/8 of
+/// 2^17, where the delta's hash table would double.
+const DELTA_KEYS: usize = 104 << 10;
+
+/// The applied record: the last applied log id and the group's metadata as of that entry. It is stored in the
+/// same RocksDB batch as the data.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Applied {
+    pub log_id: Option<LogId>,
+    pub membership: StoredMembership,
+    /// The group time in milliseconds. It goes back only when an entry explicitly sets it.
+    pub time_ms: u64,
+    /// The number of keys in each database.
+    pub key_counts: KeyCounts,
+    /// The slots that the group serves.
+    pub slots: SlotSet,
+    /// The topology version that `slots` comes from. A leader may change the group's members only according
+    /// to this version.
+    pub slots_version: u64,
+    /// The rules that say which key names are namespaces.
+    #[serde(default)]
+    pub namespaces: Namespaces,
+    /// The topology version that `namespaces` comes from.
+    #[serde(default)]
+    pub namespaces_version: u64,
+    /// The newest format of any applied entry.
+    #[serde(default)]
+    pub format: u32,
+    /// True if the [key counts per slot](SlotCounts) are correct.
+    #[serde(default)]
+    pub slots_counted: bool,
+}
+
+impl Applied {
+    pub fn index(&self) -> u64 {
+        self.log_id.as_ref().map_or(0, |id| id.index)
+    }
+}
+
+/// An error in loading or updating the replicated state, after which the replica stops.
+#[derive(Debug, thiserror::Error)]
+pub enum StateError {
+    #[error("entry {index}: {source}")]
+    Entry { index: u64, source: Malformed },
+    #[error("stored record: {0}")]
+    Record(String),
+    #[error(transparent)]
+    Rocks(#[from] EngineError),
+}
+
+/// The previous delta, which was frozen for a flush.
+#[derive(Default)]
+enum Frozen {
+    /// No flush has started since the state was opened.
+    #[default]
+    None,
+    /// The job has not written the layer to RocksDB yet; it is running, or has failed and will be retried.
+    Flushing(Arc<Layer<()>>, Arc<FlushJob>),
+    /// RocksDB has the layer too. It is kept to answer reads of recent writes.
+    Flushed(Arc<Layer<()>>),
+}
+
+impl Frozen {
+    fn layer(&self) -> Option<&Layer<()>> {
+        match self {
+            Self::None => None,
+            Self::Flushing(layer, _) | Self::Flushed(layer) => Some(layer),
+        }
+    }
+
+    /// Returns the layer if RocksDB does not have it yet.
+    fn unflushed(&self) -> Option<&Layer<()>> {
+        match self {
+            Self::Flushing(layer, _) => Some(layer),
+            Self::None | Self::Flushed(_) => None,
+        }
+    }
+}
+
+/// The replicated state of one group: RocksDB, the unflushed changes in memory, the sessions and the key
+/// counts.
+pub struct GroupState {
+    db: GroupDb,
+    delta: Layer<()>,
+    frozen: Frozen,
+    /// The index of the last entry whose effects RocksDB holds.
+    stored_index: u64,
+    range_cache: RangeCache,
+    /// True if a RocksDB read or write has failed since the flag was last taken.
+    has_disk_failed: AtomicBool,
+    pub applied: Applied,
+    pub sessions: Sessions,
+    slot_counts: SlotCounts,
+    /// The index of the last entry that made the key counts per slot unknown. A recount from before that
+    /// entry is useless.
+    uncounted_at: u64,
+    /// The number of entries with effects that were applied since the state was opened.
+    entries: u64,
+}
+
+impl GroupState {
+    /// Loads the state from RocksDB.
+    pub fn open(db: GroupDb) -> Result<Self, StateError> {
+        let applied = stored_applied(&db)?;
+        let sessions = load_sessions(&db)?;
+        let (slot_counts, uncounted_at) = (SlotCounts::load(&db)?, applied.index());
+        let (delta, frozen, range_cache, has_disk_failed) = Default::default();
+        let mut state = Self {
+            db,
+            delta,
+            frozen,
+            stored_index: applied.index(),
+            range_cache,
+            has_disk_failed,
+            applied,
+            sessions,
+            slot_counts,
+            uncounted_at,
+            entries: 0,
+        };
+        state.count_if_empty();
+        Ok(state)
+    }
+
+    pub fn db(&self) -> &GroupDb {
+        &self.db
+    }
+
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if let Found::Here(value, ()) = self.delta.get(key) {
+            return Ok(value);
+        }
+        if let Some(Found::Here(value, ())) = self.frozen.layer().map(|layer| layer.get(key)) {
+            return Ok(value);
+        }
+        self.db.get(key)
+    }
+
+    /// Visits the keys in `from <= key < to` in order, with the changes of `upper` on top. If a forward scan
+    /// skipped many deleted keys before its first live key, returns the end of that empty range.
+    pub fn scan<T: Copy>(
+        &self,
+        upper: &Layer<T>,
+        direction: Direction,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<Option<Bytes>, EngineError> {
+        if from >= to {
+            return Ok(None);
+        }
+        // Skip the frozen layer once it is flushed, because the RocksDB iterator then has the same keys.
+        let empty = Layer::default();
+        let frozen = self.frozen.unflushed().unwrap_or(&empty);
+        let layers = Layers { upper, delta: &self.delta, frozen };
+        layers.scan(&self.db, &self.range_cache, direction, (from, to), visit)
+    }
+
+    /// Records that the range `from <= key < to` is about to be scanned, so that a range that is scanned
+    /// often gets cached.
+    pub fn expect_walk(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
+        self.range_cache.record_scan(&self.db, from, to)
+    }
+
+    /// Applies an entry that carries no effects (blank, membership).
+    pub fn apply_blank(&mut self, log_id: LogId, membership: Option<StoredMembership>) {
+        debug_assert!(self.stored_index <= log_id.index, "stored ≤ applied must hold");
+        self.applied.log_id = Some(log_id);
+        if let Some(membership) = membership {
+            self.applied.membership = membership;
+        }
+    }
+
+    /// Applies the effects of an entry. A malformed entry changes nothing and is an error. An entry that was
+    /// evaluated in another term is skipped.
+    pub fn apply(&mut self, log_id: LogId, entry: &Bytes) -> Result<(), StateError> {
+        let index = log_id.index;
+        debug_assert!(self.stored_index <= index, "stored ≤ applied must hold");
+        let malformed = |source| StateError::Entry { index, source };
+        let effects = Effects::decode(entry).map_err(malformed)?;
+        let term = log_id.committed_leader_id().term;
+        if effects.term != term {
+            tracing::warn!(
+                index,
+                term,
+                evaluated = effects.term,
+                "skipping an entry that was evaluated in another term"
+            );
+            self.applied.log_id = Some(log_id);
+            return Ok(());
+        }
+        let counts = effects.counts().map_err(malformed)?;
+        let sessions: Vec<_> = effects.sessions().collect::<Result<_, _>>().map_err(malformed)?;
+        let slots = effects.slots().map_err(malformed)?;
+        let namespaces = effects.namespaces().map_err(malformed)?;
+        let (mut patched, mut has_ops) = (HashMap::new(), false);
+        for op in effects.ops() {
+            has_ops = true;
+            match op.map_err(malformed)? {
+                Op::Put(key, _) | Op::Delete(key) => self.delta.prefetch(key),
+                Op::Patch(key, patch) => {
+                    let before = match patched.get(key) {
+                        Some(&before) => before,
+                        None => self.load_into_delta(key)?,
+                    };
+                    let after = patch.after().filter(|_| before == Some(patch.before));
+                    let after = after
+                        .ok_or_else(|| malformed(Malformed("a patch does not match the stored value")))?;
+                    patched.insert(key, Some(after));
+                }
+                Op::DeleteRange(..) => {}
+            }
+        }
+        // The whole entry is valid, so nothing below can fail and leave it half applied.
+        self.applied.log_id = Some(log_id);
+        if effects.sets_time() {
+            self.applied.time_ms = effects.time_ms;
+            self.sessions.set_time_back(effects.time_ms);
+        } else {
+            self.applied.time_ms = self.applied.time_ms.max(effects.time_ms);
+        }
+        for op in effects.ops().flatten() {
+            match op {
+                // Copy the value, so that the entry's buffer can be freed. Short values are stored inline.
+                Op::Put(key, value) => drop(self.delta.set(key, Value::copy_of(value), ())),
+                Op::Patch(key, patch) => self.delta.patch(key, &patch),
+                Op::Delete(key) => drop(self.delta.set(key, Value::DELETED, ())),
+                Op::DeleteRange(from, to) => {
+                    let [from, to] = [from, to].map(Bytes::copy_from_slice);
+                    drop(self.delta.clear_range(from, to, ()));
+                }
+            }
+        }
+        self.entries += 1;
+        let is_cleared = |change: &CountChange| matches!(change.kind, ChangeKind::Cleared(..));
+        if has_ops && !effects.names_slots() || !self.applied.slots_counted && counts.iter().any(is_cleared) {
+            (self.applied.slots_counted, self.uncounted_at) = (false, index);
+        }
+        for change in &counts {
+            self.applied.key_counts.add(change);
+            self.slot_counts.apply(change);
+        }
+        self.count_if_empty();
+        self.applied.format = self.applied.format.max(effects.format());
+        for record in sessions {
+            self.sessions.apply(record, self.applied.time_ms);
+        }
+        if let Some((version, ranges)) = slots {
+            self.applied.slots =
+                SlotSet::from_slots(ranges.iter().flat_map(|&(a, b)| a..=b).filter_map(topology::Slot::new));
+            self.applied.slots_version = version;
+        }
+        if let Some((version, namespaces)) = namespaces {
+            self.applied.namespaces = namespaces;
+            self.applied.namespaces_version = version;
+        }
+        Ok(())
+    }
+
+    /// Marks the key counts per slot as known, and all zero, if the group has no keys.
+    fn count_if_empty(&mut self) {
+        if !self.applied.slots_counted && self.applied.key_counts.sum() == 0 {
+            self.slot_counts.clear_all();
+            self.applied.slots_counted = true;
+        }
+    }
+
+    /// Returns the number of keys of `db` in each slot, or `None` if these counts are not known.
+    pub fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
+        self.applied.slots_counted.then(|| self.slot_counts.of(db))
+    }
+
+    /// Adds the corrections that a recount found at the entry `counted_at` to the key counts per slot. Does
+    /// nothing if a later entry changed keys without naming their slots.
+    pub fn correct_counts(&mut self, counted_at: u64, missing: &SlotCounts) {
+        if !self.applied.slots_counted && counted_at >= self.uncounted_at {
+            self.slot_counts.add_all(missing, false);
+            self.applied.slots_counted = true;
+        }
+    }
+
+    /// Returns the number of entries with effects that were applied since the state was opened.
+    pub fn entries(&self) -> u64 {
+        self.entries
+    }
+
+    /// Copies a key's value into the delta, where it can be patched. Returns the value's length, or `None` if
+    /// the key does not exist.
+    fn load_into_delta(&mut self, key: &[u8]) -> Result<Option<usize>, StateError> {
+        if let Found::Here(value, ()) = self.delta.get(key) {
+            return Ok(value.map(|value| value.len()));
+        }
+        let value = self.get(key)?;
+        let len = value.as_ref().map(Bytes::len);
+        if let Some(value) = value {
+            self.delta.set(key, value.into(), ());
+        }
+        Ok(len)
+    }
+
+    /// Returns true if the key is in the in-memory layers here, and so most likely on the other replicas too.
+    pub fn is_recent(&self, key: &[u8]) -> bool {
+        let mut layers = [Some(&self.delta), self.frozen.layer()].into_iter().flatten();
+        layers.any(|layer| layer.get(key) != Found::Below)
+    }
+
+    /// Records that a RocksDB read or write has failed.
+    pub fn note_disk_failure(&self) {
+        self.has_disk_failed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true if a RocksDB read or write has failed since the last call.
+    pub fn take_disk_failure(&self) -> bool {
+        self.has_disk_failed.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns the estimated bytes of state that are still in memory and will be written to the disk.
+    pub fn bytes_to_flush(&self) -> u64 {
+        let frozen = self.frozen.unflushed().map_or(0, Layer::bytes);
+        (self.delta.bytes() + frozen) as u64 + self.db.memtable_bytes()
+    }
+
+    /// Returns true if the delta should be flushed to RocksDB now. `bytes` is the group's share of the
+    /// memory.
+    pub fn wants_flush(&self, bytes: usize) -> bool {
+        !self.is_flushing() && (self.delta.bytes() >= bytes || self.delta.len() >= DELTA_KEYS)
+    }
+
+    /// Returns true if the delta has reached twice its share of `bytes`, so that applying must wait for a
+    /// flush.
+    pub fn is_backlogged(&self, bytes: usize) -> bool {
+        self.delta.bytes() >= 2 * bytes
+    }
+
+    /// Returns true if a flush has started and has not succeeded yet.
+    pub fn is_flushing(&self) -> bool {
+        matches!(self.frozen, Frozen::Flushing(..))
+    }
+
+    /// Freezes the delta, together with the applied record, sessions and counts, and returns the job that
+    /// writes it to RocksDB. If an earlier job has not succeeded, returns that job instead.
+    pub fn start_flush(&mut self) -> Arc<FlushJob> {
+        if let Frozen::Flushing(_, job) = &self.frozen {
+            return job.clone();
+        }
+        let applied = serde_json::to_vec(&self.applied).expect("the applied record serializes to JSON");
+        self.delta.set(APPLIED_KEY, Value::copy_of(&applied), ());
+        for (id, stored) in self.sessions.take_changes() {
+            self.delta.set(&session_key(id), stored.into(), ());
+        }
+        for (key, page) in self.slot_counts.take_changes() {
+            self.delta.set(&key, page.map_or(Value::DELETED, |page| Value::copy_of(&page)), ());
+        }
+        let layer = Arc::new(std::mem::take(&mut self.delta));
+
+        let (db, applied) = (self.db.clone(), self.applied.clone());
+        let job = Arc::new(FlushJob { db, layer: layer.clone(), applied, is_done: Mutex::default() });
+        self.frozen = Frozen::Flushing(layer, job.clone());
+        job
+    }
+
+    /// Records that the frozen layer has been written to RocksDB.
+    pub fn finish_flush(&mut self) {
+        if let Frozen::Flushing(layer, job) = &self.frozen {
+            debug_assert!(self.stored_index <= job.applied.index(), "a flush must not move RocksDB back");
+            self.stored_index = job.applied.index();
+            self.frozen = Frozen::Flushed(layer.clone());
+        }
+        debug_assert!(self.stored_index <= self.applied.index(), "stored ≤ applied must hold");
+        self.range_cache.clear();
+    }
+
+    /// Returns the index of the last entry whose effects RocksDB holds, though perhaps only in its memtable.
+    pub fn stored_index(&self) -> u64 {
+        self.stored_index
+    }
+}
+
+/// The job of writing a frozen layer to RocksDB.
+pub struct FlushJob {
+    db: GroupDb,
+    layer: Arc<Layer<()>>,
+    /// The applied record at the moment when the layer was frozen.
+    pub applied: Applied,
+    is_done: Mutex<bool>,
+}
+
+impl FlushJob {
+    /// Writes the layer to RocksDB in one batch, in key order, unless it is already written. Blocks the
+    /// thread.
+    pub fn run(&self) -> Result<(), EngineError> {
+        let mut is_done = self.is_done.lock();
+        if *is_done {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::default();
+        for (from, to) in self.layer.cleared() {
+            batch.delete_range(from, to);
+        }
+        for (key, value) in self.layer.sorted() {
+            match value {
+                Some(value) => batch.put(&key[..], value),
+                None => batch.delete(&key[..]),
+            }
+        }
+        self.db.write(batch)?;
+        *is_done = true;
+        Ok(())
+    }
+}
+
+/// Reads the applied record from RocksDB. Returns the record of an empty state if none is stored.
+pub fn stored_applied(db: &GroupDb) -> Result<Applied, StateError> {
+    match db.get(APPLIED_KEY)? {
+        Some(json) => serde_json::from_slice(&json).map_err(|e| StateError::Record(e.to_string())),
+        None => Ok(Applied::default()),
+    }
+}
+
+fn session_key(id: u64) -> Bytes {
+    let mut key = SESSION_PREFIX.to_vec();
+    key.extend_from_slice(&id.to_be_bytes());
+    key.into()
+}
+
+fn load_sessions(db: &GroupDb) -> Result<Sessions, StateError> {
+    let mut sessions = Sessions::default();
+    let mut stored = db.range(&SESSION_PREFIX, &SESSION_END);
+    while let Some((key, value)) = stored.item() {
+        let id = key.get(2..).and_then(|id| id.try_into().ok()).map(u64::from_be_bytes);
+        let id = id.ok_or_else(|| StateError::Record("session key".to_owned()))?;
+        let loaded = sessions.load(id, Bytes::copy_from_slice(value));
+        loaded.map_err(|e| StateError::Record(e.to_string()))?;
+        stored.next();
+    }
+    stored.status()?;
+    Ok(sessions)
+}
+
+/// Returns the applied index that RocksDB holds, and the rest of the applied record as JSON. The JSON omits
+/// log id and membership, so an entry without effects does not change it.
+pub fn applied_record(db: &GroupDb) -> Result<(u64, Vec<u8>), StateError> {
+    let stored = stored_applied(db)?;
+    let index = stored.index();
+    let rest = Applied { log_id: None, membership: Default::default(), ..stored };
+    Ok((index, serde_json::to_vec(&rest).expect("the applied record serializes to JSON")))
+}
+
+/// Returns true if `key` is the RocksDB key of the applied record.
+pub fn is_applied_record(key: &[u8]) -> bool {
+    key == APPLIED_KEY
+}

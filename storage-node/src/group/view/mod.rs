@@ -1,0 +1,568 @@
+//! The key-value view through which a command reads and writes: the committed state with the overlay of
+//! uncommitted writes on top.
+
+mod access_times;
+mod cursor_cache;
+mod deleted_ranges;
+mod memory_quota;
+mod overlay;
+mod pending;
+mod scope;
+#[cfg(test)]
+mod tests;
+
+use std::{cell::Cell, ops::ControlFlow};
+
+use bytes::Bytes;
+use commands::CommandError;
+use datatypes::Event;
+use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
+use resp::Reply;
+use smallvec::SmallVec;
+use topology::{Slot, SlotSet};
+
+use self::{
+    memory_quota::MemoryQuota,
+    overlay::{Overlay, Tag},
+};
+pub use self::{
+    memory_quota::default_command_bytes,
+    overlay::{Lookups, ViewSettings},
+    pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry, Written},
+    scope::{Scope, reach},
+};
+use super::{
+    EntrySeq,
+    store::{
+        Direction,
+        counts::{self, index_of},
+        effects::{EffectsBuilder, Mark},
+        memory::{Found, Hidden, Key, Value},
+        patch::Patch,
+        state::GroupState,
+    },
+};
+use crate::{engine::EngineError, events::Announced};
+
+/// The smallest value, in bytes, that is logged as a patch. Shorter values are logged whole.
+const PATCHED_MIN: usize = 512;
+/// The smallest value, in bytes, that is logged as a patch when other replicas may have to read the old value
+/// from disk.
+const PATCHED_OLD_MIN: usize = if cfg!(test) { 1 << 10 } else { 64 << 10 };
+/// The capacity of the undo log that is kept for reuse by the next command.
+const UNDO_KEPT_MAX: usize = 64;
+
+/// A command's changes to key counts, by [database index](index_of). Most commands change one or two counts.
+type CountChanges = SmallVec<[(usize, i64); 2]>;
+
+/// The transaction of one command, which ends with [`commit`](View::commit) or [`discard`](View::discard).
+pub struct View<'a> {
+    state: &'a GroupState,
+    overlay: &'a mut Overlay,
+    effects: &'a mut EffectsBuilder,
+    written: &'a mut Written,
+    /// The entry that will contain this command's writes.
+    entry_seq: EntrySeq,
+    /// The latest unsettled entry whose writes the command has read.
+    seen: Cell<EntrySeq>,
+    undo: Vec<Undo>,
+    counts: CountChanges,
+    start: RollbackPoint,
+    latest_before: EntrySeq,
+    /// The open savepoints, innermost last, each with the count changes and the `overfull` flag at its start.
+    marks: Vec<(RollbackPoint, CountChanges, bool)>,
+    quota: MemoryQuota,
+    last_read: Option<LastRead>,
+    scope: Scope<'a>,
+    /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
+    overfull: bool,
+}
+
+/// The saved state of a view while its script is paused. Meanwhile no other command is evaluated, but entries
+/// in flight may settle, and the effects before the script's batch may be proposed.
+pub struct Paused {
+    entry_seq: EntrySeq,
+    seen: EntrySeq,
+    undo: Vec<Undo>,
+    counts: CountChanges,
+    start: RollbackPoint,
+    latest_before: EntrySeq,
+    overfull: bool,
+}
+
+impl Paused {
+    /// Drops the undo records of writes from entries up to `entry_seq`. Those writes are in the committed
+    /// state now, and a rollback must not put them back into the overlay.
+    pub fn settle(&mut self, entry_seq: EntrySeq) {
+        for undo in &mut self.undo {
+            match undo {
+                Undo::Point(_, previous)
+                    if previous.as_ref().is_some_and(|(_, tag)| tag.entry_seq <= entry_seq) =>
+                {
+                    *previous = None;
+                }
+                Undo::Point(..) => {}
+                Undo::Range(_, _, hidden) => hidden.forget(|tag| tag.entry_seq <= entry_seq),
+            }
+        }
+    }
+
+    /// Adjusts the saved positions after the first `by` of the pending entry was split off.
+    pub fn shift(&mut self, by: &Extent) {
+        self.start.effects = self.start.effects.minus(&by.effects);
+        self.start.keys -= by.keys;
+        self.start.events -= by.events;
+    }
+}
+
+/// The last long value that a command has read. A following write of the same key can be logged as a patch of
+/// it.
+struct LastRead {
+    key: Key,
+    value: Bytes,
+    /// The position of the operation that wrote the value, if the value came from the overlay.
+    position: Option<u64>,
+}
+
+/// A point that a command can roll back to: the lengths of all its append-only buffers.
+#[derive(Clone, Copy)]
+struct RollbackPoint {
+    undo: usize,
+    effects: Mark,
+    keys: usize,
+    modified: usize,
+    events: usize,
+}
+
+impl RollbackPoint {
+    fn now(undo: &[Undo], effects: &EffectsBuilder, written: &Written) -> Self {
+        Self {
+            undo: undo.len(),
+            effects: effects.mark(),
+            keys: written.keys.len(),
+            modified: written.modified.len(),
+            events: written.notifications.events.len(),
+        }
+    }
+}
+
+/// One record of a command's undo log.
+enum Undo {
+    /// A written key, with its previous value in the overlay.
+    Point(Key, Option<(Value, Tag)>),
+    /// A deleted range, with the overlay contents that the deletion removed.
+    Range(Bytes, Bytes, Hidden<Tag>),
+}
+
+impl<'a> View<'a> {
+    fn new(
+        state: &'a GroupState,
+        overlay: &'a mut Overlay,
+        effects: &'a mut EffectsBuilder,
+        written: &'a mut Written,
+        entry_seq: EntrySeq,
+    ) -> Self {
+        let undo = std::mem::take(&mut overlay.undo);
+        Self {
+            entry_seq,
+            seen: Cell::new(0),
+            start: RollbackPoint::now(&undo, effects, written),
+            undo,
+            counts: CountChanges::new(),
+            latest_before: overlay.latest,
+            marks: Vec::new(),
+            quota: MemoryQuota::new(overlay.settings.command_bytes),
+            last_read: None,
+            scope: Scope::Group,
+            overfull: false,
+            state,
+            overlay,
+            effects,
+            written,
+        }
+    }
+
+    /// Sets the slots that whole-database commands cover in this view.
+    pub fn with_scope(mut self, scope: Scope<'a>) -> Self {
+        self.scope = scope;
+        self
+    }
+
+    /// Saves the view's state between two commands of a script.
+    pub fn pause(self) -> Paused {
+        debug_assert!(self.marks.is_empty(), "within a command");
+        let Self { entry_seq, undo, counts, start, latest_before, overfull, .. } = self;
+        let seen = self.seen.get();
+        Paused { entry_seq, seen, undo, counts, start, latest_before, overfull }
+    }
+
+    fn resume(
+        paused: Paused,
+        state: &'a GroupState,
+        overlay: &'a mut Overlay,
+        effects: &'a mut EffectsBuilder,
+        written: &'a mut Written,
+    ) -> Self {
+        let Paused { entry_seq, seen, undo, counts, start, latest_before, overfull } = paused;
+        Self {
+            undo,
+            counts,
+            start,
+            latest_before,
+            overfull,
+            seen: Cell::new(seen),
+            ..Self::new(state, overlay, effects, written, entry_seq)
+        }
+    }
+
+    /// Ends the command: commits its writes if it succeeded and they and the reply fit into the entry and
+    /// onto the disk, or else discards them. A command that would block keeps its writes, since XREADGROUP
+    /// may have created a consumer.
+    pub fn finish(mut self, result: Result<Reply, CommandError>) -> (Result<Reply, CommandError>, EntrySeq) {
+        let result = if self.overfull { Err(CommandError::TooMuchAtOnce) } else { result };
+        let result = result.and_then(|reply| self.reserve_reply(reply));
+        let keeps = match &result {
+            Ok(_) => true,
+            Err(CommandError::WouldBlock(_)) => !self.overfull,
+            Err(_) => false,
+        };
+        let seen = if keeps { self.commit() } else { self.discard() };
+        (result, seen)
+    }
+
+    fn reserve_reply(&mut self, reply: Reply) -> Result<Reply, CommandError> {
+        let bytes = reply.weight();
+        if !self.effects.has_room(bytes) {
+            return Err(CommandError::TooMuchAtOnce);
+        }
+        let most = self.overlay.settings.entry_bytes;
+        if most > 0 && self.effects.len_with(bytes) > most {
+            return Err(CommandError::DiskFull);
+        }
+        self.effects.reserve_reply(bytes);
+        Ok(reply)
+    }
+
+    /// Keeps the command's writes. Returns the latest unsettled entry that the command read from or wrote to,
+    /// or 0.
+    pub fn commit(self) -> EntrySeq {
+        for &(at, delta) in &self.counts {
+            self.overlay.counts.add(self.state, at, delta, self.entry_seq);
+        }
+        self.effects.release(&self.start.effects, 0);
+        let wrote = self.effects.mark() != self.start.effects;
+        self.overlay.reuse(self.undo);
+        if wrote { self.entry_seq } else { self.seen.get() }
+    }
+
+    /// Rolls back the command's writes. Returns the latest unsettled entry that the command read from, or 0.
+    pub fn discard(mut self) -> EntrySeq {
+        self.roll_back_to(self.start);
+        self.overlay.latest = self.latest_before;
+        self.overlay.reuse(self.undo);
+        self.seen.get()
+    }
+
+    /// Rolls back everything done since `point`, except the changes of key counts.
+    fn roll_back_to(&mut self, point: RollbackPoint) {
+        self.last_read = None;
+        for undo in self.undo.drain(point.undo..).rev() {
+            match undo {
+                Undo::Point(key, previous) => {
+                    self.overlay.deleted_ranges.exclude(&key);
+                    self.overlay.layer.restore(&key, previous);
+                }
+                Undo::Range(from, to, hidden) => {
+                    self.overlay.deleted_ranges.clear();
+                    self.overlay.layer.restore_range(&from, &to, hidden);
+                }
+            }
+        }
+        self.effects.rewind(point.effects);
+        self.written.keys.truncate(point.keys);
+        self.written.modified.truncate(point.modified);
+        self.written.notifications.events.truncate(point.events);
+    }
+
+    fn scan_in(
+        &mut self,
+        direction: Direction,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
+        if self.overfull {
+            return self.fail_overfull();
+        }
+        if !self.overlay.layer.is_empty() {
+            // Any uncommitted write may lie in the range, so the scan depends on the latest entry.
+            self.depend_on(self.overlay.latest);
+        }
+        // Skip a leading range that is known to contain only deleted keys.
+        let start = self.overlay.deleted_ranges.end(from);
+        let from = start.as_deref().unwrap_or(from);
+        let (quota, mut over_quota) = (&self.quota, false);
+        let scanned = self.state.scan(&self.overlay.layer, direction, from, to, &mut |key, value| {
+            over_quota = quota.is_used_up();
+            if over_quota { ControlFlow::Break(()) } else { visit(key, value) }
+        });
+        if over_quota {
+            return self.fail_overfull();
+        }
+        let deleted_until = scanned.map_err(|error| self.unreadable(&error))?;
+        deleted_until.into_iter().for_each(|end| self.overlay.deleted_ranges.add(from, end));
+        Ok(())
+    }
+
+    /// Fails a read because the command has exceeded its memory quota or the entry's size, and will be rolled
+    /// back anyway.
+    fn fail_overfull<T>(&mut self) -> Result<T, StoreError> {
+        self.overfull = true;
+        Err(StoreError("the command takes or writes too much".to_owned()))
+    }
+
+    fn unreadable(&self, error: &EngineError) -> StoreError {
+        self.state.note_disk_failure();
+        StoreError(error.to_string())
+    }
+
+    fn tag(&self) -> Tag {
+        Tag { entry_seq: self.entry_seq, position: self.effects.position() }
+    }
+
+    fn depend_on(&self, entry_seq: EntrySeq) {
+        self.seen.set(self.seen.get().max(entry_seq));
+    }
+
+    /// Returns a patch from the value that the command has read to `value`, if logging the patch is allowed
+    /// and much shorter.
+    fn patch<'v>(&self, read: &LastRead, value: &'v [u8]) -> Option<Patch<'v>> {
+        let follows = |position| self.effects.takes_patch(position);
+        let is_recent = || read.position.is_some() || self.state.is_recent(&read.key);
+        let may_patch = value.len() >= PATCHED_MIN
+            && read.position.is_none_or(follows)
+            && (value.len() >= PATCHED_OLD_MIN || is_recent());
+        let patch = may_patch.then(|| Patch::between(&read.value, value));
+        patch.filter(|patch| patch.middle.len() <= value.len() / 2)
+    }
+
+    fn count(&mut self, db: u8, delta: i64) {
+        let at = index_of(db);
+        match self.counts.iter_mut().find(|(index, _)| *index == at) {
+            Some((_, sum)) => *sum += delta,
+            None => self.counts.push((at, delta)),
+        }
+    }
+
+    /// Writes a key into the overlay after its operation was added to the effects. `supersedes` is true if
+    /// the operation does not depend on the old value, and so supersedes the previous operation on the key.
+    fn set(&mut self, key: &[u8], value: Value, tag: Tag, supersedes: bool) {
+        self.overlay.latest = self.entry_seq;
+        let key = Key::from(key);
+        let previous = self.overlay.layer.set_shared(&key, value, tag);
+        if let Some((_, tag)) = previous.as_ref().filter(|_| supersedes) {
+            self.effects.supersede(tag.position);
+        }
+        self.undo.push(Undo::Point(key.clone(), previous));
+        self.written.keys.push(key);
+    }
+}
+
+impl Kv for View<'_> {
+    fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if self.overfull || self.quota.is_used_up() {
+            return self.fail_overfull();
+        }
+        let (value, position) = match self.overlay.layer.get(key) {
+            Found::Here(value, tag) => {
+                // The command's own writes count as read too, which is harmless: they are in the entry that
+                // it waits for anyway.
+                self.depend_on(tag.entry_seq);
+                (value, Some(tag.position))
+            }
+            Found::Below => (self.state.get(key).map_err(|error| self.unreadable(&error))?, None),
+        };
+        if let Some(value) = value.as_ref().filter(|value| value.len() >= PATCHED_MIN) {
+            self.last_read = Some(LastRead { key: key.into(), value: value.clone(), position });
+        }
+        Ok(value)
+    }
+
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        self.scan_in(Direction::Forward, from, to, visit)
+    }
+
+    fn scan_back(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        self.scan_in(Direction::Backward, from, to, visit)
+    }
+
+    fn expect_walk(&mut self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
+        self.state.expect_walk(from, to).map_err(|error| self.unreadable(&error))
+    }
+
+    fn key_count(&self, db: u8) -> u64 {
+        let at = index_of(db);
+        self.depend_on(self.overlay.counts.changed_by(at));
+        let change = self.counts.iter().find(|(index, _)| *index == at).map_or(0, |(_, delta)| *delta);
+        self.overlay.counts.get(self.state, at).saturating_add_signed(change)
+    }
+
+    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
+        self.depend_on(self.overlay.counts.changed_by(index_of(db)));
+        let mut counts = self.state.key_counts(db)?;
+        let changes = self.overlay.counts.unapplied(self.state).chain([self.effects.counts()]);
+        for change in changes.flat_map(counts::changes).flatten().filter(|change| change.db == db) {
+            change.apply(&mut counts);
+        }
+        Some(counts)
+    }
+
+    fn scope(&self) -> SlotSet {
+        self.scope.slots()
+    }
+
+    fn announce(&mut self, db: u8, key: &[u8], event: Event) {
+        if self.overlay.settings.event_classes.announces() {
+            self.written.notifications.events.extend(Announced::new(
+                self.overlay.settings.event_classes,
+                db,
+                key,
+                event,
+            ));
+        }
+    }
+
+    fn touch(&mut self, head: &[u8], now_ms: u64) {
+        if !self.overlay.settings.no_touch {
+            self.overlay.access_times.record(head, now_ms);
+        }
+    }
+
+    fn looked_up(&mut self, found: bool) {
+        let Lookups { hits, misses } = &mut self.overlay.lookups;
+        *(if found { hits } else { misses }) += 1;
+    }
+
+    /// Makes the reply wait for the pending entry after the command found an expired key. That entry
+    /// replicates the current time; before that, a new leader with a slower clock could find the key alive.
+    fn lapsed(&mut self) {
+        self.depend_on(self.entry_seq);
+    }
+
+    fn idle_ms(&self, head: &[u8], now_ms: u64) -> u64 {
+        self.overlay.access_times.idle_ms(head, now_ms)
+    }
+
+    fn bookmark(&mut self, number: u64, key: &[u8]) {
+        self.overlay.cursors.set(number, key);
+    }
+
+    fn bookmarked(&self, number: u64) -> Option<Bytes> {
+        self.overlay.cursors.get(number)
+    }
+
+    fn announces(&self) -> bool {
+        self.overlay.settings.event_classes.announces()
+    }
+}
+
+impl KvMut for View<'_> {
+    fn put(&mut self, key: Bytes, value: Bytes) {
+        let read = self.last_read.take().filter(|read| read.key[..] == key[..]);
+        let patch = read.as_ref().and_then(|read| self.patch(read, &value));
+        let bytes = patch.map_or(value.len(), |patch| patch.middle.len());
+        if !self.effects.has_room(key.len() + bytes) || self.quota.is_used_up() {
+            self.overfull = true;
+            return;
+        }
+        let tag = self.tag();
+        self.overlay.deleted_ranges.exclude(&key);
+        match &patch {
+            Some(patch) => self.effects.patch(&key, patch),
+            None => self.effects.put_shared(&key, &value),
+        }
+        let supersedes = patch.is_none();
+        self.set(&key, value.into(), tag, supersedes);
+    }
+
+    fn delete(&mut self, key: Bytes) {
+        // Delete even if the entry is full, so that a loop that deletes until nothing is left terminates.
+        self.overfull |= !self.effects.has_room(key.len());
+        let tag = self.tag();
+        self.overlay.deleted_ranges.extend_over(&key);
+        self.effects.delete(&key);
+        self.last_read = None;
+        self.set(&key, Value::DELETED, tag, true);
+    }
+
+    fn delete_range(&mut self, from: Bytes, to: Bytes) {
+        if from >= to {
+            return;
+        }
+        let tag = self.tag();
+        self.last_read = None;
+        self.effects.delete_range(&from, &to);
+        self.written.flushed |= datatypes::key::spans_heads(&from);
+        self.overlay.latest = self.entry_seq;
+        let hidden = self.overlay.layer.clear_range(from.clone(), to.clone(), tag);
+        self.undo.push(Undo::Range(from, to, hidden));
+    }
+
+    fn modified(&mut self, head: &[u8]) {
+        if self.overlay.settings.observed {
+            self.written.modified.push(Bytes::copy_from_slice(head));
+        }
+    }
+
+    fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64) {
+        if delta != 0 {
+            self.effects.count(slot, db, delta);
+            self.count(db, delta);
+        }
+    }
+
+    fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64) {
+        if removed > 0 {
+            self.effects.clear_count(slots, db, removed);
+            self.count(db, -removed.cast_signed());
+        }
+    }
+
+    fn as_kv(&mut self) -> &mut dyn Kv {
+        self
+    }
+}
+
+impl Savepoints for View<'_> {
+    fn mark(&mut self) {
+        let now = RollbackPoint::now(&self.undo, self.effects, self.written);
+        self.marks.push((now, self.counts.clone(), self.overfull));
+    }
+
+    fn keep(&mut self) {
+        let (kept, ..) = self.marks.pop().expect("a savepoint is open");
+        let before = self.marks.last().map_or(self.start, |(outer, ..)| *outer);
+        // A key that was written both before and after this savepoint, within the enclosing one, never rolls
+        // back to the earlier write. Free that value and its undo record.
+        let from = self.effects.position_at(&before.effects);
+        self.effects.release(&kept.effects, from);
+        let is_obsolete =
+            |undo: &mut Undo| matches!(undo, Undo::Point(_, Some((_, tag))) if tag.position >= from);
+        self.undo.extract_if(kept.undo.., is_obsolete).for_each(drop);
+    }
+
+    fn roll_back(&mut self) {
+        let (point, counts, overfull) = self.marks.pop().expect("a savepoint is open");
+        self.roll_back_to(point);
+        self.counts = counts;
+        self.overfull = overfull;
+    }
+
+    fn is_overfull(&self) -> bool {
+        self.overfull
+    }
+
+    fn as_kv_mut(&mut self) -> &mut dyn KvMut {
+        self
+    }
+}

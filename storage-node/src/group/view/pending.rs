@@ -1,0 +1,214 @@
+//! The pending entry, into which commands write until it is proposed, and the overlay that makes their writes
+//! readable until they are settled.
+
+use bytes::Bytes;
+
+use super::{Lookups, Overlay, Paused, View, ViewSettings, access_times::AccessTimes};
+use crate::group::{
+    EntrySeq,
+    observers::{Changes, Notifications},
+    store::{
+        effects::{EffectsBuilder, Mark},
+        memory::Key,
+        state::GroupState,
+    },
+};
+
+/// The keys that one entry wrote, and the notifications to send once the entry is settled.
+#[derive(Default)]
+pub struct Written {
+    pub(super) keys: Vec<Key>,
+    /// The head keys of collections that changed without a write of their head record. Collected only while
+    /// [`ViewSettings::observed`] is set.
+    pub(super) modified: Vec<Bytes>,
+    /// True if a range of user keys was deleted, as by FLUSHDB.
+    pub(super) flushed: bool,
+    pub notifications: Notifications,
+}
+
+impl Written {
+    /// Splits off and returns everything before `end`, for an entry of its own.
+    pub(super) fn split(&mut self, end: &Extent) -> Self {
+        let Notifications { events, invalidations, changed } = &mut self.notifications;
+        let notifications = Notifications {
+            events: events.drain(..end.events).collect(),
+            invalidations: invalidations.drain(..end.invalidations.min(invalidations.len())).collect(),
+            // Prefix invalidations may be sent early: a client that reads the key again waits until the
+            // suspended batch has ended.
+            changed: std::mem::take(changed),
+        };
+        Self { keys: self.keys.drain(..end.keys).collect(), notifications, ..Self::default() }
+    }
+}
+
+/// The size of the pending entry at some moment: its effects, written keys, events and invalidations.
+#[derive(Debug, Clone, Copy)]
+pub struct Extent {
+    pub(super) effects: Mark,
+    pub keys: usize,
+    pub(super) events: usize,
+    pub(super) invalidations: usize,
+}
+
+/// The point in the pending entry at which a batch began.
+pub struct BatchStart {
+    /// The sequence number of the effects before the batch.
+    entry_seq: EntrySeq,
+    pub extent: Extent,
+    /// True if the pending entry already had effects when the batch began.
+    pub follows_effects: bool,
+}
+
+/// The values that the evaluator adds to an entry when it is encoded.
+pub struct EntryHeader {
+    pub term: u64,
+    /// The group time of the entry, in milliseconds.
+    pub time_ms: u64,
+    /// The newest format that the cluster is known to write.
+    pub format: u32,
+}
+
+/// An encoded entry that is ready to be proposed.
+pub struct SealedEntry {
+    pub entry_seq: EntrySeq,
+    pub encoded: Bytes,
+    pub written: Written,
+}
+
+/// The leader's uncommitted writes: the entry that commands currently write into, and the overlay of all
+/// unsettled entries.
+pub struct Pending {
+    overlay: Overlay,
+    effects: EffectsBuilder,
+    written: Written,
+    entry_seq: EntrySeq,
+}
+
+impl Default for Pending {
+    fn default() -> Self {
+        let (overlay, effects, written) = Default::default();
+        Self { overlay, effects, written, entry_seq: 1 }
+    }
+}
+
+impl Pending {
+    /// Starts a leadership on a state that has applied the whole log.
+    pub fn begin(&mut self, state: &GroupState) {
+        self.overlay.counts.begin(state);
+    }
+
+    /// Opens the view of one command, which writes into the pending entry.
+    #[inline]
+    pub fn view<'a>(&'a mut self, state: &'a GroupState) -> View<'a> {
+        View::new(state, &mut self.overlay, &mut self.effects, &mut self.written, self.entry_seq)
+    }
+
+    /// Reopens the view of a paused script.
+    pub fn resume_view<'a>(&'a mut self, state: &'a GroupState, paused: Paused) -> View<'a> {
+        View::resume(paused, state, &mut self.overlay, &mut self.effects, &mut self.written)
+    }
+
+    /// Returns the current sequence number of the pending entry.
+    pub fn entry_seq(&self) -> EntrySeq {
+        self.entry_seq
+    }
+
+    /// Returns the latest entry that has effects: the pending one, or the one before if that is empty.
+    pub fn latest_entry(&self) -> EntrySeq {
+        self.entry_seq - u64::from(self.is_empty())
+    }
+
+    /// Returns true if the pending entry has no effects.
+    pub fn is_empty(&self) -> bool {
+        self.effects.is_empty()
+    }
+
+    /// Returns the size of the pending entry in bytes.
+    pub fn len(&self) -> usize {
+        self.effects.len()
+    }
+
+    /// Returns the pending entry's effects, for adding records that are not writes of keys.
+    pub fn effects(&mut self) -> &mut EffectsBuilder {
+        &mut self.effects
+    }
+
+    /// Returns the notifications that will be sent once the pending entry is settled.
+    pub fn notifications(&mut self) -> &mut Notifications {
+        &mut self.written.notifications
+    }
+
+    pub fn settings(&mut self) -> &mut ViewSettings {
+        &mut self.overlay.settings
+    }
+
+    pub fn lookups(&self) -> Lookups {
+        self.overlay.lookups
+    }
+
+    /// Resets the idle times of all keys.
+    pub fn reset_access_times(&mut self) {
+        self.overlay.access_times = AccessTimes::default();
+    }
+
+    /// Returns the number of key writes in the pending entry.
+    pub fn writes(&self) -> usize {
+        self.written.keys.len()
+    }
+
+    /// Returns the user keys that changed after the first `from` writes of the pending entry.
+    pub fn changes_since(&mut self, from: usize) -> Changes {
+        let Written { keys, modified, flushed, .. } = &mut self.written;
+        let heads = keys[from..].iter().filter(|stored| datatypes::key::parse_head(stored).is_some());
+        let mut heads: Vec<Bytes> = heads.map(|head| Bytes::copy_from_slice(head)).collect();
+        let written = heads.len();
+        heads.append(modified);
+        Changes { heads, written, flushed: std::mem::take(flushed) }
+    }
+
+    /// Marks the start of a batch. The batch's writes get a new entry number, so that the effects before them
+    /// can be proposed without the batch.
+    pub fn mark_batch(&mut self) -> BatchStart {
+        let extent = Extent {
+            effects: self.effects.mark(),
+            keys: self.written.keys.len(),
+            events: self.written.notifications.events.len(),
+            invalidations: self.written.notifications.invalidations.len(),
+        };
+        let start = BatchStart { entry_seq: self.entry_seq, extent, follows_effects: !self.is_empty() };
+        self.entry_seq += u64::from(start.follows_effects);
+        start
+    }
+
+    /// Encodes the pending entry and starts the next one.
+    pub fn seal(&mut self, header: &EntryHeader) -> SealedEntry {
+        let entry_seq = self.entry_seq;
+        self.entry_seq += 1;
+        let encoded = encode(&mut self.overlay, &mut self.effects, entry_seq, header);
+        SealedEntry { entry_seq, encoded, written: std::mem::take(&mut self.written) }
+    }
+
+    /// Encodes the effects before a batch as an entry of their own. The batch's effects stay pending.
+    pub fn seal_before(&mut self, start: &BatchStart, header: &EntryHeader) -> SealedEntry {
+        let mut effects = self.effects.split(&start.extent.effects);
+        let encoded = encode(&mut self.overlay, &mut effects, start.entry_seq, header);
+        SealedEntry { entry_seq: start.entry_seq, encoded, written: self.written.split(&start.extent) }
+    }
+
+    /// Removes the writes of an entry from the overlay, because they are in the committed state now.
+    pub fn settle(&mut self, entry_seq: EntrySeq, written: &Written) {
+        self.overlay.settle(entry_seq, written);
+    }
+}
+
+/// Encodes `effects` as an entry, and records its key count changes as in flight.
+fn encode(
+    overlay: &mut Overlay,
+    effects: &mut EffectsBuilder,
+    entry_seq: EntrySeq,
+    header: &EntryHeader,
+) -> Bytes {
+    overlay.counts.send(entry_seq, effects.counts());
+    effects.in_first_format = header.format == 0;
+    effects.finish(header.term, header.time_ms)
+}
