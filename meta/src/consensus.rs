@@ -225,7 +225,7 @@ impl Consensus {
     /// Transfers leadership to another voter before this node stops.
     pub async fn step_down(&self) {
         // Meta has no read lease to give up, so the `leaving` callback does nothing.
-        raft_rocks::hand_over(&self.raft, CONFIRM_TIMEOUT, TRANSFER_TIMEOUT, || (), |_| true).await;
+        raft_rocks::transfer_leadership(&self.raft, CONFIRM_TIMEOUT, TRANSFER_TIMEOUT, || (), |_| true).await;
     }
 
     /// Initializes an empty Raft log with the group's first membership.

@@ -51,7 +51,7 @@ pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredMeta> {
 }
 
 /// Makes the stopped node with this data directory the only member of meta's group.
-pub fn go_on_alone(data_dir: &Path) -> anyhow::Result<()> {
+pub fn make_only_member(data_dir: &Path) -> anyhow::Result<()> {
     let id = identity_of(data_dir)?.id;
     block_on_new_thread(|| write(data_dir, id))?;
     // An earlier recovery from another node may have marked this directory as outdated.

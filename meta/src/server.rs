@@ -113,7 +113,7 @@ async fn run_node(
     if !consensus.is_new {
         registry.withhold_votes();
     }
-    let timer = raft_rocks::keep_pulse(registry.clone(), options.timings().heartbeat);
+    let timer = raft_rocks::run_heartbeat_timer(registry.clone(), options.timings().heartbeat);
     let lease = Duration::from_millis(options.proxy_lease_ms);
     let rebuild_after = match options.rebuild_after_s {
         0 => Duration::MAX,

@@ -119,7 +119,7 @@ async fn describe_group(
 /// Makes the replica of `group` in a stopped node's data directory the only member of its group. Entries that
 /// only the other replicas have are lost. The other replicas are recorded as cut off, and replaced once the
 /// node starts.
-pub fn go_on_alone(data_dir: &Path, group: u64) -> anyhow::Result<()> {
+pub fn make_only_member(data_dir: &Path, group: u64) -> anyhow::Result<()> {
     let _stopped = Stopped::find(data_dir)?;
     let engine = engine(data_dir)?;
     let Some(replica) = engine.replica_of(group)? else {

@@ -106,8 +106,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
         }
         for (part, copy) in &chosen {
             let written = match part {
-                Part::Meta => meta::recover::go_on_alone(&copy.dir),
-                Part::Group(group) => storage_node::recover::go_on_alone(&copy.dir, group.0),
+                Part::Meta => meta::recover::make_only_member(&copy.dir),
+                Part::Group(group) => storage_node::recover::make_only_member(&copy.dir, group.0),
             };
             written.with_context(|| format!("cannot recover {} from {}", part.name(), copy.dir.display()))?;
         }

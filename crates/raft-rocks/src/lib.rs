@@ -20,7 +20,7 @@ pub use log::{
 };
 pub use network::{
     CLOCK_SKEW_MAX_MS, Dial, ENTRY_BYTES_MAX, GroupNetwork, HeartbeatWatchdog, PeerNetwork, PeerService,
-    Peers, RaftHandle, Registry, Vitals, keep_pulse, raft_handle,
+    Peers, RaftHandle, Registry, Vitals, raft_handle, run_heartbeat_timer,
 };
 pub use only_voter::make_only_voter;
 pub use openraft::{
@@ -28,5 +28,5 @@ pub use openraft::{
 };
 pub use purge::purge_log;
 pub use status::{answering, follows, holds_lease, leader_member, leads_as, metrics};
-pub use transfer::hand_over;
+pub use transfer::transfer_leadership;
 pub use types::*;

@@ -20,7 +20,7 @@ const LAG_MAX: u64 = 1_000;
 /// returns when another replica leads, or after `timeout`. Once the transfer starts, this replica proposes
 /// nothing and has no lease, because followers vote for the next leader even if they have just heard from
 /// this one. `leaving` is called before any other replica is notified.
-pub async fn hand_over<SM: RaftStateMachine<TypeConfig>>(
+pub async fn transfer_leadership<SM: RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
     fresh: Duration,
     timeout: Duration,

@@ -324,14 +324,14 @@ async fn the_leaving_callback_runs_before_a_leadership_transfer() {
     let alone = Cluster::start(1).await;
     alone.write("alone").await;
     let day = Duration::from_secs(86_400);
-    hand_over(alone.nodes[0].raft(), day, WAIT, || panic!("there is nobody"), |_| true).await;
+    transfer_leadership(alone.nodes[0].raft(), day, WAIT, || panic!("there is nobody"), |_| true).await;
     let cluster = Cluster::start(3).await;
     cluster.write("first").await;
     cluster.converge(1).await;
     let old = cluster.leader().await;
     let raft = cluster.nodes[old as usize - 1].raft();
     let led = std::cell::Cell::new(None);
-    hand_over(raft, day, WAIT, || led.set(metrics(raft).current_leader), |_| true).await;
+    transfer_leadership(raft, day, WAIT, || led.set(metrics(raft).current_leader), |_| true).await;
     assert_eq!(led.get(), Some(old));
     assert_ne!(cluster.leader_other_than(old).await, old);
 }

@@ -62,10 +62,10 @@ async fn leadership_is_not_transferred_to_a_full_node() {
         node.vitals().set_disk_full(true);
         until("news of a full disk", || (!leader.vitals().has_room(node.id)).then_some(())).await;
     }
-    hand_over(leader.raft(), DAY, WAIT, || panic!("nobody has room"), has_room).await;
+    transfer_leadership(leader.raft(), DAY, WAIT, || panic!("nobody has room"), has_room).await;
     other.vitals().set_disk_full(false);
     until("news of room", || leader.vitals().has_room(other.id).then_some(())).await;
-    hand_over(leader.raft(), DAY, WAIT, || (), has_room).await;
+    transfer_leadership(leader.raft(), DAY, WAIT, || (), has_room).await;
     assert_eq!(cluster.leader_other_than(old).await, other.id);
 }
 

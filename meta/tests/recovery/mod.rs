@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meta::recover::{go_on_alone, inspect};
+use meta::recover::{inspect, make_only_member};
 use topology::{ClusterState, Command, StoreId};
 
 use super::{
@@ -37,7 +37,7 @@ async fn recovered() -> Metas {
     assert!(stored.last_index >= stored.applied_index && stored.version > 0);
     assert_eq!(inspect(&directory).unwrap(), stored, "nothing has changed");
 
-    go_on_alone(&directory).unwrap();
+    make_only_member(&directory).unwrap();
     let alone = inspect(&directory).unwrap();
     assert!(alone.voters.keys().eq([&1]) && alone.term > stored.term);
     metas.start_node(1);
@@ -136,7 +136,7 @@ async fn an_outdated_node_rejoins_with_an_empty_directory() {
     for id in 1..=3 {
         metas.kill(id);
     }
-    go_on_alone(&metas.data_dir(1)).unwrap();
+    make_only_member(&metas.data_dir(1)).unwrap();
     let own = inspect(&metas.data_dir(1)).unwrap().id;
     for id in 1..=3 {
         metas.start_unnumbered(id);
@@ -160,6 +160,6 @@ fn a_directory_without_data_is_refused() {
     let refused = inspect(directory.path()).unwrap_err().to_string();
     assert!(refused.contains("holds no data of a meta node"), "{refused}");
     std::fs::create_dir(directory.path().join("log")).unwrap();
-    let refused = go_on_alone(directory.path()).unwrap_err().to_string();
+    let refused = make_only_member(directory.path()).unwrap_err().to_string();
     assert!(refused.contains("start that node once"), "of an earlier build: {refused}");
 }

@@ -7,14 +7,14 @@ use topology::{Classes, notifications};
 /// One keyspace notification: the key, the event, and the kinds of channel (keyspace, keyevent) to publish it
 /// on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Announced {
+pub struct KeyspaceEvent {
     db: u8,
     key: Bytes,
     event: &'static str,
     channels: Classes,
 }
 
-impl Announced {
+impl KeyspaceEvent {
     /// Creates a notification. Returns `None` if the event's class is not enabled in `wanted`, or if the key
     /// is a shard of a namespace, because an event on one shard is not an event on the namespace.
     pub fn new(wanted: Classes, db: u8, key: &[u8], event: Event) -> Option<Self> {
@@ -45,7 +45,7 @@ mod tests {
     fn an_event_is_published_on_the_enabled_channels() {
         let told = |classes: &[u8]| {
             let wanted = Classes::parse(classes).unwrap();
-            let announced = Announced::new(wanted, 3, b"k", Event::list("lpush"));
+            let announced = KeyspaceEvent::new(wanted, 3, b"k", Event::list("lpush"));
             announced.iter().flat_map(|event| event.messages().collect::<Vec<_>>()).collect::<Vec<_>>()
         };
         let by_key = (Bytes::from("__keyspace@3__:k"), Bytes::from("lpush"));
@@ -55,6 +55,6 @@ mod tests {
         assert_eq!(told(b"Kl"), [by_key]);
         assert_eq!(told(b"KEg"), []);
         let wanted = Classes::parse(b"KEA").unwrap();
-        assert_eq!(Announced::new(wanted, 3 | SHARDS, b"{000}k", Event::list("lpush")), None);
+        assert_eq!(KeyspaceEvent::new(wanted, 3 | SHARDS, b"{000}k", Event::list("lpush")), None);
     }
 }

@@ -29,7 +29,7 @@ use proto::v1::{Event, EventChanged, EventMessage, EventQuestion, EventTold, eve
 use tokio::sync::Notify;
 
 pub use changed_keys::ChangedKeys;
-pub use keyspace::Announced;
+pub use keyspace::KeyspaceEvent;
 use outbox::Outbox;
 pub use service::{EventsService, watch_leadership};
 use subscriptions::Subscriptions;
@@ -142,11 +142,11 @@ impl Hub {
     }
 
     /// Publishes keyspace notifications for keys of `group` to their subscribers.
-    pub fn announce(&self, group: u64, events: &[Announced]) {
+    pub fn announce(&self, group: u64, events: &[KeyspaceEvent]) {
         if !self.state.lock().subscriptions.has_group(group) {
             return;
         }
-        for (channel, payload) in events.iter().flat_map(Announced::messages) {
+        for (channel, payload) in events.iter().flat_map(KeyspaceEvent::messages) {
             self.publish(group, Kind::Channel, channel, payload, Origin::default());
         }
     }

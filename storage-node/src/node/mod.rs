@@ -158,7 +158,7 @@ fn spawn_background_tasks(
     end: &CancellationToken,
 ) -> anyhow::Result<Option<HeartbeatWatchdog>> {
     let heartbeat = config.options.timings().heartbeat;
-    let timer = raft_rocks::keep_pulse(config.registry.clone(), heartbeat);
+    let timer = raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat);
     tokio::spawn(end.clone().run_until_cancelled_owned(timer));
     let watching = watch_leadership(config.events.clone(), replicas.clone());
     tokio::spawn(end.clone().run_until_cancelled_owned(watching));

@@ -25,7 +25,7 @@ async fn start(dir: &TempDir) -> Replica {
         Options { data_dir: dir.path().to_owned(), log_segment_bytes: 64 << 10, ..Options::default() };
     let config = replica_config(options, &Env::real(), TestSwitches::default()).expect("configured");
     let heartbeat = config.options.timings().heartbeat;
-    tokio::spawn(raft_rocks::keep_pulse(config.registry.clone(), heartbeat));
+    tokio::spawn(raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat));
     config.engine.set_replica(GROUP, REPLICA).expect("written");
     Replica::start(&config, GROUP, REPLICA).await.expect("started")
 }
@@ -85,7 +85,7 @@ fn a_replica_is_inspected_and_made_the_only_member() {
     assert_eq!(group.voters[&8], "127.0.0.1:8");
     assert_eq!(inspect(dir.path()).expect("shown"), described, "it was only looked at");
 
-    go_on_alone(dir.path(), GROUP).expect("written");
+    make_only_member(dir.path(), GROUP).expect("written");
     let alone = inspect(dir.path()).expect("shown");
     assert_eq!(alone.groups[0].voters.keys().copied().collect::<Vec<_>>(), [REPLICA]);
     assert!(alone.groups[0].term > group.term && alone.groups[0].last_index > group.last_index);
@@ -104,7 +104,7 @@ fn only_directories_of_stopped_nodes_are_inspected() {
     assert!(error_text(&dir).contains("is no data directory of a storage node"));
     fs::write(dir.path().join("identity.json"), r#"{"store_id": 3, "cluster_id": "c"}"#).expect("written");
     assert_eq!(inspect(dir.path()).expect("shown").groups, []);
-    assert!(go_on_alone(dir.path(), GROUP).is_err());
+    assert!(make_only_member(dir.path(), GROUP).is_err());
     let running = fs::File::create(dir.path().join("LOCK")).expect("created");
     running.try_lock().expect("locked");
     assert!(error_text(&dir).contains("in use by another process"));

@@ -30,10 +30,6 @@ impl GroupLog {
         Self { group, store }
     }
 
-    pub fn of_replica(self, _replica: u64) -> Self {
-        self
-    }
-
     /// Returns true if the log holds a vote or an entry. The replica has then run before and may have
     /// forgotten a lease that it granted.
     pub fn has_history(&self) -> bool {

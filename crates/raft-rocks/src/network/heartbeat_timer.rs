@@ -45,7 +45,7 @@ impl LeaderContact {
 
 /// Runs the heartbeat timer of all replicas in `registry` forever. Every `heartbeat` interval, leaders send
 /// heartbeats, and followers that hear from no leader get their election timer turned on.
-pub async fn keep_pulse(registry: Registry, heartbeat: Duration) {
+pub async fn run_heartbeat_timer(registry: Registry, heartbeat: Duration) {
     let mut ticks = interval(heartbeat);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

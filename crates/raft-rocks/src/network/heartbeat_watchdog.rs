@@ -49,7 +49,7 @@ pub struct HeartbeatWatchdog {
 
 impl HeartbeatWatchdog {
     /// Starts the watchdog for the leaders in `registry`. Call this on the thread that runs
-    /// [`super::keep_pulse`] with the interval `heartbeat`.
+    /// [`super::run_heartbeat_timer`] with the interval `heartbeat`.
     pub fn start(registry: Registry, heartbeat: Duration, peers: &Peers) -> io::Result<Self> {
         // The watchdog needs its own connections, because a connection is driven by the thread that opened
         // it.

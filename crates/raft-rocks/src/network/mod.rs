@@ -13,7 +13,7 @@
 //! - `stream_append` never fails before it has polled its input, which contains openraft's backoff.
 //! - Peers of another cluster, which uses the same ids, are refused: see [`Registry::cluster`].
 //! - A malformed frame closes only the connection on which it arrived.
-//! - A replica that hears from no leader has openraft's timer turned on: see [`keep_pulse`].
+//! - A replica that hears from no leader has openraft's timer turned on: see [`run_heartbeat_timer`].
 //! - Leaders keep sending heartbeats for a while when their thread is busy: see [`HeartbeatWatchdog`].
 //! - A replica whose directory may be an older copy neither votes nor leads: see [`Registry::withhold_votes`].
 //! - A store is dialled at its current address, not at the one in the membership: see
@@ -39,7 +39,7 @@ mod spool;
 mod vote_gate;
 
 pub use handle::{RaftHandle, raft_handle};
-pub use heartbeat_timer::keep_pulse;
+pub use heartbeat_timer::run_heartbeat_timer;
 pub use heartbeat_watchdog::HeartbeatWatchdog;
 pub use mux::{Dial, Peers};
 pub use node_health::{CLOCK_SKEW_MAX_MS, Vitals};

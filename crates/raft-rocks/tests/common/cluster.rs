@@ -209,7 +209,7 @@ async fn serve(
     for group in groups {
         replicas.push(replica(id, group, &store, &peers, &registry).await);
     }
-    tokio::spawn(keep_pulse(registry.clone(), timings().heartbeat));
+    tokio::spawn(run_heartbeat_timer(registry.clone(), timings().heartbeat));
     listener.set_nonblocking(true).expect("set");
     let listener = TcpListener::from_std(listener).expect("listener");
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));

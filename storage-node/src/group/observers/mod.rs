@@ -13,7 +13,7 @@ pub use self::{
     tracking::{Invalidation, Tracking, send_invalidations, send_lost_invalidations},
     watches::Watches,
 };
-use crate::events::{Announced, ChangedKeys};
+use crate::events::{ChangedKeys, KeyspaceEvent};
 
 /// The number of ticks without a lease after which another replica may be leading. A single tick is not
 /// enough, because the lease can lapse briefly on a busy machine.
@@ -35,7 +35,7 @@ pub struct Changes {
 #[derive(Default)]
 pub struct Notifications {
     /// The keyspace events to publish.
-    pub events: Vec<Announced>,
+    pub events: Vec<KeyspaceEvent>,
     /// The invalidations for streams through which a changed key was read.
     pub invalidations: Vec<Invalidation>,
     /// The changed keys for clients that track by prefix. Collected only while such clients exist.

@@ -123,8 +123,14 @@ impl Replica {
     pub async fn hand_over_if(&self, may_lead: impl Fn(&Member) -> bool) {
         let term = raft_rocks::metrics(&self.raft).current_term;
         let leaving = || self.shared.status.hand_over(term);
-        raft_rocks::hand_over(&self.raft, self.shared.settings.lease, HAND_OVER_TIMEOUT, leaving, may_lead)
-            .await;
+        raft_rocks::transfer_leadership(
+            &self.raft,
+            self.shared.settings.lease,
+            HAND_OVER_TIMEOUT,
+            leaving,
+            may_lead,
+        )
+        .await;
     }
 
     /// Returns true if Raft considers this replica the leader of its group.

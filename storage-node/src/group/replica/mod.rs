@@ -99,7 +99,7 @@ impl Replica {
         let shared = Arc::new(Shared::new(group, replica, state, meta, settings, config.node_services()));
         let stop = CancellationToken::new();
         let machine = StateMachine::new(shared.clone(), config.engine.clone(), config.blocking, stop.clone());
-        let log = config.log.group(group).of_replica(replica);
+        let log = config.log.group(group);
         let voted_before = log.has_history();
         let timings = options.timings();
         let raft_config = raft_config(timings);

@@ -42,7 +42,7 @@ use super::{
         state::GroupState,
     },
 };
-use crate::{engine::EngineError, events::Announced};
+use crate::{engine::EngineError, events::KeyspaceEvent};
 
 /// The smallest value, in bytes, that is logged as a patch. Shorter values are logged whole.
 const PATCHED_MIN: usize = 512;
@@ -423,7 +423,7 @@ impl Kv for View<'_> {
 
     fn announce(&mut self, db: u8, key: &[u8], event: Event) {
         if self.overlay.settings.event_classes.announces() {
-            self.written.notifications.events.extend(Announced::new(
+            self.written.notifications.events.extend(KeyspaceEvent::new(
                 self.overlay.settings.event_classes,
                 db,
                 key,

@@ -64,7 +64,7 @@ impl Leader {
         let env = Env { clock: clock.clone(), ..Env::real() };
         let config = replica_config(options, &env, TestSwitches::default()).unwrap();
         let heartbeat = config.options.timings().heartbeat;
-        tokio::spawn(raft_rocks::keep_pulse(config.registry.clone(), heartbeat));
+        tokio::spawn(raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat));
         let replica = Replica::start(&config, 1, 1).await.unwrap();
         replica.set_desired(Desired { version: 1, format, slots: SlotSet::all(), ..Desired::default() });
         replica.initialize(BTreeMap::from([(1, member(1))])).await.unwrap();
