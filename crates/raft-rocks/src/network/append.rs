@@ -108,7 +108,7 @@ pub(super) struct AppendStream<'a, S> {
 enum Phase {
     /// No request has been sent yet, so the first one is never held back.
     New,
-    /// At least one request has been sent.
+    /// The stream has sent at least one request.
     Sending,
     /// The stream has failed or has yielded all of its results.
     Finished,
