@@ -44,11 +44,8 @@ const STORED: &[&str] = &[
     "meta/src/machine",
     "meta/src/proposal",
     "storage-node/src/engine",
-    "storage-node/src/group/effects",
     "storage-node/src/group/machine",
-    "storage-node/src/group/patch",
-    "storage-node/src/group/sessions",
-    "storage-node/src/group/state",
+    "storage-node/src/group/store",
 ];
 
 /// The code that runs in the simulation, and so must get time, network and randomness from `daemon::env`.
@@ -300,6 +297,14 @@ fn reserved_libraries_stay_where_they_belong() {
     let named = all_sources().into_iter().filter(|(path, text)| outside(path) && text.contains("rocksdb::"));
     offenders.extend(named.map(|(path, _)| format!("{path} names rocksdb")));
     expect_none("reserved libraries", offenders);
+}
+
+#[test]
+fn the_paths_in_these_rules_exist() {
+    let sources = all_sources();
+    let is_stale = |prefix: &&&str| !sources.iter().any(|(path, _)| path.starts_with(**prefix));
+    let stale = STORED.iter().chain(SIMULATED).filter(is_stale);
+    expect_none("paths in this file that match no source", stale.map(|path| (*path).to_owned()).collect());
 }
 
 #[test]
