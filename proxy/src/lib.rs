@@ -1,14 +1,34 @@
-//! The proxy: speaks RESP to clients, holds no data, routes every command to the group that
-//! serves its slot.
+//! The proxy: speaks RESP to clients, holds no data, and routes every command to the group that serves its
+//! slot.
 //!
 //! ```text
-//! listener ─► connection ─► execute ─┬─► local (the proxy itself), cluster (CLUSTER …)
-//!                ▲                   ├─► gather, scan (several groups)
-//!                │                   └─► backend_api ─► backend ─► storage nodes
-//!                └────── replies ────────────┘
-//! pubsub: messages between clients, by way of storage nodes
-//! server: one process · worker: one thread · shared: what workers share
+//! server ─► connection ─► command ─┬─► local     (answered by the proxy)
+//!               ▲                  └─► forward ─► backend_api ─► backend ─► storage nodes
+//!               └──────────────── replies ─────────────┘
 //! ```
+//!
+//! The modules in layers, lowest first. Each module imports only those listed before it.
+//!
+//! - `options`: the configuration of the process.
+//! - `routing`: the topology from meta: which group serves a slot, and which proxy is announced for it.
+//! - `transport`: leader tracking, backoff and streams to storage nodes.
+//! - `backend_api`: the traits through which the client half uses the backend.
+//! - `backend`: batches, sends and retries commands.
+//! - `stats`: counters, histograms, the slow log and latency events.
+//! - `users`: the ACL users, a connection's login, and the ACL log.
+//! - `clients`: the registry of connected clients, their message queues, MONITOR and CLIENT PAUSE.
+//! - `settings`: the parameters of CONFIG.
+//! - `pubsub`: subscriptions and published messages.
+//! - `tracking`: client-side caching.
+//! - `requests`: sends commands to one or many groups and merges their replies.
+//! - `cluster`: the proxies as nodes of a Redis Cluster, and changes through meta.
+//! - `worker`: the state of the process and of each worker thread.
+//! - `authorization`: records ACL denials, changes users, and applies new users to connected clients.
+//! - `connection`: one client's socket, reply queue, session and command context.
+//! - `forward`: forwards a client's command to the groups of its keys.
+//! - `local`: the commands that the proxy executes itself.
+//! - `command`: admits a request and dispatches it to `forward` or `local`.
+//! - `server`: starts and stops the process, and accepts clients.
 
 mod authorization;
 mod backend;

@@ -26,13 +26,13 @@ use topology::{ClusterState, Group, Replica, ReplicaId, SlotSet, StorageNode, St
 
 use super::*;
 use crate::{
+    authorization,
     backend_api::{ReplyTarget, RouteError, Target, Waited},
-    clients::{ClientInfo, Side},
+    clients::{ClientInfo, ListenerKind},
     cluster::health::{self, Health},
     options::Options,
     routing::Topology,
     server::script_reports,
-    users,
     worker::Shared,
 };
 
@@ -277,7 +277,7 @@ async fn unresponsive_groups_are_detected_without_client_traffic() {
     let test = async {
         let (backend, changes) = backend(state([&address, &address]));
         let health = Health::default();
-        let mut news = health.news();
+        let mut news = health.changes();
         spawn_local(health::watch(health, backend, Topologies::new(changes.subscribe())));
         // A leader hint of 1 makes the store refuse every batch.
         for (leader, silent) in [(0, None), (1, Some(GroupId(1))), (0, None)] {
@@ -388,13 +388,13 @@ async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() 
     let shared = Arc::new(Shared::new(&Options::default(), Env::real()));
     let connect = |id| {
         let peer = "127.0.0.1:5000".parse().expect("an address");
-        let client = ClientInfo::new(id, peer, peer, Side::Plain, 0);
-        client.set_doubtful(!shared.accounts.are_known());
+        let client = ClientInfo::new(id, peer, peer, ListenerKind::Plain, 0);
+        client.login.set_unverified(!shared.users.are_known());
         shared.clients.insert(Arc::new(client));
     };
     let test = async {
         let (writer, reader) = tokio::sync::watch::channel(Topology::unknown());
-        let notices = Rc::new(script_reports::Listener { shared: shared.clone(), number: 0 });
+        let notices = Rc::new(script_reports::ScriptReports { shared: shared.clone(), number: 0 });
         let (topologies, limits) = (Topologies::new(reader), Limits::default());
         let hooks = Hooks { encoding_limits: Box::new(Vec::new), caches: None, notices };
         let backend = Backend::start(Env::real(), topologies, limits, hooks);
@@ -416,7 +416,7 @@ async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() 
         default.require(b"hush");
         let default = topology::User { id: 1, rules: acl::latin1(&default.stored()) };
         let by_name = [("default".to_owned(), default)].into();
-        users::update(&shared, &topology::Users { revision: 1, by_name });
+        authorization::update(&shared, &topology::Users { revision: 1, by_name });
         connect(1);
         writer.send(topology(state([&address, &address]))).expect("it is followed");
         late.round(&backend, 1).await;

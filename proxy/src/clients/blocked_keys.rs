@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
-pub struct Awaited(Mutex<Waits>);
+pub struct BlockedKeys(Mutex<Waits>);
 
 #[derive(Debug, Default)]
 struct Waits {
@@ -30,7 +30,7 @@ pub struct Counts {
     pub keys_on_nokey: usize,
 }
 
-impl Awaited {
+impl BlockedKeys {
     /// Records that a client has started to block on `keys`.
     pub fn add(&self, db: u8, keys: &[Bytes], on_nokey: bool) {
         let mut waits = self.0.lock();
@@ -72,18 +72,18 @@ mod tests {
 
     #[test]
     fn clients_and_keys_are_counted_together() {
-        let awaited = Awaited::default();
+        let blocked_keys = BlockedKeys::default();
         let (one, both) = ([Bytes::from_static(b"a")], [Bytes::from_static(b"a"), Bytes::from_static(b"b")]);
-        awaited.add(0, &one, false);
-        awaited.add(0, &both, true);
-        awaited.add(1, &one, false);
-        awaited.add(0, &[], false);
-        assert_eq!(awaited.counts(), Counts { clients: 4, keys: 3, keys_on_nokey: 2 });
-        awaited.remove(0, &both, true);
-        assert_eq!(awaited.counts(), Counts { clients: 3, keys: 2, keys_on_nokey: 0 });
-        awaited.remove(0, &one, false);
-        awaited.remove(1, &one, false);
-        awaited.remove(0, &[], false);
-        assert_eq!(awaited.counts(), Counts { clients: 0, keys: 0, keys_on_nokey: 0 });
+        blocked_keys.add(0, &one, false);
+        blocked_keys.add(0, &both, true);
+        blocked_keys.add(1, &one, false);
+        blocked_keys.add(0, &[], false);
+        assert_eq!(blocked_keys.counts(), Counts { clients: 4, keys: 3, keys_on_nokey: 2 });
+        blocked_keys.remove(0, &both, true);
+        assert_eq!(blocked_keys.counts(), Counts { clients: 3, keys: 2, keys_on_nokey: 0 });
+        blocked_keys.remove(0, &one, false);
+        blocked_keys.remove(1, &one, false);
+        blocked_keys.remove(0, &[], false);
+        assert_eq!(blocked_keys.counts(), Counts { clients: 0, keys: 0, keys_on_nokey: 0 });
     }
 }

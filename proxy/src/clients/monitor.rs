@@ -10,7 +10,8 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{clients::ClientInfo, stats::redact};
+use super::ClientInfo;
+use crate::stats::redact;
 
 /// The number of undelivered bytes above which a monitoring client is disconnected.
 const LINES_BYTES_MAX: usize = 64 << 20;

@@ -1,12 +1,12 @@
 //! CLIENT PAUSE: stores the current pause and decides which commands it holds back.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use commands::{Id, Spec, flags::flag};
 
 /// The kind of commands that CLIENT PAUSE holds back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Paused {
+pub enum PauseMode {
     Writes,
     All,
 }
@@ -16,17 +16,17 @@ pub enum Paused {
 pub struct Pause {
     /// The end of the pause in milliseconds since the process started; 0 if there is no pause.
     until_ms: AtomicU64,
-    /// 1 if the pause holds back all commands, 0 if only writes.
-    all: AtomicU64,
+    /// True if the pause holds back all commands, false if only writes.
+    all: AtomicBool,
 }
 
 impl Pause {
     /// Starts a pause. An active pause is never shortened, nor reduced from all commands to writes.
-    pub fn begin(&self, now_ms: u64, until_ms: u64, what: Paused) {
+    pub fn begin(&self, now_ms: u64, until_ms: u64, what: PauseMode) {
         let before_ms = self.until_ms.load(Relaxed);
         let is_on = now_ms < before_ms;
-        let holds_all = is_on && self.all.load(Relaxed) == 1;
-        self.all.store(u64::from(holds_all || what == Paused::All), Relaxed);
+        let holds_all = is_on && self.all.load(Relaxed);
+        self.all.store(holds_all || what == PauseMode::All, Relaxed);
         self.until_ms.store(if is_on { before_ms.max(until_ms) } else { until_ms }, Relaxed);
     }
 
@@ -45,7 +45,7 @@ impl Pause {
 
     /// Returns true if the current or most recent pause applies to all commands, not only to writes.
     pub fn holds_all(&self) -> bool {
-        self.all.load(Relaxed) == 1
+        self.all.load(Relaxed)
     }
 }
 
@@ -54,13 +54,13 @@ pub fn replicates(spec: &Spec, args: &[&[u8]]) -> bool {
     match spec.id {
         Id::Publish | Id::Spublish => true,
         // The flags of EVALSHA and FCALL are not in the arguments; they are fetched from the storage nodes.
-        Id::Eval => !args.first().is_some_and(|script| promises_no_writes(script)),
+        Id::Eval => !args.first().is_some_and(|script| has_no_writes_flag(script)),
         _ => spec.is_write() || spec.flags.has(flag::WRITE),
     }
 }
 
 /// Returns true if the script's first line declares it read-only: `#!lua flags=no-writes`.
-pub fn promises_no_writes(script: &[u8]) -> bool {
+pub fn has_no_writes_flag(script: &[u8]) -> bool {
     let line = script.split(|&byte| byte == b'\n').next().unwrap_or_default();
     let mut words = line.split(|&byte| byte == b' ');
     words.next().is_some_and(|engine| engine.starts_with(b"#!"))
@@ -78,12 +78,12 @@ mod tests {
         let pause = Pause::default();
         let holds = |writes: bool, now_ms: u64| pause.holds(|| writes, || now_ms);
         assert_eq!(holds(true, 0), None);
-        pause.begin(0, 200, Paused::All);
-        pause.begin(10, 30, Paused::Writes);
+        pause.begin(0, 200, PauseMode::All);
+        pause.begin(10, 30, PauseMode::Writes);
         assert_eq!((holds(false, 50), holds(false, 200)), (Some(200), None));
-        pause.begin(300, 310, Paused::Writes);
+        pause.begin(300, 310, PauseMode::Writes);
         assert_eq!((holds(false, 305), holds(true, 305)), (None, Some(310)));
-        pause.begin(305, 400, Paused::All);
+        pause.begin(305, 400, PauseMode::All);
         assert_eq!(holds(false, 399), Some(400));
         pause.end();
         assert_eq!(holds(true, 399), None);

@@ -37,9 +37,9 @@ pub enum Pushed {
 
 /// The queue of push messages for one client, from pub/sub and from client tracking.
 #[derive(Debug, Default)]
-pub struct Feed(Mutex<Messages>);
+pub struct MessageQueue(Mutex<Messages>);
 
-impl Feed {
+impl MessageQueue {
     pub fn is_empty(&self) -> bool {
         self.0.lock().messages.is_empty()
     }
@@ -61,13 +61,13 @@ pub struct Subscriber {
     pub info: Arc<ClientInfo>,
     /// The client's message queue, cached from `info`. Any thread may push to it; the connection's task takes
     /// from it.
-    feed: Arc<Feed>,
+    queue: Arc<MessageQueue>,
 }
 
 impl Subscriber {
     pub fn new(info: Arc<ClientInfo>) -> Arc<Self> {
-        let feed = info.feed();
-        Arc::new(Self { info, feed })
+        let queue = info.message_queue();
+        Arc::new(Self { info, queue })
     }
 
     pub fn is_resp3(&self) -> bool {
@@ -76,20 +76,20 @@ impl Subscriber {
 
     /// Queues a message. If that exceeds an output limit, drops the queue and closes the client.
     pub fn push(&self, message: &Bytes, limits: OutputLimits, now_ms: u64) -> Pushed {
-        let mut feed = self.feed.0.lock();
-        if feed.closed {
+        let mut queue = self.queue.0.lock();
+        if queue.closed {
             return Pushed::Waits;
         }
-        feed.bytes += message.len();
-        feed.messages.push_back(message.clone());
-        if feed.is_beyond(limits, now_ms) {
-            *feed = Messages { closed: true, ..Messages::default() };
-            drop(feed);
+        queue.bytes += message.len();
+        queue.messages.push_back(message.clone());
+        if queue.is_beyond(limits, now_ms) {
+            *queue = Messages { closed: true, ..Messages::default() };
+            drop(queue);
             self.info.kill();
             return Pushed::CutOff;
         }
-        let is_first = feed.messages.len() == 1;
-        drop(feed);
+        let is_first = queue.messages.len() == 1;
+        drop(queue);
         if is_first {
             self.info.wake();
         }
@@ -98,33 +98,33 @@ impl Subscriber {
 
     /// Passes queued messages to `out` until at least `room` bytes have been passed or the queue is empty.
     pub fn take(&self, room: usize, mut out: impl FnMut(&[u8])) {
-        let mut feed = self.feed.0.lock();
+        let mut queue = self.queue.0.lock();
         let mut taken = 0;
         while taken < room
-            && let Some(message) = feed.messages.pop_front()
+            && let Some(message) = queue.messages.pop_front()
         {
             taken += message.len();
             out(&message);
         }
-        feed.bytes -= taken;
-        if feed.messages.is_empty() {
-            feed.messages = VecDeque::new();
+        queue.bytes -= taken;
+        if queue.messages.is_empty() {
+            queue.messages = VecDeque::new();
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.feed.is_empty()
+        self.queue.is_empty()
     }
 
     /// Returns the number of bytes queued.
     pub fn bytes(&self) -> usize {
-        self.feed.0.lock().bytes
+        self.queue.0.lock().bytes
     }
 
     /// Discards all queued messages.
     pub fn clear(&self) {
-        let mut feed = self.feed.0.lock();
-        *feed = Messages { closed: feed.closed, ..Messages::default() };
+        let mut queue = self.queue.0.lock();
+        *queue = Messages { closed: queue.closed, ..Messages::default() };
     }
 }
 
@@ -146,15 +146,15 @@ impl Messages {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::clients::Side;
+    use crate::clients::ListenerKind;
 
     pub fn subscriber(id: u64) -> Arc<Subscriber> {
-        subscriber_at(id, Side::Plain)
+        subscriber_at(id, ListenerKind::Plain)
     }
 
-    pub fn subscriber_at(id: u64, side: Side) -> Arc<Subscriber> {
+    pub fn subscriber_at(id: u64, listener: ListenerKind) -> Arc<Subscriber> {
         let addr = "127.0.0.1:6000".parse().unwrap();
-        Subscriber::new(Arc::new(ClientInfo::new(id, addr, addr, side, 0)))
+        Subscriber::new(Arc::new(ClientInfo::new(id, addr, addr, listener, 0)))
     }
 
     const LIMITS: OutputLimits = OutputLimits { hard_bytes: 100, soft_bytes: 20, soft_ms: 1000 };
@@ -173,7 +173,7 @@ pub mod tests {
     }
 
     #[test]
-    fn who_does_not_read_is_cut_off() {
+    fn a_subscriber_over_its_limit_is_closed() {
         let ten = Bytes::from_static(b"0123456789");
         let hard = subscriber(1);
         let pushed: Vec<Pushed> = (0..11).map(|_| hard.push(&ten, LIMITS, 0)).collect();
@@ -189,7 +189,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_soft_limit_forgives_who_catches_up() {
+    fn the_soft_limit_resets_when_the_client_catches_up() {
         let subscriber = subscriber(1);
         let ten = Bytes::from_static(b"0123456789");
         for now_ms in [0, 900, 1800, 2700] {

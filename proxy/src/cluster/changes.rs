@@ -6,7 +6,7 @@ use topology::{Change, Slot, SlotMark, SlotSet};
 
 /// A parsed CLUSTER subcommand that changes the topology.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wish {
+pub enum TopologyRequest {
     Change(Change),
     /// A change that is allowed only while this node has no keys, and the error text to reply otherwise.
     IfEmpty(Change, &'static str),
@@ -20,20 +20,20 @@ pub enum Wish {
 }
 
 /// Parses the CLUSTER subcommand `id`; `args` begin with the subcommand's name.
-pub fn parse(id: Id, args: &[&[u8]]) -> Result<Wish, Reply> {
+pub fn parse(id: Id, args: &[&[u8]]) -> Result<TopologyRequest, Reply> {
     let change = match (id, &args[1..]) {
         (Id::ClusterAddslots, slots) => Change::AddSlots { slots: each(slots)? },
         (Id::ClusterDelslots, slots) => Change::DelSlots { slots: each(slots)? },
         (Id::ClusterAddslotsrange, bounds) => Change::AddSlots { slots: ranges(bounds, "addslotsrange")? },
         (Id::ClusterDelslotsrange, bounds) => Change::DelSlots { slots: ranges(bounds, "delslotsrange")? },
         (Id::ClusterFlushslots, []) => {
-            return Ok(Wish::IfEmpty(
+            return Ok(TopologyRequest::IfEmpty(
                 Change::FlushSlots,
                 "ERR DB must be empty to perform CLUSTER FLUSHSLOTS.",
             ));
         }
         (Id::ClusterMeet, [_, _, _, _, ..]) | (Id::ClusterReset | Id::ClusterFailover, [_, _, ..]) => {
-            return Err(surplus(args[0]));
+            return Err(too_many_args(args[0]));
         }
         (Id::ClusterMeet, [host, port]) => return meet(host, port, None),
         (Id::ClusterMeet, [host, port, bus_port]) => return meet(host, port, Some(bus_port)),
@@ -51,10 +51,10 @@ pub fn parse(id: Id, args: &[&[u8]]) -> Result<Wish, Reply> {
         }
         (Id::ClusterSetConfigEpoch, [epoch]) => Change::SetConfigEpoch { epoch: config_epoch(epoch)? },
         (Id::ClusterBumpepoch, []) => Change::BumpEpoch,
-        (Id::ClusterSaveconfig, []) => return Ok(Wish::Nothing),
+        (Id::ClusterSaveconfig, []) => return Ok(TopologyRequest::Nothing),
         _ => return Err(syntax_error()),
     };
-    Ok(Wish::Change(change))
+    Ok(TopologyRequest::Change(change))
 }
 
 fn each(args: &[&[u8]]) -> Result<SlotSet, Reply> {
@@ -111,7 +111,7 @@ fn mark(args: &[&[u8]]) -> Result<SlotMark, Reply> {
     }
 }
 
-fn meet(host: &[u8], port: &[u8], bus_port: Option<&[u8]>) -> Result<Wish, Reply> {
+fn meet(host: &[u8], port: &[u8], bus_port: Option<&[u8]>) -> Result<TopologyRequest, Reply> {
     let number = |arg: &[u8], what: &str| {
         let number = parse_i64(arg);
         number.ok_or_else(|| error(format!("Invalid {what} port specified: {}", text(arg))))
@@ -125,7 +125,7 @@ fn meet(host: &[u8], port: &[u8], bus_port: Option<&[u8]>) -> Result<Wish, Reply
     let plausible = |b: &u8| b.is_ascii_alphanumeric() || b".-_:%".contains(b);
     let is_host = !host.is_empty() && host.len() <= 255 && host.iter().all(plausible);
     match number_of_port.filter(|_| has_bus && is_host) {
-        Some(port) => Ok(Wish::Meet { host: text(host), port }),
+        Some(port) => Ok(TopologyRequest::Meet { host: text(host), port }),
         None => Err(error(format!("Invalid node address specified: {}:{}", text(host), text(port)))),
     }
 }
@@ -136,9 +136,9 @@ fn config_epoch(arg: &[u8]) -> Result<u64, Reply> {
     u64::try_from(epoch).map_err(|_| error(format!("Invalid config epoch specified: {epoch}")))
 }
 
-fn reset(hard: bool) -> Wish {
+fn reset(hard: bool) -> TopologyRequest {
     let text = "ERR CLUSTER RESET can't be called with master nodes containing keys";
-    Wish::IfEmpty(Change::Reset { hard }, text)
+    TopologyRequest::IfEmpty(Change::Reset { hard }, text)
 }
 
 /// Converts an argument to a one-line string of at most 128 bytes, to quote in an error or compare with a
@@ -156,7 +156,7 @@ pub(super) fn error(text: String) -> Reply {
 }
 
 /// Returns the error reply for a CLUSTER subcommand with too many arguments.
-pub fn surplus(name: &[u8]) -> Reply {
+pub fn too_many_args(name: &[u8]) -> Reply {
     CommandError::Subcommand { container: "cluster", name: name.to_vec() }.into()
 }
 
@@ -168,7 +168,7 @@ pub(super) fn syntax_error() -> Reply {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Wish, String> {
+    fn parsed(line: &str) -> Result<TopologyRequest, String> {
         let argv: Vec<&[u8]> = ["CLUSTER"].into_iter().chain(line.split(' ')).map(str::as_bytes).collect();
         parse(commands::resolve(&argv).unwrap().id, &argv[1..]).map_err(|reply| match reply {
             Reply::Error(text) => String::from_utf8(text.to_vec()).unwrap(),
@@ -181,13 +181,13 @@ mod tests {
         let slots = |ranges: &[(u16, u16)]| {
             SlotSet::from_slots(ranges.iter().flat_map(|&(a, b)| a..=b).filter_map(Slot::new))
         };
-        let add = |ranges| Ok(Wish::Change(Change::AddSlots { slots: slots(ranges) }));
+        let add = |ranges| Ok(TopologyRequest::Change(Change::AddSlots { slots: slots(ranges) }));
         assert_eq!(parsed("ADDSLOTS 3 1 2 9"), add(&[(1, 3), (9, 9)]));
         assert_eq!(parsed("addslotsrange 0 5 7 7"), add(&[(0, 5), (7, 7)]));
     }
 
     #[test]
-    fn nonsense_is_refused_in_the_words_of_redis() {
+    fn invalid_arguments_get_the_errors_of_redis() {
         for (line, text) in [
             ("ADDSLOTS 16384", "ERR Invalid or out of range slot"),
             ("DELSLOTS -1", "ERR Invalid or out of range slot"),

@@ -18,23 +18,29 @@ use topology::GroupId;
 use crate::{
     backend::{Backend, Heard},
     backend_api::Submit as _,
-    clients::Side,
-    requests::internal::{Asker, ask_group},
+    clients::ListenerKind,
+    requests::internal::{Caller, send_to_group},
     routing::Topologies,
 };
 
 /// The time between two health checks, unless a reply or a new topology triggers one earlier.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The caller of probes, which belong to no client.
-const ASKER: Asker =
-    Asker { origin: 0, protocol: Protocol::Resp2, db: 0, flags: 0, writer: 0, side: Side::Plain };
+const PROBE_CALLER: Caller = Caller {
+    origin: 0,
+    protocol: Protocol::Resp2,
+    db: 0,
+    flags: 0,
+    writer: 0,
+    listener: ListenerKind::Plain,
+};
 
 /// The set of groups that do not respond; `None` until every group has been probed once.
-type Silent = Option<Arc<BTreeSet<GroupId>>>;
+type Unresponsive = Option<Arc<BTreeSet<GroupId>>>;
 
 /// A shared handle to the set of groups that do not respond. Clones refer to the same set.
 #[derive(Debug, Clone)]
-pub struct Health(watch::Sender<Silent>);
+pub struct Health(watch::Sender<Unresponsive>);
 
 impl Default for Health {
     fn default() -> Self {
@@ -43,7 +49,7 @@ impl Default for Health {
 }
 
 impl Health {
-    pub fn silent(&self) -> Silent {
+    pub fn silent(&self) -> Unresponsive {
         self.0.borrow().clone()
     }
 
@@ -54,7 +60,7 @@ impl Health {
     }
 
     /// Returns a receiver that is notified whenever the set of unresponsive groups changes.
-    pub fn news(&self) -> watch::Receiver<Silent> {
+    pub fn changes(&self) -> watch::Receiver<Unresponsive> {
         self.0.subscribe()
     }
 
@@ -80,7 +86,7 @@ pub async fn watch(health: Health, backend: Backend, mut topologies: Topologies)
             health.set(silent);
         }
         for group in to_ask {
-            let answer = ask_group(&backend, ASKER, group, Id::LibraryStats, Vec::new());
+            let answer = send_to_group(&backend, PROBE_CALLER, group, Id::LibraryStats, Vec::new());
             let answered = answered.clone();
             spawn_local(async move {
                 if answer.await.is_ok() {

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Returns the announced address: the configured host and port, or by default those of the bound listener.
-pub fn of(options: &Options, bound: SocketAddr) -> LinkOptions {
+pub fn announced_address(options: &Options, bound: SocketAddr) -> LinkOptions {
     let host = match options.announce_host.as_str() {
         "" if bound.ip().is_unspecified() => "127.0.0.1".to_owned(),
         "" => bound.ip().to_string(),
@@ -27,10 +27,10 @@ pub fn of(options: &Options, bound: SocketAddr) -> LinkOptions {
 /// Logs one warning if the announced host is local (loopback or unspecified) although the cluster spans
 /// several machines. An explicitly configured loopback address is accepted, because containers publish their
 /// ports there.
-pub async fn check(options: Options, identity: LinkOptions, mut topologies: Topologies) {
+pub async fn warn_if_local(options: Options, identity: LinkOptions, mut topologies: Topologies) {
     let LinkOptions { announce_host: host, announce_port: port, .. } = identity;
-    let is_meant = !options.announce_host.is_empty() && !is_unspecified(&host);
-    if is_meant || !is_local(&host) {
+    let is_intended = !options.announce_host.is_empty() && !is_unspecified(&host);
+    if is_intended || !is_local(&host) {
         return;
     }
     while !has_other_machines(&topologies.newest().routes.state) {
@@ -73,10 +73,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_configured_follows_from_the_listener() {
+    fn the_announced_address_defaults_to_the_bound_one() {
         let announced = |announce_host: &str, bound: &str| {
             let options = Options { announce_host: announce_host.to_owned(), ..Options::default() };
-            let LinkOptions { announce_host, announce_port, .. } = of(&options, bound.parse().unwrap());
+            let LinkOptions { announce_host, announce_port, .. } =
+                announced_address(&options, bound.parse().unwrap());
             format!("{announce_host}:{announce_port}")
         };
         assert_eq!(announced("", "10.0.0.1:7"), "10.0.0.1:7");

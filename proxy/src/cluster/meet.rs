@@ -11,7 +11,7 @@ use tokio::{
 };
 use topology::{ClusterState, ProxyId};
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const MYID_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 1024;
 
 /// Returns the id of the live proxy that announces `host:port`.
@@ -27,15 +27,15 @@ pub fn announced_at(state: &ClusterState, host: &str, port: u16) -> Option<Proxy
 
 /// Sends CLUSTER MYID to `host:port` and returns the id if it belongs to a proxy of this cluster. No password
 /// is sent, because the address is not trusted.
-pub async fn ask(env: &Env, state: &ClusterState, host: &str, port: u16) -> Result<ProxyId, Reply> {
+pub async fn fetch_id(env: &Env, state: &ClusterState, host: &str, port: u16) -> Result<ProxyId, Reply> {
     let error = |text: String| Reply::error(format!("ERR {text}"));
-    let answer = timeout(ASK_TIMEOUT, my_id(env, host, port)).await;
+    let answer = timeout(MYID_TIMEOUT, my_id(env, host, port)).await;
     let Ok(Ok(answer)) = answer else {
         return Err(error(format!("No node can be reached at {host}:{port}")));
     };
     match answer {
         MyId::Is(shown) => state.by_shown_id(&shown).map(|(id, _)| id.clone()),
-        MyId::Secret => {
+        MyId::Refused => {
             let text = "does not say who it is: name it by the address that it announces";
             return Err(error(format!("The node at {host}:{port} {text}")));
         }
@@ -51,7 +51,7 @@ pub async fn ask(env: &Env, state: &ClusterState, host: &str, port: u16) -> Resu
 enum MyId {
     Is(String),
     /// The node refused to reply, because it requires a password or is in protected mode.
-    Secret,
+    Refused,
     None,
 }
 
@@ -70,7 +70,7 @@ async fn my_id(env: &Env, host: &str, port: u16) -> std::io::Result<MyId> {
             return Ok(MyId::Is(id));
         }
         if answer.starts_with(b"-NOAUTH") || answer.starts_with(b"-DENIED") {
-            return Ok(MyId::Secret);
+            return Ok(MyId::Refused);
         }
         let failed = answer.starts_with(b"-") && answer.ends_with(b"\r\n");
         if failed || answer.len() >= ANSWER_BYTES_MAX || io.read_buf(&mut answer).await? == 0 {

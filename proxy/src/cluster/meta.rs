@@ -16,11 +16,11 @@ use resp::Reply;
 use tokio::time::{Instant, timeout};
 use topology::{Change, Command, LibraryChange, ProxyId, UsersChange, Version};
 
-use super::unanswered::{Unanswered, may_be_done_twice};
+use super::unanswered::{Unanswered, is_idempotent};
 use crate::clients::CLIENT;
 
 /// The timeout for meta's reply. It is longer than meta's own wait for a change to reach all proxies.
-const ANSWER_WAIT: Duration = Duration::from_millis(4_700);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(4_700);
 const APPLY_TIMEOUT_MS: u32 = 4_000;
 
 /// One worker's handle for sending changes to meta. Cheap to clone.
@@ -43,7 +43,7 @@ impl MetaAccess {
     /// Applies topology changes on behalf of proxy `at`. Returns one reply for each change, once no proxy
     /// shows an older topology.
     pub async fn change(&self, at: &ProxyId, changes: Vec<Change>) -> Result<Vec<Reply>, Reply> {
-        said(self.apply(&Command::Cluster { at: at.clone(), changes }).await?)
+        into_replies(self.apply(&Command::Cluster { at: at.clone(), changes }).await?)
     }
 
     /// Applies a change of ACL users. Returns the cluster state version that contains it, once every proxy
@@ -54,41 +54,46 @@ impl MetaAccess {
             return Ok(None);
         }
         let version = Version(answer.version);
-        said(answer).map(|_| Some(version))
+        into_replies(answer).map(|_| Some(version))
     }
 
     /// Applies a change of function libraries. Returns once every group has the new libraries in its log.
     pub async fn change_libraries(&self, libraries: LibraryChange) -> Result<(), Reply> {
-        said(self.apply(&Command::Libraries { libraries }).await?).map(drop)
+        into_replies(self.apply(&Command::Libraries { libraries }).await?).map(drop)
     }
 
     /// Applies an idempotent command that sets a cluster-wide value. Returns once the value has taken effect.
     pub async fn set(&self, command: &Command) -> Result<(), Reply> {
         let request = request_of(command, |_| self.fresh_operation())?;
-        said(self.ask(&request).await?).map(drop)
+        into_replies(self.send(&request).await?).map(drop)
     }
 
     async fn apply(&self, command: &Command) -> Result<ApplyResponse, Reply> {
         let request = request_of(command, |command| self.operation(command))?;
-        let answer = self.ask(&request).await;
-        self.note(command, request, &answer);
+        let answer = self.send(&request).await;
+        self.record_outcome(command, request, &answer);
         answer
     }
 
     /// Records a command's outcome: remembers the operation id of an unanswered command, and forgets the
     /// client's ids after a success.
-    fn note(&self, command: &Command, request: ApplyRequest, answer: &Result<ApplyResponse, Reply>) {
+    fn record_outcome(
+        &self,
+        command: &Command,
+        request: ApplyRequest,
+        answer: &Result<ApplyResponse, Reply>,
+    ) {
         let mut unanswered = self.unanswered.borrow_mut();
         match answer {
             Ok(answer) if answer.error.is_empty() => unanswered.changed(client()),
             Ok(_) => {}
-            Err(_) if may_be_done_twice(command) => {}
+            Err(_) if is_idempotent(command) => {}
             Err(_) => unanswered.remember(client(), request, Instant::now()),
         }
     }
 
-    async fn ask(&self, request: &ApplyRequest) -> Result<ApplyResponse, Reply> {
-        in_time(self.client.admin(|mut admin| {
+    async fn send(&self, request: &ApplyRequest) -> Result<ApplyResponse, Reply> {
+        with_timeout(self.client.admin(|mut admin| {
             let request = request.clone();
             async move { admin.apply(request).await }
         }))
@@ -120,8 +125,8 @@ fn request_of(command: &Command, operation: impl FnOnce(&Bytes) -> String) -> Re
 
 /// Awaits a call to meta. Turns a refusal or a timeout into an error reply that says whether the change may
 /// still take effect.
-pub async fn in_time<T>(ask: impl Future<Output = Result<T, Refused>>) -> Result<T, Reply> {
-    match timeout(ANSWER_WAIT, ask).await {
+pub async fn with_timeout<T>(ask: impl Future<Output = Result<T, Refused>>) -> Result<T, Reply> {
+    match timeout(REPLY_TIMEOUT, ask).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(refused)) => Err(Reply::error(format!("ERR {refused}"))),
         Err(_) => Err(Reply::error(
@@ -130,7 +135,7 @@ pub async fn in_time<T>(ask: impl Future<Output = Result<T, Refused>>) -> Result
     }
 }
 
-fn said(answer: ApplyResponse) -> Result<Vec<Reply>, Reply> {
+fn into_replies(answer: ApplyResponse) -> Result<Vec<Reply>, Reply> {
     if !answer.error.is_empty() {
         return Err(Reply::error(answer.error));
     }
@@ -156,7 +161,7 @@ mod tests {
         let request = request_of(command, |text| access.operation(text)).unwrap();
         let id = request.operation_id.clone();
         let answer = if answered { Ok(ApplyResponse::default()) } else { Err(Reply::error("ERR")) };
-        access.note(command, request, &answer);
+        access.record_outcome(command, request, &answer);
         id
     }
 
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn another_client_gets_no_answer_to_what_it_did_not_ask() {
+    fn operation_ids_are_not_shared_between_clients() {
         let access = access();
         let change = LibraryChange::Delete { name: "lib".to_owned(), joins: false };
         let delete = Command::Libraries { libraries: change };

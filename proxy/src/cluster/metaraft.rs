@@ -3,7 +3,7 @@
 use proto::v1::{AddLearnerRequest, MembersRequest, MembersResponse, PromoteRequest, RemoveRequest};
 use resp::{Reply, number::parse_i64};
 
-use super::meta::{MetaAccess, in_time};
+use super::meta::{MetaAccess, with_timeout};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
@@ -74,25 +74,25 @@ pub async fn run(action: Action, meta: &MetaAccess) -> Reply {
     let client = meta.client();
     let answer = match action {
         Action::Members | Action::Status => {
-            in_time(client.admin(async |mut admin| admin.members(MembersRequest {}).await)).await
+            with_timeout(client.admin(async |mut admin| admin.members(MembersRequest {}).await)).await
         }
         Action::AddLearner { id, ref addr } => {
             let request = AddLearnerRequest { id, addr: addr.clone() };
-            in_time(client.admin(|mut admin| {
+            with_timeout(client.admin(|mut admin| {
                 let request = request.clone();
                 async move { admin.add_learner(request).await }
             }))
             .await
         }
         Action::Promote(ref ids) => {
-            in_time(client.admin(|mut admin| {
+            with_timeout(client.admin(|mut admin| {
                 let request = PromoteRequest { ids: ids.clone() };
                 async move { admin.promote(request).await }
             }))
             .await
         }
         Action::Remove { ref ids, keep_as_learners } => {
-            in_time(client.admin(|mut admin| {
+            with_timeout(client.admin(|mut admin| {
                 let request = RemoveRequest { ids: ids.clone(), keep_as_learners };
                 async move { admin.remove(request).await }
             }))

@@ -23,7 +23,7 @@ const MOVES_MAX: usize = 32;
 
 /// A parsed slot migration command.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum MigrationCommand {
     /// MIGRATESLOTS: move slots from this node to other nodes.
     Export(Vec<Export>),
     /// MIGRATION IMPORT: move slots to this node.
@@ -58,16 +58,16 @@ impl Ranges {
 }
 
 /// Parses the slot migration subcommand `id`; `args` begin with the subcommand's name.
-pub fn parse(id: Id, args: &[&[u8]]) -> Result<Wish, Reply> {
+pub fn parse(id: Id, args: &[&[u8]]) -> Result<MigrationCommand, Reply> {
     match id {
         Id::ClusterMigrateslots => exports(&args[1..]),
-        Id::ClusterGetslotmigrations => Ok(Wish::Jobs),
-        Id::ClusterCancelslotmigrations => Ok(Wish::CancelJobs),
+        Id::ClusterGetslotmigrations => Ok(MigrationCommand::Jobs),
+        Id::ClusterCancelslotmigrations => Ok(MigrationCommand::CancelJobs),
         _ => migration(&args[1..]),
     }
 }
 
-fn migration(args: &[&[u8]]) -> Result<Wish, Reply> {
+fn migration(args: &[&[u8]]) -> Result<MigrationCommand, Reply> {
     let arity = || Reply::from(CommandError::WrongArity("cluster|migration"));
     let unknown = || error("unknown argument".to_owned());
     match args {
@@ -76,7 +76,7 @@ fn migration(args: &[&[u8]]) -> Result<Wish, Reply> {
             if pairs.is_empty() || !rest.is_empty() {
                 return Err(arity());
             }
-            Ok(Wish::Import(ranges_of_redis(pairs)?))
+            Ok(MigrationCommand::Import(ranges_of_redis(pairs)?))
         }
         [action, which, rest @ ..] if is(action, "STATUS") || is(action, "CANCEL") => {
             let id = match rest {
@@ -85,7 +85,7 @@ fn migration(args: &[&[u8]]) -> Result<Wish, Reply> {
                 _ if is(which, "ID") || is(which, "ALL") || rest.len() > 1 => return Err(arity()),
                 _ => return Err(unknown()),
             };
-            Ok(if is(action, "STATUS") { Wish::Tasks(id) } else { Wish::CancelTasks })
+            Ok(if is(action, "STATUS") { MigrationCommand::Tasks(id) } else { MigrationCommand::CancelTasks })
         }
         _ => Err(unknown()),
     }
@@ -111,7 +111,7 @@ fn ranges_of_redis(pairs: &[[&[u8]; 2]]) -> Result<Ranges, Reply> {
 }
 
 /// Parses the arguments of MIGRATESLOTS: one or more `SLOTSRANGE start end [start end …] NODE id`.
-fn exports(mut args: &[&[u8]]) -> Result<Wish, Reply> {
+fn exports(mut args: &[&[u8]]) -> Result<MigrationCommand, Reply> {
     let mut exports: Vec<Export> = Vec::new();
     while let [word, rest @ ..] = args {
         if !is(word, "SLOTSRANGE") {
@@ -132,7 +132,7 @@ fn exports(mut args: &[&[u8]]) -> Result<Wish, Reply> {
         exports.push(Export { ranges, node: text(node) });
         args = rest;
     }
-    Ok(Wish::Export(exports))
+    Ok(MigrationCommand::Export(exports))
 }
 
 /// Parses slot ranges up to the first argument that is not a number. Returns them and the remaining
@@ -164,7 +164,7 @@ fn ranges_of_valkey<'a, 'b>(mut args: &'b [&'a [u8]]) -> Result<(Ranges, &'b [&'
     }
 }
 
-impl Wish {
+impl MigrationCommand {
     pub fn is_change(&self) -> bool {
         matches!(self, Self::Export(_) | Self::Import(_))
     }
@@ -181,27 +181,30 @@ struct Move {
 }
 
 impl Cluster {
-    /// Executes a slot migration command; `made` is this proxy's history of moves.
-    pub async fn migrate(&self, wish: Wish, made: &Mutex<Moves>) -> Reply {
-        let answer = match wish {
-            Wish::Jobs => Ok(made.lock().jobs()),
-            Wish::Tasks(id) => Ok(made.lock().tasks(id.as_deref())),
-            Wish::CancelJobs => Err(error("No migrations ongoing".to_owned())),
-            Wish::CancelTasks => Ok(Reply::Int(0)),
-            Wish::Export(exports) => {
-                let moves = self.planned(|view, me| moves_from(view, me, exports)).await;
-                self.make(moves, made).await.map(|_| Reply::OK)
+    /// Executes a slot migration command; `history` is this proxy's history of moves.
+    pub async fn migrate(&self, command: MigrationCommand, history: &Mutex<MigrationHistory>) -> Reply {
+        let answer = match command {
+            MigrationCommand::Jobs => Ok(history.lock().jobs()),
+            MigrationCommand::Tasks(id) => Ok(history.lock().tasks(id.as_deref())),
+            MigrationCommand::CancelJobs => Err(error("No migrations ongoing".to_owned())),
+            MigrationCommand::CancelTasks => Ok(Reply::Int(0)),
+            MigrationCommand::Export(exports) => {
+                let moves = self.plan_with_lease(|view, me| moves_from(view, me, exports)).await;
+                self.apply_moves(moves, history).await.map(|_| Reply::OK)
             }
-            Wish::Import(ranges) => {
-                let moves = self.planned(|view, me| Ok(vec![move_to(view, me, ranges)?])).await;
-                self.make(moves, made).await.map(Reply::bulk)
+            MigrationCommand::Import(ranges) => {
+                let moves = self.plan_with_lease(|view, me| Ok(vec![move_to(view, me, ranges)?])).await;
+                self.apply_moves(moves, history).await.map(Reply::bulk)
             }
         };
         answer.unwrap_or_else(|refusal| refusal)
     }
 
     /// Waits for a topology under a lease of meta, and calls `plan` with it and with this proxy's record.
-    async fn planned<T>(&self, plan: impl FnOnce(&View<'_>, &Proxy) -> Result<T, Reply>) -> Result<T, Reply> {
+    async fn plan_with_lease<T>(
+        &self,
+        plan: impl FnOnce(&View<'_>, &Proxy) -> Result<T, Reply>,
+    ) -> Result<T, Reply> {
         let routes = self.topologies.fresh_until(Instant::now() + LEASE_WAIT).await?;
         let state: &ClusterState = &routes.state;
         let me = state.proxies.get(&self.myself.id).unwrap_or(&self.myself.proxy);
@@ -209,9 +212,13 @@ impl Cluster {
     }
 
     /// Applies slot moves as one change and records them in the history. Returns the id of the first move.
-    async fn make(&self, moves: Result<Vec<Move>, Reply>, made: &Mutex<Moves>) -> Result<String, Reply> {
+    async fn apply_moves(
+        &self,
+        moves: Result<Vec<Move>, Reply>,
+        history: &Mutex<MigrationHistory>,
+    ) -> Result<String, Reply> {
         let moves = moves?;
-        let begun_ms = self.env.clock.now_ms();
+        let started_ms = self.env.clock.now_ms();
         let change =
             |moved: &Move| Change::MoveSlots { slots: moved.ranges.slots(), node: moved.target.clone() };
         let replies = self.change(moves.iter().map(change).collect()).await?;
@@ -224,7 +231,7 @@ impl Cluster {
             }
             let id = random_id(&*self.env.entropy);
             outcome = outcome.map(|_| id.clone());
-            made.lock().remember(Made { moved, id, begun_ms, ended_ms });
+            history.lock().remember(CompletedMove { moved, id, started_ms, ended_ms });
         }
         outcome
     }
@@ -308,37 +315,37 @@ fn owner(view: &View<'_>, ranges: &Ranges) -> Result<String, NoOwner> {
 
 /// The history of this proxy's most recent slot moves, newest first.
 #[derive(Debug, Default)]
-pub struct Moves(VecDeque<Made>);
+pub struct MigrationHistory(VecDeque<CompletedMove>);
 
 #[derive(Debug)]
-struct Made {
+struct CompletedMove {
     moved: Move,
     /// The move's random id: 40 hex digits.
     id: String,
-    begun_ms: u64,
+    started_ms: u64,
     ended_ms: u64,
 }
 
-impl Moves {
-    fn remember(&mut self, made: Made) {
+impl MigrationHistory {
+    fn remember(&mut self, completed: CompletedMove) {
         self.0.truncate(MOVES_MAX - 1);
-        self.0.push_front(made);
+        self.0.push_front(completed);
     }
 
     fn jobs(&self) -> Reply {
-        Reply::Array(self.0.iter().map(Made::job).collect())
+        Reply::Array(self.0.iter().map(CompletedMove::job).collect())
     }
 
     fn tasks(&self, id: Option<&str>) -> Reply {
-        let asked = self.0.iter().filter(|made| id.is_none_or(|id| made.id == id));
-        Reply::Array(asked.map(Made::task).collect())
+        let selected = self.0.iter().filter(|completed| id.is_none_or(|id| completed.id == id));
+        Reply::Array(selected.map(CompletedMove::task).collect())
     }
 }
 
-impl Made {
+impl CompletedMove {
     /// Describes the move as an item of Valkey's GETSLOTMIGRATIONS reply, with times in seconds.
     fn job(&self) -> Reply {
-        let Self { moved, id, begun_ms, ended_ms } = self;
+        let Self { moved, id, started_ms, ended_ms } = self;
         let seconds = |ms: &u64| Reply::Int((ms / 1000).cast_signed());
         map(vec![
             ("name", Reply::bulk(id)),
@@ -346,7 +353,7 @@ impl Made {
             ("slot_ranges", Reply::bulk(moved.ranges.text())),
             ("target_node", Reply::bulk(&moved.target)),
             ("source_node", Reply::bulk(&moved.source)),
-            ("create_time", seconds(begun_ms)),
+            ("create_time", seconds(started_ms)),
             ("last_update_time", seconds(ended_ms)),
             ("last_ack_time", seconds(ended_ms)),
             ("state", Reply::bulk("success")),
@@ -358,7 +365,7 @@ impl Made {
 
     /// Describes the move as an item of Redis's MIGRATION STATUS reply, with times in milliseconds.
     fn task(&self) -> Reply {
-        let Self { moved, id, begun_ms, ended_ms } = self;
+        let Self { moved, id, started_ms, ended_ms } = self;
         let time = |ms: &u64| Reply::Int(ms.cast_signed());
         map(vec![
             ("id", Reply::bulk(id)),
@@ -369,8 +376,8 @@ impl Made {
             ("state", Reply::bulk("completed")),
             ("last_error", Reply::bulk("")),
             ("retries", Reply::Int(0)),
-            ("create_time", time(begun_ms)),
-            ("start_time", time(begun_ms)),
+            ("create_time", time(started_ms)),
+            ("start_time", time(started_ms)),
             ("end_time", time(ended_ms)),
             ("write_pause_ms", Reply::Int(0)),
         ])
@@ -385,7 +392,7 @@ fn map(fields: Vec<(&str, Reply)>) -> Reply {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Wish, String> {
+    fn parsed(line: &str) -> Result<MigrationCommand, String> {
         let argv: Vec<&[u8]> = ["CLUSTER"].into_iter().chain(line.split(' ')).map(str::as_bytes).collect();
         parse(commands::resolve(&argv).unwrap().id, &argv[1..]).map_err(|reply| match reply {
             Reply::Error(text) => String::from_utf8(text.to_vec()).unwrap(),
@@ -398,16 +405,22 @@ mod tests {
         let node = "a".repeat(40);
         let export = |ranges: &[(u16, u16)]| Export { ranges: Ranges(ranges.to_vec()), node: node.clone() };
         let line = format!("MIGRATESLOTS SLOTSRANGE 5 9 0 0 NODE {node} slotsrange 1 4 node {node}");
-        assert_eq!(parsed(&line), Ok(Wish::Export(vec![export(&[(5, 9), (0, 0)]), export(&[(1, 4)])])));
-        assert_eq!(parsed("MIGRATION IMPORT 5 9 0 0"), Ok(Wish::Import(Ranges(vec![(5, 9), (0, 0)]))));
+        assert_eq!(
+            parsed(&line),
+            Ok(MigrationCommand::Export(vec![export(&[(5, 9), (0, 0)]), export(&[(1, 4)])]))
+        );
+        assert_eq!(
+            parsed("MIGRATION IMPORT 5 9 0 0"),
+            Ok(MigrationCommand::Import(Ranges(vec![(5, 9), (0, 0)])))
+        );
         assert_eq!(Ranges(vec![(5, 9), (0, 0)]).text(), "5-9 0-0");
-        assert_eq!(parsed("MIGRATION STATUS ALL"), Ok(Wish::Tasks(None)));
-        assert_eq!(parsed("migration status id abc"), Ok(Wish::Tasks(Some("abc".to_owned()))));
-        assert_eq!(parsed("MIGRATION CANCEL ID abc"), Ok(Wish::CancelTasks));
+        assert_eq!(parsed("MIGRATION STATUS ALL"), Ok(MigrationCommand::Tasks(None)));
+        assert_eq!(parsed("migration status id abc"), Ok(MigrationCommand::Tasks(Some("abc".to_owned()))));
+        assert_eq!(parsed("MIGRATION CANCEL ID abc"), Ok(MigrationCommand::CancelTasks));
     }
 
     #[test]
-    fn nonsense_is_refused_in_their_words() {
+    fn invalid_arguments_get_the_errors_of_valkey_and_redis() {
         let node = "a".repeat(40);
         let arity = "ERR wrong number of arguments for 'cluster|migration' command";
         for (line, text) in [
@@ -438,12 +451,12 @@ mod tests {
 
     #[test]
     fn the_last_moves_are_remembered() {
-        let mut moves = Moves::default();
+        let mut moves = MigrationHistory::default();
         for number in 0..=MOVES_MAX as u64 {
             let ranges = Ranges(vec![(1, 2), (5, 5)]);
             let (source, target) = ("s".to_owned(), "t".to_owned());
             let moved = Move { ranges, source, target, imports: true };
-            moves.remember(Made { moved, id: number.to_string(), begun_ms: 1500, ended_ms: 2500 });
+            moves.remember(CompletedMove { moved, id: number.to_string(), started_ms: 1500, ended_ms: 2500 });
         }
         let Reply::Array(jobs) = moves.jobs() else { panic!("an array") };
         assert_eq!(jobs.len(), MOVES_MAX);

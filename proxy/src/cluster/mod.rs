@@ -40,43 +40,42 @@ use topology::{
     Version, slot_of, view::View,
 };
 
-use self::meta::MetaAccess;
 pub use self::{
-    changes::Wish,
+    changes::TopologyRequest,
     meet::address_of,
     metaraft::{Action as MetaRaftAction, parse as parse_meta_raft},
-    migrations::{Moves, parse as parse_migration},
+    migrations::{MigrationHistory, parse as parse_migration},
     role::Role,
 };
+use self::{health::Health, meta::MetaAccess};
 use crate::{
     backend_api::RouteError,
-    clients::Side,
-    cluster::health::Health,
+    clients::ListenerKind,
     routing::{LinkOptions, Routes, Topologies},
 };
 
 /// The maximum time that a CLUSTER reply waits for a new lease from meta.
 const LEASE_WAIT: Duration = Duration::from_secs(5);
 /// The shorter wait for a lease that applies when meta has been silent for so long that it is presumed down.
-const LEASE_WAIT_IN_VAIN: Duration = Duration::from_millis(500);
+const LEASE_WAIT_META_DOWN: Duration = Duration::from_millis(500);
 /// The maximum time that a change waits for a lease before it is sent to meta.
-const LEASE_WAIT_OF_CHANGES: Duration = Duration::from_secs(3);
+const LEASE_WAIT_BEFORE_CHANGE: Duration = Duration::from_secs(3);
 /// The time within which a newly received topology gets its first lease, unless meta is down. It is short
 /// because meta waits for this proxy only until the lease of the previous topology ends.
 const FIRST_LEASE_WAIT: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
 
 /// The result of a read-only CLUSTER subcommand: a reply, or the next step towards one.
-pub enum Answer {
+pub enum ClusterAnswer {
     Ready(Reply),
     /// The reply must be fetched from the group that stores the slot.
-    Ask(Question),
+    Forward(SlotQuery),
     /// The reply must wait until the topology is under a lease again.
-    Wait(Pin<Box<dyn Future<Output = Answer>>>),
+    Wait(Pin<Box<dyn Future<Output = ClusterAnswer>>>),
 }
 
 /// A CLUSTER subcommand about a slot's keys, which only the slot's group can answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Question {
+pub enum SlotQuery {
     CountKeysInSlot { slot: Slot },
     GetKeysInSlot { slot: Slot, count: u64 },
 }
@@ -85,12 +84,12 @@ pub enum Question {
 #[derive(Clone)]
 pub struct Cluster {
     topologies: Topologies,
-    myself: Rc<Myself>,
+    myself: Rc<LocalNode>,
     meta: MetaAccess,
     env: Env,
 }
 
-struct Myself {
+struct LocalNode {
     id: ProxyId,
     /// This proxy's own record, used while the topology does not list the proxy yet.
     proxy: Proxy,
@@ -100,7 +99,7 @@ struct Myself {
 
 /// A parsed read-only CLUSTER subcommand whose reply depends on the topology.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Topic {
+enum InfoQuery {
     Info,
     Nodes,
     Slots,
@@ -109,7 +108,7 @@ enum Topic {
     MyShardId,
     Replicas(Bytes),
     FailureReports(Bytes),
-    Keys(Question),
+    Keys(SlotQuery),
 }
 
 impl Cluster {
@@ -128,18 +127,18 @@ impl Cluster {
             live: true,
             ..Proxy::default()
         };
-        let myself = Rc::new(Myself { id: identity.proxy_id(), proxy, health });
+        let myself = Rc::new(LocalNode { id: identity.proxy_id(), proxy, health });
         Self { topologies, myself, meta: MetaAccess::new(&env, meta), env }
     }
 
     /// Parses a subcommand that changes the topology; `args` begin with the subcommand's name.
-    pub fn parse_change(id: Id, args: &[&[u8]]) -> Result<Wish, Reply> {
+    pub fn parse_change(id: Id, args: &[&[u8]]) -> Result<TopologyRequest, Reply> {
         changes::parse(id, args)
     }
 
     /// Applies topology changes in one step on behalf of this proxy, and returns one reply for each.
     pub async fn change(&self, changes: Vec<Change>) -> Result<Vec<Reply>, Reply> {
-        match self.holds(&changes) {
+        match self.already_applied(&changes) {
             Some(replies) => Ok(replies),
             None => self.meta.change(&self.myself.id, changes).await,
         }
@@ -148,7 +147,7 @@ impl Cluster {
     /// Returns the replies without asking meta if the changes only assign slots to the nodes that already own
     /// them in a leased topology. Resharding tools send SETSLOT NODE to every master, and the first call has
     /// already changed the owner for all.
-    fn holds(&self, changes: &[Change]) -> Option<Vec<Reply>> {
+    fn already_applied(&self, changes: &[Change]) -> Option<Vec<Reply>> {
         let gives_slot = |change: &Change| matches!(change, Change::SetSlot { to: SlotMark::Owner(_), .. });
         if !changes.iter().all(gives_slot) {
             return None;
@@ -156,7 +155,7 @@ impl Cluster {
         let mut state = self.topologies.fresh()?.state.clone();
         let command = Command::Cluster { at: self.myself.id.clone(), changes: changes.to_vec() };
         let outcome = state.apply(&command).ok().filter(|outcome| !outcome.changed)?;
-        outcome.replies.into_iter().map(|said| said.ok().map(meta::simple)).collect()
+        outcome.replies.into_iter().map(|reply| reply.ok().map(meta::simple)).collect()
     }
 
     /// Changes the function libraries of the whole cluster.
@@ -179,26 +178,26 @@ impl Cluster {
         let routes = self.topologies.fresh_until(Instant::now() + LEASE_WAIT).await?;
         let node = match meet::announced_at(&routes.state, host, port) {
             Some(node) => node,
-            None => meet::ask(&self.env, &routes.state, host, port).await?,
+            None => meet::fetch_id(&self.env, &routes.state, host, port).await?,
         };
         Ok(Change::Meet { node })
     }
 
     /// Returns true if the topology is under a lease of meta, or if no topology has been received yet.
-    pub fn is_sure(&self) -> bool {
+    pub fn is_leased(&self) -> bool {
         self.topologies.fresh().is_some() || !self.topologies.newest().routes.is_known()
     }
 
     /// Waits until the topology is under a lease of meta, or fails after a timeout.
-    pub async fn sure(&self) -> Result<(), Reply> {
+    pub async fn await_lease(&self) -> Result<(), Reply> {
         leased(&self.topologies).await.map(drop).map_err(Reply::from)
     }
 
     /// Waits for a lease before a change is sent to meta. The timeout error says that nothing has changed.
-    pub async fn sure_before_change(&self) -> Result<(), Reply> {
+    pub async fn await_lease_before_change(&self) -> Result<(), Reply> {
         const UNCONFIRMED: &str =
             "ERR The change is not confirmed: meta does not answer. Nothing has changed, try again";
-        let fresh = self.topologies.fresh_until(Instant::now() + LEASE_WAIT_OF_CHANGES).await;
+        let fresh = self.topologies.fresh_until(Instant::now() + LEASE_WAIT_BEFORE_CHANGE).await;
         fresh.map(drop).map_err(|_| Reply::error(UNCONFIRMED))
     }
 
@@ -219,9 +218,9 @@ impl Cluster {
 
     /// Waits until this proxy has received `version` of the cluster state, or fails at `deadline`.
     pub async fn reached(&self, version: Version, deadline: Instant) -> Result<(), Reply> {
-        let mut news = self.topologies.clone();
-        while news.newest().routes.version < version {
-            if !matches!(timeout_at(deadline, news.changed()).await, Ok(true)) {
+        let mut topologies = self.topologies.clone();
+        while topologies.newest().routes.version < version {
+            if !matches!(timeout_at(deadline, topologies.changed()).await, Ok(true)) {
                 return Err(Reply::error("ERR The change is made, but this node has not heard of it yet"));
             }
         }
@@ -252,35 +251,35 @@ impl Cluster {
 
     /// Returns this proxy's replication role for ROLE and INFO, from the newest known topology. On the plain
     /// listener it is always a master without replicas.
-    pub fn role(&self, side: Side) -> Role {
+    pub fn role(&self, listener: ListenerKind) -> Role {
         let newest = self.topologies.newest();
         let role = Role::of(&self.myself.view(&newest.routes.state));
-        if side == Side::Plain { role.alone() } else { role }
+        if listener == ListenerKind::Plain { role.standalone() } else { role }
     }
 
     /// Executes the read-only CLUSTER subcommand `id`; `args` begin with the subcommand's name.
-    pub fn answer(&self, id: Id, args: &[&[u8]]) -> Answer {
-        let topic = match parse(id, args) {
-            Ok(topic) => topic,
-            Err(reply) => return Answer::Ready(reply),
+    pub fn answer(&self, id: Id, args: &[&[u8]]) -> ClusterAnswer {
+        let query = match parse(id, args) {
+            Ok(query) => query,
+            Err(reply) => return ClusterAnswer::Ready(reply),
         };
-        match self.topologies.fresh().filter(|_| self.myself.can_tell(&topic)) {
-            Some(routes) => self.myself.tell(&routes.state, &topic),
-            None => self.wait(topic),
+        match self.topologies.fresh().filter(|_| self.myself.can_answer(&query)) {
+            Some(routes) => self.myself.answer(&routes.state, &query),
+            None => self.wait(query),
         }
     }
 
-    fn wait(&self, topic: Topic) -> Answer {
+    fn wait(&self, query: InfoQuery) -> ClusterAnswer {
         let Self { topologies, myself, .. } = self.clone();
-        Answer::Wait(Box::pin(async move {
+        ClusterAnswer::Wait(Box::pin(async move {
             let mut confirmed = leased(&topologies).await;
-            if confirmed.is_ok() && !myself.can_tell(&topic) {
+            if confirmed.is_ok() && !myself.can_answer(&query) {
                 myself.health.known().await;
                 confirmed = leased(&topologies).await;
             }
             match confirmed.or_else(|error| topologies.newest().last_known().ok_or(error)) {
-                Ok(routes) => myself.tell(&routes.state, &topic),
-                Err(error) => Answer::Ready(error.into()),
+                Ok(routes) => myself.answer(&routes.state, &query),
+                Err(error) => ClusterAnswer::Ready(error.into()),
             }
         }))
     }
@@ -288,22 +287,22 @@ impl Cluster {
 
 /// Parses a read-only CLUSTER subcommand. `Err` holds the final reply: an error, or a result that needs no
 /// topology.
-fn parse(id: Id, args: &[&[u8]]) -> Result<Topic, Reply> {
+fn parse(id: Id, args: &[&[u8]]) -> Result<InfoQuery, Reply> {
     Ok(match id {
-        Id::ClusterInfo => Topic::Info,
-        Id::ClusterNodes => Topic::Nodes,
-        Id::ClusterSlots => Topic::Slots,
-        Id::ClusterShards => Topic::Shards,
-        Id::ClusterMyid => Topic::MyId,
-        Id::ClusterMyshardid => Topic::MyShardId,
-        Id::ClusterReplicas | Id::ClusterSlaves => Topic::Replicas(Bytes::copy_from_slice(args[1])),
-        Id::ClusterCountFailureReports => Topic::FailureReports(Bytes::copy_from_slice(args[1])),
-        Id::ClusterCountkeysinslot => Topic::Keys(count_keys(args[1])?),
-        Id::ClusterGetkeysinslot => Topic::Keys(get_keys(args[1], args[2])?),
+        Id::ClusterInfo => InfoQuery::Info,
+        Id::ClusterNodes => InfoQuery::Nodes,
+        Id::ClusterSlots => InfoQuery::Slots,
+        Id::ClusterShards => InfoQuery::Shards,
+        Id::ClusterMyid => InfoQuery::MyId,
+        Id::ClusterMyshardid => InfoQuery::MyShardId,
+        Id::ClusterReplicas | Id::ClusterSlaves => InfoQuery::Replicas(Bytes::copy_from_slice(args[1])),
+        Id::ClusterCountFailureReports => InfoQuery::FailureReports(Bytes::copy_from_slice(args[1])),
+        Id::ClusterCountkeysinslot => InfoQuery::Keys(count_keys(args[1])?),
+        Id::ClusterGetkeysinslot => InfoQuery::Keys(get_keys(args[1], args[2])?),
         Id::ClusterKeyslot => return Err(Reply::Int(i64::from(slot_of(args[1]).number()))),
         // CLUSTER LINKS is empty, because proxies have no cluster bus.
         Id::ClusterLinks => return Err(Reply::Array(Vec::new())),
-        _ => return Err(changes::surplus(args[0])),
+        _ => return Err(changes::too_many_args(args[0])),
     })
 }
 
@@ -314,11 +313,11 @@ async fn leased(topologies: &Topologies) -> Result<Arc<Routes>, RouteError> {
     // meta down.
     let silence_max = if last.routes.is_known() { SILENCE_MAX } else { LEASE_WAIT };
     let is_silent = last.heard.elapsed() > silence_max;
-    let patience = if is_silent { LEASE_WAIT_IN_VAIN } else { LEASE_WAIT };
-    topologies.fresh_until(Instant::now() + patience).await
+    let wait = if is_silent { LEASE_WAIT_META_DOWN } else { LEASE_WAIT };
+    topologies.fresh_until(Instant::now() + wait).await
 }
 
-impl Myself {
+impl LocalNode {
     fn view<'a>(&'a self, state: &'a ClusterState) -> View<'a> {
         View::new(state, &self.id, &self.proxy)
     }
@@ -330,34 +329,34 @@ impl Myself {
 
     /// Returns false if the subcommand is CLUSTER INFO and the first health check of the groups has not
     /// finished.
-    fn can_tell(&self, topic: &Topic) -> bool {
-        *topic != Topic::Info || self.health.silent().is_some()
+    fn can_answer(&self, query: &InfoQuery) -> bool {
+        *query != InfoQuery::Info || self.health.silent().is_some()
     }
 
-    fn tell(&self, state: &ClusterState, topic: &Topic) -> Answer {
+    fn answer(&self, state: &ClusterState, query: &InfoQuery) -> ClusterAnswer {
         let view = self.view(state);
-        Answer::Ready(match topic {
-            Topic::Info => render::text(view.info_text(&self.health.silent().unwrap_or_default())),
-            Topic::Nodes => render::text(view.nodes_text()),
-            Topic::Slots => render::slots(&view),
-            Topic::Shards => render::shards(&view),
-            Topic::MyId => Reply::bulk(view.myself().id.as_str()),
-            Topic::MyShardId => Reply::bulk(view.my_shard_id()),
-            Topic::Replicas(id) => render::replicas(&view, id),
-            Topic::FailureReports(id) => match view.node(id) {
+        ClusterAnswer::Ready(match query {
+            InfoQuery::Info => render::text(view.info_text(&self.health.silent().unwrap_or_default())),
+            InfoQuery::Nodes => render::text(view.nodes_text()),
+            InfoQuery::Slots => render::slots(&view),
+            InfoQuery::Shards => render::shards(&view),
+            InfoQuery::MyId => Reply::bulk(view.myself().id.as_str()),
+            InfoQuery::MyShardId => Reply::bulk(view.my_shard_id()),
+            InfoQuery::Replicas(id) => render::replicas(&view, id),
+            InfoQuery::FailureReports(id) => match view.node(id) {
                 Ok(_) => Reply::Int(0),
                 Err(error) => Reply::error(format!("ERR {error}")),
             },
-            Topic::Keys(question) => match (self.shows_keys(state, &view, question.slot()), question) {
-                (true, question) => return Answer::Ask(*question),
-                (false, Question::CountKeysInSlot { .. }) => Reply::Int(0),
-                (false, Question::GetKeysInSlot { .. }) => Reply::Array(Vec::new()),
+            InfoQuery::Keys(query) => match (self.shows_keys(state, &view, query.slot()), query) {
+                (true, query) => return ClusterAnswer::Forward(*query),
+                (false, SlotQuery::CountKeysInSlot { .. }) => Reply::Int(0),
+                (false, SlotQuery::GetKeysInSlot { .. }) => Reply::Array(Vec::new()),
             },
         })
     }
 }
 
-impl Question {
+impl SlotQuery {
     pub fn slot(self) -> Slot {
         match self {
             Self::CountKeysInSlot { slot } | Self::GetKeysInSlot { slot, .. } => slot,
@@ -373,15 +372,15 @@ fn slot(number: i64) -> Option<Slot> {
     u16::try_from(number).ok().and_then(Slot::new)
 }
 
-fn count_keys(number: &[u8]) -> Result<Question, Reply> {
+fn count_keys(number: &[u8]) -> Result<SlotQuery, Reply> {
     let slot = slot(integer(number)?).ok_or_else(|| Reply::error("ERR Invalid slot"))?;
-    Ok(Question::CountKeysInSlot { slot })
+    Ok(SlotQuery::CountKeysInSlot { slot })
 }
 
-fn get_keys(number: &[u8], count: &[u8]) -> Result<Question, Reply> {
+fn get_keys(number: &[u8], count: &[u8]) -> Result<SlotQuery, Reply> {
     let (number, count) = (integer(number)?, integer(count)?);
     match (slot(number), u64::try_from(count)) {
-        (Some(slot), Ok(count)) => Ok(Question::GetKeysInSlot { slot, count }),
+        (Some(slot), Ok(count)) => Ok(SlotQuery::GetKeysInSlot { slot, count }),
         _ => Err(Reply::error("ERR Invalid slot or number of keys")),
     }
 }

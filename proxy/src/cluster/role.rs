@@ -6,7 +6,7 @@ use topology::view::{Node, View};
 /// The replication role that a proxy announces to clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Role {
-    place: Place,
+    position: Position,
     /// The replication id. As in Redis, a master and its replicas have the same one.
     id: String,
     /// The cluster state's version, shown as the replication offset. Announced replicas never lag.
@@ -14,7 +14,7 @@ pub struct Role {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Place {
+enum Position {
     Master { replicas: Vec<Address> },
     ReplicaOf(Address),
 }
@@ -24,22 +24,22 @@ type Address = (String, u16);
 impl Role {
     pub fn of(view: &View<'_>) -> Self {
         let address = |node: &Node<'_>| (node.host.to_owned(), node.port);
-        let place = match view.my_master() {
-            Some(master) => Place::ReplicaOf(address(master)),
-            None => Place::Master { replicas: view.my_replicas().into_iter().map(address).collect() },
+        let position = match view.my_master() {
+            Some(master) => Position::ReplicaOf(address(master)),
+            None => Position::Master { replicas: view.my_replicas().into_iter().map(address).collect() },
         };
-        Self { place, id: view.my_shard_id(), version: view.version().0 }
+        Self { position, id: view.my_shard_id(), version: view.version().0 }
     }
 
     /// Returns the role for the plain listener: a master without replicas.
-    pub fn alone(self) -> Self {
-        Self { place: Place::Master { replicas: Vec::new() }, ..self }
+    pub fn standalone(self) -> Self {
+        Self { position: Position::Master { replicas: Vec::new() }, ..self }
     }
 
     /// Returns the replication offset to show. As in Redis, it is 0 on a master without replicas.
     fn offset(&self) -> u64 {
-        match &self.place {
-            Place::Master { replicas } if replicas.is_empty() => 0,
+        match &self.position {
+            Position::Master { replicas } if replicas.is_empty() => 0,
             _ => self.version,
         }
     }
@@ -48,14 +48,14 @@ impl Role {
     pub fn reply(&self) -> Reply {
         let text = |text: &dyn ToString| Reply::bulk(text.to_string());
         let offset = Reply::Int(self.offset() as i64);
-        match &self.place {
-            Place::Master { replicas } => {
+        match &self.position {
+            Position::Master { replicas } => {
                 let replica =
                     |(host, port): &Address| Reply::Array(vec![text(host), text(port), text(&self.version)]);
                 let replicas = replicas.iter().map(replica).collect();
                 Reply::Array(vec![Reply::bulk("master"), offset, Reply::Array(replicas)])
             }
-            Place::ReplicaOf((host, port)) => Reply::Array(vec![
+            Position::ReplicaOf((host, port)) => Reply::Array(vec![
                 Reply::bulk("slave"),
                 text(host),
                 Reply::Int((*port).into()),
@@ -70,12 +70,12 @@ impl Role {
         let offset = &self.offset();
         let mut fields: Vec<(String, String)> = Vec::new();
         let mut field = |name: &str, value: &dyn ToString| fields.push((name.to_owned(), value.to_string()));
-        let replicas = match &self.place {
-            Place::Master { replicas } => {
+        let replicas = match &self.position {
+            Position::Master { replicas } => {
                 field("role", &"master");
                 &replicas[..]
             }
-            Place::ReplicaOf((host, port)) => {
+            Position::ReplicaOf((host, port)) => {
                 field("role", &"slave");
                 field("master_host", host);
                 field("master_port", port);

@@ -47,10 +47,10 @@ fn proxy(port: u16, slots: SlotSet) -> Proxy {
 fn shown(topologies: Topologies, port: u16) -> Cluster {
     let health = Health::default();
     health.set(BTreeSet::new());
-    judged(topologies, health, port)
+    with_health(topologies, health, port)
 }
 
-fn judged(topologies: Topologies, health: Health, port: u16) -> Cluster {
+fn with_health(topologies: Topologies, health: Health, port: u16) -> Cluster {
     let identity = LinkOptions {
         announce_host: "127.0.0.1".to_owned(),
         announce_port: port,
@@ -65,15 +65,15 @@ fn cluster(port: u16) -> Cluster {
     shown(Topologies::new(receiver), port)
 }
 
-fn ready(answer: Answer) -> Reply {
+fn ready(answer: ClusterAnswer) -> Reply {
     match answer {
-        Answer::Ready(reply) => reply,
-        Answer::Ask(question) => panic!("asks {question:?}"),
-        Answer::Wait(_) => panic!("waits"),
+        ClusterAnswer::Ready(reply) => reply,
+        ClusterAnswer::Forward(query) => panic!("forwards {query:?}"),
+        ClusterAnswer::Wait(_) => panic!("waits"),
     }
 }
 
-fn answer(cluster: &Cluster, command: &str) -> Answer {
+fn answer(cluster: &Cluster, command: &str) -> ClusterAnswer {
     let argv: Vec<&[u8]> = ["CLUSTER"].into_iter().chain(command.split(' ')).map(str::as_bytes).collect();
     cluster.answer(commands::resolve(&argv).unwrap().id, &argv[1..])
 }
@@ -163,25 +163,25 @@ fn questions_about_nodes() {
 
 #[test]
 fn a_master_without_replicas_has_an_offset_of_0() {
-    let role = |port, side| wire(&cluster(port).role(side).reply());
+    let role = |port, listener| wire(&cluster(port).role(listener).reply());
     let alone = "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n";
-    assert_eq!(role(7000, Side::Plain), alone);
-    assert_eq!(role(7001, Side::Cluster), alone);
+    assert_eq!(role(7000, ListenerKind::Plain), alone);
+    assert_eq!(role(7001, ListenerKind::Cluster), alone);
     let replica = "*1\r\n*3\r\n$9\r\n127.0.0.1\r\n$4\r\n7002\r\n$1\r\n5\r\n";
-    assert_eq!(role(7000, Side::Cluster), format!("*3\r\n$6\r\nmaster\r\n:5\r\n{replica}"));
+    assert_eq!(role(7000, ListenerKind::Cluster), format!("*3\r\n$6\r\nmaster\r\n:5\r\n{replica}"));
 }
 
 // covers: T14
 #[test]
 fn keys_of_own_slots_are_asked_for_and_others_are_not_here() {
     let cluster = cluster(7000);
-    let question = |command: &str| match answer(&cluster, command) {
-        Answer::Ask(question) => question,
-        _ => panic!("no question"),
+    let query = |command: &str| match answer(&cluster, command) {
+        ClusterAnswer::Forward(query) => query,
+        _ => panic!("not forwarded"),
     };
     let slot = Slot::new(100).expect("valid");
-    assert_eq!(question("COUNTKEYSINSLOT 100"), Question::CountKeysInSlot { slot });
-    assert_eq!(question("GETKEYSINSLOT 100 7"), Question::GetKeysInSlot { slot, count: 7 });
+    assert_eq!(query("COUNTKEYSINSLOT 100"), SlotQuery::CountKeysInSlot { slot });
+    assert_eq!(query("GETKEYSINSLOT 100 7"), SlotQuery::GetKeysInSlot { slot, count: 7 });
     assert_eq!(ask(&cluster, "COUNTKEYSINSLOT 9000"), Reply::Int(0));
     assert_eq!(ask(&cluster, "GETKEYSINSLOT 9000 7"), Reply::Array(vec![]));
     assert_eq!(error(&cluster, "COUNTKEYSINSLOT 16384"), "ERR Invalid slot");
@@ -195,8 +195,8 @@ fn every_question_of_the_table_is_understood() {
     for spec in table::all() {
         let Kind::Local(ProxyCommand::Later(LaterCommand::ClusterQuestion)) = spec.kind else { continue };
         let name = spec.name().as_bytes();
-        let (answer, refusal) = (cluster.answer(spec.id, &[name, b"1", b"1"]), changes::surplus(name));
-        assert!(!matches!(answer, Answer::Ready(reply) if reply == refusal), "{}", spec.full_name);
+        let (answer, refusal) = (cluster.answer(spec.id, &[name, b"1", b"1"]), changes::too_many_args(name));
+        assert!(!matches!(answer, ClusterAnswer::Ready(reply) if reply == refusal), "{}", spec.full_name);
     }
 }
 
@@ -211,17 +211,17 @@ fn a_new_topology_is_the_newest_for_a_moment_only() {
 }
 
 #[tokio::test]
-async fn the_state_is_told_once_the_groups_have_been_asked() {
+async fn cluster_info_waits_for_the_first_health_check() {
     let (_writer, receiver) = watch::channel(topology(Some(Instant::now() + HOUR)));
     let health = Health::default();
-    let cluster = judged(Topologies::new(receiver), health.clone(), 7000);
-    let Answer::Wait(waiting) = answer(&cluster, "INFO") else { panic!("answered without knowing") };
-    assert!(matches!(answer(&cluster, "NODES"), Answer::Ready(_)));
-    let (told, ()) = tokio::join!(waiting, async {
+    let cluster = with_health(Topologies::new(receiver), health.clone(), 7000);
+    let ClusterAnswer::Wait(waiting) = answer(&cluster, "INFO") else { panic!("answered without knowing") };
+    assert!(matches!(answer(&cluster, "NODES"), ClusterAnswer::Ready(_)));
+    let (answered, ()) = tokio::join!(waiting, async {
         tokio::task::yield_now().await;
         health.set([GroupId(1)].into());
     });
-    let Reply::Verbatim(_, info) = ready(told) else { panic!("verbatim") };
+    let Reply::Verbatim(_, info) = ready(answered) else { panic!("verbatim") };
     assert!(info.starts_with(b"cluster_state:fail\r\n"));
     health.set(BTreeSet::new());
     let Reply::Verbatim(_, info) = ask(&cluster, "INFO") else { panic!("verbatim") };
@@ -233,7 +233,7 @@ async fn the_state_is_told_once_the_groups_have_been_asked() {
 async fn past_the_lease_answers_wait_for_a_new_one() {
     let (writer, receiver) = watch::channel(topology(Some(Instant::now())));
     let cluster = shown(Topologies::new(receiver), 7000);
-    let Answer::Wait(waiting) = answer(&cluster, "NODES") else { panic!("answered without a lease") };
+    let ClusterAnswer::Wait(waiting) = answer(&cluster, "NODES") else { panic!("answered without a lease") };
     let (answer, ()) = tokio::join!(waiting, async {
         tokio::task::yield_now().await;
         writer.send_replace(topology(Some(Instant::now() + HOUR)));
@@ -242,10 +242,10 @@ async fn past_the_lease_answers_wait_for_a_new_one() {
 }
 
 #[tokio::test]
-async fn without_meta_the_answer_is_what_it_said_last() {
+async fn without_meta_the_last_known_topology_is_used() {
     let heard = Instant::now() - 2 * SILENCE_MAX;
     let (_writer, receiver) = watch::channel(Topology { heard, ..topology(None) });
     let cluster = shown(Topologies::new(receiver), 7000);
-    let Answer::Wait(waiting) = answer(&cluster, "NODES") else { panic!("answered without a lease") };
+    let ClusterAnswer::Wait(waiting) = answer(&cluster, "NODES") else { panic!("answered without a lease") };
     assert!(matches!(ready(waiting.await), Reply::Verbatim(..)));
 }

@@ -37,7 +37,7 @@ impl Unanswered {
     /// Forgets a client's unanswered commands after one of its changes succeeded: its later commands refer to
     /// the new state.
     pub fn changed(&mut self, client: u64) {
-        self.operations.retain(|(asker, _), _| *asker != client);
+        self.operations.retain(|(sender, _), _| *sender != client);
     }
 
     /// Removes and returns the operation id of the client's recent unanswered attempt at `command`.
@@ -68,15 +68,15 @@ impl Operation {
 }
 
 /// Returns true if the command is idempotent: executing it a second time does no harm and is not refused.
-pub fn may_be_done_twice(command: &Command) -> bool {
+pub fn is_idempotent(command: &Command) -> bool {
     match command {
-        Command::Cluster { changes, .. } => changes.iter().all(topology_may_change_twice),
-        Command::Libraries { libraries } => libraries_may_change_twice(libraries),
+        Command::Cluster { changes, .. } => changes.iter().all(is_idempotent_topology_change),
+        Command::Libraries { libraries } => is_idempotent_library_change(libraries),
         _ => false,
     }
 }
 
-fn topology_may_change_twice(change: &Change) -> bool {
+fn is_idempotent_topology_change(change: &Change) -> bool {
     use Change::*;
     match change {
         Meet { .. } | Forget { .. } | FlushSlots | SetSlot { .. } | MoveSlots { .. } | Replicate { .. } => {
@@ -87,7 +87,7 @@ fn topology_may_change_twice(change: &Change) -> bool {
     }
 }
 
-fn libraries_may_change_twice(change: &LibraryChange) -> bool {
+fn is_idempotent_library_change(change: &LibraryChange) -> bool {
     match change {
         LibraryChange::Load { replace, joins, .. } => *replace || *joins,
         LibraryChange::Restore { policy, .. } => *policy != RestorePolicy::Append,
@@ -168,15 +168,15 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_done_twice_is_asked_anew() {
+    fn idempotent_changes_are_recognized() {
         let cluster = |change| {
             let at = ProxyId::of_address("h", 1);
-            may_be_done_twice(&Command::Cluster { at, changes: vec![Change::FlushSlots, change] })
+            is_idempotent(&Command::Cluster { at, changes: vec![Change::FlushSlots, change] })
         };
         assert!(cluster(Change::Replicate { master: String::new() }));
         assert!(!cluster(Change::AddSlots { slots: SlotSet::default() }));
         assert!(!cluster(Change::BumpEpoch));
-        let libraries = |change| may_be_done_twice(&Command::Libraries { libraries: change });
+        let libraries = |change| is_idempotent(&Command::Libraries { libraries: change });
         assert!(libraries(LibraryChange::Flush));
         assert!(libraries(LibraryChange::Delete { name: String::new(), joins: true }));
         assert!(!libraries(LibraryChange::Delete { name: String::new(), joins: false }));

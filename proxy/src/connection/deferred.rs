@@ -7,7 +7,7 @@ use std::{collections::VecDeque, ops::Range};
 const BYTES_MAX: usize = 1024 * 1024;
 
 /// An action that waits for the replies of earlier commands.
-struct Deed {
+struct DeferredAction {
     /// The action runs once all commands with a smaller token than this have their replies.
     from: u64,
     bytes: usize,
@@ -17,22 +17,22 @@ struct Deed {
 /// The deferred actions of one connection, in command order. Actions of consecutive commands do not wait for
 /// each other's replies.
 #[derive(Default)]
-pub struct Behind {
-    waiting: VecDeque<Deed>,
+pub struct DeferredActions {
+    waiting: VecDeque<DeferredAction>,
     bytes: usize,
     /// The tokens of the latest run of consecutive commands that all have a deferred action.
-    row: Range<u64>,
+    run: Range<u64>,
 }
 
-impl Behind {
+impl DeferredActions {
     /// Queues the action of the command with this `token`; it holds `bytes` of memory until it runs.
     pub fn push(&mut self, token: u64, bytes: usize, work: impl FnOnce() + 'static) {
-        if self.row.end != token {
-            self.row.start = token;
+        if self.run.end != token {
+            self.run.start = token;
         }
-        self.row.end = token + 1;
+        self.run.end = token + 1;
         self.bytes += bytes;
-        self.waiting.push_back(Deed { from: self.row.start, bytes, work: Box::new(work) });
+        self.waiting.push_back(DeferredAction { from: self.run.start, bytes, work: Box::new(work) });
     }
 
     /// Removes and returns the next action if it is due. `first` is the token of the oldest command without a
@@ -52,30 +52,30 @@ impl Behind {
 mod tests {
     use super::*;
 
-    fn due(behind: &mut Behind, first: u64) -> usize {
-        std::iter::from_fn(|| behind.next(first)).count()
+    fn due(deferred: &mut DeferredActions, first: u64) -> usize {
+        std::iter::from_fn(|| deferred.next(first)).count()
     }
 
     #[test]
-    fn a_deed_waits_for_other_commands_alone() {
-        let mut behind = Behind::default();
+    fn an_action_waits_only_for_commands_without_one() {
+        let mut deferred = DeferredActions::default();
         for token in [3, 4, 6] {
-            behind.push(token, 1, || ());
+            deferred.push(token, 1, || ());
         }
-        assert_eq!(due(&mut behind, 2), 0);
-        assert_eq!(due(&mut behind, 3), 2);
-        assert_eq!(due(&mut behind, 5), 0);
-        assert_eq!(due(&mut behind, 6), 1);
+        assert_eq!(due(&mut deferred, 2), 0);
+        assert_eq!(due(&mut deferred, 3), 2);
+        assert_eq!(due(&mut deferred, 5), 0);
+        assert_eq!(due(&mut deferred, 6), 1);
     }
 
     #[test]
-    fn what_waits_is_counted() {
-        let mut behind = Behind::default();
-        behind.push(1, BYTES_MAX, || ());
-        assert!(!behind.is_full());
-        behind.push(2, 1, || ());
-        assert!(behind.is_full());
-        assert_eq!(due(&mut behind, 1), 2);
-        assert!(!behind.is_full());
+    fn deferred_bytes_are_counted() {
+        let mut deferred = DeferredActions::default();
+        deferred.push(1, BYTES_MAX, || ());
+        assert!(!deferred.is_full());
+        deferred.push(2, 1, || ());
+        assert!(deferred.is_full());
+        assert_eq!(due(&mut deferred, 1), 2);
+        assert!(!deferred.is_full());
     }
 }

@@ -13,21 +13,20 @@ use std::{
 
 use daemon::env::BoxIo;
 use resp::{Decoded, Decoder, Reply};
-use smallvec::SmallVec;
 use tokio::{
     io::{AsyncRead, ReadBuf},
     task::yield_now,
     time::{Sleep, sleep},
 };
 
-use super::{Connection, Session, input::Input, turn::Turn};
+use super::{ClientContext, ClientSession, Connection, input::Input, turn::Turn};
 use crate::{
     backend_api::ReplyTarget,
     clients::{ClientInfo, Subscriber},
-    command::{ARGS_INLINE, Front, Verdict},
-    local,
+    requests::args::ArgVec,
     settings::Number,
-    worker::{Worker, shared::Counters},
+    stats::Counters,
+    worker::Worker,
 };
 
 /// The approximate maximum number of bytes read ahead from a client that is blocked in a command.
@@ -39,17 +38,34 @@ const MESSAGES_BYTES_READY: usize = 64 * 1024;
 /// The size in bytes above which an idle connection frees its decoder's memory.
 const DECODER_BYTES_KEPT: usize = 2 * 1024;
 
-/// Serves a client until it disconnects or is closed.
-pub async fn serve(worker: Rc<Worker>, info: Arc<ClientInfo>, io: BoxIo) {
-    let access = worker.let_in(&info);
+/// The outcome of trying to execute one request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Execution {
+    /// The request was consumed: it has been answered, or has a place in the reply queue.
+    Done,
+    /// CLIENT PAUSE holds the request back; retry it at `until_ms`, in milliseconds since the process
+    /// started.
+    Paused { until_ms: u64 },
+}
+
+/// Serves a client until it disconnects or is closed. `execute` is called for each request with its words and
+/// the time at which it was read, in microseconds since the process started.
+pub async fn serve(
+    worker: Rc<Worker>,
+    info: Arc<ClientInfo>,
+    io: BoxIo,
+    execute: impl Fn(&mut ClientContext, &[&[u8]], u64) -> Execution,
+) {
+    let access = worker.initial_access(&info);
     let authenticated = !access.needs_login();
-    let session = Session::new(info.side, access);
+    let session = ClientSession::new(info.listener, access);
     let mut driver = Driver {
-        front: Front::new(Connection::new(worker, info, io), session),
+        execute,
+        ctx: ClientContext::new(Connection::new(worker, info, io), session),
         decoder: Decoder::new(0, authenticated),
         input: Input::default(),
         turn: Turn::default(),
-        stalled: false,
+        has_backlog: false,
         pause: None,
         eof: false,
     };
@@ -57,15 +73,16 @@ pub async fn serve(worker: Rc<Worker>, info: Arc<ClientInfo>, io: BoxIo) {
     driver.close();
 }
 
-struct Driver {
-    front: Front,
+struct Driver<E> {
+    execute: E,
+    ctx: ClientContext,
     decoder: Decoder,
     /// The unprocessed input, which always starts at the beginning of a request.
     input: Input,
     /// The work done since the task was last woken.
     turn: Turn,
     /// True if processing stopped early, so that `input` may still contain complete requests.
-    stalled: bool,
+    has_backlog: bool,
     /// The timer for the end of CLIENT PAUSE, while a command is held back.
     pause: Option<Pin<Box<Sleep>>>,
     /// True once the client has closed its side of the socket.
@@ -75,9 +92,9 @@ struct Driver {
 /// The signal that the connection must be closed.
 struct Closed;
 
-impl Driver {
+impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.keep_waker(cx);
+        self.update_waker(cx);
         self.turn = Turn::default();
         match self.run(cx) {
             Ok(()) => Poll::Pending,
@@ -88,33 +105,33 @@ impl Driver {
     /// Reads, executes and writes until the task has to wait or its turn is over.
     fn run(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
         loop {
-            self.front.follow_users();
+            self.ctx.refresh_user();
             self.take_monitor_lines();
-            self.begin_to_listen();
-            self.finish_command();
+            self.attach_subscriber();
+            self.run_continuation();
             let more = self.take_messages();
             self.write(cx)?;
             if self.turn.is_over() {
                 // Yield: the task is woken again after all other tasks have run and the sockets have been
                 // polled.
                 let _ = pin!(yield_now()).poll(cx);
-                self.publish_figures();
+                self.publish_sizes();
                 return Ok(());
             }
             if self.has_messages() {
                 continue;
             }
-            self.listen(cx)?;
-            if self.is_waiting(cx) {
-                self.front.conn.output.borrow_mut().watch(true);
-                self.publish_figures();
+            self.read_ahead(cx)?;
+            if self.must_wait(cx) {
+                self.ctx.conn.output.borrow_mut().set_wakes_on_reply(true);
+                self.publish_sizes();
                 return Ok(());
             }
-            self.front.conn.output.borrow_mut().watch(more);
-            if self.stalled {
+            self.ctx.conn.output.borrow_mut().set_wakes_on_reply(more);
+            if self.has_backlog {
                 self.process_input();
             } else if !self.read(cx)? {
-                self.rest();
+                self.release_buffers();
                 return Ok(());
             }
         }
@@ -123,20 +140,20 @@ impl Driver {
     /// Writes pending output. Returns `Closed` if the connection is finished, killed, broken or over its
     /// output limit.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
-        let conn = &self.front.conn;
+        let conn = &self.ctx.conn;
         if conn.info.is_killed() {
             return Err(Closed);
         }
-        self.front.session.closing |= conn.info.is_dismissed();
+        self.ctx.session.closing |= conn.info.is_closing();
         let mut output = conn.output.borrow_mut();
         let mut io = conn.io.borrow_mut();
         let io = io.as_mut().ok_or(Closed)?;
         let written = output.poll_write(io, cx);
-        conn.has_written(output.take_count());
+        conn.count_written(output.take_written_bytes());
         if let Poll::Ready(Err(_)) = written {
             return Err(Closed);
         }
-        let ended = (self.front.session.closing || self.eof && !self.stalled) && output.is_done();
+        let ended = (self.ctx.session.closing || self.eof && !self.has_backlog) && output.is_done();
         let limit = conn.worker.shared.settings.limit(Number::OutputBytesMax);
         if output.bytes() > limit {
             tracing::warn!(client = %conn.info.peer, limit, "closed a client whose unread replies exceed the limit");
@@ -146,41 +163,41 @@ impl Driver {
     }
 
     /// Runs the continuation of an async command whose background work has finished, and queues its reply.
-    fn finish_command(&mut self) {
-        let Some((token, rest)) = self.front.conn.take_rest() else { return };
-        let reply = rest(&mut self.front);
+    fn run_continuation(&mut self) {
+        let Some((token, continuation)) = self.ctx.conn.take_continuation() else { return };
+        let reply = continuation(&mut self.ctx);
         let mut bytes = Vec::new();
-        resp::encode(&reply, self.front.session.protocol, &mut bytes);
-        self.front.conn.reply(token, Ok(bytes.into()));
+        resp::encode(&reply, self.ctx.session.protocol, &mut bytes);
+        self.ctx.conn.reply(token, Ok(bytes.into()));
     }
 
     /// Reads ahead from a blocked client in order to notice a disconnect. Stops at [`INPUT_BYTES_AHEAD`];
     /// beyond that, a disconnect goes unnoticed.
-    fn listen(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
-        if !self.front.conn.info.is_blocked() || self.eof {
+    fn read_ahead(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
+        if !self.ctx.conn.info.activity.is_blocked() || self.eof {
             return Ok(());
         }
-        let worker = self.front.conn.worker.clone();
-        let mut scratch = worker.take_scratch();
+        let worker = self.ctx.worker.clone();
+        let mut buffer = worker.read_buffer.take();
         let mut result = Ok(());
         while result.is_ok() && self.input.len() < INPUT_BYTES_AHEAD {
-            match self.poll_read(&mut scratch, cx) {
+            match self.poll_read(&mut buffer, cx) {
                 Poll::Pending => break,
                 Poll::Ready(Err(_) | Ok(0)) => result = Err(Closed),
                 Poll::Ready(Ok(count)) => {
-                    self.input.push(&scratch[..count]);
-                    self.stalled = true;
+                    self.input.push(&buffer[..count]);
+                    self.has_backlog = true;
                 }
             }
         }
-        worker.put_scratch(scratch);
+        worker.read_buffer.put_back(buffer);
         result
     }
 
     /// Returns true if no command may be executed now. The task is woken when that changes.
-    fn is_waiting(&mut self, cx: &mut Context<'_>) -> bool {
-        let conn = &self.front.conn;
-        if self.front.session.closing || self.eof && !self.stalled || conn.barrier.get() || self.is_full() {
+    fn must_wait(&mut self, cx: &mut Context<'_>) -> bool {
+        let conn = &self.ctx.conn;
+        if self.ctx.session.closing || self.eof && !self.has_backlog || conn.is_busy() || self.is_full() {
             return true;
         }
         if let Some(pause) = &mut self.pause {
@@ -188,54 +205,54 @@ impl Driver {
             // arrived.
             let is_over = pause.as_mut().poll(cx).is_ready();
             let shared = &conn.worker.shared;
-            let holds = || shared.pause.holds(|| true, || shared.now_ms()).is_some();
-            if !is_over && conn.promise.get().is_none() && holds() {
+            let holds = || shared.clients.pause.holds(|| true, || shared.now_ms()).is_some();
+            if !is_over && !conn.has_script_flag() && holds() {
                 return true;
             }
             self.pause = None;
             // Time spent paused does not count as idle time.
             conn.info.active_ms.store(shared.now_ms(), Relaxed);
-            conn.info.set_paused(false);
+            conn.info.activity.set_paused(false);
         }
-        conn.worker.wait_for_relief(conn.waits(), cx)
+        conn.worker.backpressure.must_wait(&*conn.worker.backend, conn.has_pending_replies(), cx)
     }
 
     fn is_full(&self) -> bool {
-        let conn = &self.front.conn;
-        conn.output.borrow().waiting() >= conn.worker.shared.settings.pipeline_depth
-            || conn.behind.borrow().is_full()
+        let conn = &self.ctx.conn;
+        conn.output.borrow().queue_len() >= conn.worker.shared.settings.pipeline_depth
+            || conn.deferred.borrow().is_full()
     }
 
     /// Reads from the socket once and executes the requests received. Returns false if there was nothing to
     /// read.
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, Closed> {
-        let worker = self.front.conn.worker.clone();
-        let mut scratch = worker.take_scratch();
-        let result = match self.poll_read(&mut scratch, cx) {
+        let worker = self.ctx.worker.clone();
+        let mut buffer = worker.read_buffer.take();
+        let result = match self.poll_read(&mut buffer, cx) {
             Poll::Pending => Ok(false),
             Poll::Ready(Err(_)) => Err(Closed),
             Poll::Ready(Ok(0)) => {
                 self.eof = true;
                 Ok(true)
             }
-            Poll::Ready(Ok(count)) => self.take(&scratch[..count]),
+            Poll::Ready(Ok(count)) => self.on_received(&buffer[..count]),
         };
-        worker.put_scratch(scratch);
+        worker.read_buffer.put_back(buffer);
         result
     }
 
-    fn poll_read(&self, scratch: &mut [u8], cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let conn = &self.front.conn;
+    fn poll_read(&self, buffer: &mut [u8], cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let conn = &self.ctx.conn;
         let mut io = conn.io.borrow_mut();
         let Some(io) = io.as_mut() else { return Poll::Ready(Ok(0)) };
-        let mut buf = ReadBuf::new(scratch);
+        let mut buf = ReadBuf::new(buffer);
         let read = Pin::new(io).poll_read(cx, &mut buf);
         let count = buf.filled().len();
-        Counters::add(&conn.worker.counters().input_bytes, count as u64);
+        Counters::add(&conn.worker.recorder.counters().input_bytes, count as u64);
         read.map_ok(|()| count)
     }
 
-    fn take(&mut self, received: &[u8]) -> Result<bool, Closed> {
+    fn on_received(&mut self, received: &[u8]) -> Result<bool, Closed> {
         if self.input.is_empty() {
             let consumed = self.process(received);
             self.input.push(&received[consumed..]);
@@ -243,9 +260,9 @@ impl Driver {
             self.input.push(received);
             self.process_input();
         }
-        let limit = self.front.conn.worker.shared.settings.limit(Number::QueryBytesMax);
+        let limit = self.ctx.worker.shared.settings.limit(Number::QueryBytesMax);
         if self.input.len() > limit {
-            tracing::warn!(client = %self.front.conn.info.peer, limit, "closed a client over the query buffer limit");
+            tracing::warn!(client = %self.ctx.conn.info.peer, limit, "closed a client over the query buffer limit");
             return Err(Closed);
         }
         Ok(true)
@@ -261,133 +278,133 @@ impl Driver {
 
     /// Executes as many requests from `buf` as currently allowed, and returns the number of bytes consumed.
     fn process(&mut self, buf: &[u8]) -> usize {
-        self.front.conn.worker.backend.catch_up();
+        self.ctx.worker.backend.catch_up();
         // Refresh the users again: a change may have been acknowledged after the last refresh and before the
         // client sent these requests.
-        self.front.follow_users();
+        self.ctx.refresh_user();
         // The first topology brings the users, and may have killed this client for lacking a password.
-        if self.front.conn.info.is_killed() {
+        if self.ctx.conn.info.is_killed() {
             return 0;
         }
-        let shared = &self.front.conn.worker.shared.clone();
+        let shared = &self.ctx.worker.shared.clone();
         let started_us = shared.now_us();
         self.decoder.set_bulk_bytes_max(shared.settings.limit(Number::BulkBytesMax));
-        self.front.conn.info.active_ms.store(started_us / 1000, Relaxed);
+        self.ctx.conn.info.active_ms.store(started_us / 1000, Relaxed);
         let mut at = 0;
         let mut count = 0;
-        let reply_bytes_max = self.front.conn.output.borrow().bytes() + REPLY_BYTES_AHEAD;
-        self.stalled = true;
-        while self.takes_more(reply_bytes_max) {
-            self.decoder.set_authenticated(!self.front.session.access.needs_login());
+        let reply_bytes_max = self.ctx.conn.output.borrow().bytes() + REPLY_BYTES_AHEAD;
+        self.has_backlog = true;
+        while self.may_execute(reply_bytes_max) {
+            self.decoder.set_authenticated(!self.ctx.session.access.needs_login());
             match self.decoder.decode(&buf[at..]) {
                 Ok(Decoded::Incomplete { .. }) => {
-                    self.stalled = false;
+                    self.has_backlog = false;
                     break;
                 }
                 Ok(Decoded::Request { consumed }) => {
-                    if let Verdict::Paused { until_ms } = self.execute(&buf[at..], started_us) {
+                    if let Execution::Paused { until_ms } = self.execute_request(&buf[at..], started_us) {
                         self.pause_until(until_ms);
                         break;
                     }
                     count += u64::from(!self.decoder.is_empty());
-                    self.turn.took_one(|| shared.now_us());
+                    self.turn.count_command(|| shared.now_us());
                     at += consumed;
                 }
                 Err(error) => {
-                    Counters::add(&self.front.conn.worker.counters().protocol_errors, 1);
-                    tracing::debug!(client = %self.front.conn.info.peer, %error, "protocol error");
-                    self.front.refuse(&Reply::error(error.to_string()));
+                    Counters::add(&self.ctx.worker.recorder.counters().protocol_errors, 1);
+                    tracing::debug!(client = %self.ctx.conn.info.peer, %error, "protocol error");
+                    self.ctx.reply_and_close(&Reply::error(error.to_string()));
                     at = buf.len();
                 }
             }
         }
-        Counters::add(&self.front.conn.worker.counters().commands, count);
-        self.front.publish_last();
+        Counters::add(&self.ctx.worker.recorder.counters().commands, count);
+        self.ctx.publish_last_command();
         at
     }
 
     /// Returns true if another command may be executed without writing or yielding first.
-    fn takes_more(&self, reply_bytes_max: usize) -> bool {
-        let conn = &self.front.conn;
-        let may_go_on = !self.front.session.closing && !conn.barrier.get() && !self.turn.is_over();
-        may_go_on && !self.is_full() && conn.output.borrow().bytes() < reply_bytes_max
+    fn may_execute(&self, reply_bytes_max: usize) -> bool {
+        let conn = &self.ctx.conn;
+        let is_open = !self.ctx.session.closing && !conn.is_busy() && !self.turn.is_over();
+        is_open && !self.is_full() && conn.output.borrow().bytes() < reply_bytes_max
     }
 
     /// Executes the request that the decoder found at the front of `buf`.
-    fn execute(&mut self, buf: &[u8], started_us: u64) -> Verdict {
-        let argv: SmallVec<[&[u8]; ARGS_INLINE]> = self.decoder.args(buf).collect();
-        if argv.is_empty() { Verdict::Done } else { self.front.execute(&argv, started_us) }
+    fn execute_request(&mut self, buf: &[u8], started_us: u64) -> Execution {
+        let argv: ArgVec<'_> = self.decoder.args(buf).collect();
+        if argv.is_empty() { Execution::Done } else { (self.execute)(&mut self.ctx, &argv, started_us) }
     }
 
     fn pause_until(&mut self, until_ms: u64) {
-        let left = until_ms.saturating_sub(self.front.conn.worker.shared.now_ms());
+        let left = until_ms.saturating_sub(self.ctx.worker.shared.now_ms());
         self.pause = Some(Box::pin(sleep(Duration::from_millis(left))));
-        self.front.conn.info.set_paused(true);
+        self.ctx.conn.info.activity.set_paused(true);
     }
 
     /// Moves queued MONITOR lines to the output.
     fn take_monitor_lines(&mut self) {
-        if let Some(monitor) = &self.front.session.monitor {
+        if let Some(monitor) = &self.ctx.session.monitor {
             let lines = monitor.take();
             if !lines.is_empty() {
-                let mut output = self.front.conn.output.borrow_mut();
-                let place = output.place();
-                output.push_message(place, &lines);
+                let mut output = self.ctx.conn.output.borrow_mut();
+                let anchor = output.message_anchor();
+                output.push_message(anchor, &lines);
             }
         }
     }
 
     /// Creates the client's subscriber when the first message is queued for it by another client, as with
     /// tracking REDIRECT.
-    fn begin_to_listen(&mut self) {
-        let info = &self.front.conn.info;
-        if self.front.session.subscriber.is_none() && info.has_feed() {
-            self.front.session.subscriber = Some(Subscriber::new(info.clone()));
+    fn attach_subscriber(&mut self) {
+        let info = &self.ctx.conn.info;
+        if self.ctx.session.subscriber.is_none() && info.has_message_queue() {
+            self.ctx.session.subscriber = Some(Subscriber::new(info.clone()));
         }
     }
 
     /// Moves queued Pub/Sub and invalidation messages to the output while it has room; the rest stay in the
     /// subscriber's queue, which enforces the limits. Returns true if any remain.
     fn take_messages(&self) -> bool {
-        let Some(subscriber) = &self.front.session.subscriber else { return false };
-        let mut output = self.front.conn.output.borrow_mut();
-        if self.front.conn.info.is_blocked() {
+        let Some(subscriber) = &self.ctx.session.subscriber else { return false };
+        let mut output = self.ctx.conn.output.borrow_mut();
+        if self.ctx.conn.info.activity.is_blocked() {
             output.overtake_last();
         }
         if output.bytes() < MESSAGES_BYTES_READY {
-            let place = output.place();
-            subscriber.take(MESSAGES_BYTES_READY, |message| output.push_message(place, message));
+            let anchor = output.message_anchor();
+            subscriber.take(MESSAGES_BYTES_READY, |message| output.push_message(anchor, message));
         }
         !subscriber.is_empty()
     }
 
     /// Returns true if push messages are queued and the output has room for them.
     fn has_messages(&self) -> bool {
-        let Some(subscriber) = &self.front.session.subscriber else { return false };
-        self.front.conn.output.borrow().bytes() < MESSAGES_BYTES_READY && !subscriber.is_empty()
+        let Some(subscriber) = &self.ctx.session.subscriber else { return false };
+        self.ctx.conn.output.borrow().bytes() < MESSAGES_BYTES_READY && !subscriber.is_empty()
     }
 
     /// Frees the buffers that an idle connection does not need.
-    fn rest(&mut self) {
+    fn release_buffers(&mut self) {
         if self.input.is_empty() {
             self.input = Input::default();
         }
         if self.decoder.memory() > DECODER_BYTES_KEPT {
             self.decoder.release();
         }
-        self.publish_figures();
+        self.publish_sizes();
     }
 
-    fn publish_figures(&self) {
-        let info = &self.front.conn.info;
-        info.query_bytes.store(self.input.len(), Relaxed);
-        let messages = self.front.session.subscriber.as_ref().map_or(0, |subscriber| subscriber.bytes());
-        info.message_bytes.store(messages, Relaxed);
-        self.front.conn.publish_figures(&self.front.conn.output.borrow());
+    fn publish_sizes(&self) {
+        let info = &self.ctx.conn.info;
+        info.buffers.query_bytes.store(self.input.len(), Relaxed);
+        let messages = self.ctx.session.subscriber.as_ref().map_or(0, |subscriber| subscriber.bytes());
+        info.buffers.message_bytes.store(messages, Relaxed);
+        self.ctx.conn.publish_sizes(&self.ctx.conn.output.borrow());
     }
 
-    fn keep_waker(&self, cx: &Context<'_>) {
-        let conn = &self.front.conn;
+    fn update_waker(&self, cx: &Context<'_>) {
+        let conn = &self.ctx.conn;
         let mut waker = conn.waker.borrow_mut();
         if !waker.will_wake(cx.waker()) {
             waker.clone_from(cx.waker());
@@ -396,13 +413,11 @@ impl Driver {
     }
 
     fn close(&mut self) {
-        local::leave_tracking(&mut self.front);
-        local::leave_pubsub(&mut self.front);
-        let conn = &self.front.conn;
-        conn.leave();
-        if let Some(monitor) = self.front.session.monitor.take() {
-            conn.worker.shared.monitors.leave(&monitor);
-        }
+        self.ctx.stop_tracking();
+        self.ctx.unsubscribe_all();
+        self.ctx.conn.mark_disconnected();
+        self.ctx.stop_monitoring();
+        let conn = &self.ctx.conn;
         conn.output.borrow_mut().close();
         *conn.io.borrow_mut() = None;
     }

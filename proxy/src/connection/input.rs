@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_consumed_is_forgotten_when_it_is_most() {
+    fn consumed_bytes_are_dropped_once_they_are_the_majority() {
         let mut input = Input::default();
         let sent: Vec<u8> = (0..=250).cycle().take(100_000).collect();
         input.push(&sent);

@@ -3,7 +3,7 @@
 //! ```text
 //! read ─► decode ─► execute ─┬─► local reply ────────────┐
 //!   ▲                        └─► backend … reply ─► Output ─► write
-//!   └── the task ([`Driver`])         the backend's flush, or the task
+//!   └── the task (see `driver`)       the backend's flush, or the task
 //! ```
 //!
 //! All commands of one read are submitted before anything is written. The backend's `flush` writes an
@@ -13,12 +13,16 @@
 //!
 //! Invariant: `output` and `io` are never borrowed while the backend or another target is called.
 
+mod context;
 mod deferred;
 mod driver;
 mod input;
 mod output;
+mod permissions;
 mod session;
+mod transaction;
 mod turn;
+mod watched_keys;
 
 use std::{
     cell::{Cell, RefCell},
@@ -30,25 +34,30 @@ use std::{
 };
 
 use bytes::Bytes;
-use commands::wire;
+use commands::{Spec, wire};
 use daemon::env::BoxIo;
 use resp::{Protocol, Reply, encode};
 use tokio::sync::Notify;
 
-use self::deferred::Behind;
 pub use self::{
-    driver::serve,
-    output::{Call, Completed, Output},
-    session::{Replies, Session},
+    context::ClientContext,
+    driver::{Execution, serve},
+    session::{ClientSession, ReplyMode},
+    transaction::{Queued, Transaction, copied_bytes},
+    watched_keys::WatchedKeys,
+};
+use self::{
+    deferred::DeferredActions,
+    output::{Completed, Output},
 };
 use crate::{
+    authorization,
     backend_api::{ReplyTarget, RouteError, Sink},
     clients::{CLIENT, ClientInfo, Subscriber},
-    command::Front,
-    local::own_args,
+    requests::args::client_args,
     settings::Number,
-    stats::{error_in, slowlog::Words},
-    worker::{Worker, shared::Counters},
+    stats::{Counters, error_in, slowlog::SavedArgs},
+    worker::{Call, Worker},
 };
 
 /// The part of a connection that is shared with the backend and background tasks: the socket and the reply
@@ -57,25 +66,34 @@ pub struct Connection {
     pub worker: Rc<Worker>,
     pub info: Arc<ClientInfo>,
     output: RefCell<Output>,
-    behind: RefCell<Behind>,
+    deferred: RefCell<DeferredActions>,
     /// The socket; `None` once the connection is closed.
     io: RefCell<Option<BoxIo>>,
     waker: RefCell<Waker>,
-    /// True while later commands must wait for the current one, because it changes what they would see.
-    barrier: Cell<bool>,
-    /// The token and the continuation of an async command whose last step needs the client's session.
-    rest: RefCell<Option<(u64, Rest)>>,
-    /// The fetched `no-writes` flag of the script or function whose call CLIENT PAUSE WRITE holds back.
-    promise: Cell<Option<bool>>,
+    background: RefCell<Background>,
     /// Notified when the client disconnects.
-    left: Notify,
-    has_left: Cell<bool>,
+    disconnect: Notify,
+    is_disconnected: Cell<bool>,
     me: Weak<Self>,
 }
 
 /// The last step of an async command: runs on the connection's task with access to the session, and returns
 /// the reply.
-pub type Rest = Box<dyn FnOnce(&mut Front) -> Reply>;
+type Continuation = Box<dyn FnOnce(&mut ClientContext) -> Reply>;
+
+/// The progress of the work that a command does outside the connection's task. There is at most one such
+/// command at a time.
+#[derive(Default)]
+enum Background {
+    #[default]
+    Idle,
+    /// The work is running. Later commands wait, because it changes what they would see.
+    Running,
+    /// The work is done; the continuation produces the reply for this token.
+    Finished(u64, Continuation),
+    /// The `no-writes` flag has arrived for the script or function whose call CLIENT PAUSE WRITE holds back.
+    ScriptFlag { no_writes: bool },
+}
 
 impl Connection {
     pub fn new(worker: Rc<Worker>, info: Arc<ClientInfo>, io: BoxIo) -> Rc<Self> {
@@ -83,14 +101,12 @@ impl Connection {
             worker,
             info,
             output: RefCell::default(),
-            behind: RefCell::default(),
+            deferred: RefCell::default(),
             io: RefCell::new(Some(io)),
             waker: RefCell::new(Waker::noop().clone()),
-            barrier: Cell::new(false),
-            rest: RefCell::default(),
-            promise: Cell::default(),
-            left: Notify::new(),
-            has_left: Cell::new(false),
+            background: RefCell::default(),
+            disconnect: Notify::new(),
+            is_disconnected: Cell::new(false),
             me: me.clone(),
         })
     }
@@ -101,13 +117,13 @@ impl Connection {
     }
 
     /// Reserves a place in the reply queue and returns its token.
-    pub fn open(&self, call: Call, silent: bool) -> u64 {
-        self.output.borrow_mut().open(call, silent)
+    fn reserve(&self, call: Call, silent: bool) -> u64 {
+        self.output.borrow_mut().reserve(call, silent)
     }
 
     /// Returns true if any command still waits for its reply.
-    pub fn waits(&self) -> bool {
-        self.output.borrow().waiting() > 0
+    pub fn has_pending_replies(&self) -> bool {
+        self.output.borrow().queue_len() > 0
     }
 
     /// Appends an immediate reply to the reply queue.
@@ -131,9 +147,9 @@ impl Connection {
 
     /// Runs `work` for the command of `token` once all earlier commands have their replies, without blocking
     /// later commands. Until then it counts as `bytes` of memory.
-    pub fn run_behind(&self, token: u64, bytes: usize, work: impl FnOnce() + 'static) {
-        self.behind.borrow_mut().push(token, bytes, work);
-        let first = self.output.borrow().first();
+    pub fn defer(&self, token: u64, bytes: usize, work: impl FnOnce() + 'static) {
+        self.deferred.borrow_mut().push(token, bytes, work);
+        let first = self.output.borrow().first_token();
         self.run_due(first);
     }
 
@@ -141,10 +157,18 @@ impl Connection {
     /// replies.
     fn run_due(&self, first: u64) {
         loop {
-            let next = self.behind.borrow_mut().next(first);
+            let next = self.deferred.borrow_mut().next(first);
             let Some(work) = next else { return };
             work();
         }
+    }
+
+    /// Re-checks the client's permission against up-to-date users before a cluster-wide change. When the
+    /// command arrived, this proxy may have been cut off from meta and unaware that the permission was
+    /// revoked.
+    pub async fn confirm_permission(&self, spec: &Spec) -> Result<(), Reply> {
+        self.worker.cluster.await_lease_before_change().await?;
+        authorization::check_current(&self.worker.shared, &self.info, spec)
     }
 
     /// Spawns a task that runs on behalf of this client.
@@ -154,13 +178,13 @@ impl Connection {
 
     /// Computes the reply of `token` in a background task. The client's later commands wait until it has
     /// finished.
-    pub fn run_later(&self, token: u64, protocol: Protocol, work: impl Future<Output = Reply> + 'static) {
+    pub fn spawn_reply(&self, token: u64, protocol: Protocol, work: impl Future<Output = Reply> + 'static) {
         let Some(me) = self.me.upgrade() else { return };
-        self.barrier.set(true);
+        self.background.replace(Background::Running);
         self.spawn(async move {
             let mut bytes = Vec::new();
             encode(&work.await, protocol, &mut bytes);
-            me.barrier.set(false);
+            me.background.replace(Background::Idle);
             me.reply(token, Ok(bytes.into()));
             me.flush();
         });
@@ -168,55 +192,72 @@ impl Connection {
 
     /// Runs `work` in a background task, then its continuation on the connection's task, where it can use the
     /// session. The client's later commands wait until then.
-    pub fn run_then(&self, token: u64, work: impl Future<Output = Rest> + 'static) {
+    fn spawn_with_continuation(&self, token: u64, work: impl Future<Output = Continuation> + 'static) {
         let Some(me) = self.me.upgrade() else { return };
-        self.barrier.set(true);
+        self.background.replace(Background::Running);
         self.spawn(async move {
-            let rest = work.await;
-            me.rest.replace(Some((token, rest)));
-            me.barrier.set(false);
+            let continuation = work.await;
+            me.background.replace(Background::Finished(token, continuation));
             me.wake();
         });
     }
 
     /// Fetches a script's `no-writes` flag in the background, then wakes the task to retry the paused
     /// command.
-    pub fn await_promise(&self, asked: impl Future<Output = bool> + 'static) {
+    pub fn fetch_script_flag(&self, fetch: impl Future<Output = bool> + 'static) {
         let Some(me) = self.me.upgrade() else { return };
-        self.barrier.set(true);
+        self.background.replace(Background::Running);
         self.spawn(async move {
-            me.promise.set(Some(asked.await));
-            me.barrier.set(false);
+            let no_writes = fetch.await;
+            me.background.replace(Background::ScriptFlag { no_writes });
             me.wake();
         });
     }
 
     /// Takes the `no-writes` flag that was fetched for the paused command, if there is one.
-    pub fn take_promise(&self) -> Option<bool> {
-        self.promise.take()
+    pub fn take_script_flag(&self) -> Option<bool> {
+        let mut background = self.background.borrow_mut();
+        let Background::ScriptFlag { no_writes } = *background else { return None };
+        *background = Background::Idle;
+        Some(no_writes)
+    }
+
+    fn has_script_flag(&self) -> bool {
+        matches!(*self.background.borrow(), Background::ScriptFlag { .. })
+    }
+
+    /// Returns true while later commands must wait for a command's background work.
+    fn is_busy(&self) -> bool {
+        matches!(*self.background.borrow(), Background::Running)
     }
 
     /// Takes the token and continuation of an async command whose background work has finished.
-    fn take_rest(&self) -> Option<(u64, Rest)> {
-        self.rest.take()
+    fn take_continuation(&self) -> Option<(u64, Continuation)> {
+        match self.background.take() {
+            Background::Finished(token, continuation) => Some((token, continuation)),
+            other => {
+                self.background.replace(other);
+                None
+            }
+        }
     }
 
     /// Marks the client as disconnected and notifies the tasks that wait for that.
-    fn leave(&self) {
+    fn mark_disconnected(&self) {
         // Commands that the client has already sent still take effect.
         self.run_due(u64::MAX);
-        self.has_left.set(true);
-        self.left.notify_waiters();
+        self.is_disconnected.set(true);
+        self.disconnect.notify_waiters();
     }
 
-    pub fn has_left(&self) -> bool {
-        self.has_left.get()
+    pub fn is_disconnected(&self) -> bool {
+        self.is_disconnected.get()
     }
 
     /// Resolves when the client has disconnected.
-    pub async fn gone(&self) {
-        let left = self.left.notified();
-        if !self.has_left.get() {
+    pub async fn disconnected(&self) {
+        let left = self.disconnect.notified();
+        if !self.is_disconnected.get() {
             left.await;
         }
     }
@@ -226,18 +267,18 @@ impl Connection {
     }
 
     /// Keeps a copy of a pending command's arguments for the slow log, if the slow log is on.
-    pub fn note(&self, token: u64, args: &[&[u8]]) {
+    fn save_args(&self, token: u64, args: &[&[u8]]) {
         if self.worker.shared.settings.number(Number::SlowlogSlowerUs) >= 0 {
-            self.output.borrow_mut().note(token, |call| Words::of(call.spec, args));
+            self.output.borrow_mut().save_args(token, |call| SavedArgs::of(call.spec, args));
         }
     }
 
     /// Records a completed command in the statistics and, if it was slow, in the slow log.
-    fn account(&self, Completed { call, words }: Completed, error: Option<&[u8]>) {
+    fn record_completed(&self, Completed { call, args }: Completed, error: Option<&[u8]>) {
         let duration_us = self.worker.now_us().saturating_sub(call.started_us);
-        self.worker.executed(call.spec, duration_us, error);
-        if self.worker.is_slow(duration_us) {
-            self.worker.note_slow(&self.info, call, duration_us, || words);
+        self.worker.recorder.executed(call.spec, duration_us, error);
+        if self.worker.recorder.is_slow(duration_us) {
+            self.worker.recorder.log_slow(&self.info, call, duration_us, || args);
         }
     }
 
@@ -250,23 +291,23 @@ impl Connection {
         // delivers replies.
         let write = tokio::task::unconstrained(poll_fn(|cx| output.poll_write(io, cx)));
         let written = pin!(write).poll(&mut Context::from_waker(Waker::noop()));
-        self.has_written(output.take_count());
-        self.publish_figures(&output);
+        self.count_written(output.take_written_bytes());
+        self.publish_sizes(&output);
         written
     }
 
     /// Counts `count` bytes written to the socket and marks the client as active.
-    fn has_written(&self, count: u64) {
+    fn count_written(&self, count: u64) {
         if count > 0 {
-            Counters::add(&self.worker.counters().output_bytes, count);
+            Counters::add(&self.worker.recorder.counters().output_bytes, count);
             self.info.active_ms.store(self.worker.now_us() / 1000, Relaxed);
         }
     }
 
     /// Publishes the size of the reply queue for CLIENT LIST.
-    fn publish_figures(&self, output: &Output) {
-        self.info.output_bytes.store(output.bytes(), Relaxed);
-        self.info.pending.store(output.waiting(), Relaxed);
+    fn publish_sizes(&self, output: &Output) {
+        self.info.buffers.output_bytes.store(output.bytes(), Relaxed);
+        self.info.buffers.pending.store(output.queue_len(), Relaxed);
     }
 }
 
@@ -281,19 +322,19 @@ impl ReplyTarget for Connection {
             // Over the limit: the task closes the connection unless it can write enough first.
             self.wake();
         }
-        self.publish_figures(&output);
-        let first = output.first();
+        self.publish_sizes(&output);
+        let first = output.first_token();
         drop(output);
         self.run_due(first);
         if let Some(completed) = completed {
-            self.account(completed, error.as_deref());
+            self.record_completed(completed, error.as_deref());
         }
         wants_flush
     }
 
     fn late(&self, token: u64, command: &[u8]) {
         if let Some(Ok(command)) = wire::commands(command).next() {
-            self.note(token, &own_args(&command));
+            self.save_args(token, &client_args(&command));
         }
     }
 
@@ -304,8 +345,8 @@ impl ReplyTarget for Connection {
         }
         match self.try_write() {
             Poll::Ready(Ok(())) => {
-                let is_watched = self.output.borrow().is_watched();
-                if is_watched {
+                let wakes_on_reply = self.output.borrow().wakes_on_reply();
+                if wakes_on_reply {
                     self.wake();
                 }
             }

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //!
-//! - `slots` is empty or starts with a reply that has not arrived, so everything that may be written is in
-//!   `buffer`. `slots[i]` belongs to token `first + i`.
+//! - `queue` is empty or starts with a reply that has not arrived, so everything that may be written is in
+//!   `buffer`. `queue[i]` belongs to token `first + i`.
 //! - A message is written after every reply that arrived before it, so a client never reads an invalidation
 //!   and then the old value. It overtakes commands without a reply (one may block forever), except those that
 //!   hold messages because part of their reply may have arrived.
@@ -17,53 +17,59 @@ use std::{
 };
 
 use bytes::Bytes;
-use commands::Spec;
 use daemon::env::BoxIo;
 use resp::{Protocol, Reply, encode};
 use tokio::io::AsyncWrite;
 
-use crate::stats::slowlog::Words;
+use crate::{stats::slowlog::SavedArgs, worker::Call};
 
 /// The capacity in bytes up to which an empty output buffer stays allocated.
 const BUFFER_BYTES_KEPT: usize = 4 * 1024;
 /// The capacity in entries up to which an empty reply queue stays allocated.
-const SLOTS_KEPT: usize = 64;
+const ENTRIES_KEPT: usize = 64;
 
 /// One command's place in the reply queue.
 #[derive(Debug)]
-struct Slot {
-    reply: Option<Bytes>,
+enum Entry {
+    /// The reply has not arrived yet.
+    Pending(PendingReply),
+    /// The reply has arrived, and waits for those of earlier commands.
+    Ready(Bytes),
+}
+
+#[derive(Debug)]
+struct PendingReply {
+    call: Call,
+    /// The command's arguments, kept in case it enters the slow log.
+    args: Option<SavedArgs>,
     /// True if CLIENT REPLY suppresses this reply.
     silent: bool,
     /// True if push messages must not overtake this reply.
-    holds: bool,
-    /// The command that waits for this reply; `None` once it has its reply.
-    call: Option<Call>,
-    /// The command's arguments, kept in case it enters the slow log.
-    words: Option<Words>,
+    holds_messages: bool,
 }
 
-/// A command being executed, with the data that statistics and the slow log need.
-#[derive(Debug, Clone, Copy)]
-pub struct Call {
-    pub spec: &'static Spec,
-    /// The time at which the command was read, in microseconds since the process started.
-    pub started_us: u64,
-    /// True if the client wrote the command name in upper case.
-    pub in_capitals: bool,
+/// The state of the socket that the output is written to.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Socket {
+    #[default]
+    Writable,
+    /// The socket accepts no more bytes; the connection's task waits until it does.
+    Full,
+    /// The connection is closed, and all further output is dropped.
+    Closed,
 }
 
 /// A command whose reply has arrived, with its arguments if they were kept for the slow log.
 pub struct Completed {
     pub call: Call,
-    pub words: Option<Words>,
+    pub args: Option<SavedArgs>,
 }
 
 /// The ordered reply queue of a connection and the bytes that are ready to be written.
 #[derive(Debug, Default)]
 pub struct Output {
-    slots: VecDeque<Slot>,
-    /// The token of `slots[0]`.
+    queue: VecDeque<Entry>,
+    /// The token of `queue[0]`.
     first: u64,
     buffer: Vec<u8>,
     /// The number of bytes of `buffer` that have been written to the socket.
@@ -72,26 +78,23 @@ pub struct Output {
     uncounted: u64,
     /// The push messages that wait, each with the token of the reply that it follows, in ascending order.
     messages: VecDeque<(u64, Vec<u8>)>,
-    /// The number of bytes in `slots` and `messages`.
+    /// The number of bytes in `queue` and `messages`.
     held: usize,
-    /// True while the socket is full and the connection's task waits for it to become writable.
-    blocked: bool,
+    socket: Socket,
     /// True if a flush has been requested and has not happened yet.
-    flush_asked: bool,
+    flush_requested: bool,
     /// True if the connection's task must be woken for every reply, even one that leaves nothing to write.
-    watched: bool,
-    /// True once the connection is closed; further replies are dropped.
-    closed: bool,
+    wakes_on_reply: bool,
 }
 
 impl Output {
     /// Returns the length of the reply queue: the oldest unanswered command and all commands after it.
-    pub fn waiting(&self) -> usize {
-        self.slots.len()
+    pub fn queue_len(&self) -> usize {
+        self.queue.len()
     }
 
     /// Returns the token of the oldest unanswered command, or the next token if there is none.
-    pub fn first(&self) -> u64 {
+    pub fn first_token(&self) -> u64 {
         self.first
     }
 
@@ -102,7 +105,7 @@ impl Output {
 
     /// Returns true if no reply is pending and everything has been written.
     pub fn is_done(&self) -> bool {
-        self.slots.is_empty() && self.is_written()
+        self.queue.is_empty() && self.is_written()
     }
 
     fn is_written(&self) -> bool {
@@ -110,62 +113,68 @@ impl Output {
     }
 
     /// Reserves the next place in the queue for a reply that arrives later, and returns its token.
-    pub fn open(&mut self, call: Call, silent: bool) -> u64 {
-        self.slots.push_back(Slot { reply: None, silent, holds: false, call: Some(call), words: None });
-        self.first + self.slots.len() as u64 - 1
+    pub fn reserve(&mut self, call: Call, silent: bool) -> u64 {
+        self.queue.push_back(Entry::Pending(PendingReply {
+            call,
+            args: None,
+            silent,
+            holds_messages: false,
+        }));
+        self.first + self.queue.len() as u64 - 1
     }
 
     /// Appends an immediate reply after all pending ones.
     pub fn push(&mut self, reply: &Reply, protocol: Protocol) {
-        if self.closed {
+        if self.socket == Socket::Closed {
             return;
         }
-        if self.slots.is_empty() {
+        if self.queue.is_empty() {
             encode(reply, protocol, &mut self.buffer);
             return;
         }
         let mut bytes = Vec::new();
         encode(reply, protocol, &mut bytes);
         self.held += bytes.len();
-        let reply = Some(bytes.into());
-        self.slots.push_back(Slot { reply, silent: false, holds: false, call: None, words: None });
+        self.queue.push_back(Entry::Ready(bytes.into()));
     }
 
     /// Makes push messages that arrive from now on wait for the reply of `token`.
     pub fn hold_messages(&mut self, token: u64) {
-        if let Some(slot) = self.slot(token) {
-            slot.holds = true;
+        if let Some(pending) = self.pending(token) {
+            pending.holds_messages = true;
         }
     }
 
     /// Lets push messages overtake the last command again, because it is blocked and has no partial reply.
     pub fn overtake_last(&mut self) {
-        let Some(slot) = self.slots.back_mut().filter(|slot| slot.holds && slot.reply.is_none()) else {
+        let Some(Entry::Pending(pending)) = self.queue.back_mut() else { return };
+        if !std::mem::take(&mut pending.holds_messages) {
             return;
-        };
-        slot.holds = false;
-        let last = self.first + self.slots.len() as u64 - 1;
+        }
+        let last = self.first + self.queue.len() as u64 - 1;
         if let Some((_, messages)) = self.messages.pop_back_if(|(token, _)| *token == last) {
             self.held -= messages.len();
-            let place = self.place();
-            self.push_message(place, &messages);
+            let anchor = self.message_anchor();
+            self.push_message(anchor, &messages);
         }
     }
 
     /// Returns the token of the reply that a new push message must follow, or `None` if it can be written
     /// immediately.
-    pub fn place(&self) -> Option<u64> {
-        let at = self.slots.iter().rposition(|slot| slot.reply.is_some() || slot.holds)?;
+    pub fn message_anchor(&self) -> Option<u64> {
+        let can_be_overtaken =
+            |entry: &Entry| matches!(entry, Entry::Pending(pending) if !pending.holds_messages);
+        let at = self.queue.iter().rposition(|entry| !can_be_overtaken(entry))?;
         Some(self.first + at as u64)
     }
 
-    /// Queues a push message or MONITOR line after the reply of the token `place`, or for immediate writing
-    /// if that is `None`.
-    pub fn push_message(&mut self, place: Option<u64>, message: &[u8]) {
-        if self.closed {
+    /// Queues a push message or MONITOR line after the reply of the token `message_anchor`, or for immediate
+    /// writing if that is `None`.
+    pub fn push_message(&mut self, anchor: Option<u64>, message: &[u8]) {
+        if self.socket == Socket::Closed {
             return;
         }
-        let Some(token) = place else { return self.buffer.extend_from_slice(message) };
+        let Some(token) = anchor else { return self.buffer.extend_from_slice(message) };
         self.held += message.len();
         match self.messages.back_mut().filter(|(last, _)| *last == token) {
             Some((_, messages)) => messages.extend_from_slice(message),
@@ -173,40 +182,41 @@ impl Output {
         }
     }
 
-    fn slot(&mut self, token: u64) -> Option<&mut Slot> {
+    fn pending(&mut self, token: u64) -> Option<&mut PendingReply> {
         let at = usize::try_from(token.checked_sub(self.first)?).ok()?;
-        self.slots.get_mut(at)
+        match self.queue.get_mut(at)? {
+            Entry::Pending(pending) => Some(pending),
+            Entry::Ready(_) => None,
+        }
     }
 
     /// Stores the arguments of a pending command for the slow log.
-    pub fn note(&mut self, token: u64, words: impl FnOnce(Call) -> Words) {
-        if let Some(slot) = self.slot(token)
-            && let Some(call) = slot.call
+    pub fn save_args(&mut self, token: u64, args: impl FnOnce(Call) -> SavedArgs) {
+        if let Some(pending) = self.pending(token)
             // Keep the client's original arguments; the command sent to the storage node may have been
             // rewritten.
-            && slot.words.is_none()
+            && pending.args.is_none()
         {
-            slot.words = Some(words(call));
+            pending.args = Some(args(pending.call));
         }
     }
 
     /// Stores the reply of `token` and returns its command; `None` if the token is unknown or the connection
     /// closed.
     pub fn complete(&mut self, token: u64, bytes: Bytes) -> Option<Completed> {
-        let at = usize::try_from(token.checked_sub(self.first)?).ok()?;
-        let slot = self.slots.get_mut(at)?;
-        let completed = Completed { call: slot.call.take()?, words: slot.words.take() };
-        let bytes = if slot.silent { Bytes::new() } else { bytes };
-        if at > 0 {
+        let pending = self.pending(token)?;
+        let completed = Completed { call: pending.call, args: pending.args.take() };
+        let bytes = if pending.silent { Bytes::new() } else { bytes };
+        if token > self.first {
             self.held += bytes.len();
-            slot.reply = Some(bytes);
+            self.queue[(token - self.first) as usize] = Entry::Ready(bytes);
             return Some(completed);
         }
         self.buffer.extend_from_slice(&bytes);
         self.pop();
-        while let Some(reply) = self.slots.front_mut().and_then(|s| s.reply.take()) {
+        while let Some(Entry::Ready(reply)) = self.queue.front() {
             self.held -= reply.len();
-            self.buffer.extend_from_slice(&reply);
+            self.buffer.extend_from_slice(reply);
             self.pop();
         }
         Some(completed)
@@ -215,43 +225,43 @@ impl Output {
     /// Removes the first place after its reply was copied to the buffer, and appends the messages that follow
     /// that reply.
     fn pop(&mut self) {
-        self.slots.pop_front();
+        self.queue.pop_front();
         let first = self.first;
         self.first += 1;
         if let Some((_, messages)) = self.messages.pop_front_if(|(token, _)| *token == first) {
             self.held -= messages.len();
             self.buffer.extend_from_slice(&messages);
         }
-        if self.slots.is_empty() && self.slots.capacity() > SLOTS_KEPT {
-            self.slots = VecDeque::new();
+        if self.queue.is_empty() && self.queue.capacity() > ENTRIES_KEPT {
+            self.queue = VecDeque::new();
         }
     }
 
     /// Sets whether the connection's task must be woken for every reply.
-    pub fn watch(&mut self, watched: bool) {
-        self.watched = watched;
+    pub fn set_wakes_on_reply(&mut self, wakes_on_reply: bool) {
+        self.wakes_on_reply = wakes_on_reply;
     }
 
-    pub fn is_watched(&self) -> bool {
-        self.watched
+    pub fn wakes_on_reply(&self) -> bool {
+        self.wakes_on_reply
     }
 
     /// Returns true if the caller should schedule a flush. Returns true only once until the next write.
     pub fn wants_flush(&mut self) -> bool {
-        let something = self.watched || (!self.is_written() && !self.blocked);
-        let wants = something && !self.flush_asked;
-        self.flush_asked |= wants;
+        let has_work = self.wakes_on_reply || (!self.is_written() && self.socket == Socket::Writable);
+        let wants = has_work && !self.flush_requested;
+        self.flush_requested |= wants;
         wants
     }
 
     /// Discards all queued output and ignores any that arrives later.
     pub fn close(&mut self) {
-        *self = Self { closed: true, ..Self::default() };
+        *self = Self { socket: Socket::Closed, ..Self::default() };
     }
 
     /// Writes until the buffer is empty, or returns `Pending` when the socket is full.
     pub fn poll_write(&mut self, io: &mut BoxIo, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.flush_asked = false;
+        self.flush_requested = false;
         while !self.is_written() {
             match Pin::new(&mut *io).poll_write(cx, &self.buffer[self.written..]) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -261,13 +271,15 @@ impl Output {
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => {
-                    self.blocked = true;
+                    self.socket = Socket::Full;
                     self.compact();
                     return Poll::Pending;
                 }
             }
         }
-        self.blocked = false;
+        if self.socket == Socket::Full {
+            self.socket = Socket::Writable;
+        }
         self.buffer.clear();
         self.written = 0;
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
@@ -277,7 +289,7 @@ impl Output {
     }
 
     /// Returns the number of bytes written to the socket since the previous call.
-    pub fn take_count(&mut self) -> u64 {
+    pub fn take_written_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.uncounted)
     }
 
@@ -299,7 +311,7 @@ mod tests {
     }
 
     fn open(output: &mut Output) -> u64 {
-        output.open(call(), false)
+        output.reserve(call(), false)
     }
 
     #[test]
@@ -308,18 +320,18 @@ mod tests {
         output.push(&Reply::Int(0), Protocol::Resp2);
         let (a, b) = (open(&mut output), open(&mut output));
         output.push(&Reply::Int(3), Protocol::Resp2);
-        let d = output.open(call(), true);
+        let d = output.reserve(call(), true);
         let e = open(&mut output);
         for (token, text) in [(e, ":5\r\n"), (b, ":2\r\n"), (d, ":4\r\n"), (a, ":1\r\n")] {
             assert!(output.complete(token, Bytes::from_static(text.as_bytes())).is_some());
         }
         assert_eq!(output.buffer, b":0\r\n:1\r\n:2\r\n:3\r\n:5\r\n");
-        assert_eq!((output.waiting(), output.held), (0, 0));
+        assert_eq!((output.queue_len(), output.held), (0, 0));
     }
 
     fn message(output: &mut Output, text: &str) {
-        let place = output.place();
-        output.push_message(place, text.as_bytes());
+        let anchor = output.message_anchor();
+        output.push_message(anchor, text.as_bytes());
     }
 
     fn complete(output: &mut Output, token: u64, text: &'static str) {
@@ -327,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_behind_the_replies_that_were_there() {
+    fn messages_follow_the_replies_that_arrived_earlier() {
         let mut output = Output::default();
         message(&mut output, "A");
         let [a, b, c, d] = [0; 4].map(|_| open(&mut output));
@@ -342,7 +354,7 @@ mod tests {
         assert_eq!(output.buffer, b"AB12CD");
         complete(&mut output, c, "3");
         assert_eq!(output.buffer, b"AB12CD34E");
-        assert_eq!((output.waiting(), output.held), (0, 0));
+        assert_eq!((output.queue_len(), output.held), (0, 0));
     }
 
     #[test]

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use commands::{Spec, wire};
 use resp::Protocol;
 
+use super::{Transaction, WatchedKeys};
 use crate::{
-    clients::{Side, Subscriber, monitor::Monitor},
-    local::{Transaction, Watching},
-    requests::written_slots::Written,
-    tracking::Tracks,
+    clients::{ListenerKind, Subscriber, monitor::Monitor},
+    requests::written_slots::WrittenSlots,
+    tracking::TrackingOptions,
     users::Access,
 };
 
 /// The mode set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Replies {
+pub enum ReplyMode {
     #[default]
     On,
     Off,
@@ -26,12 +26,12 @@ pub enum Replies {
 }
 
 /// The state of a connection that commands read and change.
-pub struct Session {
-    pub side: Side,
+pub struct ClientSession {
+    pub listener: ListenerKind,
     pub protocol: Protocol,
     pub db: u8,
     pub access: Access,
-    pub replies: Replies,
+    pub reply_mode: ReplyMode,
     /// The client's MONITOR registration, while it monitors.
     pub monitor: Option<Arc<Monitor>>,
     /// The client's subscriptions and message queue, once it has needed them.
@@ -39,32 +39,32 @@ pub struct Session {
     /// The open transaction, between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     /// The keys under WATCH.
-    pub watching: Watching,
+    pub watched: WatchedKeys,
     /// The slots that the client has written to, for WAIT.
-    pub written: Written,
+    pub written: WrittenSlots,
     /// The `commands::wire` flags for the current command, apart from the protocol version.
     pub wire_flags: u8,
     /// The CLIENT TRACKING options, while tracking is on.
-    pub tracking: Option<Box<Tracks>>,
+    pub tracking: Option<Box<TrackingOptions>>,
     /// The writer id that identifies the client's own changes under CLIENT TRACKING NOLOOP; otherwise 0.
     pub writer: u64,
     /// True if no further command is read and the connection closes once its replies are written.
     pub closing: bool,
 }
 
-impl Session {
-    pub fn new(side: Side, access: Access) -> Self {
+impl ClientSession {
+    pub fn new(listener: ListenerKind, access: Access) -> Self {
         Self {
-            side,
+            listener,
             protocol: Protocol::Resp2,
             db: 0,
             access,
-            replies: Replies::On,
+            reply_mode: ReplyMode::On,
             monitor: None,
             subscriber: None,
             transaction: None,
-            watching: Watching::default(),
-            written: Written::default(),
+            watched: WatchedKeys::default(),
+            written: WrittenSlots::default(),
             wire_flags: 0,
             tracking: None,
             writer: 0,
@@ -74,12 +74,12 @@ impl Session {
 
     /// Returns true if CLIENT REPLY suppresses the reply of the current command.
     pub fn is_silent(&self) -> bool {
-        matches!(self.replies, Replies::Off | Replies::Skip)
+        matches!(self.reply_mode, ReplyMode::Off | ReplyMode::Skip)
     }
 
     /// Sets the wire flag for tracked reads if the client's tracking options apply to this command.
     pub fn track(&mut self, spec: &Spec) {
-        if self.tracking.as_ref().is_some_and(|tracking| tracking.remembers(spec)) {
+        if self.tracking.as_ref().is_some_and(|tracking| tracking.tracks_reads(spec)) {
             self.wire_flags |= wire::FLAG_TRACKED;
         }
     }
@@ -92,9 +92,9 @@ impl Session {
         {
             tracking.command_ended(spec);
         }
-        self.replies = match self.replies {
-            Replies::SkipNext => Replies::Skip,
-            Replies::Skip => Replies::On,
+        self.reply_mode = match self.reply_mode {
+            ReplyMode::SkipNext => ReplyMode::Skip,
+            ReplyMode::Skip => ReplyMode::On,
             other => other,
         };
     }

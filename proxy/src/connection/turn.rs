@@ -5,27 +5,27 @@ const COMMANDS_MAX: u32 = 1024;
 /// The approximate maximum length of a turn, in microseconds.
 const DURATION_US: u64 = 1000;
 /// The number of commands between two reads of the clock.
-const COMMANDS_PER_LOOK: u32 = 16;
+const COMMANDS_PER_CLOCK_READ: u32 = 16;
 
 /// The work that a connection's task has done since it was last polled.
 #[derive(Debug, Default)]
 pub struct Turn {
     commands: u32,
     /// The time of the turn's first command, in microseconds.
-    began_us: u64,
+    started_us: u64,
     is_over: bool,
 }
 
 impl Turn {
     /// Counts one executed command and ends the turn if a limit is reached. Calls `now_us` only occasionally.
-    pub fn took_one(&mut self, now_us: impl Fn() -> u64) {
+    pub fn count_command(&mut self, now_us: impl Fn() -> u64) {
         if self.commands == 0 {
-            self.began_us = now_us();
+            self.started_us = now_us();
         }
         self.commands += 1;
-        let looks = self.commands.is_multiple_of(COMMANDS_PER_LOOK);
-        let is_late = || now_us().saturating_sub(self.began_us) > DURATION_US;
-        self.is_over |= self.commands >= COMMANDS_MAX || looks && is_late();
+        let reads_clock = self.commands.is_multiple_of(COMMANDS_PER_CLOCK_READ);
+        let is_late = || now_us().saturating_sub(self.started_us) > DURATION_US;
+        self.is_over |= self.commands >= COMMANDS_MAX || reads_clock && is_late();
     }
 
     pub fn is_over(&self) -> bool {
@@ -42,13 +42,13 @@ mod tests {
         let commands = |us_each: u64| {
             let (mut turn, mut count) = (Turn::default(), 0);
             while !turn.is_over() {
-                turn.took_one(|| count * us_each);
+                turn.count_command(|| count * us_each);
                 count += 1;
             }
             count
         };
         assert_eq!(commands(0), u64::from(COMMANDS_MAX));
         assert_eq!(commands(10), 112);
-        assert_eq!(commands(5000), u64::from(COMMANDS_PER_LOOK));
+        assert_eq!(commands(5000), u64::from(COMMANDS_PER_CLOCK_READ));
     }
 }

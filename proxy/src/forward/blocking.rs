@@ -14,37 +14,39 @@ use resp::Reply;
 use tokio::time::sleep;
 use topology::Slot;
 
+use super::redirect;
 use crate::{
     authorization,
     backend_api::{Submit, Target, Waited},
-    clients::{ClientInfo, Unblocked},
-    command::Front,
-    connection::{Call, Connection},
-    forward::redirect,
-    requests::internal::{Asker, Question, ask_this},
-    worker::Shared,
+    clients::{ClientInfo, UnblockReason},
+    connection::{ClientContext, Connection},
+    requests::{
+        args::{borrow_args, copy_args},
+        internal::{Caller, Request, send_request},
+    },
+    users::Context,
+    worker::{Call, Shared},
 };
 
 /// Starts a command as a blocking one. Returns false, and does nothing, if its arguments give no valid
 /// timeout.
-pub fn run(front: &mut Front, slot: Slot, args: &[&[u8]], call: Call) -> bool {
-    let now_ms = front.conn.worker.shared.env.clock.now_ms();
+pub fn run(ctx: &mut ClientContext, slot: Slot, args: &[&[u8]], call: Call) -> bool {
+    let now_ms = ctx.worker.shared.env.clock.now_ms();
     let timeout = call.spec.timeout.map(|timeout| timeout.of(&Args::new(args), now_ms));
     let Some(Ok(Some(timeout_ms))) = timeout else { return false };
-    let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-    let question = Question::new(front.asker(), Target::Slot(slot), call.spec, args);
-    if question.writes {
-        front.session.written.note(question.target);
+    let args = copy_args(args);
+    let request = Request::new(ctx.caller(), Target::Slot(slot), call.spec, args);
+    if request.writes {
+        ctx.session.written.record(request.target);
     }
-    let token = front.open(call);
-    let conn = front.conn.clone();
-    let command = Blocking { conn: conn.clone(), slot, question, timeout_ms };
+    let conn = ctx.conn.clone();
+    let command = Blocking { conn: conn.clone(), slot, request, timeout_ms };
     // Send the first attempt now, so that commands sent later cannot overtake it.
-    let tried = command.try_once();
-    let trying = Trying::new(&conn);
-    conn.run_later(token, front.session.protocol, async move {
-        let _trying = trying;
-        command.finish(tried.await).await
+    let first_reply = command.try_once();
+    let attempt = AttemptGuard::new(&conn);
+    ctx.reply_async(call, async move {
+        let _attempt = attempt;
+        command.finish(first_reply.await).await
     });
     true
 }
@@ -52,27 +54,27 @@ pub fn run(front: &mut Front, slot: Slot, args: &[&[u8]], call: Call) -> bool {
 struct Blocking {
     conn: Rc<Connection>,
     slot: Slot,
-    question: Question,
+    request: Request,
     /// The timeout in milliseconds; 0 blocks forever.
     timeout_ms: u64,
 }
 
 impl Blocking {
     fn try_once(&self) -> impl Future<Output = Reply> + use<> {
-        let asked = ask_this(&*self.conn.worker.backend, &self.question, FLAG_TRY);
-        async move { asked.await.map_or_else(Reply::from, Reply::Raw) }
+        let sent = send_request(&*self.conn.worker.backend, &self.request, FLAG_TRY);
+        async move { sent.await.map_or_else(Reply::from, Reply::Raw) }
     }
 
-    async fn finish(mut self, tried: Reply) -> Reply {
-        match tried {
+    async fn finish(mut self, first_reply: Reply) -> Reply {
+        match first_reply {
             Reply::Raw(bytes) if bytes.is_empty() => self.wait().await,
             // The storage node returned rewritten arguments, so that the resent command means the same as at
             // the first attempt.
             Reply::Raw(bytes) if bytes[0] == 0 => {
                 let mut rest = &bytes[1..];
-                self.question.args.clear();
+                self.request.args.clear();
                 while let Ok(arg) = wire::take_bytes(&mut rest) {
-                    self.question.args.push(bytes.slice_ref(arg));
+                    self.request.args.push(bytes.slice_ref(arg));
                 }
                 self.wait().await
             }
@@ -81,25 +83,37 @@ impl Blocking {
     }
 
     async fn wait(self) -> Reply {
-        let Self { conn, slot, question, timeout_ms } = self;
-        let _shown = Shown::new(&conn, &question);
-        let ending = Rc::new(Cell::default());
-        let refused = until_refused(conn.clone(), &question);
-        let end = until_ended(conn.clone(), timeout_ms, ending.clone(), refused);
+        let Self { conn, slot, request, timeout_ms } = self;
+        let _blocked = BlockedGuard::new(&conn, &request);
+        let stop_reason = Rc::new(Cell::default());
+        let refused = until_refused(conn.clone(), &request);
+        let end = until_stopped(conn.clone(), timeout_ms, stop_reason.clone(), refused);
         let backend: Rc<dyn Submit> = conn.worker.backend.clone();
-        match backend.wait(slot, encoded(&question), question.writes, Box::pin(end)).await {
+        match backend.wait(slot, encode_waiting(&request), request.writes, Box::pin(end)).await {
             Ok(Waited::Served(bytes)) => {
                 // The storage node does not track a read that was served by another client's write, so
                 // invalidate the client's whole cache.
-                if question.asker.flags & FLAG_TRACKED != 0 {
-                    conn.worker.shared.tracking.doubt(&conn.worker.shared, conn.info.id);
+                if request.caller.flags & FLAG_TRACKED != 0 {
+                    conn.worker.shared.tracking.invalidate_all(conn.info.id);
                 }
                 Reply::Raw(bytes)
             }
-            Ok(Waited::Ended) => match ending.take() {
-                Ending::Timeout => Reply::NullArray,
-                Ending::Denied(denial) => authorization::denied_while_waiting(&conn, denial, &question),
-                Ending::Refused(refusal) => refusal,
+            Ok(Waited::Ended) => match stop_reason.take() {
+                StopReason::Timeout => Reply::NullArray,
+                StopReason::Denied(denial) => {
+                    let args = borrow_args(&request.args);
+                    let (shared, account) = (&conn.worker.shared, conn.info.login.account());
+                    authorization::deny(
+                        shared,
+                        &conn.info,
+                        &account,
+                        denial,
+                        Context::Toplevel,
+                        request.spec,
+                        &args,
+                    )
+                }
+                StopReason::Refused(refusal) => refusal,
             },
             Err(error) => error.into(),
         }
@@ -108,7 +122,7 @@ impl Blocking {
 
 /// The reason why a blocked command stopped waiting without being served.
 #[derive(Debug, Default)]
-pub enum Ending {
+pub enum StopReason {
     #[default]
     Timeout,
     Denied(Denial),
@@ -118,39 +132,39 @@ pub enum Ending {
 
 /// Resolves when a blocked command must be aborted: its user lost the permission, or its slot is no longer
 /// served here.
-fn until_refused(conn: Rc<Connection>, question: &Question) -> impl Future<Output = Ending> + use<> {
-    let (side, spec, args) = (question.asker.side, question.spec, question.args.clone());
+fn until_refused(conn: Rc<Connection>, request: &Request) -> impl Future<Output = StopReason> + use<> {
+    let (spec, args) = (request.spec, request.args.clone());
     async move {
-        let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+        let args = borrow_args(&args);
         tokio::select! {
-            denial = until_denied(&conn, spec, &args) => Ending::Denied(denial),
-            refusal = redirect::until_refused(&conn, side, &args, spec) => Ending::Refused(refusal),
+            denial = until_denied(&conn, spec, &args) => StopReason::Denied(denial),
+            refusal = redirect::until_redirected(&conn, &args, spec) => StopReason::Refused(refusal),
         }
     }
 }
 
 async fn until_denied(conn: &Connection, spec: &Spec, args: &[&[u8]]) -> Denial {
-    let mut news = conn.worker.shared.accounts.news();
+    let mut changes = conn.worker.shared.users.changes();
     loop {
-        let table = conn.worker.shared.accounts.table();
+        let table = conn.worker.shared.users.table();
         // If the user was deleted, its clients are closed elsewhere, so there is nothing to check here.
-        let account = table.of_account(&conn.info.account()).cloned();
+        let account = table.of_account(&conn.info.login.account()).cloned();
         if let Some(Err(denial)) = account.map(|account| account.user.check(spec, args)) {
             return denial;
         }
-        if news.changed().await.is_err() {
+        if changes.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 }
 
 /// Resolves when a blocked command must stop waiting: on timeout (0: never), disconnect, `refused`, or CLIENT
-/// UNBLOCK. Stores the reason in `ending`.
-pub async fn until_ended(
+/// UNBLOCK. Stores the reason in `stop_reason`.
+pub async fn until_stopped(
     conn: Rc<Connection>,
     timeout_ms: u64,
-    ending: Rc<Cell<Ending>>,
-    refused: impl Future<Output = Ending>,
+    stop_reason: Rc<Cell<StopReason>>,
+    refused: impl Future<Output = StopReason>,
 ) {
     let time_is_up = async {
         match timeout_ms {
@@ -160,45 +174,45 @@ pub async fn until_ended(
     };
     tokio::select! {
         () = time_is_up => {}
-        () = conn.gone() => {}
-        refusal = refused => ending.set(refusal),
-        reason = conn.info.unblocked() => {
-            if reason == Unblocked::Error {
+        () = conn.disconnected() => {}
+        refusal = refused => stop_reason.set(refusal),
+        reason = conn.info.activity.unblock_requested() => {
+            if reason == UnblockReason::Error {
                 let refusal = Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-                ending.set(Ending::Refused(refusal));
+                stop_reason.set(StopReason::Refused(refusal));
             }
         }
     }
 }
 
-fn encoded(question: &Question) -> Bytes {
-    let Asker { protocol, db, writer, .. } = question.asker;
-    let args: Vec<&[u8]> = question.args.iter().map(|arg| &arg[..]).collect();
+fn encode_waiting(request: &Request) -> Bytes {
+    let Caller { protocol, db, writer, .. } = request.caller;
+    let args = borrow_args(&request.args);
     let mut command = Vec::new();
     let flags = wire::flags(protocol) | FLAG_WAIT;
-    wire::put_command_of(writer, &mut command, question.spec.id as u16, flags, db, &args);
+    wire::put_command_of(writer, &mut command, request.spec.id as u16, flags, db, &args);
     command.into()
 }
 
 /// A guard that marks a client as making the first attempt of a blocking command, until it is dropped or the
 /// client blocks.
-pub struct Trying(Arc<ClientInfo>);
+pub struct AttemptGuard(Arc<ClientInfo>);
 
-impl Trying {
+impl AttemptGuard {
     pub fn new(conn: &Connection) -> Self {
-        conn.info.set_trying(true);
+        conn.info.activity.begin_attempt();
         Self(conn.info.clone())
     }
 }
 
-impl Drop for Trying {
+impl Drop for AttemptGuard {
     fn drop(&mut self) {
-        self.0.set_trying(false);
+        self.0.activity.end_attempt();
     }
 }
 
 /// A guard that marks a client as blocked, for CLIENT LIST and INFO, until it is dropped.
-pub struct Shown {
+pub struct BlockedGuard {
     info: Arc<ClientInfo>,
     shared: Arc<Shared>,
     db: u8,
@@ -207,14 +221,14 @@ pub struct Shown {
     on_nokey: bool,
 }
 
-impl Shown {
-    pub fn new(conn: &Connection, question: &Question) -> Self {
-        let args: Vec<&[u8]> = question.args.iter().map(|arg| &arg[..]).collect();
+impl BlockedGuard {
+    pub fn new(conn: &Connection, request: &Request) -> Self {
+        let args = borrow_args(&request.args);
         let mut keys: Vec<Bytes> =
-            question.spec.awaited_positions(&args).map(|at| question.args[at].clone()).collect();
+            request.spec.awaited_positions(&args).map(|at| request.args[at].clone()).collect();
         keys.sort_unstable();
         keys.dedup();
-        Self::waits_for(conn, question.asker.db, keys, question.spec.on_nokey)
+        Self::waits_for(conn, request.caller.db, keys, request.spec.on_nokey)
     }
 
     pub fn without_keys(conn: &Connection) -> Self {
@@ -222,18 +236,18 @@ impl Shown {
     }
 
     fn waits_for(conn: &Connection, db: u8, keys: Vec<Bytes>, on_nokey: bool) -> Self {
-        let shown = Self { info: conn.info.clone(), shared: conn.worker.shared.clone(), db, keys, on_nokey };
-        shown.shared.clients.awaited.add(shown.db, &shown.keys, shown.on_nokey);
-        shown.info.set_blocked(true);
+        let guard = Self { info: conn.info.clone(), shared: conn.worker.shared.clone(), db, keys, on_nokey };
+        guard.shared.clients.blocked_keys.add(guard.db, &guard.keys, guard.on_nokey);
+        guard.info.activity.set_blocked(true);
         // Wake the connection's task so that it reads the socket and notices a disconnect.
-        shown.info.wake();
-        shown
+        guard.info.wake();
+        guard
     }
 }
 
-impl Drop for Shown {
+impl Drop for BlockedGuard {
     fn drop(&mut self) {
-        self.shared.clients.awaited.remove(self.db, &self.keys, self.on_nokey);
-        self.info.set_blocked(false);
+        self.shared.clients.blocked_keys.remove(self.db, &self.keys, self.on_nokey);
+        self.info.activity.set_blocked(false);
     }
 }

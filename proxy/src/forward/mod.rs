@@ -1,5 +1,133 @@
 //! Forwards a client's command to the groups that store its keys.
+//!
+//! A command whose keys are in one group goes there unchanged, and its reply is passed through. The other
+//! cases have a module each.
 
 pub mod blocking;
+mod broadcast;
 pub mod namespaces;
 pub mod redirect;
+mod script;
+mod split;
+
+use std::rc::Rc;
+
+use commands::{CommandError, Merge, Spec, wire};
+use resp::Reply;
+use topology::{Slot, slot_of};
+
+pub use self::{
+    broadcast::{READ_ONLY, broadcast, forward_scan, reply_without_groups},
+    script::forward_group_command,
+};
+use crate::{
+    backend_api::{Outgoing, ReplyTarget, RouteError, Sink, Submit, Target},
+    clients::ListenerKind,
+    connection::{ClientContext, ClientSession},
+    requests::{
+        gather::{Gather, Positions},
+        scope,
+    },
+    worker::Call,
+};
+
+/// Forwards a command with keys to the group that serves them, or splits it if there are several.
+pub fn forward_keyed(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    if let Some(refusal) = redirect::for_keys(&ctx.conn, args, call.spec) {
+        return ctx.reject(&refusal);
+    }
+    if !call.spec.completes_pairs(args.len()) {
+        return ctx.reply(&CommandError::WrongArity(call.spec.full_name).into());
+    }
+    if namespaces::run(ctx, args, call) {
+        return;
+    }
+    match routing_slot(ctx, args, call.spec) {
+        Ok(Some(slot)) if call.spec.timeout.is_some() && blocking::run(ctx, slot, args, call) => {}
+        Ok(Some(slot)) => submit(ctx, Target::Slot(slot), args, call),
+        Ok(None) => match any_slot(ctx, call.spec) {
+            Ok(slot) => submit(ctx, Target::Slot(slot), args, call),
+            Err(refusal) => ctx.reject(&refusal),
+        },
+        Err(error) => match call.spec.split {
+            Some(merge) => split::run(ctx, args, call, merge),
+            None => ctx.reject(&error.into()),
+        },
+    }
+}
+
+/// Returns the slot that a command is routed by, or `None` if it has no keys. On the cluster listener all
+/// keys must be in that slot; on the plain listener it is the first key's slot, and all keys must be in one
+/// group.
+fn routing_slot(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) -> Result<Option<Slot>, CommandError> {
+    let slot = spec.slot(args);
+    // A command that can be split fails here, so that the caller splits it by group.
+    let allows_several = ctx.session.listener == ListenerKind::Plain && spec.split.is_none();
+    if slot.is_ok() || !allows_several || !in_one_group(&*ctx.worker.backend, args, spec) {
+        return slot;
+    }
+    Ok(spec.key_positions(args).next().map(|at| slot_of(args[at])))
+}
+
+/// Returns true if all keys of a command are in the same group.
+fn in_one_group(backend: &dyn Submit, args: &[&[u8]], spec: &Spec) -> bool {
+    let mut groups = spec.key_positions(args).map(|at| backend.group_of(slot_of(args[at])));
+    let first = groups.next();
+    groups.all(|group| Some(group) == first)
+}
+
+/// Picks a slot for a command without keys. On the cluster listener it prefers a slot that this proxy
+/// announces, then one announced by any proxy that this one knows.
+pub fn any_slot(ctx: &ClientContext, spec: &Spec) -> Result<Slot, Reply> {
+    let anywhere = slot_of(b"");
+    if ctx.session.listener == ListenerKind::Plain {
+        return Ok(anywhere);
+    }
+    let mut found = Some(anywhere);
+    ctx.worker.backend.with_announced(&mut |announced| {
+        let here = announced.here(false).iter();
+        found = here.chain(announced.known().iter()).next();
+    });
+    found.ok_or_else(|| {
+        let refusal = redirect::for_slot(&ctx.conn, anywhere, spec);
+        refusal.unwrap_or_else(|| RouteError::ClusterDown("Hash slot not served").into())
+    })
+}
+
+/// Sends the client's command unchanged to one group, whose reply becomes the client's reply.
+fn submit(ctx: &ClientContext, target: Target, args: &[&[u8]], call: Call) {
+    if let Some(sink) = ctx.reserve_forwarded_reply(call) {
+        send(ctx, target, args, call.spec, sink);
+    }
+}
+
+fn send(ctx: &ClientContext, target: Target, args: &[&[u8]], spec: &Spec, sink: Sink) {
+    send_with_flags(ctx, target, args, spec, 0, sink);
+}
+
+/// Hands a command to the backend with the client's session settings and additional [`wire`] `flags`.
+fn send_with_flags(ctx: &ClientContext, target: Target, args: &[&[u8]], spec: &Spec, flags: u8, sink: Sink) {
+    let ClientSession { db, writer, listener, protocol, wire_flags, .. } = ctx.session;
+    let write = spec.is_write();
+    if write {
+        ctx.session.written.record(target);
+    }
+    let flags = flags | wire_flags | wire::flags(protocol) | scope::flags(listener, spec);
+    let (id, announced) = (spec.id as u16, scope::is_limited_to_announced(listener, spec));
+    ctx.worker.backend.submit(Outgoing { target, id, flags, db, args, write, writer, announced }, sink);
+}
+
+/// Reserves the reply of a command that is sent in several parts, and returns the sinks of the parts, in
+/// order. The client gets the merged reply once every part has replied.
+fn fan_out(
+    ctx: &ClientContext,
+    call: Call,
+    merge: Merge,
+    parts: impl IntoIterator<Item = Positions>,
+) -> impl Iterator<Item = Sink> {
+    let token = ctx.reserve_reply(call);
+    ctx.hold_invalidations(token);
+    let to: Rc<dyn ReplyTarget> = ctx.conn.clone();
+    let seed = if merge == Merge::RandomKey { ctx.worker.shared.env.entropy.next_u64() } else { 0 };
+    Gather::new(to, token, merge, ctx.session.protocol, parts, seed).sinks(ctx.conn.info.id)
+}

@@ -9,10 +9,12 @@ use resp::Reply;
 
 use super::{Outcome, integer, is};
 use crate::{
-    command::Front,
-    connection::{Call, Rest},
-    settings::{Number, file},
-    users::{Edit, Editor, Table},
+    authorization::{UserEdit, UserEditor},
+    connection::ClientContext,
+    requests::args::{borrow_args, copy_args},
+    settings::{self, Number},
+    users::UserTable,
+    worker::Call,
 };
 
 /// The number of entries that ACL LOG shows by default.
@@ -26,34 +28,24 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
 
 /// Executes an ACL subcommand that reads users. Waits for a lease of meta first, so that the reply includes
 /// every confirmed change.
-pub fn tell(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Call) {
-    let cluster = front.conn.worker.cluster.clone();
-    if cluster.is_sure() {
-        let reply = immediate(front, command, args).unwrap_or_else(|error| error);
-        return front.reply(&reply);
+pub fn read_users(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], call: Call) {
+    let cluster = ctx.worker.cluster.clone();
+    if cluster.is_leased() {
+        let reply = immediate(ctx, command, args).unwrap_or_else(|error| error);
+        return ctx.reply(&reply);
     }
-    let args = owned(args);
-    let token = front.open(call);
-    front.conn.run_then(token, async move {
-        let sure = cluster.sure().await;
-        let rest: Rest = Box::new(move |front| {
-            let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
-            sure.and_then(|()| immediate(front, command, &args)).unwrap_or_else(|error| error)
-        });
-        rest
+    let args = copy_args(args);
+    ctx.reply_after(call, async move { cluster.await_lease().await }, move |ctx, leased| {
+        leased.and_then(|()| immediate(ctx, command, &borrow_args(&args))).unwrap_or_else(|error| error)
     });
 }
 
-fn owned(args: &[&[u8]]) -> Vec<Bytes> {
-    args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()
-}
-
 /// Executes a read-only ACL subcommand from local state, without waiting for meta.
-pub fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
+pub fn immediate(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
     use ProxyCommand as P;
-    let table = front.conn.worker.shared.accounts.table();
+    let table = ctx.worker.shared.users.table();
     match (command, &args[1..]) {
-        (P::AclWhoAmI, []) => Ok(Reply::Bulk(front.session.access.account().name.clone())),
+        (P::AclWhoAmI, []) => Ok(Reply::Bulk(ctx.session.access.account().name.clone())),
         (P::AclUsers, []) => {
             Ok(Reply::Array(table.accounts().map(|account| Reply::Bulk(account.name.clone())).collect()))
         }
@@ -70,20 +62,20 @@ pub fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Ou
         (P::AclCat, [name]) => {
             acl::show::category(name).ok_or_else(|| error(b"Unknown category '", name, b"'"))
         }
-        (P::AclGenPass, []) => Ok(made_up(front, GENPASS_BITS)),
+        (P::AclGenPass, []) => Ok(random_password(ctx, GENPASS_BITS)),
         (P::AclGenPass, [bits]) => match integer(bits)? {
-            bits @ 1..=GENPASS_BITS_MAX => Ok(made_up(front, bits)),
+            bits @ 1..=GENPASS_BITS_MAX => Ok(random_password(ctx, bits)),
             _ => Err(Reply::error(format!(
                 "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
                  {GENPASS_BITS_MAX}"
             ))),
         },
-        (P::AclLog, []) => Ok(log(front, LOG_SHOWN)),
+        (P::AclLog, []) => Ok(log(ctx, LOG_SHOWN)),
         (P::AclLog, [word]) if is(word, "RESET") => {
-            front.conn.worker.shared.accounts.log.lock().clear();
+            ctx.worker.shared.users.log.lock().clear();
             Ok(Reply::OK)
         }
-        (P::AclLog, [count]) => Ok(log(front, integer(count)?)),
+        (P::AclLog, [count]) => Ok(log(ctx, integer(count)?)),
         _ => {
             let hint = b"'. Try ACL HELP.";
             Err(error(b"unknown subcommand or wrong number of arguments for '", args[0], hint))
@@ -99,7 +91,7 @@ fn error(head: &[u8], quoted: &[u8], tail: &[u8]) -> Reply {
     Reply::Error(text.into())
 }
 
-fn dry_run(table: &Table, name: &[u8], argv: &[&[u8]]) -> Outcome {
+fn dry_run(table: &UserTable, name: &[u8], argv: &[&[u8]]) -> Outcome {
     let account = table.get(name).ok_or_else(|| error(b"User '", name, b"' not found"))?;
     let spec = match commands::resolve(argv) {
         Ok(spec) => spec,
@@ -114,68 +106,67 @@ fn dry_run(table: &Table, name: &[u8], argv: &[&[u8]]) -> Outcome {
 }
 
 /// Returns the reply of ACL GENPASS: a random password of `bits` bits, in hex digits.
-fn made_up(front: &Front, bits: i64) -> Reply {
+fn random_password(ctx: &ClientContext, bits: i64) -> Reply {
     let digits = usize::try_from(bits + 3).unwrap_or(0) / 4;
     let mut bytes = vec![0; digits.div_ceil(2)];
-    front.conn.worker.shared.env.entropy.fill_secret(&mut bytes);
+    ctx.worker.shared.env.entropy.fill_secret(&mut bytes);
     let mut text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     text.truncate(digits);
     Reply::bulk(text)
 }
 
-fn log(front: &Front, count: i64) -> Reply {
-    let shared = &front.conn.worker.shared;
+fn log(ctx: &ClientContext, count: i64) -> Reply {
+    let shared = &ctx.worker.shared;
     let count = usize::try_from(count).unwrap_or(0);
-    shared.accounts.log.lock().show(count, shared.env.clock.now_ms())
+    shared.users.log.lock().show(count, shared.env.clock.now_ms())
 }
 
 /// Returns the channel permissions that new users and selectors start with (`acl-pubsub-default`).
-fn channels(front: &Front) -> Channels {
-    match front.conn.worker.shared.settings.number(Number::AclPubsubDefault) {
+fn channels(ctx: &ClientContext) -> Channels {
+    match ctx.worker.shared.settings.number(Number::AclPubsubDefault) {
         0 => Channels::None,
         _ => Channels::All,
     }
 }
 
-pub fn set_user(front: &mut Front, args: &[&[u8]], call: Call) {
+pub fn set_user(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if acl::has_spaces(args[1]) {
-        return front.reply(&Reply::error("ERR Usernames can't contain spaces or null characters"));
+        return ctx.reply(&Reply::error("ERR Usernames can't contain spaces or null characters"));
     }
     let name = Bytes::copy_from_slice(args[1]);
-    let rules = owned(&args[2..]);
-    let channels = channels(front);
-    change(front, call, move |table| {
+    let rules = copy_args(&args[2..]);
+    let channels = channels(ctx);
+    change(ctx, call, move |table| {
         let known = table.get(&name).map(|account| account.user.clone());
         let mut user = known.unwrap_or_else(|| User::new(channels));
-        let rules: Vec<&[u8]> = rules.iter().map(|rule| &rule[..]).collect();
+        let rules = borrow_args(&rules);
         user.set(&rules, channels).map_err(|refusal| Reply::Error(refusal.text().into()))?;
         let users = BTreeMap::from([(name.clone(), Some(user))]);
-        Ok((Some(Edit { users, anew: false }), Reply::OK))
+        Ok((Some(UserEdit { users, replace_all: false }), Reply::OK))
     });
 }
 
-pub fn delete_users(front: &mut Front, args: &[&[u8]], call: Call) {
+pub fn delete_users(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if args[1..].contains(&DEFAULT) {
-        return front.reply(&Reply::error("ERR The 'default' user cannot be removed"));
+        return ctx.reply(&Reply::error("ERR The 'default' user cannot be removed"));
     }
-    let names = owned(&args[1..]);
-    change(front, call, move |table| {
+    let names = copy_args(&args[1..]);
+    change(ctx, call, move |table| {
         let known = names.iter().filter(|name| table.get(name).is_some());
         let users: BTreeMap<Bytes, Option<User>> = known.map(|name| (name.clone(), None)).collect();
         let count = users.len() as i64;
-        Ok(((count > 0).then_some(Edit { users, anew: false }), Reply::Int(count)))
+        Ok(((count > 0).then_some(UserEdit { users, replace_all: false }), Reply::Int(count)))
     });
 }
 
 /// Executes ACL LOAD: replaces the cluster's users with those in this proxy's ACL file.
-pub fn load(front: &mut Front, call: Call) {
-    let Some(path) = front.conn.worker.shared.acl_file.clone() else {
-        return front.reply(&Reply::error(NO_FILE));
+pub fn load(ctx: &mut ClientContext, call: Call) {
+    let Some(path) = ctx.worker.shared.settings.acl_file.clone() else {
+        return ctx.reply(&Reply::error(NO_FILE));
     };
-    let channels = channels(front);
-    let editor = editor(front, call.spec);
-    let token = front.open(call);
-    front.conn.run_then(token, async move {
+    let channels = channels(ctx);
+    let editor = editor(ctx, call.spec);
+    let work = async move {
         let read = {
             let path = path.clone();
             tokio::task::spawn_blocking(move || std::fs::read(path))
@@ -190,34 +181,33 @@ pub fn load(front: &mut Front, call: Call) {
                 Err(Reply::error(format!("ERR Error loading ACLs, opening file '{path}': {error}")))
             }
         };
-        let outcome = match users {
-            Ok(users) => editor.change(|_| Ok((Some(edit_anew(&users)), Reply::OK))).await,
+        match users {
+            Ok(users) => editor.change(|_| Ok((Some(replace_all(&users)), Reply::OK))).await,
             Err(reply) => Err(reply),
-        };
-        done(outcome)
-    });
+        }
+    };
+    ctx.reply_after(call, work, finish_edit);
 }
 
-fn edit_anew(users: &BTreeMap<Vec<u8>, User>) -> Edit {
+fn replace_all(users: &BTreeMap<Vec<u8>, User>) -> UserEdit {
     let users = users.iter().map(|(name, user)| (Bytes::copy_from_slice(name), Some(user.clone())));
-    Edit { users: users.collect(), anew: true }
+    UserEdit { users: users.collect(), replace_all: true }
 }
 
 /// Executes ACL SAVE: writes the cluster's users to this proxy's ACL file, on a blocking thread.
-pub fn save(front: &mut Front, call: Call) {
-    let shared = front.conn.worker.shared.clone();
-    let Some(path) = shared.acl_file.clone() else {
-        return front.reply(&Reply::error(NO_FILE));
+pub fn save(ctx: &mut ClientContext, call: Call) {
+    let shared = ctx.worker.shared.clone();
+    let Some(path) = shared.settings.acl_file.clone() else {
+        return ctx.reply(&Reply::error(NO_FILE));
     };
-    let cluster = front.conn.worker.cluster.clone();
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, async move {
-        if let Err(reply) = cluster.sure().await {
+    let cluster = ctx.worker.cluster.clone();
+    ctx.reply_async(call, async move {
+        if let Err(reply) = cluster.await_lease().await {
             return reply;
         }
-        let table = shared.accounts.table();
+        let table = shared.users.table();
         let text = acl::file::render(table.accounts().map(|account| (&account.name[..], &account.user)));
-        let write = move || file::replace(Path::new(&path), &text);
+        let write = move || settings::replace_private_file(Path::new(&path), &text);
         match tokio::task::spawn_blocking(write).await.map_err(std::io::Error::from).flatten() {
             Ok(()) => Reply::OK,
             Err(error) => {
@@ -232,26 +222,23 @@ pub fn save(front: &mut Front, call: Call) {
 
 /// Returns an editor of users for this client, and marks the client so that it gets its reply even if the
 /// change deletes its own user.
-fn editor(front: &Front, spec: &'static Spec) -> Editor {
-    front.conn.info.set_edits_users(true);
-    let worker = &front.conn.worker;
-    Editor::new(worker.shared.clone(), worker.cluster.clone(), Some((front.conn.info.clone(), spec)))
+fn editor(ctx: &ClientContext, spec: &'static Spec) -> UserEditor {
+    ctx.conn.info.login.set_edits_users(true);
+    let worker = &ctx.worker;
+    UserEditor::new(worker.shared.clone(), worker.cluster.clone(), Some((ctx.conn.info.clone(), spec)))
 }
 
-fn done(outcome: Outcome) -> Rest {
-    Box::new(move |front| {
-        front.conn.info.set_edits_users(false);
-        outcome.unwrap_or_else(|error| error)
-    })
+fn finish_edit(ctx: &mut ClientContext, outcome: Outcome) -> Reply {
+    ctx.conn.info.login.set_edits_users(false);
+    outcome.unwrap_or_else(|error| error)
 }
 
 /// Applies `edit` to the users through meta, and replies to the client when the change is done.
 fn change(
-    front: &mut Front,
+    ctx: &mut ClientContext,
     call: Call,
-    edit: impl Fn(&Table) -> Result<(Option<Edit>, Reply), Reply> + 'static,
+    edit: impl Fn(&UserTable) -> Result<(Option<UserEdit>, Reply), Reply> + 'static,
 ) {
-    let editor = editor(front, call.spec);
-    let token = front.open(call);
-    front.conn.run_then(token, async move { done(editor.change(edit).await) });
+    let editor = editor(ctx, call.spec);
+    ctx.reply_after(call, async move { editor.change(edit).await }, finish_edit);
 }

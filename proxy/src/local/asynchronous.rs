@@ -8,63 +8,62 @@ use resp::Reply;
 
 use super::{
     cluster, config,
-    function::{self, Librarian},
-    info::{self, Inquiry},
+    function::{self, FunctionExecutor},
+    info::{self, InfoContext},
     pubsub,
-    replication::{self, Asking},
+    replication::{self, ReplicationPoller},
     script,
 };
 use crate::{
-    clients::Side,
-    command::Front,
-    connection::Call,
+    clients::ListenerKind,
+    connection::ClientContext,
     requests::{
-        internal::{Asker, ask_all},
+        internal::{Caller, broadcast_merged},
         scan,
         scope::Scope,
     },
-    worker::Worker,
+    worker::{Call, Worker},
 };
 
 /// Executes an asynchronous proxy command outside a transaction.
-pub fn run(front: &mut Front, command: LaterCommand, args: &[&[u8]], call: Call) {
+pub fn run(ctx: &mut ClientContext, command: LaterCommand, args: &[&[u8]], call: Call) {
     use LaterCommand as L;
     match command {
-        L::ClusterQuestion => cluster::run(front, args, call),
-        L::ConfigResetStat => info::reset_stat(front, call),
-        L::ConfigRewrite => config::rewrite(front, call),
-        L::Function => function::run(front, args, call),
-        L::Info => info::run(front, args, call),
-        L::MemoryStats => info::memory_stats(front, call),
-        L::Message => pubsub::run(front, args, call),
-        L::Script => script::run(front, args, call),
-        L::Wait => replication::run(front, args, call),
+        L::ClusterQuestion => cluster::run(ctx, args, call),
+        L::ConfigResetStat => info::reset_stat(ctx, call),
+        L::ConfigRewrite => config::rewrite(ctx, call),
+        L::Function => function::run(ctx, args, call),
+        L::Info => info::run(ctx, args, call),
+        L::MemoryStats => info::memory_stats(ctx, call),
+        L::Message => pubsub::run(ctx, args, call),
+        L::Script => script::run(ctx, args, call),
+        L::Wait => replication::run(ctx, args, call),
     }
 }
 
 /// The client context needed to execute a transaction's asynchronous proxy commands.
-pub struct Later {
-    messages: pubsub::Client,
-    inquiry: Inquiry,
-    replicas: Asking,
-    asker: Asker,
-    side: Side,
+pub struct AsyncContext {
+    pubsub: pubsub::PubsubContext,
+    info: InfoContext,
+    replicas: ReplicationPoller,
+    caller: Caller,
+    listener: ListenerKind,
     scope: Scope,
-    librarian: Librarian,
+    functions: FunctionExecutor,
     worker: Rc<Worker>,
 }
 
-impl Later {
-    pub fn of(front: &mut Front, has_messages: bool) -> Self {
+impl AsyncContext {
+    pub fn of(ctx: &mut ClientContext, has_messages: bool) -> Self {
         Self {
-            messages: pubsub::Client::of(front, has_messages),
-            inquiry: Inquiry::of(front),
-            replicas: Asking::of(front),
-            asker: front.asker(),
-            side: front.session.side,
-            scope: front.scope(false),
-            librarian: Librarian::of(front),
-            worker: front.conn.worker.clone(),
+            pubsub: pubsub::PubsubContext::of(ctx, has_messages),
+            info: InfoContext::of(ctx),
+            replicas: ReplicationPoller::of(ctx),
+            caller: ctx.caller(),
+            listener: ctx.session.listener,
+            scope: ctx.scope(false),
+            functions: FunctionExecutor::of(ctx),
+            worker: ctx.worker.clone(),
         }
     }
 
@@ -72,33 +71,33 @@ impl Later {
     /// transaction.
     pub async fn execute(&self, spec: &Spec, command: Option<LaterCommand>, db: u8, args: &[&[u8]]) -> Reply {
         use LaterCommand as L;
-        let asker = Asker { db, ..self.asker };
+        let caller = Caller { db, ..self.caller };
         match command {
-            None => self.on_all_keys(spec, asker, args).await,
+            None => self.on_all_keys(spec, caller, args).await,
             Some(L::ClusterQuestion) => {
-                cluster::answered(&self.worker, self.side, asker, spec.id, args).await
+                cluster::run_in_transaction(&self.worker, self.listener, caller, spec.id, args).await
             }
-            Some(L::ConfigResetStat) => self.inquiry.reset_stat().await,
-            Some(L::ConfigRewrite) => config::rewritten(self.worker.shared.clone()).await,
-            Some(L::Function) => self.librarian.execute(spec, args).await,
-            Some(L::Info) => self.inquiry.answer(args).await,
-            Some(L::MemoryStats) => self.inquiry.memory_stats().await,
-            Some(L::Message) => self.messages.execute(spec.id, args).await,
-            Some(L::Script) => script::answered(&self.worker, asker, spec.id, args).await,
-            Some(L::Wait) => self.replicas.at_once(spec.id, args).await,
+            Some(L::ConfigResetStat) => self.info.reset_stat().await,
+            Some(L::ConfigRewrite) => config::rewrite_file(self.worker.shared.clone()).await,
+            Some(L::Function) => self.functions.execute(spec, args).await,
+            Some(L::Info) => self.info.info(args).await,
+            Some(L::MemoryStats) => self.info.memory_stats().await,
+            Some(L::Message) => self.pubsub.execute(spec.id, args).await,
+            Some(L::Script) => script::run_in_transaction(&self.worker, caller, spec.id, args).await,
+            Some(L::Wait) => self.replicas.poll_once(spec.id, args).await,
         }
     }
 
-    async fn on_all_keys(&self, spec: &Spec, asker: Asker, args: &[&[u8]]) -> Reply {
+    async fn on_all_keys(&self, spec: &Spec, caller: Caller, args: &[&[u8]]) -> Reply {
         let backend = &self.worker.backend;
         if let Kind::Broadcast { merge, .. } = spec.kind
             && merge != Merge::Scan
         {
-            let answer = ask_all(&**backend, asker, &self.scope, spec, args, merge).await;
+            let answer = broadcast_merged(&**backend, caller, &self.scope, spec, args, merge).await;
             return answer.map_or_else(Reply::from, Reply::Raw);
         }
         match cursor(args[0]) {
-            Ok(cursor) => scan::keys(backend.clone(), asker, self.scope.clone(), cursor, &args[1..]).await,
+            Ok(cursor) => scan::keys(backend.clone(), caller, self.scope.clone(), cursor, &args[1..]).await,
             Err(error) => error.into(),
         }
     }

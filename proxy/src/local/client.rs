@@ -13,20 +13,20 @@ use commands::{ProxyCommand, blocking::block_ms, wire};
 use resp::Reply;
 use tokio::time::timeout;
 
-use super::{Outcome, integer, is, surplus, syntax_error};
+use super::{Outcome, integer, is, syntax_error, too_many_args};
 use crate::{
-    clients::{ClientInfo, Unblocked, pause::Paused},
-    command::Front,
-    connection::{Call, Replies},
-    users::Table,
+    clients::{ClientInfo, UnblockReason, pause::PauseMode},
+    connection::{ClientContext, ReplyMode},
+    users::UserTable,
+    worker::Call,
 };
 
 /// The maximum time that CLIENT UNBLOCK waits for the target client to block, and then to be unblocked.
-const UNBLOCK_PATIENCE: Duration = Duration::from_secs(1);
+const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
+pub fn run(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
     use ProxyCommand as P;
-    let info = front.conn.info.clone();
+    let info = ctx.conn.info.clone();
     match command {
         P::ClientId => Ok(Reply::Int(info.id as i64)),
         P::ClientGetName => Ok(match info.names.lock().name.clone() {
@@ -40,42 +40,42 @@ pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome 
         }
         P::ClientSetInfo => set_info(&info, args[1], args[2]),
         P::ClientInfo => {
-            publish_myself(front, args);
-            Ok(text(info.describe(front.conn.worker.shared.now_ms()) + "\n"))
+            publish_own_entry(ctx, args);
+            Ok(text(info.describe(ctx.worker.shared.now_ms()) + "\n"))
         }
-        P::ClientList => list(front, args),
-        P::ClientKill => kill(front, args),
-        P::ClientNoEvict => set_flag(&info.no_evict, args[1]),
-        P::ClientNoTouch => no_touch(front, args[1]),
-        P::ClientPause => pause(front, args),
+        P::ClientList => list(ctx, args),
+        P::ClientKill => kill(ctx, args),
+        P::ClientNoEvict => set_flag(&info.flags.no_evict, args[1]),
+        P::ClientNoTouch => no_touch(ctx, args[1]),
+        P::ClientPause => pause(ctx, args),
         P::ClientUnpause => {
-            let shared = &front.conn.worker.shared;
-            shared.pause.end();
-            shared.wake_all();
+            let shared = &ctx.worker.shared;
+            shared.clients.pause.end();
+            shared.clients.wake_all();
             Ok(Reply::OK)
         }
         P::ClientUnblock => {
-            let (client, reason) = to_unblock(front, args)?;
-            Ok(Reply::Int(client.is_some_and(|client| client.unblock(reason)).into()))
+            let (client, reason) = parse_unblock(ctx, args)?;
+            Ok(Reply::Int(client.is_some_and(|client| client.activity.unblock(reason)).into()))
         }
         _ => Err(syntax_error()),
     }
 }
 
 /// Executes CLIENT REPLY. Only the mode ON and errors get a reply.
-pub fn reply_mode(front: &mut Front, args: &[&[u8]]) {
+pub fn reply_mode(ctx: &mut ClientContext, args: &[&[u8]]) {
     match args[1] {
         word if is(word, "ON") => {
-            front.session.replies = Replies::On;
-            front.reply(&Reply::OK);
+            ctx.session.reply_mode = ReplyMode::On;
+            ctx.reply(&Reply::OK);
         }
-        word if is(word, "OFF") => front.session.replies = Replies::Off,
+        word if is(word, "OFF") => ctx.session.reply_mode = ReplyMode::Off,
         word if is(word, "SKIP") => {
-            if front.session.replies != Replies::Off {
-                front.session.replies = Replies::SkipNext;
+            if ctx.session.reply_mode != ReplyMode::Off {
+                ctx.session.reply_mode = ReplyMode::SkipNext;
             }
         }
-        _ => front.reply(&syntax_error()),
+        _ => ctx.reply(&syntax_error()),
     }
 }
 
@@ -113,10 +113,10 @@ fn set_flag(flag: &AtomicBool, word: &[u8]) -> Outcome {
     Ok(Reply::OK)
 }
 
-fn no_touch(front: &mut Front, word: &[u8]) -> Outcome {
-    let set = set_flag(&front.conn.info.no_touch, word)?;
-    let flags = &mut front.session.wire_flags;
-    match front.conn.info.no_touch.load(Relaxed) {
+fn no_touch(ctx: &mut ClientContext, word: &[u8]) -> Outcome {
+    let set = set_flag(&ctx.conn.info.flags.no_touch, word)?;
+    let flags = &mut ctx.session.wire_flags;
+    match ctx.conn.info.flags.no_touch.load(Relaxed) {
         true => *flags |= wire::FLAG_NO_TOUCH,
         false => *flags &= !wire::FLAG_NO_TOUCH,
     }
@@ -154,9 +154,9 @@ fn parse_type(kind: &[u8]) -> Result<Type, Reply> {
 
 /// Updates this client's own entry for CLIENT LIST, which is otherwise updated only when the client goes
 /// idle.
-fn publish_myself(front: &Front, args: &[&[u8]]) {
-    front.publish_last();
-    front.conn.info.query_bytes.store(request_bytes(args), Relaxed);
+fn publish_own_entry(ctx: &ClientContext, args: &[&[u8]]) {
+    ctx.publish_last_command();
+    ctx.conn.info.buffers.query_bytes.store(request_bytes(args), Relaxed);
 }
 
 /// Returns the size in bytes of the RESP request `CLIENT args…`.
@@ -166,9 +166,9 @@ fn request_bytes(args: &[&[u8]]) -> usize {
     line(args.len() + 1) + words.map(|len| line(len) + len + 2).sum::<usize>()
 }
 
-fn list(front: &Front, args: &[&[u8]]) -> Outcome {
-    publish_myself(front, args);
-    let shared = &front.conn.worker.shared;
+fn list(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
+    publish_own_entry(ctx, args);
+    let shared = &ctx.worker.shared;
     let clients = match args {
         [_] => shared.clients.all(),
         [_, word, kind] if is(word, "TYPE") => {
@@ -191,7 +191,7 @@ fn list(front: &Front, args: &[&[u8]]) -> Outcome {
 
 /// The filters of CLIENT KILL; a filter that is `None` matches every client.
 #[derive(Default)]
-struct Victims<'a> {
+struct KillFilter<'a> {
     id: Option<u64>,
     addr: Option<&'a [u8]>,
     laddr: Option<&'a [u8]>,
@@ -199,37 +199,37 @@ struct Victims<'a> {
     user: Option<&'a [u8]>,
     /// MAXAGE: matches clients that have been connected for at least this many milliseconds.
     age_min_ms: Option<u64>,
-    spare_me: bool,
+    skip_me: bool,
 }
 
-impl Victims<'_> {
-    fn include(&self, client: &ClientInfo, now_ms: u64) -> bool {
+impl KillFilter<'_> {
+    fn matches(&self, client: &ClientInfo, now_ms: u64) -> bool {
         self.id.is_none_or(|id| id == client.id)
             && self.addr.is_none_or(|addr| addr == client.peer.to_string().as_bytes())
             && self.laddr.is_none_or(|addr| addr == client.local.to_string().as_bytes())
             && self.kind.is_none_or(|kind| kind.includes(client))
-            && self.user.is_none_or(|user| user == &client.account().name[..])
+            && self.user.is_none_or(|user| user == &client.login.account().name[..])
             && self.age_min_ms.is_none_or(|age| now_ms.saturating_sub(client.created_ms) >= age)
     }
 }
 
-fn kill(front: &mut Front, args: &[&[u8]]) -> Outcome {
+fn kill(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     let old_style = args.len() == 2;
-    let victims = match *args {
-        [_, addr] => Victims { addr: Some(addr), ..Victims::default() },
-        _ => victims(&args[1..], &front.conn.worker.shared.accounts.table())?,
+    let filter = match *args {
+        [_, addr] => KillFilter { addr: Some(addr), ..KillFilter::default() },
+        _ => parse_kill_filter(&args[1..], &ctx.worker.shared.users.table())?,
     };
-    let me = front.conn.info.id;
-    let now_ms = front.conn.worker.shared.now_ms();
+    let me = ctx.conn.info.id;
+    let now_ms = ctx.worker.shared.now_ms();
     let mut killed = 0;
-    for client in front.conn.worker.shared.clients.all() {
-        if !victims.include(&client, now_ms) || victims.spare_me && client.id == me {
+    for client in ctx.worker.shared.clients.all() {
+        if !filter.matches(&client, now_ms) || filter.skip_me && client.id == me {
             continue;
         }
         killed += 1;
         match client.id == me {
             // A client that kills itself is closed only after its reply is sent.
-            true => front.session.closing = true,
+            true => ctx.session.closing = true,
             false => client.kill(),
         }
     }
@@ -240,8 +240,8 @@ fn kill(front: &mut Front, args: &[&[u8]]) -> Outcome {
     }
 }
 
-fn victims<'a>(args: &[&'a [u8]], users: &Table) -> Result<Victims<'a>, Reply> {
-    let mut victims = Victims { spare_me: true, ..Victims::default() };
+fn parse_kill_filter<'a>(args: &[&'a [u8]], users: &UserTable) -> Result<KillFilter<'a>, Reply> {
+    let mut filter = KillFilter { skip_me: true, ..KillFilter::default() };
     let (pairs, rest) = args.as_chunks::<2>();
     for &[option, value] in pairs {
         match option {
@@ -249,78 +249,80 @@ fn victims<'a>(args: &[&'a [u8]], users: &Table) -> Result<Victims<'a>, Reply> {
                 let id =
                     resp::number::parse_i64(value).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0);
                 let id = id.ok_or_else(|| Reply::error("ERR client-id should be greater than 0"))?;
-                victims.id = Some(id);
+                filter.id = Some(id);
             }
-            o if is(o, "TYPE") => victims.kind = Some(parse_type(value)?),
-            o if is(o, "ADDR") => victims.addr = Some(value),
-            o if is(o, "LADDR") => victims.laddr = Some(value),
+            o if is(o, "TYPE") => filter.kind = Some(parse_type(value)?),
+            o if is(o, "ADDR") => filter.addr = Some(value),
+            o if is(o, "LADDR") => filter.laddr = Some(value),
             o if is(o, "MAXAGE") => {
                 let age = resp::number::parse_i64(value)
                     .ok_or_else(|| Reply::error("ERR maxage is not an integer or out of range"))?;
                 let age = u64::try_from(age).ok().filter(|age| *age > 0);
                 let age = age.ok_or_else(|| Reply::error("ERR maxage should be greater than 0"))?;
-                victims.age_min_ms = Some(age.saturating_mul(1000));
+                filter.age_min_ms = Some(age.saturating_mul(1000));
             }
-            o if is(o, "USER") && users.get(value).is_some() => victims.user = Some(value),
+            o if is(o, "USER") && users.get(value).is_some() => filter.user = Some(value),
             o if is(o, "USER") => {
                 let user = String::from_utf8_lossy(value);
                 return Err(Reply::error(format!("ERR No such user '{user}'")));
             }
-            o if is(o, "SKIPME") && is(value, "YES") => victims.spare_me = true,
-            o if is(o, "SKIPME") && is(value, "NO") => victims.spare_me = false,
+            o if is(o, "SKIPME") && is(value, "YES") => filter.skip_me = true,
+            o if is(o, "SKIPME") && is(value, "NO") => filter.skip_me = false,
             _ => return Err(syntax_error()),
         }
     }
-    if rest.is_empty() { Ok(victims) } else { Err(syntax_error()) }
+    if rest.is_empty() { Ok(filter) } else { Err(syntax_error()) }
 }
 
-fn pause(front: &Front, args: &[&[u8]]) -> Outcome {
+fn pause(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
     let what = match args[2..] {
-        [] => Paused::All,
-        [word] if is(word, "ALL") => Paused::All,
-        [word] if is(word, "WRITE") => Paused::Writes,
-        [_, _, ..] => return Err(surplus("client", args)),
+        [] => PauseMode::All,
+        [word] if is(word, "ALL") => PauseMode::All,
+        [word] if is(word, "WRITE") => PauseMode::Writes,
+        [_, _, ..] => return Err(too_many_args("client", args)),
         [_] => return Err(Reply::error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
-    let shared = &front.conn.worker.shared;
+    let shared = &ctx.worker.shared;
     let timeout = block_ms(args[1], shared.env.clock.now_ms())?;
     let now_ms = shared.now_ms();
-    shared.pause.begin(now_ms, now_ms.saturating_add(timeout), what);
+    shared.clients.pause.begin(now_ms, now_ms.saturating_add(timeout), what);
     Ok(Reply::OK)
 }
 
 /// Executes CLIENT UNBLOCK. Replies once the blocked client has its reply, or has turned out not to be
 /// blocked.
-pub fn unblock(front: &mut Front, args: &[&[u8]], call: Call) {
-    match to_unblock(front, args) {
+pub fn unblock(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    match parse_unblock(ctx, args) {
         Ok((Some(client), reason)) => {
-            let token = front.open(call);
-            front.conn.run_later(token, front.session.protocol, async move {
+            ctx.reply_async(call, async move {
                 // The wait has a timeout, because the blocking command's group may have no leader.
-                let _ = timeout(UNBLOCK_PATIENCE, client.until_tried()).await;
-                let is_unblocked = client.unblock(reason);
+                let _ = timeout(UNBLOCK_TIMEOUT, client.activity.attempt_ended()).await;
+                let is_unblocked = client.activity.unblock(reason);
                 if is_unblocked {
-                    let _ = timeout(UNBLOCK_PATIENCE, client.until_unblocked()).await;
+                    let _ = timeout(UNBLOCK_TIMEOUT, client.activity.until_unblocked()).await;
                 }
                 Reply::Int(is_unblocked.into())
             });
         }
-        Ok((None, _)) => front.reply(&Reply::Int(0)),
-        Err(refusal) => front.reply(&refusal),
+        Ok((None, _)) => ctx.reply(&Reply::Int(0)),
+        Err(refusal) => ctx.reply(&refusal),
     }
 }
 
 /// Parses CLIENT UNBLOCK. Returns the target client, if it exists, and whether it gets a timeout or an error.
-fn to_unblock(front: &Front, args: &[&[u8]]) -> Result<(Option<Arc<ClientInfo>>, Unblocked), Reply> {
+fn parse_unblock(
+    ctx: &ClientContext,
+    args: &[&[u8]],
+) -> Result<(Option<Arc<ClientInfo>>, UnblockReason), Reply> {
     let reason = match args[2..] {
-        [] => Unblocked::Timeout,
-        [word] if is(word, "TIMEOUT") => Unblocked::Timeout,
-        [word] if is(word, "ERROR") => Unblocked::Error,
-        [_, _, ..] => return Err(surplus("client", args)),
+        [] => UnblockReason::Timeout,
+        [word] if is(word, "TIMEOUT") => UnblockReason::Timeout,
+        [word] if is(word, "ERROR") => UnblockReason::Error,
+        [_, _, ..] => return Err(too_many_args("client", args)),
         [_] => return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let id = u64::try_from(integer(args[1])?).ok();
-    Ok((id.and_then(|id| front.conn.worker.shared.clients.get(id)), reason))
+    Ok((id.and_then(|id| ctx.worker.shared.clients.get(id)), reason))
 }
 
 #[cfg(test)]

@@ -8,39 +8,44 @@ use resp::{Protocol, Reply};
 
 use super::Outcome;
 use crate::{
-    authorization,
     backend_api::{Submit, Target},
-    clients::Side,
-    cluster::{Answer, Cluster, Question, Wish, parse_meta_raft, parse_migration},
-    command::Front,
-    connection::{Call, Connection},
+    clients::ListenerKind,
+    cluster::{Cluster, ClusterAnswer, SlotQuery, TopologyRequest, parse_meta_raft, parse_migration},
+    connection::{ClientContext, Connection},
     requests::{
-        internal::{Asker, ask, ask_all},
+        internal::{Caller, broadcast_merged, send_command},
         scope::Scope,
     },
-    worker::Worker,
+    worker::{Call, Worker},
 };
 
 /// Executes a read-only CLUSTER subcommand.
-pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
-    if front.session.side == Side::Plain {
-        return front.reply(&disabled());
+pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    if ctx.session.listener == ListenerKind::Plain {
+        return ctx.reply(&disabled());
     }
-    match front.conn.worker.cluster.answer(call.spec.id, args) {
-        Answer::Ready(reply) => front.reply(&reply),
-        later => {
-            let token = front.open(call);
-            let backend = front.conn.worker.backend.clone();
-            front.conn.run_later(token, front.session.protocol, resolve(later, backend, front.asker()));
+    match ctx.worker.cluster.answer(call.spec.id, args) {
+        ClusterAnswer::Ready(reply) => ctx.reply(&reply),
+        pending => {
+            let backend = ctx.worker.backend.clone();
+            ctx.reply_async(call, resolve(pending, backend, ctx.caller()));
         }
     }
 }
 
 /// Executes a read-only CLUSTER subcommand inside a transaction, after the transaction's key commands.
-pub async fn answered(worker: &Worker, side: Side, asker: Asker, id: Id, args: &[&[u8]]) -> Reply {
-    match side {
-        Side::Plain => disabled(),
-        Side::Cluster => resolve(worker.cluster.answer(id, args), worker.backend.clone(), asker).await,
+pub async fn run_in_transaction(
+    worker: &Worker,
+    listener: ListenerKind,
+    caller: Caller,
+    id: Id,
+    args: &[&[u8]],
+) -> Reply {
+    match listener {
+        ListenerKind::Plain => disabled(),
+        ListenerKind::Cluster => {
+            resolve(worker.cluster.answer(id, args), worker.backend.clone(), caller).await
+        }
     }
 }
 
@@ -49,26 +54,25 @@ fn disabled() -> Reply {
 }
 
 /// Executes CLUSTER HELP. As in Redis, it fails where cluster support is disabled (the plain listener).
-pub fn help(front: &Front, spec: &Spec) -> Outcome {
-    match front.session.side {
-        Side::Plain => Err(disabled()),
-        Side::Cluster => Ok(introspect::help(spec)),
+pub fn help(ctx: &ClientContext, spec: &Spec) -> Outcome {
+    match ctx.session.listener {
+        ListenerKind::Plain => Err(disabled()),
+        ListenerKind::Cluster => Ok(introspect::help(spec)),
     }
 }
 
 /// Executes a CLUSTER subcommand that changes the topology, such as MEET or ADDSLOTS.
-pub fn change(front: &mut Front, args: &[&[u8]], call: Call) {
-    let wish = match front.session.side {
-        Side::Cluster => Cluster::parse_change(call.spec.id, args),
-        Side::Plain => Err(disabled()),
+pub fn change(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let request = match ctx.session.listener {
+        ListenerKind::Cluster => Cluster::parse_change(call.spec.id, args),
+        ListenerKind::Plain => Err(disabled()),
     };
-    match wish {
-        Err(reply) => front.reply(&reply),
-        Ok(wish) => {
-            let changer = Changer::new(front);
-            let token = front.open(call);
-            front.conn.run_later(token, front.session.protocol, async move {
-                match changer.run(vec![(call.spec, wish)]).await {
+    match request {
+        Err(reply) => ctx.reply(&reply),
+        Ok(request) => {
+            let changer = TopologyChanger::new(ctx);
+            ctx.reply_async(call, async move {
+                match changer.run(vec![(call.spec, request)]).await {
                     Ok(replies) => replies.into_iter().next().unwrap_or(Reply::OK),
                     Err(reply) => reply,
                 }
@@ -78,38 +82,36 @@ pub fn change(front: &mut Front, args: &[&[u8]], call: Call) {
 }
 
 /// Executes CLUSTER MIGRATESLOTS, CLUSTER MIGRATION, and the subcommands that list or cancel migrations.
-pub fn migrate(front: &mut Front, args: &[&[u8]], call: Call) {
-    let wish = match front.session.side {
-        Side::Cluster => parse_migration(call.spec.id, args),
-        Side::Plain => Err(disabled()),
+pub fn migrate(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let request = match ctx.session.listener {
+        ListenerKind::Cluster => parse_migration(call.spec.id, args),
+        ListenerKind::Plain => Err(disabled()),
     };
-    let wish = match wish {
-        Ok(wish) => wish,
-        Err(reply) => return front.reply(&reply),
+    let request = match request {
+        Ok(request) => request,
+        Err(reply) => return ctx.reply(&reply),
     };
-    let conn = front.conn.clone();
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, async move {
-        if wish.is_change()
-            && let Err(refusal) = authorization::confirm(&conn, call.spec).await
+    let conn = ctx.conn.clone();
+    ctx.reply_async(call, async move {
+        if request.is_change()
+            && let Err(refusal) = conn.confirm_permission(call.spec).await
         {
             return refusal;
         }
-        conn.worker.cluster.migrate(wish, &conn.worker.shared.moves).await
+        conn.worker.cluster.migrate(request, &conn.worker.shared.migrations).await
     });
 }
 
 /// Executes CLUSTER METARAFT. It works on the plain listener too, because it does not concern slots.
-pub fn meta_raft(front: &mut Front, args: &[&[u8]], call: Call) {
+pub fn meta_raft(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let action = match parse_meta_raft(args.get(1..).unwrap_or_default()) {
         Ok(action) => action,
-        Err(reply) => return front.reply(&reply),
+        Err(reply) => return ctx.reply(&reply),
     };
-    let conn = front.conn.clone();
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, async move {
+    let conn = ctx.conn.clone();
+    ctx.reply_async(call, async move {
         if action.is_change()
-            && let Err(refusal) = authorization::confirm(&conn, call.spec).await
+            && let Err(refusal) = conn.confirm_permission(call.spec).await
         {
             return refusal;
         }
@@ -118,37 +120,38 @@ pub fn meta_raft(front: &mut Front, args: &[&[u8]], call: Call) {
 }
 
 /// Applies topology changes on behalf of one client.
-pub struct Changer {
+pub struct TopologyChanger {
     conn: Rc<Connection>,
-    asker: Asker,
+    caller: Caller,
 }
 
-impl Changer {
-    pub fn new(front: &Front) -> Self {
-        Self { conn: front.conn.clone(), asker: front.asker() }
+impl TopologyChanger {
+    pub fn new(ctx: &ClientContext) -> Self {
+        Self { conn: ctx.conn.clone(), caller: ctx.caller() }
     }
 
     /// Applies the requested topology changes in one step and returns one reply for each. Each change comes
     /// with its command, for the ACL check.
-    pub async fn run(self, wishes: Vec<(&'static Spec, Wish)>) -> Result<Vec<Reply>, Reply> {
+    pub async fn run(self, requests: Vec<(&'static Spec, TopologyRequest)>) -> Result<Vec<Reply>, Reply> {
         let Worker { cluster, backend, .. } = &*self.conn.worker;
-        for (spec, _) in &wishes {
-            authorization::confirm(&self.conn, spec).await?;
+        for (spec, _) in &requests {
+            self.conn.confirm_permission(spec).await?;
         }
         // Switch to the newest topology, which decides whose keys the emptiness check counts.
         backend.catch_up();
         let mut changes = Vec::new();
         // One item for each request: its reply if meta is not needed, or `None` for the next reply from meta.
         let mut settled = Vec::new();
-        for (_, wish) in wishes {
-            let change = match wish {
-                Wish::Change(change) => Ok(change),
-                Wish::Meet { host, port } => cluster.meeting(&host, port).await,
-                Wish::IfEmpty(change, otherwise) => match is_empty(&**backend, self.asker).await? {
+        for (_, request) in requests {
+            let change = match request {
+                TopologyRequest::Change(change) => Ok(change),
+                TopologyRequest::Meet { host, port } => cluster.meeting(&host, port).await,
+                TopologyRequest::IfEmpty(change, otherwise) => match is_empty(&**backend, self.caller).await?
+                {
                     true => Ok(change),
                     false => Err(Reply::error(otherwise)),
                 },
-                Wish::Nothing => Err(Reply::OK),
+                TopologyRequest::Nothing => Err(Reply::OK),
             };
             match change {
                 Ok(change) => {
@@ -166,7 +169,7 @@ impl Changer {
 }
 
 /// Returns true if the slots announced for this proxy contain no key in any database.
-async fn is_empty(backend: &dyn Submit, asker: Asker) -> Result<bool, Reply> {
+async fn is_empty(backend: &dyn Submit, caller: Caller) -> Result<bool, Reply> {
     let mut empty = Arc::default();
     loop {
         let slots = backend.announced_here(true);
@@ -174,9 +177,9 @@ async fn is_empty(backend: &dyn Submit, asker: Asker) -> Result<bool, Reply> {
             return Ok(true);
         }
         for db in 0..commands::DATABASES {
-            let asker = Asker { db, protocol: Protocol::Resp2, ..asker };
+            let caller = Caller { db, protocol: Protocol::Resp2, ..caller };
             let scope = Scope::of(slots.clone());
-            let sum = ask_all(backend, asker, &scope, Id::Dbsize.spec(), &[], Merge::Sum).await;
+            let sum = broadcast_merged(backend, caller, &scope, Id::Dbsize.spec(), &[], Merge::Sum).await;
             if sum? != b":0\r\n".as_slice() {
                 return Ok(false);
             }
@@ -187,26 +190,26 @@ async fn is_empty(backend: &dyn Submit, asker: Asker) -> Result<bool, Reply> {
     }
 }
 
-async fn resolve(mut answer: Answer, backend: Rc<dyn Submit>, asker: Asker) -> Reply {
+async fn resolve(mut answer: ClusterAnswer, backend: Rc<dyn Submit>, caller: Caller) -> Reply {
     loop {
         answer = match answer {
-            Answer::Ready(reply) => return reply,
-            Answer::Wait(later) => later.await,
-            Answer::Ask(question) => return put(question, &*backend, asker).await,
+            ClusterAnswer::Ready(reply) => return reply,
+            ClusterAnswer::Wait(pending) => pending.await,
+            ClusterAnswer::Forward(query) => return query_slot(query, &*backend, caller).await,
         };
     }
 }
 
-async fn put(question: Question, backend: &dyn Submit, asker: Asker) -> Reply {
-    let answer = match question {
-        Question::CountKeysInSlot { slot } => {
+async fn query_slot(query: SlotQuery, backend: &dyn Submit, caller: Caller) -> Reply {
+    let answer = match query {
+        SlotQuery::CountKeysInSlot { slot } => {
             let number = slot.number().to_string();
-            ask(backend, asker, Target::Slot(slot), Id::CountKeysInSlot, &[number.as_bytes()]).await
+            send_command(backend, caller, Target::Slot(slot), Id::CountKeysInSlot, &[number.as_bytes()]).await
         }
-        Question::GetKeysInSlot { slot, count } => {
+        SlotQuery::GetKeysInSlot { slot, count } => {
             let (number, count) = (slot.number().to_string(), count.to_string());
             let args = [number.as_bytes(), count.as_bytes()];
-            ask(backend, asker, Target::Slot(slot), Id::GetKeysInSlot, &args).await
+            send_command(backend, caller, Target::Slot(slot), Id::GetKeysInSlot, &args).await
         }
     };
     answer.map_or_else(Reply::from, Reply::Raw)
@@ -223,12 +226,12 @@ mod tests {
 
     /// A fake backend that owns half of the slots, which are empty. If `inherits` is set, the next topology
     /// also gives it the other half, which has keys.
-    struct Heir {
+    struct Takeover {
         inherits: bool,
         slots: RefCell<Arc<SlotSet>>,
     }
 
-    impl Submit for Heir {
+    impl Submit for Takeover {
         fn submit(&self, command: Outgoing<'_>, sink: Sink) {
             assert!(command.announced, "other nodes' keys do not count");
             let keys = if command.target == Target::Group(GroupId(1)) { ":0\r\n" } else { ":5\r\n" };
@@ -256,11 +259,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_takes_the_place_of_another_meanwhile_is_not_empty() {
-        let side = Side::Cluster;
-        let asker = Asker { origin: 1, protocol: Protocol::Resp2, db: 0, flags: 0, writer: 0, side };
+        let listener = ListenerKind::Cluster;
+        let caller = Caller { origin: 1, protocol: Protocol::Resp2, db: 0, flags: 0, writer: 0, listener };
         for inherits in [false, true] {
-            let heir = Heir { inherits, slots: RefCell::new(Arc::new(SlotSet::share(0, 2))) };
-            assert_eq!(is_empty(&heir, asker).await, Ok(!inherits));
+            let backend = Takeover { inherits, slots: RefCell::new(Arc::new(SlotSet::share(0, 2))) };
+            assert_eq!(is_empty(&backend, caller).await, Ok(!inherits));
         }
     }
 }

@@ -9,13 +9,12 @@ use topology::Classes;
 
 use super::Outcome;
 use crate::{
-    authorization,
-    clients::Side,
-    command::Front,
-    connection::{Call, Connection},
+    authorization::{UserEdit, UserEditor},
+    clients::ListenerKind,
+    connection::{ClientContext, Connection},
     settings::{SetError, Settings},
-    users::{Edit, Editor, Table},
-    worker::Shared,
+    users::UserTable,
+    worker::{Call, Shared},
 };
 
 const PASSWORD: &str = "requirepass";
@@ -23,11 +22,11 @@ const PASSWORD: &str = "requirepass";
 /// The name of the only cluster-wide parameter besides `requirepass`.
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 
-pub fn get(front: &Front, args: &[&[u8]]) -> Reply {
+pub fn get(ctx: &ClientContext, args: &[&[u8]]) -> Reply {
     let patterns = &args[1..];
-    let found = front.conn.worker.shared.settings.get(|name| shown_name(patterns, name).is_some());
+    let found = ctx.worker.shared.settings.get(|name| shown_name(patterns, name).is_some());
     let pairs = found.into_iter().filter_map(|(name, value)| {
-        let value = seen_by(front, name).unwrap_or(value);
+        let value = dynamic_value(ctx, name).unwrap_or(value);
         Some((Reply::Bulk(shown_name(patterns, name)?), Reply::Bulk(value)))
     });
     Reply::Map(pairs.collect())
@@ -47,35 +46,37 @@ fn shown_name(patterns: &[&[u8]], name: &'static str) -> Option<Bytes> {
 
 /// Returns the value of a parameter that comes from the cluster state or the listener instead of the settings
 /// table.
-fn seen_by(front: &Front, name: &str) -> Option<Bytes> {
+fn dynamic_value(ctx: &ClientContext, name: &str) -> Option<Bytes> {
     match name {
-        NOTIFICATIONS => Some(front.conn.worker.cluster.notifications().to_string().into()),
-        _ => of_listener(front, name),
+        NOTIFICATIONS => Some(ctx.worker.cluster.notifications().to_string().into()),
+        _ => listener_value(ctx, name),
     }
 }
 
 /// Returns the value of a parameter that the client's listener or the startup configuration fixes.
-fn of_listener(front: &Front, name: &str) -> Option<Bytes> {
+fn listener_value(ctx: &ClientContext, name: &str) -> Option<Bytes> {
     match name {
-        "cluster-enabled" if front.session.side == Side::Cluster => Some(Bytes::from_static(b"yes")),
-        "databases" if front.session.side == Side::Cluster => Some(Bytes::from_static(b"1")),
-        "aclfile" => front.conn.worker.shared.acl_file.clone().map(Bytes::from),
-        "port" => Some(front.conn.info.local.port().to_string().into()),
+        "cluster-enabled" if ctx.session.listener == ListenerKind::Cluster => {
+            Some(Bytes::from_static(b"yes"))
+        }
+        "databases" if ctx.session.listener == ListenerKind::Cluster => Some(Bytes::from_static(b"1")),
+        "aclfile" => ctx.worker.shared.settings.acl_file.clone().map(Bytes::from),
+        "port" => Some(ctx.conn.info.local.port().to_string().into()),
         _ => None,
     }
 }
 
 /// The effects of one CONFIG SET: local settings already changed, and cluster-wide values still to change.
 #[derive(Default)]
-struct Changed {
+struct ConfigChange {
     /// The local settings that were changed, each with its previous value for a rollback.
-    here: Vec<(String, Bytes)>,
+    local: Vec<(String, Bytes)>,
     notifications: Option<Classes>,
     /// The new password of the default user (`requirepass`).
     password: Option<Bytes>,
 }
 
-impl Changed {
+impl ConfigChange {
     fn set(&mut self, settings: &Settings, name: &str, value: &[u8]) -> Result<(), SetError> {
         if name == NOTIFICATIONS {
             let classes = Classes::parse(value).map_err(|error| SetError::Refused(error.to_string()))?;
@@ -86,36 +87,36 @@ impl Changed {
             self.password = Some(Bytes::copy_from_slice(value));
             return Ok(());
         }
-        self.here.push((name.to_owned(), settings.set(name, value)?));
+        self.local.push((name.to_owned(), settings.set(name, value)?));
         Ok(())
     }
 
     /// Returns true if the CONFIG SET includes a cluster-wide parameter.
-    fn is_shared(&self) -> bool {
+    fn is_cluster_wide(&self) -> bool {
         self.notifications.is_some() || self.password.is_some()
     }
 
     /// Applies the cluster-wide parameters through meta.
-    async fn spread(&self, conn: &Connection, spec: &'static Spec) -> Result<(), Reply> {
+    async fn apply_cluster_wide(&self, conn: &Connection, spec: &'static Spec) -> Result<(), Reply> {
         let cluster = &conn.worker.cluster;
         if let Some(classes) = self.notifications {
-            authorization::confirm(conn, spec).await?;
+            conn.confirm_permission(spec).await?;
             cluster.set_notifications(classes).await?;
         }
         let Some(password) = &self.password else { return Ok(()) };
         let author = Some((conn.info.clone(), spec));
-        let editor = Editor::new(conn.worker.shared.clone(), cluster.clone(), author);
-        let require = |table: &Table| {
+        let editor = UserEditor::new(conn.worker.shared.clone(), cluster.clone(), author);
+        let require = |table: &UserTable| {
             let mut user = table.default().user.clone();
             user.require(password);
             let users = [(table.default().name.clone(), Some(user))].into();
-            Ok((Some(Edit { users, anew: false }), ()))
+            Ok((Some(UserEdit { users, replace_all: false }), ()))
         };
         editor.change(require).await
     }
 
     fn undo(&self, settings: &Settings) {
-        for (name, old) in self.here.iter().rev() {
+        for (name, old) in self.local.iter().rev() {
             // Restoring the previous value cannot fail, because it was valid before.
             let _ = settings.set(name, old);
         }
@@ -123,18 +124,17 @@ impl Changed {
 }
 
 /// Executes CONFIG SET atomically: either all parameters are set, or none.
-pub fn set(front: &mut Front, args: &[&[u8]], call: Call) {
-    let changed = match change(front, args) {
+pub fn set(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let changed = match change(ctx, args) {
         Ok(changed) => changed,
-        Err(refusal) => return front.reply(&refusal),
+        Err(refusal) => return ctx.reply(&refusal),
     };
-    if !changed.is_shared() {
-        return front.reply(&Reply::OK);
+    if !changed.is_cluster_wide() {
+        return ctx.reply(&Reply::OK);
     }
-    let conn = front.conn.clone();
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, async move {
-        match changed.spread(&conn, call.spec).await {
+    let conn = ctx.conn.clone();
+    ctx.reply_async(call, async move {
+        match changed.apply_cluster_wide(&conn, call.spec).await {
             Ok(()) => Reply::OK,
             Err(error) => {
                 changed.undo(&conn.worker.shared.settings);
@@ -145,18 +145,18 @@ pub fn set(front: &mut Front, args: &[&[u8]], call: Call) {
 }
 
 /// Executes CONFIG SET inside a transaction, where cluster-wide parameters are refused.
-pub fn set_here(front: &Front, args: &[&[u8]]) -> Outcome {
-    let changed = change(front, args)?;
-    if changed.is_shared() {
-        changed.undo(&front.conn.worker.shared.settings);
+pub fn set_in_transaction(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
+    let changed = change(ctx, args)?;
+    if changed.is_cluster_wide() {
+        changed.undo(&ctx.worker.shared.settings);
         let name = if changed.password.is_some() { PASSWORD } else { NOTIFICATIONS };
         return Err(refusal(name, SetError::Refused("not possible inside MULTI".to_owned())));
     }
     Ok(Reply::OK)
 }
 
-fn change(front: &Front, args: &[&[u8]]) -> Result<Changed, Reply> {
-    let shared = &front.conn.worker.shared;
+fn change(ctx: &ClientContext, args: &[&[u8]]) -> Result<ConfigChange, Reply> {
+    let shared = &ctx.worker.shared;
     let (pairs, rest) = args[1..].as_chunks::<2>();
     if !rest.is_empty() {
         return Err(super::syntax_error());
@@ -164,9 +164,9 @@ fn change(front: &Front, args: &[&[u8]]) -> Result<Changed, Reply> {
     let names: Vec<String> =
         pairs.iter().map(|[name, _]| String::from_utf8_lossy(name).to_ascii_lowercase()).collect();
     check(&shared.settings, &names)?;
-    let mut changed = Changed::default();
+    let mut changed = ConfigChange::default();
     for (name, [_, value]) in names.iter().zip(pairs) {
-        if of_listener(front, name).is_some_and(|fixed| fixed == *value) {
+        if listener_value(ctx, name).is_some_and(|fixed| fixed == *value) {
             continue;
         }
         if let Err(error) = changed.set(&shared.settings, name, value) {
@@ -174,9 +174,9 @@ fn change(front: &Front, args: &[&[u8]]) -> Result<Changed, Reply> {
             return Err(refusal(name, error));
         }
     }
-    shared.tracking.trim(shared);
+    shared.tracking.trim();
     // Wake idle and waiting clients, because a changed limit or timeout may affect them.
-    shared.wake_all();
+    shared.clients.wake_all();
     Ok(changed)
 }
 
@@ -185,7 +185,7 @@ fn change(front: &Front, args: &[&[u8]]) -> Result<Changed, Reply> {
 /// failed.
 fn check(settings: &Settings, names: &[String]) -> Result<(), Reply> {
     for (at, name) in names.iter().enumerate() {
-        if name != NOTIFICATIONS && !settings.knows(name) {
+        if name != NOTIFICATIONS && !settings.has_parameter(name) {
             return Err(refusal(name, SetError::Unknown));
         }
         if names[..at].contains(name) {
@@ -211,23 +211,22 @@ fn refusal(name: &str, error: SetError) -> Reply {
     }
 }
 
-pub fn rewrite(front: &mut Front, call: Call) {
-    let shared = front.conn.worker.shared.clone();
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, rewritten(shared));
+pub fn rewrite(ctx: &mut ClientContext, call: Call) {
+    let shared = ctx.worker.shared.clone();
+    ctx.reply_async(call, rewrite_file(shared));
 }
 
 /// Executes CONFIG REWRITE on a blocking thread. Without a settings file it fails only if an effective
 /// setting would be lost, because tools such as `redis-cli --cluster set-timeout` set parameters that have no
 /// effect here and then rewrite.
-pub async fn rewritten(shared: Arc<Shared>) -> Reply {
-    if shared.settings_file.is_none() {
+pub async fn rewrite_file(shared: Arc<Shared>) -> Reply {
+    if shared.settings.file.is_none() {
         return match shared.settings.has_effective_changes() {
             true => Reply::error("ERR The server is running without a config file"),
             false => Reply::OK,
         };
     }
-    let write = move || shared.settings_file.as_ref().map_or(Ok(()), |file| file.rewrite(&shared.settings));
+    let write = move || shared.settings.file.as_ref().map_or(Ok(()), |file| file.rewrite(&shared.settings));
     match tokio::task::spawn_blocking(write).await.map_err(std::io::Error::from).flatten() {
         Ok(()) => Reply::OK,
         Err(error) => {
@@ -258,7 +257,7 @@ mod tests {
             [("cluster-node-timeout", "4000", Reply::OK), ("save", "", Reply::OK), ("timeout", "7", refused)]
         {
             shared.settings.set(name, value.as_bytes()).unwrap();
-            assert_eq!(rewritten(shared.clone()).await, answer, "{name}");
+            assert_eq!(rewrite_file(shared.clone()).await, answer, "{name}");
         }
     }
 

@@ -13,12 +13,12 @@ use resp::{Protocol, Reply, number::parse_i64};
 use super::{Outcome, client, is, syntax_error};
 use crate::{
     authorization,
-    clients::{Names, Side},
+    clients::ListenerKind,
     cluster::Role,
-    command::Front,
-    connection::{Call, Rest, Session},
+    connection::{ClientContext, ClientSession},
+    requests::args::{borrow_args, copy_args},
     users::{Context, Reason},
-    worker::Worker,
+    worker::{Call, Worker},
 };
 
 /// The Redis version that the proxy emulates and reports to clients.
@@ -26,62 +26,56 @@ pub const REDIS_VERSION: &str = "7.2.6";
 
 /// Executes AUTH or HELLO. Before it checks credentials, it waits for a lease of meta so that the users are
 /// up to date.
-pub fn log_in(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Call) {
+pub fn log_in(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], call: Call) {
     let asks = command == ProxyCommand::Auth || args.iter().any(|word| is(word, "AUTH"));
-    let answer = move |front: &mut Front, args: &[&[u8]]| match command {
-        ProxyCommand::Auth => auth(front, args),
-        _ => hello(front, args),
+    let answer = move |ctx: &mut ClientContext, args: &[&[u8]]| match command {
+        ProxyCommand::Auth => auth(ctx, args),
+        _ => hello(ctx, args),
     };
-    let Worker { cluster, shared, .. } = &*front.conn.worker;
-    if !asks || cluster.is_sure() && shared.accounts.are_known() {
-        let reply = answer(front, args).unwrap_or_else(|error| error);
-        return front.reply(&reply);
+    let Worker { cluster, shared, .. } = &*ctx.worker;
+    if !asks || cluster.is_leased() && shared.users.are_known() {
+        let reply = answer(ctx, args).unwrap_or_else(|error| error);
+        return ctx.reply(&reply);
     }
     let cluster = cluster.clone();
-    let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-    let token = front.open(call);
-    front.conn.run_then(token, async move {
-        // If meta is unreachable, authenticate against the last known users.
-        let _ = cluster.sure().await;
-        let rest: Rest = Box::new(move |front| {
-            let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
-            answer(front, &args).unwrap_or_else(|error| error)
-        });
-        rest
+    let args = copy_args(args);
+    // If meta is unreachable, authenticate against the last known users.
+    ctx.reply_after(call, async move { cluster.await_lease().await }, move |ctx, _| {
+        answer(ctx, &borrow_args(&args)).unwrap_or_else(|error| error)
     });
 }
 
 /// Executes AUTH against this proxy's current user table.
-pub fn auth(front: &mut Front, args: &[&[u8]]) -> Outcome {
+pub fn auth(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     let (user, password) = match *args {
         [password] => (DEFAULT, password),
         [user, password] => (user, password),
         _ => return Err(syntax_error()),
     };
-    let accounts = &front.conn.worker.shared.accounts;
-    if args.len() == 1 && accounts.are_known() && accounts.are_open() {
+    let users = &ctx.worker.shared.users;
+    if args.len() == 1 && users.are_known() && users.are_open() {
         return Err(Reply::error(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure \
              your configuration is correct?",
         ));
     }
-    authenticate(front, user, password, b"AUTH")?;
+    authenticate(ctx, user, password, b"AUTH")?;
     Ok(Reply::OK)
 }
 
 /// Logs the client in as `user`; `command` (AUTH or HELLO) is recorded in the ACL log on failure.
-fn authenticate(front: &mut Front, user: &[u8], password: &[u8], command: &[u8]) -> Result<(), Reply> {
-    let shared = &front.conn.worker.shared;
-    if !shared.accounts.are_known() {
+fn authenticate(ctx: &mut ClientContext, user: &[u8], password: &[u8], command: &[u8]) -> Result<(), Reply> {
+    let shared = &ctx.worker.shared;
+    if !shared.users.are_known() {
         // Meta has not sent the users yet, and the configured password may be outdated. Clients retry after
         // LOADING.
         return Err(Reply::error("LOADING Miraft is loading the dataset in memory"));
     }
-    let info = &front.conn.info;
-    // Check for a stale user table before the login, in the same order as `Worker::let_in`.
-    let is_doubtful = front.conn.worker.cluster.is_cut_off();
-    if !front.session.access.log_in(&shared.accounts, user, password) {
-        authorization::note(
+    let info = &ctx.conn.info;
+    // Check for a stale user table before the login, in the same order as `Worker::initial_access`.
+    let is_unverified = ctx.worker.cluster.is_cut_off();
+    if !ctx.session.access.log_in(&shared.users, user, password) {
+        authorization::log_denial(
             shared,
             info,
             Reason::Auth,
@@ -91,13 +85,13 @@ fn authenticate(front: &mut Front, user: &[u8], password: &[u8], command: &[u8])
         );
         return Err(Reply::error("WRONGPASS invalid username-password pair or user is disabled."));
     }
-    info.set_account(front.session.access.account().clone());
-    info.set_doubtful(is_doubtful);
+    info.login.set_account(ctx.session.access.account().clone());
+    info.login.set_unverified(is_unverified);
     Ok(())
 }
 
-pub fn hello(front: &mut Front, args: &[&[u8]]) -> Outcome {
-    let mut protocol = front.session.protocol;
+pub fn hello(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    let mut protocol = ctx.session.protocol;
     if let Some(version) = args.first() {
         protocol = match parse_i64(version) {
             Some(2) => Protocol::Resp2,
@@ -108,9 +102,9 @@ pub fn hello(front: &mut Front, args: &[&[u8]]) -> Outcome {
     }
     let options = hello_options(args.get(1..).unwrap_or_default())?;
     if let Some((user, password)) = options.credentials {
-        authenticate(front, user, password, b"HELLO")?;
+        authenticate(ctx, user, password, b"HELLO")?;
     }
-    if front.session.access.needs_login() {
+    if ctx.session.access.needs_login() {
         return Err(Reply::error(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
              <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
@@ -118,11 +112,11 @@ pub fn hello(front: &mut Front, args: &[&[u8]]) -> Outcome {
         ));
     }
     if let Some(name) = options.name {
-        front.conn.info.names.lock().name = Bytes::copy_from_slice(name);
+        ctx.conn.info.names.lock().name = Bytes::copy_from_slice(name);
     }
-    front.session.protocol = protocol;
-    front.conn.info.resp3.store(protocol == Protocol::Resp3, Relaxed);
-    Ok(greeting(front))
+    ctx.session.protocol = protocol;
+    ctx.conn.info.resp3.store(protocol == Protocol::Resp3, Relaxed);
+    Ok(greeting(ctx))
 }
 
 #[derive(Default)]
@@ -153,19 +147,19 @@ fn hello_options<'a>(mut args: &[&'a [u8]]) -> Result<HelloOptions<'a>, Reply> {
     }
 }
 
-fn greeting(front: &Front) -> Reply {
+fn greeting(ctx: &ClientContext) -> Reply {
     let text = |t: &str| Reply::bulk(t);
-    let mode = match front.session.side {
-        Side::Cluster => "cluster",
-        Side::Plain => "standalone",
+    let mode = match ctx.session.listener {
+        ListenerKind::Cluster => "cluster",
+        ListenerKind::Plain => "standalone",
     };
-    let is_master = front.session.side == Side::Plain || front.conn.worker.cluster.is_master();
-    let proto = if front.session.protocol == Protocol::Resp3 { 3 } else { 2 };
+    let is_master = ctx.session.listener == ListenerKind::Plain || ctx.worker.cluster.is_master();
+    let proto = if ctx.session.protocol == Protocol::Resp3 { 3 } else { 2 };
     Reply::Map(vec![
         (text("server"), text("redis")),
         (text("version"), text(REDIS_VERSION)),
         (text("proto"), Reply::Int(proto)),
-        (text("id"), Reply::Int(front.conn.info.id as i64)),
+        (text("id"), Reply::Int(ctx.conn.info.id as i64)),
         (text("mode"), text(mode)),
         (text("role"), text(if is_master { "master" } else { "replica" })),
         (text("modules"), Reply::Array(Vec::new())),
@@ -173,8 +167,8 @@ fn greeting(front: &Front) -> Reply {
 }
 
 /// Returns the replication role that this proxy shows to the client.
-pub fn role(front: &Front) -> Role {
-    front.conn.worker.cluster.role(front.session.side)
+pub fn role(ctx: &ClientContext) -> Role {
+    ctx.worker.cluster.role(ctx.session.listener)
 }
 
 pub fn ping(args: &[&[u8]]) -> Outcome {
@@ -185,59 +179,52 @@ pub fn ping(args: &[&[u8]]) -> Outcome {
     }
 }
 
-pub fn quit(front: &mut Front) {
-    front.refuse(&Reply::OK);
+pub fn quit(ctx: &mut ClientContext) {
+    ctx.reply_and_close(&Reply::OK);
 }
 
 /// Executes RESET: restores the state of a new connection, except for the library name and version.
-pub fn reset(front: &mut Front) -> Outcome {
-    if let Some(monitor) = front.session.monitor.take() {
-        front.conn.worker.shared.monitors.leave(&monitor);
-    }
+pub fn reset(ctx: &mut ClientContext) -> Outcome {
+    ctx.stop_monitoring();
     // Clear RESP3 and the subscriptions first, so that the client stops being a valid REDIRECT target for
     // invalidations.
-    front.conn.info.resp3.store(false, Relaxed);
-    super::leave_tracking(front);
-    super::leave_pubsub(front);
-    front.conn.info.queued.store(-1, Relaxed);
-    front.conn.info.watched.store(0, Relaxed);
-    let access = front.conn.worker.let_in(&front.conn.info);
-    front.session = Session::new(front.session.side, access);
-    let info = &front.conn.info;
-    let mut names = info.names.lock();
-    *names = Names { name: Bytes::new(), ..names.clone() };
-    drop(names);
-    for flag in [&info.monitor, &info.no_evict, &info.no_touch, &info.readonly] {
-        flag.store(false, Relaxed);
-    }
+    ctx.conn.info.resp3.store(false, Relaxed);
+    ctx.stop_tracking();
+    ctx.unsubscribe_all();
+    ctx.conn.info.queued.store(-1, Relaxed);
+    let access = ctx.worker.initial_access(&ctx.conn.info);
+    ctx.session = ClientSession::new(ctx.session.listener, access);
+    let info = &ctx.conn.info;
+    info.names.lock().name = Bytes::new();
+    info.flags.reset();
     info.db.store(0, Relaxed);
     Ok(Reply::Simple("RESET"))
 }
 
 /// Parses the database number of SELECT. The cluster listener allows only database 0.
-pub fn database(side: Side, index: &[u8]) -> Result<u8, Reply> {
-    if side == Side::Cluster && int32(index)? != 0 {
+pub fn database(listener: ListenerKind, index: &[u8]) -> Result<u8, Reply> {
+    if listener == ListenerKind::Cluster && int32(index)? != 0 {
         return Err(CommandError::NotInCluster("select").into());
     }
     Ok(args::database(index)?)
 }
 
-pub fn select(front: &mut Front, args: &[&[u8]]) -> Outcome {
-    let db = database(front.session.side, args[0])?;
-    front.session.db = db;
-    front.conn.info.db.store(usize::from(db), Relaxed);
+pub fn select(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    let db = database(ctx.session.listener, args[0])?;
+    ctx.session.db = db;
+    ctx.conn.info.db.store(usize::from(db), Relaxed);
     Ok(Reply::OK)
 }
 
 /// Executes ASKING, READONLY or READWRITE. Every proxy serves every slot from the group's leader, so they
 /// only change the flags in CLIENT LIST.
-pub fn cluster_mode(front: &mut Front, command: ProxyCommand) -> Outcome {
-    if front.session.side == Side::Plain {
+pub fn cluster_mode(ctx: &mut ClientContext, command: ProxyCommand) -> Outcome {
+    if ctx.session.listener == ListenerKind::Plain {
         return Err(Reply::error("ERR This instance has cluster support disabled"));
     }
     match command {
-        ProxyCommand::ReadOnly => front.conn.info.readonly.store(true, Relaxed),
-        ProxyCommand::ReadWrite => front.conn.info.readonly.store(false, Relaxed),
+        ProxyCommand::ReadOnly => ctx.conn.info.flags.readonly.store(true, Relaxed),
+        ProxyCommand::ReadWrite => ctx.conn.info.flags.readonly.store(false, Relaxed),
         _ => {}
     }
     Ok(Reply::OK)

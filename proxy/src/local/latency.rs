@@ -5,25 +5,25 @@ use resp::Reply;
 
 use super::{Outcome, syntax_error};
 use crate::{
-    command::Front,
+    connection::ClientContext,
     settings::Number,
     stats::{
-        Durations, durations,
+        Durations,
         latency::{Sample, Series},
     },
     worker::Shared,
 };
 
-pub fn run(front: &Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
+pub fn run(ctx: &ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
     use ProxyCommand as P;
-    let shared = &front.conn.worker.shared;
+    let shared = &ctx.worker.shared;
     match command {
         P::LatencyDoctor => Ok(Reply::Verbatim(*b"txt", doctor(shared).into())),
         P::LatencyGraph => graph(shared, args[1]),
         P::LatencyHistogram => Ok(histogram(shared, &args[1..])),
         P::LatencyHistory => Ok(history(shared, args[1])),
         P::LatencyLatest => Ok(latest(shared)),
-        P::LatencyReset => Ok(Reply::Int(shared.latency.lock().reset(&args[1..]) as i64)),
+        P::LatencyReset => Ok(Reply::Int(shared.stats.latency.lock().reset(&args[1..]) as i64)),
         _ => Err(syntax_error()),
     }
 }
@@ -33,13 +33,13 @@ fn numbers<const N: usize>(numbers: [u64; N]) -> impl Iterator<Item = Reply> {
 }
 
 fn history(shared: &Shared, event: &[u8]) -> Reply {
-    let latency = shared.latency.lock();
+    let latency = shared.stats.latency.lock();
     let pair = |sample: Sample| Reply::Array(numbers([sample.time_s, sample.latency_ms]).collect());
     Reply::Array(latency.series(event).into_iter().flat_map(Series::samples).map(pair).collect())
 }
 
 fn latest(shared: &Shared) -> Reply {
-    let latency = shared.latency.lock();
+    let latency = shared.stats.latency.lock();
     let row = |(event, series): (&str, &Series)| {
         let Sample { time_s, latency_ms } = series.latest();
         let figures = numbers([time_s, latency_ms, series.worst_ms]);
@@ -56,13 +56,15 @@ fn histogram(shared: &Shared, names: &[&[u8]]) -> Reply {
             && (names.is_empty() || names.iter().any(|n| is(n, spec.full_name) || is(n, spec.container())))
     };
     let known = table::all().filter(|spec| is_wanted(spec));
-    let described = known.filter_map(|spec| Some((spec, durations(&shared.stats, spec)?)));
+    let described = known.filter_map(|spec| Some((spec, shared.stats.durations(spec)?)));
     Reply::Map(
-        described.map(|(spec, durations)| (Reply::bulk(spec.full_name), described_by(&durations))).collect(),
+        described
+            .map(|(spec, durations)| (Reply::bulk(spec.full_name), describe_histogram(&durations)))
+            .collect(),
     )
 }
 
-fn described_by(durations: &Durations) -> Reply {
+fn describe_histogram(durations: &Durations) -> Reply {
     let steps = durations.doubling().into_iter();
     let steps = steps.map(|(limit, count)| (Reply::Int(limit as i64), Reply::Int(count as i64))).collect();
     Reply::Map(vec![
@@ -72,18 +74,18 @@ fn described_by(durations: &Durations) -> Reply {
 }
 
 fn graph(shared: &Shared, event: &[u8]) -> Outcome {
-    let latency = shared.latency.lock();
+    let latency = shared.stats.latency.lock();
     let now_s = shared.env.clock.now_ms() / 1000;
     let found = latency.all().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(event));
     let (event, series) = found.ok_or_else(|| {
         let event = String::from_utf8_lossy(event);
         Reply::error(format!("ERR No samples available for event '{event}'"))
     })?;
-    Ok(Reply::Verbatim(*b"txt", drawn(event, series, now_s).into()))
+    Ok(Reply::Verbatim(*b"txt", draw_graph(event, series, now_s).into()))
 }
 
 /// Draws the ASCII chart of LATENCY GRAPH: one column for each sample, with the sample's age below it.
-fn drawn(event: &str, series: &Series, now_s: u64) -> String {
+fn draw_graph(event: &str, series: &Series, now_s: u64) -> String {
     const ROWS: u64 = 4;
     const WIDTH: usize = 80;
     let samples: Vec<Sample> = series.samples().collect();
@@ -131,8 +133,8 @@ fn doctor(shared: &Shared) -> String {
                 <milliseconds>\" begins to remember commands that take longer.\n"
             .to_owned();
     }
-    let latency = shared.latency.lock();
-    let events: String = latency.all().map(|(event, series)| diagnosed(event, series)).collect();
+    let latency = shared.stats.latency.lock();
+    let events: String = latency.all().map(|(event, series)| diagnose(event, series)).collect();
     if events.is_empty() {
         return format!("Dave, no command took {threshold_ms} ms or longer since the last LATENCY RESET.\n");
     }
@@ -143,7 +145,7 @@ fn doctor(shared: &Shared) -> String {
     text
 }
 
-fn diagnosed(event: &str, series: &Series) -> String {
+fn diagnose(event: &str, series: &Series) -> String {
     let samples: Vec<Sample> = series.samples().collect();
     let count = samples.len().max(1) as u64;
     let mean = samples.iter().map(|s| s.latency_ms).sum::<u64>() / count;
@@ -169,7 +171,7 @@ mod tests {
         for (time_s, latency_ms) in [(10, 300), (3000, 500), (3595, 400)] {
             latency.push("command", Sample { time_s, latency_ms });
         }
-        let text = drawn("command", latency.series(b"command").unwrap(), 3600);
+        let text = draw_graph("command", latency.series(b"command").unwrap(), 3600);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "command - high 500 ms, low 300 ms (all time high 500 ms)");
         assert_eq!(lines[2..6], [" # ", " | ", " |#", "#||"]);
@@ -180,6 +182,6 @@ mod tests {
     fn one_sample_is_drawn_too() {
         let mut latency = Latency::default();
         latency.push("command", Sample { time_s: 10, latency_ms: 3 });
-        assert!(drawn("command", latency.series(b"command").unwrap(), 10).contains("\n#\n"));
+        assert!(draw_graph("command", latency.series(b"command").unwrap(), 10).contains("\n#\n"));
     }
 }

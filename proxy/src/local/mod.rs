@@ -18,74 +18,64 @@ mod script;
 mod standalone;
 mod tracking;
 mod transaction;
-mod undeclared;
 mod watch;
 
 use commands::{ApartCommand, Args, CommandError, Id, ProxyCommand, Spec, introspect, memory};
 use resp::Reply;
 
-pub use logs::check_mode as check_monitor;
-pub use pubsub::{check_mode, leave as leave_pubsub, only_listens};
-pub use script::eval_sha;
-pub use tracking::leave as leave_tracking;
-pub use transaction::{Transaction, abort, own_args, queue};
-pub use undeclared::run as run_undeclared;
-pub use watch::Watching;
-
-use crate::{command::Front, connection::Call};
+pub use self::transaction::{abort, queue};
+use crate::{connection::ClientContext, worker::Call};
 
 /// Executes a proxy-local command; `args` exclude the command's name, and begin with the subcommand's name if
 /// there is one.
-pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]], call: Call) {
+pub fn run(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], call: Call) {
     use ProxyCommand as P;
     match command {
-        P::Later(command) => asynchronous::run(front, command, args, call),
-        P::Apart(command) => run_apart(front, command, args, call),
+        P::Later(command) => asynchronous::run(ctx, command, args, call),
+        P::Apart(command) => run_apart(ctx, command, args, call),
         // These may wait for meta or for another client. Inside a transaction `immediate` answers them.
-        P::AclDryRun | P::AclGetUser | P::AclList | P::AclUsers => acl::tell(front, command, args, call),
-        P::Auth | P::Hello => connection::log_in(front, command, args, call),
-        P::ClientUnblock => client::unblock(front, args, call),
-        P::ConfigSet => config::set(front, args, call),
+        P::AclDryRun | P::AclGetUser | P::AclList | P::AclUsers => acl::read_users(ctx, command, args, call),
+        P::Auth | P::Hello => connection::log_in(ctx, command, args, call),
+        P::ClientUnblock => client::unblock(ctx, args, call),
+        P::ConfigSet => config::set(ctx, args, call),
         _ => {
-            let reply = immediate(front, command, args, call.spec).unwrap_or_else(|error| error);
-            front.reply(&reply);
+            let reply = immediate(ctx, command, args, call.spec).unwrap_or_else(|error| error);
+            ctx.reply(&reply);
         }
     }
 }
 
-fn run_apart(front: &mut Front, command: ApartCommand, args: &[&[u8]], call: Call) {
+fn run_apart(ctx: &mut ClientContext, command: ApartCommand, args: &[&[u8]], call: Call) {
     use ApartCommand as A;
     match command {
-        A::AclDelUser => acl::delete_users(front, args, call),
-        A::AclLoad => acl::load(front, call),
-        A::AclSave => acl::save(front, call),
-        A::AclSetUser => acl::set_user(front, args, call),
-        A::ClientReply => client::reply_mode(front, args),
-        A::ClientTracking => tracking::switch(front, args, call),
-        A::ClusterChange => cluster::change(front, args, call),
-        A::ClusterMetaRaft => cluster::meta_raft(front, args, call),
-        A::ClusterMigration => cluster::migrate(front, args, call),
-        A::Exec => transaction::exec(front, call),
-        A::FunctionKill => script::kill(front, b"function", call),
-        A::Migrate => migrate::run(front, args, call),
-        A::Monitor => logs::monitor(front),
-        A::Quit => connection::quit(front),
-        A::ScriptKill => script::kill(front, b"script", call),
-        A::Watch => watch::watch(front, args, call),
+        A::AclDelUser => acl::delete_users(ctx, args, call),
+        A::AclLoad => acl::load(ctx, call),
+        A::AclSave => acl::save(ctx, call),
+        A::AclSetUser => acl::set_user(ctx, args, call),
+        A::ClientReply => client::reply_mode(ctx, args),
+        A::ClientTracking => tracking::switch(ctx, args, call),
+        A::ClusterChange => cluster::change(ctx, args, call),
+        A::ClusterMetaRaft => cluster::meta_raft(ctx, args, call),
+        A::ClusterMigration => cluster::migrate(ctx, args, call),
+        A::Exec => transaction::exec(ctx, call),
+        A::FunctionKill => script::kill(ctx, b"function", call),
+        A::Migrate => migrate::run(ctx, args, call),
+        A::Monitor => logs::monitor(ctx),
+        A::Quit => connection::quit(ctx),
+        A::ScriptKill => script::kill(ctx, b"script", call),
+        A::Watch => watch::watch(ctx, args, call),
     }
 }
 
 /// Executes a proxy-local command that can reply at once, without waiting for meta or a group.
-fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]], spec: &Spec) -> Outcome {
+fn immediate(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], spec: &Spec) -> Outcome {
     use ProxyCommand as P;
     let table = Args::new(args);
     match command {
-        P::Alone => {
-            standalone::run(args, spec, front.session.side, front.conn.worker.shared.env.clock.now_ms())
-        }
-        P::Auth => connection::auth(front, args),
-        P::Hello => connection::hello(front, args),
-        P::Role => Ok(connection::role(front).reply()),
+        P::Alone => standalone::run(args, spec, ctx.session.listener, ctx.worker.shared.env.clock.now_ms()),
+        P::Auth => connection::auth(ctx, args),
+        P::Hello => connection::hello(ctx, args),
+        P::Role => Ok(connection::role(ctx).reply()),
         P::AclCat
         | P::AclDryRun
         | P::AclGenPass
@@ -93,14 +83,14 @@ fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]], spec: &Sp
         | P::AclList
         | P::AclLog
         | P::AclUsers
-        | P::AclWhoAmI => acl::immediate(front, command, args),
-        P::Ping if pubsub::only_listens(front) => pubsub::ping(args),
+        | P::AclWhoAmI => acl::immediate(ctx, command, args),
+        P::Ping if ctx.is_in_subscriber_mode() => pubsub::ping(args),
         P::Ping => connection::ping(args),
         P::Echo => Ok(Reply::bulk(args[0])),
-        P::Reset => connection::reset(front),
-        P::Select => connection::select(front, args),
-        P::Asking | P::ReadOnly | P::ReadWrite => connection::cluster_mode(front, command),
-        P::ClientCaching | P::ClientGetRedir | P::ClientTrackingInfo => tracking::run(front, command, args),
+        P::Reset => connection::reset(ctx),
+        P::Select => connection::select(ctx, args),
+        P::Asking | P::ReadOnly | P::ReadWrite => connection::cluster_mode(ctx, command),
+        P::ClientCaching | P::ClientGetRedir | P::ClientTrackingInfo => tracking::run(ctx, command, args),
         P::ClientGetName
         | P::ClientId
         | P::ClientInfo
@@ -112,10 +102,10 @@ fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]], spec: &Sp
         | P::ClientSetInfo
         | P::ClientSetName
         | P::ClientUnblock
-        | P::ClientUnpause => client::run(front, command, args),
-        P::Multi => transaction::multi(front),
-        P::Discard => transaction::discard(front),
-        P::Unwatch => watch::unwatch(front),
+        | P::ClientUnpause => client::run(ctx, command, args),
+        P::Multi => transaction::multi(ctx),
+        P::Discard => transaction::discard(ctx),
+        P::Unwatch => watch::unwatch(ctx),
         P::Command => Ok(introspect::all_info()),
         P::CommandCount => Ok(introspect::count()),
         P::CommandDocs => introspect::docs(&table).map_err(Reply::from),
@@ -128,19 +118,19 @@ fn immediate(front: &mut Front, command: ProxyCommand, args: &[&[u8]], spec: &Sp
         P::MemoryPurge => Ok(memory::purge()),
         P::Debug => Err(CommandError::DebugDisabled.into()),
         P::ScriptDebug => script::debug(args),
-        P::Help if spec.id == Id::ClusterHelp => cluster::help(front, spec),
+        P::Help if spec.id == Id::ClusterHelp => cluster::help(ctx, spec),
         P::Help => Ok(introspect::help(spec)),
-        P::ConfigGet => Ok(config::get(front, args)),
-        P::ConfigSet => config::set_here(front, args),
-        P::Time => Ok(logs::time(front)),
-        P::SlowlogGet | P::SlowlogLen | P::SlowlogReset => logs::run(front, command, args),
+        P::ConfigGet => Ok(config::get(ctx, args)),
+        P::ConfigSet => config::set_in_transaction(ctx, args),
+        P::Time => Ok(logs::time(ctx)),
+        P::SlowlogGet | P::SlowlogLen | P::SlowlogReset => logs::run(ctx, command, args),
         P::LatencyDoctor
         | P::LatencyGraph
         | P::LatencyHistogram
         | P::LatencyHistory
         | P::LatencyLatest
-        | P::LatencyReset => latency::run(front, command, args),
-        // These commands are asynchronous; `run` and `Later` execute them.
+        | P::LatencyReset => latency::run(ctx, command, args),
+        // These commands are asynchronous; `run` and `AsyncContext` execute them.
         P::Later(_) | P::Apart(_) => Err(Reply::error("ERR the command cannot be executed here")),
     }
 }
@@ -157,7 +147,7 @@ fn syntax_error() -> Reply {
 }
 
 /// Returns the error reply for a subcommand, named first in `args`, that has too many arguments.
-fn surplus(container: &'static str, args: &[&[u8]]) -> Reply {
+fn too_many_args(container: &'static str, args: &[&[u8]]) -> Reply {
     CommandError::Subcommand { container, name: args[0].to_vec() }.into()
 }
 

@@ -5,11 +5,11 @@ use commands::{Id, Spec};
 use resp::Reply;
 
 use super::{Outcome, connection::REDIS_VERSION, integer, is, syntax_error};
-use crate::clients::Side;
+use crate::clients::ListenerKind;
 
 const SAVING: Reply = Reply::Simple("Background saving started");
 
-pub fn run(args: &[&[u8]], spec: &Spec, side: Side, now_ms: u64) -> Outcome {
+pub fn run(args: &[&[u8]], spec: &Spec, listener: ListenerKind, now_ms: u64) -> Outcome {
     match spec.id {
         // Every acknowledged write is already durable, so the last save is always now.
         Id::Lastsave => Ok(Reply::Int((now_ms / 1000) as i64)),
@@ -27,7 +27,9 @@ pub fn run(args: &[&[u8]], spec: &Spec, side: Side, now_ms: u64) -> Outcome {
         },
         Id::ModuleList => Ok(Reply::Array(Vec::new())),
         // REPLICAOF NO ONE succeeds, because the plain listener is always a master.
-        Id::Replicaof | Id::Slaveof if side == Side::Plain && is(args[0], "NO") && is(args[1], "ONE") => {
+        Id::Replicaof | Id::Slaveof
+            if listener == ListenerKind::Plain && is(args[0], "NO") && is(args[1], "ONE") =>
+        {
             Ok(Reply::OK)
         }
         Id::Failover | Id::Replicaof | Id::Slaveof => {
@@ -75,39 +77,39 @@ mod tests {
 
     use super::*;
 
-    fn told(command: &str) -> Reply {
-        told_at(Side::Plain, command)
+    fn reply_to(command: &str) -> Reply {
+        reply_on(ListenerKind::Plain, command)
     }
 
-    fn told_at(side: Side, command: &str) -> Reply {
+    fn reply_on(listener: ListenerKind, command: &str) -> Reply {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        run(&words[1..], lookup(words[0]).unwrap(), side, 5_999).unwrap_or_else(|error| error)
+        run(&words[1..], lookup(words[0]).unwrap(), listener, 5_999).unwrap_or_else(|error| error)
     }
 
     #[test]
     fn hyperloglogs_pass_their_test() {
-        assert_eq!(told("PFSELFTEST"), Reply::OK);
+        assert_eq!(reply_to("PFSELFTEST"), Reply::OK);
     }
 
     #[test]
-    fn all_is_saved_by_now() {
-        assert_eq!(told("LASTSAVE"), Reply::Int(5));
-        assert_eq!(told("SAVE"), Reply::OK);
-        assert_eq!(told("BGSAVE"), SAVING);
-        assert_eq!(told("BGSAVE schedule"), SAVING);
+    fn save_commands_succeed_at_once() {
+        assert_eq!(reply_to("LASTSAVE"), Reply::Int(5));
+        assert_eq!(reply_to("SAVE"), Reply::OK);
+        assert_eq!(reply_to("BGSAVE"), SAVING);
+        assert_eq!(reply_to("BGSAVE schedule"), SAVING);
         for wrong in ["BGSAVE NOW", "BGSAVE SCHEDULE SCHEDULE"] {
-            assert_eq!(told(wrong), syntax_error(), "{wrong}");
+            assert_eq!(reply_to(wrong), syntax_error(), "{wrong}");
         }
-        assert_eq!(told("BGREWRITEAOF"), Reply::Simple("Background append only file rewriting started"));
+        assert_eq!(reply_to("BGREWRITEAOF"), Reply::Simple("Background append only file rewriting started"));
     }
 
     #[test]
-    fn what_looks_like_one_redis_is_a_master_already() {
+    fn replicaof_no_one_succeeds_on_the_plain_listener() {
         for command in ["REPLICAOF no one", "SLAVEOF NO ONE"] {
-            assert_eq!(told(command), Reply::OK, "{command}");
-            assert!(matches!(told_at(Side::Cluster, command), Reply::Error(_)), "{command}");
+            assert_eq!(reply_to(command), Reply::OK, "{command}");
+            assert!(matches!(reply_on(ListenerKind::Cluster, command), Reply::Error(_)), "{command}");
         }
-        assert!(matches!(told("REPLICAOF 127.0.0.1 6379"), Reply::Error(_)));
+        assert!(matches!(reply_to("REPLICAOF 127.0.0.1 6379"), Reply::Error(_)));
     }
 
     #[test]
@@ -116,21 +118,21 @@ mod tests {
         for right in
             ["LOLWUT", "LOLWUT foo", "LOLWUT VERSION", "LOLWUT VERSION 7 foo", "LOLWUT VERSION 6 1 2 foo"]
         {
-            assert_eq!(told(right), drawn, "{right}");
+            assert_eq!(reply_to(right), drawn, "{right}");
         }
         for wrong in ["LOLWUT VERSION x", "LOLWUT VERSION 5 foo", "LOLWUT version 5 1 2 foo"] {
-            assert_eq!(told(wrong), CommandError::NotInteger.into(), "{wrong}");
+            assert_eq!(reply_to(wrong), CommandError::NotInteger.into(), "{wrong}");
         }
     }
 
     #[test]
     fn shutdown_is_refused_after_its_words_were_read() {
         for wrong in ["SHUTDOWN LATER", "SHUTDOWN SAVE NOSAVE", "SHUTDOWN ABORT NOW"] {
-            assert_eq!(told(wrong), syntax_error(), "{wrong}");
+            assert_eq!(reply_to(wrong), syntax_error(), "{wrong}");
         }
-        assert_eq!(told("SHUTDOWN ABORT"), Reply::error("ERR No shutdown in progress."));
+        assert_eq!(reply_to("SHUTDOWN ABORT"), Reply::error("ERR No shutdown in progress."));
         assert_eq!(
-            told("SHUTDOWN NOSAVE NOW FORCE"),
+            reply_to("SHUTDOWN NOSAVE NOW FORCE"),
             Reply::error("ERR SHUTDOWN is not available: whoever started this process stops it")
         );
     }

@@ -9,78 +9,75 @@ use resp::Reply;
 use super::{Outcome, integer, is, syntax_error};
 use crate::{
     clients::Subscriber,
-    command::Front,
-    connection::{Call, Rest},
+    connection::ClientContext,
     pubsub::Settled,
-    tracking::{Member, Tracks},
+    tracking::{TrackingClient, TrackingOptions},
+    worker::Call,
 };
 
-const OTHER_BROADCAST: &str = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, \
+const BCAST_SWITCH_ERROR: &str = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, \
                                and then re-enabling it with a different mode.";
-const OTHER_OPTION: &str = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and \
+const OPT_SWITCH_ERROR: &str = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and \
                             then re-enabling it with a different mode.";
 
-pub fn run(front: &mut Front, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
+pub fn run(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
     match command {
-        ProxyCommand::ClientCaching => caching(front, args[1]),
-        ProxyCommand::ClientGetRedir => Ok(Reply::Int(front.conn.info.tracking.redirect())),
-        _ => Ok(info(front)),
+        ProxyCommand::ClientCaching => caching(ctx, args[1]),
+        ProxyCommand::ClientGetRedir => Ok(Reply::Int(ctx.conn.info.tracking.redirect())),
+        _ => Ok(info(ctx)),
     }
 }
 
 /// Executes CLIENT TRACKING. With BCAST, the reply waits until every group leader has registered the
 /// prefixes.
-pub fn switch(front: &mut Front, args: &[&[u8]], call: Call) {
-    match begin(front, args) {
-        Ok(None) => front.reply(&Reply::OK),
+pub fn switch(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    match apply(ctx, args) {
+        Ok(None) => ctx.reply(&Reply::OK),
         Ok(Some(settled)) => {
-            let token = front.open(call);
-            front.conn.hold_messages(token);
-            front.conn.run_then(token, async move {
+            let token = ctx.reply_after(call, settled, |ctx, outcome| {
                 // The sender is dropped only when the process shuts down.
-                let outcome = settled.await.unwrap_or(Ok(()));
-                let rest: Rest = Box::new(move |front| match outcome {
+                match outcome.unwrap_or(Ok(())) {
                     Ok(()) => Reply::OK,
                     Err(error) => {
-                        leave(front);
+                        ctx.stop_tracking();
                         error.into()
                     }
-                });
-                rest
+                }
             });
+            ctx.conn.hold_messages(token);
         }
-        Err(reply) => front.reply(&reply),
+        Err(reply) => ctx.reply(&reply),
     }
 }
 
-fn begin(front: &mut Front, args: &[&[u8]]) -> Result<Option<Settled>, Reply> {
-    let (wish, prefixes) = parse(front, &args[2..])?;
+fn apply(ctx: &mut ClientContext, args: &[&[u8]]) -> Result<Option<Settled>, Reply> {
+    let (options, prefixes) = parse(ctx, &args[2..])?;
     match args[1] {
         word if is(word, "ON") => {
-            check(&wish, &prefixes, front.session.tracking.as_deref())?;
-            join(front, wish, prefixes)
+            check(&options, &prefixes, ctx.session.tracking.as_deref())?;
+            enable(ctx, options, prefixes)
         }
         word if is(word, "OFF") => {
-            leave(front);
+            ctx.stop_tracking();
             Ok(None)
         }
         _ => Err(syntax_error()),
     }
 }
 
-fn parse(front: &Front, mut args: &[&[u8]]) -> Result<(Tracks, Vec<Bytes>), Reply> {
-    let (mut wish, mut prefixes) = (Tracks::default(), Vec::new());
+fn parse(ctx: &ClientContext, mut args: &[&[u8]]) -> Result<(TrackingOptions, Vec<Bytes>), Reply> {
+    let (mut options, mut prefixes) = (TrackingOptions::default(), Vec::new());
     loop {
         args = match args {
-            [] => return Ok((wish, prefixes)),
+            [] => return Ok((options, prefixes)),
             [word, id, rest @ ..] if is(word, "REDIRECT") => {
-                if wish.redirect != 0 {
+                if options.redirect != 0 {
                     return Err(Reply::error("ERR A client can only redirect to a single other client"));
                 }
                 let id = u64::try_from(integer(id)?).ok();
-                let target = id.and_then(|id| front.conn.worker.shared.clients.get(id));
+                let target = id.and_then(|id| ctx.worker.shared.clients.get(id));
                 let missing = || Reply::error("ERR The client ID you want redirect to does not exist");
-                wish.redirect = target.ok_or_else(missing)?.id;
+                options.redirect = target.ok_or_else(missing)?.id;
                 rest
             }
             [word, prefix, rest @ ..] if is(word, "PREFIX") => {
@@ -89,10 +86,10 @@ fn parse(front: &Front, mut args: &[&[u8]]) -> Result<(Tracks, Vec<Bytes>), Repl
             }
             [word, rest @ ..] => {
                 let option = match word {
-                    w if is(w, "BCAST") => &mut wish.broadcast,
-                    w if is(w, "OPTIN") => &mut wish.opt_in,
-                    w if is(w, "OPTOUT") => &mut wish.opt_out,
-                    w if is(w, "NOLOOP") => &mut wish.no_loop,
+                    w if is(w, "BCAST") => &mut options.broadcast,
+                    w if is(w, "OPTIN") => &mut options.opt_in,
+                    w if is(w, "OPTOUT") => &mut options.opt_out,
+                    w if is(w, "NOLOOP") => &mut options.no_loop,
                     _ => return Err(syntax_error()),
                 };
                 *option = true;
@@ -103,27 +100,31 @@ fn parse(front: &Front, mut args: &[&[u8]]) -> Result<(Tracks, Vec<Bytes>), Repl
 }
 
 /// Checks that the tracking options are compatible with each other and with the client's current ones.
-fn check(wish: &Tracks, prefixes: &[Bytes], now: Option<&Tracks>) -> Result<(), Reply> {
-    if !wish.broadcast && !prefixes.is_empty() {
+fn check(
+    options: &TrackingOptions,
+    prefixes: &[Bytes],
+    current: Option<&TrackingOptions>,
+) -> Result<(), Reply> {
+    if !options.broadcast && !prefixes.is_empty() {
         return Err(Reply::error("ERR PREFIX option requires BCAST mode to be enabled"));
     }
-    if now.is_some_and(|now| now.broadcast != wish.broadcast) {
-        return Err(Reply::error(OTHER_BROADCAST));
+    if current.is_some_and(|current| current.broadcast != options.broadcast) {
+        return Err(Reply::error(BCAST_SWITCH_ERROR));
     }
-    if wish.broadcast && (wish.opt_in || wish.opt_out) {
+    if options.broadcast && (options.opt_in || options.opt_out) {
         return Err(Reply::error("ERR OPTIN and OPTOUT are not compatible with BCAST"));
     }
-    if wish.opt_in && wish.opt_out {
+    if options.opt_in && options.opt_out {
         return Err(Reply::error("ERR You can't specify both OPTIN mode and OPTOUT mode"));
     }
-    if now.is_some_and(|now| wish.opt_in && now.opt_out || wish.opt_out && now.opt_in) {
-        return Err(Reply::error(OTHER_OPTION));
+    if current.is_some_and(|current| options.opt_in && current.opt_out || options.opt_out && current.opt_in) {
+        return Err(Reply::error(OPT_SWITCH_ERROR));
     }
-    check_overlaps(prefixes, now)
+    check_overlaps(prefixes, current)
 }
 
 /// Checks that no two of a client's BCAST prefixes overlap, so that a key matches at most one.
-fn check_overlaps(prefixes: &[Bytes], now: Option<&Tracks>) -> Result<(), Reply> {
+fn check_overlaps(prefixes: &[Bytes], current: Option<&TrackingOptions>) -> Result<(), Reply> {
     let refused = |prefix: &[u8], which: &str, other: &[u8]| {
         let quote = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
         let text = format!(
@@ -135,7 +136,7 @@ fn check_overlaps(prefixes: &[Bytes], now: Option<&Tracks>) -> Result<(), Reply>
     };
     let first = first_overlapping(prefixes);
     for (at, prefix) in prefixes.iter().enumerate() {
-        if let Some(other) = now.and_then(|now| overlapping(&now.prefixes, prefix)) {
+        if let Some(other) = current.and_then(|current| overlapping(&current.prefixes, prefix)) {
             return refused(prefix, "an existing", other);
         }
         if first == Some(at)
@@ -155,8 +156,8 @@ fn overlap(one: &[u8], other: &[u8]) -> bool {
 /// sorted neighbours need checking, and the first, which may be empty (BCAST without PREFIX).
 fn overlapping<'a>(known: &'a BTreeSet<Bytes>, prefix: &Bytes) -> Option<&'a Bytes> {
     let before = known.range::<Bytes, _>(..prefix).next_back();
-    let behind = known.range::<Bytes, _>(prefix..).next();
-    known.first().into_iter().chain(before).chain(behind).find(|other| overlap(prefix, other))
+    let after = known.range::<Bytes, _>(prefix..).next();
+    known.first().into_iter().chain(before).chain(after).find(|other| overlap(prefix, other))
 }
 
 /// Returns the index of the first prefix that overlaps another one. In sorted order, a prefix is directly
@@ -175,47 +176,41 @@ fn first_overlapping(prefixes: &[Bytes]) -> Option<usize> {
     first
 }
 
-fn join(front: &mut Front, mut tracks: Tracks, mut prefixes: Vec<Bytes>) -> Result<Option<Settled>, Reply> {
-    let shared = front.conn.worker.shared.clone();
-    let info = front.conn.info.clone();
-    if tracks.broadcast {
+fn enable(
+    ctx: &mut ClientContext,
+    mut options: TrackingOptions,
+    mut prefixes: Vec<Bytes>,
+) -> Result<Option<Settled>, Reply> {
+    let shared = ctx.worker.shared.clone();
+    let info = ctx.conn.info.clone();
+    if options.broadcast {
         shared.pubsub.knows_leaders()?;
         if prefixes.is_empty() {
             prefixes.push(Bytes::new());
         }
     }
-    tracks.prefixes.extend(prefixes.iter().cloned());
-    if let Some(before) = &front.session.tracking {
-        tracks.caching = before.caching;
-        tracks.prefixes.extend(before.prefixes.iter().cloned());
+    options.prefixes.extend(prefixes.iter().cloned());
+    if let Some(before) = &ctx.session.tracking {
+        options.caching = before.caching;
+        options.prefixes.extend(before.prefixes.iter().cloned());
     }
-    let subscriber = front.session.subscriber.get_or_insert_with(|| Subscriber::new(info.clone()));
-    front.session.writer =
-        if tracks.no_loop { shared.pubsub.publisher().wrapping_add(info.id).max(1) } else { 0 };
-    let member = Member {
+    let subscriber = ctx.session.subscriber.get_or_insert_with(|| Subscriber::new(info.clone()));
+    ctx.session.writer =
+        if options.no_loop { shared.pubsub.publisher().wrapping_add(info.id).max(1) } else { 0 };
+    let client = TrackingClient {
         subscriber: subscriber.clone(),
-        worker: front.conn.worker.number,
-        redirect: tracks.redirect,
-        broadcast: tracks.broadcast,
-        writer: front.session.writer,
+        worker: ctx.worker.number,
+        redirect: options.redirect,
+        broadcast: options.broadcast,
+        writer: ctx.session.writer,
     };
-    info.tracking.show(Some(&tracks));
-    front.session.tracking = Some(Box::new(tracks));
-    Ok(shared.tracking.join(&shared, member, &prefixes))
+    info.tracking.turn_on(options.broadcast, options.redirect);
+    ctx.session.tracking = Some(Box::new(options));
+    Ok(shared.tracking.enable(client, &prefixes))
 }
 
-/// Turns client tracking off for the client.
-pub fn leave(front: &mut Front) {
-    if front.session.tracking.take().is_some() {
-        front.session.writer = 0;
-        front.conn.info.tracking.show(None);
-        let shared = &front.conn.worker.shared;
-        shared.tracking.leave(shared, front.conn.info.id);
-    }
-}
-
-fn caching(front: &mut Front, word: &[u8]) -> Outcome {
-    let Some(tracks) = &mut front.session.tracking else {
+fn caching(ctx: &mut ClientContext, word: &[u8]) -> Outcome {
+    let Some(options) = &mut ctx.session.tracking else {
         return Err(Reply::error(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode \
              enabled",
@@ -223,52 +218,52 @@ fn caching(front: &mut Front, word: &[u8]) -> Outcome {
     };
     let (fits, refusal) = match word {
         w if is(w, "YES") => {
-            (tracks.opt_in, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
+            (options.opt_in, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
         }
         w if is(w, "NO") => {
-            (tracks.opt_out, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
+            (options.opt_out, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
         }
         _ => return Err(syntax_error()),
     };
     if !fits {
         return Err(Reply::error(refusal));
     }
-    tracks.caching = true;
+    options.caching = true;
     Ok(Reply::OK)
 }
 
 /// Executes CLIENT CACHING inside a transaction. If a key command precedes it (`has_read`), CACHING NO is
 /// ignored, because the earlier reads must still be tracked.
-pub fn caching_in_transaction(front: &mut Front, word: &[u8], has_read: bool) -> Outcome {
-    let reply = caching(front, word)?;
-    if let Some(tracks) = &mut front.session.tracking
-        && tracks.opt_out
+pub fn caching_in_transaction(ctx: &mut ClientContext, word: &[u8], has_read: bool) -> Outcome {
+    let reply = caching(ctx, word)?;
+    if let Some(options) = &mut ctx.session.tracking
+        && options.opt_out
         && has_read
     {
-        tracks.caching = false;
+        options.caching = false;
     }
     Ok(reply)
 }
 
-fn info(front: &Front) -> Reply {
-    let tracking = front.session.tracking.as_deref();
-    let none = Tracks::default();
-    let tracks = tracking.unwrap_or(&none);
+fn info(ctx: &ClientContext) -> Reply {
+    let tracking = ctx.session.tracking.as_deref();
+    let none = TrackingOptions::default();
+    let options = tracking.unwrap_or(&none);
     let flags = [
         (true, if tracking.is_some() { "on" } else { "off" }),
-        (tracks.broadcast, "bcast"),
-        (tracks.opt_in, "optin"),
-        (tracks.opt_in && tracks.caching, "caching-yes"),
-        (tracks.opt_out, "optout"),
-        (tracks.opt_out && tracks.caching, "caching-no"),
-        (tracks.no_loop, "noloop"),
-        (front.conn.info.tracking.is_broken(), "broken_redirect"),
+        (options.broadcast, "bcast"),
+        (options.opt_in, "optin"),
+        (options.opt_in && options.caching, "caching-yes"),
+        (options.opt_out, "optout"),
+        (options.opt_out && options.caching, "caching-no"),
+        (options.no_loop, "noloop"),
+        (ctx.conn.info.tracking.is_broken(), "broken_redirect"),
     ];
     let flags = flags.iter().filter(|(set, _)| *set).map(|(_, flag)| Reply::bulk(flag)).collect();
     Reply::Map(vec![
         (Reply::bulk("flags"), Reply::Set(flags)),
-        (Reply::bulk("redirect"), Reply::Int(front.conn.info.tracking.redirect())),
-        (Reply::bulk("prefixes"), Reply::Array(tracks.prefixes.iter().cloned().map(Reply::Bulk).collect())),
+        (Reply::bulk("redirect"), Reply::Int(ctx.conn.info.tracking.redirect())),
+        (Reply::bulk("prefixes"), Reply::Array(options.prefixes.iter().cloned().map(Reply::Bulk).collect())),
     ])
 }
 
@@ -278,8 +273,9 @@ mod tests {
 
     fn refusal(known: &[&'static str], prefixes: &[&'static str]) -> Option<Reply> {
         let bytes = |prefix: &&'static str| Bytes::from(*prefix);
-        let now = Tracks { prefixes: known.iter().map(bytes).collect(), ..Tracks::default() };
-        check_overlaps(&prefixes.iter().map(bytes).collect::<Vec<_>>(), Some(&now)).err()
+        let current =
+            TrackingOptions { prefixes: known.iter().map(bytes).collect(), ..TrackingOptions::default() };
+        check_overlaps(&prefixes.iter().map(bytes).collect::<Vec<_>>(), Some(&current)).err()
     }
 
     #[test]

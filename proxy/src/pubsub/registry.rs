@@ -12,7 +12,7 @@ use resp::{Protocol, Reply, encode};
 use super::topic::{Kind, Topic};
 use crate::{
     backend_api::ClientId,
-    clients::{OutputLimits, Pushed, Side, Subscriber, SubscriptionCounts},
+    clients::{ListenerKind, OutputLimits, Pushed, Subscriber, SubscriptionCounts},
 };
 
 /// One client's subscription to one topic.
@@ -38,7 +38,8 @@ pub struct Message {
 
 impl Message {
     fn is_for(&self, subscription: &Subscription) -> bool {
-        subscription.active && !(self.is_elsewhere && subscription.subscriber.info.side == Side::Cluster)
+        subscription.active
+            && !(self.is_elsewhere && subscription.subscriber.info.listener == ListenerKind::Cluster)
     }
 }
 

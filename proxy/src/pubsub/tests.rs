@@ -14,7 +14,7 @@ use topology::{
 use super::*;
 use crate::{
     clients::{
-        Side,
+        ListenerKind,
         subscriber::tests::{subscriber, subscriber_at},
     },
     routing::Routes,
@@ -285,7 +285,7 @@ fn cluster_clients_get_notifications_only_for_their_nodes_keys() {
         state.proxies = [(id(1), myself), (id(2), proxy(two.clone())), (id(3), proxy(three.clone()))].into();
         let mut world = World::new(3);
         world.adopt(Arc::new(Routes::of(state, &id(1))));
-        let (plain, clustered) = (subscriber(1), subscriber_at(2, Side::Cluster));
+        let (plain, clustered) = (subscriber(1), subscriber_at(2, ListenerKind::Cluster));
         for subscriber in [&plain, &clustered] {
             let _ = world.subscribe(subscriber, Kind::Pattern, &["__key*"]);
         }

@@ -13,7 +13,7 @@ use resp::{
 };
 use smallvec::SmallVec;
 
-use crate::backend_api::{ReplyTarget, RouteError};
+use crate::backend_api::{ReplyTarget, RouteError, Sink};
 
 /// The indexes in the merged array at which one part's elements belong (used only by `Merge::ByKeyOrder`).
 pub type Positions = SmallVec<[u32; 12]>;
@@ -54,6 +54,12 @@ impl Gather {
         Rc::new(Self { to, token, merge, protocol, missing, parts: RefCell::new(parts), seed })
     }
 
+    /// Returns the sink of each part, in order, for commands of the client `origin`.
+    pub fn sinks(self: Rc<Self>, origin: u64) -> impl Iterator<Item = Sink> {
+        let count = self.parts.borrow().len() as u64;
+        (0..count).map(move |token| Sink { to: self.clone(), token, origin })
+    }
+
     fn merged(&self) -> Result<Bytes, RouteError> {
         let mut parts = self.parts.borrow_mut();
         if let Some(error) = parts.iter_mut().find_map(|p| p.error.take()) {
@@ -69,7 +75,7 @@ impl Gather {
             Merge::RandomKey => self.any_key(&parts),
             Merge::ByKeyOrder => by_key_order(&parts),
             // SCAN is never merged: it visits one group after another.
-            Merge::Scan => malformed(),
+            Merge::Scan => malformed_reply(),
         })
     }
 
@@ -102,7 +108,7 @@ impl ReplyTarget for Gather {
 }
 
 /// Returns the empty result of a merge, for a command that has no group to go to.
-pub fn of_nothing(merge: Merge, protocol: Protocol) -> Reply {
+pub fn empty_reply(merge: Merge, protocol: Protocol) -> Reply {
     match merge {
         Merge::Sum => Reply::Int(0),
         Merge::AllOk => Reply::OK,
@@ -119,7 +125,7 @@ fn null(protocol: Protocol) -> Bytes {
 }
 
 /// Returns the error for a storage node's reply whose type does not match the command's merge rule.
-fn malformed() -> Bytes {
+fn malformed_reply() -> Bytes {
     Bytes::from_static(b"-ERR a storage node sent a malformed reply\r\n")
 }
 
@@ -127,7 +133,7 @@ fn sum<'a>(replies: impl Iterator<Item = &'a Bytes>) -> Bytes {
     let mut total = 0i64;
     for reply in replies {
         let number = reply.strip_prefix(b":").and_then(|r| r.strip_suffix(b"\r\n"));
-        let Some(number) = number.and_then(resp::number::parse_i64) else { return malformed() };
+        let Some(number) = number.and_then(resp::number::parse_i64) else { return malformed_reply() };
         total = total.saturating_add(number);
     }
     let mut out = Vec::new();
@@ -139,7 +145,7 @@ fn concat<'a>(replies: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     let mut count = 0;
     let mut bodies = Vec::new();
     for reply in replies {
-        let Some((items, body)) = split_array(reply) else { return malformed() };
+        let Some((items, body)) = split_array(reply) else { return malformed_reply() };
         count += items;
         bodies.push(body);
     }
@@ -161,7 +167,7 @@ fn by_key_order(parts: &[Part]) -> Bytes {
     let mut whole = vec![Bytes::new(); total];
     for part in parts {
         let Some(items) = resp::items(&part.reply).filter(|items| items.len() == part.positions.len()) else {
-            return malformed();
+            return malformed_reply();
         };
         for (&at, item) in part.positions.iter().zip(items) {
             whole[at as usize] = item;

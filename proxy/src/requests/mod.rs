@@ -1,5 +1,6 @@
 //! Sends commands to groups through the backend and combines their replies, without knowing any connection.
 
+pub mod args;
 pub mod gather;
 pub mod internal;
 pub mod scan;

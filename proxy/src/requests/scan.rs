@@ -11,33 +11,32 @@ use bytes::Bytes;
 use commands::{Id, Merge, Spec};
 use resp::{Protocol, Reply};
 
-use crate::{
-    backend_api::{RouteError, Submit, Target},
-    requests::{
-        gather::of_nothing,
-        internal::{Asker, Question, ask_this},
-        scope::{Run, Scope},
-    },
+use super::{
+    args::copy_args,
+    gather::empty_reply,
+    internal::{Caller, Request, send_request},
+    scope::{Scope, SlotRange},
 };
+use crate::backend_api::{RouteError, Submit, Target};
 
 /// The maximum number of slot ranges that one SCAN call visits.
-const RUNS_MAX: usize = 16;
+const RANGES_MAX: usize = 16;
 const COUNT_DEFAULT: usize = 10;
 const SLOT_SHIFT: u32 = 39;
 
 /// Returns the cursor to send and the slot range that contains it, skipping slots outside `scope`; `None` if
 /// the scan is complete.
-fn place(cursor: u64, backend: &dyn Submit, scope: &Scope) -> Option<(u64, Run)> {
+fn locate(cursor: u64, backend: &dyn Submit, scope: &Scope) -> Option<(u64, SlotRange)> {
     let slot = u16::try_from(cursor >> SLOT_SHIFT).ok()?;
-    let run = scope.runs(backend, slot).next()?;
-    let first = run.first.number();
+    let range = scope.slot_ranges(backend, slot).next()?;
+    let first = range.first.number();
     let cursor = if first == slot { cursor } else { u64::from(first) << SLOT_SHIFT };
-    Some((cursor, run))
+    Some((cursor, range))
 }
 
 /// Returns the COUNT option of a scan, or the default of 10. Invalid options are left for the storage node to
 /// reject.
-fn wanted(options: &[&[u8]]) -> usize {
+fn count_option(options: &[&[u8]]) -> usize {
     let mut counts = options.windows(2).rev().filter(|pair| pair[0].eq_ignore_ascii_case(b"COUNT"));
     let number = |pair: &[&[u8]]| std::str::from_utf8(pair[1]).ok()?.parse().ok();
     counts.find_map(number).unwrap_or(COUNT_DEFAULT)
@@ -46,69 +45,77 @@ fn wanted(options: &[&[u8]]) -> usize {
 /// Starts SCAN at `cursor` and returns a future for its reply. The first request is sent immediately.
 pub fn keys(
     backend: Rc<dyn Submit>,
-    asker: Asker,
+    caller: Caller,
     scope: Scope,
     cursor: u64,
     options: &[&[u8]],
 ) -> impl Future<Output = Reply> + use<> {
-    let place = |cursor: Bytes, run: Run| vec![cursor, run.end.to_string().into()];
-    Walk::new(backend, asker, scope, Id::Scan.spec(), options, place).begin(cursor)
+    let make_args = |cursor: Bytes, range: SlotRange| vec![cursor, range.end.to_string().into()];
+    Scan::new(backend, caller, scope, Id::Scan.spec(), options, make_args).begin(cursor)
 }
 
 /// One SCAN or HSCAN call, which visits slot ranges in turn until it has found COUNT elements.
-pub struct Walk<P> {
+pub struct Scan<P> {
     backend: Rc<dyn Submit>,
-    asker: Asker,
+    caller: Caller,
     scope: Scope,
     spec: &'static Spec,
-    place: P,
+    make_args: P,
     options: Vec<Bytes>,
-    wanted: usize,
+    count: usize,
 }
 
-impl<P: Fn(Bytes, Run) -> Vec<Bytes>> Walk<P> {
-    /// Creates a scan that sends the command `spec` to each range. Its arguments are what `place` returns for
-    /// the cursor and range, followed by `options`.
+impl<P: Fn(Bytes, SlotRange) -> Vec<Bytes>> Scan<P> {
+    /// Creates a scan that sends the command `spec` to each range. Its arguments are what `make_args` returns
+    /// for the cursor and range, followed by `options`.
     pub fn new(
         backend: Rc<dyn Submit>,
-        asker: Asker,
+        caller: Caller,
         scope: Scope,
         spec: &'static Spec,
         options: &[&[u8]],
-        place: P,
+        make_args: P,
     ) -> Self {
-        let wanted = wanted(options);
-        let options = options.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        Self { backend, asker, scope, spec, place, options, wanted }
+        let count = count_option(options);
+        let options = copy_args(options);
+        Self { backend, caller, scope, spec, make_args, options, count }
     }
 
     /// Sends the first request immediately and returns a future for the client's reply.
     pub fn begin(self, cursor: u64) -> impl Future<Output = Reply> {
-        let first = place(cursor, &*self.backend, &self.scope);
-        let first = first.map(|(cursor, run)| (run, self.ask(cursor, run)));
+        let first = locate(cursor, &*self.backend, &self.scope);
+        let first = first.map(|(cursor, range)| (range, self.send(cursor, range)));
         async move {
             match first {
-                Some((run, answer)) => self.go_on(run, answer).await,
-                None => of_nothing(Merge::Scan, self.asker.protocol),
+                Some((range, answer)) => self.resume(range, answer).await,
+                None => empty_reply(Merge::Scan, self.caller.protocol),
             }
         }
     }
 
-    fn ask(&self, cursor: u64, run: Run) -> impl Future<Output = Result<Bytes, RouteError>> + use<P> {
-        let Self { asker, spec, .. } = *self;
-        let mut args = (self.place)(cursor.to_string().into(), run);
+    fn send(
+        &self,
+        cursor: u64,
+        range: SlotRange,
+    ) -> impl Future<Output = Result<Bytes, RouteError>> + use<P> {
+        let Self { caller, spec, .. } = *self;
+        let mut args = (self.make_args)(cursor.to_string().into(), range);
         args.extend(self.options.iter().cloned());
-        let question = Question::new(asker, Target::Slot(run.first), spec, args);
+        let request = Request::new(caller, Target::Slot(range.first), spec, args);
         // Pass the client's flags explicitly, because an internal command may stand in for the client's
         // command.
-        ask_this(&*self.backend, &question, asker.flags)
+        send_request(&*self.backend, &request, caller.flags)
     }
 
-    async fn go_on(self, mut run: Run, first: impl Future<Output = Result<Bytes, RouteError>>) -> Reply {
+    async fn resume(
+        self,
+        mut range: SlotRange,
+        first: impl Future<Output = Result<Bytes, RouteError>>,
+    ) -> Reply {
         let (mut found, mut answer) = (Vec::new(), first.await);
-        for runs_left in (0..RUNS_MAX).rev() {
-            let is_first = runs_left + 1 == RUNS_MAX;
-            match answer.map(|reply| (page_of(&reply, self.asker.protocol), reply)) {
+        for ranges_left in (0..RANGES_MAX).rev() {
+            let is_first = ranges_left + 1 == RANGES_MAX;
+            match answer.map(|reply| (parse_page(&reply, self.caller.protocol), reply)) {
                 Ok((Some((cursor, elements)), _)) => {
                     found.extend(elements);
                     if &cursor[..] != b"0" {
@@ -118,27 +125,27 @@ impl<P: Fn(Bytes, Run) -> Vec<Bytes>> Walk<P> {
                 Ok((None, refusal)) if is_first => return Reply::Raw(refusal),
                 Err(error) if is_first => return error.into(),
                 // Return the elements found so far; the client's next call will get the error.
-                Ok(_) | Err(_) => return page(start(run), found),
+                Ok(_) | Err(_) => return page(start(range), found),
             }
-            let Some(next) = self.scope.runs(&*self.backend, run.end).next() else {
+            let Some(next) = self.scope.slot_ranges(&*self.backend, range.end).next() else {
                 return page(Bytes::from_static(b"0"), found);
             };
-            run = next;
-            if runs_left == 0 || found.len() >= self.wanted {
+            range = next;
+            if ranges_left == 0 || found.len() >= self.count {
                 break;
             }
-            answer = self.ask(cursor_of(run), run).await;
+            answer = self.send(cursor_of(range), range).await;
         }
-        page(start(run), found)
+        page(start(range), found)
     }
 }
 
-fn cursor_of(run: Run) -> u64 {
-    u64::from(run.first.number()) << SLOT_SHIFT
+fn cursor_of(range: SlotRange) -> u64 {
+    u64::from(range.first.number()) << SLOT_SHIFT
 }
 
-fn start(run: Run) -> Bytes {
-    cursor_of(run).to_string().into()
+fn start(range: SlotRange) -> Bytes {
+    cursor_of(range).to_string().into()
 }
 
 fn page(cursor: Bytes, found: Vec<Reply>) -> Reply {
@@ -146,7 +153,7 @@ fn page(cursor: Bytes, found: Vec<Reply>) -> Reply {
 }
 
 /// Parses a SCAN reply into its cursor and elements; returns `None` for an error reply.
-fn page_of(reply: &Bytes, protocol: Protocol) -> Option<(Bytes, Vec<Reply>)> {
+fn parse_page(reply: &Bytes, protocol: Protocol) -> Option<(Bytes, Vec<Reply>)> {
     let (Reply::Array(parts), _) = resp::parse(reply, protocol).ok()?? else { return None };
     match <[Reply; 2]>::try_from(parts) {
         Ok([Reply::Bulk(cursor), Reply::Array(found)]) => Some((cursor, found)),
@@ -163,7 +170,7 @@ mod tests {
     use super::*;
     use crate::{
         backend_api::{Outgoing, Sink},
-        clients::Side,
+        clients::ListenerKind,
     };
 
     /// A fake backend in which groups 1 and 2 alternate every 1000 slots, and slots from 16000 on are
@@ -184,33 +191,33 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_leads_to_a_run_of_slots() {
+    fn a_cursor_selects_a_slot_range() {
         let all = Scope::everything();
-        let run = |first: u16, end| {
+        let range = |first: u16, end| {
             let group = GroupId(u64::from(first / 1000 % 2) + 1);
-            Run { group, first: Slot::new(first).unwrap(), end }
+            SlotRange { group, first: Slot::new(first).unwrap(), end }
         };
-        assert_eq!(place(0, &Turns, &all), Some((0, run(0, 1000))));
+        assert_eq!(locate(0, &Turns, &all), Some((0, range(0, 1000))));
         let cursor = 1500u64 << 39 | 77;
-        assert_eq!(place(cursor, &Turns, &all), Some((cursor, run(1500, 2000))));
-        assert_eq!(place(16000 << 39, &Turns, &all), None);
-        assert_eq!(place(u64::MAX, &Turns, &all), None);
-        assert!(cursor_of(run(16383, 16384)) < 1 << f64::MANTISSA_DIGITS, "a double holds it");
+        assert_eq!(locate(cursor, &Turns, &all), Some((cursor, range(1500, 2000))));
+        assert_eq!(locate(16000 << 39, &Turns, &all), None);
+        assert_eq!(locate(u64::MAX, &Turns, &all), None);
+        assert!(cursor_of(range(16383, 16384)) < 1 << f64::MANTISSA_DIGITS, "a double holds it");
         let some = Scope::of(Arc::new(SlotSet::from_slots((1900..2100).filter_map(Slot::new))));
-        assert_eq!(place(5, &Turns, &some), Some((1900 << 39, run(1900, 2000))));
+        assert_eq!(locate(5, &Turns, &some), Some((1900 << 39, range(1900, 2000))));
     }
 
     /// A fake backend with the slot map of [`Turns`] that returns scripted replies in order and records the
     /// first slot of each request.
-    struct Script {
+    struct ScriptedBackend {
         answers: RefCell<Vec<&'static str>>,
-        asked: RefCell<Vec<u16>>,
+        requested: RefCell<Vec<u16>>,
     }
 
-    impl Submit for Script {
+    impl Submit for ScriptedBackend {
         fn submit(&self, command: Outgoing<'_>, sink: Sink) {
             let Target::Slot(first) = command.target else { panic!("runs begin at a slot") };
-            self.asked.borrow_mut().push(first.number());
+            self.requested.borrow_mut().push(first.number());
             let answer = match self.answers.borrow_mut().remove(0) {
                 "" => Err(RouteError::ClusterDown("nobody")),
                 answer => Ok(answer.into()),
@@ -230,12 +237,19 @@ mod tests {
     /// Runs `SCAN 0 COUNT 3` against scripted replies; returns the reply and the first slot of each range
     /// requested.
     async fn scanned(answers: &[&'static str]) -> (Reply, Vec<u16>) {
-        let script = Rc::new(Script { answers: answers.to_vec().into(), asked: RefCell::default() });
-        let asker =
-            Asker { origin: 1, protocol: Protocol::Resp2, db: 0, flags: 0, writer: 0, side: Side::Plain };
+        let script =
+            Rc::new(ScriptedBackend { answers: answers.to_vec().into(), requested: RefCell::default() });
+        let caller = Caller {
+            origin: 1,
+            protocol: Protocol::Resp2,
+            db: 0,
+            flags: 0,
+            writer: 0,
+            listener: ListenerKind::Plain,
+        };
         let options: [&[u8]; 2] = [b"COUNT", b"3"];
-        let reply = keys(script.clone(), asker, Scope::everything(), 0, &options).await;
-        (reply, script.asked.take())
+        let reply = keys(script.clone(), caller, Scope::everything(), 0, &options).await;
+        (reply, script.requested.take())
     }
 
     const ONE: &str = "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n";
@@ -246,17 +260,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_scan_goes_on_until_it_has_found_enough() {
+    async fn a_scan_continues_until_it_has_count_elements() {
         assert_eq!(scanned(&[ONE, NONE, ONE, ONE]).await, (found(4000 << 39, 3), vec![0, 1000, 2000, 3000]));
         // The scan also stops in an unfinished range, and after the last range.
         let more = "*2\r\n$2\r\n77\r\n*1\r\n$1\r\nk\r\n";
         assert_eq!(scanned(&[ONE, more]).await, (found(77, 2), vec![0, 1000]));
-        let (reply, asked) = scanned(&[NONE; 16]).await;
-        assert_eq!((reply, asked.len()), (found(0, 0), 16));
+        let (reply, requested) = scanned(&[NONE; 16]).await;
+        assert_eq!((reply, requested.len()), (found(0, 0), 16));
     }
 
     #[tokio::test]
-    async fn what_was_found_before_an_error_is_not_lost() {
+    async fn elements_found_before_an_error_are_returned() {
         let refusal = "-ERR syntax error\r\n";
         assert_eq!(scanned(&[refusal]).await, (Reply::Raw(refusal.into()), vec![0]));
         assert_eq!(scanned(&[""]).await.0, Reply::error("CLUSTERDOWN nobody"));
@@ -266,10 +280,10 @@ mod tests {
     }
 
     #[test]
-    fn the_count_of_a_client_is_heeded() {
-        assert_eq!(wanted(&[]), 10);
-        assert_eq!(wanted(&[b"MATCH", b"COUNT", b"count", b"7"]), 7);
-        assert_eq!(wanted(&[b"NOVALUES", b"COUNT", b"7"]), 7);
-        assert_eq!(wanted(&[b"COUNT", b"-1"]), 10);
+    fn the_count_option_is_parsed() {
+        assert_eq!(count_option(&[]), 10);
+        assert_eq!(count_option(&[b"MATCH", b"COUNT", b"count", b"7"]), 7);
+        assert_eq!(count_option(&[b"NOVALUES", b"COUNT", b"7"]), 7);
+        assert_eq!(count_option(&[b"COUNT", b"-1"]), 10);
     }
 }

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use commands::{GroupCommand, Id, Kind, ScriptCommand, Spec, wire};
 use topology::{GroupId, Slot, SlotSet};
 
-use crate::{backend_api::Submit, clients::Side, command::ArgVec};
+use super::args::ArgVec;
+use crate::{backend_api::Submit, clients::ListenerKind};
 
 /// The maximum number of slots that one KEYS request scans, so that other commands can run between the
 /// requests.
-const PIECE_SLOTS: u16 = 256;
+const KEYS_SLOTS_MAX: u16 = 256;
 
 /// The set of slots that a whole-database command covers.
 #[derive(Debug, Clone)]
@@ -21,7 +22,7 @@ pub struct Scope(Arc<SlotSet>);
 
 /// A range of consecutive slots that are served by the same group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Run {
+pub struct SlotRange {
     pub group: GroupId,
     pub first: Slot,
     /// The end of the range: one past its last slot.
@@ -30,29 +31,29 @@ pub struct Run {
 
 /// One request of a broadcast command: the target group, and extra arguments to append to the client's.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct BroadcastPart {
     pub group: GroupId,
-    pub more: Vec<String>,
+    pub extra_args: Vec<String>,
 }
 
-impl Piece {
+impl BroadcastPart {
     pub fn args<'a>(&'a self, args: &[&'a [u8]]) -> ArgVec<'a> {
-        args.iter().copied().chain(self.more.iter().map(String::as_bytes)).collect()
+        args.iter().copied().chain(self.extra_args.iter().map(String::as_bytes)).collect()
     }
 }
 
 /// Returns the wire flag that allows keys of different slots in one command if the client uses the plain
 /// listener; otherwise 0.
-pub fn flags(side: Side, spec: &Spec) -> u8 {
+pub fn flags(listener: ListenerKind, spec: &Spec) -> u8 {
     // For a blocking command the same bit means FLAG_WAIT.
-    if side == Side::Plain && spec.timeout.is_none() { wire::FLAG_ANY_SLOTS } else { 0 }
+    if listener == ListenerKind::Plain && spec.timeout.is_none() { wire::FLAG_ANY_SLOTS } else { 0 }
 }
 
 /// Returns true if a command must be limited to the slots that this proxy announces: on the cluster listener,
 /// a whole-database command or a script that could call one.
-pub fn is_of_announced(side: Side, spec: &Spec) -> bool {
+pub fn is_limited_to_announced(listener: ListenerKind, spec: &Spec) -> bool {
     use ScriptCommand::{Call, Eval, EvalSha};
-    side == Side::Cluster
+    listener == ListenerKind::Cluster
         && match spec.kind {
             Kind::Broadcast { .. } => true,
             Kind::Group { command, .. } => {
@@ -81,16 +82,20 @@ impl Scope {
             return backend.groups();
         }
         let mut groups = Vec::new();
-        for run in self.runs(backend, 0) {
-            if !groups.contains(&run.group) {
-                groups.push(run.group);
+        for range in self.slot_ranges(backend, 0) {
+            if !groups.contains(&range.group) {
+                groups.push(range.group);
             }
         }
         groups
     }
 
     /// Returns the scope's slots from `from` on, as ascending ranges that each belong to one group.
-    pub fn runs<'a>(&'a self, backend: &'a dyn Submit, from: u16) -> impl Iterator<Item = Run> + 'a {
+    pub fn slot_ranges<'a>(
+        &'a self,
+        backend: &'a dyn Submit,
+        from: u16,
+    ) -> impl Iterator<Item = SlotRange> + 'a {
         let ranges = self.0.ranges().iter().filter(move |(_, last)| *last >= from);
         ranges.flat_map(move |&(first, last)| {
             let mut next = first.max(from);
@@ -99,25 +104,25 @@ impl Scope {
                 let first = (next..=last).find(|&n| group(n).is_some())?;
                 let owner = group(first);
                 next = (first..=last).find(|&n| group(n) != owner).unwrap_or(last + 1);
-                Some(Run { group: owner?, first: Slot::new(first)?, end: next })
+                Some(SlotRange { group: owner?, first: Slot::new(first)?, end: next })
             })
         })
     }
 
     /// Splits a broadcast command into requests: one per group, or for KEYS one per chunk of slots.
-    pub fn pieces(&self, command: Id, backend: &dyn Submit) -> Vec<Piece> {
+    pub fn parts(&self, command: Id, backend: &dyn Submit) -> Vec<BroadcastPart> {
         if command != Id::Keys {
             let groups = self.groups(backend).into_iter();
-            return groups.map(|group| Piece { group, more: Vec::new() }).collect();
+            return groups.map(|group| BroadcastPart { group, extra_args: Vec::new() }).collect();
         }
-        let cut = |run: Run| {
-            let piece = move |first: u16| {
-                let end = run.end.min(first + PIECE_SLOTS);
-                Piece { group: run.group, more: vec![first.to_string(), end.to_string()] }
+        let cut = |range: SlotRange| {
+            let part = move |first: u16| {
+                let end = range.end.min(first + KEYS_SLOTS_MAX);
+                BroadcastPart { group: range.group, extra_args: vec![first.to_string(), end.to_string()] }
             };
-            (run.first.number()..run.end).step_by(usize::from(PIECE_SLOTS)).map(piece)
+            (range.first.number()..range.end).step_by(usize::from(KEYS_SLOTS_MAX)).map(part)
         };
-        self.runs(backend, 0).flat_map(cut).collect()
+        self.slot_ranges(backend, 0).flat_map(cut).collect()
     }
 }
 
@@ -146,26 +151,25 @@ mod tests {
         Scope::of(Arc::new(SlotSet::from_slots(slots.filter_map(Slot::new))))
     }
 
-    fn pieces(command: Id, ranges: &[(u16, u16)]) -> Vec<(u64, String)> {
-        let pieces = scope(ranges).pieces(command, &Two);
-        pieces.iter().map(|piece| (piece.group.0, piece.more.join(" "))).collect()
+    fn parts(command: Id, ranges: &[(u16, u16)]) -> Vec<(u64, String)> {
+        let parts = scope(ranges).parts(command, &Two);
+        parts.iter().map(|part| (part.group.0, part.extra_args.join(" "))).collect()
     }
 
     #[test]
-    fn keys_are_asked_for_by_runs_of_slots() {
-        let piece = |group, slots: &str| (group, slots.to_owned());
-        let expected =
-            [piece(1, "10 266"), piece(1, "266 300"), piece(2, "300 306"), piece(1, "16383 16384")];
-        assert_eq!(pieces(Id::Keys, &[(10, 305), (16383, 16383)]), expected);
-        assert_eq!(pieces(Id::Keys, &[]), []);
+    fn keys_is_split_into_slot_ranges() {
+        let part = |group, slots: &str| (group, slots.to_owned());
+        let expected = [part(1, "10 266"), part(1, "266 300"), part(2, "300 306"), part(1, "16383 16384")];
+        assert_eq!(parts(Id::Keys, &[(10, 305), (16383, 16383)]), expected);
+        assert_eq!(parts(Id::Keys, &[]), []);
     }
 
     #[test]
-    fn each_group_is_asked_once_for_what_it_has() {
+    fn a_broadcast_has_one_part_per_group() {
         let whole = |group| (group, String::new());
-        assert_eq!(pieces(Id::Dbsize, &[(310, 405), (390, 399)]), [whole(2), whole(1)]);
-        assert_eq!(pieces(Id::Dbsize, &[(0, 5), (500, 600)]), [whole(1)]);
-        assert_eq!(pieces(Id::Dbsize, &[(0, 16383)]), [whole(1), whole(2)]);
+        assert_eq!(parts(Id::Dbsize, &[(310, 405), (390, 399)]), [whole(2), whole(1)]);
+        assert_eq!(parts(Id::Dbsize, &[(0, 5), (500, 600)]), [whole(1)]);
+        assert_eq!(parts(Id::Dbsize, &[(0, 16383)]), [whole(1), whole(2)]);
         assert!(scope(&[]).is_empty() && scope(&[]).groups(&Two).is_empty());
     }
 }

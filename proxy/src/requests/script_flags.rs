@@ -4,26 +4,24 @@ use bytes::Bytes;
 use commands::{Id, Spec};
 use resp::{Protocol, Reply};
 
-use crate::{
-    backend_api::Submit,
-    clients::pause::promises_no_writes,
-    requests::{
-        internal::{Asker, ask_group},
-        script_cache::{ask_scripts, digest},
-    },
+use super::{
+    internal::{Caller, send_to_group},
+    script_cache::{digest, fetch_scripts},
 };
+use crate::{backend_api::Submit, clients::pause::has_no_writes_flag};
 
 /// The flag that marks a function as read-only.
 const NO_WRITES: &[u8] = b"no-writes";
 
-pub enum Called {
+/// A script or function that a command calls by name.
+pub enum ScriptRef {
     Script(Bytes),
     Function(Bytes),
 }
 
-impl Called {
+impl ScriptRef {
     /// Returns the script digest of an EVALSHA or the function name of an FCALL; `None` for other commands.
-    pub fn by(spec: &Spec, args: &[&[u8]]) -> Option<Self> {
+    pub fn called_by(spec: &Spec, args: &[&[u8]]) -> Option<Self> {
         match (spec.id, args.first()) {
             (Id::Evalsha, Some(name)) => digest(name).map(Self::Script),
             (Id::Fcall, Some(name)) => Some(Self::Function(Bytes::copy_from_slice(name))),
@@ -33,22 +31,22 @@ impl Called {
 
     /// Returns true if the script or function has the `no-writes` flag; false if it lacks the flag or is
     /// unknown.
-    pub async fn promises_no_writes(self, backend: &dyn Submit, asker: Asker) -> bool {
-        let asker = Asker { protocol: Protocol::Resp2, db: 0, ..asker };
+    pub async fn fetch_no_writes(self, backend: &dyn Submit, caller: Caller) -> bool {
+        let caller = Caller { protocol: Protocol::Resp2, db: 0, ..caller };
         match self {
-            Self::Script(digest) => script_promises(backend, asker, &digest).await,
-            Self::Function(name) => function_promises(backend, asker, &name).await,
+            Self::Script(digest) => script_is_read_only(backend, caller, &digest).await,
+            Self::Function(name) => function_is_read_only(backend, caller, &name).await,
         }
     }
 }
 
-async fn script_promises(backend: &dyn Submit, asker: Asker, digest: &Bytes) -> bool {
+async fn script_is_read_only(backend: &dyn Submit, caller: Caller, digest: &Bytes) -> bool {
     let digests = [digest.clone()];
-    let asked: Vec<_> =
-        backend.groups().into_iter().map(|group| ask_scripts(backend, asker, group, &digests)).collect();
-    for answer in asked {
+    let sent: Vec<_> =
+        backend.groups().into_iter().map(|group| fetch_scripts(backend, caller, group, &digests)).collect();
+    for answer in sent {
         if let Some(Some(script)) = answer.await.first() {
-            return promises_no_writes(script);
+            return has_no_writes_flag(script);
         }
     }
     false
@@ -56,10 +54,10 @@ async fn script_promises(backend: &dyn Submit, asker: Asker, digest: &Bytes) -> 
 
 /// Returns true if the function `name` has the `no-writes` flag. Asks only one group, because every group has
 /// all libraries.
-async fn function_promises(backend: &dyn Submit, asker: Asker, name: &[u8]) -> bool {
+async fn function_is_read_only(backend: &dyn Submit, caller: Caller, name: &[u8]) -> bool {
     let Some(group) = backend.groups().first().copied() else { return false };
     let listing = vec![Bytes::from_static(b"LIST")];
-    let listed = ask_group(backend, asker, group, Id::ListLibraries, listing).await.unwrap_or_default();
+    let listed = send_to_group(backend, caller, group, Id::ListLibraries, listing).await.unwrap_or_default();
     let Ok(Some((Reply::Array(libraries), _))) = resp::parse(&listed, Protocol::Resp2) else { return false };
     let functions = libraries.iter().flat_map(|library| field(library, b"functions"));
     let mut named = functions.filter(|function| field(function, b"name").any(|found| is_text(found, name)));

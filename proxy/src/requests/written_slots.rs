@@ -7,28 +7,28 @@ use topology::{GroupId, SLOT_COUNT, Slot};
 use crate::backend_api::{Submit, Target};
 
 /// The number of consecutive slots that share one bit.
-const RUN: u16 = SLOT_COUNT / u64::BITS as u16;
+const SLOTS_PER_BIT: u16 = SLOT_COUNT / u64::BITS as u16;
 
 /// A 64-bit map of the slot ranges that a client has written to. Groups serve few, long ranges, so the coarse
 /// map rarely includes a group wrongly.
 #[derive(Debug, Clone, Default)]
-pub struct Written(Cell<u64>);
+pub struct WrittenSlots(Cell<u64>);
 
-impl Written {
+impl WrittenSlots {
     /// Records that a command that may write is sent to `target`.
-    pub fn note(&self, target: Target) {
-        let runs = match target {
-            Target::Slot(slot) => 1 << (slot.number() / RUN),
+    pub fn record(&self, target: Target) {
+        let bits = match target {
+            Target::Slot(slot) => 1 << (slot.number() / SLOTS_PER_BIT),
             Target::Group(_) => u64::MAX,
         };
-        self.0.set(self.0.get() | runs);
+        self.0.set(self.0.get() | bits);
     }
 
     /// Returns the groups that serve the slots written to, without duplicates; all groups if there are none.
     pub fn groups(&self, backend: &dyn Submit) -> Vec<GroupId> {
         let mut groups = Vec::new();
         if self.0.get() != 0 {
-            let is_written = |slot: &u16| self.0.get() & 1 << (slot / RUN) != 0;
+            let is_written = |slot: &u16| self.0.get() & 1 << (slot / SLOTS_PER_BIT) != 0;
             for slot in (0..SLOT_COUNT).filter(is_written).filter_map(Slot::new) {
                 let group = backend.group_of(slot).filter(|group| !groups.contains(group));
                 groups.extend(group);
@@ -62,20 +62,20 @@ mod tests {
 
     #[test]
     fn groups_written_to_are_known() {
-        let written = Written::default();
+        let written = WrittenSlots::default();
         assert_eq!(written.groups(&Halves), [GroupId(1), GroupId(2)], "nothing was written");
-        written.note(Target::Slot(Slot::new(8192).unwrap()));
+        written.record(Target::Slot(Slot::new(8192).unwrap()));
         assert_eq!(written.groups(&Halves), [GroupId(2)]);
-        written.note(Target::Slot(Slot::new(8191).unwrap()));
+        written.record(Target::Slot(Slot::new(8191).unwrap()));
         assert_eq!(written.groups(&Halves), [GroupId(1), GroupId(2)]);
-        let nowhere = Written::default();
-        nowhere.note(Target::Slot(Slot::new(16_383).unwrap()));
+        let nowhere = WrittenSlots::default();
+        nowhere.record(Target::Slot(Slot::new(16_383).unwrap()));
         assert_eq!(nowhere.groups(&Halves), [GroupId(1), GroupId(2)], "nobody serves it");
-        let edge = Written::default();
-        edge.note(Target::Slot(Slot::new(15_400).unwrap()));
+        let edge = WrittenSlots::default();
+        edge.record(Target::Slot(Slot::new(15_400).unwrap()));
         assert_eq!(edge.groups(&Halves), [GroupId(2)], "a run that a group has a part of");
-        let all = Written::default();
-        all.note(Target::Group(GroupId(2)));
+        let all = WrittenSlots::default();
+        all.record(Target::Group(GroupId(2)));
         assert_eq!(all.groups(&Halves).len(), 2);
     }
 }

@@ -8,13 +8,13 @@ use tokio::{io::AsyncWriteExt, task::spawn_local, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    clients::{ClientInfo, Side},
-    connection,
+    clients::{ClientInfo, ListenerKind},
+    command, connection,
     settings::Number,
     worker::Worker,
 };
 
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The timeout for writing the error to a rejected client.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -29,7 +29,7 @@ const PROTECTED: &str = "-DENIED Miraft is running in protected mode because pro
 pub async fn accept(
     worker: Rc<Worker>,
     mut listener: Box<dyn Listener>,
-    side: Side,
+    kind: ListenerKind,
     stop: CancellationToken,
 ) {
     listener.set_keepalive(worker.shared.settings.keepalive_s.clone());
@@ -39,51 +39,51 @@ pub async fn accept(
             () = stop.cancelled() => return,
         };
         match accepted {
-            Ok(accepted) => admit(&worker, accepted, side),
+            Ok(accepted) => admit(&worker, accepted, kind),
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
-                tokio::time::sleep(PAUSE_AFTER_ERROR).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, side: Side) {
-    worker.count(|c| &c.connections);
+fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, kind: ListenerKind) {
+    worker.recorder.increment(|c| &c.connections);
     let shared = &worker.shared;
     let settings = &shared.settings;
-    let is_exposed = settings.number(Number::ProtectedMode) != 0 && shared.accounts.are_open();
+    let is_exposed = settings.number(Number::ProtectedMode) != 0 && shared.users.are_open();
     if is_exposed && !peer.ip().to_canonical().is_loopback() {
-        worker.count(|c| &c.rejected_connections);
-        return turn_away(io, PROTECTED);
+        worker.recorder.increment(|c| &c.rejected_connections);
+        return reject(io, PROTECTED);
     }
     let Some(id) = shared.clients.admit(settings.limit(Number::MaxClients)) else {
-        worker.count(|c| &c.rejected_connections);
-        return turn_away(io, TOO_MANY);
+        worker.recorder.increment(|c| &c.rejected_connections);
+        return reject(io, TOO_MANY);
     };
-    let info = Arc::new(ClientInfo::new(id, peer, local, side, shared.now_ms()));
+    let info = Arc::new(ClientInfo::new(id, peer, local, kind, shared.now_ms()));
     shared.clients.insert(info.clone());
     let served = worker.clone();
     spawn_local(async move {
-        let clients = Leave { worker: served.clone(), id };
-        connection::serve(served, info, io).await;
-        drop(clients);
+        let registration = Registration { worker: served.clone(), id };
+        connection::serve(served, info, io, command::execute).await;
+        drop(registration);
     });
 }
 
 /// A guard that removes a client from the registry when its task ends, even by a panic.
-struct Leave {
+struct Registration {
     worker: Rc<Worker>,
     id: u64,
 }
 
-impl Drop for Leave {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.worker.shared.clients.remove(self.id);
     }
 }
 
-fn turn_away(mut io: BoxIo, text: &'static str) {
+fn reject(mut io: BoxIo, text: &'static str) {
     spawn_local(async move {
         // Ignore a failed write: the client may have disconnected already.
         let _ = timeout(REFUSAL_TIMEOUT, io.write_all(text.as_bytes())).await;

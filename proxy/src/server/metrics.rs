@@ -16,8 +16,8 @@ use prometheus_client::{
 };
 
 use crate::{
-    stats::{self, Total},
-    worker::{Shared, shared::Counters},
+    stats::{Counters, Total},
+    worker::Shared,
 };
 
 /// The Prometheus collector that exports the proxy's counters.
@@ -62,7 +62,7 @@ const OF_COMMANDS: [OfCommand; 4] = [
 
 impl ProxyMetrics {
     fn encode_commands(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let totals = table::all().map(|spec| (spec.full_name, stats::total(&self.0.stats, spec)));
+        let totals = table::all().map(|spec| (spec.full_name, self.0.stats.command_total(spec)));
         let seen: Vec<_> = totals.filter(|(_, total)| total.calls + total.rejected > 0).collect();
         for (name, help, read) in OF_COMMANDS {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -72,7 +72,7 @@ impl ProxyMetrics {
         }
         let help = "Errors that clients were told, by their first word";
         let mut metric = encoder.encode_descriptor("miraft_proxy_errors", help, None, MetricType::Counter)?;
-        for (code, count) in stats::errors(&self.0.stats).by_code {
+        for (code, count) in self.0.stats.errors().by_code {
             ConstCounter::new(count).encode(metric.encode_family(&[("code", code)])?)?;
         }
         Ok(())
@@ -83,7 +83,7 @@ impl Collector for ProxyMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         self.encode_commands(&mut encoder)?;
         for (name, help, counter) in COUNTERS {
-            let metric = ConstCounter::new(self.0.total(counter));
+            let metric = ConstCounter::new(self.0.stats.total(counter));
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
         }
         let figures = &self.0.pubsub.figures;

@@ -22,9 +22,11 @@ use tokio::{sync::mpsc, task::spawn_local, time::sleep};
 use tokio_util::sync::CancellationToken;
 use topology::ClusterState;
 
+use self::metrics::ProxyMetrics;
 use crate::{
+    authorization,
     backend::{Backend, Hooks, Limits},
-    clients::{OutputLimits, Side},
+    clients::{ListenerKind, OutputLimits},
     cluster::{
         Cluster,
         health::{self, Health},
@@ -33,19 +35,18 @@ use crate::{
     options::Options,
     pubsub,
     routing::{LinkOptions, Topologies, link},
-    server::metrics::ProxyMetrics,
     settings::Number,
     stats::rates,
-    tracking, users,
+    tracking::TrackingObserver,
     worker::{Shared, Worker},
 };
 
 /// The time for which new clients are still accepted after `/readyz` reports the shutdown, because load
 /// balancers and Kubernetes notice it late.
-const NOTICE: Duration = Duration::from_secs(3);
+const READINESS_GRACE: Duration = Duration::from_secs(3);
 /// The time that clients get at shutdown to receive their pending replies.
-const FAREWELL: Duration = Duration::from_secs(5);
-const SWEEP: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The addresses that a proxy listens on.
 #[derive(Debug, Clone, Copy)]
@@ -78,12 +79,17 @@ pub fn run(
     started: Started,
     stop: CancellationToken,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(live(options, env, started, stop))
+    Box::pin(run_until_stopped(options, env, started, stop))
 }
 
-async fn live(options: Options, env: Env, started: Started, stop: CancellationToken) -> anyhow::Result<()> {
+async fn run_until_stopped(
+    options: Options,
+    env: Env,
+    started: Started,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
     let shared = Arc::new(Shared::new(&options, env.clone()));
-    if let (Some(file), Some(path)) = (&shared.settings_file, &options.settings_file) {
+    if let (Some(file), Some(path)) = (&shared.settings.file, &options.settings_file) {
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;
     }
     if options.workers > 1 {
@@ -93,16 +99,17 @@ async fn live(options: Options, env: Env, started: Started, stop: CancellationTo
     }
     let listeners = Listeners::bind(&env, &options).await?;
     let mut addresses = listeners.addresses()?;
-    let identity = identity::of(&options, addresses.cluster);
+    let identity = identity::announced_address(&options, addresses.cluster);
     // The link and the commands that change the cluster share one client, so all of them learn when meta's
     // addresses change.
     let meta = MetaClient::new(env.clone(), options.meta.clone());
-    let users = users::initial_users(options.aclfile.as_deref(), &shared.settings.initial_password())?;
+    let users =
+        authorization::initial_users(options.aclfile.as_deref(), &shared.settings.initial_password())?;
     let has_users = !users.is_empty();
-    shared.accounts.begin_with(users);
+    shared.users.install_initial(users);
     let on_state = {
         let shared = shared.clone();
-        Box::new(move |state: &ClusterState| users::update(&shared, &state.users))
+        Box::new(move |state: &ClusterState| authorization::update(&shared, &state.users))
     };
     let (keep_link, topologies) = link(&env, meta.clone(), identity.clone(), on_state);
     spawn_local(keep_link);
@@ -116,35 +123,36 @@ async fn live(options: Options, env: Env, started: Started, stop: CancellationTo
         addresses.http = Some(bound.with_context(|| format!("http_listen: cannot bind {addr}"))?);
     }
     spawn_local(follow_readiness(readiness, topologies.clone(), shared.health.clone(), stop.clone()));
-    spawn_local(identity::check(options.clone(), identity.clone(), topologies.clone()));
+    spawn_local(identity::warn_if_local(options.clone(), identity.clone(), topologies.clone()));
     spawn_local(close_idle(shared.clone()));
-    spawn_local(keep_rates(shared.clone()));
+    spawn_local(sample_rates(shared.clone()));
     if has_users {
         let (topologies, health) = (topologies.clone(), shared.health.clone());
         let cluster = Cluster::new(env.clone(), topologies, health, &identity, meta.clone());
-        spawn_local(users::begin(shared.clone(), cluster));
+        spawn_local(authorization::store_initial_users(shared.clone(), cluster));
     }
     spawn_local(pubsub::run(shared.clone(), topologies.clone()));
 
-    let plan = Plan { shared: shared.clone(), topologies, meta, identity, options, closing: closing.clone() };
+    let setup =
+        WorkerSetup { shared: shared.clone(), topologies, meta, identity, options, closing: closing.clone() };
     let (ended, mut endings) = mpsc::channel::<()>(1);
-    for number in 1..plan.options.workers {
-        plan.clone().spawn(number, addresses, ended.clone())?;
+    for number in 1..setup.options.workers {
+        setup.clone().spawn(number, addresses, ended.clone())?;
     }
     drop(ended);
-    plan.serve(0, listeners);
+    setup.serve(0, listeners);
     started(addresses);
 
     stop.cancelled().await;
     if addresses.http.is_some_and(|at| !at.ip().is_loopback()) {
         tracing::info!(
             "shutting down: still accepting clients for {} s, until load balancers have noticed",
-            NOTICE.as_secs()
+            READINESS_GRACE.as_secs()
         );
-        sleep(NOTICE).await;
+        sleep(READINESS_GRACE).await;
     }
     closing.cancel();
-    farewell(&shared).await;
+    drain_clients(&shared).await;
     // Each worker holds a sender until it exits, so this waits for all workers.
     while endings.recv().await.is_some() {}
     Ok(())
@@ -152,7 +160,7 @@ async fn live(options: Options, env: Env, started: Started, stop: CancellationTo
 
 /// The inputs needed to start a worker.
 #[derive(Clone)]
-struct Plan {
+struct WorkerSetup {
     shared: Arc<Shared>,
     topologies: Topologies,
     meta: MetaClient,
@@ -161,7 +169,7 @@ struct Plan {
     closing: CancellationToken,
 }
 
-impl Plan {
+impl WorkerSetup {
     /// Starts a worker on the current `LocalSet`.
     fn serve(&self, number: usize, listeners: Listeners) {
         let limits = Limits {
@@ -170,12 +178,12 @@ impl Plan {
             ..Limits::default()
         };
         let env = self.shared.env.clone();
-        let caches = Rc::new(tracking::Reader { shared: self.shared.clone(), worker: number });
-        let encoding_limits = self.shared.settings.small.clone();
+        let caches = Rc::new(TrackingObserver { tracking: self.shared.tracking.clone(), worker: number });
+        let encoding_limits = self.shared.settings.encoding_limits.clone();
         let hooks = Hooks {
             encoding_limits: Box::new(move || encoding_limits.numbers()),
             caches: Some(caches),
-            notices: Rc::new(script_reports::Listener { shared: self.shared.clone(), number }),
+            notices: Rc::new(script_reports::ScriptReports { shared: self.shared.clone(), number }),
         };
         let backend = Backend::start(env, self.topologies.clone(), limits, hooks);
         let (env, topologies, health) =
@@ -185,10 +193,16 @@ impl Plan {
         }
         let cluster = Cluster::new(env, topologies, health, &self.identity, self.meta.clone());
         let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), cluster, number);
-        spawn_local(worker.clone().spread_relief(backend));
-        spawn_local(listener::accept(worker.clone(), listeners.cluster, Side::Cluster, self.closing.clone()));
+        let congested = worker.clone();
+        spawn_local(async move { congested.backpressure.wake_on_relief(&backend).await });
+        spawn_local(listener::accept(
+            worker.clone(),
+            listeners.cluster,
+            ListenerKind::Cluster,
+            self.closing.clone(),
+        ));
         if let Some(plain) = listeners.plain {
-            spawn_local(listener::accept(worker, plain, Side::Plain, self.closing.clone()));
+            spawn_local(listener::accept(worker, plain, ListenerKind::Plain, self.closing.clone()));
         }
     }
 
@@ -207,7 +221,7 @@ impl Plan {
                     }
                 }
                 self.closing.cancelled().await;
-                farewell(&self.shared).await;
+                drain_clients(&self.shared).await;
             });
             if let Err(error) = work {
                 tracing::error!(number, %error, "cannot start the runtime of a worker");
@@ -236,7 +250,7 @@ impl pubsub::Host for Shared {
     }
 
     fn on_key_news(&self, news: pubsub::KeyNews) {
-        self.tracking.heard(self, news);
+        self.tracking.on_key_news(news);
     }
 }
 
@@ -275,14 +289,14 @@ async fn follow_readiness(
     health: Health,
     stop: CancellationToken,
 ) {
-    let mut news = health.news();
+    let mut changes = health.changes();
     loop {
         let routes = topologies.newest().routes;
         let serves_all = |silent: Arc<BTreeSet<_>>| routes.state.unserved_slots(&silent).is_empty();
         readiness.set(health.silent().is_some_and(serves_all));
         tokio::select! {
             true = topologies.changed() => {}
-            Ok(()) = news.changed() => {}
+            Ok(()) = changes.changed() => {}
             () = stop.cancelled() => return readiness.set(false),
         }
     }
@@ -291,7 +305,7 @@ async fn follow_readiness(
 /// Periodically closes clients that have been idle for longer than the `timeout` setting.
 async fn close_idle(shared: Arc<Shared>) {
     loop {
-        sleep(SWEEP).await;
+        sleep(IDLE_CHECK_INTERVAL).await;
         let timeout_ms = shared.settings.number(Number::TimeoutS).saturating_mul(1000);
         if timeout_ms <= 0 {
             continue;
@@ -305,23 +319,23 @@ async fn close_idle(shared: Arc<Shared>) {
     }
 }
 
-async fn keep_rates(shared: Arc<Shared>) {
+async fn sample_rates(shared: Arc<Shared>) {
     loop {
-        shared.look_at_rates();
-        sleep(rates::EVERY).await;
+        shared.stats.sample_rates(shared.now_ms());
+        sleep(rates::SAMPLE_INTERVAL).await;
     }
 }
 
 /// Closes all clients gracefully, and kills those that have not received their pending replies in time.
-async fn farewell(shared: &Shared) {
-    const LOOK_AGAIN: Duration = Duration::from_millis(5);
+async fn drain_clients(shared: &Shared) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(5);
     let all_left = async || {
         while !shared.clients.is_empty() {
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    shared.clients.all().iter().for_each(|client| client.dismiss());
-    if tokio::time::timeout(FAREWELL, all_left()).await.is_err() {
+    shared.clients.all().iter().for_each(|client| client.close_gracefully());
+    if tokio::time::timeout(DRAIN_TIMEOUT, all_left()).await.is_err() {
         shared.clients.all().iter().for_each(|client| client.kill());
     }
 }

@@ -18,13 +18,13 @@ use crate::{
 };
 
 /// Applies the script reports that arrive on one worker's backend.
-pub struct Listener {
+pub struct ScriptReports {
     pub shared: Arc<Shared>,
     /// The index of the worker.
     pub number: usize,
 }
 
-impl Listener {
+impl ScriptReports {
     fn publish(&self, Publication { shard, channel, payload }: Publication) {
         let kind = if shard { Kind::Shard } else { Kind::Channel };
         let topic = Topic::new(kind, &channel);
@@ -39,14 +39,14 @@ impl Listener {
         let time_ms = self.shared.env.clock.now_ms();
         for ShownCall { db, words } in calls {
             let argv: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
-            self.shared.monitors.publish(&monitor::line(time_ms, *db as u8, &"lua", &argv));
+            self.shared.clients.monitors.publish(&monitor::line(time_ms, *db as u8, &"lua", &argv));
         }
     }
 }
 
-impl Notices for Listener {
+impl Notices for ScriptReports {
     fn wants_calls(&self) -> bool {
-        self.shared.monitors.any()
+        self.shared.clients.monitors.any()
     }
 
     fn denied(&self, client: u64, call: &DeniedCall) {
@@ -56,8 +56,8 @@ impl Notices for Listener {
             denied_call::Reason::Key => Reason::Key,
             denied_call::Reason::Channel => Reason::Channel,
         };
-        let name = client.account().name.clone();
-        authorization::note(&self.shared, &client, reason, Context::Script, &call.object, name);
+        let name = client.login.account().name.clone();
+        authorization::log_denial(&self.shared, &client, reason, Context::Script, &call.object, name);
     }
 
     fn aside(&self, aside: Aside) {
@@ -65,7 +65,7 @@ impl Notices for Listener {
         let Aside { published, called, errors, shown, denied: _ } = aside;
         self.show(&shown);
         published.into_iter().for_each(|message| self.publish(message));
-        let stats = &self.shared.stats[self.number];
+        let stats = self.shared.stats.commands(self.number);
         for CalledCommand { id, calls, rejected, failed } in called {
             let spec: Option<&Spec> = u16::try_from(id).ok().and_then(commands::by_id);
             if let Some(spec) = spec {
@@ -78,7 +78,7 @@ impl Notices for Listener {
     }
 
     fn running(&self, script: &RunningScript) {
-        self.shared.running.note(self.shared.now_ms(), script);
+        self.shared.busy_scripts.record(self.shared.now_ms(), script);
     }
 
     fn is_closed(&self, client: u64) -> bool {

@@ -11,7 +11,7 @@ use std::{
 use daemon::files;
 use parking_lot::Mutex;
 
-use crate::settings::{SetError, Settings};
+use super::{SetError, Settings};
 
 /// The reason why a settings file cannot be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ impl SettingsFile {
     /// Replaces the file with the settings that currently differ from the start-up configuration.
     pub fn rewrite(&self, settings: &Settings) -> io::Result<()> {
         let path = self.path.lock();
-        replace(&path, &render(settings))
+        replace_private_file(&path, &render(settings))
     }
 }
 
@@ -98,7 +98,7 @@ fn quote(byte: u8, text: &mut Vec<u8>) {
 }
 
 /// Replaces a file durably and makes it readable only by its owner, because it may contain secrets.
-pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn replace_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
     const MODE: u32 = 0o600;
     files::replace(path, MODE, content)
 }
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_is_read_again() {
+    fn changed_settings_survive_a_round_trip() {
         let changed = settings();
         for (name, value) in [
             ("cluster-node-timeout", &b"4000"[..]),
@@ -143,13 +143,13 @@ mod tests {
 
     #[test]
     fn mistakes_are_named_with_their_line() {
-        for (text, complaint) in [
+        for (text, error) in [
             ("# fine\n\nmaxclients many", "line 3: maxclients: argument couldn't be parsed into an integer"),
             ("nonsense \"1\"", "line 1: nonsense: no such setting"),
             ("maxclients", "line 1 is not a name and a value"),
             ("maxclients \"1", "line 1 is not a name and a value"),
         ] {
-            assert_eq!(apply(text.as_bytes(), &settings()).unwrap_err().to_string(), complaint);
+            assert_eq!(apply(text.as_bytes(), &settings()).unwrap_err().to_string(), error);
         }
     }
 }

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn doubling_counts_what_is_not_longer() {
+    fn doubling_buckets_are_cumulative() {
         assert_eq!(durations(&[0, 1, 2, 3, 8, 100, 100]).doubling(), [(1, 2), (3, 4), (15, 5), (127, 7)]);
         let endless = durations(&[u64::MAX]);
         assert_eq!(endless.doubling(), [(USEC_MAX, 1)]);

@@ -6,22 +6,22 @@ use std::{array, collections::BTreeMap};
 use topology::GroupId;
 
 /// A leader's counters of expired keys, keyspace hits and keyspace misses.
-pub type Counted = [u64; 3];
+pub type LeaderCounters = [u64; 3];
 
 #[derive(Debug, Default)]
-pub struct AtReset(BTreeMap<GroupId, Counted>);
+pub struct LeaderBaselines(BTreeMap<GroupId, LeaderCounters>);
 
-impl AtReset {
-    pub fn remember(&mut self, group: GroupId, counted: Counted) {
+impl LeaderBaselines {
+    pub fn remember(&mut self, group: GroupId, counted: LeaderCounters) {
         self.0.insert(group, counted);
     }
 
     /// Returns the increase of a group's counters since the last reset. If a counter has decreased, the group
     /// has a new leader, whose counters started at 0.
-    pub fn since(&mut self, group: GroupId, counted: Counted) -> Counted {
+    pub fn since(&mut self, group: GroupId, counted: LeaderCounters) -> LeaderCounters {
         let then = self.0.entry(group).or_default();
         if counted.iter().zip(&*then).any(|(now, then)| now < then) {
-            *then = Counted::default();
+            *then = LeaderCounters::default();
         }
         array::from_fn(|at| counted[at] - then[at])
     }
@@ -32,13 +32,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_leader_begins_at_nothing() {
-        let mut at_reset = AtReset::default();
-        assert_eq!(at_reset.since(GroupId(1), [1, 5, 9]), [1, 5, 9]);
-        at_reset.remember(GroupId(1), [1, 5, 9]);
-        assert_eq!(at_reset.since(GroupId(1), [1, 6, 9]), [0, 1, 0]);
-        assert_eq!(at_reset.since(GroupId(1), [3, 2, 0]), [3, 2, 0]);
-        assert_eq!(at_reset.since(GroupId(1), [3, 7, 1]), [3, 7, 1]);
-        assert_eq!(at_reset.since(GroupId(2), [1, 1, 1]), [1, 1, 1]);
+    fn counters_of_a_new_leader_start_at_zero() {
+        let mut leader_baselines = LeaderBaselines::default();
+        assert_eq!(leader_baselines.since(GroupId(1), [1, 5, 9]), [1, 5, 9]);
+        leader_baselines.remember(GroupId(1), [1, 5, 9]);
+        assert_eq!(leader_baselines.since(GroupId(1), [1, 6, 9]), [0, 1, 0]);
+        assert_eq!(leader_baselines.since(GroupId(1), [3, 2, 0]), [3, 2, 0]);
+        assert_eq!(leader_baselines.since(GroupId(1), [3, 7, 1]), [3, 7, 1]);
+        assert_eq!(leader_baselines.since(GroupId(2), [1, 1, 1]), [1, 1, 1]);
     }
 }

@@ -9,8 +9,8 @@ use tikv_jemalloc_ctl::{epoch, stats};
 /// that were allocated at start-up.
 pub fn process_memory(startup: u64) -> Option<Memory> {
     let [allocated, active, heap] = heap()?;
-    let resident = told_bytes("/proc/self/status", "VmRSS:")?;
-    let peak = told_bytes("/proc/self/status", "VmHWM:")?.max(allocated);
+    let resident = read_proc_bytes("/proc/self/status", "VmRSS:")?;
+    let peak = read_proc_bytes("/proc/self/status", "VmHWM:")?.max(allocated);
     Some(Memory { allocated, active, heap, resident, peak, startup })
 }
 
@@ -29,7 +29,7 @@ fn heap() -> Option<[u64; 3]> {
 }
 
 /// Reads the entry `name` from a `/proc` file with lines such as `VmRSS: 1234 kB` and returns it in bytes.
-pub fn told_bytes(path: &str, name: &str) -> Option<u64> {
+pub fn read_proc_bytes(path: &str, name: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     let kib = text.lines().find_map(|line| line.strip_prefix(name))?;
     Some(kib.trim().trim_end_matches("kB").trim().parse::<u64>().ok()? * 1024)

@@ -1,186 +1,116 @@
-//! Per-command statistics: calls, durations, rejections and failures.
-//!
-//! Each worker writes only its own counters, with relaxed loads and stores, and readers sum them. A command's
-//! duration runs from reading it until its reply is ready, and includes waiting for storage nodes.
+//! The statistics behind INFO, SLOWLOG, LATENCY and the Prometheus metrics.
 
+mod counters;
 mod errors;
 mod histogram;
 pub mod latency;
 pub mod leaders;
 pub mod memory;
+mod per_command;
 mod percentiles;
 pub mod rates;
 pub mod redact;
 pub mod slowlog;
+mod uptime;
 
-use std::sync::{
-    OnceLock,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    iter::repeat_with,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use commands::{Id, Spec};
-use resp::Reply;
+use commands::Spec;
+use parking_lot::Mutex;
 
-use self::errors::Errors;
 pub use self::{
-    errors::Counts as ErrorCounts,
-    histogram::{Durations, Histogram},
+    counters::Counters,
+    histogram::Durations,
+    per_command::{CommandStats, Total, error_in, error_of},
     percentiles::{Percentiles, shown as percent_shown},
+    uptime::Uptime,
+};
+use self::{
+    errors::Counts as ErrorCounts,
+    latency::Latency,
+    leaders::LeaderBaselines,
+    rates::{Rates, Totals},
+    slowlog::Slowlog,
 };
 
-/// Returns the error text if the reply is an error.
-pub fn error_of(reply: &Reply) -> Option<&[u8]> {
-    match reply {
-        Reply::Error(text) => Some(text),
-        Reply::Raw(bytes) => error_in(bytes),
-        _ => None,
-    }
+/// All statistics of a proxy process. Each worker writes only its own counters, and readers sum them.
+pub struct Statistics {
+    /// The traffic counters of each worker.
+    counters: Vec<Counters>,
+    /// The command statistics of each worker.
+    commands: Vec<CommandStats>,
+    pub slowlog: Mutex<Slowlog>,
+    pub latency: Mutex<Latency>,
+    pub rates: Mutex<Rates>,
+    /// The counters of the group leaders at the last CONFIG RESETSTAT, which INFO subtracts.
+    pub leader_baselines: Mutex<LeaderBaselines>,
+    /// The number of bytes allocated at start-up.
+    pub startup_bytes: u64,
 }
 
-/// Returns the error text if a RESP-encoded reply is an error. The text may end with CRLF.
-pub fn error_in(bytes: &[u8]) -> Option<&[u8]> {
-    bytes.strip_prefix(b"-")
-}
-
-/// The counters of one command on one worker.
-#[derive(Debug, Default)]
-struct Figure {
-    calls: AtomicU64,
-    usec: AtomicU64,
-    rejected: AtomicU64,
-    failed: AtomicU64,
-}
-
-/// The command statistics of one worker.
-#[derive(Debug)]
-pub struct Stats {
-    /// The counters of each command, indexed by command id.
-    figures: Box<[Figure]>,
-    /// The duration histogram of each command, indexed by command id and allocated on first use.
-    histograms: Box<[OnceLock<Box<Histogram>>]>,
-    errors: Errors,
-}
-
-impl Default for Stats {
-    fn default() -> Self {
+impl Statistics {
+    pub fn new(workers: usize) -> Self {
         Self {
-            figures: std::iter::repeat_with(Figure::default).take(Id::COUNT).collect(),
-            histograms: std::iter::repeat_with(OnceLock::new).take(Id::COUNT).collect(),
-            errors: Errors::default(),
-        }
-    }
-}
-
-impl Stats {
-    /// Records one execution of a command. With `is_tracked`, also adds its duration to the latency
-    /// histogram.
-    pub fn executed(&self, spec: &Spec, usec: u64, failed: bool, is_tracked: bool) {
-        let figure = &self.figures[spec.id as usize];
-        add(&figure.calls, 1);
-        add(&figure.usec, usec);
-        if failed {
-            add(&figure.failed, 1);
-        }
-        if is_tracked {
-            self.histograms[spec.id as usize].get_or_init(Box::default).record(usec);
+            counters: repeat_with(Counters::default).take(workers).collect(),
+            commands: repeat_with(CommandStats::default).take(workers).collect(),
+            slowlog: Mutex::default(),
+            latency: Mutex::default(),
+            rates: Mutex::default(),
+            leader_baselines: Mutex::default(),
+            startup_bytes: memory::allocated_bytes(),
         }
     }
 
-    /// Counts a command that was refused before it was executed.
-    pub fn rejected(&self, spec: &Spec) {
-        add(&self.figures[spec.id as usize].rejected, 1);
+    pub fn workers(&self) -> usize {
+        self.counters.len()
     }
 
-    /// Adds the calls, rejections and failures of a command that scripts have called.
-    pub fn called(&self, spec: &Spec, calls: u64, rejected: u64, failed: u64) {
-        let figure = &self.figures[spec.id as usize];
-        add(&figure.calls, calls);
-        add(&figure.rejected, rejected);
-        add(&figure.failed, failed);
+    /// Returns the traffic counters of one worker.
+    pub fn counters(&self, worker: usize) -> &Counters {
+        &self.counters[worker]
     }
 
-    /// Counts `count` errors with this code that commands returned to scripts.
-    pub fn script_errors(&self, code: &[u8], count: u64) {
-        self.errors.add(code, count);
+    /// Returns the command statistics of one worker.
+    pub fn commands(&self, worker: usize) -> &CommandStats {
+        &self.commands[worker]
     }
 
-    /// Counts an error reply sent to a client; `text` excludes the leading `-`.
-    pub fn error(&self, text: &[u8]) {
-        self.errors.count(text);
+    /// Returns the sum of one traffic counter over all workers.
+    pub fn total(&self, counter: impl Fn(&Counters) -> &AtomicU64) -> u64 {
+        self.counters.iter().map(|counters| counter(counters).load(Relaxed)).sum()
     }
 
+    /// Returns a command's counters, summed over all workers.
+    pub fn command_total(&self, spec: &Spec) -> Total {
+        per_command::total(&self.commands, spec)
+    }
+
+    /// Returns a command's duration histogram over all workers, or `None` if no duration was recorded.
+    pub fn durations(&self, spec: &Spec) -> Option<Durations> {
+        per_command::durations(&self.commands, spec)
+    }
+
+    /// Returns the counts of error replies, summed over all workers.
+    pub fn errors(&self) -> ErrorCounts {
+        per_command::errors(&self.commands)
+    }
+
+    /// Samples the counters for INFO's per-second rates. Must be called every [`rates::SAMPLE_INTERVAL`].
+    pub fn sample_rates(&self, now_ms: u64) {
+        let totals = Totals {
+            commands: self.total(|c| &c.commands),
+            input_bytes: self.total(|c| &c.input_bytes),
+            output_bytes: self.total(|c| &c.output_bytes),
+        };
+        self.rates.lock().sample(now_ms, totals);
+    }
+
+    /// Resets the traffic counters and command statistics of all workers, for CONFIG RESETSTAT.
     pub fn reset(&self) {
-        for figure in &self.figures {
-            for count in [&figure.calls, &figure.usec, &figure.rejected, &figure.failed] {
-                count.store(0, Relaxed);
-            }
-        }
-        self.histograms.iter().filter_map(OnceLock::get).for_each(|histogram| histogram.reset());
-        self.errors.reset();
-    }
-}
-
-fn add(counter: &AtomicU64, count: u64) {
-    counter.store(counter.load(Relaxed) + count, Relaxed);
-}
-
-/// The counters of one command, summed over all workers.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Total {
-    pub calls: u64,
-    pub usec: u64,
-    pub rejected: u64,
-    pub failed: u64,
-}
-
-/// Returns a command's counters, summed over `workers`.
-pub fn total(workers: &[Stats], spec: &Spec) -> Total {
-    let mut total = Total::default();
-    for figure in workers.iter().map(|stats| &stats.figures[spec.id as usize]) {
-        total.calls += figure.calls.load(Relaxed);
-        total.usec += figure.usec.load(Relaxed);
-        total.rejected += figure.rejected.load(Relaxed);
-        total.failed += figure.failed.load(Relaxed);
-    }
-    total
-}
-
-/// Returns a command's duration histogram summed over `workers`, or `None` if no duration was recorded.
-pub fn durations(workers: &[Stats], spec: &Spec) -> Option<Durations> {
-    let mut known = workers.iter().filter_map(|stats| stats.histograms[spec.id as usize].get()).peekable();
-    known.peek()?;
-    Durations::sum(known.map(|histogram| &**histogram))
-}
-
-/// Returns the error reply counts, summed over `workers`.
-pub fn errors(workers: &[Stats]) -> ErrorCounts {
-    let mut counts = ErrorCounts::default();
-    workers.iter().for_each(|stats| stats.errors.add_to(&mut counts));
-    counts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_figures_of_all_workers_are_added() {
-        let workers = [Stats::default(), Stats::default()];
-        let get = commands::lookup(b"get").unwrap();
-        let set = commands::lookup(b"set").unwrap();
-        workers[0].executed(get, 10, false, true);
-        workers[1].executed(get, 30, true, false);
-        workers[1].rejected(get);
-        workers[1].error(b"ERR x");
-        let expected = Total { calls: 2, usec: 40, rejected: 1, failed: 1 };
-        assert_eq!(total(&workers, get), expected);
-        assert_eq!(total(&workers, set), Total::default());
-        assert_eq!(durations(&workers, get).map(|d| d.total), Some(1));
-        assert!(durations(&workers, set).is_none());
-        assert_eq!(errors(&workers).total, 1);
-        workers.iter().for_each(Stats::reset);
-        assert_eq!(total(&workers, get), Total::default());
-        assert!(durations(&workers, get).is_none());
-        assert_eq!(errors(&workers), ErrorCounts::default());
+        self.counters.iter().for_each(Counters::reset);
+        self.commands.iter().for_each(CommandStats::reset);
     }
 }

@@ -3,9 +3,9 @@
 use std::{collections::VecDeque, time::Duration};
 
 /// The interval between two samples of the total counters.
-pub const EVERY: Duration = Duration::from_millis(500);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of samples kept, which span two seconds.
-const LOOKS: usize = 5;
+const SAMPLES_KEPT: usize = 5;
 
 /// Totals of commands and network bytes since the start or the last CONFIG RESETSTAT.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -19,12 +19,12 @@ pub struct Totals {
 pub struct Rates(VecDeque<(u64, Totals)>);
 
 impl Rates {
-    pub fn look(&mut self, now_ms: u64, totals: Totals) {
+    pub fn sample(&mut self, now_ms: u64, totals: Totals) {
         // A decreased total means that CONFIG RESETSTAT ran, so the older samples are dropped.
         if self.0.back().is_some_and(|(_, last)| last.commands > totals.commands) {
             self.0.clear();
         }
-        if self.0.len() == LOOKS {
+        if self.0.len() == SAMPLES_KEPT {
             self.0.pop_front();
         }
         self.0.push_back((now_ms, totals));
@@ -45,18 +45,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_those_of_the_last_looks() {
+    fn rates_come_from_the_latest_samples() {
         let mut rates = Rates::default();
         let totals = |commands: u64| Totals { commands, input_bytes: 10 * commands, output_bytes: 0 };
         assert_eq!(rates.per_second(|t| t.commands), 0.0);
-        for look in 0..20u64 {
-            rates.look(500 * look, totals(if look < 10 { 0 } else { 50 * (look - 9) }));
+        for sample in 0..20u64 {
+            rates.sample(500 * sample, totals(if sample < 10 { 0 } else { 50 * (sample - 9) }));
         }
         assert_eq!(rates.per_second(|t| t.commands), 100.0);
         assert_eq!(rates.per_second(|t| t.input_bytes), 1000.0);
-        rates.look(10_500, totals(3));
+        rates.sample(10_500, totals(3));
         assert_eq!(rates.per_second(|t| t.commands), 0.0, "after a reset they begin anew");
-        rates.look(11_000, totals(53));
+        rates.sample(11_000, totals(53));
         assert_eq!(rates.per_second(|t| t.commands), 100.0);
     }
 }

@@ -6,13 +6,13 @@ use std::{collections::VecDeque, net::SocketAddr};
 use bytes::{Buf, BufMut, Bytes};
 use commands::{Kind, Spec};
 
-use crate::stats::redact;
+use super::redact;
 
 /// The maximum number of words kept per command, as in Redis.
 const WORDS_MAX: usize = 32;
 /// The maximum number of bytes kept per word, as in Redis.
 const WORD_BYTES_MAX: usize = 128;
-/// The size in bytes of a count or length in the encoding of [`Words`].
+/// The size in bytes of a count or length in the encoding of [`SavedArgs`].
 const NUMBER_BYTES: usize = size_of::<u64>();
 
 /// The arguments of a command, truncated and with secrets redacted, in one allocation:
@@ -23,24 +23,24 @@ const NUMBER_BYTES: usize = size_of::<u64>();
 ///
 /// `arguments` and `len` are the original count and length, although only a prefix is stored.
 #[derive(Debug)]
-pub struct Words(Box<[u8]>);
+pub struct SavedArgs(Box<[u8]>);
 
-impl Words {
+impl SavedArgs {
     /// Truncates and redacts a command's arguments; `args` exclude the command name.
     pub fn of(spec: &Spec, args: &[&[u8]]) -> Self {
         // The limit includes the command name and the final "... (n more arguments)" word.
         let kept = if args.len() < WORDS_MAX { args.len() } else { WORDS_MAX - 2 };
         // Only commands that the proxy answers itself can contain secrets.
         if !matches!(spec.kind, Kind::Local(_)) {
-            return Self::clipped(args.len(), &args[..kept]);
+            return Self::truncated(args.len(), &args[..kept]);
         }
         let mut words: Vec<&[u8]> = vec![spec.container().as_bytes()];
         words.extend(&args[..kept]);
-        Self::clipped(args.len(), &redact::shown(&words)[1..])
+        Self::truncated(args.len(), &redact::shown(&words)[1..])
     }
 
     /// Encodes the `kept` arguments of a command that had `count` arguments in total.
-    fn clipped(count: usize, kept: &[&[u8]]) -> Self {
+    fn truncated(count: usize, kept: &[&[u8]]) -> Self {
         let bytes: usize = kept.iter().map(|arg| NUMBER_BYTES + arg.len().min(WORD_BYTES_MAX)).sum();
         let mut out = Vec::with_capacity(NUMBER_BYTES + bytes);
         out.put_u64_le(count as u64);
@@ -82,7 +82,7 @@ pub struct Entry {
     /// True if the client wrote the command name in upper case.
     pub in_capitals: bool,
     /// The command's arguments; `None` if they were no longer available when it turned out to be slow.
-    pub args: Option<Words>,
+    pub args: Option<SavedArgs>,
     pub client: SocketAddr,
     pub client_name: Bytes,
 }
@@ -94,7 +94,7 @@ impl Entry {
         let name = self.spec.container();
         let name = if self.in_capitals { name.to_ascii_uppercase() } else { name.to_owned() };
         let subcommand = || self.spec.full_name.split('|').skip(1).map(Bytes::from).collect();
-        let args = self.args.as_ref().map_or_else(subcommand, Words::list);
+        let args = self.args.as_ref().map_or_else(subcommand, SavedArgs::list);
         std::iter::once(name.into()).chain(args).collect()
     }
 }
@@ -134,7 +134,7 @@ impl Slowlog {
 mod tests {
     use super::*;
 
-    fn entry(line: &[&[u8]], args: Option<Words>) -> Entry {
+    fn entry(line: &[&[u8]], args: Option<SavedArgs>) -> Entry {
         Entry {
             id: 0,
             time_s: 1,
@@ -148,7 +148,7 @@ mod tests {
     }
 
     fn shown(line: &[&[u8]]) -> Vec<String> {
-        let args = Words::of(commands::named(line).unwrap(), &line[1..]);
+        let args = SavedArgs::of(commands::named(line).unwrap(), &line[1..]);
         let words = entry(line, Some(args)).words();
         words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
     }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_those_of_the_command() {
+    fn an_entry_shows_the_command_as_sent() {
         assert_eq!(shown(&[b"GET", b"k"]), ["GET", "k"]);
         assert_eq!(shown(&[b"client", b"Id"]), ["client", "Id"]);
         assert_eq!(shown(&[b"set", b"", b"auth"]), ["set", "", "auth"]);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_clipped() {
+    fn arguments_are_truncated() {
         let long = [b'A'; 129];
         let at_most = [b'A'; 128];
         let expected = format!("{}... (1 more bytes)", "A".repeat(128));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn without_arguments_the_name_is_told() {
+    fn an_entry_without_arguments_shows_the_command_name() {
         assert_eq!(entry(&[b"CLIENT", b"id"], None).words(), ["CLIENT", "id"]);
     }
 }

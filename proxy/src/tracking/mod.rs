@@ -1,9 +1,9 @@
 //! Client-side caching (CLIENT TRACKING): sends invalidation messages to the clients of all workers.
 //!
 //! ```text
-//! read ─► leader: remembers the stream ─► reply with the keys ─► table (who has read them)
-//! client ◄── feed ◄── table ◄── the same stream ◄── leader: the key has changed
-//! BCAST:  client ◄── feed ◄── table (prefixes) ◄── stream of events ◄── every leader
+//! read ─► leader records the stream ─► reply lists the keys ─► table (key → clients)
+//! client ◄── message queue ◄── table ◄── the same stream ◄── leader: the key has changed
+//! BCAST:  client ◄── message queue ◄── table (prefixes) ◄── stream of events ◄── every leader
 //! ```
 //!
 //! Invariants:
@@ -16,7 +16,7 @@
 //! - Invalidations are queued with the table locked, so a client that has stopped tracking gets none.
 //! - The table is bounded; an evicted key is invalidated.
 
-mod mode;
+mod options;
 mod table;
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
@@ -26,17 +26,17 @@ use parking_lot::Mutex;
 use proto::v1::{Changed, EventChanged};
 use resp::{Protocol, Reply, encode};
 
-use self::table::{Notice, Table};
+use self::table::{Invalidation, Table};
 pub use self::{
-    mode::{Shown, Tracks},
-    table::{Figures, Member},
+    options::TrackingOptions,
+    table::{TableSizes, TrackingClient},
 };
 use crate::{
     backend_api::Caches,
-    clients::{Pushed, Subscriber},
-    pubsub::{KeyNews, Settled},
-    settings::Number,
-    worker::Shared,
+    clients::{Clients, Pushed, Subscriber},
+    pubsub::{Hub, KeyNews, Settled},
+    settings::{Number, Settings},
+    stats::Uptime,
 };
 
 /// The Pub/Sub channel on which RESP2 clients receive invalidations.
@@ -44,140 +44,147 @@ const CHANNEL: &str = "__redis__:invalidate";
 
 /// The process-wide state of client-side caching: which clients have read which keys or follow which
 /// prefixes.
-#[derive(Default)]
 pub struct Tracking {
     /// The tracking table. The lock is held briefly, never across an await, and is taken before the Pub/Sub
     /// hub's lock.
     table: Mutex<Table>,
+    clients: Arc<Clients>,
+    settings: Arc<Settings>,
+    pubsub: Arc<Hub>,
+    uptime: Uptime,
 }
 
 impl Tracking {
+    pub fn new(clients: Arc<Clients>, settings: Arc<Settings>, pubsub: Arc<Hub>, uptime: Uptime) -> Self {
+        Self { table: Mutex::default(), clients, settings, pubsub, uptime }
+    }
+
     /// Turns tracking on for a client, or changes its options. With prefixes, returns a future that resolves
     /// once the leaders report changes for them.
-    pub fn join(&self, shared: &Shared, member: Member, prefixes: &[Bytes]) -> Option<Settled> {
+    pub fn enable(&self, member: TrackingClient, prefixes: &[Bytes]) -> Option<Settled> {
         let mut table = self.table.lock();
         table.join(member, prefixes);
-        let are_told = !prefixes.is_empty();
-        are_told.then(|| shared.pubsub.follow_prefixes(shared.now_ms(), prefixes, true))
+        let has_prefixes = !prefixes.is_empty();
+        has_prefixes.then(|| self.pubsub.follow_prefixes(self.uptime.now_ms(), prefixes, true))
     }
 
     /// Turns tracking off for a client.
-    pub fn leave(&self, shared: &Shared, client: u64) {
+    pub fn disable(&self, client: u64) {
         let mut table = self.table.lock();
         let unused = table.leave(client);
         if !unused.is_empty() {
-            drop(shared.pubsub.follow_prefixes(shared.now_ms(), &unused, false));
+            drop(self.pubsub.follow_prefixes(self.uptime.now_ms(), &unused, false));
         }
     }
 
     /// Invalidates a client's whole cache, because changes of the keys that it has read may have been missed.
-    pub fn doubt(&self, shared: &Shared, client: u64) {
+    pub fn invalidate_all(&self, client: u64) {
         let mut table = self.table.lock();
-        tell(shared, table.doubt(client));
+        self.send_all(table.invalidate_client(client));
     }
 
     /// Discards the queued messages of a client that must not receive any more.
-    pub fn silence(&self, subscriber: &Subscriber) {
+    pub fn discard_messages(&self, subscriber: &Subscriber) {
         // Taking the lock waits for any invalidation that is being queued for the client.
         let _table = self.table.lock();
         subscriber.clear();
     }
 
     /// Evicts and invalidates keys until the table fits `tracking-table-max-keys`.
-    pub fn trim(&self, shared: &Shared) {
+    pub fn trim(&self) {
         let mut table = self.table.lock();
-        tell(shared, table.trim(shared.settings.limit(Number::TrackingTableKeys)));
+        self.send_all(table.trim(self.settings.limit(Number::TrackingTableKeys)));
     }
 
     /// Sends invalidations to BCAST clients for a leader's report of changed keys.
-    pub fn heard(&self, shared: &Shared, news: KeyNews) {
+    pub fn on_key_news(&self, news: KeyNews) {
         let table = self.table.lock();
-        let notices = match news {
-            KeyNews::Changed(EventChanged { everything: true, .. }) => table.all_broadcast(),
+        let invalidations = match news {
+            KeyNews::Changed(EventChanged { everything: true, .. }) => table.invalidate_broadcast_clients(),
             KeyNews::Changed(changed) => table.broadcast(&changed.prefix, &changed.keys, &changed.writers),
-            KeyNews::Renewed(prefix) => table.renewed(&prefix),
+            KeyNews::Renewed(prefix) => table.invalidate_prefix(&prefix),
         };
-        tell(shared, notices);
+        self.send_all(invalidations);
     }
 
-    pub fn figures(&self) -> Figures {
-        self.table.lock().figures()
+    pub fn sizes(&self) -> TableSizes {
+        self.table.lock().sizes()
+    }
+
+    fn send_all(&self, invalidations: impl IntoIterator<Item = Invalidation>) {
+        invalidations.into_iter().for_each(|invalidation| self.send(invalidation));
+    }
+
+    /// Sends one invalidation to the tracking client, or to its REDIRECT target.
+    fn send(&self, Invalidation { to, redirect, keys }: Invalidation) {
+        if redirect == 0 {
+            if to.is_resp3() {
+                self.push(&to, &invalidate(keys), Protocol::Resp3);
+            }
+            return;
+        }
+        let Some(target) = self.clients.get(redirect).filter(|target| !target.is_killed()) else {
+            to.info.tracking.set_broken();
+            if to.is_resp3() {
+                let broken = [Reply::bulk("tracking-redir-broken"), Reply::Int(redirect as i64)];
+                self.push(&to, &Reply::Push(broken.into()), Protocol::Resp3);
+            }
+            return;
+        };
+        if target.resp3.load(Relaxed) {
+            self.push(&Subscriber::new(target), &invalidate(keys), Protocol::Resp3);
+        } else if target.is_subscribed() {
+            let message = [Reply::bulk("message"), Reply::bulk(CHANNEL), key_list(keys)];
+            self.push(&Subscriber::new(target), &Reply::Push(message.into()), Protocol::Resp2);
+        }
+    }
+
+    fn push(&self, to: &Subscriber, reply: &Reply, protocol: Protocol) {
+        let mut message = Vec::new();
+        encode(reply, protocol, &mut message);
+        if to.push(&message.into(), self.settings.pubsub_limits(), self.uptime.now_ms()) == Pushed::CutOff {
+            self.pubsub.figures.cut_off.fetch_add(1, Relaxed);
+        }
     }
 }
 
 /// Feeds the reads and key changes that one worker's backend reports into the tracking table.
-pub struct Reader {
-    pub shared: Arc<Shared>,
+pub struct TrackingObserver {
+    pub tracking: Arc<Tracking>,
     pub worker: usize,
 }
 
-impl Caches for Reader {
+impl Caches for TrackingObserver {
     fn has_read(&self, client: u64, key: &[u8]) {
-        let keys_max = self.shared.settings.limit(Number::TrackingTableKeys);
-        let mut table = self.shared.tracking.table.lock();
-        tell(&self.shared, table.has_read(client, key, keys_max));
+        let keys_max = self.tracking.settings.limit(Number::TrackingTableKeys);
+        let mut table = self.tracking.table.lock();
+        self.tracking.send_all(table.record_read(client, key, keys_max));
     }
 
     fn is_unsure(&self, client: u64) {
-        self.shared.tracking.doubt(&self.shared, client);
+        self.tracking.invalidate_all(client);
     }
 
     fn changed(&self, changed: Changed) {
-        let mut table = self.shared.tracking.table.lock();
-        let notices = match changed.everything {
-            true => table.everything(self.worker),
+        let mut table = self.tracking.table.lock();
+        let invalidations = match changed.everything {
+            true => table.invalidate_worker(self.worker),
             false => table.changed(self.worker, &changed.keys, &changed.writers),
         };
-        tell(&self.shared, notices);
+        self.tracking.send_all(invalidations);
     }
 
     fn stream_lost(&self) {
-        let mut table = self.shared.tracking.table.lock();
-        tell(&self.shared, table.everything(self.worker));
-    }
-}
-
-fn tell(shared: &Shared, notices: impl IntoIterator<Item = Notice>) {
-    notices.into_iter().for_each(|notice| tell_one(shared, notice));
-}
-
-/// Sends one invalidation to the tracking client, or to its REDIRECT target.
-fn tell_one(shared: &Shared, Notice { to, redirect, keys }: Notice) {
-    if redirect == 0 {
-        if to.is_resp3() {
-            push(shared, &to, &invalidate(keys), Protocol::Resp3);
-        }
-        return;
-    }
-    let Some(target) = shared.clients.get(redirect).filter(|target| !target.is_killed()) else {
-        to.info.tracking.set_broken();
-        if to.is_resp3() {
-            let broken = [Reply::bulk("tracking-redir-broken"), Reply::Int(redirect as i64)];
-            push(shared, &to, &Reply::Push(broken.into()), Protocol::Resp3);
-        }
-        return;
-    };
-    if target.resp3.load(Relaxed) {
-        push(shared, &Subscriber::new(target), &invalidate(keys), Protocol::Resp3);
-    } else if target.is_subscribed() {
-        let message = [Reply::bulk("message"), Reply::bulk(CHANNEL), names(keys)];
-        push(shared, &Subscriber::new(target), &Reply::Push(message.into()), Protocol::Resp2);
+        let mut table = self.tracking.table.lock();
+        self.tracking.send_all(table.invalidate_worker(self.worker));
     }
 }
 
 fn invalidate(keys: Option<Vec<Bytes>>) -> Reply {
-    Reply::Push(vec![Reply::bulk("invalidate"), names(keys)])
+    Reply::Push(vec![Reply::bulk("invalidate"), key_list(keys)])
 }
 
 /// Encodes the key list of an invalidation; a null reply means all keys.
-fn names(keys: Option<Vec<Bytes>>) -> Reply {
+fn key_list(keys: Option<Vec<Bytes>>) -> Reply {
     keys.map_or(Reply::Null, |keys| Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
-}
-
-fn push(shared: &Shared, to: &Subscriber, reply: &Reply, protocol: Protocol) {
-    let mut message = Vec::new();
-    encode(reply, protocol, &mut message);
-    if to.push(&message.into(), shared.settings.pubsub_limits(), shared.now_ms()) == Pushed::CutOff {
-        shared.pubsub.figures.cut_off.fetch_add(1, Relaxed);
-    }
 }

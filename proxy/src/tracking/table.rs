@@ -20,7 +20,7 @@ const KEY_OVERHEAD_BYTES: usize = 96;
 const ITEM_BYTES: usize = 64;
 
 /// A client that has tracking turned on, with its options.
-pub struct Member {
+pub struct TrackingClient {
     pub subscriber: Arc<Subscriber>,
     /// The index of the worker that serves the client.
     pub worker: usize,
@@ -31,24 +31,24 @@ pub struct Member {
     pub writer: u64,
 }
 
-struct Seat {
-    member: Member,
+struct ClientEntry {
+    member: TrackingClient,
     keys: HashSet<Bytes>,
     prefixes: BTreeSet<Bytes>,
 }
 
-impl Seat {
-    fn notice(&self, keys: Option<Vec<Bytes>>) -> Notice {
-        Notice { to: self.member.subscriber.clone(), redirect: self.member.redirect, keys }
+impl ClientEntry {
+    fn invalidation(&self, keys: Option<Vec<Bytes>>) -> Invalidation {
+        Invalidation { to: self.member.subscriber.clone(), redirect: self.member.redirect, keys }
     }
 
-    fn is_told_of(&self, writer: u64) -> bool {
+    fn wants_change_by(&self, writer: u64) -> bool {
         self.member.writer == 0 || self.member.writer != writer
     }
 }
 
 /// An invalidation message to send to one client.
-pub struct Notice {
+pub struct Invalidation {
     pub to: Arc<Subscriber>,
     /// The id of the client that receives the message instead (REDIRECT); 0 if there is none.
     pub redirect: u64,
@@ -58,7 +58,7 @@ pub struct Notice {
 
 /// The sizes of the tracking table, as INFO shows them.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Figures {
+pub struct TableSizes {
     pub clients: usize,
     pub keys: usize,
     pub items: usize,
@@ -68,7 +68,7 @@ pub struct Figures {
 /// The tracking clients, indexed by the keys that they have read and the prefixes that they follow.
 #[derive(Default)]
 pub struct Table {
-    seats: BTreeMap<u64, Seat>,
+    clients: BTreeMap<u64, ClientEntry>,
     /// The ids of the clients that have read each key, in ascending order.
     keys: BTreeMap<Bytes, SmallVec<[u64; 2]>>,
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
@@ -80,19 +80,19 @@ pub struct Table {
 
 impl Table {
     /// Adds a tracking client, or updates its options while keeping the keys that it has read.
-    pub fn join(&mut self, member: Member, prefixes: &[Bytes]) {
+    pub fn join(&mut self, member: TrackingClient, prefixes: &[Bytes]) {
         let id = member.subscriber.info.id;
         for prefix in prefixes {
             self.prefixes.entry(prefix.clone()).or_default().insert(id);
         }
-        match self.seats.get_mut(&id) {
-            Some(seat) => {
-                seat.member = member;
-                seat.prefixes.extend(prefixes.iter().cloned());
+        match self.clients.get_mut(&id) {
+            Some(entry) => {
+                entry.member = member;
+                entry.prefixes.extend(prefixes.iter().cloned());
             }
             None => {
                 let prefixes = prefixes.iter().cloned().collect();
-                self.seats.insert(id, Seat { member, keys: HashSet::new(), prefixes });
+                self.clients.insert(id, ClientEntry { member, keys: HashSet::new(), prefixes });
             }
         }
     }
@@ -100,9 +100,9 @@ impl Table {
     /// Removes a client. Returns the prefixes that no client follows any more.
     pub fn leave(&mut self, client: u64) -> Vec<Bytes> {
         self.forget_reads(client);
-        let Some(seat) = self.seats.remove(&client) else { return Vec::new() };
+        let Some(entry) = self.clients.remove(&client) else { return Vec::new() };
         let mut unused = Vec::new();
-        for prefix in seat.prefixes {
+        for prefix in entry.prefixes {
             let clients = self.prefixes.get_mut(&prefix);
             let is_last = clients.is_some_and(|clients| clients.remove(&client) && clients.is_empty());
             if is_last {
@@ -114,11 +114,11 @@ impl Table {
     }
 
     /// Records that a client has read `key`. Returns the invalidations for any keys evicted to make room.
-    pub fn has_read(&mut self, client: u64, key: &[u8], keys_max: usize) -> Vec<Notice> {
-        let Some(seat) = self.seats.get_mut(&client).filter(|seat| !seat.member.broadcast) else {
+    pub fn record_read(&mut self, client: u64, key: &[u8], keys_max: usize) -> Vec<Invalidation> {
+        let Some(entry) = self.clients.get_mut(&client).filter(|entry| !entry.member.broadcast) else {
             return Vec::new();
         };
-        if seat.keys.contains(key) {
+        if entry.keys.contains(key) {
             return Vec::new();
         }
         let key = match self.keys.get_key_value(key) {
@@ -128,7 +128,7 @@ impl Table {
                 Bytes::copy_from_slice(key)
             }
         };
-        seat.keys.insert(key.clone());
+        entry.keys.insert(key.clone());
         let clients = self.keys.entry(key).or_default();
         if let Err(at) = clients.binary_search(&client) {
             clients.insert(at, client);
@@ -140,29 +140,29 @@ impl Table {
 
     /// Evicts keys until the table is within `keys_max` (0: unlimited) and its memory limit. Returns their
     /// invalidations.
-    pub fn trim(&mut self, keys_max: usize) -> Vec<Notice> {
-        let mut notices = Vec::new();
+    pub fn trim(&mut self, keys_max: usize) -> Vec<Invalidation> {
+        let mut invalidations = Vec::new();
         while keys_max > 0 && self.keys.len() > keys_max || self.bytes > BYTES_MAX {
             let after = (Excluded(self.evicted.clone()), Unbounded);
             let next = self.keys.range(after).next().or_else(|| self.keys.iter().next());
             let Some(key) = next.map(|(key, _)| key.clone()) else { break };
             for client in self.take_key(&key) {
-                self.take_out(client, &key, 0, &mut notices);
+                self.invalidate_key(client, &key, 0, &mut invalidations);
             }
             self.evicted = key;
         }
-        notices
+        invalidations
     }
 
     /// Removes changed keys for the clients of `worker` and returns their invalidations.
-    pub fn changed(&mut self, worker: usize, keys: &[Bytes], writers: &[u64]) -> Vec<Notice> {
-        let mut notices = Vec::new();
+    pub fn changed(&mut self, worker: usize, keys: &[Bytes], writers: &[u64]) -> Vec<Invalidation> {
+        let mut invalidations = Vec::new();
         for (at, key) in keys.iter().enumerate() {
             let writer = writers.get(at).copied().unwrap_or(0);
             let (concerned, others): (SmallVec<[u64; 2]>, SmallVec<[u64; 2]>) =
-                self.take_key(key).into_iter().partition(|client| self.is_at(*client, worker));
+                self.take_key(key).into_iter().partition(|client| self.is_on_worker(*client, worker));
             for client in concerned {
-                self.take_out(client, key, writer, &mut notices);
+                self.invalidate_key(client, key, writer, &mut invalidations);
             }
             if !others.is_empty() {
                 self.items += others.len();
@@ -170,11 +170,11 @@ impl Table {
                 self.keys.insert(Bytes::copy_from_slice(key), others);
             }
         }
-        notices
+        invalidations
     }
 
-    fn is_at(&self, client: u64, worker: usize) -> bool {
-        self.seats.get(&client).is_some_and(|seat| seat.member.worker == worker)
+    fn is_on_worker(&self, client: u64, worker: usize) -> bool {
+        self.clients.get(&client).is_some_and(|entry| entry.member.worker == worker)
     }
 
     fn take_key(&mut self, key: &Bytes) -> SmallVec<[u64; 2]> {
@@ -184,32 +184,39 @@ impl Table {
         clients
     }
 
-    fn take_out(&mut self, client: u64, key: &Bytes, writer: u64, notices: &mut Vec<Notice>) {
-        let Some(seat) = self.seats.get_mut(&client) else { return };
-        seat.keys.remove(key);
-        if seat.is_told_of(writer) {
-            notices.push(seat.notice(Some(vec![Bytes::copy_from_slice(key)])));
+    fn invalidate_key(
+        &mut self,
+        client: u64,
+        key: &Bytes,
+        writer: u64,
+        invalidations: &mut Vec<Invalidation>,
+    ) {
+        let Some(entry) = self.clients.get_mut(&client) else { return };
+        entry.keys.remove(key);
+        if entry.wants_change_by(writer) {
+            invalidations.push(entry.invalidation(Some(vec![Bytes::copy_from_slice(key)])));
         }
     }
 
     /// Invalidates the whole cache of each client of `worker` that has tracked keys.
-    pub fn everything(&mut self, worker: usize) -> Vec<Notice> {
-        let has_read = |(_, seat): &(&u64, &Seat)| seat.member.worker == worker && !seat.keys.is_empty();
-        let clients: Vec<u64> = self.seats.iter().filter(has_read).map(|(&client, _)| client).collect();
-        clients.into_iter().filter_map(|client| self.doubt(client)).collect()
+    pub fn invalidate_worker(&mut self, worker: usize) -> Vec<Invalidation> {
+        let has_read =
+            |(_, entry): &(&u64, &ClientEntry)| entry.member.worker == worker && !entry.keys.is_empty();
+        let clients: Vec<u64> = self.clients.iter().filter(has_read).map(|(&client, _)| client).collect();
+        clients.into_iter().filter_map(|client| self.invalidate_client(client)).collect()
     }
 
     /// Forgets all keys of a client and returns the invalidation of its whole cache; `None` for a BCAST or
     /// unknown client.
-    pub fn doubt(&mut self, client: u64) -> Option<Notice> {
+    pub fn invalidate_client(&mut self, client: u64) -> Option<Invalidation> {
         self.forget_reads(client);
-        let seat = self.seats.get(&client).filter(|seat| !seat.member.broadcast)?;
-        Some(seat.notice(None))
+        let entry = self.clients.get(&client).filter(|entry| !entry.member.broadcast)?;
+        Some(entry.invalidation(None))
     }
 
     fn forget_reads(&mut self, client: u64) {
-        let Some(seat) = self.seats.get_mut(&client) else { return };
-        for key in std::mem::take(&mut seat.keys) {
+        let Some(entry) = self.clients.get_mut(&client) else { return };
+        for key in std::mem::take(&mut entry.keys) {
             let Some(clients) = self.keys.get_mut(&key) else { continue };
             if let Ok(at) = clients.binary_search(&client) {
                 clients.remove(at);
@@ -224,36 +231,37 @@ impl Table {
     }
 
     /// Returns the invalidations of changed keys for the BCAST clients that follow `prefix`.
-    pub fn broadcast(&self, prefix: &[u8], keys: &[Bytes], writers: &[u64]) -> Vec<Notice> {
-        let told = |seat: &Seat| {
-            let is_told = |(at, _): &(usize, &Bytes)| seat.is_told_of(writers.get(*at).copied().unwrap_or(0));
+    pub fn broadcast(&self, prefix: &[u8], keys: &[Bytes], writers: &[u64]) -> Vec<Invalidation> {
+        let invalidate = |entry: &ClientEntry| {
+            let is_wanted =
+                |(at, _): &(usize, &Bytes)| entry.wants_change_by(writers.get(*at).copied().unwrap_or(0));
             let keys: Vec<Bytes> =
-                keys.iter().enumerate().filter(is_told).map(|(_, key)| key.clone()).collect();
-            (!keys.is_empty()).then(|| seat.notice(Some(keys)))
+                keys.iter().enumerate().filter(is_wanted).map(|(_, key)| key.clone()).collect();
+            (!keys.is_empty()).then(|| entry.invalidation(Some(keys)))
         };
-        self.seats_of(prefix).filter_map(told).collect()
+        self.followers(prefix).filter_map(invalidate).collect()
     }
 
     /// Returns a whole-cache invalidation for each client that follows `prefix`, after changes may have been
     /// missed.
-    pub fn renewed(&self, prefix: &[u8]) -> Vec<Notice> {
-        self.seats_of(prefix).map(|seat| seat.notice(None)).collect()
+    pub fn invalidate_prefix(&self, prefix: &[u8]) -> Vec<Invalidation> {
+        self.followers(prefix).map(|entry| entry.invalidation(None)).collect()
     }
 
-    fn seats_of(&self, prefix: &[u8]) -> impl Iterator<Item = &Seat> {
+    fn followers(&self, prefix: &[u8]) -> impl Iterator<Item = &ClientEntry> {
         let clients = self.prefixes.get(prefix).into_iter().flatten();
-        clients.filter_map(|client| self.seats.get(client))
+        clients.filter_map(|client| self.clients.get(client))
     }
 
     /// Returns a whole-cache invalidation for every BCAST client.
-    pub fn all_broadcast(&self) -> Vec<Notice> {
-        let broadcasts = |seat: &&Seat| seat.member.broadcast;
-        self.seats.values().filter(broadcasts).map(|seat| seat.notice(None)).collect()
+    pub fn invalidate_broadcast_clients(&self) -> Vec<Invalidation> {
+        let broadcasts = |entry: &&ClientEntry| entry.member.broadcast;
+        self.clients.values().filter(broadcasts).map(|entry| entry.invalidation(None)).collect()
     }
 
-    pub fn figures(&self) -> Figures {
-        Figures {
-            clients: self.seats.len(),
+    pub fn sizes(&self) -> TableSizes {
+        TableSizes {
+            clients: self.clients.len(),
             keys: self.keys.len(),
             items: self.items,
             prefixes: self.prefixes.len(),
@@ -266,8 +274,8 @@ mod tests {
     use super::*;
     use crate::clients::subscriber::tests::subscriber;
 
-    fn member(id: u64, worker: usize) -> Member {
-        Member { subscriber: subscriber(id), worker, redirect: 0, broadcast: false, writer: 0 }
+    fn member(id: u64, worker: usize) -> TrackingClient {
+        TrackingClient { subscriber: subscriber(id), worker, redirect: 0, broadcast: false, writer: 0 }
     }
 
     fn bytes(names: &[&'static str]) -> Vec<Bytes> {
@@ -275,88 +283,89 @@ mod tests {
     }
 
     /// Converts invalidations to pairs of client id and keys, for assertions.
-    fn shown(notices: impl IntoIterator<Item = Notice>) -> Vec<(u64, Option<Vec<Bytes>>)> {
-        notices.into_iter().map(|notice| (notice.to.info.id, notice.keys)).collect()
+    fn shown(invalidations: impl IntoIterator<Item = Invalidation>) -> Vec<(u64, Option<Vec<Bytes>>)> {
+        invalidations.into_iter().map(|invalidation| (invalidation.to.info.id, invalidation.keys)).collect()
     }
 
     fn read(table: &mut Table, client: u64, keys: &[&str]) {
         for key in keys {
-            assert!(table.has_read(client, key.as_bytes(), 1000).is_empty());
+            assert!(table.record_read(client, key.as_bytes(), 1000).is_empty());
         }
     }
 
     #[test]
-    fn those_who_have_read_a_key_are_told_once() {
+    fn readers_of_a_key_get_one_invalidation() {
         let mut table = Table::default();
         (1..=3).for_each(|id| table.join(member(id, usize::from(id == 3)), &[]));
         read(&mut table, 1, &["a", "b", "a"]);
         read(&mut table, 2, &["a"]);
         read(&mut table, 3, &["a"]);
         read(&mut table, 4, &["a"]);
-        assert_eq!(table.figures(), Figures { clients: 3, keys: 2, items: 4, prefixes: 0 });
-        let told = |keys: &[&'static str]| Some(bytes(keys));
-        let notices = table.changed(0, &bytes(&["a", "c"]), &[]);
-        assert_eq!(shown(notices), [(1, told(&["a"])), (2, told(&["a"]))]);
+        assert_eq!(table.sizes(), TableSizes { clients: 3, keys: 2, items: 4, prefixes: 0 });
+        let expected = |keys: &[&'static str]| Some(bytes(keys));
+        let invalidations = table.changed(0, &bytes(&["a", "c"]), &[]);
+        assert_eq!(shown(invalidations), [(1, expected(&["a"])), (2, expected(&["a"]))]);
         assert!(table.changed(0, &bytes(&["a"]), &[]).is_empty());
-        assert_eq!(shown(table.changed(1, &bytes(&["a"]), &[])), [(3, told(&["a"]))]);
-        assert_eq!(table.figures(), Figures { clients: 3, keys: 1, items: 1, prefixes: 0 });
+        assert_eq!(shown(table.changed(1, &bytes(&["a"]), &[])), [(3, expected(&["a"]))]);
+        assert_eq!(table.sizes(), TableSizes { clients: 3, keys: 1, items: 1, prefixes: 0 });
     }
 
     #[test]
-    fn who_changes_a_key_may_not_want_to_be_told() {
+    fn noloop_suppresses_invalidations_of_own_changes() {
         let mut table = Table::default();
-        table.join(Member { writer: 7, ..member(1, 0) }, &[]);
+        table.join(TrackingClient { writer: 7, ..member(1, 0) }, &[]);
         table.join(member(2, 0), &[]);
         read(&mut table, 1, &["a", "b"]);
         read(&mut table, 2, &["a"]);
-        let notices = table.changed(0, &bytes(&["a", "b"]), &[7, 8]);
-        assert_eq!(shown(notices), [(2, Some(bytes(&["a"]))), (1, Some(bytes(&["b"])))]);
+        let invalidations = table.changed(0, &bytes(&["a", "b"]), &[7, 8]);
+        assert_eq!(shown(invalidations), [(2, Some(bytes(&["a"]))), (1, Some(bytes(&["b"])))]);
         assert_eq!((table.items, table.bytes), (0, 0));
     }
 
     #[test]
-    fn what_is_not_known_is_told_as_everything() {
+    fn lost_tracking_state_invalidates_the_whole_cache() {
         let mut table = Table::default();
         (1..=3).for_each(|id| table.join(member(id, usize::from(id == 3)), &[]));
         read(&mut table, 1, &["a", "b"]);
         read(&mut table, 3, &["a"]);
-        assert_eq!(shown(table.everything(0)), [(1, None)]);
-        assert!(table.everything(0).is_empty(), "nothing was read since");
-        assert_eq!(shown(table.doubt(2)), [(2, None)]);
-        assert!(table.doubt(9).is_none());
-        assert_eq!(table.figures(), Figures { clients: 3, keys: 1, items: 1, prefixes: 0 });
+        assert_eq!(shown(table.invalidate_worker(0)), [(1, None)]);
+        assert!(table.invalidate_worker(0).is_empty(), "nothing was read since");
+        assert_eq!(shown(table.invalidate_client(2)), [(2, None)]);
+        assert!(table.invalidate_client(9).is_none());
+        assert_eq!(table.sizes(), TableSizes { clients: 3, keys: 1, items: 1, prefixes: 0 });
     }
 
     #[test]
-    fn keys_make_room_and_are_told() {
+    fn evicted_keys_are_invalidated() {
         let mut table = Table::default();
         table.join(member(1, 0), &[]);
         read(&mut table, 1, &["a", "b", "c"]);
         assert_eq!(shown(table.trim(2)), [(1, Some(bytes(&["a"])))]);
-        assert_eq!(shown(table.has_read(1, b"d", 2)), [(1, Some(bytes(&["b"])))]);
+        assert_eq!(shown(table.record_read(1, b"d", 2)), [(1, Some(bytes(&["b"])))]);
         assert!(table.trim(0).is_empty());
-        assert_eq!(table.figures().keys, 2);
+        assert_eq!(table.sizes().keys, 2);
         let large = vec![b'x'; 100 << 20];
-        let told: usize = (0..5).map(|n| table.has_read(1, &[&large[..], &[n]].concat(), 0).len()).sum();
-        assert!(told >= 3 && table.bytes <= BYTES_MAX);
+        let evicted: usize =
+            (0..5).map(|n| table.record_read(1, &[&large[..], &[n]].concat(), 0).len()).sum();
+        assert!(evicted >= 3 && table.bytes <= BYTES_MAX);
         assert!(table.leave(1).is_empty());
-        assert_eq!((table.figures(), table.bytes), (Figures::default(), 0));
+        assert_eq!((table.sizes(), table.bytes), (TableSizes::default(), 0));
     }
 
     #[test]
-    fn prefixes_are_told_to_those_who_asked() {
+    fn prefix_changes_reach_their_followers() {
         let mut table = Table::default();
-        let broadcast = |id, writer| Member { broadcast: true, writer, ..member(id, 0) };
+        let broadcast = |id, writer| TrackingClient { broadcast: true, writer, ..member(id, 0) };
         table.join(broadcast(1, 0), &bytes(&["a:", "b:"]));
         table.join(broadcast(2, 7), &bytes(&["a:"]));
         table.join(member(3, 0), &[]);
-        assert!(table.has_read(1, b"a:1", 10).is_empty());
-        let notices = table.broadcast(b"a:", &bytes(&["a:1", "a:2"]), &[7, 0]);
-        assert_eq!(shown(notices), [(1, Some(bytes(&["a:1", "a:2"]))), (2, Some(bytes(&["a:2"])))]);
+        assert!(table.record_read(1, b"a:1", 10).is_empty());
+        let invalidations = table.broadcast(b"a:", &bytes(&["a:1", "a:2"]), &[7, 0]);
+        assert_eq!(shown(invalidations), [(1, Some(bytes(&["a:1", "a:2"]))), (2, Some(bytes(&["a:2"])))]);
         assert_eq!(shown(table.broadcast(b"a:", &bytes(&["a:1"]), &[7])), [(1, Some(bytes(&["a:1"])))]);
-        assert_eq!(shown(table.all_broadcast()), [(1, None), (2, None)]);
-        assert_eq!(shown(table.renewed(b"b:")), [(1, None)]);
-        assert_eq!(table.figures(), Figures { clients: 3, keys: 0, items: 0, prefixes: 2 });
+        assert_eq!(shown(table.invalidate_broadcast_clients()), [(1, None), (2, None)]);
+        assert_eq!(shown(table.invalidate_prefix(b"b:")), [(1, None)]);
+        assert_eq!(table.sizes(), TableSizes { clients: 3, keys: 0, items: 0, prefixes: 2 });
         assert_eq!(table.leave(1), bytes(&["b:"]));
         assert_eq!(table.leave(2), bytes(&["a:"]));
     }

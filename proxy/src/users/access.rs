@@ -10,19 +10,27 @@ use bytes::Bytes;
 use commands::{Spec, flags::flag};
 use resp::Reply;
 
-use super::{Account, Accounts};
+use super::{Account, UserStore};
 
 /// Error: the ACL user that the client is logged in as was deleted.
 #[derive(Debug)]
-pub struct Gone;
+pub struct UserDeleted;
+
+/// The authentication state of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Login {
+    /// The client has authenticated, or connected while the default user needed no password.
+    Done,
+    /// The client must authenticate before it may run other commands.
+    Required,
+    /// The client has not authenticated, but the default user currently needs no password.
+    Waived,
+}
 
 /// The ACL user of one connection, and whether the client has authenticated.
 pub struct Access {
     account: Arc<Account>,
-    /// True if the client has authenticated, or connected while the default user needed no password.
-    authenticated: bool,
-    /// True while the client must authenticate before it may run other commands.
-    needs_login: bool,
+    login: Login,
     /// True if the client's commands need an ACL check.
     pub is_restricted: bool,
     /// The generation of the user table that `account` was taken from.
@@ -37,14 +45,14 @@ pub enum Refusal {
 
 impl Access {
     /// Returns the access of a newly connected client, which starts as the default user.
-    pub fn new(accounts: &Accounts) -> Self {
+    pub fn new(users: &UserStore) -> Self {
         // Read the generation before the table: if the table is replaced in between, that only causes one
         // more refresh.
-        let generation = accounts.generation();
-        let account = accounts.table().default().clone();
-        let authenticated = account.user.is_open();
-        let is_restricted = !authenticated || !account.is_unrestricted;
-        Self { account, authenticated, needs_login: !authenticated, is_restricted, generation }
+        let generation = users.generation();
+        let account = users.table().default().clone();
+        let login = if account.user.is_open() { Login::Done } else { Login::Required };
+        let is_restricted = login == Login::Required || !account.is_unrestricted;
+        Self { account, login, is_restricted, generation }
     }
 
     pub fn account(&self) -> &Arc<Account> {
@@ -56,44 +64,46 @@ impl Access {
     }
 
     /// Switches to the current user table. Returns the client's previous account if the account has changed,
-    /// and `Gone` if the user was deleted.
-    pub fn refresh(&mut self, accounts: &Accounts) -> Result<Option<Arc<Account>>, Gone> {
-        let generation = accounts.generation();
+    /// and `UserDeleted` if the user was deleted.
+    pub fn refresh(&mut self, users: &UserStore) -> Result<Option<Arc<Account>>, UserDeleted> {
+        let generation = users.generation();
         if generation == self.generation {
             return Ok(None);
         }
-        let table = accounts.table();
-        let now = table.of_account(&self.account).ok_or(Gone)?.clone();
+        let table = users.table();
+        let now = table.of_account(&self.account).ok_or(UserDeleted)?.clone();
         let before = std::mem::replace(&mut self.account, now);
         // As in Redis, an authenticated client stays authenticated even if its user is disabled later.
-        self.needs_login = !self.authenticated && !table.default().user.is_open();
-        self.is_restricted = self.needs_login || !self.account.is_unrestricted;
+        if self.login != Login::Done {
+            self.login = if table.default().user.is_open() { Login::Waived } else { Login::Required };
+        }
+        self.is_restricted = self.needs_login() || !self.account.is_unrestricted;
         self.generation = generation;
         Ok((!Arc::ptr_eq(&before, &self.account)).then_some(before))
     }
 
     /// Authenticates the client as user `name`. Returns false if the user is unknown or disabled, or the
     /// password is wrong.
-    pub fn log_in(&mut self, accounts: &Accounts, name: &[u8], password: &[u8]) -> bool {
-        let generation = accounts.generation();
-        let table = accounts.table();
+    pub fn log_in(&mut self, users: &UserStore, name: &[u8], password: &[u8]) -> bool {
+        let generation = users.generation();
+        let table = users.table();
         let Some(account) = table.get(name).filter(|account| account.user.admits(password)) else {
             return false;
         };
         self.account = account.clone();
-        (self.authenticated, self.needs_login) = (true, false);
+        self.login = Login::Done;
         self.is_restricted = !account.is_unrestricted;
         self.generation = generation;
         true
     }
 
     pub fn needs_login(&self) -> bool {
-        self.needs_login
+        self.login == Login::Required
     }
 
     /// Checks that the client may run the command; `args` exclude the command's name.
     pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Refusal> {
-        if self.needs_login && !spec.flags.has(flag::NO_AUTH) {
+        if self.needs_login() && !spec.flags.has(flag::NO_AUTH) {
             return Err(Refusal::NoAuth);
         }
         self.account.user.check(spec, args).map_err(Refusal::Denied)

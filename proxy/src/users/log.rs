@@ -10,14 +10,14 @@ use bytes::Bytes;
 use resp::Reply;
 
 /// The number of newest log entries that are searched for one to merge a new denial into.
-const ALIKE_AMONG: usize = 10;
+const MERGE_SEARCH_MAX: usize = 10;
 /// Equal denials share one log entry only if they are at most this many milliseconds apart.
-const ALIKE_WITHIN_MS: u64 = 60_000;
+const MERGE_WINDOW_MS: u64 = 60_000;
 /// Names and the client's CLIENT LIST line are truncated to this many bytes in the ACL log.
 const NAME_BYTES_MAX: usize = 4096;
 
 /// Returns a truncated copy of a name, so that the log does not keep the original buffer alive.
-fn clipped(name: &[u8]) -> Bytes {
+fn truncated(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)])
 }
 
@@ -96,7 +96,7 @@ pub struct Entry {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct LoggedDenial {
     id: u64,
     count: u64,
     created_ms: u64,
@@ -109,46 +109,46 @@ struct Kept {
 pub struct AclLog {
     next_id: u64,
     /// The log entries, newest first.
-    kept: VecDeque<Kept>,
+    entries: VecDeque<LoggedDenial>,
 }
 
 impl AclLog {
     /// Records a denial, merging it into a recent equal entry if there is one, and trims the log to `max`
     /// entries.
     pub fn push(&mut self, mut entry: Entry, now_ms: u64, max: usize) {
-        (entry.object, entry.username) = (clipped(&entry.object), clipped(&entry.username));
+        (entry.object, entry.username) = (truncated(&entry.object), truncated(&entry.username));
         entry.client.truncate(entry.client.floor_char_boundary(NAME_BYTES_MAX));
         entry.client.shrink_to_fit();
-        let is_alike = |known: &Kept| {
+        let is_equal = |known: &LoggedDenial| {
             known.entry.reason == entry.reason
                 && known.entry.context == entry.context
                 && known.entry.object == entry.object
                 && known.entry.username == entry.username
-                && known.updated_ms.abs_diff(now_ms) <= ALIKE_WITHIN_MS
+                && known.updated_ms.abs_diff(now_ms) <= MERGE_WINDOW_MS
         };
-        let known = self.kept.iter().take(ALIKE_AMONG).position(is_alike);
-        let kept = match known.and_then(|at| self.kept.remove(at)) {
-            Some(known) => Kept { count: known.count + 1, updated_ms: now_ms, entry, ..known },
+        let known = self.entries.iter().take(MERGE_SEARCH_MAX).position(is_equal);
+        let logged = match known.and_then(|at| self.entries.remove(at)) {
+            Some(known) => LoggedDenial { count: known.count + 1, updated_ms: now_ms, entry, ..known },
             None => {
                 self.next_id += 1;
-                Kept { id: self.next_id - 1, count: 1, created_ms: now_ms, updated_ms: now_ms, entry }
+                LoggedDenial { id: self.next_id - 1, count: 1, created_ms: now_ms, updated_ms: now_ms, entry }
             }
         };
-        self.kept.push_front(kept);
-        self.kept.truncate(max);
+        self.entries.push_front(logged);
+        self.entries.truncate(max);
     }
 
     pub fn clear(&mut self) {
-        self.kept.clear();
+        self.entries.clear();
     }
 
     /// Returns the reply of ACL LOG with the newest `count` entries.
     pub fn show(&self, count: usize, now_ms: u64) -> Reply {
-        Reply::Array(self.kept.iter().take(count).map(|kept| kept.show(now_ms)).collect())
+        Reply::Array(self.entries.iter().take(count).map(|entry| entry.show(now_ms)).collect())
     }
 }
 
-impl Kept {
+impl LoggedDenial {
     fn show(&self, now_ms: u64) -> Reply {
         let age_s = now_ms.saturating_sub(self.updated_ms) as f64 / 1000.0;
         let int = |number: u64| Reply::Int(number as i64);
@@ -178,17 +178,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_alike_is_counted_and_comes_first() {
+    fn equal_denials_are_merged_and_moved_to_the_front() {
         let mut log = AclLog::default();
         for (object, now_ms) in [("a", 1), ("b", 2), ("a", 3), ("a", 60_004)] {
             log.push(entry(object), now_ms, 5);
         }
-        let ids: Vec<_> = log.kept.iter().map(|kept| (kept.id, kept.count, kept.created_ms)).collect();
+        let ids: Vec<_> = log.entries.iter().map(|entry| (entry.id, entry.count, entry.created_ms)).collect();
         assert_eq!(ids, [(2, 1, 60_004), (0, 2, 1), (1, 1, 2)]);
         for number in 0..20 {
             log.push(entry("c"), number * 100_000, 5);
         }
-        assert_eq!(log.kept.len(), 5);
+        assert_eq!(log.entries.len(), 5);
         log.clear();
         assert_eq!(log.show(10, 0), Reply::Array(Vec::new()));
     }
@@ -199,7 +199,7 @@ mod tests {
         let client = format!("name={}", "\u{e4}".repeat(NAME_BYTES_MAX));
         let object = Bytes::from(vec![b'k'; 2 * NAME_BYTES_MAX]);
         log.push(Entry { client, object, ..entry("") }, 0, 5);
-        let Entry { client, object, .. } = &log.kept[0].entry;
+        let Entry { client, object, .. } = &log.entries[0].entry;
         // The client's line is truncated at a character boundary, hence one byte shorter.
         assert_eq!((object.len(), client.len()), (NAME_BYTES_MAX, NAME_BYTES_MAX - 1));
     }

@@ -53,14 +53,14 @@ impl Account {
 }
 
 /// All ACL users at one revision, by name.
-pub struct Table {
+pub struct UserTable {
     /// The revision of the users in the cluster state ([`topology::Users::revision`]).
     pub revision: u64,
     by_name: BTreeMap<Bytes, Arc<Account>>,
     default: Arc<Account>,
 }
 
-impl Table {
+impl UserTable {
     /// Builds a table from the configured users. Adds a default user with all permissions if none is
     /// configured.
     pub fn initial(users: BTreeMap<Bytes, User>) -> Self {

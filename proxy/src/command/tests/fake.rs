@@ -30,7 +30,7 @@ type Answer = (Sink, Result<Bytes, RouteError>);
 type Data = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
 #[derive(Default)]
-pub struct Fake {
+pub struct FakeBackend {
     data: RefCell<Data>,
     /// True if replies are held back until `release` is called.
     pub holding: Cell<bool>,
@@ -52,7 +52,7 @@ pub struct Fake {
     /// True if this proxy is announced as knowing no other node and has no slots.
     pub is_stranger: Cell<bool>,
     /// A callback that runs at the next `catch_up`.
-    pub meanwhile: Cell<Option<Box<dyn FnOnce()>>>,
+    pub on_catch_up: Cell<Option<Box<dyn FnOnce()>>>,
     /// The announced topology that cluster clients see; `None` if none is known.
     pub announced: RefCell<Option<routing::Announced>>,
 }
@@ -63,13 +63,13 @@ fn count(data: &Data, group: Target, db: u8) -> i64 {
     data.keys().filter(|(at, key)| *at == db && mine(key)).count() as i64
 }
 
-impl Fake {
+impl FakeBackend {
     pub fn held(&self) -> usize {
         self.held.borrow().len()
     }
 
     /// Reports every held reply as late, passing `command` as its encoded command.
-    pub fn tell_late(&self, command: &[u8]) {
+    pub fn report_late(&self, command: &[u8]) {
         self.held.borrow().iter().for_each(|(sink, _)| sink.to.late(sink.token, command));
     }
 
@@ -83,9 +83,9 @@ impl Fake {
     }
 
     /// Delivers the held replies and runs the callback before any of them is written.
-    pub fn release_and(&self, tell: impl FnOnce()) {
+    pub fn release_and(&self, before_flush: impl FnOnce()) {
         let held = std::mem::take(&mut *self.held.borrow_mut());
-        crate::backend_api::deliver(held.into_iter(), true, tell);
+        crate::backend_api::deliver(held.into_iter(), true, before_flush);
     }
 
     /// Delivers the held reply at index `at`.
@@ -176,7 +176,7 @@ fn deliver(answers: Vec<Answer>) {
     to_flush.into_iter().for_each(|target| target.flush());
 }
 
-impl Submit for Fake {
+impl Submit for FakeBackend {
     fn submit(&self, command: Outgoing<'_>, sink: Sink) {
         self.received.set(self.received.get() + 1);
         let is_unserved = self.is_behind.get() || self.is_unserved.get();
@@ -213,9 +213,9 @@ impl Submit for Fake {
         Arc::new(if has_none { SlotSet::default() } else { SlotSet::share(0, 2) })
     }
 
-    fn with_announced(&self, look: &mut dyn FnMut(&routing::Announced)) {
+    fn with_announced(&self, visit: &mut dyn FnMut(&routing::Announced)) {
         if let Some(announced) = &*self.announced.borrow() {
-            look(announced);
+            visit(announced);
         }
     }
 
@@ -225,7 +225,7 @@ impl Submit for Fake {
 
     fn catch_up(&self) {
         self.is_behind.set(false);
-        if let Some(happens) = self.meanwhile.take() {
+        if let Some(happens) = self.on_catch_up.take() {
             happens();
         }
     }

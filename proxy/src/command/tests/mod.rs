@@ -25,17 +25,17 @@ use tokio::{
     time::timeout,
 };
 
-use self::fake::Fake;
+use self::fake::FakeBackend;
 use crate::{
-    clients::{ClientInfo, Side},
+    authorization::{self, initial_users},
+    clients::{ClientInfo, ListenerKind},
     cluster::Cluster,
     options::Options,
     routing::{Topologies, Topology},
-    users::{self, initial_users},
     worker::{Shared, Worker},
 };
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The capacity in bytes of the in-memory pipe between client and proxy.
 const PIPE_BYTES: usize = 256 * 1024;
 
@@ -48,35 +48,35 @@ fn identity(port: u16) -> crate::routing::LinkOptions {
 }
 
 /// A test fixture: one worker with a fake backend and a topology that the test controls.
-struct Stage {
+struct Fixture {
     worker: Rc<Worker>,
-    backend: Rc<Fake>,
+    backend: Rc<FakeBackend>,
     topology: watch::Sender<Topology>,
 }
 
-impl Stage {
+impl Fixture {
     fn new(options: Options) -> Self {
         let (writer, reader) = watch::channel(Topology::unknown());
         let meta = daemon::meta_client::MetaClient::new(Env::real(), Vec::new());
-        let backend = Rc::new(Fake::default());
+        let backend = Rc::new(FakeBackend::default());
         let shared = Arc::new(Shared::new(&options, Env::real()));
         let (topologies, health) = (Topologies::new(reader), shared.health.clone());
         let cluster = Cluster::new(Env::real(), topologies, health, &identity(7000), meta);
-        shared.accounts.begin_with(initial_users(None, options.requirepass.as_bytes()).unwrap());
+        shared.users.install_initial(initial_users(None, options.requirepass.as_bytes()).unwrap());
         let worker = Worker::new(shared, backend.clone(), cluster, 0);
         Self { worker, backend, topology: writer }
     }
 
-    fn connect(&self, side: Side) -> Client {
+    fn connect(&self, kind: ListenerKind) -> Client {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let shared = &self.worker.shared;
         let id = shared.clients.admit(1000).unwrap();
         let addr = format!("127.0.0.1:{}", 40_000 + id % 10_000).parse().unwrap();
-        let info = Arc::new(ClientInfo::new(id, addr, addr, side, shared.now_ms()));
+        let info = Arc::new(ClientInfo::new(id, addr, addr, kind, shared.now_ms()));
         shared.clients.insert(info.clone());
         let worker = self.worker.clone();
         spawn_local(async move {
-            crate::connection::serve(worker.clone(), info, Box::new(far) as BoxIo).await;
+            crate::connection::serve(worker.clone(), info, Box::new(far) as BoxIo, super::execute).await;
             worker.shared.clients.remove(id);
         });
         Client { io: near, id }
@@ -97,7 +97,7 @@ impl Client {
     /// Reads as many bytes as `expected` has and asserts that they match.
     async fn expect(&mut self, expected: &str) {
         let mut got = vec![0; expected.len()];
-        let read = timeout(PATIENCE, self.io.read_exact(&mut got)).await;
+        let read = timeout(TIMEOUT, self.io.read_exact(&mut got)).await;
         let read = read.unwrap_or_else(|_| panic!("no answer: {expected:?} was expected"));
         assert!(read.is_ok(), "closed early: {expected:?} was expected");
         assert_eq!(String::from_utf8_lossy(&got), expected);
@@ -112,7 +112,7 @@ impl Client {
     async fn until(&mut self, end: &str) -> String {
         let mut seen = Vec::new();
         while !seen.ends_with(end.as_bytes()) {
-            seen.push(timeout(PATIENCE, self.io.read_u8()).await.unwrap().unwrap());
+            seen.push(timeout(TIMEOUT, self.io.read_u8()).await.unwrap().unwrap());
         }
         String::from_utf8(seen).unwrap()
     }
@@ -121,11 +121,11 @@ impl Client {
     async fn text(&mut self) -> String {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n") {
-            head.push(timeout(PATIENCE, self.io.read_u8()).await.unwrap().unwrap());
+            head.push(timeout(TIMEOUT, self.io.read_u8()).await.unwrap().unwrap());
         }
         let len: usize = std::str::from_utf8(&head[1..head.len() - 2]).unwrap().parse().unwrap();
         let mut body = vec![0; len + 2];
-        timeout(PATIENCE, self.io.read_exact(&mut body)).await.unwrap().unwrap();
+        timeout(TIMEOUT, self.io.read_exact(&mut body)).await.unwrap().unwrap();
         String::from_utf8(body).unwrap()
     }
 
@@ -133,47 +133,47 @@ impl Client {
     async fn rest(&mut self) -> String {
         let mut rest = Vec::new();
         // A connection reset also counts as closed.
-        let _ = timeout(PATIENCE, self.io.read_to_end(&mut rest)).await.expect("not closed");
+        let _ = timeout(TIMEOUT, self.io.read_to_end(&mut rest)).await.expect("not closed");
         String::from_utf8(rest).unwrap()
     }
 }
 
 /// A background thread that repeats some work until this guard is dropped.
-struct Meanwhile(Arc<AtomicBool>);
+struct BackgroundLoop(Arc<AtomicBool>);
 
-impl Meanwhile {
+impl BackgroundLoop {
     fn new(work: impl Fn() + Send + 'static) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
-        let meanwhile = Self(is_over.clone());
+        let guard = Self(is_over.clone());
         thread::spawn(move || {
             while !is_over.load(Relaxed) {
                 work();
                 thread::yield_now();
             }
         });
-        meanwhile
+        guard
     }
 }
 
-impl Drop for Meanwhile {
+impl Drop for BackgroundLoop {
     fn drop(&mut self) {
         self.0.store(true, Relaxed);
     }
 }
 
 /// Runs a test on a new single-threaded runtime, with a worker that has received the users from meta.
-fn on_stage<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Stage>) -> F) {
-    before_meta(options, |stage| {
-        users::update(&stage.worker.shared, &topology::Users::default());
-        test(stage)
+fn with_worker<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Fixture>) -> F) {
+    before_meta(options, |fixture| {
+        authorization::update(&fixture.worker.shared, &topology::Users::default());
+        test(fixture)
     });
 }
 
 /// Runs a test on a new single-threaded runtime, with a worker that has not heard from meta yet.
-fn before_meta<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Stage>) -> F) {
+fn before_meta<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Fixture>) -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        test(Rc::new(Stage::new(options))).await;
+        test(Rc::new(Fixture::new(options))).await;
     });
 }
 
@@ -184,7 +184,7 @@ async fn until(mut done: impl FnMut() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, wait).await.expect("the condition never came true");
+    timeout(TIMEOUT, wait).await.expect("the condition never came true");
 }
 
 /// Yields often enough for the connection tasks to finish their pending work.

@@ -10,10 +10,10 @@ use crate::{
 };
 
 /// Runs a test with a fake leader that serves every Pub/Sub channel.
-fn on_air<F: Future<Output = ()>>(test: impl FnOnce(Rc<Stage>) -> F) {
-    on_stage(Options::default(), async |stage| {
-        let leading = spawn_local(lead(stage.worker.shared.clone()));
-        test(stage).await;
+fn with_pubsub<F: Future<Output = ()>>(test: impl FnOnce(Rc<Fixture>) -> F) {
+    with_worker(Options::default(), async |fixture| {
+        let leading = spawn_local(lead(fixture.worker.shared.clone()));
+        test(fixture).await;
         leading.abort();
     });
 }
@@ -34,8 +34,8 @@ fn message(channel: &str, text: &str) -> String {
 
 #[test]
 fn confirmations_count_up_and_down() {
-    on_air(async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_pubsub(async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         let both = confirmed("subscribe", "a", 1) + &confirmed("subscribe", "b", 2);
         client.ask("subscribe a b", &both).await;
         client.ask("subscribe a", &confirmed("subscribe", "a", 2)).await;
@@ -54,9 +54,9 @@ fn confirmations_count_up_and_down() {
 
 #[test]
 fn messages_reach_subscribers_and_are_counted() {
-    on_air(async |stage| {
-        let mut publisher = stage.connect(Side::Plain);
-        let mut listeners = [stage.connect(Side::Plain), stage.connect(Side::Cluster)];
+    with_pubsub(async |fixture| {
+        let mut publisher = fixture.connect(ListenerKind::Plain);
+        let mut listeners = [fixture.connect(ListenerKind::Plain), fixture.connect(ListenerKind::Cluster)];
         publisher.ask("publish a hi", ":0\r\n").await;
         for listener in &mut listeners {
             listener.ask("subscribe a", &confirmed("subscribe", "a", 1)).await;
@@ -70,17 +70,17 @@ fn messages_reach_subscribers_and_are_counted() {
         listeners[1].ask("reset", "+RESET\r\n").await;
         publisher.ask("publish a hi", ":2\r\n").await;
         drop(listeners);
-        until(|| stage.worker.shared.clients.len() == 1).await;
+        until(|| fixture.worker.shared.clients.len() == 1).await;
         publisher.ask("publish a hi", ":0\r\n").await;
     });
 }
 
 #[test]
-fn nothing_is_heard_behind_a_reset() {
-    on_air(async |stage| {
-        let shared = stage.worker.shared.clone();
-        let _talk = Meanwhile::new(move || say(&shared, "a"));
-        let mut client = stage.connect(Side::Plain);
+fn no_message_follows_a_reset() {
+    with_pubsub(async |fixture| {
+        let shared = fixture.worker.shared.clone();
+        let _talk = BackgroundLoop::new(move || say(&shared, "a"));
+        let mut client = fixture.connect(ListenerKind::Plain);
         for _ in 0..10 {
             client.send("subscribe a\r\nreset\r\n").await;
             client.until("+RESET\r\n").await;
@@ -91,9 +91,9 @@ fn nothing_is_heard_behind_a_reset() {
 
 #[test]
 fn published_messages_are_pipelined() {
-    on_air(async |stage| {
-        let mut publisher = stage.connect(Side::Plain);
-        let mut listener = stage.connect(Side::Plain);
+    with_pubsub(async |fixture| {
+        let mut publisher = fixture.connect(ListenerKind::Plain);
+        let mut listener = fixture.connect(ListenerKind::Plain);
         listener.ask("subscribe a", &confirmed("subscribe", "a", 1)).await;
         let numbers = 0..3000;
         publisher.send(numbers.clone().map(|n| format!("publish a {n}\r\n")).collect::<String>()).await;
@@ -105,28 +105,28 @@ fn published_messages_are_pipelined() {
 }
 
 #[test]
-fn nobody_is_told_of_a_change_before_it_is_made() {
-    on_air(async |stage| {
-        let mut publisher = stage.connect(Side::Plain);
-        let mut listener = stage.connect(Side::Plain);
+fn publish_waits_for_earlier_writes() {
+    with_pubsub(async |fixture| {
+        let mut publisher = fixture.connect(ListenerKind::Plain);
+        let mut listener = fixture.connect(ListenerKind::Plain);
         listener.ask("subscribe a", &confirmed("subscribe", "a", 1)).await;
-        stage.backend.holding.set(true);
+        fixture.backend.holding.set(true);
         publisher.send("set k 1\r\npublish a 1\r\npublish a 2\r\nset k 2\r\n").await;
-        until(|| stage.backend.held() == 2).await;
+        until(|| fixture.backend.held() == 2).await;
         settle().await;
         listener.ask("ping", &format!("*2\r\n{}{}", bulk("pong"), bulk(""))).await;
-        stage.backend.release_one(0);
+        fixture.backend.release_one(0);
         listener.expect(&(message("a", "1") + &message("a", "2"))).await;
         publisher.expect("+OK\r\n:1\r\n:1\r\n").await;
-        stage.backend.release(false);
+        fixture.backend.release(false);
         publisher.expect("+OK\r\n").await;
     });
 }
 
 #[test]
 fn only_a_few_commands_are_left_to_a_subscriber() {
-    on_air(async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_pubsub(async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("subscribe a", &confirmed("subscribe", "a", 1)).await;
         let refused = "-ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
                        allowed in this context\r\n";
@@ -143,12 +143,12 @@ fn only_a_few_commands_are_left_to_a_subscriber() {
 
 #[test]
 fn resp3_subscribers_may_use_everything() {
-    on_air(async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_pubsub(async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.send("hello 3\r\nclient reply off\r\nsubscribe a\r\nclient reply on\r\n").await;
         let mut seen = Vec::new();
         while !seen.ends_with(b"\r\n:1\r\n+OK\r\n") {
-            seen.push(timeout(PATIENCE, client.io.read_u8()).await.unwrap().unwrap());
+            seen.push(timeout(TIMEOUT, client.io.read_u8()).await.unwrap().unwrap());
         }
         let confirmed = confirmed("subscribe", "a", 1).replacen('*', ">", 1);
         assert!(String::from_utf8(seen).unwrap().ends_with(&(confirmed + "+OK\r\n")));
@@ -158,7 +158,7 @@ fn resp3_subscribers_may_use_everything() {
         client.send("publish a hi\r\n").await;
         let mut seen = String::new();
         while seen.len() < ":1\r\n".len() + message("a", "hi").len() {
-            seen.push(char::from(timeout(PATIENCE, client.io.read_u8()).await.unwrap().unwrap()));
+            seen.push(char::from(timeout(TIMEOUT, client.io.read_u8()).await.unwrap().unwrap()));
         }
         let pushed = message("a", "hi").replacen('*', ">", 1);
         assert!(seen == format!(":1\r\n{pushed}") || seen == format!("{pushed}:1\r\n"), "{seen}");
@@ -168,27 +168,27 @@ fn resp3_subscribers_may_use_everything() {
 }
 
 #[test]
-fn messages_wait_behind_the_confirmation() {
-    on_air(async |stage| {
-        let mut publisher = stage.connect(Side::Plain);
-        let mut listener = stage.connect(Side::Plain);
-        stage.backend.holding.set(true);
+fn messages_follow_the_confirmation() {
+    with_pubsub(async |fixture| {
+        let mut publisher = fixture.connect(ListenerKind::Plain);
+        let mut listener = fixture.connect(ListenerKind::Plain);
+        fixture.backend.holding.set(true);
         listener.send("get k\r\nsubscribe a\r\n").await;
-        until(|| stage.worker.shared.pubsub.subscribers(crate::pubsub::Kind::Channel, b"a") == 1).await;
+        until(|| fixture.worker.shared.pubsub.subscribers(crate::pubsub::Kind::Channel, b"a") == 1).await;
         publisher.ask("publish a one", ":1\r\n").await;
         publisher.ask("publish a two", ":1\r\n").await;
-        stage.backend.release(false);
-        let behind = confirmed("subscribe", "a", 1) + &message("a", "one") + &message("a", "two");
-        listener.expect(&("$-1\r\n".to_owned() + &behind)).await;
+        fixture.backend.release(false);
+        let after = confirmed("subscribe", "a", 1) + &message("a", "one") + &message("a", "two");
+        listener.expect(&("$-1\r\n".to_owned() + &after)).await;
     });
 }
 
 #[test]
 fn a_subscriber_that_does_not_read_is_closed_alone() {
-    on_air(async |stage| {
-        let mut good = stage.connect(Side::Plain);
-        let mut deaf = stage.connect(Side::Plain);
-        let mut publisher = stage.connect(Side::Plain);
+    with_pubsub(async |fixture| {
+        let mut good = fixture.connect(ListenerKind::Plain);
+        let mut deaf = fixture.connect(ListenerKind::Plain);
+        let mut publisher = fixture.connect(ListenerKind::Plain);
         publisher.ask("config set client-output-buffer-limit \"pubsub 1mb 0 0\"", "+OK\r\n").await;
         for listener in [&mut good, &mut deaf] {
             listener.ask("subscribe a", &confirmed("subscribe", "a", 1)).await;
@@ -201,7 +201,7 @@ fn a_subscriber_that_does_not_read_is_closed_alone() {
             receivers = publisher.io.read_u32().await.unwrap().to_be_bytes()[1] - b'0';
             good.expect(&frame).await;
         }
-        let figures = &stage.worker.shared.pubsub.figures;
+        let figures = &fixture.worker.shared.pubsub.figures;
         assert_eq!(figures.cut_off.load(std::sync::atomic::Ordering::Relaxed), 1);
         publisher.ask("pubsub numsub a b", &format!("*4\r\n{}:1\r\n{}:0\r\n", bulk("a"), bulk("b"))).await;
     });
@@ -209,9 +209,9 @@ fn a_subscriber_that_does_not_read_is_closed_alone() {
 
 #[test]
 fn others_can_see_who_subscribes() {
-    on_air(async |stage| {
-        let mut listener = stage.connect(Side::Plain);
-        let mut client = stage.connect(Side::Plain);
+    with_pubsub(async |fixture| {
+        let mut listener = fixture.connect(ListenerKind::Plain);
+        let mut client = fixture.connect(ListenerKind::Plain);
         let both = confirmed("subscribe", "news", 1) + &confirmed("subscribe", "noise", 2);
         listener.ask("subscribe news noise", &both).await;
         listener.ask("psubscribe n*", &confirmed("psubscribe", "n*", 3)).await;
@@ -222,9 +222,9 @@ fn others_can_see_who_subscribes() {
         client.ask("pubsub shardnumsub shard", &format!("*2\r\n{}:1\r\n", bulk("shard"))).await;
         client.ask("pubsub numsub", "*0\r\n").await;
         client.ask("pubsub numpat", ":1\r\n").await;
-        let surplus =
+        let too_many_args =
             "-ERR unknown subcommand or wrong number of arguments for 'channels'. Try PUBSUB HELP.\r\n";
-        client.ask("pubsub channels a b", surplus).await;
+        client.ask("pubsub channels a b", too_many_args).await;
         client.send("client list type pubsub\r\n").await;
         let list = client.text().await;
         assert!(list.contains(" flags=P ") && list.contains(" sub=2 psub=1 ssub=1 "), "{list}");
@@ -243,9 +243,9 @@ fn others_can_see_who_subscribes() {
 
 #[test]
 fn shard_channels_of_several_slots_are_refused_in_a_cluster() {
-    on_air(async |stage| {
+    with_pubsub(async |fixture| {
         let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        let mut node = stage.connect(Side::Cluster);
+        let mut node = fixture.connect(ListenerKind::Cluster);
         node.ask("ssubscribe a b", crossing).await;
         node.ask("sunsubscribe a b", crossing).await;
         node.ask(
@@ -253,7 +253,7 @@ fn shard_channels_of_several_slots_are_refused_in_a_cluster() {
             &(confirmed("ssubscribe", "{a}1", 1) + &confirmed("ssubscribe", "{a}2", 2)),
         )
         .await;
-        let mut plain = stage.connect(Side::Plain);
+        let mut plain = fixture.connect(ListenerKind::Plain);
         plain
             .ask("ssubscribe a b", &(confirmed("ssubscribe", "a", 1) + &confirmed("ssubscribe", "b", 2)))
             .await;
@@ -275,10 +275,10 @@ fn replica() -> Announced {
 #[test]
 fn a_replica_serves_the_shard_channels_of_its_master() {
     let options = Options { moved: Moved::Always, ..Options::default() };
-    on_stage(options, async |stage| {
-        let leading = spawn_local(lead(stage.worker.shared.clone()));
-        stage.backend.announced.replace(Some(replica()));
-        let mut client = stage.connect(Side::Cluster);
+    with_worker(options, async |fixture| {
+        let leading = spawn_local(lead(fixture.worker.shared.clone()));
+        fixture.backend.announced.replace(Some(replica()));
+        let mut client = fixture.connect(ListenerKind::Cluster);
         client.ask("get a", "-MOVED 15495 127.0.0.1:7000\r\n").await;
         client.ask("spublish a hi", ":0\r\n").await;
         client.ask("ssubscribe a", &confirmed("ssubscribe", "a", 1)).await;
@@ -288,8 +288,8 @@ fn a_replica_serves_the_shard_channels_of_its_master() {
 
 #[test]
 fn transactions_subscribe_and_publish() {
-    on_air(async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_pubsub(async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("multi", "+OK\r\n").await;
         for command in ["subscribe a", "publish a hi", "pubsub numpat", "unsubscribe x"] {
             client.ask(command, "+QUEUED\r\n").await;
@@ -305,28 +305,28 @@ fn transactions_subscribe_and_publish() {
 
 #[test]
 fn a_transaction_whose_client_has_left_subscribes_to_nothing() {
-    on_air(async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_pubsub(async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("multi", "+OK\r\n").await;
         for command in ["dbsize", "subscribe a", "scan 0"] {
             client.ask(command, "+QUEUED\r\n").await;
         }
-        stage.backend.holding.set(true);
+        fixture.backend.holding.set(true);
         client.send("exec\r\n").await;
-        until(|| stage.backend.held() == 2).await;
-        stage.worker.shared.clients.get(client.id).unwrap().kill();
-        until(|| stage.worker.shared.clients.is_empty()).await;
-        stage.backend.release(false);
+        until(|| fixture.backend.held() == 2).await;
+        fixture.worker.shared.clients.get(client.id).unwrap().kill();
+        until(|| fixture.worker.shared.clients.is_empty()).await;
+        fixture.backend.release(false);
         // The command after SUBSCRIBE in the transaction has been sent to the backend.
-        until(|| stage.backend.held() == 1).await;
-        assert_eq!(stage.worker.shared.pubsub.subscribers(crate::pubsub::Kind::Channel, b"a"), 0);
+        until(|| fixture.backend.held() == 1).await;
+        assert_eq!(fixture.worker.shared.pubsub.subscribers(crate::pubsub::Kind::Channel, b"a"), 0);
     });
 }
 
 #[test]
-fn without_a_cluster_it_is_said_at_once() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+fn without_a_cluster_pubsub_fails_at_once() {
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("subscribe a", "-CLUSTERDOWN The cluster is down\r\n").await;
         client.ask("publish a hi", "-CLUSTERDOWN The cluster is down\r\n").await;
         client.ask("unsubscribe a", &confirmed("unsubscribe", "a", 0)).await;

@@ -9,9 +9,9 @@ use crate::{routing::Announced, users::tests::users};
 const CROSSING: &str = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 
 /// Sends each command of `exchange` from one client, in order, and asserts its reply.
-fn answers(side: Side, exchange: &[(&str, &str)]) {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(side);
+fn answers(kind: ListenerKind, exchange: &[(&str, &str)]) {
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(kind);
         for (command, expected) in exchange {
             client.ask(command, &format!("{expected}\r\n")).await;
         }
@@ -19,9 +19,9 @@ fn answers(side: Side, exchange: &[(&str, &str)]) {
 }
 
 #[test]
-fn before_meta_is_heard_nobody_acts_on_others() {
-    before_meta(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Cluster);
+fn commands_that_affect_others_are_refused_before_meta_replies() {
+    before_meta(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Cluster);
         for command in [
             "cluster flushslots",
             "cluster metaraft remove 1",
@@ -34,7 +34,7 @@ fn before_meta_is_heard_nobody_acts_on_others() {
         }
         client.ask("ping", "+PONG\r\n").await;
         client.ask("get k", "$-1\r\n").await;
-        users::update(&stage.worker.shared, &topology::Users::default());
+        authorization::update(&fixture.worker.shared, &topology::Users::default());
         client.ask("config set timeout 7", "+OK\r\n").await;
     });
 }
@@ -42,16 +42,16 @@ fn before_meta_is_heard_nobody_acts_on_others() {
 #[test]
 fn without_meta_no_password_is_right_or_wrong() {
     let options = Options { requirepass: "old".to_owned(), ..Options::default() };
-    before_meta(options, async |stage| {
+    before_meta(options, async |fixture| {
         // Pretend that the proxy has not heard from meta for a while.
-        let heard = Instant::now() - PATIENCE;
-        stage.topology.send_replace(Topology { heard, ..Topology::unknown() });
-        let mut client = stage.connect(Side::Plain);
+        let heard = Instant::now() - TIMEOUT;
+        fixture.topology.send_replace(Topology { heard, ..Topology::unknown() });
+        let mut client = fixture.connect(ListenerKind::Plain);
         for command in ["auth old", "auth new", "hello 3 auth default old"] {
             client.ask(command, "-LOADING Miraft is loading the dataset in memory\r\n").await;
         }
         client.ask("get k", "-NOAUTH Authentication required.\r\n").await;
-        users::update(&stage.worker.shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
+        authorization::update(&fixture.worker.shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
         client.ask("auth new", "+OK\r\n").await;
     });
 }
@@ -59,44 +59,44 @@ fn without_meta_no_password_is_right_or_wrong() {
 #[test]
 fn a_client_that_comes_before_meta_is_heard_logs_in_by_the_users_of_the_cluster() {
     let options = Options { requirepass: "old".to_owned(), ..Options::default() };
-    before_meta(options, async |stage| {
-        let mut clients = [stage.connect(Side::Plain), stage.connect(Side::Plain)];
-        let shared = &stage.worker.shared;
+    before_meta(options, async |fixture| {
+        let mut clients = [fixture.connect(ListenerKind::Plain), fixture.connect(ListenerKind::Plain)];
+        let shared = &fixture.worker.shared;
         for (client, password) in clients.iter_mut().zip(["old", "new"]) {
             client.send(format!("auth {password}\r\n")).await;
-            let is_under_way = |info: Arc<ClientInfo>| info.pending.load(Relaxed) == 1;
+            let is_under_way = |info: Arc<ClientInfo>| info.buffers.pending.load(Relaxed) == 1;
             until(|| shared.clients.get(client.id).is_some_and(is_under_way)).await;
         }
-        users::update(shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
-        let lease_until = Some(Instant::now() + PATIENCE);
-        stage.topology.send_replace(Topology { lease_until, ..Topology::unknown() });
+        authorization::update(shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
+        let lease_until = Some(Instant::now() + TIMEOUT);
+        fixture.topology.send_replace(Topology { lease_until, ..Topology::unknown() });
         clients[0].expect("-WRONGPASS invalid username-password pair or user is disabled.\r\n").await;
         clients[1].expect("+OK\r\n").await;
     });
 }
 
 #[test]
-fn a_right_that_is_lost_while_meta_is_waited_for_is_lost() {
-    on_stage(Options::default(), async |stage| {
+fn a_permission_revoked_while_waiting_for_meta_is_enforced() {
+    with_worker(Options::default(), async |fixture| {
         let commands = [
             ("cluster addslots 1", "cluster|addslots"),
             ("cluster metaraft remove 1", "cluster|metaraft"),
             ("function flush", "function|flush"),
             ("config set notify-keyspace-events K", "config|set"),
         ];
-        let mut clients = commands.map(|_| stage.connect(Side::Cluster));
+        let mut clients = commands.map(|_| fixture.connect(ListenerKind::Cluster));
         for (client, (command, _)) in clients.iter_mut().zip(commands) {
             client.send(format!("{command}\r\n")).await;
         }
-        let shared = &stage.worker.shared;
+        let shared = &fixture.worker.shared;
         let is_under_way = |client: &Client| {
-            shared.clients.get(client.id).is_some_and(|info| info.pending.load(Relaxed) == 1)
+            shared.clients.get(client.id).is_some_and(|info| info.buffers.pending.load(Relaxed) == 1)
         };
         until(|| clients.iter().all(is_under_way)).await;
         let rules = "on nopass ~* &* +@all -@admin -function";
-        users::update(shared, &users(1, &[("default", 1, rules)]));
-        let lease_until = Some(Instant::now() + PATIENCE);
-        stage.topology.send_replace(Topology { lease_until, ..Topology::unknown() });
+        authorization::update(shared, &users(1, &[("default", 1, rules)]));
+        let lease_until = Some(Instant::now() + TIMEOUT);
+        fixture.topology.send_replace(Topology { lease_until, ..Topology::unknown() });
         for (client, (_, name)) in clients.iter_mut().zip(commands) {
             let denied = format!("-NOPERM User default has no permissions to run the '{name}' command\r\n");
             client.expect(&denied).await;
@@ -106,23 +106,26 @@ fn a_right_that_is_lost_while_meta_is_waited_for_is_lost() {
 
 #[test]
 fn a_command_goes_by_the_newest_users() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("get k", "$-1\r\n").await;
-        let shared = stage.worker.shared.clone();
+        let shared = fixture.worker.shared.clone();
         let without_get = users(1, &[("default", 1, "on nopass ~* +@all -get")]);
-        stage.backend.meanwhile.set(Some(Box::new(move || users::update(&shared, &without_get))));
+        fixture.backend.on_catch_up.set(Some(Box::new(move || authorization::update(&shared, &without_get))));
         client.ask("get k", "-NOPERM User default has no permissions to run the 'get' command\r\n").await;
     });
 }
 
 #[test]
 fn a_user_is_not_taken_for_a_key_that_a_script_lacks() {
-    on_stage(Options::default(), async |stage| {
-        users::update(&stage.worker.shared, &users(1, &[("default", 1, "on nopass ~* +@all -flushall")]));
+    with_worker(Options::default(), async |fixture| {
+        authorization::update(
+            &fixture.worker.shared,
+            &users(1, &[("default", 1, "on nopass ~* +@all -flushall")]),
+        );
         let script = format!("evalsha {} 2", "0".repeat(40));
-        for side in [Side::Cluster, Side::Plain] {
-            let mut client = stage.connect(side);
+        for kind in [ListenerKind::Cluster, ListenerKind::Plain] {
+            let mut client = fixture.connect(kind);
             let lacking = "-ERR Number of keys can't be greater than number of args\r\n";
             client.ask(&format!("{script} b"), lacking).await;
             client.ask(&format!("{script} b c{{b}}"), ":1\r\n").await;
@@ -133,10 +136,10 @@ fn a_user_is_not_taken_for_a_key_that_a_script_lacks() {
 #[test]
 fn a_password_that_meta_confirms_lasts() {
     let options = Options { requirepass: "same".to_owned(), ..Options::default() };
-    on_stage(options, async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(options, async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("auth same", "+OK\r\n").await;
-        users::update(&stage.worker.shared, &users(1, &[("default", 1, "on >same ~* +@all")]));
+        authorization::update(&fixture.worker.shared, &users(1, &[("default", 1, "on >same ~* +@all")]));
         client.ask("get k", "$-1\r\n").await;
     });
 }
@@ -144,11 +147,11 @@ fn a_password_that_meta_confirms_lasts() {
 #[test]
 fn an_old_password_lasts_as_long_as_the_proxy_is_cut_off() {
     let options = Options { requirepass: "old".to_owned(), ..Options::default() };
-    on_stage(options, async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(options, async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("auth old", "+OK\r\n").await;
         client.ask("get k", "$-1\r\n").await;
-        users::update(&stage.worker.shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
+        authorization::update(&fixture.worker.shared, &users(1, &[("default", 1, "on >new ~* +@all")]));
         assert_eq!(client.rest().await, "");
     });
 }
@@ -156,7 +159,7 @@ fn an_old_password_lasts_as_long_as_the_proxy_is_cut_off() {
 #[test]
 fn a_cluster_has_one_database() {
     answers(
-        Side::Cluster,
+        ListenerKind::Cluster,
         &[
             ("copy k{t} l{t} db 1", "-ERR Copying to another database is not allowed in cluster mode"),
             (
@@ -172,9 +175,9 @@ fn a_cluster_has_one_database() {
 
 #[test]
 fn keys_of_several_slots_are_refused_in_transactions_too() {
-    on_stage(Options::default(), async |stage| {
-        for (side, renamed) in [(Side::Cluster, CROSSING), (Side::Plain, "+QUEUED\r\n")] {
-            let mut client = stage.connect(side);
+    with_worker(Options::default(), async |fixture| {
+        for (kind, renamed) in [(ListenerKind::Cluster, CROSSING), (ListenerKind::Plain, "+QUEUED\r\n")] {
+            let mut client = fixture.connect(kind);
             client.ask("multi", "+OK\r\n").await;
             client.ask("mget b c", "+QUEUED\r\n").await;
             client.ask("rename b c", renamed).await;
@@ -193,18 +196,18 @@ async fn transaction(client: &mut Client, commands: &[&str], reply: &str) {
 
 #[test]
 fn transactions_reach_no_more_keys_than_the_node_has() {
-    on_stage(Options::default(), async |stage| {
+    with_worker(Options::default(), async |fixture| {
         let read_only = "-READONLY You can't write against a read only replica.\r\n";
-        stage.backend.is_one_group.set(true);
-        stage.backend.is_replica.set(true);
-        let mut client = stage.connect(Side::Cluster);
+        fixture.backend.is_one_group.set(true);
+        fixture.backend.is_replica.set(true);
+        let mut client = fixture.connect(ListenerKind::Cluster);
         client.ask("flushall", read_only).await;
         transaction(&mut client, &["flushall"], &format!("*1\r\n{read_only}")).await;
         transaction(&mut client, &["flushall", "set b 1"], read_only).await;
-        stage.backend.is_stranger.set(true);
+        fixture.backend.is_stranger.set(true);
         client.ask("dbsize", ":0\r\n").await;
         transaction(&mut client, &["dbsize"], "*1\r\n:0\r\n").await;
-        assert_eq!(stage.backend.received.get(), 0);
+        assert_eq!(fixture.backend.received.get(), 0);
     });
 }
 
@@ -229,35 +232,35 @@ const NOBODY: &str = "-CLUSTERDOWN Hash slot not served\r\n";
 /// A node removed with `redis-cli --cluster del-node` keeps running, and must redirect its clients.
 #[test]
 fn a_node_that_was_forgotten_sends_clients_to_those_who_have_the_slots() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Cluster);
-        let mut waiting = stage.connect(Side::Cluster);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Cluster);
+        let mut waiting = fixture.connect(ListenerKind::Cluster);
         waiting.send("blpop foo 0\r\n").await;
-        until(|| stage.worker.shared.clients.blocked() == 1).await;
-        stage.backend.announced.replace(Some(stranger(SlotSet::all(), SlotSet::default())));
-        stage.topology.send_replace(Topology::unknown());
+        until(|| fixture.worker.shared.clients.blocked() == 1).await;
+        fixture.backend.announced.replace(Some(stranger(SlotSet::all(), SlotSet::default())));
+        fixture.topology.send_replace(Topology::unknown());
         waiting.expect("-MOVED 12182 127.0.0.1:7000\r\n").await;
         client.ask("get foo", "-MOVED 12182 127.0.0.1:7000\r\n").await;
         client.ask("mget foo bar", CROSSING).await;
         client.ask(&format!("evalsha {} 0", "0".repeat(40)), "-MOVED 0 127.0.0.1:7000\r\n").await;
-        let mut plain = stage.connect(Side::Plain);
+        let mut plain = fixture.connect(ListenerKind::Plain);
         plain.ask("get foo", "$-1\r\n").await;
-        stage.backend.announced.replace(Some(stranger(SlotSet::default(), SlotSet::default())));
+        fixture.backend.announced.replace(Some(stranger(SlotSet::default(), SlotSet::default())));
         client.ask("get foo", NOBODY).await;
     });
 }
 
 #[test]
 fn scripts_without_keys_run_only_among_nodes_that_have_met() {
-    on_stage(Options::default(), async |stage| {
+    with_worker(Options::default(), async |fixture| {
         let script = format!("evalsha {} 0", "0".repeat(40));
-        let mut client = stage.connect(Side::Cluster);
+        let mut client = fixture.connect(ListenerKind::Cluster);
         let [left, right] = [0, 1].map(|at| SlotSet::share(at, 2));
-        stage.backend.announced.replace(Some(stranger(SlotSet::default(), SlotSet::default())));
+        fixture.backend.announced.replace(Some(stranger(SlotSet::default(), SlotSet::default())));
         client.ask(&script, NOBODY).await;
         transaction(&mut client, &[&script], NOBODY).await;
-        assert_eq!(stage.backend.received.get(), 0);
-        stage.backend.announced.replace(Some(stranger(left, right)));
+        assert_eq!(fixture.backend.received.get(), 0);
+        fixture.backend.announced.replace(Some(stranger(left, right)));
         client.ask(&script, ":1\r\n").await;
         // The fake's right group has one replica.
         client.ask("wait 0 0", ":1\r\n").await;
@@ -267,7 +270,7 @@ fn scripts_without_keys_run_only_among_nodes_that_have_met() {
 #[test]
 fn pairs_are_counted_when_they_are_set() {
     answers(
-        Side::Plain,
+        ListenerKind::Plain,
         &[
             ("mset a 1 b", "-ERR wrong number of arguments for 'mset' command"),
             ("msetnx a 1 b", "-ERR wrong number of arguments for 'msetnx' command"),
@@ -285,7 +288,7 @@ fn pairs_are_counted_when_they_are_set() {
 #[test]
 fn a_database_that_is_not_there_is_refused_by_exec() {
     answers(
-        Side::Plain,
+        ListenerKind::Plain,
         &[
             ("multi", "+OK"),
             ("select 99", "+QUEUED"),
@@ -297,10 +300,10 @@ fn a_database_that_is_not_there_is_refused_by_exec() {
 }
 
 #[test]
-fn times_must_end() {
+fn timeouts_that_overflow_are_refused() {
     let range = "-ERR timeout is out of range";
     answers(
-        Side::Plain,
+        ListenerKind::Plain,
         &[
             ("client pause 9223372036854775807 write", range),
             ("client pause -1", "-ERR timeout is negative"),
@@ -312,18 +315,18 @@ fn times_must_end() {
 }
 
 #[test]
-fn surplus_words_are_refused() {
-    let surplus = |name: &str, container: &str| {
+fn extra_arguments_are_refused() {
+    let too_many_args = |name: &str, container: &str| {
         format!("-ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP.")
     };
     answers(
-        Side::Plain,
+        ListenerKind::Plain,
         &[
-            ("client PAUSE 10 all x", &surplus("PAUSE", "CLIENT")),
-            ("client unblock 1 timeout x", &surplus("unblock", "CLIENT")),
-            ("slowlog get 1 2", &surplus("get", "SLOWLOG")),
-            ("pubsub channels a b", &surplus("channels", "PUBSUB")),
-            ("pubsub shardchannels a b", &surplus("shardchannels", "PUBSUB")),
+            ("client PAUSE 10 all x", &too_many_args("PAUSE", "CLIENT")),
+            ("client unblock 1 timeout x", &too_many_args("unblock", "CLIENT")),
+            ("slowlog get 1 2", &too_many_args("get", "SLOWLOG")),
+            ("pubsub channels a b", &too_many_args("channels", "PUBSUB")),
+            ("pubsub shardchannels a b", &too_many_args("shardchannels", "PUBSUB")),
             ("slowlog get abc", "-ERR count should be greater than or equal to -1"),
             ("slowlog get -2", "-ERR count should be greater than or equal to -1"),
             ("script flush sync x", "-ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
@@ -351,10 +354,10 @@ fn surplus_words_are_refused() {
 }
 
 #[test]
-fn whoever_monitors_leaves_keys_alone() {
+fn a_monitoring_client_cannot_access_keys() {
     let refused = "-ERR Replica can't interact with the keyspace";
     answers(
-        Side::Plain,
+        ListenerKind::Plain,
         &[
             ("monitor", "+OK"),
             ("get k", refused),

@@ -9,38 +9,38 @@ const MSET: &str = "mset a 1 b 2 c 3 d 4";
 
 #[test]
 fn pipelined_replies_keep_the_order_of_commands() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("set a 1", "+OK\r\n").await;
-        stage.backend.holding.set(true);
+        fixture.backend.holding.set(true);
         client.send("get a\r\nping\r\nget b\r\n*2\r\n$4\r\necho\r\n$2\r\nhi\r\nget a\r\n").await;
-        until(|| stage.backend.held() == 3).await;
-        stage.backend.release(true);
+        until(|| fixture.backend.held() == 3).await;
+        fixture.backend.release(true);
         client.expect("$1\r\n1\r\n+PONG\r\n$-1\r\n$2\r\nhi\r\n$1\r\n1\r\n").await;
     });
 }
 
 #[test]
 fn commands_of_many_keys_are_split_and_merged() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Cluster);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Cluster);
         client.ask(MSET, "+OK\r\n").await;
-        assert_eq!(stage.backend.received.get(), 2);
-        stage.backend.holding.set(true);
+        assert_eq!(fixture.backend.received.get(), 2);
+        fixture.backend.holding.set(true);
         client.send("mget d no b a\r\ndel a b x\r\nmget c b{c}\r\n").await;
-        until(|| stage.backend.held() == 5).await;
-        stage.backend.release(true);
+        until(|| fixture.backend.held() == 5).await;
+        fixture.backend.release(true);
         client.expect("*4\r\n$1\r\n4\r\n$-1\r\n$1\r\n2\r\n$1\r\n1\r\n:2\r\n*2\r\n$1\r\n3\r\n$-1\r\n").await;
-        stage.backend.holding.set(false);
+        fixture.backend.holding.set(false);
         client.ask("rename a b", "-CROSSSLOT Keys in request don't hash to the same slot\r\n").await;
     });
 }
 
 #[test]
 fn many_keys_that_nobody_serves_are_refused_quickly() {
-    on_stage(Options::default(), async |stage| {
-        stage.backend.is_unserved.set(true);
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        fixture.backend.is_unserved.set(true);
+        let mut client = fixture.connect(ListenerKind::Plain);
         let keys: String = (100_000..400_000).map(|key| format!("$6\r\n{key}\r\n")).collect();
         client.send(format!("*300001\r\n$4\r\nmget\r\n{keys}")).await;
         client.expect("-CLUSTERDOWN Hash slot not served\r\n").await;
@@ -49,9 +49,9 @@ fn many_keys_that_nobody_serves_are_refused_quickly() {
 
 #[test]
 fn broadcasts_see_what_the_listener_shows() {
-    on_stage(Options::default(), async |stage| {
-        let mut plain = stage.connect(Side::Plain);
-        let mut cluster = stage.connect(Side::Cluster);
+    with_worker(Options::default(), async |fixture| {
+        let mut plain = fixture.connect(ListenerKind::Plain);
+        let mut cluster = fixture.connect(ListenerKind::Cluster);
         plain.ask(MSET, "+OK\r\n").await;
         plain.ask("dbsize", ":4\r\n").await;
         cluster.ask("dbsize", ":2\r\n").await;
@@ -71,17 +71,17 @@ fn broadcasts_see_what_the_listener_shows() {
 
 #[test]
 fn commands_go_by_the_newest_topology() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
-        stage.backend.is_behind.set(true);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
+        fixture.backend.is_behind.set(true);
         client.ask("get k", "$-1\r\n").await;
     });
 }
 
 #[test]
 fn wait_asks_where_scripts_have_written() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("set b 1", "+OK\r\n").await;
         client.ask("wait 0 0", ":2\r\n").await;
         client.ask(&format!("evalsha {} 1 a", "0".repeat(40)), ":1\r\n").await;
@@ -91,19 +91,19 @@ fn wait_asks_where_scripts_have_written() {
 
 #[test]
 fn scripts_without_keys_wait_for_one_another_only_between_groups() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         let script = format!("evalsha {} 0", "0".repeat(40));
         client.ask(&script, ":1\r\n").await;
         for (is_one_group, under_way) in [(false, 1), (true, 2)] {
-            stage.backend.is_one_group.set(is_one_group);
-            stage.backend.holding.set(true);
+            fixture.backend.is_one_group.set(is_one_group);
+            fixture.backend.holding.set(true);
             client.send(format!("{script}\r\n{script}\r\n")).await;
-            until(|| stage.backend.held() == under_way).await;
+            until(|| fixture.backend.held() == under_way).await;
             settle().await;
-            assert_eq!(stage.backend.held(), under_way);
-            stage.backend.holding.set(false);
-            stage.backend.release(false);
+            assert_eq!(fixture.backend.held(), under_way);
+            fixture.backend.holding.set(false);
+            fixture.backend.release(false);
             client.expect(":1\r\n:1\r\n").await;
         }
     });
@@ -111,10 +111,10 @@ fn scripts_without_keys_wait_for_one_another_only_between_groups() {
 
 #[test]
 fn commands_name_keys_of_one_group_on_the_plain_listener() {
-    on_stage(Options::default(), async |stage| {
+    with_worker(Options::default(), async |fixture| {
         let evaluated = |keys: &str| format!("evalsha {} 2 {keys}", "0".repeat(40));
         let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-        let mut plain = stage.connect(Side::Plain);
+        let mut plain = fixture.connect(ListenerKind::Plain);
         // The first round also copies the script to the group.
         for _ in 0..2 {
             plain.ask(&evaluated("b c"), ":1\r\n").await;
@@ -122,7 +122,7 @@ fn commands_name_keys_of_one_group_on_the_plain_listener() {
         plain.ask("set b 1", "+OK\r\n").await;
         plain.ask("rename b c", "+OK\r\n").await;
         plain.ask("blpop b c 0.01", "*-1\r\n").await;
-        let mut cluster = stage.connect(Side::Cluster);
+        let mut cluster = fixture.connect(ListenerKind::Cluster);
         for (client, keys) in [(&mut plain, "a b"), (&mut cluster, "b c")] {
             for command in [evaluated(keys), format!("rename {keys}"), format!("blpop {keys} 0")] {
                 client.ask(&command, crossing).await;
@@ -134,15 +134,15 @@ fn commands_name_keys_of_one_group_on_the_plain_listener() {
 
 #[test]
 fn databases_exist_on_the_plain_listener_only() {
-    on_stage(Options::default(), async |stage| {
-        let mut plain = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut plain = fixture.connect(ListenerKind::Plain);
         plain.ask("select 3", "+OK\r\n").await;
         plain.ask("set k v", "+OK\r\n").await;
         plain.ask("select 0", "+OK\r\n").await;
         plain.ask("get k", "$-1\r\n").await;
         plain.ask("select 16", "-ERR DB index is out of range\r\n").await;
         plain.ask("config get databases", "*2\r\n$9\r\ndatabases\r\n$2\r\n16\r\n").await;
-        let mut cluster = stage.connect(Side::Cluster);
+        let mut cluster = fixture.connect(ListenerKind::Cluster);
         cluster.ask("select 0", "+OK\r\n").await;
         cluster.ask("select 1", "-ERR SELECT is not allowed in cluster mode\r\n").await;
         cluster.ask("config get databases", "*2\r\n$9\r\ndatabases\r\n$1\r\n1\r\n").await;
@@ -153,10 +153,10 @@ fn databases_exist_on_the_plain_listener_only() {
 }
 
 #[test]
-fn strangers_must_authenticate() {
+fn new_clients_must_authenticate() {
     let options = Options { requirepass: "hush".to_owned(), ..Options::default() };
-    on_stage(options, async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(options, async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("get k", "-NOAUTH Authentication required.\r\n").await;
         let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
         client.ask("auth wrong", wrong).await;
@@ -167,7 +167,7 @@ fn strangers_must_authenticate() {
         client.ask("get k", "-NOAUTH Authentication required.\r\n").await;
         client.send("hello 3 auth default hush setname me\r\n").await;
         client.expect("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n").await;
-        let mut stranger = stage.connect(Side::Plain);
+        let mut stranger = fixture.connect(ListenerKind::Plain);
         stranger.send("*11\r\n").await;
         assert_eq!(stranger.rest().await, "-ERR Protocol error: unauthenticated multibulk length\r\n");
     });
@@ -175,8 +175,8 @@ fn strangers_must_authenticate() {
 
 #[test]
 fn resp3_is_agreed_upon_by_hello() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("hello 4", "-NOPROTO unsupported protocol version\r\n").await;
         client.ask("hello 2 foo", "-ERR Syntax error in HELLO option 'foo'\r\n").await;
         client.ask("get k", "$-1\r\n").await;
@@ -195,8 +195,8 @@ fn resp3_is_agreed_upon_by_hello() {
 
 #[test]
 fn replies_can_be_turned_off() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.send("client reply off\r\nset k v\r\nping\r\nclient reply on\r\n").await;
         client.expect("+OK\r\n").await;
         client.send("client reply skip\r\nget k\r\nget k\r\n").await;
@@ -208,8 +208,8 @@ fn replies_can_be_turned_off() {
 
 #[test]
 fn mistakes_are_answered_as_redis_does() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("nope a b", "-ERR unknown command 'nope', with args beginning with: 'a' 'b' \r\n").await;
         client.ask("get", "-ERR wrong number of arguments for 'get' command\r\n").await;
         client.ask("config nope", "-ERR unknown subcommand 'nope'. Try CONFIG HELP.\r\n").await;
@@ -220,24 +220,24 @@ fn mistakes_are_answered_as_redis_does() {
             )
             .await;
         client.ask("\r\n*0\r\nping", "+PONG\r\n").await;
-        *stage.backend.failure.borrow_mut() = Some(RouteError::ClusterDown("Hash slot not served"));
+        *fixture.backend.failure.borrow_mut() = Some(RouteError::ClusterDown("Hash slot not served"));
         client.ask("get k", "-CLUSTERDOWN Hash slot not served\r\n").await;
         client.ask("mget a b", "-CLUSTERDOWN Hash slot not served\r\n").await;
     });
 }
 
 #[test]
-fn what_is_not_resp_closes_only_its_sender() {
-    on_stage(Options::default(), async |stage| {
-        let mut good = stage.connect(Side::Plain);
-        let mut bad = stage.connect(Side::Plain);
-        stage.backend.holding.set(true);
+fn a_protocol_error_closes_only_its_sender() {
+    with_worker(Options::default(), async |fixture| {
+        let mut good = fixture.connect(ListenerKind::Plain);
+        let mut bad = fixture.connect(ListenerKind::Plain);
+        fixture.backend.holding.set(true);
         bad.send("get a\r\n*1\r\nboom\r\nping\r\n").await;
-        until(|| stage.backend.held() == 1).await;
-        stage.backend.release(false);
-        stage.backend.holding.set(false);
+        until(|| fixture.backend.held() == 1).await;
+        fixture.backend.release(false);
+        fixture.backend.holding.set(false);
         assert_eq!(bad.rest().await, "$-1\r\n-ERR Protocol error: expected '$', got 'b'\r\n");
-        let mut browser = stage.connect(Side::Plain);
+        let mut browser = fixture.connect(ListenerKind::Plain);
         browser.send("POST / HTTP/1.1\r\nHost: x\r\n\r\nflushall\r\n").await;
         assert_eq!(browser.rest().await, "");
         good.ask("get a", "$-1\r\n").await;
@@ -245,28 +245,28 @@ fn what_is_not_resp_closes_only_its_sender() {
 }
 
 #[test]
-fn leaving_clients_get_what_they_asked_for() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
-        stage.backend.holding.set(true);
+fn closing_clients_get_their_pending_replies() {
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
+        fixture.backend.holding.set(true);
         client.send("get a\r\nquit\r\nget b\r\n").await;
-        until(|| stage.backend.held() == 1).await;
-        stage.backend.release(false);
+        until(|| fixture.backend.held() == 1).await;
+        fixture.backend.release(false);
         assert_eq!(client.rest().await, "$-1\r\n+OK\r\n");
-        let mut half = stage.connect(Side::Plain);
+        let mut half = fixture.connect(ListenerKind::Plain);
         half.send("get a\r\n").await;
         half.io.shutdown().await.unwrap();
-        until(|| stage.backend.held() == 1).await;
-        stage.backend.release(false);
+        until(|| fixture.backend.held() == 1).await;
+        fixture.backend.release(false);
         assert_eq!(half.rest().await, "$-1\r\n");
-        until(|| stage.worker.shared.clients.is_empty()).await;
+        until(|| fixture.worker.shared.clients.is_empty()).await;
     });
 }
 
 #[test]
-fn figures_are_those_of_the_process() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+fn info_shows_the_statistics_of_the_process() {
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask(MSET, "+OK\r\n").await;
         client.send("info\r\n").await;
         let info = client.text().await;
@@ -312,21 +312,21 @@ fn figures_are_those_of_the_process() {
 }
 
 #[test]
-fn figures_of_groups_are_reset_by_all_or_none() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
-        *stage.backend.failure.borrow_mut() = Some(RouteError::Timeout);
+fn group_counters_are_reset_for_all_groups_or_none() {
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
+        *fixture.backend.failure.borrow_mut() = Some(RouteError::Timeout);
         client.send("config resetstat\r\n").await;
         assert!(client.until("\r\n").await.starts_with("-ERR expired_keys"));
-        *stage.backend.failure.borrow_mut() = None;
+        *fixture.backend.failure.borrow_mut() = None;
         client.ask("config resetstat", "+OK\r\n").await;
     });
 }
 
 #[test]
 fn settings_can_be_read_and_changed() {
-    on_stage(Options::default(), async |stage| {
-        let mut client = stage.connect(Side::Plain);
+    with_worker(Options::default(), async |fixture| {
+        let mut client = fixture.connect(ListenerKind::Plain);
         client.ask("config get save", "*2\r\n$4\r\nsave\r\n$0\r\n\r\n").await;
         client.ask("config set maxclients 77 timeout 5", "+OK\r\n").await;
         client.ask("config get maxclie*", "*2\r\n$10\r\nmaxclients\r\n$2\r\n77\r\n").await;

@@ -20,31 +20,33 @@ use topology::{
     namespace::{Phase, shard_key, shard_of, shards_between},
 };
 
+use super::{fan_out, send_with_flags};
 use crate::{
     backend_api::{RouteError, Sink, Target},
-    command::{ArgVec, Front},
-    connection::Call,
+    connection::ClientContext,
     requests::{
+        args::ArgVec,
         gather::Positions,
-        scan,
-        scope::{Run, Scope},
+        scan::Scan,
+        scope::{Scope, SlotRange},
     },
+    worker::Call,
 };
 
 /// Executes a command if one of its keys is a namespace. Returns false, and does nothing, otherwise.
-pub fn run(front: &mut Front, args: &[&[u8]], call: Call) -> bool {
-    let Some(rules) = front.conn.worker.backend.namespaces() else { return false };
-    match names(&rules, args, call.spec) {
+pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool {
+    let Some(rules) = ctx.worker.backend.namespaces() else { return false };
+    match has_namespace_key(&rules, args, call.spec) {
         Ok(false) => return false,
-        Err(error) => front.reject(&Reply::from(CommandError::from(error))),
-        Ok(true) => execute(front, &rules, args, call),
+        Err(error) => ctx.reject(&Reply::from(CommandError::from(error))),
+        Ok(true) => execute(ctx, &rules, args, call),
     }
     true
 }
 
 /// Returns true if one of the command's keys is a namespace, or an error if the command does not support
 /// namespaces or the key's rule is changing.
-fn names(rules: &Namespaces, args: &[&[u8]], spec: &Spec) -> Result<bool, NamespaceError> {
+fn has_namespace_key(rules: &Namespaces, args: &[&[u8]], spec: &Spec) -> Result<bool, NamespaceError> {
     // A group refuses SWAPDB while a rule changes. Refuse it here, so that it cannot succeed in only some
     // groups.
     if spec.id == Id::Swapdb && rules.changing().next().is_some() {
@@ -64,9 +66,9 @@ fn names(rules: &Namespaces, args: &[&[u8]], spec: &Spec) -> Result<bool, Namesp
 
 /// Returns an error if a command that needs ordinary keys names a namespace, or must wait for a change of the
 /// namespace rules.
-pub fn refusal(front: &Front, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
-    let rules = front.conn.worker.backend.namespaces()?;
-    let error = match names(&rules, args, spec) {
+pub fn refusal(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
+    let rules = ctx.worker.backend.namespaces()?;
+    let error = match has_namespace_key(&rules, args, spec) {
         Ok(false) => return None,
         Ok(true) => NamespaceError::Refused(spec.full_name),
         Err(error) => error,
@@ -77,13 +79,13 @@ pub fn refusal(front: &Front, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
 /// Resolves a namespace command inside MULTI to its single shard: returns the shard's slot and the key that
 /// replaces the first argument. Returns `None` for an ordinary key.
 pub fn in_transaction(
-    front: &Front,
+    ctx: &ClientContext,
     args: &[&[u8]],
     spec: &'static Spec,
 ) -> Result<Option<(Slot, Vec<u8>)>, Reply> {
-    let Some(rules) = front.conn.worker.backend.namespaces() else { return Ok(None) };
+    let Some(rules) = ctx.worker.backend.namespaces() else { return Ok(None) };
     let refused = |error: NamespaceError| Reply::from(CommandError::from(error));
-    if !names(&rules, args, spec).map_err(refused)? {
+    if !has_namespace_key(&rules, args, spec).map_err(refused)? {
         return Ok(None);
     }
     let parts = match spec.spread {
@@ -96,28 +98,25 @@ pub fn in_transaction(
     }
 }
 
-fn execute(front: &mut Front, rules: &Namespaces, args: &[&[u8]], call: Call) {
+fn execute(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Call) {
     match call.spec.spread {
         None => {}
-        Some(Spread::Whole(join)) => whole::run(front, rules, args, call, join),
-        Some(Spread::Scan) => scan_shards(front, args, call),
+        Some(Spread::Whole(join)) => whole::run(ctx, rules, args, call, join),
+        Some(Spread::Scan) => scan_shards(ctx, args, call),
         Some(spread) => {
             let parts = parts(args, spread);
             match (parts.as_slice(), merge(spread)) {
                 ([part], _) => {
-                    let token = front.open(call);
-                    if let Some(sink) = front.conn.sink(token) {
-                        send(front, args[0], part, call.spec, sink);
+                    let token = ctx.reserve_reply(call);
+                    if let Some(sink) = ctx.conn.sink(token) {
+                        send_part(ctx, args[0], part, call.spec, sink);
                     }
                 }
-                (_, None) => front.reply(&CommandError::CrossSlot.into()),
+                (_, None) => ctx.reply(&CommandError::CrossSlot.into()),
                 (parts, Some(merge)) => {
-                    let token = front.open(call);
-                    front.hold_changes(token);
-                    let gather = front.gather(token, merge, parts.iter().map(|part| part.positions.clone()));
-                    for (at, part) in parts.iter().enumerate() {
-                        let sink = Sink { to: gather.clone(), token: at as u64, origin: front.conn.info.id };
-                        send(front, args[0], part, call.spec, sink);
+                    let sinks = fan_out(ctx, call, merge, parts.iter().map(|part| part.positions.clone()));
+                    for (part, sink) in parts.iter().zip(sinks) {
+                        send_part(ctx, args[0], part, call.spec, sink);
                     }
                 }
             }
@@ -133,7 +132,7 @@ fn merge(spread: Spread) -> Option<Merge> {
     }
 }
 
-fn send(front: &Front, name: &[u8], part: &Part<'_>, spec: &Spec, sink: Sink) {
+fn send_part(ctx: &ClientContext, name: &[u8], part: &ShardPart<'_>, spec: &Spec, sink: Sink) {
     let key = shard_key(part.slot, name);
     let count = part.positions.len().to_string();
     let mut args: ArgVec<'_> = SmallVec::from_slice(&[&key[..]]);
@@ -142,11 +141,11 @@ fn send(front: &Front, name: &[u8], part: &Part<'_>, spec: &Spec, sink: Sink) {
         args.extend_from_slice(&[b"FIELDS", count.as_bytes()]);
     }
     args.extend_from_slice(&part.fields);
-    front.send_as(Target::Slot(part.slot), &args, spec, FLAG_SHARD, sink);
+    send_with_flags(ctx, Target::Slot(part.slot), &args, spec, FLAG_SHARD, sink);
 }
 
 /// The part of a command on fields that goes to one shard.
-struct Part<'a> {
+struct ShardPart<'a> {
     slot: Slot,
     /// The arguments between the key and the fields.
     before: &'a [&'a [u8]],
@@ -160,28 +159,28 @@ struct Part<'a> {
 
 /// Splits a command's fields into one part per shard. Malformed arguments go unchanged to one shard, which
 /// returns the error.
-fn parts<'a>(args: &'a [&'a [u8]], spread: Spread) -> Vec<Part<'a>> {
-    let as_it_is = |slot: Slot| {
+fn parts<'a>(args: &'a [&'a [u8]], spread: Spread) -> Vec<ShardPart<'a>> {
+    let unsplit = |slot: Slot| {
         let positions = Positions::from_elem(0, 1);
-        vec![Part { slot, before: &args[1..], counted: false, fields: ArgVec::new(), positions }]
+        vec![ShardPart { slot, before: &args[1..], counted: false, fields: ArgVec::new(), positions }]
     };
     let first = args.get(1).copied().unwrap_or_default();
     let (step, begin, counted) = match spread {
         Spread::Fields { step, .. } if (args.len() - 1).is_multiple_of(step) => (step, 1, false),
         Spread::Counted { step, .. } => match counted_fields(args, step) {
             Some(word) => (step, word + 2, true),
-            None => return as_it_is(shard_of(first)),
+            None => return unsplit(shard_of(first)),
         },
-        _ => return as_it_is(shard_of(first)),
+        _ => return unsplit(shard_of(first)),
     };
     let before = if counted { &args[1..begin - 2] } else { &[] };
-    let mut parts: Vec<Part<'a>> = Vec::new();
+    let mut parts: Vec<ShardPart<'a>> = Vec::new();
     let mut by_slot: HashMap<Slot, usize> = HashMap::new();
     for (number, field) in args[begin..].chunks(step).enumerate() {
         let slot = shard_of(field[0]);
         let at = *by_slot.entry(slot).or_insert_with(|| {
             let (fields, positions) = (ArgVec::new(), Positions::new());
-            parts.push(Part { slot, before, counted, fields, positions });
+            parts.push(ShardPart { slot, before, counted, fields, positions });
             parts.len() - 1
         });
         parts[at].fields.extend_from_slice(field);
@@ -191,23 +190,22 @@ fn parts<'a>(args: &'a [&'a [u8]], spread: Spread) -> Vec<Part<'a>> {
 }
 
 /// Runs HSCAN on a namespace by scanning the slots of its shards, as SCAN does for keys.
-fn scan_shards(front: &mut Front, args: &[&[u8]], call: Call) {
+fn scan_shards(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let cursor = match cursor(args[1]) {
         Ok(cursor) => cursor,
-        Err(error) => return front.reply(&error.into()),
+        Err(error) => return ctx.reply(&error.into()),
     };
-    let backend = front.conn.worker.backend.clone();
+    let backend = ctx.worker.backend.clone();
     if backend.groups().is_empty() {
-        return front.reply(&RouteError::NO_CLUSTER.into());
+        return ctx.reply(&RouteError::NO_CLUSTER.into());
     }
     let (id, key) = (id_of(call.spec), Bytes::copy_from_slice(args[0]));
-    let place = move |cursor: Bytes, run: Run| {
+    let make_args = move |cursor: Bytes, run: SlotRange| {
         let shards = encode_shards(&shards_between(run.first.number(), run.end).collect::<Vec<_>>());
         vec![shards.into(), id.clone(), key.clone(), cursor]
     };
-    let walk = scan::Walk::new(backend, front.asker(), Scope::everything(), TASK.spec(), &args[2..], place);
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, walk.begin(cursor));
+    let scan = Scan::new(backend, ctx.caller(), Scope::everything(), TASK.spec(), &args[2..], make_args);
+    ctx.reply_async(call, scan.begin(cursor));
 }
 
 fn id_of(spec: &Spec) -> Bytes {
@@ -225,7 +223,7 @@ mod tests {
         let mut state = ClusterState::default();
         let mut refusal = |command: Command| {
             state.apply(&command).unwrap();
-            names(&state.namespaces, &[b"0", b"1"], Id::Swapdb.spec()).err()
+            has_namespace_key(&state.namespaces, &[b"0", b"1"], Id::Swapdb.spec()).err()
         };
         let rule = || "users".to_owned();
         assert_eq!(
@@ -241,7 +239,7 @@ mod tests {
 
     fn split(words: &str, spread: Spread) -> Vec<(String, Vec<u32>)> {
         let args: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
-        let text = |part: &Part<'_>| {
+        let text = |part: &ShardPart<'_>| {
             let words: Vec<_> =
                 part.before.iter().chain(&part.fields).map(|word| String::from_utf8_lossy(word)).collect();
             format!("{}{}", if part.counted { "FIELDS " } else { "" }, words.join(" "))
@@ -263,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_goes_to_one_shard() {
+    fn malformed_arguments_go_to_one_shard() {
         for (words, spread) in [
             ("users a 1 b", Spread::Fields { step: 2, merge: Merge::Sum }),
             ("users 10 FIELDS 9 a b", Spread::Counted { step: 1, merge: None }),

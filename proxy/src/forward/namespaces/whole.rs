@@ -16,30 +16,31 @@ use topology::{GroupId, Namespaces, Slot, namespace::shards, slot_of};
 
 use crate::{
     backend_api::{Answer, RouteError, Submit, Target},
-    command::Front,
-    connection::Call,
-    requests::internal::{Asker, Question, ask_this, malformed},
+    connection::ClientContext,
+    requests::{
+        args::{borrow_args, copy_args},
+        internal::{Caller, Request, malformed_reply, send_request},
+    },
+    worker::Call,
 };
 
 /// The time for which shards are retried while the proxy and a group disagree about the topology.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-pub fn run(front: &mut Front, rules: &Namespaces, args: &[&[u8]], call: Call, join: Join) {
+pub fn run(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Call, join: Join) {
     if call.spec.is_write() {
-        shards().for_each(|shard| front.session.written.note(Target::Slot(shard)));
+        shards().for_each(|shard| ctx.session.written.record(Target::Slot(shard)));
     }
-    let questions: Vec<_> = match call.spec.key_positions(args).count() {
+    let requests: Vec<_> = match call.spec.key_positions(args).count() {
         // With several keys, each key is executed as a separate command.
-        2.. => args.iter().map(|key| Asking::new(front, rules, &[key], call.spec, join)).collect(),
-        _ => vec![Asking::new(front, rules, args, call.spec, join)],
+        2.. => args.iter().map(|key| KeyRequest::new(ctx, rules, &[key], call.spec, join)).collect(),
+        _ => vec![KeyRequest::new(ctx, rules, args, call.spec, join)],
     };
-    let token = front.open(call);
-    front.hold_changes(token);
-    front.conn.run_later(token, front.session.protocol, async move {
-        let mut replies = Vec::with_capacity(questions.len());
-        for question in questions {
-            match question.finish().await {
+    let token = ctx.reply_async(call, async move {
+        let mut replies = Vec::with_capacity(requests.len());
+        for pending in requests {
+            match pending.finish().await {
                 Ok(reply) => replies.push(reply),
                 Err(error) => return error.into(),
             }
@@ -47,40 +48,37 @@ pub fn run(front: &mut Front, rules: &Namespaces, args: &[&[u8]], call: Call, jo
         // A single key's reply is returned as it is; the counts of several keys are summed.
         if replies.len() == 1 { replies.remove(0) } else { joined(Join::Sum, replies) }
     });
+    ctx.hold_invalidations(token);
 }
 
 /// A command on one key whose requests to the groups are in flight.
-struct Asking {
+struct KeyRequest {
     backend: Rc<dyn Submit>,
-    asker: Asker,
+    caller: Caller,
     spec: &'static Spec,
     args: Vec<Bytes>,
     join: Join,
-    asked: Vec<(Vec<Slot>, Answer)>,
+    in_flight: Vec<(Vec<Slot>, Answer)>,
 }
 
-impl Asking {
+impl KeyRequest {
     /// Sends the command immediately, so that it stays in order with the client's earlier commands.
-    fn new(front: &Front, rules: &Namespaces, args: &[&[u8]], spec: &'static Spec, join: Join) -> Self {
-        let backend = front.conn.worker.backend.clone();
-        let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        let mut asking = Self { backend, asker: front.asker(), spec, args, join, asked: Vec::new() };
-        let name = spec.key_positions(&asking.arg_slices()).next().map(|at| asking.args[at].clone());
+    fn new(ctx: &ClientContext, rules: &Namespaces, args: &[&[u8]], spec: &'static Spec, join: Join) -> Self {
+        let backend = ctx.worker.backend.clone();
+        let args = copy_args(args);
+        let mut pending = Self { backend, caller: ctx.caller(), spec, args, join, in_flight: Vec::new() };
+        let name = spec.key_positions(&borrow_args(&pending.args)).next().map(|at| pending.args[at].clone());
         let name = name.unwrap_or_default();
         match rules.phase_of(&name) {
-            Some(_) => asking.send(shards().collect()),
+            Some(_) => pending.send(shards().collect()),
             None => {
-                let (target, args) = (Target::Slot(slot_of(&name)), asking.args.clone());
-                let question = Question::new(asking.asker, target, spec, args);
-                let answer = ask_this(&*asking.backend, &question, 0);
-                asking.asked.push((Vec::new(), Box::pin(answer)));
+                let (target, args) = (Target::Slot(slot_of(&name)), pending.args.clone());
+                let request = Request::new(pending.caller, target, spec, args);
+                let answer = send_request(&*pending.backend, &request, 0);
+                pending.in_flight.push((Vec::new(), Box::pin(answer)));
             }
         }
-        asking
-    }
-
-    fn arg_slices(&self) -> Vec<&[u8]> {
-        self.args.iter().map(|arg| &arg[..]).collect()
+        pending
     }
 
     /// Sends one request per group, naming that group's shards. Shards that no group serves share one more
@@ -99,24 +97,24 @@ impl Asking {
             let mut args = vec![Bytes::from(encode_shards(&slots)), super::id_of(self.spec)];
             args.extend_from_slice(&self.args);
             let (target, writes) = (Target::Slot(slots[0]), self.spec.is_write());
-            let question = Question { writes, ..Question::new(self.asker, target, spec, args) };
-            self.asked.push((slots, Box::pin(ask_this(&*self.backend, &question, self.asker.flags))));
+            let request = Request { writes, ..Request::new(self.caller, target, spec, args) };
+            self.in_flight.push((slots, Box::pin(send_request(&*self.backend, &request, self.caller.flags))));
         }
     }
 
     async fn finish(mut self) -> Result<Reply, RouteError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut replies = Vec::new();
         loop {
             let mut left = Vec::new();
-            for (slots, answer) in std::mem::take(&mut self.asked) {
+            for (slots, answer) in std::mem::take(&mut self.in_flight) {
                 let bytes = answer.await?;
                 if !slots.is_empty() && bytes.starts_with(b"-TRYAGAIN") {
                     left.extend(slots);
                     continue;
                 }
-                let reply = resp::parse(&bytes, self.asker.protocol).ok().flatten();
-                replies.push(reply.map_or_else(malformed, |(reply, _)| reply));
+                let reply = resp::parse(&bytes, self.caller.protocol).ok().flatten();
+                replies.push(reply.map_or_else(malformed_reply, |(reply, _)| reply));
             }
             if left.is_empty() {
                 return Ok(joined(self.join, replies));
@@ -124,7 +122,7 @@ impl Asking {
             if Instant::now() >= deadline {
                 return Ok(CommandError::from(NamespaceError::Changing).into());
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             left.sort_unstable();
             self.send(left);
         }

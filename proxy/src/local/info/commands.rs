@@ -3,11 +3,7 @@
 use commands::{Spec, table};
 
 use super::Fields;
-use crate::{
-    settings::Number,
-    stats::{durations, errors as error_counts, percent_shown, total},
-    worker::Shared,
-};
+use crate::{settings::Number, stats::percent_shown, worker::Shared};
 
 fn specs() -> impl Iterator<Item = &'static Spec> {
     table::all().filter(|spec| !spec.internal)
@@ -15,7 +11,7 @@ fn specs() -> impl Iterator<Item = &'static Spec> {
 
 pub fn calls(shared: &Shared) -> Fields {
     let described = |spec: &'static Spec| {
-        let total = total(&shared.stats, spec);
+        let total = shared.stats.command_total(spec);
         if total.calls + total.rejected + total.failed == 0 {
             return None;
         }
@@ -30,7 +26,7 @@ pub fn calls(shared: &Shared) -> Fields {
 }
 
 pub fn errors(shared: &Shared) -> Fields {
-    let by_code = error_counts(&shared.stats).by_code.into_iter();
+    let by_code = shared.stats.errors().by_code.into_iter();
     by_code.map(|(code, count)| (format!("errorstat_{code}"), format!("count={count}"))).collect()
 }
 
@@ -41,7 +37,7 @@ pub fn latencies(shared: &Shared) -> Fields {
     }
     let percentiles = shared.settings.percentiles.get();
     let described = |spec: &'static Spec| {
-        let durations = durations(&shared.stats, spec)?;
+        let durations = shared.stats.durations(spec)?;
         let shown = |&percent: &f64| {
             format!("p{}={:.3}", percent_shown(percent), durations.percentile(percent) as f64)
         };

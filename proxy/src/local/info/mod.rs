@@ -16,15 +16,17 @@ use topology::GroupId;
 
 use super::is;
 use crate::{
-    clients::{ClientInfo, Side},
-    command::Front,
-    connection::Call,
-    requests::internal::{Asker, ask_groups, ask_urgently},
+    clients::{ClientInfo, ListenerKind},
+    connection::ClientContext,
+    requests::{
+        args::{borrow_args, copy_args},
+        internal::{Caller, send_to_all_groups, send_urgent},
+    },
     stats::{
-        leaders::{AtReset, Counted},
+        leaders::{LeaderBaselines, LeaderCounters},
         memory::process_memory,
     },
-    worker::{Shared, Worker},
+    worker::{Call, Shared, Worker},
 };
 
 /// INFO's sections in output order, each with whether it is a default section.
@@ -45,48 +47,48 @@ const SECTIONS: [(&str, bool); 13] = [
 ];
 
 /// The timeout for collecting statistics from the groups; after it, INFO leaves those fields out.
-const FIGURES_PATIENCE: Duration = Duration::from_secs(3);
+const GROUP_STATS_TIMEOUT: Duration = Duration::from_secs(3);
 
 const GROUPS_NOT_RESET: &str = "ERR expired_keys, keyspace_hits and keyspace_misses are not reset, all else is: a group \
                                 does not answer, try again";
 
 /// The client context needed to execute INFO, MEMORY STATS and CONFIG RESETSTAT.
-pub struct Inquiry {
+pub struct InfoContext {
     worker: Rc<Worker>,
     client: Arc<ClientInfo>,
-    side: Side,
-    asker: Asker,
+    listener: ListenerKind,
+    caller: Caller,
 }
 
-impl Inquiry {
-    pub fn of(front: &Front) -> Self {
+impl InfoContext {
+    pub fn of(ctx: &ClientContext) -> Self {
         Self {
-            worker: front.conn.worker.clone(),
-            client: front.conn.info.clone(),
-            side: front.session.side,
-            asker: front.asker(),
+            worker: ctx.worker.clone(),
+            client: ctx.conn.info.clone(),
+            listener: ctx.session.listener,
+            caller: ctx.caller(),
         }
     }
 
     /// Executes INFO for the sections named in `args`.
-    pub async fn answer(&self, args: &[&[u8]]) -> Reply {
+    pub async fn info(&self, args: &[&[u8]]) -> Reply {
         let wanted = wanted(args);
-        let figures = self.figures(&wanted).await;
-        verbatim(self.text(&wanted, &figures))
+        let group_stats = self.group_stats(&wanted).await;
+        verbatim(self.text(&wanted, group_stats.as_ref()))
     }
 
     /// Executes CONFIG RESETSTAT: resets the proxy's counters and records the groups' counters as the new
     /// baseline.
     pub async fn reset_stat(&self) -> Reply {
         let Worker { shared, backend, .. } = &*self.worker;
-        shared.reset_counters();
-        let answers = self.answers().await.unwrap_or_default();
+        shared.stats.reset();
+        let answers = self.fetch_group_stats().await.unwrap_or_default();
         if answers.len() < backend.groups().len() {
             return Reply::error(GROUPS_NOT_RESET);
         }
         for (group, answer) in answers {
-            if let Some(counted) = counted(&answer) {
-                shared.at_reset.lock().remember(group, counted);
+            if let Some(counted) = leader_counters(&answer) {
+                shared.stats.leader_baselines.lock().remember(group, counted);
             }
         }
         Reply::OK
@@ -94,63 +96,65 @@ impl Inquiry {
 
     /// Executes MEMORY STATS.
     pub async fn memory_stats(&self) -> Reply {
-        let figures = self.figures(&BTreeSet::from(["keyspace"])).await;
+        let group_stats = self.group_stats(&BTreeSet::from(["keyspace"])).await;
         let clients = self.worker.shared.clients.all();
         ::commands::memory::stats(&Process {
-            memory: process_memory(self.worker.shared.startup_bytes),
+            memory: process_memory(self.worker.shared.stats.startup_bytes),
             clients_bytes: clients.iter().map(|client| client.memory_bytes() as u64).sum(),
-            keys: figures.map(|told| self.databases(&told).map(|(db, count)| (db, count.keys)).collect()),
+            keys: group_stats
+                .map(|stats| self.databases(&stats).map(|(db, count)| (db, count.keys)).collect()),
         })
     }
 
-    fn text(&self, wanted: &BTreeSet<&str>, figures: &Figures) -> String {
+    fn text(&self, wanted: &BTreeSet<&str>, group_stats: Option<&GroupStats>) -> String {
         let sections = SECTIONS.iter().filter(|(section, _)| wanted.contains(section));
-        sections.map(|(section, _)| self.render(section, figures)).collect::<Vec<_>>().join("\r\n")
+        sections.map(|(section, _)| self.render(section, group_stats)).collect::<Vec<_>>().join("\r\n")
     }
 
-    /// Collects statistics from all groups, if one of the requested sections needs them.
-    async fn figures(&self, wanted: &BTreeSet<&str>) -> Figures {
-        if !asks_groups(wanted) {
+    /// Collects statistics from all groups. Returns `None` if no requested section needs them, or a group
+    /// does not reply.
+    async fn group_stats(&self, wanted: &BTreeSet<&str>) -> Option<GroupStats> {
+        if !needs_groups(wanted) {
             return None;
         }
         let libraries = async { if wanted.contains("memory") { self.libraries().await } else { None } };
-        let (answers, libraries) = join(self.answers(), libraries).await;
-        let told = added(answers?, &mut self.worker.shared.at_reset.lock())?;
+        let (answers, libraries) = join(self.fetch_group_stats(), libraries).await;
+        let stats = combine(answers?, &mut self.worker.shared.stats.leader_baselines.lock())?;
         let [libraries, functions] = libraries.unwrap_or_default();
-        Some(Told { libraries, functions, ..told })
+        Some(GroupStats { libraries, functions, ..stats })
     }
 
     /// Returns the number of function libraries and of their functions. Any group can answer, because each
     /// has them all.
     async fn libraries(&self) -> Option<[u64; 2]> {
-        let answers = ask_urgently(&*self.worker.backend, Id::LibraryStats, &[], Protocol::Resp2).await;
+        let answers = send_urgent(&*self.worker.backend, Id::LibraryStats, &[], Protocol::Resp2).await;
         let answer = answers.into_iter().find_map(Result::ok)?;
         let (stats, _) = resp::parse(&answer, Protocol::Resp2).ok()??;
         Some([named(&stats, "libraries_count")?, named(&stats, "functions_count")?])
     }
 
-    async fn answers(&self) -> Option<Vec<(GroupId, Reply)>> {
-        let asker = Asker { protocol: Protocol::Resp2, db: 0, ..self.asker };
-        let asked = ask_groups(self.worker.backend.clone(), asker, Id::Figures, Vec::new());
-        timeout(FIGURES_PATIENCE, asked).await.ok()?.ok()
+    async fn fetch_group_stats(&self) -> Option<Vec<(GroupId, Reply)>> {
+        let caller = Caller { protocol: Protocol::Resp2, db: 0, ..self.caller };
+        let sent = send_to_all_groups(self.worker.backend.clone(), caller, Id::Figures, Vec::new());
+        timeout(GROUP_STATS_TIMEOUT, sent).await.ok()?.ok()
     }
 
     /// Returns the non-empty databases with their key counts. The cluster listener shows only database 0.
-    fn databases<'a>(&self, told: &'a Told) -> impl Iterator<Item = (usize, &'a Count)> {
-        let shown = if self.side == Side::Cluster { 1 } else { usize::from(DATABASES) };
-        told.databases.iter().take(shown).enumerate().filter(|(_, count)| count.keys > 0)
+    fn databases<'a>(&self, stats: &'a GroupStats) -> impl Iterator<Item = (usize, &'a KeyCount)> {
+        let shown = if self.listener == ListenerKind::Cluster { 1 } else { usize::from(DATABASES) };
+        stats.databases.iter().take(shown).enumerate().filter(|(_, count)| count.keys > 0)
     }
 
-    fn keyspace(&self, figures: &Figures) -> Fields {
-        let used = figures.iter().flat_map(|told| self.databases(told));
+    fn keyspace(&self, group_stats: Option<&GroupStats>) -> Fields {
+        let used = group_stats.into_iter().flat_map(|stats| self.databases(stats));
         used.map(|(db, count)| {
-            let Count { keys, expires, .. } = count;
+            let KeyCount { keys, expires, .. } = count;
             (format!("db{db}"), format!("keys={keys},expires={expires},avg_ttl={}", count.mean_ttl_ms()))
         })
         .collect()
     }
 
-    fn render(&self, section: &str, figures: &Figures) -> String {
+    fn render(&self, section: &str, group_stats: Option<&GroupStats>) -> String {
         let shared = &self.worker.shared;
         let mut out = String::new();
         let title = section[..1].to_ascii_uppercase() + &section[1..];
@@ -158,16 +162,18 @@ impl Inquiry {
         let fields = match section {
             "server" => process::server(self),
             "clients" => traffic::clients(shared),
-            "memory" => process::memory(shared, figures),
+            "memory" => process::memory(shared, group_stats),
             "persistence" => persistence::persistence(shared),
-            "stats" => traffic::stats(shared, figures),
+            "stats" => traffic::stats(shared, group_stats),
             "replication" => self.replication(),
             "cpu" => process::cpu(),
             "commandstats" => commands::calls(shared),
             "errorstats" => commands::errors(shared),
             "latencystats" => commands::latencies(shared),
-            "cluster" => fields([("cluster_enabled", u8::from(self.side == Side::Cluster).to_string())]),
-            "keyspace" => self.keyspace(figures),
+            "cluster" => {
+                fields([("cluster_enabled", u8::from(self.listener == ListenerKind::Cluster).to_string())])
+            }
+            "keyspace" => self.keyspace(group_stats),
             _ => Vec::new(),
         };
         for (name, value) in fields {
@@ -178,42 +184,36 @@ impl Inquiry {
 
     /// Returns the fields of INFO replication. The backlog is empty, because announced replicas never lag.
     fn replication(&self) -> Fields {
-        let mut shown = self.worker.cluster.role(self.side).fields();
+        let mut shown = self.worker.cluster.role(self.listener).fields();
         shown.push(("repl_backlog_size".to_owned(), setting(&self.worker.shared, "repl-backlog-size")));
         shown.extend(zeros(&["repl_backlog_first_byte_offset", "repl_backlog_histlen"]));
         shown
     }
 }
 
-pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
-    let inquiry = Inquiry::of(front);
+pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let info = InfoContext::of(ctx);
     let wanted = wanted(args);
-    if !asks_groups(&wanted) {
-        return front.reply(&verbatim(inquiry.text(&wanted, &None)));
+    if !needs_groups(&wanted) {
+        return ctx.reply(&verbatim(info.text(&wanted, None)));
     }
-    let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, async move {
-        let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
-        inquiry.answer(&args).await
-    });
+    let args = copy_args(args);
+    ctx.reply_async(call, async move { info.info(&borrow_args(&args)).await });
 }
 
-pub fn reset_stat(front: &mut Front, call: Call) {
-    let inquiry = Inquiry::of(front);
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, async move { inquiry.reset_stat().await });
+pub fn reset_stat(ctx: &mut ClientContext, call: Call) {
+    let info = InfoContext::of(ctx);
+    ctx.reply_async(call, async move { info.reset_stat().await });
 }
 
-pub fn memory_stats(front: &mut Front, call: Call) {
-    let inquiry = Inquiry::of(front);
-    let token = front.open(call);
-    front.conn.run_later(token, front.session.protocol, async move { inquiry.memory_stats().await });
+pub fn memory_stats(ctx: &mut ClientContext, call: Call) {
+    let info = InfoContext::of(ctx);
+    ctx.reply_async(call, async move { info.memory_stats().await });
 }
 
 /// Statistics that the groups report, combined over all groups.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Told {
+struct GroupStats {
     scripts: u64,
     libraries: u64,
     /// The number of functions in all libraries.
@@ -221,39 +221,36 @@ struct Told {
     expired_keys: u64,
     hits: u64,
     misses: u64,
-    databases: [Count; DATABASES as usize],
+    databases: [KeyCount; DATABASES as usize],
 }
 
 /// The number of keys in a database, and how many of them have a TTL.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Count {
+struct KeyCount {
     keys: u64,
     expires: u64,
     /// The sum of the remaining TTLs of all expiring keys, in milliseconds.
     ttl_ms: u128,
 }
 
-impl Count {
+impl KeyCount {
     fn mean_ttl_ms(&self) -> u128 {
         self.ttl_ms / u128::from(self.expires).max(1)
     }
 }
 
-/// The combined statistics of all groups, or `None` if a group did not reply.
-type Figures = Option<Told>;
-
-fn asks_groups(wanted: &BTreeSet<&str>) -> bool {
+fn needs_groups(wanted: &BTreeSet<&str>) -> bool {
     ["memory", "stats", "keyspace"].iter().any(|section| wanted.contains(section))
 }
 
 /// Combines the groups' statistics. Key counts are summed; cached scripts are shared, so their maximum is
 /// taken.
-fn added(answers: Vec<(GroupId, Reply)>, at_reset: &mut AtReset) -> Figures {
-    let mut sum = Told::default();
+fn combine(answers: Vec<(GroupId, Reply)>, leader_baselines: &mut LeaderBaselines) -> Option<GroupStats> {
+    let mut sum = GroupStats::default();
     for (group, answer) in answers {
         let number = |at| number(&answer, at);
         sum.scripts = sum.scripts.max(number(0)?);
-        let [expired_keys, hits, misses] = at_reset.since(group, counted(&answer)?);
+        let [expired_keys, hits, misses] = leader_baselines.since(group, leader_counters(&answer)?);
         sum.expired_keys += expired_keys;
         sum.hits += hits;
         sum.misses += misses;
@@ -278,15 +275,15 @@ fn number(answer: &Reply, at: usize) -> Option<u64> {
     }
 }
 
-fn counted(answer: &Reply) -> Option<Counted> {
+fn leader_counters(answer: &Reply) -> Option<LeaderCounters> {
     Some([number(answer, 1)?, number(answer, 2)?, number(answer, 3)?])
 }
 
 /// Returns the integer that follows `name` in a list of names and values, searching nested lists too.
 fn named(list: &Reply, name: &str) -> Option<u64> {
     let Reply::Array(items) = list else { return None };
-    let behind = items.iter().position(|item| matches!(item, Reply::Bulk(text) if text == name));
-    match behind {
+    let position = items.iter().position(|item| matches!(item, Reply::Bulk(text) if text == name));
+    match position {
         Some(at) => number(list, at + 1),
         None => items.iter().find_map(|item| named(item, name)),
     }

@@ -8,11 +8,11 @@ use std::{
     fs,
 };
 
-use super::{Figures, Inquiry, fields, setting, zeros};
+use super::{GroupStats, InfoContext, fields, setting, zeros};
 use crate::{
-    clients::Side,
+    clients::ListenerKind,
     local::connection::REDIS_VERSION,
-    stats::memory::{process_memory, told_bytes},
+    stats::memory::{process_memory, read_proc_bytes},
     worker::Shared,
 };
 
@@ -36,11 +36,11 @@ const IDLE: [&str; 5] = [
     "lazyfreed_objects",
 ];
 
-pub fn server(inquiry: &Inquiry) -> super::Fields {
-    let shared = &inquiry.worker.shared;
+pub fn server(info: &InfoContext) -> super::Fields {
+    let shared = &info.worker.shared;
     let seconds = shared.now_ms() / 1000;
     let now_ms = shared.env.clock.now_ms();
-    let mode = if inquiry.side == Side::Cluster { "cluster" } else { "standalone" };
+    let mode = if info.listener == ListenerKind::Cluster { "cluster" } else { "standalone" };
     let hz = setting(shared, "hz");
     fields([
         ("redis_version", REDIS_VERSION.to_owned()),
@@ -59,7 +59,7 @@ pub fn server(inquiry: &Inquiry) -> super::Fields {
         ("process_id", std::process::id().to_string()),
         ("process_supervised", "no".to_owned()),
         ("run_id", String::from_utf8_lossy(&shared.run_id).into_owned()),
-        ("tcp_port", inquiry.client.local.port().to_string()),
+        ("tcp_port", info.client.local.port().to_string()),
         ("server_time_usec", (now_ms * 1000).to_string()),
         ("uptime_in_seconds", seconds.to_string()),
         ("uptime_in_days", (seconds / 86_400).to_string()),
@@ -68,14 +68,14 @@ pub fn server(inquiry: &Inquiry) -> super::Fields {
         ("lru_clock", ((now_ms / 1000) & LRU_CLOCK_MAX).to_string()),
         ("executable", current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())),
         ("config_file", String::new()),
-        ("io_threads_active", u8::from(shared.counters.len() > 1).to_string()),
+        ("io_threads_active", u8::from(shared.stats.workers() > 1).to_string()),
     ])
 }
 
 /// Returns the operating system's name, release and architecture, like `uname -srm`.
 fn system() -> String {
-    let told = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}"));
-    match (told("ostype"), told("osrelease")) {
+    let read = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}"));
+    match (read("ostype"), read("osrelease")) {
         (Ok(name), Ok(release)) => format!("{} {} {ARCH}", name.trim(), release.trim()),
         _ => format!("{OS} {ARCH}"),
     }
@@ -83,14 +83,14 @@ fn system() -> String {
 
 /// Returns the fields of INFO memory. A proxy holds no keys, so all memory of the process is reported as
 /// overhead.
-pub fn memory(shared: &Shared, figures: &Figures) -> super::Fields {
-    let Some(memory) = process_memory(shared.startup_bytes) else { return Vec::new() };
+pub fn memory(shared: &Shared, group_stats: Option<&GroupStats>) -> super::Fields {
+    let Some(memory) = process_memory(shared.stats.startup_bytes) else { return Vec::new() };
     let mut shown = Vec::new();
     for (name, size) in [
         ("used_memory", Some(memory.allocated)),
         ("used_memory_rss", Some(memory.resident)),
         ("used_memory_peak", Some(memory.peak)),
-        ("total_system_memory", told_bytes("/proc/meminfo", "MemTotal:")),
+        ("total_system_memory", read_proc_bytes("/proc/meminfo", "MemTotal:")),
         ("used_memory_vm_total", Some(0)),
         ("used_memory_scripts", Some(0)),
         ("maxmemory", Some(0)),
@@ -122,11 +122,11 @@ pub fn memory(shared: &Shared, figures: &Figures) -> super::Fields {
         shown.push((format!("{name}_ratio"), format!("{ratio:.2}")));
         shown.push((format!("{name}_bytes"), bytes.to_string()));
     }
-    if let Some(told) = figures {
+    if let Some(stats) = group_stats {
         shown.extend(fields([
-            ("number_of_cached_scripts", told.scripts.to_string()),
-            ("number_of_functions", told.functions.to_string()),
-            ("number_of_libraries", told.libraries.to_string()),
+            ("number_of_cached_scripts", stats.scripts.to_string()),
+            ("number_of_functions", stats.functions.to_string()),
+            ("number_of_libraries", stats.libraries.to_string()),
         ]));
     }
     shown

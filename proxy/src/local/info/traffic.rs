@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-use super::{Fields, Figures, fields, zeros};
+use super::{Fields, GroupStats, fields, zeros};
 use crate::{
     clients::ClientInfo,
     pubsub::Kind,
     settings::Number,
-    stats::{self, rates::Totals},
+    stats::{Counters, rates::Totals},
     users::Reason,
-    worker::{Shared, shared::Counters},
+    worker::Shared,
 };
 
 /// INFO counters that are always 0, because they count Redis's own replication, eviction, forks,
@@ -45,8 +45,8 @@ const IDLE: [&str; 27] = [
 ];
 
 pub fn clients(shared: &Shared) -> Fields {
-    let awaited = shared.clients.awaited.counts();
-    let tracking = shared.tracking.figures();
+    let blocked_keys = shared.clients.blocked_keys.counts();
+    let tracking = shared.tracking.sizes();
     let all = shared.clients.all();
     let longest = |buffer: fn(&ClientInfo) -> &AtomicUsize| {
         all.iter().map(|client| buffer(client).load(Relaxed)).max().unwrap_or(0).to_string()
@@ -56,24 +56,24 @@ pub fn clients(shared: &Shared) -> Fields {
         // Proxies have no cluster bus.
         ("cluster_connections", "0".to_owned()),
         ("maxclients", shared.settings.number(Number::MaxClients).to_string()),
-        ("client_recent_max_input_buffer", longest(|client| &client.query_bytes)),
-        ("client_recent_max_output_buffer", longest(|client| &client.output_bytes)),
+        ("client_recent_max_input_buffer", longest(|client| &client.buffers.query_bytes)),
+        ("client_recent_max_output_buffer", longest(|client| &client.buffers.output_bytes)),
         ("blocked_clients", shared.clients.blocked().to_string()),
         ("tracking_clients", tracking.clients.to_string()),
         // The proxy has no equivalent of Redis's table of blocked clients' timeouts.
         ("clients_in_timeout_table", "0".to_owned()),
-        ("total_blocking_keys", awaited.keys.to_string()),
-        ("total_blocking_keys_on_nokey", awaited.keys_on_nokey.to_string()),
+        ("total_blocking_keys", blocked_keys.keys.to_string()),
+        ("total_blocking_keys_on_nokey", blocked_keys.keys_on_nokey.to_string()),
         ("pubsub_clients", shared.pubsub.clients().to_string()),
     ])
 }
 
-pub fn stats(shared: &Shared, figures: &Figures) -> Fields {
-    let total = |counter: fn(&Counters) -> &AtomicU64| shared.total(counter).to_string();
-    let denied = |reason| shared.accounts.denied.get(reason).to_string();
-    let rate = |of: fn(&Totals) -> u64| shared.rates.lock().per_second(of);
+pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
+    let total = |counter: fn(&Counters) -> &AtomicU64| shared.stats.total(counter).to_string();
+    let denied = |reason| shared.users.denied.get(reason).to_string();
+    let rate = |of: fn(&Totals) -> u64| shared.stats.rates.lock().per_second(of);
     let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
-    let tracking = shared.tracking.figures();
+    let tracking = shared.tracking.sizes();
     let mut shown = fields([
         ("total_connections_received", total(|c| &c.connections)),
         ("total_commands_processed", total(|c| &c.commands)),
@@ -97,7 +97,7 @@ pub fn stats(shared: &Shared, figures: &Figures) -> Fields {
         ("tracking_total_keys", tracking.keys.to_string()),
         ("tracking_total_items", tracking.items.to_string()),
         ("tracking_total_prefixes", tracking.prefixes.to_string()),
-        ("total_error_replies", stats::errors(&shared.stats).total.to_string()),
+        ("total_error_replies", shared.stats.errors().total.to_string()),
         ("total_protocol_errors", total(|c| &c.protocol_errors)),
         ("acl_access_denied_auth", denied(Reason::Auth)),
         ("acl_access_denied_cmd", denied(Reason::Command)),
@@ -105,11 +105,11 @@ pub fn stats(shared: &Shared, figures: &Figures) -> Fields {
         ("acl_access_denied_channel", denied(Reason::Channel)),
     ]);
     shown.extend(zeros(&IDLE));
-    if let Some(told) = figures {
+    if let Some(stats) = group_stats {
         shown.extend(fields([
-            ("expired_keys", told.expired_keys.to_string()),
-            ("keyspace_hits", told.hits.to_string()),
-            ("keyspace_misses", told.misses.to_string()),
+            ("expired_keys", stats.expired_keys.to_string()),
+            ("keyspace_hits", stats.hits.to_string()),
+            ("keyspace_misses", stats.misses.to_string()),
         ]));
     }
     shown

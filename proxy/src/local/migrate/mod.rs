@@ -12,61 +12,63 @@ use commands::{Args, CommandError, Id, wire};
 use resp::{Protocol, Reply};
 use topology::{Slot, slot_of};
 
-use self::target::{Destination, Moved, Restore};
-use super::{is, syntax_error, watch::ask_tokens};
+use self::target::{Destination, Restore, RestoreOutcome};
+use super::{is, syntax_error, watch::fetch_tokens};
 use crate::{
     backend_api::{Submit, Target},
-    clients::Side,
-    command::Front,
-    connection::Call,
-    forward::namespaces,
-    requests::internal::{Asker, Question, ask, ask_this, malformed},
+    clients::ListenerKind,
+    connection::ClientContext,
+    forward::{namespaces, redirect},
+    requests::{
+        args::{borrow_args, copy_args},
+        internal::{Caller, Request, malformed_reply, send_command, send_request},
+    },
+    worker::Call,
 };
 
 /// The maximum number of keys whose values MIGRATE holds in memory at once.
-const KEYS_AT_A_TIME: usize = 16;
+const KEYS_PER_CHUNK: usize = 16;
 /// The maximum number of times MIGRATE sends keys that keep being modified during the transfer.
 const ATTEMPTS_MAX: usize = 16;
 const TIMEOUT_DEFAULT: Duration = Duration::from_millis(1000);
 
-pub fn run(front: &mut Front, args: &[&[u8]], call: Call) {
-    let wish = match Wish::parse(args) {
-        Ok(wish) => wish,
-        Err(refusal) => return front.reply(&refusal),
+pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let migration = match MigrateArgs::parse(args) {
+        Ok(migration) => migration,
+        Err(refusal) => return ctx.reply(&refusal),
     };
-    let refusal = front.elsewhere(args, call.spec);
-    if let Some(refusal) = refusal.or_else(|| namespaces::refusal(front, args, call.spec)) {
-        return front.reject(&refusal);
+    let refusal = redirect::for_keys(&ctx.conn, args, call.spec);
+    if let Some(refusal) = refusal.or_else(|| namespaces::refusal(ctx, args, call.spec)) {
+        return ctx.reject(&refusal);
     }
-    let slot = match slot_of_all(&wish.keys) {
+    let slot = match slot_of_all(&migration.keys) {
         Ok(Some(slot)) => slot,
-        Ok(None) => return front.reply(&NO_KEY),
-        Err(error) => return front.reject(&error.into()),
+        Ok(None) => return ctx.reply(&NO_KEY),
+        Err(error) => return ctx.reject(&error.into()),
     };
-    if !wish.copies {
-        front.session.written.note(Target::Slot(slot));
+    if !migration.copies {
+        ctx.session.written.record(Target::Slot(slot));
     }
-    let asker = Asker { protocol: Protocol::Resp2, ..front.asker() };
-    let net = front.conn.worker.shared.env.net.clone();
-    let asking = front.session.side == Side::Cluster;
-    let here = Here { backend: front.conn.worker.backend.clone(), asker, slot };
-    let is_known = |port| front.conn.worker.cluster.is_announced_at(&wish.host, port);
-    let is_there = wish.db == i64::from(asker.db) && wish.port.parse().is_ok_and(is_known);
-    let token = front.open(call);
-    front.hold_changes(token);
-    front.conn.run_later(token, front.session.protocol, async move {
-        if is_there {
-            return here.has_any(&wish.keys).await;
+    let caller = Caller { protocol: Protocol::Resp2, ..ctx.caller() };
+    let net = ctx.worker.shared.env.net.clone();
+    let asking = ctx.session.listener == ListenerKind::Cluster;
+    let source = Source { backend: ctx.worker.backend.clone(), caller, slot };
+    let is_known = |port| ctx.worker.cluster.is_announced_at(&migration.host, port);
+    let is_same_cluster = migration.db == i64::from(caller.db) && migration.port.parse().is_ok_and(is_known);
+    let token = ctx.reply_async(call, async move {
+        if is_same_cluster {
+            return source.has_any(&migration.keys).await;
         }
-        let destination = Destination::new(&*net, &wish, asking);
-        move_all(&here, destination, &wish).await.unwrap_or_else(|refusal| refusal)
+        let destination = Destination::new(&*net, &migration, asking);
+        move_all(&source, destination, &migration).await.unwrap_or_else(|refusal| refusal)
     });
+    ctx.hold_invalidations(token);
 }
 
 const NO_KEY: Reply = Reply::Simple("NOKEY");
 
 /// The parsed arguments of MIGRATE.
-struct Wish {
+struct MigrateArgs {
     host: String,
     port: String,
     db: i64,
@@ -79,11 +81,11 @@ struct Wish {
     keys: Vec<Bytes>,
 }
 
-impl Wish {
+impl MigrateArgs {
     fn parse(args: &[&[u8]]) -> Result<Self, Reply> {
         let text = |at: usize| String::from_utf8_lossy(args[at]).into_owned();
-        let copy = |words: &[&[u8]]| words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        let mut wish = Self {
+
+        let mut migration = Self {
             host: text(0),
             port: text(1),
             db: 0,
@@ -91,26 +93,26 @@ impl Wish {
             copies: false,
             replaces: false,
             login: Vec::new(),
-            keys: copy(&args[2..3]),
+            keys: copy_args(&args[2..3]),
         };
         let mut options = &args[5..];
         loop {
             options = match options {
                 [] => break,
                 [word, rest @ ..] if is(word, "COPY") => {
-                    wish.copies = true;
+                    migration.copies = true;
                     rest
                 }
                 [word, rest @ ..] if is(word, "REPLACE") => {
-                    wish.replaces = true;
+                    migration.replaces = true;
                     rest
                 }
                 [word, _password, rest @ ..] if is(word, "AUTH") => {
-                    wish.login = copy(&options[1..2]);
+                    migration.login = copy_args(&options[1..2]);
                     rest
                 }
                 [word, _user, _password, rest @ ..] if is(word, "AUTH2") => {
-                    wish.login = copy(&options[1..3]);
+                    migration.login = copy_args(&options[1..3]);
                     rest
                 }
                 [word, keys @ ..] if is(word, "KEYS") => {
@@ -119,7 +121,7 @@ impl Wish {
                             "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
                         ));
                     }
-                    wish.keys = copy(keys);
+                    migration.keys = copy_args(keys);
                     break;
                 }
                 _ => return Err(syntax_error()),
@@ -127,11 +129,11 @@ impl Wish {
         }
         let numbers = Args::new(args);
         let timeout_ms = numbers.int(4)?;
-        wish.db = numbers.int(3)?;
+        migration.db = numbers.int(3)?;
         if let Some(ms) = u64::try_from(timeout_ms).ok().filter(|&ms| ms > 0) {
-            wish.timeout = Duration::from_millis(ms);
+            migration.timeout = Duration::from_millis(ms);
         }
-        Ok(wish)
+        Ok(migration)
     }
 }
 
@@ -143,27 +145,31 @@ fn slot_of_all(keys: &[Bytes]) -> Result<Option<Slot>, CommandError> {
 
 /// Migrates all requested keys, a chunk at a time. Returns OK, NOKEY if none of them exists, or an error
 /// reply.
-async fn move_all(here: &Here, mut destination: Destination<'_>, wish: &Wish) -> Result<Reply, Reply> {
+async fn move_all(
+    source: &Source,
+    mut destination: Destination<'_>,
+    migration: &MigrateArgs,
+) -> Result<Reply, Reply> {
     let mut any = false;
-    for keys in wish.keys.chunks(KEYS_AT_A_TIME) {
-        any |= move_some(here, &mut destination, wish, keys).await?;
+    for keys in migration.keys.chunks(KEYS_PER_CHUNK) {
+        any |= move_chunk(source, &mut destination, migration, keys).await?;
     }
     Ok(if any { Reply::OK } else { NO_KEY })
 }
 
 /// Migrates one chunk of keys, sending it again if a key changes meanwhile. Returns true if any of the keys
 /// existed.
-async fn move_some(
-    here: &Here,
+async fn move_chunk(
+    source: &Source,
     destination: &mut Destination<'_>,
-    wish: &Wish,
+    migration: &MigrateArgs,
     keys: &[Bytes],
 ) -> Result<bool, Reply> {
     // The keys that the target server accepted in the previous attempt.
     let mut taken: Vec<Bytes> = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
-        let tokens = ask_tokens(&*here.backend, here.asker, keys.to_vec()).await?;
-        let restores = here.values(keys, |key| wish.replaces || taken.contains(key)).await?;
+        let tokens = fetch_tokens(&*source.backend, source.caller, keys.to_vec()).await?;
+        let restores = source.values(keys, |key| migration.replaces || taken.contains(key)).await?;
         let gone: Vec<Bytes> =
             taken.iter().filter(|key| restores.iter().all(|restore| restore.key != **key)).cloned().collect();
         if !gone.is_empty() {
@@ -172,9 +178,9 @@ async fn move_some(
         if restores.is_empty() {
             return Ok(!taken.is_empty());
         }
-        let Moved { keys: moved, refusal } = destination.restore(&restores).await;
+        let RestoreOutcome { keys: moved, refusal } = destination.restore(&restores).await;
         let watched: Vec<_> = keys.iter().zip(&tokens).filter(|(key, _)| moved.contains(key)).collect();
-        let settled = wish.copies || watched.is_empty() || here.delete(&watched).await?;
+        let settled = migration.copies || watched.is_empty() || source.delete(&watched).await?;
         if let Some(refusal) = refusal {
             return Err(refusal);
         }
@@ -187,18 +193,18 @@ async fn move_some(
 }
 
 /// Access to the local group that stores the keys to migrate.
-struct Here {
+struct Source {
     backend: Rc<dyn Submit>,
-    asker: Asker,
+    caller: Caller,
     slot: Slot,
 }
 
-impl Here {
+impl Source {
     /// Returns the reply of a MIGRATE within this cluster: OK if any of the keys exists, else NOKEY.
     async fn has_any(&self, keys: &[Bytes]) -> Reply {
-        let asker = Asker { flags: self.asker.flags | wire::FLAG_NO_TOUCH, ..self.asker };
-        let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-        match ask(&*self.backend, asker, Target::Slot(self.slot), Id::Exists, &keys).await {
+        let caller = Caller { flags: self.caller.flags | wire::FLAG_NO_TOUCH, ..self.caller };
+        let keys = borrow_args(keys);
+        match send_command(&*self.backend, caller, Target::Slot(self.slot), Id::Exists, &keys).await {
             Ok(none) if none == b":0\r\n".as_slice() => NO_KEY,
             Ok(error) if error.starts_with(b"-") => Reply::Raw(error),
             Ok(_) => Reply::OK,
@@ -208,10 +214,10 @@ impl Here {
 
     async fn execute(&self, watched: Vec<u8>, commands: Vec<u8>, writes: bool) -> Result<Reply, Reply> {
         // The wrapping transaction uses database 0; each command inside it carries its own database.
-        let (asker, spec) = (Asker { db: 0, ..self.asker }, Id::Transaction.spec());
+        let (caller, spec) = (Caller { db: 0, ..self.caller }, Id::Transaction.spec());
         let args = vec![watched.into(), commands.into()];
-        let question = Question { writes, ..Question::new(asker, Target::Slot(self.slot), spec, args) };
-        let bytes = ask_this(&*self.backend, &question, 0).await?;
+        let request = Request { writes, ..Request::new(caller, Target::Slot(self.slot), spec, args) };
+        let bytes = send_request(&*self.backend, &request, 0).await?;
         match resp::parse(&bytes, Protocol::Resp2) {
             Ok(Some((Reply::Error(_), _))) | Ok(None) | Err(_) => Err(Reply::Raw(bytes)),
             Ok(Some((reply, _))) => Ok(reply),
@@ -226,7 +232,7 @@ impl Here {
             self.put(&mut commands, Id::Pttl, &[key]);
         }
         let Reply::Array(replies) = self.execute(Vec::new(), commands, false).await? else {
-            return Err(malformed());
+            return Err(malformed_reply());
         };
         let (pairs, _) = replies.as_chunks();
         let mut restores = Vec::new();
@@ -251,7 +257,7 @@ impl Here {
     async fn delete(&self, watched: &[(&Bytes, &Bytes)]) -> Result<bool, Reply> {
         let (mut tokens, mut commands) = (Vec::new(), Vec::new());
         for (key, token) in watched {
-            wire::put_watched(&mut tokens, &wire::Watched { db: self.asker.db, token, key });
+            wire::put_watched(&mut tokens, &wire::Watched { db: self.caller.db, token, key });
         }
         let keys: Vec<&[u8]> = watched.iter().map(|(key, _)| &key[..]).collect();
         self.put(&mut commands, Id::Del, &keys);
@@ -260,7 +266,7 @@ impl Here {
 
     fn put<T: AsRef<[u8]>>(&self, commands: &mut Vec<u8>, id: Id, args: &[T]) {
         let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
-        wire::put_command(commands, id as u16, wire::flags(Protocol::Resp2), self.asker.db, &args);
+        wire::put_command(commands, id as u16, wire::flags(Protocol::Resp2), self.caller.db, &args);
     }
 }
 
@@ -268,10 +274,10 @@ impl Here {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Wish, String> {
+    fn parsed(line: &str) -> Result<MigrateArgs, String> {
         let args: Vec<&[u8]> =
             line.split(' ').map(|word| if word == "''" { &b""[..] } else { word.as_bytes() }).collect();
-        Wish::parse(&args).map_err(|reply| match reply {
+        MigrateArgs::parse(&args).map_err(|reply| match reply {
             Reply::Error(text) => String::from_utf8_lossy(&text).into_owned(),
             other => panic!("{other:?}"),
         })
@@ -279,14 +285,14 @@ mod tests {
 
     #[test]
     fn options_are_read_in_any_order() {
-        let wish = parsed("host 6379 '' 2 0 replace AUTH2 user KEYS copy KEYS a copy").ok().unwrap();
-        assert!(wish.copies && wish.replaces);
-        assert_eq!((wish.db, wish.timeout), (2, TIMEOUT_DEFAULT));
-        assert_eq!(wish.login, ["user", "KEYS"]);
-        assert_eq!(wish.keys, ["a", "copy"]);
-        let wish = parsed("host 6379 key 0 50 AUTH hush").ok().unwrap();
+        let migration = parsed("host 6379 '' 2 0 replace AUTH2 user KEYS copy KEYS a copy").ok().unwrap();
+        assert!(migration.copies && migration.replaces);
+        assert_eq!((migration.db, migration.timeout), (2, TIMEOUT_DEFAULT));
+        assert_eq!(migration.login, ["user", "KEYS"]);
+        assert_eq!(migration.keys, ["a", "copy"]);
+        let migration = parsed("host 6379 key 0 50 AUTH hush").ok().unwrap();
         assert_eq!(
-            (wish.keys, wish.login, wish.timeout),
+            (migration.keys, migration.login, migration.timeout),
             (vec!["key".into()], vec!["hush".into()], Duration::from_millis(50))
         );
     }

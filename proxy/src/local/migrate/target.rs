@@ -13,7 +13,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::Wish;
+use super::MigrateArgs;
 use crate::cluster::address_of;
 
 /// The maximum size of a reply from the target server. Redis answers these commands with one short line.
@@ -29,7 +29,7 @@ pub struct Restore {
 }
 
 /// The outcome of sending some keys to the target server.
-pub struct Moved {
+pub struct RestoreOutcome {
     /// The keys that the target server has restored.
     pub keys: Vec<Bytes>,
     /// The first error, if the target server did not restore all keys.
@@ -39,21 +39,21 @@ pub struct Moved {
 /// The target server of a MIGRATE, with a connection that is opened on first use.
 pub struct Destination<'a> {
     net: &'a dyn Net,
-    wish: &'a Wish,
+    migration: &'a MigrateArgs,
     /// True to send RESTORE-ASKING and ASKING, as a Redis Cluster node does.
     asking: bool,
-    open: Option<Conversation>,
+    open: Option<TargetConnection>,
 }
 
 impl<'a> Destination<'a> {
-    pub fn new(net: &'a dyn Net, wish: &'a Wish, asking: bool) -> Self {
-        Self { net, wish, asking, open: None }
+    pub fn new(net: &'a dyn Net, migration: &'a MigrateArgs, asking: bool) -> Self {
+        Self { net, migration, asking, open: None }
     }
 
-    pub async fn restore(&mut self, restores: &[Restore]) -> Moved {
+    pub async fn restore(&mut self, restores: &[Restore]) -> RestoreOutcome {
         let mut keys = Vec::new();
         let refusal = self.restore_all(restores, &mut keys).await.err();
-        Moved { keys, refusal }
+        RestoreOutcome { keys, refusal }
     }
 
     async fn restore_all(&mut self, restores: &[Restore], moved: &mut Vec<Bytes>) -> Result<(), Reply> {
@@ -66,7 +66,7 @@ impl<'a> Destination<'a> {
         // Read one reply for each key, also after a key was refused.
         let mut refused = Ok(());
         for restore in restores {
-            match open.answer().await? {
+            match open.read_status().await? {
                 None => moved.push(restore.key.clone()),
                 Some(refusal) => refused = refused.and(Err(refusal)),
             }
@@ -85,7 +85,7 @@ impl<'a> Destination<'a> {
         put(&mut out, b"DEL", keys.iter().map(|key| &key[..]));
         open.send(&out).await?;
         for _ in 0..=usize::from(self.asking) {
-            if let Some(refusal) = open.answer().await? {
+            if let Some(refusal) = open.read_status().await? {
                 return Err(refusal);
             }
         }
@@ -93,20 +93,20 @@ impl<'a> Destination<'a> {
         Ok(())
     }
 
-    async fn begin(&mut self) -> Result<Conversation, Reply> {
+    async fn begin(&mut self) -> Result<TargetConnection, Reply> {
         match self.open.take() {
             Some(open) => Ok(open),
             None => self.log_in().await,
         }
     }
 
-    async fn log_in(&self) -> Result<Conversation, Reply> {
-        let Wish { host, port, db, timeout, login, .. } = self.wish;
+    async fn log_in(&self) -> Result<TargetConnection, Reply> {
+        let MigrateArgs { host, port, db, timeout, login, .. } = self.migration;
         let failed = || Reply::error("IOERR error or timeout connecting to the client");
         let address = port.parse().map(|port| address_of(host, port)).map_err(|_| failed())?;
         let io = tokio::time::timeout(*timeout, self.net.dial(&address)).await;
         let Ok(Ok(io)) = io else { return Err(failed()) };
-        let mut open = Conversation { io, received: BytesMut::new(), timeout: *timeout };
+        let mut open = TargetConnection { io, received: BytesMut::new(), timeout: *timeout };
         let mut out = Vec::new();
         if !login.is_empty() {
             put(&mut out, &b"AUTH"[..], login.iter().map(|word| &word[..]));
@@ -114,7 +114,7 @@ impl<'a> Destination<'a> {
         put(&mut out, &b"SELECT"[..], [db.to_string().as_bytes()].into_iter());
         open.send(&out).await?;
         for _ in 0..=usize::from(!login.is_empty()) {
-            if let Some(refusal) = open.answer().await? {
+            if let Some(refusal) = open.read_status().await? {
                 return Err(refusal);
             }
         }
@@ -135,14 +135,14 @@ fn put<'a>(out: &mut Vec<u8>, name: &[u8], args: impl Iterator<Item = &'a [u8]> 
     args.for_each(|arg| put_bulk(out, arg));
 }
 
-struct Conversation {
+struct TargetConnection {
     io: BoxIo,
     received: BytesMut,
     /// The timeout for each single write or read.
     timeout: Duration,
 }
 
-impl Conversation {
+impl TargetConnection {
     async fn send(&mut self, bytes: &[u8]) -> Result<(), Reply> {
         for piece in bytes.chunks(WRITE_BYTES_MAX) {
             let sent = timeout(self.timeout, async {
@@ -158,7 +158,7 @@ impl Conversation {
 
     /// Reads the target server's next reply. Returns `None` on success, or else the error to pass on to the
     /// client.
-    async fn answer(&mut self) -> Result<Option<Reply>, Reply> {
+    async fn read_status(&mut self) -> Result<Option<Reply>, Reply> {
         let Ok(Ok(reply)) = timeout(self.timeout, self.read()).await else {
             return Err(Reply::error("IOERR error or timeout reading to target instance"));
         };

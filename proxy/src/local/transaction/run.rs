@@ -6,59 +6,57 @@ use commands::{CommandError, Id, wire};
 use resp::Reply;
 use topology::GroupId;
 
-use super::{Queued, Transaction, borrowed, own_args};
 use crate::{
     backend_api::Target,
-    command::Front,
-    connection::{Call, Rest},
-    local::{asynchronous::Later, immediate, watch},
-    requests::internal::{Asker, Question, ask_this},
-    stats::{error_of, slowlog::Words},
+    connection::{ClientContext, Queued, Transaction},
+    local::{asynchronous::AsyncContext, immediate, watch},
+    requests::{
+        args::{borrow_args, client_args},
+        internal::{Caller, Request, send_request},
+    },
+    stats::{error_of, slowlog::SavedArgs},
+    worker::Call,
 };
 
 /// The approximate limit in bytes on the replies of a transaction's proxy-local commands, which are all
 /// buffered. Commands beyond it get an error.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
 
-pub(super) fn execute(front: &mut Front, transaction: Transaction, target: Option<Target>, call: Call) {
-    let watched = front.session.watching.encode();
-    let _ = watch::unwatch(front);
-    let (has_later, has_messages) = (transaction.has_later(), transaction.has_messages());
-    let asker = Asker { db: 0, ..front.asker() };
+pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target: Option<Target>, call: Call) {
+    let watched = ctx.session.watched.encode();
+    let _ = watch::unwatch(ctx);
+    let (has_async, has_messages) = (transaction.has_async(), transaction.has_messages());
+    let caller = Caller { db: 0, ..ctx.caller() };
     let spec = Id::Transaction.spec();
     let commands = Bytes::from(transaction.commands);
     let args = vec![Bytes::from(watched), commands.clone()];
-    let worker = front.conn.worker.clone();
-    let needed = target.and_then(|target| missing(front, target, transaction.digests));
+    let worker = ctx.worker.clone();
+    let needed = target.and_then(|target| missing_scripts(ctx, target, transaction.digests));
     if transaction.writes {
-        transaction.slots.iter().for_each(|&slot| front.session.written.note(Target::Slot(slot)));
-        if transaction.whole.is_some() {
-            target.iter().for_each(|&target| front.session.written.note(target));
+        transaction.slots.iter().for_each(|&slot| ctx.session.written.record(Target::Slot(slot)));
+        if transaction.whole_db.is_some() {
+            target.iter().for_each(|&target| ctx.session.written.record(target));
         }
     }
     let answer = target.map(|target| {
         let (writes, announced) = (transaction.writes, transaction.announced);
-        let question = Question { writes, announced, ..Question::new(asker, target, spec, args) };
+        let request = Request { writes, announced, ..Request::new(caller, target, spec, args) };
         // If no script has to be copied to the group first, send the transaction at once.
-        let flags = asker.flags & wire::FLAG_TRACKED;
-        let asked = needed.is_none().then(|| ask_this(&*front.conn.worker.backend, &question, flags));
+        let flags = caller.flags & wire::FLAG_TRACKED;
+        let sent = needed.is_none().then(|| send_request(&*ctx.worker.backend, &request, flags));
         async move {
-            if let Some(asked) = asked {
-                return asked.await;
+            if let Some(sent) = sent {
+                return sent.await;
             }
             if let Some((group, digests)) = needed {
-                worker.scripts.bring(&*worker.backend, asker, group, digests).await;
+                worker.scripts.copy_to(&*worker.backend, caller, group, digests).await;
             }
-            ask_this(&*worker.backend, &question, flags).await
+            send_request(&*worker.backend, &request, flags).await
         }
     });
-    let token = front.open(call);
-    let later = has_later.then(|| Later::of(front, has_messages));
-    if has_messages {
-        front.conn.hold_messages(token);
-    }
-    front.hold_changes(token);
-    front.conn.run_then(token, async move {
+    let queued = transaction.queued;
+    let context = has_async.then(|| AsyncContext::of(ctx, has_messages));
+    let work = async move {
         let bytes = match answer {
             None => Ok(None),
             Some(answer) => answer.await.map(Some),
@@ -69,35 +67,40 @@ pub(super) fn execute(front: &mut Front, transaction: Transaction, target: Optio
             Ok(Some(bytes)) => resp::items(&bytes).ok_or(Reply::Raw(bytes)),
             Err(error) => Err(error.into()),
         };
-        let mut told = Vec::new();
-        if let (Ok(_), Some(later)) = (&replies, later) {
+        let mut async_replies = Vec::new();
+        if let (Ok(_), Some(context)) = (&replies, context) {
             let mut bytes = 0;
-            for queued in &transaction.queued {
-                if let Queued::Later { spec, command, db, args } = queued {
+            for queued in &queued {
+                if let Queued::Async { spec, command, db, args } = queued {
                     let reply = match bytes < REPLIES_BYTES_MAX {
-                        true => later.execute(spec, *command, *db, &borrowed(args)).await,
+                        true => context.execute(spec, *command, *db, &borrow_args(args)).await,
                         false => CommandError::TooMuchAtOnce.into(),
                     };
                     bytes += reply.weight();
-                    told.push(reply);
+                    async_replies.push(reply);
                 }
             }
         }
-        let rest: Rest = Box::new(move |front| match replies {
-            Ok(replies) => {
-                let queued = transaction.queued;
-                assemble(front, Executed { queued, commands, replies, told, exec: call })
-            }
-            Err(reply) => reply,
-        });
-        rest
+        replies.map(|replies| Executed { queued, commands, replies, async_replies, exec: call })
+    };
+    let token = ctx.reply_after(call, work, |ctx, executed| match executed {
+        Ok(executed) => assemble(ctx, executed),
+        Err(reply) => reply,
     });
+    if has_messages {
+        ctx.conn.hold_messages(token);
+    }
+    ctx.hold_invalidations(token);
 }
 
 /// Returns the transaction's group and the digests of the scripts that it may lack, or `None` if it has them
 /// all.
-fn missing(front: &Front, target: Target, mut digests: Vec<Bytes>) -> Option<(GroupId, Vec<Bytes>)> {
-    let worker = &front.conn.worker;
+fn missing_scripts(
+    ctx: &ClientContext,
+    target: Target,
+    mut digests: Vec<Bytes>,
+) -> Option<(GroupId, Vec<Bytes>)> {
+    let worker = &ctx.worker;
     let group = match target {
         Target::Slot(slot) => worker.backend.group_of(slot)?,
         Target::Group(group) => group,
@@ -115,29 +118,29 @@ pub(super) struct Executed {
     pub commands: Bytes,
     /// The encoded replies to the key commands, in order.
     pub replies: Vec<Bytes>,
-    /// The replies to the asynchronous commands that [`Later`] executed, in order.
-    pub told: Vec<Reply>,
+    /// The replies to the asynchronous commands that [`AsyncContext`] executed, in order.
+    pub async_replies: Vec<Reply>,
     pub exec: Call,
 }
 
 /// Executes the transaction's proxy-local commands and merges all replies in queue order. The statistics
 /// charge each command with the duration of the whole transaction.
-pub(super) fn assemble(front: &mut Front, executed: Executed) -> Reply {
-    let Executed { queued, commands, replies, told, exec } = executed;
-    let (mut replies, mut told) = (replies.into_iter(), told.into_iter());
+pub(super) fn assemble(ctx: &mut ClientContext, executed: Executed) -> Reply {
+    let Executed { queued, commands, replies, async_replies, exec } = executed;
+    let (mut replies, mut async_replies) = (replies.into_iter(), async_replies.into_iter());
     let mut keyed = wire::commands(&commands);
-    let worker = front.conn.worker.clone();
+    let worker = ctx.worker.clone();
     let duration_us = worker.shared.now_us().saturating_sub(exec.started_us);
-    let is_slow = worker.is_slow(duration_us);
+    let is_slow = worker.recorder.is_slow(duration_us);
     let mut all = Vec::with_capacity(queued.len());
     let mut bytes = 0;
     for queued in queued {
         let (spec, args, reply) = match &queued {
-            Queued::Later { spec, args, .. } => (*spec, borrowed(args), told.next()),
+            Queued::Async { spec, args, .. } => (*spec, borrow_args(args), async_replies.next()),
             Queued::Local { spec, command, args } => {
-                let args = borrowed(args);
+                let args = borrow_args(args);
                 let reply = match bytes < REPLIES_BYTES_MAX {
-                    true => immediate(front, *command, &args, spec).unwrap_or_else(|error| error),
+                    true => immediate(ctx, *command, &args, spec).unwrap_or_else(|error| error),
                     false => CommandError::TooMuchAtOnce.into(),
                 };
                 bytes += reply.weight();
@@ -147,7 +150,7 @@ pub(super) fn assemble(front: &mut Front, executed: Executed) -> Reply {
                 let command = if is_slow { keyed.next() } else { None };
                 (
                     *spec,
-                    command.and_then(Result::ok).map(|c| own_args(&c).to_vec()).unwrap_or_default(),
+                    command.and_then(Result::ok).map(|c| client_args(&c).to_vec()).unwrap_or_default(),
                     replies.next().map(Reply::Raw),
                 )
             }
@@ -160,10 +163,10 @@ pub(super) fn assemble(front: &mut Front, executed: Executed) -> Reply {
             }
         };
         let reply = reply.unwrap_or(Reply::Null);
-        worker.executed(spec, duration_us, error_of(&reply));
+        worker.recorder.executed(spec, duration_us, error_of(&reply));
         if is_slow {
             let call = Call { spec, ..exec };
-            worker.note_slow(&front.conn.info, call, duration_us, || Some(Words::of(spec, &args)));
+            worker.recorder.log_slow(&ctx.conn.info, call, duration_us, || Some(SavedArgs::of(spec, &args)));
         }
         all.push(reply);
     }

@@ -8,11 +8,11 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::{Edit, Editor};
+use super::{UserEdit, UserEditor};
 use crate::{cluster::Cluster, worker::Shared};
 
 /// The delay before the initial users are proposed to meta again after a failure.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the users defined by `aclfile` and `requirepass` (an empty password is ignored). If both define
 /// the default user, the file wins.
@@ -34,15 +34,15 @@ pub fn initial_users(file: Option<&str>, password: &[u8]) -> anyhow::Result<BTre
 
 /// Stores the configured users in the cluster state unless that already has users. Retries until meta
 /// replies.
-pub async fn begin(shared: Arc<Shared>, cluster: Cluster) {
-    let editor = Editor::new(shared, cluster, None);
+pub async fn store_initial_users(shared: Arc<Shared>, cluster: Cluster) {
+    let editor = UserEditor::new(shared, cluster, None);
     loop {
-        let begun = editor.change(|table| Ok(((table.revision == 0).then(Edit::default), ()))).await;
-        match begun {
+        let stored = editor.change(|table| Ok(((table.revision == 0).then(UserEdit::default), ()))).await;
+        match stored {
             Ok(()) => return,
             // Expected until the cluster is set up and meta is reachable.
             Err(reply) => tracing::debug!(?reply, "cannot store the initial ACL users in meta yet; retrying"),
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }

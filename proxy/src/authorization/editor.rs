@@ -10,27 +10,26 @@ use resp::Reply;
 use tokio::time::{Instant, timeout_at};
 use topology::UsersChange;
 
-use super::Table;
-use crate::{authorization, clients::ClientInfo, cluster::Cluster, worker::Shared};
+use crate::{clients::ClientInfo, cluster::Cluster, users::UserTable, worker::Shared};
 
 /// The maximum number of attempts of one change of users that keeps losing to concurrent changes.
 const ATTEMPTS: usize = 20;
 /// The timeout of one change of users, over all its attempts.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A set of ACL users to create, replace or delete in one step.
 #[derive(Debug, Default)]
-pub struct Edit {
+pub struct UserEdit {
     /// The new definition of each affected user, by name; `None` deletes the user.
     pub users: BTreeMap<Bytes, Option<User>>,
     /// True if the listed users replace all existing ones (ACL LOAD). All but the default user then count as
     /// newly created.
-    pub anew: bool,
+    pub replace_all: bool,
 }
 
 /// Changes ACL users through meta, on behalf of a client or of the proxy itself.
 #[derive(Clone)]
-pub struct Editor {
+pub struct UserEditor {
     shared: Arc<Shared>,
     cluster: Cluster,
     author: Option<Author>,
@@ -39,7 +38,7 @@ pub struct Editor {
 /// The client that changes users, and the command that it sent to do so.
 type Author = (Arc<ClientInfo>, &'static Spec);
 
-impl Editor {
+impl UserEditor {
     pub fn new(shared: Arc<Shared>, cluster: Cluster, author: Option<Author>) -> Self {
         Self { shared, cluster, author }
     }
@@ -49,15 +48,15 @@ impl Editor {
     /// be current.
     pub async fn change<T>(
         &self,
-        edit: impl Fn(&Table) -> Result<(Option<Edit>, T), Reply>,
+        edit: impl Fn(&UserTable) -> Result<(Option<UserEdit>, T), Reply>,
     ) -> Result<T, Reply> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         for _ in 0..ATTEMPTS {
-            self.cluster.sure_before_change().await?;
+            self.cluster.await_lease_before_change().await?;
             if let Some((client, spec)) = &self.author {
-                authorization::still_may(&self.shared, client, spec)?;
+                super::check_current(&self.shared, client, spec)?;
             }
-            let table = self.shared.accounts.table();
+            let table = self.shared.users.table();
             let (edit, answer) = edit(&table)?;
             let Some(edit) = edit else { return Ok(answer) };
             match self.cluster.change_users(change_of(&table, edit)).await? {
@@ -65,27 +64,27 @@ impl Editor {
                     self.cluster.reached(version, deadline).await?;
                     return Ok(answer);
                 }
-                None => self.await_news(table.revision, deadline).await,
+                None => self.await_newer_users(table.revision, deadline).await,
             }
         }
         Err(Reply::error("ERR The users are changed by others all the time, try again"))
     }
 
     /// Waits until this proxy has a user table newer than `revision`, or until `deadline`.
-    async fn await_news(&self, revision: u64, deadline: Instant) {
-        let mut news = self.shared.accounts.news();
-        while self.shared.accounts.table().revision <= revision {
-            if !matches!(timeout_at(deadline, news.changed()).await, Ok(Ok(()))) {
+    async fn await_newer_users(&self, revision: u64, deadline: Instant) {
+        let mut changes = self.shared.users.changes();
+        while self.shared.users.table().revision <= revision {
+            if !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
                 return;
             }
         }
     }
 }
 
-fn change_of(table: &Table, edit: Edit) -> UsersChange {
+fn change_of(table: &UserTable, edit: UserEdit) -> UsersChange {
     let mut rules = BTreeMap::new();
     // The first change also copies the users of this proxy's configuration into the cluster state.
-    if table.revision == 0 && !edit.anew {
+    if table.revision == 0 && !edit.replace_all {
         for account in table.accounts() {
             rules.insert(acl::latin1(&account.name), Some(acl::latin1(&account.user.stored())));
         }
@@ -94,5 +93,5 @@ fn change_of(table: &Table, edit: Edit) -> UsersChange {
         let user = user.map(|user| acl::latin1(&user.stored()));
         rules.insert(acl::latin1(&name), user);
     }
-    UsersChange { seen: table.revision, rules, anew_but: edit.anew.then(|| acl::latin1(DEFAULT)) }
+    UsersChange { seen: table.revision, rules, anew_but: edit.replace_all.then(|| acl::latin1(DEFAULT)) }
 }

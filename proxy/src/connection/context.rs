@@ -1,0 +1,254 @@
+//! The context in which a command runs, and the ways in which a command can reply.
+//!
+//! A handler replies in exactly one way:
+//!
+//! - immediately, with [`ClientContext::reply`] or [`ClientContext::reject`];
+//! - from the backend, through a place reserved with [`ClientContext::reserve_reply`]; later commands are
+//!   pipelined behind it;
+//! - from a background task, with [`ClientContext::reply_async`] or [`ClientContext::reply_after`]; later
+//!   commands wait for it.
+
+use std::{cell::Cell, rc::Rc};
+
+use commands::{GroupCommand, Kind, Spec, flags::flag, wire};
+use resp::{Protocol, Reply};
+
+use super::{ClientSession, Connection, Continuation};
+use crate::{
+    backend_api::Sink,
+    clients::{ListenerKind, Subscriber, monitor},
+    requests::{internal::Caller, scope::Scope},
+    stats::{error_of, slowlog::SavedArgs},
+    worker::{Call, Worker},
+};
+
+/// The progress of the command that is being dispatched.
+#[derive(Debug, Clone, Copy, Default)]
+enum Progress {
+    /// No command is being dispatched, or there is nothing left to record about it.
+    #[default]
+    Idle,
+    /// The command has neither a reply nor a place in the reply queue yet.
+    Running(Call),
+    /// The command has reserved the place `token` in the reply queue.
+    Reserved { token: u64 },
+    /// The command was answered immediately, and took long enough for the slow log.
+    Slow { duration_us: u64 },
+}
+
+/// The context that command handlers run in: one client's worker, connection, session and current command.
+pub struct ClientContext {
+    pub worker: Rc<Worker>,
+    pub conn: Rc<Connection>,
+    pub session: ClientSession,
+    /// The most recent command that passed admission, for CLIENT LIST.
+    pub last_command: Option<&'static Spec>,
+    progress: Cell<Progress>,
+}
+
+impl ClientContext {
+    pub(super) fn new(conn: Rc<Connection>, session: ClientSession) -> Self {
+        Self { worker: conn.worker.clone(), conn, session, last_command: None, progress: Cell::default() }
+    }
+
+    /// Runs a command's handler, and records the command in the statistics and the slow log.
+    pub fn run_handler(&mut self, call: Call, args: &[&[u8]], handler: impl FnOnce(&mut Self)) {
+        self.progress.set(Progress::Running(call));
+        self.session.track(call.spec);
+        let is_tracked = self.session.wire_flags & wire::FLAG_TRACKED != 0;
+        handler(self);
+        self.session.wire_flags &= !wire::FLAG_TRACKED;
+        self.record(None);
+        match self.progress.take() {
+            Progress::Reserved { token } => {
+                if is_tracked {
+                    // The reply may take further steps before it is complete; invalidations must not overtake
+                    // it.
+                    self.conn.hold_messages(token);
+                }
+                self.conn.save_args(token, args);
+            }
+            Progress::Slow { duration_us } => {
+                let args = || Some(SavedArgs::of(call.spec, args));
+                self.worker.recorder.log_slow(&self.conn.info, call, duration_us, args);
+            }
+            Progress::Idle | Progress::Running(_) => {}
+        }
+    }
+
+    /// Records the current command in the statistics, unless that is done already, and counts `error` if
+    /// there is one.
+    fn record(&self, error: Option<&[u8]>) {
+        let recorder = &self.worker.recorder;
+        if let Progress::Running(call) = self.progress.get() {
+            let duration_us = self.worker.shared.now_us().saturating_sub(call.started_us);
+            recorder.executed(call.spec, duration_us, error);
+            self.progress.set(if recorder.is_slow(duration_us) {
+                Progress::Slow { duration_us }
+            } else {
+                Progress::Idle
+            });
+        } else if let Some(text) = error {
+            recorder.commands().error(text);
+        }
+    }
+
+    /// Queues an immediate reply to the current command and records it in the statistics.
+    pub fn reply(&mut self, reply: &Reply) {
+        self.record(error_of(reply));
+        if !self.session.is_silent() {
+            self.conn.push(reply, self.session.protocol);
+        }
+    }
+
+    /// Replies with an error and counts the current command as rejected rather than executed.
+    pub fn reject(&mut self, reply: &Reply) {
+        if let Progress::Running(call) = self.progress.take() {
+            self.worker.recorder.commands().rejected(call.spec);
+        }
+        self.reply(reply);
+    }
+
+    /// Queues a reply and closes the connection once the reply is written.
+    pub fn reply_and_close(&mut self, reply: &Reply) {
+        self.reply(reply);
+        self.session.closing = true;
+    }
+
+    /// Reserves a place in the reply queue for a reply that arrives later, and returns its token.
+    pub fn reserve_reply(&self, call: Call) -> u64 {
+        self.reserve(call, self.session.is_silent())
+    }
+
+    /// Reserves a place in the reply queue for a reply that is sent even under CLIENT REPLY OFF or SKIP.
+    pub fn reserve_unsuppressed_reply(&self, call: Call) -> u64 {
+        self.reserve(call, false)
+    }
+
+    /// Reserves a place in the reply queue for a command that is forwarded unchanged, and returns its sink.
+    /// The arguments are not copied for the slow log, because the backend's batch keeps them.
+    pub fn reserve_forwarded_reply(&self, call: Call) -> Option<Sink> {
+        let token = self.reserve_reply(call);
+        self.progress.set(Progress::Idle);
+        self.conn.sink(token)
+    }
+
+    fn reserve(&self, call: Call, silent: bool) -> u64 {
+        let token = self.conn.reserve(call, silent);
+        self.progress.set(Progress::Reserved { token });
+        // BCAST invalidations arrive on a different stream than replies, so they must be held until this
+        // reply is there.
+        if self.session.tracking.as_ref().is_some_and(|options| options.broadcast) {
+            self.conn.hold_messages(token);
+        }
+        token
+    }
+
+    /// Replies with the result of `work`, which runs in a background task while the client's later commands
+    /// wait. Returns the reply's token.
+    pub fn reply_async(&self, call: Call, work: impl Future<Output = Reply> + 'static) -> u64 {
+        let token = self.reserve_reply(call);
+        self.conn.spawn_reply(token, self.session.protocol, work);
+        token
+    }
+
+    /// Runs `work` in a background task while the client's later commands wait, then replies with what
+    /// `finish` makes of the result. Unlike `work`, `finish` can use the session. Returns the reply's token.
+    pub fn reply_after<T: 'static>(
+        &self,
+        call: Call,
+        work: impl Future<Output = T> + 'static,
+        finish: impl FnOnce(&mut Self, T) -> Reply + 'static,
+    ) -> u64 {
+        let token = self.reserve_reply(call);
+        self.conn.spawn_with_continuation(token, async move {
+            let result = work.await;
+            Box::new(move |ctx: &mut Self| finish(ctx, result)) as Continuation
+        });
+        token
+    }
+
+    /// Makes invalidation messages for a tracking client wait for the reply of `token`, which is produced in
+    /// several steps.
+    pub fn hold_invalidations(&self, token: u64) {
+        if self.session.tracking.is_some() {
+            self.conn.hold_messages(token);
+        }
+    }
+
+    /// Returns the caller identity for commands that the proxy sends on behalf of this client.
+    pub fn caller(&self) -> Caller {
+        let ClientSession { protocol, db, wire_flags: flags, writer, listener, .. } = self.session;
+        Caller { origin: self.conn.info.id, protocol, db, flags, writer, listener }
+    }
+
+    /// Returns the slots that this client's whole-database commands cover. On the cluster listener, a write
+    /// covers only the slots whose master is this proxy.
+    pub fn scope(&self, writes: bool) -> Scope {
+        match self.session.listener {
+            ListenerKind::Cluster => Scope::of(self.worker.backend.announced_here(writes)),
+            ListenerKind::Plain => Scope::everything(),
+        }
+    }
+
+    /// Returns true if the client is in RESP2 subscriber mode, where messages cannot be told apart from
+    /// replies.
+    pub fn is_in_subscriber_mode(&self) -> bool {
+        self.session.subscriber.is_some()
+            && self.session.protocol == Protocol::Resp2
+            && self.conn.info.is_subscribed()
+    }
+
+    /// Publishes the name of the most recent command for CLIENT LIST.
+    pub fn publish_last_command(&self) {
+        if let Some(spec) = self.last_command {
+            *self.conn.info.last_command.lock() = spec.full_name;
+        }
+    }
+
+    /// Publishes a command to MONITOR clients under its canonical name; `args` exclude the name.
+    pub fn show_to_monitors(&self, spec: &Spec, db: u8, args: &[&[u8]]) {
+        let name = spec.container().as_bytes();
+        let argv: Vec<&[u8]> = std::iter::once(name).chain(args.iter().copied()).collect();
+        self.show_request_to_monitors(spec, db, &argv);
+    }
+
+    /// Publishes a request to MONITOR clients as the client wrote it, unless MONITOR hides that command.
+    pub fn show_request_to_monitors(&self, spec: &Spec, db: u8, argv: &[&[u8]]) {
+        let shared = &self.worker.shared;
+        // EVAL has the flag SKIP_MONITOR, but Redis shows it anyway, before the commands that the script
+        // calls.
+        let is_script = matches!(spec.kind, Kind::Group { command: GroupCommand::Script(_), .. });
+        if !spec.flags.has(flag::SKIP_MONITOR | flag::ADMIN) || is_script {
+            let time_ms = shared.env.clock.now_ms();
+            shared.clients.monitors.publish(&monitor::line(time_ms, db, &self.conn.info.peer, argv));
+        }
+    }
+
+    /// Ends MONITOR for this client, if it is monitoring.
+    pub fn stop_monitoring(&mut self) {
+        if let Some(monitor) = self.session.monitor.take() {
+            self.worker.shared.clients.monitors.leave(&monitor);
+        }
+    }
+
+    /// Turns client tracking off for this client, if it is on.
+    pub fn stop_tracking(&mut self) {
+        if self.session.tracking.take().is_some() {
+            self.session.writer = 0;
+            self.conn.info.tracking.turn_off();
+            self.worker.shared.tracking.disable(self.conn.info.id);
+        }
+    }
+
+    /// Removes all subscriptions of the client. No message is delivered to it afterwards.
+    pub fn unsubscribe_all(&mut self) {
+        self.session.subscriber = None;
+        let (info, shared) = (&self.conn.info, &self.worker.shared);
+        if info.has_message_queue() {
+            let subscriber = Subscriber::new(info.clone());
+            shared.pubsub.leave(shared.now_ms(), &subscriber);
+            shared.tracking.discard_messages(&subscriber);
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Forwards whole-database commands such as DBSIZE, KEYS, FLUSHDB and SCAN to every group whose slots the
+//! client sees.
+
+use commands::{Merge, Spec, args::cursor};
+use resp::Reply;
+
+use super::{fan_out, namespaces, send};
+use crate::{
+    backend_api::{RouteError, Target},
+    clients::ListenerKind,
+    connection::ClientContext,
+    requests::{
+        gather::{Positions, empty_reply},
+        scan,
+    },
+    worker::Call,
+};
+
+/// The error for a write to the whole keyspace (such as FLUSHALL) on a proxy that is announced as master of
+/// no slot.
+pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+
+/// Sends a command to every group that serves slots visible to the client, and merges the replies.
+pub fn broadcast(ctx: &mut ClientContext, args: &[&[u8]], call: Call, merge: Merge) {
+    if let Some(refusal) = namespaces::refusal(ctx, args, call.spec) {
+        return ctx.reject(&refusal);
+    }
+    let parts = ctx.scope(call.spec.is_write()).parts(call.spec.id, &*ctx.worker.backend);
+    if parts.is_empty() {
+        return ctx.reply(&reply_without_groups(ctx, call.spec, merge));
+    }
+    let sinks = fan_out(ctx, call, merge, parts.iter().map(|_| Positions::new()));
+    for (part, sink) in parts.iter().zip(sinks) {
+        send(ctx, Target::Group(part.group), &part.args(args), call.spec, sink);
+    }
+}
+
+/// Executes SCAN over the slots visible to the client, one group after another.
+pub fn forward_scan(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let cursor = match cursor(args[0]) {
+        Ok(cursor) => cursor,
+        Err(error) => return ctx.reply(&error.into()),
+    };
+    let (backend, scope) = (ctx.worker.backend.clone(), ctx.scope(false));
+    if scope.slot_ranges(&*backend, 0).next().is_none() {
+        return ctx.reply(&reply_without_groups(ctx, call.spec, Merge::Scan));
+    }
+    ctx.reply_async(call, scan::keys(backend, ctx.caller(), scope, cursor, &args[1..]));
+}
+
+/// Returns the reply to a whole-database command that has no group to go to: this proxy announces no slots,
+/// or no topology is known yet.
+pub fn reply_without_groups(ctx: &ClientContext, spec: &Spec, merge: Merge) -> Reply {
+    match ctx.session.listener {
+        ListenerKind::Plain => RouteError::NO_CLUSTER.into(),
+        ListenerKind::Cluster if spec.is_write() && !ctx.worker.backend.groups().is_empty() => {
+            Reply::error(READ_ONLY)
+        }
+        ListenerKind::Cluster => empty_reply(merge, ctx.session.protocol),
+    }
+}

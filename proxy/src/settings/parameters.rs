@@ -1,0 +1,150 @@
+//! The table of CONFIG parameters.
+
+use commands::limits::LIMITS;
+
+use super::Number;
+
+/// The type of a parameter's value, and where the value is stored.
+#[derive(Clone, Copy)]
+pub enum Kind {
+    /// A number with its minimum, its maximum, and whether it accepts memory units such as `1mb`.
+    Number(Number, i64, i64, bool),
+    Flag(Number),
+    /// An enumeration, stored as the index of the chosen word.
+    Enum(Number, &'static [&'static str]),
+    /// A size limit of the compact encodings, given by its index in [`LIMITS`].
+    EncodingLimit(usize),
+    /// The default user's password, which is stored with the users as a hash and never shown.
+    Password,
+    /// `client-output-buffer-limit`: `class hard soft seconds` for each class of clients.
+    OutputLimits,
+    /// The latency percentiles that INFO shows.
+    Percentiles,
+    /// A `yes` or `no` that is stored but has no effect; holds the default.
+    IgnoredFlag(&'static str),
+    /// An enumeration that is stored but has no effect; holds the default and the allowed words.
+    IgnoredEnum(&'static str, &'static [&'static str]),
+    /// A number that is stored but has no effect; holds the default, the minimum, the maximum and whether it
+    /// accepts memory units.
+    IgnoredNumber(&'static str, i64, i64, bool),
+    /// Redis's `save` schedule, which is stored but has no effect.
+    SavePoints,
+    /// The announced host name, which is registered with meta at start-up and cannot be changed.
+    Hostname,
+    /// An immutable parameter; holds its value and the reason why it cannot be changed.
+    Fixed(&'static str, &'static str),
+}
+
+#[derive(Clone, Copy)]
+pub struct Parameter {
+    pub name: &'static str,
+    pub kind: Kind,
+}
+
+const fn parameter(name: &'static str, kind: Kind) -> Parameter {
+    Parameter { name, kind }
+}
+
+pub const BYTES_MAX: i64 = resp::request::BUFFER_BYTES_MAX as i64;
+const INT_MAX: i64 = i32::MAX as i64;
+
+const MAJORITY: &str = "each write waits for a majority of the replicas";
+const NO_DUMPS: &str = "keys are in the data directories of the storage nodes, and there are no dump files";
+const NO_EVICTION: &str = "keys are on the disks of the storage nodes, and none is evicted";
+const READ_ONLY: &str = "replicas take writes from their leader only";
+
+static PARAMETERS: &[Parameter] = &[
+    parameter("maxclients", Kind::Number(Number::MaxClients, 1, 1_000_000, false)),
+    parameter("timeout", Kind::Number(Number::TimeoutS, 0, INT_MAX, false)),
+    parameter("tcp-keepalive", Kind::Number(Number::KeepaliveS, 0, INT_MAX, false)),
+    parameter("proto-max-bulk-len", Kind::Number(Number::BulkBytesMax, 1 << 20, BYTES_MAX, true)),
+    parameter("client-query-buffer-limit", Kind::Number(Number::QueryBytesMax, 1 << 20, BYTES_MAX, true)),
+    parameter("slowlog-log-slower-than", Kind::Number(Number::SlowlogSlowerUs, -1, i64::MAX, false)),
+    parameter("slowlog-max-len", Kind::Number(Number::SlowlogLen, 0, i64::MAX, false)),
+    parameter("latency-monitor-threshold", Kind::Number(Number::LatencyThresholdMs, 0, i64::MAX, false)),
+    parameter("busy-reply-threshold", Kind::Number(Number::BusyReplyMs, 0, i64::MAX, false)),
+    parameter("lua-time-limit", Kind::Number(Number::BusyReplyMs, 0, i64::MAX, false)),
+    parameter("latency-tracking", Kind::Flag(Number::LatencyTracking)),
+    parameter("latency-tracking-info-percentiles", Kind::Percentiles),
+    parameter("protected-mode", Kind::Flag(Number::ProtectedMode)),
+    parameter("requirepass", Kind::Password),
+    parameter("acllog-max-len", Kind::Number(Number::AclLogLen, 0, i64::MAX, false)),
+    parameter("acl-pubsub-default", Kind::Enum(Number::AclPubsubDefault, &["resetchannels", "allchannels"])),
+    parameter("tracking-table-max-keys", Kind::Number(Number::TrackingTableKeys, 0, i64::MAX, false)),
+    parameter("cluster-announce-hostname", Kind::Hostname),
+    // These have no effect: deletion is always lazy, keys are never evicted, and the storage nodes decide
+    // about compression.
+    parameter("list-compress-depth", Kind::IgnoredNumber("0", 0, INT_MAX, false)),
+    parameter("lazyfree-lazy-eviction", Kind::IgnoredFlag("no")),
+    parameter("lazyfree-lazy-expire", Kind::IgnoredFlag("no")),
+    parameter("lazyfree-lazy-server-del", Kind::IgnoredFlag("no")),
+    parameter("lazyfree-lazy-user-del", Kind::IgnoredFlag("no")),
+    parameter("lazyfree-lazy-user-flush", Kind::IgnoredFlag("no")),
+    parameter("cluster-node-timeout", Kind::IgnoredNumber("15000", 0, i64::MAX, false)),
+    parameter("cluster-require-full-coverage", Kind::IgnoredFlag("yes")),
+    parameter("cluster-allow-reads-when-down", Kind::IgnoredFlag("no")),
+    // These configure Redis's dumps, append-only files and replication. They have no effect, because all data
+    // goes through the Raft log.
+    parameter("save", Kind::SavePoints),
+    parameter("appendonly", Kind::IgnoredFlag("no")),
+    parameter("appendfsync", Kind::IgnoredEnum("always", &["everysec", "always", "no"])),
+    parameter("stop-writes-on-bgsave-error", Kind::IgnoredFlag("yes")),
+    parameter("rdbcompression", Kind::IgnoredFlag("yes")),
+    parameter("rdbchecksum", Kind::Fixed("yes", "the payloads of DUMP always have a checksum")),
+    parameter("aof-use-rdb-preamble", Kind::IgnoredFlag("yes")),
+    parameter("auto-aof-rewrite-percentage", Kind::IgnoredNumber("100", 0, INT_MAX, false)),
+    parameter("auto-aof-rewrite-min-size", Kind::IgnoredNumber("67108864", 0, i64::MAX, true)),
+    parameter("no-appendfsync-on-rewrite", Kind::IgnoredFlag("no")),
+    parameter("repl-backlog-size", Kind::IgnoredNumber("1048576", 1, i64::MAX, true)),
+    parameter("repl-backlog-ttl", Kind::IgnoredNumber("3600", 0, i64::MAX, false)),
+    parameter("repl-diskless-sync", Kind::IgnoredFlag("yes")),
+    parameter("repl-timeout", Kind::IgnoredNumber("60", 1, INT_MAX, false)),
+    // These are fixed, because a stricter value would not be enforced.
+    parameter("min-replicas-to-write", Kind::Fixed("0", MAJORITY)),
+    parameter("min-slaves-to-write", Kind::Fixed("0", MAJORITY)),
+    parameter("min-replicas-max-lag", Kind::Fixed("10", MAJORITY)),
+    parameter("min-slaves-max-lag", Kind::Fixed("10", MAJORITY)),
+    // These tune internals of Redis that do not exist here, and have no effect.
+    parameter("hz", Kind::IgnoredNumber("10", 0, INT_MAX, false)),
+    parameter("dynamic-hz", Kind::IgnoredFlag("yes")),
+    parameter("activedefrag", Kind::IgnoredFlag("no")),
+    parameter("lfu-log-factor", Kind::IgnoredNumber("10", 0, INT_MAX, false)),
+    parameter("lfu-decay-time", Kind::IgnoredNumber("1", 0, INT_MAX, false)),
+    parameter("activerehashing", Kind::IgnoredFlag("no")),
+    parameter("loglevel", Kind::IgnoredEnum("notice", &["debug", "verbose", "notice", "warning", "nothing"])),
+    parameter("maxmemory-samples", Kind::IgnoredNumber("5", 1, INT_MAX, false)),
+    // This is a placeholder: the CONFIG command reads and sets the cluster-wide value.
+    parameter("notify-keyspace-events", Kind::Fixed("", "it is one value for the whole cluster")),
+    // These are placeholders: CONFIG GET fills them in from the client's listener and the process options.
+    parameter("aclfile", Kind::Fixed("", "the option `aclfile` of the proxy says it")),
+    parameter("cluster-enabled", Kind::Fixed("no", "it follows from the listener that a client uses")),
+    parameter("port", Kind::Fixed("0", "the options `listen` and `plain_listen` of the proxy say it")),
+    // These are fixed, so that an application that relies on eviction gets an error.
+    parameter("maxmemory", Kind::Fixed("0", NO_EVICTION)),
+    parameter("maxmemory-policy", Kind::Fixed("noeviction", NO_EVICTION)),
+    parameter(
+        "databases",
+        Kind::Fixed("16", "there are 16 on the plain listener and one on the cluster listener"),
+    ),
+    parameter("daemonize", Kind::Fixed("no", "a proxy stays in the foreground")),
+    parameter(
+        "io-threads",
+        Kind::Fixed("1", "the option `workers` of the proxy says how many threads serve clients"),
+    ),
+    parameter("dir", Kind::Fixed("/", NO_DUMPS)),
+    parameter("dbfilename", Kind::Fixed("", NO_DUMPS)),
+    parameter("slave-read-only", Kind::Fixed("yes", READ_ONLY)),
+    parameter("replica-read-only", Kind::Fixed("yes", READ_ONLY)),
+    parameter("client-output-buffer-limit", Kind::OutputLimits),
+];
+
+/// Returns all parameters: the static table and the encoding limits.
+pub fn parameters() -> impl Iterator<Item = Parameter> {
+    let encoding_limits = LIMITS.iter().enumerate().flat_map(|(at, limit)| {
+        [Some(limit.name), limit.alias]
+            .into_iter()
+            .flatten()
+            .map(move |name| parameter(name, Kind::EncodingLimit(at)))
+    });
+    PARAMETERS.iter().copied().chain(encoding_limits)
+}

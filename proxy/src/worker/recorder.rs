@@ -1,0 +1,102 @@
+//! Records one worker's commands in the statistics, the slow log and the latency monitor.
+
+use std::sync::{Arc, atomic::AtomicU64};
+
+use commands::{Spec, flags::flag};
+
+use super::Shared;
+use crate::{
+    clients::ClientInfo,
+    settings::Number,
+    stats::{
+        CommandStats, Counters,
+        latency::Sample,
+        slowlog::{self, SavedArgs},
+    },
+};
+
+/// A command being executed, with the data that statistics and the slow log need.
+#[derive(Debug, Clone, Copy)]
+pub struct Call {
+    pub spec: &'static Spec,
+    /// The time at which the command was read, in microseconds since the process started.
+    pub started_us: u64,
+    /// True if the client wrote the command name in upper case.
+    pub in_capitals: bool,
+}
+
+/// One worker's write access to the statistics of the process.
+pub struct Recorder {
+    shared: Arc<Shared>,
+    /// The index of the worker.
+    worker: usize,
+}
+
+impl Recorder {
+    pub fn new(shared: Arc<Shared>, worker: usize) -> Self {
+        Self { shared, worker }
+    }
+
+    pub fn counters(&self) -> &Counters {
+        self.shared.stats.counters(self.worker)
+    }
+
+    pub fn commands(&self) -> &CommandStats {
+        self.shared.stats.commands(self.worker)
+    }
+
+    /// Increments one of this worker's traffic counters.
+    pub fn increment(&self, counter: impl Fn(&Counters) -> &AtomicU64) {
+        Counters::add(counter(self.counters()), 1);
+    }
+
+    /// Records a finished command in the statistics. `error` is the text of its reply, if that is an error.
+    pub fn executed(&self, spec: &Spec, duration_us: u64, error: Option<&[u8]>) {
+        let with_histogram = self.shared.settings.number(Number::LatencyTracking) != 0;
+        self.commands().executed(spec, duration_us, error.is_some(), with_histogram);
+        if let Some(text) = error {
+            self.commands().error(text);
+        }
+    }
+
+    /// Returns true if a duration reaches the threshold of SLOWLOG or of LATENCY.
+    pub fn is_slow(&self, duration_us: u64) -> bool {
+        let settings = &self.shared.settings;
+        let reaches = |limit: i64| u64::try_from(limit).is_ok_and(|limit| duration_us >= limit);
+        let latency_ms = settings.number(Number::LatencyThresholdMs);
+        reaches(settings.number(Number::SlowlogSlowerUs))
+            || latency_ms > 0 && reaches(latency_ms.saturating_mul(1000))
+    }
+
+    /// Records a slow command in SLOWLOG and LATENCY, in each only if it reaches that log's threshold.
+    pub fn log_slow(
+        &self,
+        client: &ClientInfo,
+        Call { spec, in_capitals, .. }: Call,
+        duration_us: u64,
+        args: impl FnOnce() -> Option<SavedArgs>,
+    ) {
+        let settings = &self.shared.settings;
+        let time_s = self.shared.env.clock.now_ms() / 1000;
+        let (latency_ms, threshold_ms) = (duration_us / 1000, settings.number(Number::LatencyThresholdMs));
+        if threshold_ms > 0 && latency_ms >= threshold_ms as u64 {
+            let event = if spec.flags.has(flag::FAST) { "fast-command" } else { "command" };
+            self.shared.stats.latency.lock().push(event, Sample { time_s, latency_ms });
+        }
+        let slower_us = settings.number(Number::SlowlogSlowerUs);
+        let is_slow = u64::try_from(slower_us).is_ok_and(|limit| duration_us >= limit);
+        if is_slow && !spec.flags.has(flag::SKIP_SLOWLOG) {
+            let entry = slowlog::Entry {
+                id: 0,
+                time_s,
+                duration_us,
+                spec,
+                in_capitals,
+                args: args(),
+                client: client.peer,
+                client_name: client.names.lock().name.clone(),
+            };
+            self.shared.stats.slowlog.lock().push(entry, settings.limit(Number::SlowlogLen));
+        }
+    }
+}
