@@ -5,7 +5,7 @@
 //! so far is committed. The second returns the leader's last applied index. Later requests ask how many
 //! replicas have that index, which stays valid across leader changes because the entry is committed.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{cell::Cell, rc::Rc};
 
 use bytes::Bytes;
 use commands::{
@@ -22,13 +22,13 @@ use crate::{
     connection::ClientContext,
     forward::blocking::{AttemptGuard, BlockedGuard, StopReason, until_stopped},
     requests::internal::{Caller, send_to_group},
+    transport::{Backoff, DelayRange},
     worker::Call,
 };
 
-/// The initial delay between two polls, about the time to replicate an entry. It doubles up to `PAUSE_MAX`,
-/// because a replica may be down for long.
-const PAUSE: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// The delay between two polls. It starts at about the time to replicate an entry, and grows because a
+/// replica may be down for long.
+const POLL_DELAY: DelayRange = DelayRange { first_ms: 1, max_ms: 50 };
 
 fn parse(id: Id, args: &[&[u8]], now_ms: u64) -> Result<Wish, Reply> {
     let args = Args::new(args);
@@ -133,7 +133,7 @@ impl ReplicationPoller {
         mut on_wait: impl FnMut(),
     ) -> Result<Option<Reply>, RouteError> {
         let mut indexes = vec![0; self.groups.len()];
-        let mut pause = PAUSE;
+        let mut backoff = Backoff::new(POLL_DELAY);
         loop {
             let progress = self.progress(&indexes).await?;
             indexes = progress.iter().map(|group| group.index).collect();
@@ -143,8 +143,7 @@ impl ReplicationPoller {
                 return Ok(refusal.map(Reply::from));
             }
             on_wait();
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_delay()).await;
         }
     }
 
