@@ -22,7 +22,12 @@ const fn table() -> [u64; 256] {
 }
 
 pub(super) fn crc64(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0, |crc, &byte| TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8)
+    extend(0, bytes)
+}
+
+/// Returns the checksum of the bytes whose checksum is `crc`, followed by `bytes`.
+pub(super) fn extend(crc: u64, bytes: &[u8]) -> u64 {
+    bytes.iter().fold(crc, |crc, &byte| TABLE[usize::from(crc as u8 ^ byte)] ^ crc >> 8)
 }
 
 #[cfg(test)]

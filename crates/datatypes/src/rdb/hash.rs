@@ -8,6 +8,7 @@
 //! 18  first:u64le  count:length  (ttl:length field:string value:string)*
 //! 19  first:u64le  listpack:string                    fields, values and expiries (0: none) alternating
 //! 16, 17                                              as 18, 19 but without `first`; ttl is the expiry
+//! 16  count:length  (field:string value:string expiry:i64le)*     in Valkey 9; expiry -1: none
 //! ```
 //!
 //! `first` is the earliest expiry time of any field, in Unix milliseconds. `ttl` is the field's expiry time
@@ -16,7 +17,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::payload::{VERSION, VERSION_MAX, seal};
+use super::payload::{VERSION, VERSION_FIELD_EXPIRY, seal};
 use super::read::Input;
 use super::write::{put_length, put_string};
 use super::{RdbError, listpack, ziplist, zipmap};
@@ -29,6 +30,7 @@ pub(super) const ZIPMAP: u8 = 9;
 pub(super) const HASH_ZIPLIST: u8 = 13;
 pub(super) const HASH_LISTPACK: u8 = 16;
 pub(super) const EXPIRING_PRE_GA: u8 = 22;
+pub(super) const EXPIRING_VALKEY: u8 = 22;
 pub(super) const EXPIRING_LISTPACK_PRE_GA: u8 = 23;
 pub(super) const EXPIRING: u8 = 24;
 pub(super) const EXPIRING_LISTPACK: u8 = 25;
@@ -43,7 +45,7 @@ pub fn dump_hash(record: &Record, fields: &[Field]) -> Bytes {
     let version = match (record.large, first_ms) {
         (true, Some(first_ms)) => {
             put_expiring(&mut out, fields, first_ms);
-            VERSION_MAX
+            VERSION_FIELD_EXPIRY
         }
         (true, None) => {
             put_plain(&mut out, fields);
@@ -51,7 +53,7 @@ pub fn dump_hash(record: &Record, fields: &[Field]) -> Bytes {
         }
         (false, _) if is_expiring(&record.payload) => {
             put_expiring_listpack(&mut out, fields, first_ms.unwrap_or(0));
-            VERSION_MAX
+            VERSION_FIELD_EXPIRY
         }
         (false, _) => {
             out.put_u8(HASH_LISTPACK);
@@ -163,6 +165,21 @@ pub(super) fn read_expiring_listpack(input: &mut Input<'_>, kind: u8) -> Result<
     filled(fields)
 }
 
+/// Decodes a hash with field expiry in the encoding of Valkey 9.
+pub(super) fn read_expiring_valkey(input: &mut Input<'_>) -> Result<Vec<Field>, RdbError> {
+    let mut fields = Vec::new();
+    for _ in 0..input.length()? {
+        let (name, value) = (input.text()?, input.text()?);
+        let expiry_ms = match i64::from_le_bytes(input.array()?) {
+            -1 => None,
+            // Valkey allows times beyond the year 10889, which Redis and Miraft cannot store.
+            when_ms => Some(u64::try_from(when_ms).map_err(|_| RdbError::Format)?.clamp(1, EXPIRY_MS_MAX)),
+        };
+        fields.push(Field { name, value, expiry_ms });
+    }
+    filled(fields)
+}
+
 /// Validates the stored expiry time of a hash field. 0 means that the field does not expire.
 fn moment(when_ms: u64) -> Result<Option<u64>, RdbError> {
     match when_ms {
@@ -173,6 +190,6 @@ fn moment(when_ms: u64) -> Result<Option<u64>, RdbError> {
 }
 
 /// Rejects a decoded hash that has no fields.
-fn filled<T>(fields: Vec<T>) -> Result<Vec<T>, RdbError> {
+pub(super) fn filled<T>(fields: Vec<T>) -> Result<Vec<T>, RdbError> {
     if fields.is_empty() { Err(RdbError::Format) } else { Ok(fields) }
 }

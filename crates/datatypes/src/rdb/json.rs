@@ -20,6 +20,8 @@ const ENCODING: u64 = 3;
 /// An older ReJSON encoding, in which the document is followed by search index data that the decoder skips.
 const ENCODING_INDEXED: u64 = 2;
 const ENCODING_BITS: u32 = 10;
+/// The alphabet of the names of module types.
+const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 const END: u64 = 0;
 const UNSIGNED: u64 = 2;
@@ -62,9 +64,13 @@ fn expect(input: &mut Input<'_>, opcode: u64) -> Result<(), RdbError> {
     if input.length()? == opcode { Ok(()) } else { Err(RdbError::Format) }
 }
 
+/// Returns the name of the module type with this id, such as `MBbloom--`.
+pub(super) fn type_name(id: u64) -> String {
+    (0..9).rev().map(|at| char::from(LETTERS[(id >> (ENCODING_BITS + 6 * at)) as usize & 63])).collect()
+}
+
 /// Packs the ReJSON type name into a module type id, 6 bits for each letter of Redis's alphabet.
 fn type_id() -> u64 {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let number = |letter: u8| LETTERS.iter().position(|&known| known == letter).unwrap_or_default() as u64;
     Type::Json.name().bytes().fold(0, |id, letter| id << 6 | number(letter))
 }

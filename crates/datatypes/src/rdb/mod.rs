@@ -7,7 +7,7 @@
 //! string  := length bytes | C0 i8 | C1 i16le | C2 i32le | C3 length(compressed) length bytes
 //! ```
 //!
-//! [`payload`] handles the footer. [`value`] dispatches on the type of the value, with one module for each
+//! [`payload`] handles the footer, [`file`] the frame of an RDB file. [`value`] dispatches on the type of the value, with one module for each
 //! collection type. [`read`], [`write`], [`listpack`], [`ziplist`], [`zipmap`], [`lzf`] and [`crc64`] are
 //! building blocks that all types share.
 //!
@@ -20,6 +20,7 @@
 //! deliberately never compresses, because every reader accepts uncompressed strings.
 
 mod crc64;
+pub mod file;
 mod hash;
 mod json;
 mod library;
@@ -31,8 +32,10 @@ mod read;
 mod set;
 mod sorted;
 mod stream;
+mod template;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 mod value;
 mod write;
 mod ziplist;
@@ -50,7 +53,7 @@ pub use value::{Value, dump, restore};
 /// An error from decoding an RDB payload or from encoding a value as one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
-    #[error("the version is newer than {VERSION_MAX}, or the checksum is wrong")]
+    #[error("the RDB version is unknown, or the checksum is wrong")]
     Footer,
     #[error("the bytes are not an RDB value")]
     Format,

@@ -7,9 +7,30 @@ use super::crc64::crc64;
 
 /// The RDB version that Redis 7.2 writes.
 pub const VERSION: u16 = 11;
-/// The RDB version of Redis 7.4, and the newest that can be decoded. Payloads carry this version only if
-/// Redis 7.2 has no encoding for the value.
-pub const VERSION_MAX: u16 = 12;
+/// The RDB version of Redis 7.4. Payloads carry this version only if Redis 7.2 has no encoding for the value.
+pub(super) const VERSION_FIELD_EXPIRY: u16 = 12;
+/// The newest RDB version of Redis that can be decoded: that of Redis 8.12.
+pub const VERSION_MAX: u16 = 17;
+
+/// The server whose numbering of types and opcodes an RDB version follows. Up to version 11 both agree.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    /// Redis, KeyDB, and Valkey before 9.
+    Redis,
+    /// Valkey 9, whose versions begin at 80.
+    Valkey,
+}
+
+impl Dialect {
+    /// Returns the dialect of an RDB version, or `None` if the version is unknown.
+    pub fn of(version: u16) -> Option<Self> {
+        match version {
+            0..=VERSION_MAX => Some(Self::Redis),
+            80..=82 => Some(Self::Valkey),
+            _ => None,
+        }
+    }
+}
 
 pub(super) const FOOTER_BYTES: usize = 2 + CRC_BYTES;
 const CRC_BYTES: usize = 8;
@@ -23,10 +44,13 @@ pub fn seal(payload: &mut BytesMut, version: u16) {
 
 /// Verifies the version and the checksum in the footer, and returns the payload without the footer.
 pub fn unseal(payload: &[u8]) -> Result<&[u8], RdbError> {
+    open(payload).map(|(body, _)| body)
+}
+
+/// Verifies the footer, and returns the payload without the footer and the dialect that the footer names.
+pub(super) fn open(payload: &[u8]) -> Result<(&[u8], Dialect), RdbError> {
     let (summed, crc) = payload.split_last_chunk::<CRC_BYTES>().ok_or(RdbError::Footer)?;
     let (body, version) = summed.split_last_chunk().ok_or(RdbError::Footer)?;
-    if u16::from_le_bytes(*version) > VERSION_MAX || u64::from_le_bytes(*crc) != crc64(summed) {
-        return Err(RdbError::Footer);
-    }
-    Ok(body)
+    let dialect = Dialect::of(u16::from_le_bytes(*version)).ok_or(RdbError::Footer)?;
+    if u64::from_le_bytes(*crc) == crc64(summed) { Ok((body, dialect)) } else { Err(RdbError::Footer) }
 }

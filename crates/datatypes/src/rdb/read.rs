@@ -19,6 +19,8 @@ pub(super) struct Input<'a> {
     rest: &'a [u8],
     /// The remaining memory budget for the decoded value, in bytes.
     room: usize,
+    /// True once a read has failed because too few bytes were left.
+    ran_out: bool,
 }
 
 /// The prefix of an RDB string: either its length, or the number of a special encoding.
@@ -29,7 +31,17 @@ enum Length {
 
 impl<'a> Input<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, room: VALUE_BYTES_MAX }
+        Self { rest: bytes, room: VALUE_BYTES_MAX, ran_out: false }
+    }
+
+    /// Returns true if a read has failed because too few bytes were left.
+    pub fn ran_out(&self) -> bool {
+        self.ran_out
+    }
+
+    /// Returns the bytes that this cursor has read since it was copied to `earlier`.
+    pub fn since(&self, earlier: &Self) -> &'a [u8] {
+        &earlier.rest[..earlier.len() - self.len()]
     }
 
     pub fn byte(&mut self) -> Result<u8, RdbError> {
@@ -106,12 +118,14 @@ impl<'a> Input<'a> {
 
     pub fn take(&mut self, len: u64) -> Result<&'a [u8], RdbError> {
         let len = usize::try_from(len).map_err(|_| RdbError::Format)?;
+        self.ran_out |= len > self.len();
         let (taken, rest) = self.rest.split_at_checked(len).ok_or(RdbError::Format)?;
         self.rest = rest;
         Ok(taken)
     }
 
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], RdbError> {
+        self.ran_out |= N > self.len();
         let (taken, rest) = self.rest.split_first_chunk().ok_or(RdbError::Format)?;
         self.rest = rest;
         Ok(*taken)
@@ -128,7 +142,8 @@ mod tests {
 
     #[test]
     fn elements_are_counted_by_what_they_take_and_not_by_what_they_took() {
-        let read = |room| set::read_listpack(&mut Input { rest: MANY, room }).map(|set| set.members.len());
+        let read =
+            |room| set::read_listpack(&mut Input { room, ..Input::new(MANY) }).map(|set| set.members.len());
         let needed = 133 * (size_of::<Bytes>() + 2);
         assert_eq!(read(needed), Ok(133));
         assert_eq!(read(needed - 1), Err(RdbError::TooLarge));
@@ -136,7 +151,7 @@ mod tests {
 
     #[test]
     fn codes_of_libraries_are_counted() {
-        let read = |room| library::read(Input { rest: b"\xF5\x01a\xF5\x01b", room });
+        let read = |room| library::read(Input { room, ..Input::new(b"\xF5\x01a\xF5\x01b") });
         let needed = 2 * (size_of::<Bytes>() + 1);
         assert_eq!(read(needed), Ok(vec![b"a".to_vec(), b"b".to_vec()]));
         assert_eq!(read(needed - 1), Err(NotLibrary::Rdb(RdbError::TooLarge)));

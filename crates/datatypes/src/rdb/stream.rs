@@ -11,7 +11,13 @@
 //!              count:length  consumer*
 //! consumer  := name:string  seen:i64le  [active:i64le, in 15]  count:length  id16*
 //! id        := ms:length  seq:length
+//! 1A (Redis 8.6) is 15, then  duration:length  size:length  count:length  producer*  added:length  duplicates:length
+//! 1B (Redis 8.8) is 1A, and each group ends with  count:length  id16*           entries released by XNACK
+//! producer  := name:string  count:length  (message:string id)*
 //! ```
+//!
+//! Miraft has neither `XADD … IDMP` nor XNACK. The decoder drops the ids by which producers deduplicate, and
+//! gives released entries to a consumer with an empty name, from which XAUTOCLAIM takes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +36,11 @@ const FIRST: u8 = 15;
 const SECOND: u8 = 19;
 /// The RDB type byte of a stream written by Redis 7.2.
 const THIRD: u8 = 21;
-pub(super) const STREAMS: [u8; 3] = [FIRST, SECOND, THIRD];
+/// The RDB type byte of a stream written by Redis 8.6.
+const FOURTH: u8 = 26;
+/// The RDB type byte of a stream written by Redis 8.8 and later.
+const FIFTH: u8 = 27;
+pub(super) const STREAMS: [u8; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
 
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
@@ -145,8 +155,25 @@ pub(super) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbEr
     for _ in 0..input.length()? {
         stream.groups.push(read_group(input, form, &state)?);
     }
+    if form >= FOURTH {
+        skip_producers(input)?;
+    }
     let names: BTreeSet<&Bytes> = stream.groups.iter().map(|group| &group.name).collect();
     if names.len() == stream.groups.len() { Ok(stream) } else { Err(RdbError::Format) }
+}
+
+/// Skips the settings and the message ids of idempotent producers.
+fn skip_producers(input: &mut Input<'_>) -> Result<(), RdbError> {
+    let (_duration, _size) = (input.length()?, input.length()?);
+    for _ in 0..input.length()? {
+        input.string()?;
+        for _ in 0..input.length()? {
+            input.string()?;
+            read_id(input)?;
+        }
+    }
+    let (_added, _duplicates) = (input.length()?, input.length()?);
+    Ok(())
 }
 
 fn check_entries(stream: &StreamValue, len: u64) -> Result<(), RdbError> {
@@ -258,6 +285,16 @@ fn read_group(input: &mut Input<'_>, form: u8, stream: &State) -> Result<GroupVa
             return Err(RdbError::Format);
         }
     }
+    if form >= FIFTH {
+        let released = read_pending(input, b"", &mut pending)?;
+        if !released.is_empty() {
+            let unnamed =
+                ConsumerValue { name: Bytes::new(), seen_ms: 0, active_ms: None, pending: Vec::new() };
+            let consumer = consumers.entry(Bytes::new()).or_insert(unnamed);
+            consumer.pending.extend(released);
+            consumer.pending.sort_unstable();
+        }
+    }
     let consumers = consumers.into_values().collect();
     // Every pending entry of the group must have been claimed by one of its consumers.
     if pending.is_empty() {
@@ -275,15 +312,25 @@ fn read_consumer(
 ) -> Result<ConsumerValue, RdbError> {
     let name = input.text()?;
     let seen_ms = i64::from_le_bytes(input.array()?);
-    let active_ms = if form == THIRD { i64::from_le_bytes(input.array()?) } else { seen_ms };
+    let active_ms = if form >= THIRD { i64::from_le_bytes(input.array()?) } else { seen_ms };
+    let pending = read_pending(input, &name, of_group)?;
+    Ok(ConsumerValue { name, seen_ms, active_ms: Some(active_ms).filter(|&ms| ms != NEVER), pending })
+}
+
+/// Decodes a list of ids, removes those entries from `of_group`, and returns them in the order of their ids.
+fn read_pending(
+    input: &mut Input<'_>,
+    consumer: &[u8],
+    of_group: &mut BTreeMap<StreamId, (i64, u64)>,
+) -> Result<Vec<(StreamId, i64, u64)>, RdbError> {
     let mut pending = Vec::new();
     for _ in 0..input.length()? {
         let id = read_raw_id(input)?;
         let (ms, times) = of_group.remove(&id).ok_or(RdbError::Format)?;
         // Charge the consumer's name again, because it is stored with each pending entry.
-        input.hold(name.len())?;
+        input.hold(consumer.len())?;
         pending.push((id, ms, times));
     }
     pending.sort_unstable();
-    Ok(ConsumerValue { name, seen_ms, active_ms: Some(active_ms).filter(|&ms| ms != NEVER), pending })
+    Ok(pending)
 }

@@ -8,11 +8,11 @@ use std::borrow::Cow;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::RdbError;
-use super::payload::{FOOTER_BYTES, VERSION, seal, unseal};
+use super::payload::{Dialect, FOOTER_BYTES, VERSION, open, seal};
 use super::read::Input;
 use super::set::{self, Members};
 use super::write::put_string;
-use super::{hash, json, list, sorted, stream};
+use super::{hash, json, list, sorted, stream, template, unsupported};
 use crate::collection::sorted::Scored;
 use crate::collection::{Element, Field};
 use crate::json::Json;
@@ -67,41 +67,46 @@ fn body(record: &Record, out: &mut BytesMut) -> Result<(), RdbError> {
 
 /// Verifies the footer of a DUMP payload and decodes the value in the payload.
 pub fn restore(payload: &[u8]) -> Result<Value<'_>, RdbError> {
-    let mut input = Input::new(unseal(payload)?);
-    let value = parse(&mut input)?;
+    let (body, dialect) = open(payload)?;
+    let mut input = Input::new(body);
+    let value = parse(input.byte()?, dialect, &mut input)?;
     input.end()?;
     Ok(value)
 }
 
-fn parse<'a>(input: &mut Input<'a>) -> Result<Value<'a>, RdbError> {
-    let kind = input.byte()?;
-    let name = match kind {
-        STRING => return input.string().map(Value::String),
-        hash::HASH => return hash::read(input).map(Value::Hash),
-        hash::ZIPMAP => return hash::read_zipmap(input).map(Value::Hash),
-        hash::HASH_ZIPLIST => return hash::read_ziplist(input).map(Value::Hash),
-        hash::HASH_LISTPACK => return hash::read_listpack(input).map(Value::Hash),
-        json::MODULE => return json::read(input).map(Value::Json),
-        hash::EXPIRING | hash::EXPIRING_PRE_GA => {
-            return hash::read_expiring(input, kind).map(Value::ExpiringHash);
+/// Decodes the value that follows the type byte `kind`.
+pub(super) fn parse<'a>(kind: u8, dialect: Dialect, input: &mut Input<'a>) -> Result<Value<'a>, RdbError> {
+    if let Some(name) = unsupported::name(kind, dialect) {
+        return Err(RdbError::Unsupported(name));
+    }
+    match kind {
+        hash::EXPIRING_VALKEY if dialect == Dialect::Valkey => {
+            hash::read_expiring_valkey(input).map(Value::ExpiringHash)
         }
+        hash::EXPIRING_LISTPACK_PRE_GA.. if dialect == Dialect::Valkey => Err(RdbError::Format),
+        STRING => input.string().map(Value::String),
+        hash::HASH => hash::read(input).map(Value::Hash),
+        hash::ZIPMAP => hash::read_zipmap(input).map(Value::Hash),
+        hash::HASH_ZIPLIST => hash::read_ziplist(input).map(Value::Hash),
+        hash::HASH_LISTPACK => hash::read_listpack(input).map(Value::Hash),
+        json::MODULE => json::read(input).map(Value::Json),
+        hash::EXPIRING | hash::EXPIRING_PRE_GA => hash::read_expiring(input, kind).map(Value::ExpiringHash),
         hash::EXPIRING_LISTPACK | hash::EXPIRING_LISTPACK_PRE_GA => {
-            return hash::read_expiring_listpack(input, kind).map(Value::ExpiringHash);
+            hash::read_expiring_listpack(input, kind).map(Value::ExpiringHash)
         }
-        set::SET => return set::read(input).map(Value::Set),
-        set::SET_INTSET => return set::read_intset(input).map(Value::Set),
-        set::SET_LISTPACK => return set::read_listpack(input).map(Value::Set),
-        list::LIST => return list::read(input).map(Value::List),
-        list::QUICKLIST => return list::read_quicklist(input).map(Value::List),
-        list::ZIPLIST => return list::read_ziplist(input).map(Value::List),
-        list::QUICKLIST_OF_ZIPLISTS => return list::read_ziplists(input).map(Value::List),
-        sorted::TEXTS => return sorted::read(input, sorted::text).map(Value::SortedSet),
-        sorted::DOUBLES => return sorted::read(input, sorted::double).map(Value::SortedSet),
-        sorted::ZIPLIST => return sorted::read_ziplist(input).map(Value::SortedSet),
-        sorted::LISTPACK => return sorted::read_listpack(input).map(Value::SortedSet),
-        form if stream::STREAMS.contains(&form) => return stream::read(input, form).map(Value::Stream),
-        6 => "module",
-        _ => return Err(RdbError::Format),
-    };
-    Err(RdbError::Unsupported(name))
+        set::SET => set::read(input).map(Value::Set),
+        set::SET_INTSET => set::read_intset(input).map(Value::Set),
+        set::SET_LISTPACK => set::read_listpack(input).map(Value::Set),
+        list::LIST => list::read(input).map(Value::List),
+        list::QUICKLIST => list::read_quicklist(input).map(Value::List),
+        list::ZIPLIST => list::read_ziplist(input).map(Value::List),
+        list::QUICKLIST_OF_ZIPLISTS => list::read_ziplists(input).map(Value::List),
+        sorted::TEXTS => sorted::read(input, sorted::text).map(Value::SortedSet),
+        sorted::DOUBLES => sorted::read(input, sorted::double).map(Value::SortedSet),
+        sorted::ZIPLIST => sorted::read_ziplist(input).map(Value::SortedSet),
+        sorted::LISTPACK => sorted::read_listpack(input).map(Value::SortedSet),
+        form if stream::STREAMS.contains(&form) => stream::read(input, form).map(Value::Stream),
+        template::LISTPACK | template::ARRAY => template::read(input, kind).map(Value::Hash),
+        _ => Err(RdbError::Format),
+    }
 }
