@@ -7,6 +7,7 @@
 mod admin;
 mod cluster;
 mod dev;
+mod import;
 mod manual;
 mod paint;
 mod recover;
@@ -48,6 +49,8 @@ enum Command {
     /// Inspect the data directories of stopped nodes, and recover from them after a majority is permanently
     /// lost.
     Recover(recover::Args),
+    /// Load an RDB file or an append-only file of Redis, Valkey or KeyDB into a cluster.
+    Import(import::Args),
     /// Write manual pages and shell completions into a directory.
     #[command(hide = true)]
     Manual { dir: PathBuf },
@@ -131,6 +134,7 @@ fn run(cli: Cli) -> anyhow::Result<Outcome> {
         Command::Status(args) => process::block_on(cluster::run(cluster::Command::Status(args)))?,
         Command::Doctor(args) => process::block_on(cluster::run(cluster::Command::Doctor(args)))?,
         Command::Recover(args) => recover::run(&args),
+        Command::Import(args) => import::run(&args),
         Command::Manual { dir } => manual::write(command(), &dir).map(|()| Outcome::Fine),
     }
 }

@@ -27,7 +27,21 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ),
     ("meta", &["daemon", "proto", "raft-rocks", "topology"]),
     ("local-cluster", &["daemon", "meta", "proto", "proxy", "storage-node", "topology"]),
-    ("miraft-cli", &["daemon", "local-cluster", "meta", "proto", "proxy", "storage-node", "topology"]),
+    (
+        "miraft-cli",
+        &[
+            "commands",
+            "daemon",
+            "datatypes",
+            "local-cluster",
+            "meta",
+            "proto",
+            "proxy",
+            "resp",
+            "storage-node",
+            "topology",
+        ],
+    ),
 ];
 const TESTS: &str = "miraft-tests";
 

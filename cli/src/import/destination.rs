@@ -1,0 +1,161 @@
+//! The connection to the proxy that an import writes to. RESTORE commands are pipelined in bounded batches.
+
+use std::{
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
+    net::{TcpStream, ToSocketAddrs as _},
+    time::Duration,
+};
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use datatypes::rdb::file::Key;
+use resp::encode::{put_bulk, put_head};
+
+use super::printable;
+
+/// The longest wait for a connection, and for the replies that show a proxy is there.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+/// A batch is sent when it has this many keys, or [`BATCH_BYTES_MAX`] bytes.
+const BATCH_KEYS_MAX: usize = 2000;
+const BATCH_BYTES_MAX: usize = 2 << 20;
+const LINE_BYTES_MAX: u64 = 64 << 10;
+
+pub(super) struct Destination {
+    address: String,
+    stream: BufReader<TcpStream>,
+    /// True if existing keys and libraries are overwritten.
+    replace: bool,
+    db: u64,
+    /// The encoded commands of the batch that has not been sent yet.
+    batch: Vec<u8>,
+    /// The key of each command in the batch.
+    batch_keys: Vec<Bytes>,
+    restored: u64,
+}
+
+impl Destination {
+    pub fn connect(address: &str, replace: bool) -> anyhow::Result<Self> {
+        let stream = dial(address).with_context(|| {
+            format!("cannot connect to {address}; name the plain listener of a proxy with --to")
+        })?;
+        let (address, stream) = (address.to_owned(), BufReader::new(stream));
+        Ok(Self { address, stream, replace, db: 0, batch: Vec::new(), batch_keys: Vec::new(), restored: 0 })
+    }
+
+    /// Authenticates if there is a password, and checks that the peer then executes commands.
+    pub fn log_in(&mut self, user: Option<&str>, password: Option<&str>) -> anyhow::Result<()> {
+        let advice = format!("cannot log in at {}; check --to, --user and --password", self.address);
+        if let Some(password) = password {
+            self.call(&[b"AUTH", user.unwrap_or("default").as_bytes(), password.as_bytes()])
+                .context(advice.clone())?;
+        }
+        self.call(&[b"PING"]).context(advice)?;
+        Ok(self.stream.get_ref().set_read_timeout(Some(REPLY_TIMEOUT))?)
+    }
+
+    /// Returns the number of keys that the proxy has confirmed so far.
+    pub fn restored(&self) -> u64 {
+        self.restored
+    }
+
+    pub fn key_count(&mut self, db: u8) -> anyhow::Result<u64> {
+        self.select(db.into())?;
+        self.call(&[b"DBSIZE"])?.parse().context("DBSIZE returned no number")
+    }
+
+    pub fn load_library(&mut self, code: &[u8]) -> anyhow::Result<()> {
+        let mut words: Vec<&[u8]> = vec![b"FUNCTION", b"LOAD"];
+        words.extend(self.replace.then_some(&b"REPLACE"[..]));
+        words.push(code);
+        self.call(&words).map(drop)
+    }
+
+    /// Adds a key to the batch, and sends the batch if it is full.
+    pub fn restore(&mut self, key: Key) -> anyhow::Result<()> {
+        self.select(key.db)?;
+        let expiry = key.expiry_ms.unwrap_or(0).to_string();
+        let mut words: Vec<&[u8]> = vec![b"RESTORE", &key.name, expiry.as_bytes(), &key.payload, b"ABSTTL"];
+        words.extend(self.replace.then_some(&b"REPLACE"[..]));
+        put_command(&mut self.batch, &words);
+        self.batch_keys.push(key.name);
+        if self.batch_keys.len() >= BATCH_KEYS_MAX || self.batch.len() >= BATCH_BYTES_MAX {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Sends the batch and waits for its replies. Fails at the first key that the proxy refuses.
+    pub fn flush(&mut self) -> anyhow::Result<()> {
+        self.send()?;
+        for key in std::mem::take(&mut self.batch_keys) {
+            self.reply().with_context(|| format!("cannot restore \"{}\"", printable(&key)))?;
+            self.restored += 1;
+        }
+        Ok(())
+    }
+
+    fn select(&mut self, db: u64) -> anyhow::Result<()> {
+        if db != self.db {
+            self.call(&[b"SELECT", db.to_string().as_bytes()]).with_context(|| {
+                format!("cannot select database {db}; name the plain listener of a proxy with --to")
+            })?;
+            self.db = db;
+        }
+        Ok(())
+    }
+
+    fn call(&mut self, words: &[&[u8]]) -> anyhow::Result<String> {
+        self.flush()?;
+        put_command(&mut self.batch, words);
+        self.send()?;
+        self.reply()
+    }
+
+    fn send(&mut self) -> anyhow::Result<()> {
+        self.stream
+            .get_mut()
+            .write_all(&self.batch)
+            .with_context(|| format!("cannot send to {}", self.address))?;
+        self.batch.clear();
+        Ok(())
+    }
+
+    /// Reads a status, an integer or a bulk string of one line. An error reply becomes an error.
+    fn reply(&mut self) -> anyhow::Result<String> {
+        let line = self.line()?;
+        match line.split_at_checked(1) {
+            Some(("+" | ":", text)) => Ok(text.to_owned()),
+            Some(("$", _)) => self.line(),
+            Some(("-", error)) => bail!("{error}"),
+            _ => bail!("{} does not speak Redis's protocol", self.address),
+        }
+    }
+
+    fn line(&mut self) -> anyhow::Result<String> {
+        let mut line = Vec::new();
+        match self.stream.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+            Ok(0) => bail!("{} closed the connection", self.address),
+            Ok(_) => Ok(String::from_utf8_lossy(&line).trim_end().replace(char::is_control, " ")),
+            Err(error) => Err(error).with_context(|| format!("no reply from {}", self.address)),
+        }
+    }
+}
+
+/// Connects to the first address of a host that accepts.
+fn dial(address: &str) -> io::Result<TcpStream> {
+    let mut connected = Err(io::Error::other("the name has no address"));
+    for address in address.to_socket_addrs()? {
+        connected = connected.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+    }
+    let stream = connected?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+    stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
+    Ok(stream)
+}
+
+fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
+    put_head(out, b'*', words.len());
+    words.iter().for_each(|word| put_bulk(out, word));
+}

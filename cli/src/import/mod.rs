@@ -1,0 +1,174 @@
+//! `miraft import`: loads RDB files and append-only files of Redis, Valkey or KeyDB into a cluster.
+//!
+//! Every file is read to its end and checked before the first write ([`survey`]). The commands of an append-only
+//! file are executed in this process ([`replay`]), so the cluster receives only RESTORE and FUNCTION LOAD, and
+//! an interrupted import can be repeated with `--replace`.
+
+mod destination;
+mod files;
+mod replay;
+mod source;
+mod survey;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
+
+use anyhow::{Context as _, ensure};
+use daemon::env::Env;
+use datatypes::rdb::file::Key;
+use indicatif::{ProgressBar, ProgressStyle};
+use local_cluster::{Listener, Manifest};
+
+use self::{
+    destination::Destination,
+    replay::Replay,
+    source::{Record, Source},
+    survey::Survey,
+};
+use crate::{
+    Outcome,
+    target::{DEFAULT_DIR, parse_address},
+};
+
+/// The plain listener of `miraft server` on this machine.
+const SERVER: &str = "127.0.0.1:6380";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// An RDB file, an append-only file, or an `appendonlydir`. For a Redis Cluster, one of each master.
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// The plain listener of a proxy, host:port [default: that of the cluster in --dir, else 127.0.0.1:6380].
+    #[arg(long, value_parser = parse_address)]
+    to: Option<String>,
+    /// The directory of a running `miraft dev` [default: miraft-data].
+    #[arg(long, conflicts_with = "to")]
+    dir: Option<PathBuf>,
+    /// The user to log in as [default: default].
+    #[arg(long, requires = "password")]
+    user: Option<String>,
+    /// The password to log in with.
+    #[arg(long, env = "REDISCLI_AUTH", hide_env_values = true)]
+    password: Option<String>,
+    /// Read and check the files, and write nothing.
+    #[arg(long)]
+    check: bool,
+    /// Import into databases that have keys, overwriting keys and function libraries of the same names.
+    #[arg(long)]
+    replace: bool,
+    /// Leave out the unsupported types and commands with these names, separated by commas.
+    #[arg(long, value_delimiter = ',', value_name = "NAME")]
+    skip: Vec<String>,
+}
+
+impl Args {
+    fn address(&self) -> anyhow::Result<String> {
+        if let Some(address) = &self.to {
+            return Ok(address.clone());
+        }
+        let dir = self.dir.clone().unwrap_or_else(|| DEFAULT_DIR.into());
+        let nodes = Manifest::read(&dir).map(|manifest| manifest.nodes).unwrap_or_default();
+        let plain = nodes.iter().find_map(|node| node.addresses.get(&Listener::Plain).cloned());
+        plain.or_else(|| self.dir.is_none().then(|| SERVER.to_owned())).with_context(|| {
+            format!(
+                "no cluster runs in {}: start one with `miraft dev`, or name a proxy with --to",
+                dir.display()
+            )
+        })
+    }
+
+    fn connect(&self) -> anyhow::Result<Destination> {
+        let mut destination = Destination::connect(&self.address()?, self.replace)?;
+        destination.log_in(self.user.as_deref(), self.password.as_deref())?;
+        Ok(destination)
+    }
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
+    let sources = args.paths.iter().map(|path| Source::open(path)).collect::<anyhow::Result<Vec<_>>>()?;
+    // A wrong address or password is reported before the files are read, which can take minutes.
+    if !args.check {
+        args.connect()?;
+    }
+    let now_ms = Env::real().clock.now_ms();
+    let mut replays = Vec::new();
+    for source in &sources {
+        let survey = Survey::of(source).context("nothing was imported")?;
+        println!("{}: {survey}", source.path().display());
+        survey.check(&args.skip).context("nothing was imported")?;
+        replays.push(Replay::run(source, survey, now_ms).context("nothing was imported")?);
+    }
+    if args.check {
+        println!("the files can be imported");
+        return Ok(Outcome::Fine);
+    }
+    let mut destination = args.connect()?;
+    for db in replays.iter().flat_map(Replay::databases).collect::<BTreeSet<_>>() {
+        let keys = destination.key_count(db)?;
+        ensure!(
+            keys == 0 || args.replace,
+            "nothing was imported: database {db} of the cluster has {keys} keys; add --replace to import all the \
+             same, overwriting keys of the same names"
+        );
+    }
+    let libraries: BTreeMap<_, _> = replays.iter().flat_map(Replay::libraries).collect();
+    for (name, code) in &libraries {
+        destination.load_library(code).with_context(|| format!("cannot load the function library {name}"))?;
+    }
+    let library_count = libraries.len();
+    let expired = write(&sources, replays, &mut destination, now_ms).with_context(|| {
+        format!("stopped after {} keys; remove the cause and repeat with --replace", destination.restored())
+    })?;
+    println!(
+        "imported {} keys and {library_count} function libraries; {expired} keys had expired",
+        destination.restored()
+    );
+    Ok(Outcome::Fine)
+}
+
+/// Restores every key that has not expired at `now_ms`, and returns the number of those that have.
+fn write(
+    sources: &[Source],
+    replays: Vec<Replay>,
+    destination: &mut Destination,
+    now_ms: u64,
+) -> anyhow::Result<u64> {
+    let mut expired = 0;
+    let mut restore = |key: Key| {
+        if key.expiry_ms.is_some_and(|when_ms| when_ms <= now_ms) {
+            expired += 1;
+            return Ok(());
+        }
+        destination.restore(key)
+    };
+    for (source, mut replay) in sources.iter().zip(replays) {
+        source.read("importing", |record| match record {
+            Record::Key(key) if !replay.holds(&key) => restore(key),
+            _ => Ok(()),
+        })?;
+        replay.for_each_key(&mut restore)?;
+    }
+    destination.flush()?;
+    Ok(expired)
+}
+
+/// Returns a progress bar over `bytes` bytes, which is drawn only if standard error is a terminal.
+fn progress_bar(activity: &'static str, bytes: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template(
+        "{msg} [{bar:30}] {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left",
+    );
+    let bar = ProgressBar::new(bytes).with_message(activity).with_finish(indicatif::ProgressFinish::AndClear);
+    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+    bar.enable_steady_tick(Duration::from_millis(200));
+    bar
+}
+
+/// Formats a key or a name from a file for a message: escaped, and cut after 60 bytes.
+fn printable(bytes: &[u8]) -> String {
+    const BYTES_MAX: usize = 60;
+    let ellipsis = if bytes.len() > BYTES_MAX { "…" } else { "" };
+    format!("{}{ellipsis}", bytes[..bytes.len().min(BYTES_MAX)].escape_ascii())
+}

@@ -1,0 +1,120 @@
+//! The first pass over a source: validates and counts its records, and finds what Miraft cannot import.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    fmt,
+};
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use commands::{DATABASES, Id};
+
+use super::{
+    printable,
+    replay::{self, Action},
+    source::{Record, Source},
+};
+
+/// The findings of the first pass.
+#[derive(Default)]
+pub(super) struct Survey {
+    keys: u64,
+    pub commands: u64,
+    /// The databases that have keys in the RDB part.
+    pub databases: BTreeSet<u8>,
+    /// The source code of the function libraries in the RDB part.
+    pub libraries: Vec<Bytes>,
+    /// The names of the keys that commands use, in any database.
+    used_keys: HashSet<Bytes>,
+    /// True if a command uses keys that it does not name, as FLUSHALL does.
+    uses_all_keys: bool,
+    /// For each unsupported type or command, how often it occurs and its first key or argument.
+    unsupported: BTreeMap<String, (u64, Bytes)>,
+    has_incomplete_command: bool,
+}
+
+impl Survey {
+    pub fn of(source: &Source) -> anyhow::Result<Self> {
+        let mut survey = Self::default();
+        source.read("checking", |record| survey.add(record))?;
+        Ok(survey)
+    }
+
+    /// Returns true if a command may use the key with this name.
+    pub fn is_used(&self, key: &[u8]) -> bool {
+        self.uses_all_keys || self.used_keys.contains(key)
+    }
+
+    /// Fails if the source has unsupported types or commands that `skip` does not name.
+    pub fn check(&self, skip: &[String]) -> anyhow::Result<()> {
+        if self.unsupported.keys().all(|name| skip.iter().any(|skipped| skipped.eq_ignore_ascii_case(name))) {
+            return Ok(());
+        }
+        let names = self.unsupported.keys().cloned().collect::<Vec<_>>().join(",");
+        let rewrite = if self.commands > 0 { ", or import a dump.rdb, which has no commands" } else { "" };
+        bail!("Miraft does not support {names}; leave that out with --skip={names}{rewrite}")
+    }
+
+    fn add(&mut self, record: Record) -> anyhow::Result<()> {
+        match record {
+            Record::Key(key) => {
+                self.keys += 1;
+                self.databases.insert(database(key.db)?);
+            }
+            Record::Library(code) => self.libraries.push(code),
+            Record::Unsupported { kind, key } => self.add_unsupported(kind, key),
+            Record::Command { db, words } => {
+                database(db)?;
+                self.commands += 1;
+                self.add_command(&words);
+            }
+            Record::IncompleteCommand => self.has_incomplete_command = true,
+        }
+        Ok(())
+    }
+
+    fn add_command(&mut self, words: &[Bytes]) {
+        let argv: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
+        match replay::action(&argv) {
+            Action::Execute(spec) => {
+                self.uses_all_keys |= spec.is_about_all_keys() || spec.id == Id::Sort;
+                self.used_keys.extend(spec.key_positions(&argv[1..]).map(|at| words[1 + at].clone()));
+            }
+            Action::ChangeLibraries | Action::Ignore => {}
+            Action::Unsupported => {
+                let name = printable(&words[0]).to_uppercase();
+                self.add_unsupported(name, words.get(1).cloned().unwrap_or_default());
+            }
+        }
+    }
+
+    fn add_unsupported(&mut self, name: String, example: Bytes) {
+        self.unsupported.entry(name).or_insert((0, example)).0 += 1;
+    }
+}
+
+/// Checks that Miraft has a database with this number.
+pub(super) fn database(number: u64) -> anyhow::Result<u8> {
+    ensure!(
+        number < DATABASES.into(),
+        "it uses database {number}, and Miraft has 0 to {}; MOVE those keys, and save again",
+        DATABASES - 1
+    );
+    Ok(number as u8)
+}
+
+impl fmt::Display for Survey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} keys, {} function libraries", self.keys, self.libraries.len())?;
+        if self.commands > 0 {
+            write!(f, ", then {} commands", self.commands)?;
+        }
+        if self.has_incomplete_command {
+            write!(f, "\n  the last command or transaction is incomplete and is left out, as Redis would")?;
+        }
+        for (name, (count, example)) in &self.unsupported {
+            write!(f, "\n  unsupported: {name}, {count} times, first at \"{}\"", printable(example))?;
+        }
+        Ok(())
+    }
+}
