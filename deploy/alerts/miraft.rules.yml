@@ -48,6 +48,30 @@ groups:
           summary: "The replica of group {{ $labels.group }} on {{ $labels.instance }} gets no changes"
           action: "See the log of that storage node, and whether its disk is full"
 
+      - alert: MiraftDiskFillsUp
+        expr: miraft_storage_disk_free_bytes / miraft_storage_disk_size_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free"
+          action: "Enlarge the disk or delete keys; a group whose disks are all full refuses writes"
+
+      - alert: MiraftClockWrong
+        expr: miraft_storage_clock_skew_seconds != 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value }} s, so the node does not lead"
+          action: "Repair the time synchronisation of that machine"
+
+      - alert: MiraftNotReady
+        expr: miraft_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs but is not ready"
+          action: "`miraft doctor` and the log of that process say what it waits for"
+
       - alert: MiraftMetaWithoutLeader
         expr: max by (job) (miraft_meta_leads) == 0
         for: 30s

@@ -28,6 +28,10 @@ WELL = {
     "miraft_storage_group_leader": {"a": "1x60", "b": "0x60", "c": "0x60"},
     "miraft_storage_group_voter": {"a": "1x60", "b": "1x60", "c": "1x60"},
     "miraft_storage_group_applied_index": {"a": "5+100x60", "b": "4+100x60", "c": "0+100x60"},
+    "miraft_ready": {"a": "1x60", "b": "1x60", "c": "1x60"},
+    "miraft_storage_disk_free_bytes": {"a": "500x60"},
+    "miraft_storage_disk_size_bytes": {"a": "1000x60"},
+    "miraft_storage_clock_skew_seconds": {"a": "0x60"},
     "miraft_meta_leads": {"a": "0x60", "b": "1x60", "c": "0x60"},
     "miraft_meta_is_voter": {"a": "1x60", "b": "1x60", "c": "1x60"},
     "miraft_meta_voters": {"a": "3x60", "b": "3x60", "c": "3x60"},
@@ -45,6 +49,9 @@ REASONS = {
     "MiraftClientsTurnedAway": {"miraft_proxy_rejected_connections_total": {"a": "0+1x60"}},
     "MiraftReplicaMissing": {"miraft_storage_group_voter": {"c": "0x60"}},
     "MiraftReplicaStandsStill": {"miraft_storage_group_applied_index": {"c": "7x60"}},
+    "MiraftDiskFillsUp": {"miraft_storage_disk_free_bytes": {"a": "50x60"}},
+    "MiraftClockWrong": {"miraft_storage_clock_skew_seconds": {"a": "-3600x60"}},
+    "MiraftNotReady": {"miraft_ready": {"c": "0x60"}},
     "MiraftMetaWithoutLeader": {"miraft_meta_leads": {"b": "0x60"}},
     "MiraftMetaNodeMissing": {"miraft_meta_is_voter": {"c": "_x60"}},
     "MiraftProcessDown": {"up": {"c": "0x60"}},
@@ -68,7 +75,7 @@ def check_names():
     documented = {name for row in rows for name in re.findall(r"`(\w+)`", row)}
     for where, expression in expressions():
         used = set(re.findall(r"\b(?:miraft|process)_\w+", expression))
-        unknown = {name for name in used if name not in documented and name.removesuffix("_total") not in documented}
+        unknown = {name for name in used if re.sub(r"_(total|bucket)$", "", name) not in documented}
         if unknown:
             sys.exit(f"{where}: docs/metrics.md does not list {', '.join(sorted(unknown))}")
         if not used and not re.search(r"\bup\b", expression):

@@ -1,6 +1,6 @@
 //! Prometheus metrics of a storage node, read from the replicas at each scrape.
 
-use std::sync::atomic::Ordering;
+use std::{path::PathBuf, sync::atomic::Ordering};
 
 use prometheus_client::{
     collector::Collector,
@@ -9,12 +9,51 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::{group::Replica, node::Replicas};
+use crate::{
+    group::Replica,
+    node::{Replicas, disk},
+};
 
-pub fn registry(replicas: Replicas) -> Registry {
+pub fn registry(replicas: Replicas, peers: raft_rocks::Registry, data_dir: PathBuf) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Groups(replicas)));
+    registry.register_collector(Box::new(Machine { peers, data_dir }));
     registry
+}
+
+/// The collector of the metrics of the node's disk and clock.
+struct Machine {
+    peers: raft_rocks::Registry,
+    data_dir: PathBuf,
+}
+
+impl std::fmt::Debug for Machine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Machine")
+    }
+}
+
+impl Collector for Machine {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let mut gauge = |name, help, value: f64| {
+            ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
+        };
+        // A node that waits for its data directory has no disk to report.
+        if let Ok(space) = disk::space(&self.data_dir) {
+            gauge("miraft_storage_disk_free_bytes", "Free space for the data directory", space.free as f64)?;
+            gauge(
+                "miraft_storage_disk_size_bytes",
+                "Size of the data directory's file system",
+                space.total as f64,
+            )?;
+        }
+        let ahead_s = -self.peers.vitals().clock_correction_ms() as f64 / 1e3;
+        gauge(
+            "miraft_storage_clock_skew_seconds",
+            "How far the clock is ahead of the majority; 0 if in tolerance",
+            ahead_s,
+        )
+    }
 }
 
 struct Groups(Replicas);

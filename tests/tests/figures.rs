@@ -457,6 +457,10 @@ async fn metrics_are_what_is_documented() {
         "miraft_proxy_command_calls_total{command=\"set\"} 1",
         "miraft_proxy_command_failed_total{command=\"lpush\"} 1",
         "miraft_proxy_errors_total{code=\"WRONGTYPE\"} 1",
+        "miraft_proxy_command_duration_seconds_count{command=\"set\"} 1",
+        "miraft_proxy_command_duration_seconds_bucket{le=\"+Inf\",command=\"set\"} 1",
+        "miraft_storage_clock_skew_seconds 0",
+        "miraft_ready 1",
     ];
     for line in expected {
         assert!(

@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -11,7 +12,7 @@ use std::{
 use commands::table;
 use prometheus_client::{
     collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
+    encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
@@ -60,6 +61,9 @@ const OF_COMMANDS: [OfCommand; 4] = [
     }),
 ];
 
+/// The exponents of the latency buckets: their limits double from 2^6 µs to 2^24 µs (17 s).
+const BUCKET_EXPONENTS: RangeInclusive<u32> = 6..=24;
+
 impl ProxyMetrics {
     fn encode_commands(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let totals = table::all().map(|spec| (spec.full_name, self.0.stats.command_total(spec)));
@@ -77,11 +81,34 @@ impl ProxyMetrics {
         }
         Ok(())
     }
+
+    fn encode_latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let (name, help) =
+            ("miraft_proxy_command_duration_seconds", "Time from reading a command to its reply");
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        for spec in table::all() {
+            let Some(durations) = stats::durations(&self.0.stats, spec) else { continue };
+            let limits = BUCKET_EXPONENTS.map(|exponent| f64::from(1u32 << exponent) / 1e6);
+            // The encoder writes the limit `f64::MAX` as +Inf.
+            let mut buckets: Vec<(f64, u64)> = limits.chain([f64::MAX]).map(|limit| (limit, 0)).collect();
+            let mut counted = 0;
+            for (usec, cumulative) in durations.doubling() {
+                let at = buckets.partition_point(|&(limit, _)| limit < usec as f64 / 1e6);
+                buckets[at].1 += cumulative - counted;
+                counted = cumulative;
+            }
+            let sum = stats::total(&self.0.stats, spec).usec as f64 / 1e6;
+            let labels = [("command", spec.full_name)];
+            metric.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, counted, &buckets, None)?;
+        }
+        Ok(())
+    }
 }
 
 impl Collector for ProxyMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         self.encode_commands(&mut encoder)?;
+        self.encode_latencies(&mut encoder)?;
         for (name, help, counter) in COUNTERS {
             let metric = ConstCounter::new(self.0.stats.total(counter));
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;

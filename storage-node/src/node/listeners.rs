@@ -47,7 +47,11 @@ impl Listeners {
         let advertise = grpc::advertised(&options.advertise, rpc)?;
         let http = match &options.http_listen {
             Some(addr) => {
-                let registry = crate::metrics::registry(state.replicas.clone());
+                let registry = crate::metrics::registry(
+                    state.replicas.clone(),
+                    state.registry.clone(),
+                    options.data_dir.clone(),
+                );
                 let bound = http::start(env, addr, registry, readiness.clone(), end.clone()).await;
                 Some(bound.map_err(|error| bind_error("http_listen", addr, &error))?)
             }

@@ -11,7 +11,7 @@
 mod admission;
 mod balance;
 mod data_dir;
-mod disk;
+pub(crate) mod disk;
 mod identity;
 mod listeners;
 mod reconcile;

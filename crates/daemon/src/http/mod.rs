@@ -65,7 +65,7 @@ pub async fn start(
     readiness: Readiness,
     stop: CancellationToken,
 ) -> io::Result<SocketAddr> {
-    process_metrics::register(&mut registry);
+    process_metrics::register(&mut registry, readiness.clone(), env.clock.now_ms());
     let listener = env.net.bind(addr).await?;
     let bound = listener.local_addr()?;
     let app = router(Shown { readiness, registry: Arc::new(registry) });

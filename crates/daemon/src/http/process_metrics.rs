@@ -5,19 +5,33 @@ use std::fmt::Error;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{counter::ConstCounter, gauge::ConstGauge},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
     registry::{Registry, Unit},
 };
 
-pub(super) fn register(registry: &mut Registry) {
-    registry.register_collector(Box::new(ProcSelf));
+use super::Readiness;
+
+/// Adds the metrics of a process that started at `started_ms`, in Unix milliseconds.
+pub(super) fn register(registry: &mut Registry, readiness: Readiness, started_ms: u64) {
+    registry
+        .register_collector(Box::new(Process { readiness, started_s: (started_ms / 1000).cast_signed() }));
 }
 
 #[derive(Debug)]
-struct ProcSelf;
+struct Process {
+    readiness: Readiness,
+    started_s: i64,
+}
 
-impl Collector for ProcSelf {
+impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
+        let help = "Always 1; the label is the version of the program";
+        let mut build = encoder.encode_descriptor("miraft_build_info", help, None, MetricType::Gauge)?;
+        ConstGauge::new(1i64).encode(build.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?)?;
+        let ready = Some(self.readiness.get().into());
+        gauge(&mut encoder, "miraft_ready", "1 while /readyz returns 200", None, ready)?;
+        let started = Some(self.started_s);
+        gauge(&mut encoder, "process_start_time", "Unix time of the start", Some(&Unit::Seconds), started)?;
         if let Some(seconds) = cpu_seconds() {
             let metric = ConstCounter::new(seconds);
             let help = "User and system time spent";
