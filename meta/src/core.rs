@@ -91,10 +91,7 @@ impl Core {
         }
     }
 
-    pub fn reign(&self) -> Option<Leadership> {
-        self.leadership()
-    }
-
+    /// Returns the current period of leadership, or `None` if this node is not the confirmed leader.
     pub fn leadership(&self) -> Option<Leadership> {
         *self.leadership.borrow()
     }

@@ -38,7 +38,7 @@ impl Collector for MetaCollector {
                 "Proxies whose lease is in force",
                 state.live_proxies().count() as i64,
             ),
-            ("miraft_meta_leads", "1 on the node that leads", i64::from(self.0.reign().is_some())),
+            ("miraft_meta_leads", "1 on the node that leads", i64::from(self.0.leadership().is_some())),
             ("miraft_meta_leader_known", "1 if a leader is known", i64::from(group.leader != 0)),
             ("miraft_meta_members", "Members of the meta group", group.members.len() as i64),
             ("miraft_meta_voters", "Members that have a vote", voters().count() as i64),

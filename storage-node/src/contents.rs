@@ -28,7 +28,7 @@ pub struct GroupContents {
 impl GroupContents {
     /// Returns true if both replicas hold the same data. Their applied indexes may differ: a leader that
     /// stops transfers leadership, and the next leader appends an entry without effects.
-    pub fn holds_what(&self, other: &Self) -> bool {
+    pub fn has_same_data(&self, other: &Self) -> bool {
         (self.group, self.pairs, self.digest) == (other.group, other.pairs, other.digest)
     }
 }

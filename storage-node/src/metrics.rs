@@ -47,7 +47,7 @@ impl Collector for Machine {
                 space.total as f64,
             )?;
         }
-        let ahead_s = -self.peers.vitals().clock_correction_ms() as f64 / 1e3;
+        let ahead_s = -self.peers.health().clock_correction_ms() as f64 / 1e3;
         gauge(
             "miraft_storage_clock_skew_seconds",
             "How far the clock is ahead of the majority; 0 if in tolerance",

@@ -19,8 +19,8 @@ pub use log::{
     SimDisk,
 };
 pub use network::{
-    CLOCK_SKEW_MAX_MS, Dial, ENTRY_BYTES_MAX, GroupNetwork, HeartbeatWatchdog, PeerNetwork, PeerService,
-    Peers, RaftHandle, Registry, Vitals, raft_handle, run_heartbeat_timer,
+    CLOCK_SKEW_MAX_MS, Dial, ENTRY_BYTES_MAX, GroupNetwork, HeartbeatWatchdog, NodeHealth, PeerNetwork,
+    PeerService, Peers, RaftHandle, Registry, raft_handle, run_heartbeat_timer,
 };
 pub use only_voter::make_only_voter;
 pub use openraft::{

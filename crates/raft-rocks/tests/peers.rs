@@ -57,14 +57,14 @@ async fn leadership_is_not_transferred_to_a_full_node() {
     let old = cluster.leader().await;
     let leader = &cluster.nodes[old as usize - 1];
     let [full, other] = [old % 3, (old + 1) % 3].map(|at| &cluster.nodes[at as usize]);
-    let has_room = |member: &Member| leader.vitals().has_room(member.store);
+    let has_room = |member: &Member| leader.health().has_room(member.store);
     for node in [full, other] {
-        node.vitals().set_disk_full(true);
-        until("news of a full disk", || (!leader.vitals().has_room(node.id)).then_some(())).await;
+        node.health().set_disk_full(true);
+        until("news of a full disk", || (!leader.health().has_room(node.id)).then_some(())).await;
     }
     transfer_leadership(leader.raft(), DAY, WAIT, || panic!("nobody has room"), has_room).await;
-    other.vitals().set_disk_full(false);
-    until("news of room", || leader.vitals().has_room(other.id).then_some(())).await;
+    other.health().set_disk_full(false);
+    until("news of room", || leader.health().has_room(other.id).then_some(())).await;
     transfer_leadership(leader.raft(), DAY, WAIT, || (), has_room).await;
     assert_eq!(cluster.leader_other_than(old).await, other.id);
 }
@@ -81,11 +81,11 @@ async fn a_leader_corrects_its_clock_by_those_of_the_others() {
         if old != id {
             cluster.nodes[old as usize - 1].raft().trigger().transfer_leader(id).await.expect("triggered");
         }
-        let vitals = cluster.nodes[id as usize - 1].vitals();
+        let health = cluster.nodes[id as usize - 1].health();
         let others = [3 - id, 3];
         let knows = || {
-            let is_right = (vitals.clock_correction_ms() - correction).abs() < CLOCK_SKEW_MAX_MS;
-            (is_right && others.map(|other| vitals.has_right_time(other)) == right).then_some(())
+            let is_right = (health.clock_correction_ms() - correction).abs() < CLOCK_SKEW_MAX_MS;
+            (is_right && others.map(|other| health.has_right_time(other)) == right).then_some(())
         };
         until("what the clocks of the others say", knows).await;
     }
@@ -112,7 +112,7 @@ async fn a_new_leader_remembers_the_clock_of_the_one_before() {
     cluster.nodes[2 - old as usize].raft().runtime_config().elect(false);
     cluster.node(old).kill();
     assert_eq!(cluster.leader_other_than(old).await, id);
-    let correction = cluster.nodes[2].vitals().clock_correction_ms();
+    let correction = cluster.nodes[2].health().clock_correction_ms();
     assert!((correction + HOUR_MS).abs() < CLOCK_SKEW_MAX_MS, "{correction}");
 }
 

@@ -87,7 +87,7 @@ impl ProxyMetrics {
             ("miraft_proxy_command_duration_seconds", "Time from reading a command to its reply");
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for spec in table::all() {
-            let Some(durations) = stats::durations(&self.0.stats, spec) else { continue };
+            let Some(durations) = self.0.stats.durations(spec) else { continue };
             let limits = BUCKET_EXPONENTS.map(|exponent| f64::from(1u32 << exponent) / 1e6);
             // The encoder writes the limit `f64::MAX` as +Inf.
             let mut buckets: Vec<(f64, u64)> = limits.chain([f64::MAX]).map(|limit| (limit, 0)).collect();
@@ -97,7 +97,7 @@ impl ProxyMetrics {
                 buckets[at].1 += cumulative - counted;
                 counted = cumulative;
             }
-            let sum = stats::total(&self.0.stats, spec).usec as f64 / 1e6;
+            let sum = self.0.stats.command_total(spec).usec as f64 / 1e6;
             let labels = [("command", spec.full_name)];
             metric.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, counted, &buckets, None)?;
         }

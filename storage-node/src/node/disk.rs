@@ -3,7 +3,7 @@
 
 use std::{ffi::CString, io, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time::Duration};
 
-use raft_rocks::{Member, Vitals};
+use raft_rocks::{Member, NodeHealth};
 use tokio::time::Instant;
 
 use super::Replicas;
@@ -43,12 +43,12 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
     loop {
         let room = watch(&config, &replicas);
         is_full = is_still_full(is_full, room);
-        config.registry.vitals().set_disk_full(is_full);
-        match unfit(is_full, config.registry.vitals()) {
+        config.registry.health().set_disk_full(is_full);
+        match unfit(is_full, config.registry.health()) {
             None => fit_at = Instant::now(),
             Some(reason) if fit_at.elapsed() >= HAND_OVER_AFTER => {
                 fit_at = Instant::now();
-                hand_over_to_fitter(&replicas, reason, config.registry.vitals());
+                hand_over_to_fitter(&replicas, reason, config.registry.health());
             }
             Some(_) => {}
         }
@@ -87,20 +87,20 @@ enum Unfit {
     WrongTime,
 }
 
-fn unfit(is_full: bool, vitals: &Vitals) -> Option<Unfit> {
-    let has_wrong_time = || vitals.clock_correction_ms() != 0;
+fn unfit(is_full: bool, health: &NodeHealth) -> Option<Unfit> {
+    let has_wrong_time = || health.clock_correction_ms() != 0;
     if is_full { Some(Unfit::Full) } else { has_wrong_time().then_some(Unfit::WrongTime) }
 }
 
 /// Transfers leadership of all groups to nodes that do not have the same problem, so that they do not
 /// transfer it back.
-fn hand_over_to_fitter(replicas: &Replicas, reason: Unfit, vitals: &Vitals) {
+fn hand_over_to_fitter(replicas: &Replicas, reason: Unfit, health: &NodeHealth) {
     for replica in replicas.all().into_iter().filter(|replica| replica.is_serving()) {
-        let vitals = vitals.clone();
+        let health = health.clone();
         tokio::spawn(async move {
             let is_fitter = |member: &Member| {
-                vitals.has_room(member.store)
-                    && (reason == Unfit::Full || vitals.has_right_time(member.store))
+                health.has_room(member.store)
+                    && (reason == Unfit::Full || health.has_right_time(member.store))
             };
             replica.hand_over_if(is_fitter).await;
         });

@@ -154,8 +154,8 @@ impl Reconciler {
 
     /// Transfers leadership of one group to another node if that node leads too few groups.
     fn balance(&self) {
-        let vitals = self.config.registry.vitals();
-        let may_lead = |store: StoreId| vitals.has_room(store.0) && vitals.has_right_time(store.0);
+        let health = self.config.registry.health();
+        let may_lead = |store: StoreId| health.has_room(store.0) && health.has_right_time(store.0);
         let Some((group, store)) = next_transfer(&self.state, &self.leaders, self.store, may_lead) else {
             return;
         };

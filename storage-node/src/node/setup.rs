@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use daemon::{env::Env, grpc};
-use raft_rocks::{AdaptiveExecutor, LogOptions, LogStore, Peers, Registry, Vitals};
+use raft_rocks::{AdaptiveExecutor, LogOptions, LogStore, NodeHealth, Peers, Registry};
 use tokio::time::Instant;
 
 use super::{
@@ -30,8 +30,8 @@ pub struct NodeState {
 impl NodeState {
     pub fn new(options: &Options, env: &Env) -> Self {
         let clock = env.clock.clone();
-        let vitals = Vitals::new(Arc::new(move || clock.now_ms()));
-        let registry = Registry::spooling_in(&options.data_dir).with_vitals(vitals);
+        let health = NodeHealth::new(Arc::new(move || clock.now_ms()));
+        let registry = Registry::spooling_in(&options.data_dir).with_health(health);
         Self { replicas: Replicas::default(), registry, events: Arc::default() }
     }
 
@@ -58,7 +58,7 @@ impl NodeState {
             env: env.clone(),
             engine: engine.context("cannot open the groups")?,
             log,
-            peers: peers.with_slack(slack).with_vitals(registry.vitals().clone()),
+            peers: peers.with_slack(slack).with_health(registry.health().clone()),
             registry,
             blocking: switches.blocking,
             disk_space: Arc::default(),

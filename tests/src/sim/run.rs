@@ -222,7 +222,7 @@ impl Remains {
                 .map_err(|error| Wrong::Unreadable { store: store.name.clone(), error })?;
             let (name, expected) = first.get_or_insert_with(|| (store.name.clone(), contents.clone()));
             let alike = expected.len() == contents.len()
-                && expected.iter().zip(&contents).all(|(expected, found)| expected.holds_what(found));
+                && expected.iter().zip(&contents).all(|(expected, found)| expected.has_same_data(found));
             if !alike {
                 return Err(Wrong::Diverged(format!("{name} {expected:?}, {} {contents:?}", store.name)));
             }

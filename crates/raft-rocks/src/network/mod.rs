@@ -18,7 +18,7 @@
 //! - A replica whose directory may be an older copy neither votes nor leads: see [`Registry::withhold_votes`].
 //! - A store is dialled at its current address, not at the one in the membership: see
 //!   [`Peers::set_addresses`].
-//! - Every frame carries its sender's clock and whether its disk is full: see [`Vitals`].
+//! - Every frame carries its sender's clock and whether its disk is full: see [`NodeHealth`].
 //! - A broken or timed-out exchange has an unknown outcome: the request may have arrived.
 
 mod ack_filter;
@@ -42,7 +42,7 @@ pub use handle::{RaftHandle, raft_handle};
 pub use heartbeat_timer::run_heartbeat_timer;
 pub use heartbeat_watchdog::HeartbeatWatchdog;
 pub use mux::{Dial, Peers};
-pub use node_health::{CLOCK_SKEW_MAX_MS, Vitals};
+pub use node_health::{CLOCK_SKEW_MAX_MS, NodeHealth};
 pub use peer::{GroupNetwork, PeerNetwork};
 pub use registry::Registry;
 pub use server::PeerService;

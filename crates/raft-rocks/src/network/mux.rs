@@ -25,7 +25,7 @@ use tonic::{Request, transport::Channel};
 use super::{
     MESSAGE_BYTES_MAX,
     lag_limit::LagLimit,
-    node_health::Vitals,
+    node_health::NodeHealth,
     outbox::{Frames, Outbox},
     peer::GroupNetwork,
 };
@@ -70,7 +70,7 @@ pub(super) enum ConnectionKind {
 pub(super) struct Mux {
     member: Member,
     addresses: Addresses,
-    vitals: Vitals,
+    health: NodeHealth,
     pub dial: Dial,
     pub cluster: OwnCluster,
     /// The maximum time by which an acknowledgement may be dated too late; see [`Peers::with_slack`].
@@ -93,7 +93,7 @@ impl Mux {
         Arc::new(Self {
             member,
             addresses: peers.addresses.subscribe(),
-            vitals: peers.vitals.clone(),
+            health: peers.health.clone(),
             dial: peers.dial.clone(),
             cluster: peers.cluster.clone(),
             slack: peers.slack,
@@ -173,7 +173,7 @@ impl Mux {
                 Disconnected
             })?;
             let outbox = Outbox::default();
-            let frames = Frames { outbox: outbox.clone(), vitals: self.vitals.clone() };
+            let frames = Frames { outbox: outbox.clone(), health: self.health.clone() };
             let frames = self.cluster.signed(Request::new(frames));
             let moved = moved(self.addresses.clone(), self.member.clone(), addr);
             tokio::spawn(run(Arc::downgrade(self), channel, frames, moved));
@@ -196,7 +196,7 @@ impl Mux {
     }
 
     fn dispatch(&self, frame: RaftFrame) -> Result<(), UnexpectedKind> {
-        self.vitals.record(self.member.store, frame.clock_ms, frame.disk_full);
+        self.health.record(self.member.store, frame.clock_ms, frame.disk_full);
         let mut state = self.state.lock();
         let State::Open(connection) = &mut *state else { return Ok(()) };
         for RaftItem { stream, kind, payload, .. } in frame.items {
@@ -295,7 +295,7 @@ pub struct Peers {
     dial: Dial,
     cluster: OwnCluster,
     slack: Duration,
-    vitals: Vitals,
+    health: NodeHealth,
     addresses: watch::Sender<BTreeMap<u64, String>>,
     muxes: Arc<Mutex<Muxes>>,
     /// The limit on follower lag of each group, by group id.
@@ -310,17 +310,17 @@ impl Peers {
             dial,
             cluster,
             slack: Duration::ZERO,
-            vitals: Vitals::default(),
+            health: NodeHealth::default(),
             addresses: watch::Sender::default(),
             muxes: Arc::default(),
             lag_limits: Arc::default(),
         }
     }
 
-    /// Sends this node's clock and disk state to peers, and records theirs in `vitals`. Call this before the
+    /// Sends this node's clock and disk state to peers, and records theirs in `health`. Call this before the
     /// first connection.
-    pub fn with_vitals(self, vitals: Vitals) -> Self {
-        Self { vitals, ..self }
+    pub fn with_health(self, health: NodeHealth) -> Self {
+        Self { health, ..self }
     }
 
     /// Sets the current addresses of stores. Stores that are not listed are dialled at the address in their
@@ -391,7 +391,7 @@ mod tests {
             State::Open(connection) => connection.outbox.clone(),
             State::Closed { .. } => panic!("not connected"),
         };
-        let frames = Frames { outbox, vitals: Vitals::default() };
+        let frames = Frames { outbox, health: NodeHealth::default() };
         let frame = { frames }.next().now_or_never().flatten().expect("a frame");
         let streams: Vec<u64> = frame.items.iter().map(|item| item.stream).collect();
         assert_eq!(streams, [open, open]);

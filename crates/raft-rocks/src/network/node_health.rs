@@ -33,7 +33,7 @@ const REMEMBERED_MS: i64 = 24 * 3_600_000;
 /// The wall clocks and disk states of this node and its peers, exchanged in Raft frames. Clones are cheap and
 /// share the same state.
 #[derive(Clone)]
-pub struct Vitals(Arc<Inner>);
+pub struct NodeHealth(Arc<Inner>);
 
 struct Inner {
     clock: Arc<dyn Fn() -> u64 + Send + Sync>,
@@ -83,7 +83,7 @@ impl PeerHealth {
     }
 }
 
-impl Default for Vitals {
+impl Default for NodeHealth {
     /// Creates the health data of a node that neither reports its clock nor corrects it by those of its
     /// peers.
     fn default() -> Self {
@@ -91,7 +91,7 @@ impl Default for Vitals {
     }
 }
 
-impl Vitals {
+impl NodeHealth {
     /// Creates the health data of a node. `clock` returns its wall clock in milliseconds since the Unix
     /// epoch.
     pub fn new(clock: Arc<dyn Fn() -> u64 + Send + Sync>) -> Self {
@@ -232,14 +232,14 @@ mod tests {
 
     #[test]
     fn implausible_peer_clocks_are_ignored() {
-        let vitals = Vitals::new(Arc::new(|| 1));
+        let health = NodeHealth::new(Arc::new(|| 1));
         for (store, clock) in [(1, u64::MAX), (2, CLOCK_MS_END), (3, 0)] {
-            vitals.record(store, clock, false);
+            health.record(store, clock, false);
         }
-        assert_eq!(vitals.clock_correction_ms(), 0);
-        vitals.record(4, CLOCK_MS_END - 1, false);
-        vitals.record(5, CLOCK_MS_END - 1, false);
-        assert!(vitals.clock_correction_ms() > 0);
-        assert!(vitals.has_right_time(4) && vitals.has_right_time(1));
+        assert_eq!(health.clock_correction_ms(), 0);
+        health.record(4, CLOCK_MS_END - 1, false);
+        health.record(5, CLOCK_MS_END - 1, false);
+        assert!(health.clock_correction_ms() > 0);
+        assert!(health.has_right_time(4) && health.has_right_time(1));
     }
 }

@@ -12,7 +12,7 @@ use futures::Stream;
 use parking_lot::Mutex;
 use proto::v1::{RaftFrame, RaftItem};
 
-use super::node_health::Vitals;
+use super::node_health::NodeHealth;
 
 /// The maximum size of a frame in bytes, unless a single item is larger.
 pub(super) const FRAME_BYTES: usize = 1 << 20;
@@ -95,14 +95,14 @@ fn frame_items(items: &VecDeque<RaftItem>) -> usize {
 pub(super) struct Frames {
     pub outbox: Outbox,
     /// The source of this node's clock and disk state, which every frame carries.
-    pub vitals: Vitals,
+    pub health: NodeHealth,
 }
 
 impl Stream for Frames {
     type Item = RaftFrame;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<RaftFrame>> {
-        self.outbox.poll_items(cx).map(|items| Some(self.vitals.frame(items?)))
+        self.outbox.poll_items(cx).map(|items| Some(self.health.frame(items?)))
     }
 }
 

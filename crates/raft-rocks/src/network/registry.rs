@@ -13,7 +13,9 @@ use parking_lot::RwLock;
 use proto::OwnCluster;
 use tokio::{sync::watch, time::Instant};
 
-use super::{handle::RaftHandle, heartbeat_timer::LeaderContact, node_health::Vitals, vote_gate::VoteGate};
+use super::{
+    handle::RaftHandle, heartbeat_timer::LeaderContact, node_health::NodeHealth, vote_gate::VoteGate,
+};
 
 /// A replica that runs on this node, with its state for heartbeats and voting.
 #[derive(Clone)]
@@ -55,7 +57,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct Registry {
     inner: Arc<Inner>,
-    vitals: Vitals,
+    health: NodeHealth,
 }
 
 impl Default for Registry {
@@ -76,17 +78,17 @@ impl Registry {
             cluster: OwnCluster::default(),
             trusted: watch::Sender::new(true),
         };
-        Self { inner: Arc::new(inner), vitals: Vitals::default() }
+        Self { inner: Arc::new(inner), health: NodeHealth::default() }
     }
 
-    /// Sends this node's clock and disk state to peers, and records theirs in `vitals`. Give
+    /// Sends this node's clock and disk state to peers, and records theirs in `health`. Give
     /// [`Peers`](super::Peers) the same value.
-    pub fn with_vitals(self, vitals: Vitals) -> Self {
-        Self { vitals, ..self }
+    pub fn with_health(self, health: NodeHealth) -> Self {
+        Self { health, ..self }
     }
 
-    pub fn vitals(&self) -> &Vitals {
-        &self.vitals
+    pub fn health(&self) -> &NodeHealth {
+        &self.health
     }
 
     /// Returns the identity of this node's cluster. Peers of another cluster are refused.

@@ -63,7 +63,7 @@ impl RaftPeer for PeerService {
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let caller = self.registry.cluster().admit(&request)?;
         let (registry, outbox) = (self.registry.clone(), Outbox::default());
-        let frames = Frames { outbox: outbox.clone(), vitals: registry.vitals().clone() };
+        let frames = Frames { outbox: outbox.clone(), health: registry.health().clone() };
         let connection = Connection { registry, caller, peer: None, outbox, streams: HashMap::new() };
         tokio::spawn(connection.run(request.into_inner()));
         Ok(Response::new(Box::pin(frames.map(Ok))))
@@ -119,7 +119,7 @@ impl Connection {
         let RaftFrame { items, clock_ms, disk_full } = frame;
         items.into_iter().try_for_each(|item| self.item(item))?;
         if let Some(store) = self.peer {
-            self.registry.vitals().record(store, clock_ms, disk_full);
+            self.registry.health().record(store, clock_ms, disk_full);
         }
         Ok(())
     }

@@ -114,14 +114,14 @@ impl Node {
         let (id, groups) = (self.id, GROUP..GROUP + self.groups);
         let ahead_ms = self.ahead_ms;
         let clock = move || 1_700_000_000_000 + ahead_ms + BEGIN.elapsed().as_millis() as u64;
-        let vitals = Vitals::new(Arc::new(clock));
-        let registry = Registry::spooling_in(self.dir.path()).with_vitals(vitals.clone());
+        let health = NodeHealth::new(Arc::new(clock));
+        let registry = Registry::spooling_in(self.dir.path()).with_health(health.clone());
         if self.may_be_older_copy {
             registry.withhold_votes();
         }
         // Use the same acknowledgement slack as storage nodes do.
         let peers = Peers::new(dial(), registry.cluster().clone()).with_slack(timings().election_max / 12);
-        let peers = peers.with_vitals(vitals);
+        let peers = peers.with_health(health);
         let served = (registry.clone(), peers.clone());
         let started =
             runtime.spawn(async move { serve(id, groups, listener, log.await, served.0, served.1).await });
@@ -163,8 +163,8 @@ impl Node {
         &self.running.as_ref().expect("runs").registry
     }
 
-    pub fn vitals(&self) -> &Vitals {
-        self.registry().vitals()
+    pub fn health(&self) -> &NodeHealth {
+        self.registry().health()
     }
 
     pub fn peers(&self) -> &Peers {

@@ -54,7 +54,7 @@ impl Evaluator {
     pub(super) fn advance_time(&mut self) {
         let (shared, now) = (&self.shared, Instant::now());
         let clock_ms =
-            shared.node.clock.now_ms().saturating_add_signed(shared.node.vitals.clock_correction_ms());
+            shared.node.clock.now_ms().saturating_add_signed(shared.node.health.clock_correction_ms());
         let ahead_ms = self.time.advance(clock_ms, now) - clock_ms;
         if ahead_ms > AHEAD_MAX_MS && self.format() >= FORMAT_SETTING_TIME {
             tracing::warn!(

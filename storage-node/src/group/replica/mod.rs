@@ -66,7 +66,7 @@ impl ReplicaConfig {
         NodeServices {
             clock: self.env.clock.clone(),
             entropy: self.env.entropy.clone(),
-            vitals: self.registry.vitals().clone(),
+            health: self.registry.health().clone(),
             disk_space: self.disk_space.clone(),
             delta_share: self.delta.share(),
             events: self.events.clone(),

@@ -10,7 +10,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use daemon::env::{Clock, Entropy};
 use parking_lot::Mutex;
-use raft_rocks::Vitals;
+use raft_rocks::NodeHealth;
 use tokio::sync::Notify;
 
 use self::status::Status;
@@ -33,7 +33,7 @@ pub struct NodeServices {
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     /// The clock and disk status that other nodes have reported.
-    pub vitals: Vitals,
+    pub health: NodeHealth,
     pub disk_space: Arc<DiskSpace>,
     /// This group's share of the memory for changes that are not in RocksDB yet.
     pub delta_share: Share,
