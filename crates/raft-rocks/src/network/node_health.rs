@@ -4,6 +4,9 @@
 //! wall clock is set. Offsets are kept for a long time: after a node dies, its clock decides which of the two
 //! remaining clocks is wrong.
 //!
+//! Where the clocks have no majority, as when only two nodes know each other, a node whose own clock has
+//! jumped keeps the time on which the majority last agreed.
+//!
 //! A delayed frame makes the sender's clock seem behind, but a frame is never early. The largest offset of
 //! the last minute is therefore used.
 
@@ -41,6 +44,8 @@ struct Inner {
     begin: Instant,
     /// The latest clock and disk state of each peer, by store id.
     seen: Mutex<BTreeMap<u64, PeerHealth>>,
+    /// The offset of the wall clock from the monotonic clock when a majority last agreed with the wall clock.
+    agreed: Mutex<Option<i64>>,
 }
 
 /// The clock offset and disk state of one peer. Times are in milliseconds on this node's monotonic clock.
@@ -96,7 +101,7 @@ impl NodeHealth {
     /// epoch.
     pub fn new(clock: Arc<dyn Fn() -> u64 + Send + Sync>) -> Self {
         let (begin, disk_full) = (Instant::now(), AtomicBool::new(false));
-        Self(Arc::new(Inner { clock, disk_full, begin, seen: Mutex::default() }))
+        Self(Arc::new(Inner { clock, disk_full, begin, seen: Mutex::default(), agreed: Mutex::default() }))
     }
 
     /// Sets whether this node reports its disk as full to its peers.
@@ -106,12 +111,24 @@ impl NodeHealth {
 
     /// Returns the milliseconds to add to this node's clock so that it agrees with the majority of the known
     /// nodes, including itself. Returns 0 unless a majority differs from it by at least [`CLOCK_SKEW_MAX_MS`]
-    /// in the same direction, which needs at least three nodes.
+    /// in the same direction, or it has jumped by that much and more peers agree with its earlier time.
     pub fn clock_correction_ms(&self) -> i64 {
         let Some((now, own)) = self.own_clock() else { return 0 };
         let seen = self.0.seen.lock();
         let known = seen.values().filter(|seen| now - seen.at < REMEMBERED_MS);
-        correction(known.map(|seen| seen.ahead() - own))
+        let others = known.map(|seen| seen.ahead() - own);
+        let agreeing =
+            |ahead: i64| others.clone().filter(|other| (other - ahead).abs() < CLOCK_SKEW_MAX_MS).count();
+        let mut agreed = self.0.agreed.lock();
+        if 2 * agreeing(0) >= others.clone().count().max(1) {
+            *agreed = Some(own);
+            return 0;
+        }
+        let jump_back = agreed.map_or(0, |agreed| agreed - own);
+        match correction(others.clone()) {
+            0 if jump_back.abs() >= CLOCK_SKEW_MAX_MS && agreeing(jump_back) > agreeing(0) => jump_back,
+            by_majority => by_majority,
+        }
     }
 
     /// Returns true unless the clock of `store` is known to disagree with the majority.
@@ -180,6 +197,8 @@ fn correction(others: impl Iterator<Item = i64> + Clone) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicI64;
+
     use super::*;
 
     const HOUR: i64 = 3_600_000;
@@ -202,6 +221,31 @@ mod tests {
         ] {
             assert_eq!(correction(others.iter().copied()), expected, "{others:?}");
         }
+    }
+
+    /// Returns, in hours, the correction after all clocks agreed and then jumped by the given hours.
+    fn hours_corrected(own: i64, peers: &[i64]) -> i64 {
+        const START: i64 = 1_000 * HOUR;
+        let clock = Arc::new(AtomicI64::new(START));
+        let read = clock.clone();
+        let health = NodeHealth::new(Arc::new(move || read.load(Ordering::Relaxed) as u64));
+        (0..peers.len() as u64).for_each(|store| health.record(store, START as u64, false));
+        assert_eq!(health.clock_correction_ms(), 0);
+        clock.store(START + own * HOUR, Ordering::Relaxed);
+        (0..)
+            .zip(peers)
+            .for_each(|(store, hours)| health.record(store, (START + hours * HOUR) as u64, false));
+        health.clock_correction_ms() / HOUR
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_a_majority_the_clock_that_jumped_is_the_wrong_one() {
+        assert_eq!(hours_corrected(8, &[0]), -8);
+        assert_eq!(hours_corrected(-8, &[0]), 8);
+        assert_eq!(hours_corrected(8, &[0, 12]), -8);
+        assert_eq!(hours_corrected(0, &[8]), 0, "the peer's clock has jumped");
+        assert_eq!(hours_corrected(8, &[8]), 0, "both clocks were set");
+        assert_eq!(hours_corrected(8, &[]), 0, "a single node follows its clock");
     }
 
     #[test]
