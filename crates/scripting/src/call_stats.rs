@@ -20,13 +20,13 @@ pub struct CommandCalls {
 
 /// The counts of the commands that a script called and of the errors that they returned.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct CallStats {
     pub commands: Vec<CommandCalls>,
     /// The number of errors for each error code.
     pub errors: Vec<(Vec<u8>, u64)>,
 }
 
-impl Tally {
+impl CallStats {
     pub(crate) fn rejected(&mut self, spec: &Spec, reply: &Reply) {
         self.of(spec).rejected += 1;
         self.error(reply);
@@ -67,7 +67,7 @@ impl Tally {
 
     /// Uncounts one error if the script's final `reply` has its code, because the proxy counts that reply
     /// itself.
-    pub fn told(&mut self, reply: &Reply) {
+    pub fn exclude_reply(&mut self, reply: &Reply) {
         if let Reply::Error(text) = reply
             && let Some((_, count)) = self.errors.iter_mut().find(|(known, _)| known == code(text))
         {

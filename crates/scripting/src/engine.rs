@@ -12,7 +12,7 @@ use crate::cache::{Cache, Script};
 use crate::error::{ScriptError, Stopped, flatten};
 use crate::flags::ScriptFlags;
 use crate::host::{Call, Host, LogLevel};
-use crate::interrupt::Watch;
+use crate::interrupt::Supervisor;
 use crate::libraries::Libraries;
 use crate::library::{FunctionInfo, Library};
 use crate::library_error::LibraryError;
@@ -34,7 +34,7 @@ pub struct Request<'a> {
     pub cluster: bool,
     /// The initial seed of `math.random`.
     pub seed: u64,
-    pub watch: Rc<dyn Watch>,
+    pub supervisor: Rc<dyn Supervisor>,
 }
 
 impl<'a> Request<'a> {
@@ -105,7 +105,7 @@ impl Engine {
     }
 
     /// Returns true if the script with this lower-case digest is in the cache.
-    pub fn knows(&self, digest: &str) -> bool {
+    pub fn is_cached(&self, digest: &str) -> bool {
         self.cache.contains(digest)
     }
 
@@ -115,7 +115,7 @@ impl Engine {
     }
 
     /// Removes all scripts from the cache and frees their memory.
-    pub fn forget_scripts(&mut self) {
+    pub fn flush_scripts(&mut self) {
         self.cache.clear();
         self.scripts.collect_garbage();
     }
@@ -138,13 +138,13 @@ impl Engine {
         digest: &[u8],
         request: &Request<'_>,
     ) -> Result<Reply, ScriptError> {
-        let run = self.begin_known(digest, request)?;
+        let run = self.begin_cached(digest, request)?;
         self.finish(run, host)
     }
 
     fn finish(&mut self, mut run: Run, host: &mut dyn Host) -> Result<Reply, ScriptError> {
         loop {
-            if let Some(result) = self.go_on(&mut run, host) {
+            if let Some(result) = self.resume(&mut run, host) {
                 return result;
             }
         }
@@ -157,7 +157,7 @@ impl Engine {
     }
 
     /// Prepares a run of a cached script. The digest may be in either letter case.
-    pub fn begin_known(&mut self, digest: &[u8], request: &Request<'_>) -> Result<Run, ScriptError> {
+    pub fn begin_cached(&mut self, digest: &[u8], request: &Request<'_>) -> Result<Run, ScriptError> {
         let digest = std::str::from_utf8(digest).map_err(|_| ScriptError::NoScript)?;
         self.begin_script(digest.to_ascii_lowercase(), request)
     }
@@ -165,7 +165,7 @@ impl Engine {
     fn begin_script(&mut self, digest: String, request: &Request<'_>) -> Result<Run, ScriptError> {
         let script = self.cache.get(&digest).ok_or(ScriptError::NoScript)?;
         let settings = settings(script.flags, request)?;
-        self.scripts.start(request.seed, Rc::clone(&request.watch), self.limits.steps_max);
+        self.scripts.start(request.seed, Rc::clone(&request.supervisor), self.limits.steps_max);
         self.scripts.set_arguments(request.keys, request.args)?;
         let call = MultiValue::from_vec(vec![Value::Function(script.function)]);
         match self.scripts.begin(settings, call) {
@@ -178,8 +178,8 @@ impl Engine {
     }
 
     /// Runs the next time slice of a run. Returns its result, or `None` if it was suspended
-    /// ([`Watch::slice_is_over`]).
-    pub fn go_on(&mut self, run: &mut Run, host: &mut dyn Host) -> Option<Result<Reply, ScriptError>> {
+    /// ([`Supervisor::slice_is_over`]).
+    pub fn resume(&mut self, run: &mut Run, host: &mut dyn Host) -> Option<Result<Reply, ScriptError>> {
         match run.vm_kind {
             VmKind::Scripts => self.resume_script(run, host),
             VmKind::Functions => self.resume_function(run, host),
@@ -219,15 +219,19 @@ impl Engine {
         if self.scripts.used_bytes() > threshold {
             self.scripts.collect_garbage();
             if self.scripts.used_bytes() > threshold {
-                self.forget_scripts();
+                self.flush_scripts();
             }
         }
     }
 
     /// Runs a library's code to find out which functions it registers. The code cannot call commands.
-    pub fn read_library(&mut self, body: &[u8], watch: Rc<dyn Watch>) -> Result<Library, LibraryError> {
+    pub fn read_library(
+        &mut self,
+        body: &[u8],
+        supervisor: Rc<dyn Supervisor>,
+    ) -> Result<Library, LibraryError> {
         let (name, code) = shebang::of_library(body)?;
-        let (functions, compiled) = self.run_library(body, code, watch)?;
+        let (functions, compiled) = self.run_library(body, code, supervisor)?;
         self.compiled.insert(name.clone(), compiled);
         Ok(Library::new(name.into(), bytes::Bytes::copy_from_slice(body), functions))
     }
@@ -236,13 +240,13 @@ impl Engine {
         &mut self,
         body: &[u8],
         code: &[u8],
-        watch: Rc<dyn Watch>,
+        supervisor: Rc<dyn Supervisor>,
     ) -> Result<(Vec<FunctionInfo>, Compiled), LibraryError> {
         let steps_max = self.limits.steps_max;
         let vm = self.function_vm()?;
         let compiled = vm.compile(code, "user_function");
         let code = compiled.map_err(|CompileError(message)| LibraryError::Compile(message))?;
-        vm.start(0, watch, steps_max);
+        vm.start(0, supervisor, steps_max);
         let (ran, registered) = vm.register(&mut NoHost, code)?;
         let (stopped, result) = vm.finish(0, ran.map(|_| Value::Nil));
         if stopped.is_some() {
@@ -310,7 +314,7 @@ impl Engine {
         let function = self.compiled_function(library, name, request)?;
         let steps_max = self.limits.steps_max;
         let vm = self.function_vm()?;
-        vm.start(request.seed, Rc::clone(&request.watch), steps_max);
+        vm.start(request.seed, Rc::clone(&request.supervisor), steps_max);
         let (keys, args) = (vm.strings(request.keys)?, vm.strings(request.args)?);
         let call = vec![Value::Function(function), Value::Table(keys), Value::Table(args)];
         let coroutine = vm.begin(settings, MultiValue::from_vec(call))?;
@@ -341,8 +345,8 @@ impl Engine {
     ) -> Result<Function, ScriptError> {
         let is_other = |compiled: &Compiled| compiled.digest != library.digest;
         if self.compiled.get(&library.name[..]).is_none_or(is_other) {
-            self.read_library(&library.code, Rc::clone(&request.watch))
-                .map_err(|error| ScriptError::Machine(error.to_string()))?;
+            self.read_library(&library.code, Rc::clone(&request.supervisor))
+                .map_err(|error| ScriptError::Vm(error.to_string()))?;
         }
         let compiled = self.compiled.get(&library.name[..]);
         compiled.and_then(|compiled| compiled.functions.get(name)).cloned().ok_or(ScriptError::NoFunction)

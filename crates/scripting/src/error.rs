@@ -32,7 +32,7 @@ pub enum ScriptError {
     MayWrite,
     Stopped(Stopped),
     /// The Lua VM itself failed, for example by running out of memory.
-    Machine(String),
+    Vm(String),
 }
 
 /// The details of a run that was killed or hit a limit. The caller must discard its writes.
@@ -47,7 +47,7 @@ pub struct Stopped {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {
-    /// The script was killed: [`crate::Watch::keep_going`] returned false.
+    /// The script was killed: [`crate::Supervisor::keep_going`] returned false.
     Killed,
     /// The script exceeded [`crate::Limits::steps_max`] or the caller's time limit.
     Limit,
@@ -70,7 +70,7 @@ impl From<ScriptError> for Reply {
 
 impl From<mlua::Error> for ScriptError {
     fn from(error: mlua::Error) -> Self {
-        Self::Machine(crate::dialect::message(&error))
+        Self::Vm(crate::dialect::message(&error))
     }
 }
 
@@ -87,7 +87,7 @@ impl ScriptError {
                 return quoting("ERR Error compiling script (new function): ", message);
             }
             Self::Stopped(stopped) => return quoting("ERR ", stopped.text().as_bytes()),
-            Self::Machine(message) => return quoting("ERR ", message.as_bytes()),
+            Self::Vm(message) => return quoting("ERR ", message.as_bytes()),
             Self::NoScript => "NOSCRIPT No matching script. Please use EVAL.",
             Self::NoFunction => "ERR Function not found",
             Self::InvalidShebang => "ERR Invalid script shebang",

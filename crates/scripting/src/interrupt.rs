@@ -7,7 +7,7 @@ use std::rc::Rc;
 use crate::error::StopReason;
 
 /// The caller's control over a running script: stopping it, suspending it, and its clock.
-pub trait Watch {
+pub trait Supervisor {
     /// Returns false to stop the script. It is polled frequently while the script runs.
     fn keep_going(&self) -> bool;
 
@@ -27,7 +27,7 @@ pub trait Watch {
     }
 }
 
-/// The number of steps between two polls of the caller's [`Watch`].
+/// The number of steps between two polls of the caller's [`Supervisor`].
 const STEPS_PER_POLL: u64 = 16;
 /// The input size in bytes from which a single native operation is slow enough to force a poll after it.
 const LONG_BYTES: usize = 16 << 10;
@@ -50,7 +50,7 @@ enum Phase {
 
 /// The step counter and the stop and suspend state of one Lua VM. It stops nothing between runs.
 pub struct Interrupter {
-    watch: RefCell<Option<Rc<dyn Watch>>>,
+    supervisor: RefCell<Option<Rc<dyn Supervisor>>>,
     steps: Cell<u64>,
     steps_max: Cell<u64>,
     phase: Cell<Phase>,
@@ -63,7 +63,7 @@ pub struct Interrupter {
 impl Default for Interrupter {
     fn default() -> Self {
         Self {
-            watch: RefCell::new(None),
+            supervisor: RefCell::new(None),
             steps: Cell::new(0),
             steps_max: Cell::new(u64::MAX),
             phase: Cell::new(Phase::Running),
@@ -74,8 +74,8 @@ impl Default for Interrupter {
 }
 
 impl Interrupter {
-    pub fn start(&self, watch: Rc<dyn Watch>, steps_max: u64) {
-        self.watch.replace(Some(watch));
+    pub fn start(&self, supervisor: Rc<dyn Supervisor>, steps_max: u64) {
+        self.supervisor.replace(Some(supervisor));
         self.steps.set(0);
         self.steps_max.set(steps_max);
         self.phase.set(Phase::Running);
@@ -84,7 +84,7 @@ impl Interrupter {
 
     /// Ends the run, and returns the reason if it was stopped.
     pub fn end(&self) -> Option<StopReason> {
-        self.watch.replace(None);
+        self.supervisor.replace(None);
         self.steps_max.set(u64::MAX);
         match self.phase.replace(Phase::Running) {
             Phase::Running => None,
@@ -97,7 +97,7 @@ impl Interrupter {
     }
 
     pub fn seconds(&self) -> f64 {
-        self.watch.borrow().as_ref().map_or(0.0, |watch| watch.seconds())
+        self.supervisor.borrow().as_ref().map_or(0.0, |supervisor| supervisor.seconds())
     }
 
     /// Counts one step. Returns the stop reason as an error if the script must stop.
@@ -133,7 +133,8 @@ impl Interrupter {
     pub fn on_interrupt(&self, can_suspend: impl FnOnce() -> bool) -> Result<bool, StopReason> {
         self.step()?;
         let polls = self.wants_suspend.get() || self.steps.get().is_multiple_of(STEPS_PER_POLL);
-        let is_over = || self.watch.borrow().as_ref().is_some_and(|watch| watch.slice_is_over());
+        let is_over =
+            || self.supervisor.borrow().as_ref().is_some_and(|supervisor| supervisor.slice_is_over());
         if !polls || self.is_stopped() || !is_over() {
             return Ok(false);
         }
@@ -151,8 +152,11 @@ impl Interrupter {
     }
 
     fn poll_stop(&self) -> Option<StopReason> {
-        let watch = self.watch.borrow();
-        watch.as_ref().filter(|watch| !watch.keep_going()).map(|watch| watch.reason())
+        let supervisor = self.supervisor.borrow();
+        supervisor
+            .as_ref()
+            .filter(|supervisor| !supervisor.keep_going())
+            .map(|supervisor| supervisor.reason())
     }
 
     /// Returns the stop error, and schedules its repetition after `grace` more steps.

@@ -11,7 +11,7 @@
 //! to_lua, to_reply, dialect   convert between replies and Lua values, and Luau's messages to Lua 5.1's
 //! ```
 //!
-//! The crate is pure: it has no clock, randomness or I/O. Time comes from a [`Watch`], and seeds from a
+//! The crate is pure: it has no clock, randomness or I/O. Time comes from a [`Supervisor`], and seeds from a
 //! [`Request`].
 //!
 //! Invariants: a run that returns `Ok` keeps its effects, even with an error reply; one that returns `Err`
@@ -39,16 +39,16 @@ mod to_lua;
 mod to_reply;
 mod vm;
 
-pub use call_stats::{CommandCalls, Tally};
+pub use call_stats::{CallStats, CommandCalls};
 pub use engine::{Engine, Request, Run};
 pub use error::{ScriptError, StopReason, Stopped};
 pub use flags::ScriptFlags;
 pub use host::{Call, Host, LogLevel, Rights};
-pub use interrupt::Watch;
+pub use interrupt::Supervisor;
 pub use libraries::Libraries;
 pub use library::{FunctionInfo, Library};
 pub use library_error::LibraryError;
-pub use table_host::{Publish, Show, Standing, TableHost};
+pub use table_host::{Monitor, Publish, ScriptContext, TableHost};
 pub use vm::Limits;
 
 /// Returns the SHA1 digest of `text` in lower-case hex, which is how scripts are identified.

@@ -12,7 +12,7 @@ use datatypes::rdb::{self, NotLibrary};
 use resp::Reply;
 
 use crate::engine::Engine;
-use crate::interrupt::Watch;
+use crate::interrupt::Supervisor;
 use crate::library::{FunctionInfo, Library};
 use crate::library_error::LibraryError;
 
@@ -50,13 +50,13 @@ impl Libraries {
         engine: &mut Engine,
         code: &[u8],
         replace: bool,
-        watch: Rc<dyn Watch>,
+        supervisor: Rc<dyn Supervisor>,
     ) -> Result<Bytes, LibraryError> {
         let (name, _) = crate::shebang::of_library(code)?;
         if !replace && self.libraries.contains_key(&name[..]) {
             return Err(LibraryError::Exists(name));
         }
-        let library = engine.read_library(code, watch)?;
+        let library = engine.read_library(code, supervisor)?;
         let name = library.name.clone();
         self.add(library)?;
         Ok(name)
@@ -90,7 +90,11 @@ impl Libraries {
     }
 
     /// Loads the libraries of a FUNCTION DUMP payload.
-    pub fn read(engine: &mut Engine, payload: &[u8], watch: &Rc<dyn Watch>) -> Result<Self, LibraryError> {
+    pub fn read(
+        engine: &mut Engine,
+        payload: &[u8],
+        supervisor: &Rc<dyn Supervisor>,
+    ) -> Result<Self, LibraryError> {
         let codes = rdb::restore_libraries(payload).map_err(|error| match error {
             NotLibrary::Rdb(error) => LibraryError::Payload(error),
             NotLibrary::PreGa => LibraryError::PreGa,
@@ -98,7 +102,7 @@ impl Libraries {
         })?;
         let mut read = Self::default();
         for code in codes {
-            read.load(engine, &code, false, Rc::clone(watch))?;
+            read.load(engine, &code, false, Rc::clone(supervisor))?;
         }
         Ok(read)
     }

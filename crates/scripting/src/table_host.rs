@@ -13,7 +13,7 @@ use datatypes::{SLOT_COUNT, Savepoints, Slot, slot_of};
 use resp::Reply;
 
 use crate::api::VERSION;
-use crate::call_stats::Tally;
+use crate::call_stats::CallStats;
 use crate::host::{Call, Host, LogLevel, Rights};
 
 /// The maximum total size in bytes of one command's arguments. A script can pass the same large string
@@ -21,7 +21,7 @@ use crate::host::{Call, Host, LogLevel, Rights};
 const ARGUMENTS_BYTES_MAX: usize = 1 << 30;
 
 /// A callback for MONITOR that receives the database and arguments of each command before it is executed.
-pub type Show<'a> = dyn FnMut(u8, &[&[u8]]) + 'a;
+pub type Monitor<'a> = dyn FnMut(u8, &[&[u8]]) + 'a;
 
 /// A callback for client-side caching that receives each key that the script reads.
 pub type NoteRead<'a> = &'a dyn Fn(&[u8]);
@@ -41,7 +41,7 @@ pub struct TableHost<'a> {
     any_slots: bool,
     /// The script's slot: that of its first declared key, or else of the first key it accessed.
     slot: Option<Slot>,
-    /// The slot of the script's first key if another group serves it (see [`Standing::elsewhere`]).
+    /// The slot of the script's first key if another group serves it (see [`ScriptContext::elsewhere`]).
     elsewhere: Option<Slot>,
     log: &'a mut dyn FnMut(LogLevel, &[u8]),
     /// The ACL permissions of the script's user; `None` if the user may do everything.
@@ -50,12 +50,12 @@ pub struct TableHost<'a> {
     note_read: Option<NoteRead<'a>>,
     /// The callback that takes published messages; `None` if the script may not publish.
     publish: Option<&'a mut Publish<'a>>,
-    show: Option<&'a mut Show<'a>>,
+    show: Option<&'a mut Monitor<'a>>,
     /// The source of the replication progress for WAIT; `None` if WAIT is not allowed.
     progress: Option<&'a dyn Fn() -> Progress>,
     /// The offset that TIME adds to the moment at which the script started.
-    late_by: Duration,
-    tally: Tally,
+    time_offset: Duration,
+    call_stats: CallStats,
 }
 
 /// A callback that publishes a message: (is a shard channel, channel, payload). It returns the known number
@@ -65,13 +65,13 @@ pub type Publish<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Option<u64> + 'a;
 /// The part of a script's host state that must survive between two time slices: the command context and the
 /// script's slot.
 #[derive(Debug, Clone, Copy)]
-pub struct Standing {
+pub struct ScriptContext {
     cx: Cx,
     slot: Option<Slot>,
     elsewhere: Option<Slot>,
 }
 
-impl Standing {
+impl ScriptContext {
     /// Creates the state of a new script; `slot` is the slot of its declared keys, if any.
     pub fn new(cx: Cx, slot: Option<Slot>) -> Self {
         Self { cx: Cx { in_script: true, ..cx }, slot, elsewhere: None }
@@ -128,13 +128,13 @@ impl<'a> TableHost<'a> {
         serves: &'a dyn Fn(Slot) -> bool,
         log: &'a mut dyn FnMut(LogLevel, &[u8]),
     ) -> Self {
-        Self::standing(kv, Standing::new(cx, slot), serves, log)
+        Self::resuming(kv, ScriptContext::new(cx, slot), serves, log)
     }
 
     /// Creates a host for the next time slice of a script, from the state that the previous slice left.
-    pub fn standing(
+    pub fn resuming(
         kv: &'a mut dyn Savepoints,
-        Standing { cx, slot, elsewhere }: Standing,
+        ScriptContext { cx, slot, elsewhere }: ScriptContext,
         serves: &'a dyn Fn(Slot) -> bool,
         log: &'a mut dyn FnMut(LogLevel, &[u8]),
     ) -> Self {
@@ -153,19 +153,19 @@ impl<'a> TableHost<'a> {
             publish: None,
             show: None,
             progress: None,
-            late_by: Duration::ZERO,
-            tally: Tally::default(),
+            time_offset: Duration::ZERO,
+            call_stats: CallStats::default(),
         }
     }
 
     /// Returns the script's current state, to be passed to the host of its next time slice.
-    pub fn stands(&self) -> Standing {
-        Standing { cx: self.cx, slot: self.slot, elsewhere: self.elsewhere }
+    pub fn context(&self) -> ScriptContext {
+        ScriptContext { cx: self.cx, slot: self.slot, elsewhere: self.elsewhere }
     }
 
     /// Consumes the host, and returns the statistics of the commands that the script called.
-    pub fn tally(self) -> Tally {
-        self.tally
+    pub fn into_stats(self) -> CallStats {
+        self.call_stats
     }
 
     /// Allows PUBLISH and SPUBLISH, and passes their messages to `publish`.
@@ -175,26 +175,26 @@ impl<'a> TableHost<'a> {
     }
 
     /// Passes each executed command to `show`, for MONITOR.
-    pub fn showing(mut self, show: Option<&'a mut Show<'a>>) -> Self {
+    pub fn monitored_by(mut self, show: Option<&'a mut Monitor<'a>>) -> Self {
         self.show = show;
         self
     }
 
     /// Allows WAIT, which returns at once with the replication progress that `progress` reports.
-    pub fn replicated(mut self, progress: &'a dyn Fn() -> Progress) -> Self {
+    pub fn with_replication(mut self, progress: &'a dyn Fn() -> Progress) -> Self {
         self.progress = Some(progress);
         self
     }
 
-    /// Makes TIME return a moment `late_by` after the script's start. All other commands, and expiry, keep
+    /// Makes TIME return a moment `time_offset` after the script's start. All other commands, and expiry, keep
     /// the start time.
-    pub fn late_by(mut self, late_by: Duration) -> Self {
-        self.late_by = late_by;
+    pub fn time_offset(mut self, time_offset: Duration) -> Self {
+        self.time_offset = time_offset;
         self
     }
 
     /// Sets whether the disk is full, in which case commands that may need more space are refused.
-    pub fn full(mut self, is_full: bool) -> Self {
+    pub fn disk_full(mut self, is_full: bool) -> Self {
         self.is_full = is_full;
         self
     }
@@ -206,19 +206,19 @@ impl<'a> TableHost<'a> {
     }
 
     /// Refuses commands on the keys for which `is_namespace` returns true.
-    pub fn without(mut self, is_namespace: &'a dyn Fn(&[u8]) -> bool) -> Self {
+    pub fn refusing_namespaces(mut self, is_namespace: &'a dyn Fn(&[u8]) -> bool) -> Self {
         self.is_namespace = is_namespace;
         self
     }
 
     /// Restricts the script's commands to an ACL user's permissions.
-    pub fn limited_to(mut self, rights: Option<&'a dyn Rights>) -> Self {
+    pub fn with_rights(mut self, rights: Option<&'a dyn Rights>) -> Self {
         self.rights = rights;
         self
     }
 
     /// Passes the keys of read-only commands to `note`, for client-side caching.
-    pub fn telling_reads(mut self, note: Option<NoteRead<'a>>) -> Self {
+    pub fn tracking_reads(mut self, note: Option<NoteRead<'a>>) -> Self {
         self.note_read = note;
         self
     }
@@ -345,7 +345,7 @@ impl<'a> TableHost<'a> {
             Id::Ping if args.len() > 1 => CommandError::WrongArity("ping").into(),
             Id::Ping | Id::Echo => text(0),
             Id::Time => {
-                let now = Duration::from_millis(self.cx.now_ms) + self.late_by;
+                let now = Duration::from_millis(self.cx.now_ms) + self.time_offset;
                 let parts = [now.as_secs(), now.subsec_micros().into()];
                 Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into())
             }
@@ -424,11 +424,11 @@ impl Host for TableHost<'_> {
                 }
                 self.cx.protocol = call.protocol;
                 let reply = self.execute(spec, args);
-                self.tally.executed(spec, &reply);
+                self.call_stats.executed(spec, &reply);
                 reply
             }
             Err(refusal) => {
-                self.tally.rejected(spec, &refusal);
+                self.call_stats.rejected(spec, &refusal);
                 refusal
             }
         }

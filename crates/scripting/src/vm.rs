@@ -16,7 +16,7 @@ use crate::api::{self, API_CONSTANTS, CallSettings, LOG_CONSTANTS};
 use crate::dialect;
 use crate::error::StopReason;
 use crate::host::Host;
-use crate::interrupt::Watch;
+use crate::interrupt::Supervisor;
 use crate::run_state::{Registered, RunState};
 use crate::to_reply;
 
@@ -197,9 +197,9 @@ impl Vm {
     }
 
     /// Resets the per-run state, and starts counting steps for a new run.
-    pub fn start(&self, seed: u64, watch: Rc<dyn Watch>, steps_max: u64) {
+    pub fn start(&self, seed: u64, supervisor: Rc<dyn Supervisor>, steps_max: u64) {
         self.state.reset(seed);
-        self.state.interrupter.start(watch, steps_max);
+        self.state.interrupter.start(supervisor, steps_max);
     }
 
     /// Creates the coroutine for a run. `call` holds the Lua function followed by its arguments.

@@ -6,14 +6,14 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use resp::{Protocol, Reply};
-use scripting::{Limits, Watch};
+use scripting::{Limits, Supervisor};
 use support::memory::MemoryServer;
 use support::text::show;
 
-/// A watch that kills the script after a given number of polls.
+/// A supervisor that kills the script after a given number of polls.
 struct KillAfter(Cell<u32>);
 
-impl Watch for KillAfter {
+impl Supervisor for KillAfter {
     fn keep_going(&self) -> bool {
         let left = self.0.get();
         self.0.set(left.saturating_sub(1));
@@ -26,7 +26,7 @@ impl Watch for KillAfter {
 }
 
 fn killing_after(polls: u32) -> MemoryServer {
-    MemoryServer { watch: Rc::new(KillAfter(Cell::new(polls))), ..MemoryServer::default() }
+    MemoryServer { supervisor: Rc::new(KillAfter(Cell::new(polls))), ..MemoryServer::default() }
 }
 
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL... script: ";
@@ -56,7 +56,7 @@ fn a_script_that_is_stopped_leaves_nothing() {
         let reply = show(&local.eval(script, &["0"]));
         assert!(reply.starts_with(KILLED), "{script}: {reply}");
         assert_eq!(local.run(&[b"GET", b"k"]), Reply::Null, "{script}");
-        local.watch = Rc::new(support::memory::NeverStop);
+        local.supervisor = Rc::new(support::memory::NeverStop);
         assert_eq!(show(&local.eval("return 'alive'", &["0"])), "\"alive\"");
     }
 }
@@ -287,9 +287,9 @@ fn scripts_that_are_not_used_are_forgotten() {
         })
         .collect();
     assert_eq!(local.engine.scripts(), 10);
-    assert!(local.engine.knows(&scripting::sha1_hex(b"return 'often'")));
-    assert!(!local.engine.knows(&digests[0]) && local.engine.knows(&digests[29]));
-    local.engine.forget_scripts();
+    assert!(local.engine.is_cached(&scripting::sha1_hex(b"return 'often'")));
+    assert!(!local.engine.is_cached(&digests[0]) && local.engine.is_cached(&digests[29]));
+    local.engine.flush_scripts();
     assert_eq!(local.engine.scripts(), 0);
 }
 

@@ -10,19 +10,19 @@ use commands::{Cx, Reach};
 use datatypes::Limits as SmallLimits;
 use datatypes::mem::MemKv;
 use resp::{Protocol, Reply};
-use scripting::{Engine, Limits, LogLevel, Request, ScriptError, Standing, TableHost, Watch};
+use scripting::{Engine, Limits, LogLevel, Request, ScriptContext, ScriptError, Supervisor, TableHost};
 use support::memory::MemoryServer;
 use support::script::{self, Step};
 use support::text::show;
 
-/// A watch that ends the time slice at every poll.
+/// A supervisor that ends the time slice at every poll.
 #[derive(Default)]
 struct AlwaysSuspend {
     polls: Cell<u64>,
     killed: Cell<bool>,
 }
 
-impl Watch for AlwaysSuspend {
+impl Supervisor for AlwaysSuspend {
     fn keep_going(&self) -> bool {
         self.polls.set(self.polls.get() + 1);
         !self.killed.get()
@@ -36,12 +36,12 @@ impl Watch for AlwaysSuspend {
 #[test]
 fn slicing_does_not_change_replies() {
     let mut failures = Vec::new();
-    // The watch is polled every 16 steps, so try each of the 16 offsets.
+    // The supervisor is polled every 16 steps, so try each of the 16 offsets.
     for phase in 0..16 {
         // Skip the scenario about digests, because the added prefix changes them.
         for scenario in script::all().iter().filter(|scenario| scenario.name != "digests") {
             let mut local =
-                MemoryServer { watch: Rc::new(AlwaysSuspend::default()), ..MemoryServer::default() };
+                MemoryServer { supervisor: Rc::new(AlwaysSuspend::default()), ..MemoryServer::default() };
             for step in &scenario.steps {
                 let Step::Command { line, argv, expected } = step else { panic!("commands only") };
                 let mut argv = argv.clone();
@@ -68,14 +68,14 @@ fn slicing_does_not_change_replies() {
 /// number of slices.
 fn sliced(script: &str, between: impl Fn(&AlwaysSuspend)) -> (Result<Reply, ScriptError>, u64) {
     let mut engine = Engine::new(Limits::default()).unwrap();
-    let watch = Rc::new(AlwaysSuspend::default());
+    let supervisor = Rc::new(AlwaysSuspend::default());
     let request = Request {
         keys: &[b"k"],
         args: &[b"a"],
         read_only: false,
         cluster: true,
         seed: 1,
-        watch: watch.clone(),
+        supervisor: supervisor.clone(),
     };
     let protocol = Protocol::Resp2;
     let cx = Cx {
@@ -87,21 +87,21 @@ fn sliced(script: &str, between: impl Fn(&AlwaysSuspend)) -> (Result<Reply, Scri
         reach: Reach::Slot,
         limits: SmallLimits::default(),
     };
-    let mut standing = Standing::new(cx, None);
+    let mut context = ScriptContext::new(cx, None);
     let mut run = engine.begin(script.as_bytes(), &request).unwrap();
     let mut log = |_: LogLevel, _: &[u8]| {};
     let mut slices = 0;
     let result = MemKv::default().transact(|kv| {
         loop {
             slices += 1;
-            let late_by = Duration::from_secs(u64::saturating_sub(slices, 3));
-            let host = TableHost::standing(kv, standing, &|_| true, &mut log);
-            let mut host = host.across_slots(true).late_by(late_by);
-            let result = engine.go_on(&mut run, &mut host);
-            standing = host.stands();
+            let time_offset = Duration::from_secs(u64::saturating_sub(slices, 3));
+            let host = TableHost::resuming(kv, context, &|_| true, &mut log);
+            let mut host = host.across_slots(true).time_offset(time_offset);
+            let result = engine.resume(&mut run, &mut host);
+            context = host.context();
             match result {
                 Some(result) => break result,
-                None => between(&watch),
+                None => between(&supervisor),
             }
         }
     });
@@ -238,9 +238,9 @@ fn a_script_is_stopped_between_two_slices() {
         "coroutine.wrap(function() while true do pcall(function() while true do end end) end end)()",
     ] {
         let slices = Cell::new(0);
-        let (result, _) = sliced(script, |watch| {
+        let (result, _) = sliced(script, |supervisor| {
             slices.set(slices.get() + 1);
-            watch.killed.set(slices.get() == 100);
+            supervisor.killed.set(slices.get() == 100);
         });
         assert!(matches!(result, Err(ScriptError::Stopped(_))), "{script}: {result:?}");
     }

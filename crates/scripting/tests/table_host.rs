@@ -34,7 +34,7 @@ fn run(
     let mut kv = MemKv::default();
     let mut engine = Engine::new(Limits::default()).unwrap();
     let mut request =
-        Request { keys, args: &[], read_only: false, cluster: true, seed: 1, watch: Rc::new(NeverStop) };
+        Request { keys, args: &[], read_only: false, cluster: true, seed: 1, supervisor: Rc::new(NeverStop) };
     change(&mut request);
     let local = [slot_of(b"{t}"), slot_of(b"{u}")];
     let serves = |slot: Slot| local.contains(&slot);
@@ -161,7 +161,7 @@ fn a_script_belongs_where_its_first_key_is() {
             for &key in keys {
                 host.call(&[b"GET", key], call);
             }
-            Ok::<_, ()>(host.stands().elsewhere())
+            Ok::<_, ()>(host.context().elsewhere())
         });
         found.unwrap()
     };

@@ -109,7 +109,7 @@ pub enum Command {
     ShareEvenly {},
     /// Reports which of a group's detached slots still hold keys. It occurs only in logs of format 0.
     #[serde(rename = "parked_found")]
-    LookedThrough {
+    DetachedSlotsChecked {
         group: GroupId,
         at: Version,
         in_use: SlotSet,

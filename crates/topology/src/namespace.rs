@@ -214,7 +214,7 @@ impl ClusterState {
 
 /// The result of a group leader's check for keys that conflict with pending namespace rule changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Found {
+pub struct ConflictCheck {
     /// The state version of the rules that the leader checked; 0 if it has not checked yet.
     pub version: Version,
     /// The rules being added or removed for which the group has conflicting keys.

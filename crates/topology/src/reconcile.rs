@@ -65,7 +65,7 @@ pub struct LeaderReport {
     /// The replicas that `miraft recover` excluded from the group. Their data must not be used again.
     pub cut_off: BTreeSet<ReplicaId>,
     /// The result of the leader's check for keys that conflict with pending namespace rule changes.
-    pub namespaces: namespace::Found,
+    pub namespaces: namespace::ConflictCheck,
 }
 
 /// Returns the commands that meta should propose now, in order; none if the cluster has reached its goal.

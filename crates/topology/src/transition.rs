@@ -83,7 +83,9 @@ impl ClusterState {
                 }
                 Ok(())
             }
-            Command::LookedThrough { group, at, in_use } => self.first_detached_checked(*group, *at, in_use),
+            Command::DetachedSlotsChecked { group, at, in_use } => {
+                self.first_detached_checked(*group, *at, in_use)
+            }
             Command::RaiseFormat { format } => self.raise_format(*format),
             Command::ShareEvenly {} => {
                 if self.is_first_format() {

@@ -95,7 +95,7 @@ fn command() -> impl Strategy<Value = Command> {
         proxies().prop_map(|proxy| Command::HandOver { proxy }),
         (proxies(), prop::collection::vec(change(), 1..3))
             .prop_map(|(at, changes)| Command::Cluster { at, changes }),
-        (group(), 0u64..80, slots()).prop_map(|(group, at, in_use)| Command::LookedThrough {
+        (group(), 0u64..80, slots()).prop_map(|(group, at, in_use)| Command::DetachedSlotsChecked {
             group,
             at: Version(at),
             in_use

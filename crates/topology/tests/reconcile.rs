@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use topology::{
     Change, ClusterState, Command, FORMAT, GroupId, ProxyId, Refused, Slot, SlotMark, SlotSet, StoreId,
-    namespace::{Found, Phase},
+    namespace::{ConflictCheck, Phase},
     reconcile::{LeaderReport, Observed, Policy, next_step, too_few_stores},
 };
 
@@ -85,8 +85,10 @@ impl Model {
                 learners: BTreeSet::new(),
                 cut_off: BTreeSet::new(),
                 namespaces: match self.blind.contains(&id) {
-                    true => Found::default(),
-                    false => Found { version: self.state.version, in_use: self.namespaces_in_use.clone() },
+                    true => ConflictCheck::default(),
+                    false => {
+                        ConflictCheck { version: self.state.version, in_use: self.namespaces_in_use.clone() }
+                    }
                 },
             };
             leaders.insert(id, report);

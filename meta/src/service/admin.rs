@@ -165,7 +165,7 @@ fn is_client_command(command: &Command) -> bool {
             | ProxyAlive { .. }
             | GroupFormed { .. }
             | RenewGroup { .. }
-            | LookedThrough { .. }
+            | DetachedSlotsChecked { .. }
             | RaiseFormat { .. }
             | SettleNamespace { .. }
             | StoreStarted { .. }

@@ -326,7 +326,7 @@ impl Tracker {
             voters: ids(&report.voters),
             learners: ids(&report.learners),
             cut_off: ids(&report.cut_off),
-            namespaces: namespace::Found {
+            namespaces: namespace::ConflictCheck {
                 version: Version(report.namespaces_version),
                 in_use: report.namespaces_in_use.iter().cloned().collect(),
             },

@@ -6,7 +6,9 @@ use commands::{Args, Cx, Handler, Reach, resolve};
 use datatypes::Limits as SmallLimits;
 use datatypes::mem::MemKv;
 use resp::{Protocol, Reply};
-use scripting::{Engine, Libraries, LibraryError, Limits, LogLevel, Request, ScriptError, TableHost, Watch};
+use scripting::{
+    Engine, Libraries, LibraryError, Limits, LogLevel, Request, ScriptError, Supervisor, TableHost,
+};
 
 pub struct MemoryServer {
     pub kv: MemKv,
@@ -14,13 +16,13 @@ pub struct MemoryServer {
     pub engine: Engine,
     pub libraries: Libraries,
     pub log: Vec<String>,
-    pub watch: Rc<dyn Watch>,
+    pub supervisor: Rc<dyn Supervisor>,
 }
 
-/// A watch that never stops a script.
+/// A supervisor that never stops a script.
 pub struct NeverStop;
 
-impl Watch for NeverStop {
+impl Supervisor for NeverStop {
     fn keep_going(&self) -> bool {
         true
     }
@@ -49,7 +51,7 @@ impl MemoryServer {
             engine: Engine::new(limits).unwrap(),
             libraries: Libraries::default(),
             log: Vec::new(),
-            watch: Rc::new(NeverStop),
+            supervisor: Rc::new(NeverStop),
         }
     }
 
@@ -111,7 +113,7 @@ impl MemoryServer {
             read_only: name.ends_with("_ro"),
             cluster: false,
             seed: self.cx.seed,
-            watch: Rc::clone(&self.watch),
+            supervisor: Rc::clone(&self.supervisor),
         };
         let Self { kv, cx, engine, libraries, log, .. } = self;
         let slot = keys.first().map(|key| datatypes::slot_of(key));
@@ -130,29 +132,29 @@ impl MemoryServer {
         Ok(match args[0].to_ascii_lowercase().as_slice() {
             b"load" => Reply::bulk(self.engine.load(args[1])?),
             b"exists" => {
-                let knows = |digest: &&[u8]| self.engine.knows(&String::from_utf8_lossy(digest));
-                Reply::Array(args[1..].iter().map(|digest| Reply::Int(knows(digest).into())).collect())
+                let is_cached = |digest: &&[u8]| self.engine.is_cached(&String::from_utf8_lossy(digest));
+                Reply::Array(args[1..].iter().map(|digest| Reply::Int(is_cached(digest).into())).collect())
             }
             _ => {
-                self.engine.forget_scripts();
+                self.engine.flush_scripts();
                 Reply::OK
             }
         })
     }
 
     fn functions(&mut self, args: &[&[u8]]) -> Result<Reply, LibraryError> {
-        let watch = Rc::clone(&self.watch);
+        let supervisor = Rc::clone(&self.supervisor);
         let rest = &args[1..];
         let has = |word: &str| rest.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         Ok(match args[0].to_ascii_lowercase().as_slice() {
             b"load" => {
                 let code = rest[rest.len() - 1];
                 let replace = rest.len() > 1;
-                Reply::Bulk(self.libraries.load(&mut self.engine, code, replace, watch)?)
+                Reply::Bulk(self.libraries.load(&mut self.engine, code, replace, supervisor)?)
             }
             b"dump" => Reply::Bulk(self.libraries.dump()),
             b"restore" => {
-                self.libraries = Libraries::read(&mut self.engine, rest[0], &watch)?;
+                self.libraries = Libraries::read(&mut self.engine, rest[0], &supervisor)?;
                 Reply::OK
             }
             _ => {

@@ -11,7 +11,7 @@ use datatypes::{
 };
 use topology::{
     Namespaces, SLOT_COUNT, Version,
-    namespace::{Found, Phase, name_of},
+    namespace::{ConflictCheck, Phase, name_of},
 };
 
 /// The number of keys that the search visits before it yields. A slot is always finished first.
@@ -37,8 +37,8 @@ impl Search {
     }
 
     /// Returns the rules with which the keys visited so far conflict.
-    pub fn into_found(self) -> Found {
-        Found { version: Version(self.version), in_use: self.in_use }
+    pub fn into_found(self) -> ConflictCheck {
+        ConflictCheck { version: Version(self.version), in_use: self.in_use }
     }
 
     /// Searches the next part of the keys. Returns true if the search is complete.

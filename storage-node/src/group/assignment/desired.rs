@@ -7,7 +7,7 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use raft_rocks::{Member, Membership, NodeId};
 use tokio::sync::{Notify, futures::Notified};
-use topology::{Classes, Group, Namespaces, ReplicaId, SlotSet, namespace::Found};
+use topology::{Classes, Group, Namespaces, ReplicaId, SlotSet, namespace::ConflictCheck};
 
 use super::libraries::AssignedLibraries;
 
@@ -54,7 +54,7 @@ pub struct MetaLink {
     /// Notified whenever the leader should check `desired` again.
     changed: Notify,
     /// The result of the leader's last search for keys that conflict with a changing namespace rule.
-    conflicts: Mutex<Found>,
+    conflicts: Mutex<ConflictCheck>,
     /// Notified when the replica has something new to report to meta.
     report: Arc<Notify>,
 }
@@ -90,7 +90,7 @@ impl MetaLink {
     }
 
     /// Returns the result of the last completed search for keys that conflict with a namespace rule.
-    pub fn conflicts(&self) -> Found {
+    pub fn conflicts(&self) -> ConflictCheck {
         self.conflicts.lock().clone()
     }
 
@@ -99,7 +99,7 @@ impl MetaLink {
         self.conflicts.lock().version.0
     }
 
-    pub(super) fn report_conflicts(&self, found: Found) {
+    pub(super) fn report_conflicts(&self, found: ConflictCheck) {
         *self.conflicts.lock() = found;
         self.request_report();
     }

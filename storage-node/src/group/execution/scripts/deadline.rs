@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use scripting::{StopReason, Watch};
+use scripting::{StopReason, Supervisor};
 use tokio::time::Instant;
 
 /// The time that a script runs before it yields to other tasks.
@@ -55,7 +55,7 @@ impl Deadline {
     }
 }
 
-impl Watch for Deadline {
+impl Supervisor for Deadline {
     fn keep_going(&self) -> bool {
         let now = Instant::now();
         self.checked_at.set(now);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use commands::{Args, CommandError, functions, wire};
 use datatypes::kv::{Kv, StoreError};
 use resp::Reply;
-use scripting::{Libraries, Library, LibraryError, ScriptError, Watch};
+use scripting::{Libraries, Library, LibraryError, ScriptError, Supervisor};
 
 use super::engines::with_engine;
 use crate::group::assignment;
@@ -37,7 +37,7 @@ impl LibraryCache {
 }
 
 fn decoded(stored: &[u8]) -> Result<Libraries, ScriptError> {
-    let damaged = || ScriptError::Machine("the stored libraries are damaged".to_owned());
+    let damaged = || ScriptError::Vm("the stored libraries are damaged".to_owned());
     let mut libraries = Libraries::default();
     let mut rest = stored;
     while !rest.is_empty() {
@@ -48,7 +48,7 @@ fn decoded(stored: &[u8]) -> Result<Libraries, ScriptError> {
 }
 
 fn failed(StoreError(error): StoreError) -> ScriptError {
-    ScriptError::Machine(error)
+    ScriptError::Vm(error)
 }
 
 /// Returns the reply to FUNCTION LIST. `args` begin with the subcommand.
@@ -59,14 +59,18 @@ pub fn list(libraries: &Libraries, args: &[&[u8]]) -> Result<Reply, CommandError
 
 /// Compiles the library code in `args[0]` and returns its name, function names and encoded form. A second
 /// argument allows it to replace an existing library.
-pub fn read_one(libraries: &Libraries, args: &[&[u8]], watch: Rc<dyn Watch>) -> Result<Reply, LibraryError> {
+pub fn read_one(
+    libraries: &Libraries,
+    args: &[&[u8]],
+    supervisor: Rc<dyn Supervisor>,
+) -> Result<Reply, LibraryError> {
     let code = args[0];
     // Meta decides about conflicts. They are checked here too because Redis reports an existing library
     // before errors in the code.
     let mut own = if args.len() > 1 { Libraries::default() } else { libraries.clone() };
     let mut name = Bytes::new();
     with_engine(|engine| {
-        name = own.load(engine, code, args.len() > 1, watch)?;
+        name = own.load(engine, code, args.len() > 1, supervisor)?;
         Ok::<_, LibraryError>(())
     })?;
     Ok(own.get(&name).map_or(Reply::Null, described))
@@ -74,8 +78,8 @@ pub fn read_one(libraries: &Libraries, args: &[&[u8]], watch: Rc<dyn Watch>) -> 
 
 /// Compiles the libraries of a FUNCTION RESTORE payload and returns the name, function names and encoded form
 /// of each.
-pub fn read_payload(payload: &[u8], watch: Rc<dyn Watch>) -> Result<Reply, LibraryError> {
-    let read = with_engine(|engine| Libraries::read(engine, payload, &watch))?;
+pub fn read_payload(payload: &[u8], supervisor: Rc<dyn Supervisor>) -> Result<Reply, LibraryError> {
+    let read = with_engine(|engine| Libraries::read(engine, payload, &supervisor))?;
     Ok(Reply::Array(read.iter().map(described).collect()))
 }
 

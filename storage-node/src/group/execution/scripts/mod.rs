@@ -22,7 +22,7 @@ use commands::{
 };
 use proto::v1::{Aside, Publication};
 use resp::Reply;
-use scripting::{LogLevel, ScriptError, Standing, TableHost, sha1_hex};
+use scripting::{LogLevel, ScriptContext, ScriptError, TableHost, sha1_hex};
 use topology::Namespaces;
 
 pub use self::cache::count as stored_count;
@@ -72,7 +72,7 @@ impl Scripts {
 pub struct Paused {
     pub view: view::Paused,
     ticket: Ticket,
-    standing: Standing,
+    context: ScriptContext,
     stored: Option<String>,
     side_effects: SideEffects,
     /// The name and arguments of the command that started the script.
@@ -177,15 +177,15 @@ impl<'e> Execution<'e> {
         let serves = |slot| slots.contains(slot);
         let progress = self.progress(0);
         let env = self.environment(&serves, &progress, user, "", command);
-        let Paused { view, ticket, standing, stored, side_effects, words, is_function, time_offset } = paused;
+        let Paused { view, ticket, context, stored, side_effects, words, is_function, time_offset } = paused;
         let view = self.pending.resume_view(self.state, view).with_scope(env.scope);
         let Some(lua) = ticket.redeem() else {
-            let lost = ScriptError::Machine("the script is lost".to_owned());
+            let lost = ScriptError::Vm("the script is lost".to_owned());
             return Step::Done((Ok(lost.into()), view.discard()));
         };
         lua.deadline.begin_slice();
         let words = Some(words);
-        let active = ActiveScript { lua, standing, stored, side_effects, words, is_function, time_offset };
+        let active = ActiveScript { lua, context, stored, side_effects, words, is_function, time_offset };
         let reads = self.tracking.tracks_reads().then(Reads::default);
         let digests = &mut self.scripts.digests;
         let step = active.run_slice(&env, view, digests, &mut self.side_effects, reads.as_ref());
@@ -273,7 +273,7 @@ impl Environment<'_> {
 /// A script during a time slice.
 struct ActiveScript {
     lua: Lua,
-    standing: Standing,
+    context: ScriptContext,
     /// The digest of the script, if this EVAL stored it.
     stored: Option<String>,
     side_effects: SideEffects,
@@ -295,20 +295,20 @@ impl ActiveScript {
         reads: Option<&Reads>,
     ) -> Step {
         let Some(result) = self.run_lua(env, &mut view, reads) else {
-            let Self { lua, standing, stored, side_effects, words, is_function, time_offset } = self;
+            let Self { lua, context, stored, side_effects, words, is_function, time_offset } = self;
             let (view, ticket) = (view.pause(), lua.park());
             let words = words.unwrap_or_else(|| env.words());
             let script =
-                Paused { view, ticket, standing, stored, side_effects, words, is_function, time_offset };
+                Paused { view, ticket, context, stored, side_effects, words, is_function, time_offset };
             return Step::Interrupted(Box::new(Interrupted::Script(script)));
         };
         engines::put_back(self.lua.engine);
-        if let Some(slot) = self.standing.elsewhere().filter(|_| env.is_guessed && result.is_ok()) {
+        if let Some(slot) = self.context.elsewhere().filter(|_| env.is_guessed && result.is_ok()) {
             self.stored.iter().for_each(|digest| digests.forget(digest));
             let answer = Bytes::copy_from_slice(&wire::elsewhere(slot));
             return Step::Done((Ok(Reply::Raw(answer)), view.discard()));
         }
-        result.iter().for_each(|reply| self.side_effects.tally.told(reply));
+        result.iter().for_each(|reply| self.side_effects.call_stats.exclude_reply(reply));
         let succeeded = result.is_ok();
         self.side_effects.report(batch, succeeded);
         let outcome: Outcome = match result {
@@ -351,20 +351,20 @@ impl ActiveScript {
         };
         let mut show = |db: u8, argv: &[&[u8]]| side_effects.borrow_mut().show(db, argv);
         let ran = self.lua.deadline.ran();
-        let mut host = TableHost::standing(view, self.standing, env.serves, &mut log)
-            .without(&is_namespace)
-            .full(env.is_full)
+        let mut host = TableHost::resuming(view, self.context, env.serves, &mut log)
+            .refusing_namespaces(&is_namespace)
+            .disk_full(env.is_full)
             .across_slots(env.any_slots)
-            .late_by(if ran < CLOCK_FROZEN_FOR { self.time_offset } else { ran })
-            .limited_to(Some(&restrictions))
-            .telling_reads(reads.is_some().then_some(&note_read))
-            .replicated(env.progress)
+            .time_offset(if ran < CLOCK_FROZEN_FOR { self.time_offset } else { ran })
+            .with_rights(Some(&restrictions))
+            .tracking_reads(reads.is_some().then_some(&note_read))
+            .with_replication(env.progress)
             .publishing(&mut publish)
-            .showing(env.shows_calls.then_some(&mut show as &mut scripting::Show<'_>));
-        let result = self.lua.engine.go_on(&mut self.lua.run, &mut host);
-        self.standing = host.stands();
-        let tally = host.tally();
-        self.side_effects.tally.add(tally);
+            .monitored_by(env.shows_calls.then_some(&mut show as &mut scripting::Monitor<'_>));
+        let result = self.lua.engine.resume(&mut self.lua.run, &mut host);
+        self.context = host.context();
+        let call_stats = host.into_stats();
+        self.side_effects.call_stats.add(call_stats);
         self.side_effects.deny(env.user.map(ScriptUser::take_denied).unwrap_or_default());
         result
     }

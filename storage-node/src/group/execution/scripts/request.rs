@@ -6,7 +6,7 @@ use std::rc::Rc;
 use commands::{CommandError, Cx, ScriptCommand, Spec, flags::flag, functions};
 use datatypes::kv::StoreError;
 use resp::Reply;
-use scripting::{Engine, Libraries, LibraryError, Request, ScriptError, Standing, sha1_hex};
+use scripting::{Engine, Libraries, LibraryError, Request, ScriptContext, ScriptError, sha1_hex};
 use topology::{Slot, slot_of};
 
 use super::{
@@ -47,7 +47,7 @@ impl From<CommandError> for Failure {
 
 impl From<StoreError> for Failure {
     fn from(StoreError(error): StoreError) -> Self {
-        Self::Script(ScriptError::Machine(error))
+        Self::Script(ScriptError::Vm(error))
     }
 }
 
@@ -115,7 +115,7 @@ impl ScriptRequest<'_> {
             ScriptCommand::Drop => {
                 digests.drop_all(view);
                 with_engine(|engine| {
-                    engine.forget_scripts();
+                    engine.flush_scripts();
                     Ok::<_, ScriptError>(())
                 })?;
                 Ok(Reply::OK)
@@ -157,9 +157,9 @@ impl ScriptRequest<'_> {
         }
         let request = self.request(Request::split(&self.args[1..])?);
         let digest = String::from_utf8_lossy(self.args[0]).to_ascii_lowercase();
-        let is_compiled = || with_engine(|engine| Ok::<_, ScriptError>(engine.knows(&digest)));
+        let is_compiled = || with_engine(|engine| Ok::<_, ScriptError>(engine.is_cached(&digest)));
         if digests.contains(&digest) && is_compiled()? {
-            return self.begin_run(|engine| engine.begin_known(digest.as_bytes(), &request));
+            return self.begin_run(|engine| engine.begin_cached(digest.as_bytes(), &request));
         }
         let body = cache::script(view, digest.as_bytes())?.ok_or(ScriptError::NoScript)?;
         self.begin_run(|engine| engine.begin(&body, &request))
@@ -183,7 +183,7 @@ impl ScriptRequest<'_> {
             read_only: self.spec.flags.has(flag::READONLY),
             cluster: true,
             seed: self.cx.seed,
-            watch: self.deadline.clone(),
+            supervisor: self.deadline.clone(),
         }
     }
 
@@ -199,7 +199,7 @@ impl ScriptRequest<'_> {
         &self,
         begin: impl FnOnce(&mut Engine) -> Result<scripting::Run, ScriptError>,
     ) -> Result<ActiveScript, Failure> {
-        let standing = Standing::new(self.cx, self.slot()?);
+        let context = ScriptContext::new(self.cx, self.slot()?);
         let mut engine = engines::take()?;
         let run = match begin(&mut engine) {
             Ok(run) => run,
@@ -211,6 +211,6 @@ impl ScriptRequest<'_> {
         let lua = Lua { engine, run, deadline: self.deadline.clone() };
         let side_effects = SideEffects::default();
         let (stored, words, is_function, time_offset) = Default::default();
-        Ok(ActiveScript { lua, standing, stored, side_effects, words, is_function, time_offset })
+        Ok(ActiveScript { lua, context, stored, side_effects, words, is_function, time_offset })
     }
 }

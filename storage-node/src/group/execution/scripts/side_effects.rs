@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proto::v1::{Aside, CalledCommand, CalledError, DeniedCall, Publication, ShownCall};
-use scripting::Tally;
+use scripting::CallStats;
 
 use super::authorization::DENIED_MAX;
 
@@ -18,7 +18,7 @@ const SHOWN_BYTES_MAX: usize = 1 << 20;
 pub struct SideEffects {
     published: Vec<Publication>,
     published_bytes: usize,
-    pub tally: Tally,
+    pub call_stats: CallStats,
     shown: Vec<ShownCall>,
     shown_bytes: usize,
     denied: Vec<DeniedCall>,
@@ -54,7 +54,7 @@ impl SideEffects {
     /// Adds the side effects to the batch's reply. Published messages are added only if the script
     /// `succeeded`.
     pub fn report(self, batch: &mut Aside, succeeded: bool) {
-        let Self { published, tally: Tally { commands, errors }, shown, denied, .. } = self;
+        let Self { published, call_stats: CallStats { commands, errors }, shown, denied, .. } = self;
         if succeeded {
             batch.published.extend(published);
         }
