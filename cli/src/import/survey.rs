@@ -28,7 +28,7 @@ pub(super) struct Survey {
     used_keys: HashSet<Bytes>,
     /// True if a command uses keys that it does not name, as FLUSHALL does.
     uses_all_keys: bool,
-    /// For each unsupported type or command, how often it occurs and its first key or argument.
+    /// The number of occurrences, and the first key or argument, of each unsupported type or command.
     unsupported: BTreeMap<String, (u64, Bytes)>,
     has_incomplete_command: bool,
 }

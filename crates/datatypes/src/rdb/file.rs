@@ -19,7 +19,8 @@ use super::{RdbError, crc64, unsupported, value};
 
 const NO_EVICTION: u8 = 241;
 const HASH_TEMPLATE: u8 = 242;
-/// In Valkey's numbering, a slot migration that was in progress; in Redis's, metadata that a module attached.
+/// The opcode of a slot migration in progress (Valkey), or of metadata that a module attached to a key
+/// (Redis).
 const SLOT_IMPORT_OR_KEY_METADATA: u8 = 243;
 const SLOT_SIZES: u8 = 244;
 const MODULE_DATA: u8 = 247;
