@@ -70,7 +70,7 @@ pub trait ReplyTarget {
 
     /// Reports that a command was slow, just before its reply is delivered. The command is passed in
     /// `commands::wire` encoding, so that it can be entered into SLOWLOG.
-    fn late(&self, _token: u64, _command: &[u8]) {}
+    fn report_slow(&self, _token: u64, _command: &[u8]) {}
 
     /// Writes the replies that are ready to the client.
     fn flush(self: Rc<Self>);
@@ -89,10 +89,10 @@ pub trait Submit {
     fn groups(&self) -> Vec<GroupId>;
 
     /// Returns the slots to which a cluster client's whole-database command (DBSIZE, FLUSHDB …) is restricted
-    /// on this proxy. See [`Announced::here`].
-    fn announced_here(&self, writes: bool) -> Arc<SlotSet> {
+    /// on this proxy. See [`Announced::visible_slots`].
+    fn visible_slots(&self, writes: bool) -> Arc<SlotSet> {
         let mut slots = Arc::default();
-        self.with_announced(&mut |announced| slots = announced.here(writes).clone());
+        self.with_announced(&mut |announced| slots = announced.visible_slots(writes).clone());
         slots
     }
 
@@ -105,19 +105,25 @@ pub trait Submit {
     /// while no topology is known.
     fn with_announced(&self, _visit: &mut dyn FnMut(&Announced)) {}
 
-    /// Sends a blocking command (BLPOP …), which waits on the storage node until it is served or `end`
+    /// Sends a blocking command (BLPOP …), which waits on the storage node until it is served or `cancel`
     /// resolves. `command` is one command in `commands::wire` encoding, with [`commands::wire::FLAG_WAIT`]
     /// set.
-    fn wait(&self, _slot: Slot, _command: Bytes, _writes: bool, end: End) -> Wait {
+    fn send_blocking(
+        &self,
+        _slot: Slot,
+        _command: Bytes,
+        _writes: bool,
+        cancel: CancelFuture,
+    ) -> BlockingFuture {
         Box::pin(async move {
-            end.await;
-            Ok(Waited::Ended)
+            cancel.await;
+            Ok(BlockingOutcome::Cancelled)
         })
     }
 
     /// Sends a read-only command to a group's leader, bypassing the commands queued for that group. `command`
     /// is one command in `commands::wire` encoding.
-    fn ask_urgently(&self, _group: GroupId, _command: Bytes) -> Answer {
+    fn send_urgent(&self, _group: GroupId, _command: Bytes) -> ReplyFuture {
         Box::pin(async { Err(RouteError::Timeout) })
     }
 
@@ -129,7 +135,7 @@ pub trait Submit {
 
     /// Returns the arrival time of the message whose replies are being delivered; `None` outside such a
     /// delivery.
-    fn replies_came_at(&self) -> Option<Instant> {
+    fn replies_arrived_at(&self) -> Option<Instant> {
         None
     }
 
@@ -139,37 +145,38 @@ pub trait Submit {
 }
 
 /// The events that a worker's backend reports to client-side caching (CLIENT TRACKING).
-pub trait Caches {
+pub trait TrackingEvents {
     /// Records that `client` is about to receive a value of `key`, and that the storage node will report
     /// changes of the key.
-    fn has_read(&self, client: ClientId, key: &[u8]);
+    fn key_read(&self, client: ClientId, key: &[u8]);
 
     /// Reports that `client` received replies to reads that the storage node may not be tracking, so its
     /// cache must be invalidated.
-    fn is_unsure(&self, client: ClientId);
+    fn read_untracked(&self, client: ClientId);
 
     /// Reports that keys have changed which tracking clients had read through this worker.
-    fn changed(&self, changed: Changed);
+    fn keys_changed(&self, changed: Changed);
 
     /// Reports that invalidations may have been missed, because a stream to a storage node broke or a group
     /// has a new leader.
-    fn stream_lost(&self);
+    fn invalidations_lost(&self);
 }
 
 /// A future that resolves to the reply of one command.
-pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, RouteError>>>>;
+pub type ReplyFuture = Pin<Box<dyn Future<Output = Result<Bytes, RouteError>>>>;
 
 /// Receives the information that storage nodes send along with replies, mostly about scripts.
-pub trait Notices {
+pub trait ScriptEvents {
     /// Handles the side effects of scripts: the messages they published and the commands they called.
-    fn aside(&self, aside: Aside);
+    fn side_effects(&self, aside: Aside);
 
     /// Returns true if storage nodes should report each command that scripts call (for MONITOR).
     fn wants_calls(&self) -> bool {
         false
     }
 
-    fn running(&self, script: &RunningScript);
+    /// Reports that a long script is blocking a group, or has just ended.
+    fn script_running(&self, script: &RunningScript);
 
     /// Reports that ACL rules denied a call in a script that `client` ran.
     fn denied(&self, client: ClientId, call: &DeniedCall);
@@ -180,28 +187,28 @@ pub trait Notices {
     }
 }
 
-/// Ignores all notices.
-impl Notices for () {
-    fn aside(&self, _: Aside) {}
+/// Ignores all script events.
+impl ScriptEvents for () {
+    fn side_effects(&self, _: Aside) {}
 
-    fn running(&self, _: &RunningScript) {}
+    fn script_running(&self, _: &RunningScript) {}
 
     fn denied(&self, _: ClientId, _: &DeniedCall) {}
 }
 
 /// A future that resolves when a blocking command should stop waiting.
-pub type End = Pin<Box<dyn Future<Output = ()>>>;
+pub type CancelFuture = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A future that resolves to the outcome of a blocking command.
-pub type Wait = Pin<Box<dyn Future<Output = Result<Waited, RouteError>>>>;
+pub type BlockingFuture = Pin<Box<dyn Future<Output = Result<BlockingOutcome, RouteError>>>>;
 
 /// The outcome of a blocking command.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Waited {
+pub enum BlockingOutcome {
     /// The command was served; contains the RESP reply for the client.
     Served(Bytes),
     /// The command was cancelled before it was served, and has changed nothing.
-    Ended,
+    Cancelled,
 }
 
 /// Delivers replies to their targets, calls `before_flush`, and then, if `flush` is set, flushes once each

@@ -49,4 +49,4 @@ pub use spec::{
     ScriptCommand, Spec, WriteFn,
 };
 
-pub use datatypes::{glob, hyperloglog::self_test as hyperloglog_self_test, kv::DATABASES};
+pub use datatypes::{Random, glob, hyperloglog::self_test as hyperloglog_self_test, kv::DATABASES};

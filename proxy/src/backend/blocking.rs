@@ -28,7 +28,7 @@ use super::{
     router::{Seq, SessionId},
 };
 use crate::{
-    backend_api::{End, Waited},
+    backend_api::{BlockingOutcome, CancelFuture},
     routing::RouteError,
     transport::{Backoff, DelayRange},
 };
@@ -71,7 +71,7 @@ impl BlockingCommand {
 
     /// Sends `command` (in `commands::wire` encoding) and retries until it is served, or cancels it when
     /// `cancel` resolves.
-    pub async fn run(mut self, command: Bytes, cancel: End) -> Result<Waited, RouteError> {
+    pub async fn run(mut self, command: Bytes, cancel: CancelFuture) -> Result<BlockingOutcome, RouteError> {
         let served = tokio::select! {
             biased;
             served = self.send_until_answered(&command) => Some(served?),
@@ -79,7 +79,7 @@ impl BlockingCommand {
         };
         let Some(reply) = served else { return self.cancel_with_timeout().await };
         self.finish_session();
-        Ok(Waited::Served(reply))
+        Ok(BlockingOutcome::Served(reply))
     }
 
     /// Queues the session id for reporting as finished, so that the group can forget the session. Skipped if
@@ -93,7 +93,7 @@ impl BlockingCommand {
 
     /// Cancels the command. If that takes too long the client gets an error, but the cancellation continues
     /// in the background: otherwise the command could pop an element that no client receives.
-    async fn cancel_with_timeout(self) -> Result<Waited, RouteError> {
+    async fn cancel_with_timeout(self) -> Result<BlockingOutcome, RouteError> {
         let error = if self.seq > 0 { RouteError::Unknown } else { RouteError::Timeout };
         let timeout = cancel_timeout(self.driver.clone(), self.slot);
         let mut cancelling = Box::pin(self.cancel());
@@ -107,15 +107,15 @@ impl BlockingCommand {
     }
 
     /// Sends the cancellation until it is answered. Returns the command's reply if it was served first.
-    async fn cancel(mut self) -> Result<Waited, RouteError> {
+    async fn cancel(mut self) -> Result<BlockingOutcome, RouteError> {
         if self.delivery == Delivery::Unsent {
-            return Ok(Waited::Ended);
+            return Ok(BlockingOutcome::Cancelled);
         }
         let mut command = Vec::new();
         wire::put_command(&mut command, Id::StopWaiting as u16, 0, 0, &[]);
         let outcome = match self.send_until_answered(&command.into()).await? {
-            ok if ok == b"+OK\r\n".as_slice() => Waited::Ended,
-            served => Waited::Served(served),
+            ok if ok == b"+OK\r\n".as_slice() => BlockingOutcome::Cancelled,
+            served => BlockingOutcome::Served(served),
         };
         self.finish_session();
         Ok(outcome)

@@ -141,7 +141,7 @@ impl Driver {
         if batches.is_empty() {
             return None;
         }
-        let (limits, shows_calls) = ((self.hooks.encoding_limits)(), self.hooks.notices.wants_calls());
+        let (limits, shows_calls) = ((self.hooks.encoding_limits)(), self.hooks.script_events.wants_calls());
         for batch in &mut batches {
             batch.limits.clone_from(&limits);
             batch.shows_calls = shows_calls;
@@ -157,7 +157,7 @@ impl Driver {
             let mut router = self.router.borrow_mut();
             let mut one_shots = self.one_shots.borrow_mut();
             for running in &message.running {
-                self.hooks.notices.running(running);
+                self.hooks.script_events.script_running(running);
                 router.script_running(now_ms, GroupId(running.group));
             }
             for reply in message.replies.into_iter().filter_map(|reply| one_shots.reply(reply)) {
@@ -172,8 +172,8 @@ impl Driver {
     /// Handles the end of the stream to `store`. `has_received` is true if the stream had delivered any
     /// message.
     pub fn disconnected(self: &Rc<Self>, store: StoreId, has_received: bool) {
-        if let Some(caches) = self.hooks.caches.as_ref().filter(|_| has_received) {
-            caches.stream_lost();
+        if let Some(tracking) = self.hooks.tracking.as_ref().filter(|_| has_received) {
+            tracking.invalidations_lost();
         }
         self.one_shots.borrow_mut().disconnected(store);
         self.router.borrow_mut().disconnected(self.clock.now_ms(), store);
@@ -188,7 +188,7 @@ impl Driver {
     /// Carries out the router's pending effects, and reports the cache invalidations (`changes`) that arrived
     /// with the replies.
     fn apply_effects_with(self: &Rc<Self>, flush: bool, changes: Vec<Changed>) {
-        let Hooks { caches, notices, .. } = &self.hooks;
+        let Hooks { tracking, script_events, .. } = &self.hooks;
         let mut effects = self.spare_effects.take();
         self.router.borrow_mut().take_effects(&mut effects);
         for store in effects.wake.drain(..) {
@@ -197,16 +197,16 @@ impl Driver {
         if std::mem::take(&mut effects.reset_timer) {
             self.timer_changed.notify_one();
         }
-        if let Some(caches) = caches {
-            effects.tracked_reads.drain(..).for_each(|(client, key)| caches.has_read(client, &key));
+        if let Some(tracking) = tracking {
+            effects.tracked_reads.drain(..).for_each(|(client, key)| tracking.key_read(client, &key));
         }
-        effects.side_effects.drain(..).for_each(|side_effects| notices.aside(side_effects));
-        effects.denied.drain(..).for_each(|(client, call)| notices.denied(client, &call));
+        effects.side_effects.drain(..).for_each(|side_effects| script_events.side_effects(side_effects));
+        effects.denied.drain(..).for_each(|(client, call)| script_events.denied(client, &call));
         // Invalidations follow the replies, because some replies contain the values from before the change.
         deliver(effects.replies.drain(..), flush, || {
-            if let Some(caches) = caches {
-                effects.untracked_clients.drain(..).for_each(|client| caches.is_unsure(client));
-                changes.into_iter().for_each(|changed| caches.changed(changed));
+            if let Some(tracking) = tracking {
+                effects.untracked_clients.drain(..).for_each(|client| tracking.read_untracked(client));
+                changes.into_iter().for_each(|changed| tracking.keys_changed(changed));
             }
         });
         self.spare_effects.replace(effects);
@@ -272,7 +272,8 @@ impl Driver {
             if !router.routes().is_known() {
                 // The first topology brings the ACL users, so clients that turn out to need a password have
                 // just been closed.
-                router.expire_closed(self.clock.now_ms(), |client| self.hooks.notices.is_closed(client));
+                router
+                    .expire_closed(self.clock.now_ms(), |client| self.hooks.script_events.is_closed(client));
             }
             router.routes_changed(self.clock.now_ms(), routes);
             router.leaders_reported(self.clock.now_ms(), &leaders);
@@ -290,8 +291,8 @@ impl Driver {
             let leader = StoreId(hint.store_id);
             has_changed |= leaders.insert(GroupId(hint.group), leader).is_some_and(|old| old != leader);
         }
-        if let Some(caches) = self.hooks.caches.as_ref().filter(|_| has_changed) {
-            caches.stream_lost();
+        if let Some(tracking) = self.hooks.tracking.as_ref().filter(|_| has_changed) {
+            tracking.invalidations_lost();
         }
     }
 }

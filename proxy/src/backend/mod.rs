@@ -26,10 +26,13 @@ use daemon::env::Env;
 use tokio::time::Instant;
 use topology::{GroupId, Namespaces, Slot};
 
-pub use self::router::{Heard, Limits};
+pub use self::router::{GroupHealth, Limits};
 use self::{blocking::BlockingCommand, driver::Driver, router::Recipient};
 use crate::{
-    backend_api::{Answer, Caches, ClientId, End, Notices, Outgoing, Sink, Submit, Wait},
+    backend_api::{
+        BlockingFuture, CancelFuture, ClientId, Outgoing, ReplyFuture, ScriptEvents, Sink, Submit,
+        TrackingEvents,
+    },
     routing::{Announced, Routes, Topologies},
 };
 
@@ -39,7 +42,7 @@ impl Recipient for Sink {
     }
 
     fn report_slow(&self, command: &[u8]) {
-        self.to.late(self.token, command);
+        self.to.report_slow(self.token, command);
     }
 }
 
@@ -49,9 +52,9 @@ pub struct Hooks {
     /// if they are the defaults.
     pub encoding_limits: Box<dyn Fn() -> Vec<i64>>,
     /// The receiver of events for client-side caching (CLIENT TRACKING).
-    pub caches: Option<Rc<dyn Caches>>,
+    pub tracking: Option<Rc<dyn TrackingEvents>>,
     /// The receiver of the script reports that storage nodes send along with replies.
-    pub notices: Rc<dyn Notices>,
+    pub script_events: Rc<dyn ScriptEvents>,
 }
 
 /// A handle to the backend of one worker; cheap to clone.
@@ -67,14 +70,14 @@ impl Backend {
     }
 
     /// Waits until the backend is no longer congested, so that all clients may be read again.
-    pub async fn relief(&self) {
+    pub async fn until_uncongested(&self) {
         while self.is_congested(true) {
             self.driver.uncongested.notified().await;
         }
     }
 
     /// Returns which groups have been replying to this worker and which have not.
-    pub fn heard(&self) -> Heard {
+    pub fn group_health(&self) -> GroupHealth {
         self.driver.router.borrow().health(self.driver.clock.now_ms())
     }
 
@@ -115,11 +118,17 @@ impl Submit for Backend {
         }
     }
 
-    fn wait(&self, slot: Slot, command: Bytes, writes: bool, end: End) -> Wait {
-        Box::pin(BlockingCommand::new(self.driver.clone(), slot, writes).run(command, end))
+    fn send_blocking(
+        &self,
+        slot: Slot,
+        command: Bytes,
+        writes: bool,
+        cancel: CancelFuture,
+    ) -> BlockingFuture {
+        Box::pin(BlockingCommand::new(self.driver.clone(), slot, writes).run(command, cancel))
     }
 
-    fn ask_urgently(&self, group: GroupId, command: Bytes) -> Answer {
+    fn send_urgent(&self, group: GroupId, command: Bytes) -> ReplyFuture {
         Box::pin(urgent::send(self.driver.clone(), group, command))
     }
 
@@ -127,7 +136,7 @@ impl Submit for Backend {
         self.driver.router.borrow().is_congested(waits)
     }
 
-    fn replies_came_at(&self) -> Option<Instant> {
+    fn replies_arrived_at(&self) -> Option<Instant> {
         self.driver.replies_arrived_at.get()
     }
 

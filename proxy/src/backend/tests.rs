@@ -27,7 +27,7 @@ use topology::{ClusterState, Group, Replica, ReplicaId, SlotSet, StorageNode, St
 use super::*;
 use crate::{
     authorization,
-    backend_api::{ReplyTarget, RouteError, Target, Waited},
+    backend_api::{BlockingOutcome, ReplyTarget, RouteError, Target},
     clients::{ClientInfo, ListenerKind},
     cluster::health::{self, Health},
     options::Options,
@@ -182,10 +182,10 @@ fn backend(state: ClusterState) -> (Backend, tokio::sync::watch::Sender<Topology
 
 fn backend_with(
     state: ClusterState,
-    caches: Option<Rc<dyn Caches>>,
+    tracking: Option<Rc<dyn TrackingEvents>>,
 ) -> (Backend, tokio::sync::watch::Sender<Topology>) {
     let (writer, receiver) = tokio::sync::watch::channel(topology(state));
-    let hooks = Hooks { encoding_limits: Box::new(Vec::new), caches, notices: Rc::new(()) };
+    let hooks = Hooks { encoding_limits: Box::new(Vec::new), tracking, script_events: Rc::new(()) };
     (Backend::start(Env::real(), Topologies::new(receiver), Limits::default(), hooks), writer)
 }
 
@@ -196,16 +196,16 @@ struct Cache {
     got: Cell<(usize, usize)>,
 }
 
-impl Caches for Cache {
-    fn has_read(&self, _: u64, _: &[u8]) {}
+impl TrackingEvents for Cache {
+    fn key_read(&self, _: u64, _: &[u8]) {}
 
-    fn is_unsure(&self, _: u64) {}
+    fn read_untracked(&self, _: u64) {}
 
-    fn changed(&self, _: Changed) {
+    fn keys_changed(&self, _: Changed) {
         self.got.set((self.client.answers.borrow().len(), self.client.flushes.get()));
     }
 
-    fn stream_lost(&self) {}
+    fn invalidations_lost(&self) {}
 }
 
 #[tokio::test]
@@ -301,8 +301,8 @@ async fn the_next_write_reports_the_session_of_a_blocking_write_as_finished() {
         client.round(&backend, 1).await;
         for writes in [false, true] {
             let slot = Slot::new(1).expect("valid");
-            let outcome = backend.wait(slot, blpop(), writes, Box::pin(async {})).await;
-            assert_eq!(outcome, Ok(Waited::Ended));
+            let outcome = backend.send_blocking(slot, blpop(), writes, Box::pin(async {})).await;
+            assert_eq!(outcome, Ok(BlockingOutcome::Cancelled));
         }
         client.round(&backend, 1).await;
         assert!(backend.driver.one_shots.borrow().is_empty());
@@ -328,7 +328,7 @@ async fn a_blocking_write_follows_its_slot_only_after_the_old_group_refused_it()
     let test = async {
         let (backend, changes) = backend(state.clone());
         let slot = Slot::new(1).expect("valid");
-        let waiting = backend.wait(slot, blpop(), true, Box::pin(std::future::pending()));
+        let waiting = backend.send_blocking(slot, blpop(), true, Box::pin(std::future::pending()));
         let follow = async {
             while groups().is_empty() {
                 tokio::task::yield_now().await;
@@ -372,7 +372,7 @@ async fn a_blocking_command_fails_when_its_keys_are_in_different_groups() {
     state.groups.insert(GroupId(2), other);
     let test = async {
         let (backend, _topology) = backend(state);
-        backend.wait(a, blpop_of(&[b"a", b"b", b"0"]), true, Box::pin(std::future::pending())).await
+        backend.send_blocking(a, blpop_of(&[b"a", b"b", b"0"]), true, Box::pin(std::future::pending())).await
     };
     assert_eq!(LocalSet::new().run_until(test).await, Err(RouteError::Scattered));
     let received = store.received.lock().expect("not poisoned");
@@ -394,9 +394,9 @@ async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() 
     };
     let test = async {
         let (writer, reader) = tokio::sync::watch::channel(Topology::unknown());
-        let notices = Rc::new(script_reports::ScriptReports { shared: shared.clone(), number: 0 });
+        let script_events = Rc::new(script_reports::ScriptReports { shared: shared.clone(), number: 0 });
         let (topologies, limits) = (Topologies::new(reader), Limits::default());
-        let hooks = Hooks { encoding_limits: Box::new(Vec::new), caches: None, notices };
+        let hooks = Hooks { encoding_limits: Box::new(Vec::new), tracking: None, script_events };
         let backend = Backend::start(Env::real(), topologies, limits, hooks);
         let (early, late) = (Rc::new(Client::default()), Rc::new(Client::default()));
         connect(2);
@@ -462,7 +462,7 @@ async fn run_blpop(
     attempts: usize,
     refusals: &[Refusal],
     cancel_refusals: &'static [Refusal],
-) -> (Result<Waited, RouteError>, usize) {
+) -> (Result<BlockingOutcome, RouteError>, usize) {
     let store = Store::default();
     let router = grpc::server().add_service(DataServer::new(store.clone()));
     let (address, _stop) = serve(router).await;
@@ -479,7 +479,7 @@ async fn run_blpop(
                 store.refusals.lock().expect("not poisoned").extend(cancel_refusals);
             }
         };
-        let outcome = backend.wait(Slot::new(1).expect("valid"), blpop(), true, Box::pin(end)).await;
+        let outcome = backend.send_blocking(Slot::new(1).expect("valid"), blpop(), true, Box::pin(end)).await;
         // The cancellation is retried until it is answered, even after the client has stopped waiting.
         while outcome != Err(RouteError::Overloaded)
             && received(&store) < attempts + cancel_refusals.len() + 1
@@ -496,7 +496,10 @@ async fn run_blpop(
 async fn overloaded_is_final_only_for_the_first_attempt() {
     use Refusal::{Overloaded, UnknownOutcome};
     assert_eq!(run_blpop(9, &[Overloaded], &[]).await, (Err(RouteError::Overloaded), 1));
-    assert_eq!(run_blpop(3, &[UnknownOutcome, Overloaded], &[Overloaded]).await, (Ok(Waited::Ended), 5));
+    assert_eq!(
+        run_blpop(3, &[UnknownOutcome, Overloaded], &[Overloaded]).await,
+        (Ok(BlockingOutcome::Cancelled), 5)
+    );
     // Past the patience of the client.
     assert_eq!(run_blpop(1, &[], &[Overloaded; 6]).await, (Err(RouteError::Unknown), 8));
 }

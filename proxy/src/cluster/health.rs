@@ -16,7 +16,7 @@ use tokio::{
 use topology::GroupId;
 
 use crate::{
-    backend::{Backend, Heard},
+    backend::{Backend, GroupHealth},
     backend_api::Submit as _,
     clients::ListenerKind,
     requests::internal::{Caller, send_to_group},
@@ -80,12 +80,12 @@ pub async fn watch(health: Health, backend: Backend, mut topologies: Topologies)
     let answered = Rc::new(Notify::new());
     loop {
         backend.catch_up();
-        let Heard { silent, unknown, to_ask } = backend.heard();
+        let GroupHealth { unresponsive, unknown, to_probe } = backend.group_health();
         let has_topology = backend.routes().is_known();
         if health.silent().is_some() || has_topology && unknown == 0 {
-            health.set(silent);
+            health.set(unresponsive);
         }
-        for group in to_ask {
+        for group in to_probe {
             let answer = send_to_group(&backend, PROBE_CALLER, group, Id::LibraryStats, Vec::new());
             let answered = answered.clone();
             spawn_local(async move {

@@ -207,7 +207,7 @@ impl Cluster {
         // A topology that has just arrived is the newest one, although its first lease is still on the way.
         let has_just_come = newest.routes.is_known()
             && newest.lease_until.is_none()
-            && newest.heard.elapsed() < FIRST_LEASE_WAIT;
+            && newest.updated_at.elapsed() < FIRST_LEASE_WAIT;
         !newest.is_fresh() && !has_just_come
     }
 
@@ -312,7 +312,7 @@ async fn leased(topologies: &Topologies) -> Result<Arc<Routes>, RouteError> {
     // A proxy without a topology may have started together with meta, so it waits longer before it presumes
     // meta down.
     let silence_max = if last.routes.is_known() { SILENCE_MAX } else { LEASE_WAIT };
-    let is_silent = last.heard.elapsed() > silence_max;
+    let is_silent = last.updated_at.elapsed() > silence_max;
     let wait = if is_silent { LEASE_WAIT_META_DOWN } else { LEASE_WAIT };
     topologies.fresh_until(Instant::now() + wait).await
 }

@@ -202,8 +202,8 @@ fn every_question_of_the_table_is_understood() {
 
 #[test]
 fn a_new_topology_is_the_newest_for_a_moment_only() {
-    let is_cut_off = |heard| {
-        let (_writer, receiver) = watch::channel(Topology { heard, ..topology(None) });
+    let is_cut_off = |updated_at| {
+        let (_writer, receiver) = watch::channel(Topology { updated_at, ..topology(None) });
         shown(Topologies::new(receiver), 7000).is_cut_off()
     };
     assert!(!is_cut_off(Instant::now()));
@@ -243,8 +243,8 @@ async fn past_the_lease_answers_wait_for_a_new_one() {
 
 #[tokio::test]
 async fn without_meta_the_last_known_topology_is_used() {
-    let heard = Instant::now() - 2 * SILENCE_MAX;
-    let (_writer, receiver) = watch::channel(Topology { heard, ..topology(None) });
+    let updated_at = Instant::now() - 2 * SILENCE_MAX;
+    let (_writer, receiver) = watch::channel(Topology { updated_at, ..topology(None) });
     let cluster = shown(Topologies::new(receiver), 7000);
     let ClusterAnswer::Wait(waiting) = answer(&cluster, "NODES") else { panic!("answered without a lease") };
     assert!(matches!(ready(waiting.await), Reply::Verbatim(..)));

@@ -186,7 +186,7 @@ impl ClientContext {
     /// covers only the slots whose master is this proxy.
     pub fn scope(&self, writes: bool) -> Scope {
         match self.session.listener {
-            ListenerKind::Cluster => Scope::of(self.worker.backend.announced_here(writes)),
+            ListenerKind::Cluster => Scope::of(self.worker.backend.visible_slots(writes)),
             ListenerKind::Plain => Scope::everything(),
         }
     }

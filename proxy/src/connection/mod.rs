@@ -332,7 +332,7 @@ impl ReplyTarget for Connection {
         wants_flush
     }
 
-    fn late(&self, token: u64, command: &[u8]) {
+    fn report_slow(&self, token: u64, command: &[u8]) {
         if let Some(Ok(command)) = wire::commands(command).next() {
             self.save_args(token, &client_args(&command));
         }

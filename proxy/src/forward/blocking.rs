@@ -17,7 +17,7 @@ use topology::Slot;
 use super::redirect;
 use crate::{
     authorization,
-    backend_api::{Submit, Target, Waited},
+    backend_api::{BlockingOutcome, Submit, Target},
     clients::{ClientInfo, UnblockReason},
     connection::{ClientContext, Connection},
     requests::{
@@ -89,8 +89,8 @@ impl Blocking {
         let refused = until_refused(conn.clone(), &request);
         let end = until_stopped(conn.clone(), timeout_ms, stop_reason.clone(), refused);
         let backend: Rc<dyn Submit> = conn.worker.backend.clone();
-        match backend.wait(slot, encode_waiting(&request), request.writes, Box::pin(end)).await {
-            Ok(Waited::Served(bytes)) => {
+        match backend.send_blocking(slot, encode_waiting(&request), request.writes, Box::pin(end)).await {
+            Ok(BlockingOutcome::Served(bytes)) => {
                 // The storage node does not track a read that was served by another client's write, so
                 // invalidate the client's whole cache.
                 if request.caller.flags & FLAG_TRACKED != 0 {
@@ -98,7 +98,7 @@ impl Blocking {
                 }
                 Reply::Raw(bytes)
             }
-            Ok(Waited::Ended) => match stop_reason.take() {
+            Ok(BlockingOutcome::Cancelled) => match stop_reason.take() {
                 StopReason::Timeout => Reply::NullArray,
                 StopReason::Denied(denial) => {
                     let args = borrow_args(&request.args);

@@ -85,7 +85,7 @@ pub fn any_slot(ctx: &ClientContext, spec: &Spec) -> Result<Slot, Reply> {
     }
     let mut found = Some(anywhere);
     ctx.worker.backend.with_announced(&mut |announced| {
-        let here = announced.here(false).iter();
+        let here = announced.visible_slots(false).iter();
         found = here.chain(announced.known().iter()).next();
     });
     found.ok_or_else(|| {

@@ -26,7 +26,7 @@ pub fn for_keys(conn: &Connection, args: &[&[u8]], spec: &Spec) -> Option<Reply>
     let moved = conn.worker.shared.settings.moved;
     let mut refusal = None;
     conn.worker.backend.with_announced(&mut |announced| {
-        if moved == Moved::Always || !announced.is_whole() {
+        if moved == Moved::Always || !announced.covers_all_slots() {
             let mut slots = spec.key_positions(args).map(|at| slot_of(args[at]));
             refusal = slots.find_map(|slot| check_slot(conn, announced, slot, spec));
         }
@@ -71,7 +71,7 @@ fn check_slot(conn: &Connection, announced: &Announced, slot: Slot, spec: &Spec)
         // A replica serves its master's shard channels even without READONLY.
         Relation::MyMaster if readonly || spec.flags.has(flag::PUBSUB) => true,
         Relation::MyMaster | Relation::Other => conn.worker.shared.settings.moved == Moved::Never,
-        Relation::Stranger => false,
+        Relation::Unmet => false,
     };
     (!is_served).then(|| Reply::error(format!("MOVED {} {address}", slot.number())))
 }

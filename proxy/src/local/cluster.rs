@@ -172,7 +172,7 @@ impl TopologyChanger {
 async fn is_empty(backend: &dyn Submit, caller: Caller) -> Result<bool, Reply> {
     let mut empty = Arc::default();
     loop {
-        let slots = backend.announced_here(true);
+        let slots = backend.visible_slots(true);
         if slots.is_subset(&empty) {
             return Ok(true);
         }
@@ -246,7 +246,7 @@ mod tests {
             vec![GroupId(1), GroupId(2)]
         }
 
-        fn announced_here(&self, _: bool) -> Arc<SlotSet> {
+        fn visible_slots(&self, _: bool) -> Arc<SlotSet> {
             self.slots.borrow().clone()
         }
 

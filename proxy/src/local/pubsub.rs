@@ -14,7 +14,7 @@ use crate::{
     clients::{ListenerKind, Subscriber},
     connection::{ClientContext, Connection},
     forward::redirect,
-    pubsub::{Census, Hub, Kind, Settled, Topic},
+    pubsub::{Acknowledgement, Hub, Introspection, Kind, Topic},
     requests::args::{borrow_args, copy_args},
     worker::Call,
 };
@@ -64,7 +64,7 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         Some(PubsubCommand::Publish(kind)) => publish(ctx, kind, args, call),
         Some(PubsubCommand::Unsubscribe(kind)) => {
             let pending = PubsubContext::of(ctx, false).unsubscribe(kind, args);
-            match pending.settled {
+            match pending.acknowledgement {
                 None => ctx.conn.push(&Reply::Raw(pending.confirmation), ctx.session.protocol),
                 Some(_) => confirm_when_settled(ctx, call, pending),
             }
@@ -120,17 +120,17 @@ fn confirmations(word: &str, topics: &[Topic], counts: &[usize], protocol: Proto
 struct Pending {
     confirmation: Bytes,
     /// Resolves when the group leaders have registered the change; `None` if no leader needs to know.
-    settled: Option<Settled>,
+    acknowledgement: Option<Acknowledgement>,
     /// True if the change is confirmed even when the leaders cannot be reached in time (unsubscribing).
     always_confirms: bool,
 }
 
 impl Pending {
     async fn resolve(self) -> Reply {
-        let outcome = match self.settled {
+        let outcome = match self.acknowledgement {
             None => Ok(()),
             // The sender is dropped only when the process shuts down.
-            Some(settled) => settled.await.unwrap_or(Ok(())),
+            Some(acknowledgement) => acknowledgement.await.unwrap_or(Ok(())),
         };
         match outcome {
             Err(error) if !self.always_confirms => error.into(),
@@ -190,7 +190,7 @@ impl PubsubContext {
     /// listener counts the whole cluster's.
     async fn query(&self, query: Query, args: &[&[u8]]) -> Reply {
         let shared = &self.conn.worker.shared;
-        let (hub, census) = (&shared.pubsub, Census(shared));
+        let (hub, cluster) = (&shared.pubsub, Introspection(shared));
         let is_node = self.conn.info.listener == ListenerKind::Cluster;
         let result = match query {
             Query::Names(_) if args.len() > 2 => return super::too_many_args("pubsub", args),
@@ -198,7 +198,7 @@ impl PubsubContext {
                 let pattern = args.get(1).copied().unwrap_or(b"*");
                 let names = match is_node {
                     true => Ok(hub.names(kind, pattern)),
-                    false => census.names(kind, pattern).await,
+                    false => cluster.names(kind, pattern).await,
                 };
                 names.map(|names| Reply::Array(names.into_iter().map(Reply::Bulk).collect()))
             }
@@ -206,13 +206,13 @@ impl PubsubContext {
                 let names = &args[1..];
                 let counts = match is_node {
                     true => Ok(names.iter().map(|name| hub.subscribers(kind, name)).collect()),
-                    false => census.subscribers(kind, names).await,
+                    false => cluster.subscribers(kind, names).await,
                 };
                 let pair = |(name, count): (&&[u8], u64)| [Reply::bulk(name), Reply::Int(count as i64)];
                 counts.map(|counts| Reply::Array(names.iter().zip(counts).flat_map(pair).collect()))
             }
             Query::Patterns => {
-                let count = if is_node { Ok(hub.topics(Kind::Pattern)) } else { census.patterns().await };
+                let count = if is_node { Ok(hub.topics(Kind::Pattern)) } else { cluster.patterns().await };
                 count.map(|count| Reply::Int(count as i64))
             }
         };
@@ -223,9 +223,9 @@ impl PubsubContext {
     fn subscribe(&self, kind: Kind, names: &[&[u8]]) -> Result<Pending, Reply> {
         let Some(subscriber) = &self.subscriber else { return Err(super::syntax_error()) };
         let topics = topics(kind, names);
-        let (counts, settled) = self.hub().subscribe(self.now_ms(), subscriber, &topics)?;
+        let (counts, acknowledgement) = self.hub().subscribe(self.now_ms(), subscriber, &topics)?;
         let confirmation = confirmations(words(kind).0, &topics, &counts, self.protocol);
-        Ok(Pending { confirmation, settled: Some(settled), always_confirms: false })
+        Ok(Pending { confirmation, acknowledgement: Some(acknowledgement), always_confirms: false })
     }
 
     /// Unsubscribes from the named topics, or from all of this kind if none is named. No message for them
@@ -236,22 +236,22 @@ impl PubsubContext {
             [] => self.hub().topics_of(client, kind),
             names => topics(kind, names),
         };
-        let settled = |confirmation| Pending { confirmation, settled: None, always_confirms: true };
+        let immediate = |confirmation| Pending { confirmation, acknowledgement: None, always_confirms: true };
         let Some(subscriber) = self.subscriber.as_ref().filter(|_| !topics.is_empty()) else {
             let count = self.hub().counts(client).shown(kind);
             if !topics.is_empty() {
-                return settled(confirmations(word, &topics, &vec![count; topics.len()], self.protocol));
+                return immediate(confirmations(word, &topics, &vec![count; topics.len()], self.protocol));
             }
             let items = vec![Reply::bulk(word), Reply::Null, Reply::Int(count as i64)];
             let mut bytes = Vec::new();
             encode(&Reply::Push(items), self.protocol, &mut bytes);
-            return settled(bytes.into());
+            return immediate(bytes.into());
         };
         let (counts, result) = self.hub().unsubscribe(self.now_ms(), subscriber, &topics);
         // Send the messages that arrived before the unsubscription ahead of its confirmation.
         self.conn.push_messages(subscriber);
         let confirmation = confirmations(word, &topics, &counts, self.protocol);
-        Pending { confirmation, settled: Some(result), always_confirms: true }
+        Pending { confirmation, acknowledgement: Some(result), always_confirms: true }
     }
 }
 

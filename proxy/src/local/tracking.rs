@@ -10,7 +10,7 @@ use super::{Outcome, integer, is, syntax_error};
 use crate::{
     clients::Subscriber,
     connection::ClientContext,
-    pubsub::Settled,
+    pubsub::Acknowledgement,
     tracking::{TrackingClient, TrackingOptions},
     worker::Call,
 };
@@ -50,7 +50,7 @@ pub fn switch(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     }
 }
 
-fn apply(ctx: &mut ClientContext, args: &[&[u8]]) -> Result<Option<Settled>, Reply> {
+fn apply(ctx: &mut ClientContext, args: &[&[u8]]) -> Result<Option<Acknowledgement>, Reply> {
     let (options, prefixes) = parse(ctx, &args[2..])?;
     match args[1] {
         word if is(word, "ON") => {
@@ -180,11 +180,11 @@ fn enable(
     ctx: &mut ClientContext,
     mut options: TrackingOptions,
     mut prefixes: Vec<Bytes>,
-) -> Result<Option<Settled>, Reply> {
+) -> Result<Option<Acknowledgement>, Reply> {
     let shared = ctx.worker.shared.clone();
     let info = ctx.conn.info.clone();
     if options.broadcast {
-        shared.pubsub.knows_leaders()?;
+        shared.pubsub.check_available()?;
         if prefixes.is_empty() {
             prefixes.push(Bytes::new());
         }

@@ -207,7 +207,7 @@ impl<W> Lanes<W> {
     /// Returns true if the key's slot is announced for another cluster node than this proxy or its master.
     pub fn is_elsewhere(&self, key: &[u8]) -> bool {
         let master = self.routes.announced().master(slot_of(key));
-        master.is_some_and(|(relation, _)| matches!(relation, Relation::Other | Relation::Stranger))
+        master.is_some_and(|(relation, _)| matches!(relation, Relation::Other | Relation::Unmet))
     }
 
     /// Handles a leader's reply to one item. If the item (re)established a key prefix subscription without a

@@ -16,10 +16,10 @@
 //!   identify duplicates.
 //! - The messages queued for a client that does not read are bounded; at the limit the client is closed.
 
-mod census;
 mod lane;
 mod lanes;
 mod mailbox;
+mod query;
 mod registry;
 mod state;
 mod stream;
@@ -44,15 +44,15 @@ use proto::v1::{Event, EventChanged, EventReply, event};
 use tokio::sync::{Notify, oneshot};
 use topology::{GroupId, StoreId};
 
-pub use self::{
-    census::Census,
-    mailbox::{Mailbox, Publications},
-    stream::run,
-    topic::{Kind, Topic},
-};
 use self::{
     lane::Outcome,
     state::{Completion, State, Waiter},
+};
+pub use self::{
+    mailbox::{Mailbox, Publications},
+    query::Introspection,
+    stream::run,
+    topic::{Kind, Topic},
 };
 use crate::{
     backend_api::ClientId,
@@ -74,22 +74,22 @@ pub trait Host: Send + Sync + 'static {
     fn output_limits(&self) -> OutputLimits;
 
     /// Passes an event about the keys with a subscribed prefix to client tracking.
-    fn on_key_news(&self, news: KeyNews);
+    fn on_prefix_event(&self, event: PrefixEvent);
 }
 
 /// An event about the keys with a subscribed prefix, for CLIENT TRACKING BCAST.
-pub enum KeyNews {
+pub enum PrefixEvent {
     Changed(EventChanged),
     /// A leader has started to report changes for this prefix; earlier changes may have been missed.
-    Renewed(Bytes),
+    Resubscribed(Bytes),
 }
 
 /// A receiver that resolves when the leaders have acknowledged a subscription change, or when it has failed.
-pub type Settled = oneshot::Receiver<Result<(), RouteError>>;
+pub type Acknowledgement = oneshot::Receiver<Result<(), RouteError>>;
 
 /// The pub/sub counters of the process.
 #[derive(Debug, Default)]
-pub struct Figures {
+pub struct Counters {
     /// The number of clients that were closed because they did not read their messages.
     pub cut_off: AtomicU64,
     /// The number of messages received from leaders.
@@ -103,7 +103,7 @@ pub struct Hub {
     /// Notified when the stream task must open a stream or recompute its timer.
     changed: Notify,
     publisher: u64,
-    pub figures: Figures,
+    pub counters: Counters,
 }
 
 impl Hub {
@@ -114,7 +114,7 @@ impl Hub {
             state: Mutex::new(State::new(deadline_ms)),
             changed: Notify::new(),
             publisher: publisher.max(1),
-            figures: Figures::default(),
+            counters: Counters::default(),
         }
     }
 
@@ -126,7 +126,7 @@ impl Hub {
         now_ms: u64,
         subscriber: &Arc<Subscriber>,
         topics: &[Topic],
-    ) -> Result<(Vec<usize>, Settled), RouteError> {
+    ) -> Result<(Vec<usize>, Acknowledgement), RouteError> {
         let mut state = self.state.lock();
         state.lanes.check_subscribable(topics)?;
         let client = subscriber.info.id;
@@ -138,9 +138,9 @@ impl Hub {
             }
             shown.push(state.registry.counts(client).shown(topic.kind));
         }
-        let settled = state.queue_counts(now_ms, client, added, true);
+        let acknowledgement = state.queue_counts(now_ms, client, added, true);
         self.apply_effects(state, now_ms);
-        Ok((shown, settled))
+        Ok((shown, acknowledgement))
     }
 
     /// Unsubscribes a client from `topics`, which stops their messages at once. Returns its subscription
@@ -150,7 +150,7 @@ impl Hub {
         now_ms: u64,
         subscriber: &Subscriber,
         topics: &[Topic],
-    ) -> (Vec<usize>, Settled) {
+    ) -> (Vec<usize>, Acknowledgement) {
         let mut state = self.state.lock();
         let client = subscriber.info.id;
         let mut removed = Vec::new();
@@ -159,24 +159,24 @@ impl Hub {
             removed.extend(state.registry.remove(client, topic).map(|left| (topic.clone(), left)));
             shown.push(state.registry.counts(client).shown(topic.kind));
         }
-        let settled = state.queue_counts(now_ms, client, removed, false);
+        let acknowledgement = state.queue_counts(now_ms, client, removed, false);
         self.apply_effects(state, now_ms);
-        (shown, settled)
+        (shown, acknowledgement)
     }
 
     /// Asks all leaders to start (`follow`) or stop reporting changes of keys with these prefixes. The result
     /// resolves when they have acknowledged.
-    pub fn follow_prefixes(&self, now_ms: u64, prefixes: &[Bytes], follow: bool) -> Settled {
+    pub fn follow_prefixes(&self, now_ms: u64, prefixes: &[Bytes], follow: bool) -> Acknowledgement {
         let mut state = self.state.lock();
         let topic = |prefix: &Bytes| (Topic { kind: Kind::Prefix, name: prefix.clone() }, u64::from(follow));
-        let settled = state.queue_counts(now_ms, 0, prefixes.iter().map(topic).collect(), false);
+        let acknowledgement = state.queue_counts(now_ms, 0, prefixes.iter().map(topic).collect(), false);
         self.apply_effects(state, now_ms);
-        settled
+        acknowledgement
     }
 
     /// Checks that a subscription could be sent to the leaders now: a topology is known and the queues are
     /// not full.
-    pub fn knows_leaders(&self) -> Result<(), RouteError> {
+    pub fn check_available(&self) -> Result<(), RouteError> {
         let anywhere = Topic { kind: Kind::Prefix, name: Bytes::new() };
         self.state.lock().lanes.check_subscribable(&[anywhere])
     }
@@ -282,14 +282,20 @@ impl Hub {
 
     /// Handles a message from the event stream of `store`. Returns the events in it that concern client
     /// tracking.
-    fn received(&self, now_ms: u64, limits: OutputLimits, store: StoreId, reply: EventReply) -> Vec<KeyNews> {
+    fn received(
+        &self,
+        now_ms: u64,
+        limits: OutputLimits,
+        store: StoreId,
+        reply: EventReply,
+    ) -> Vec<PrefixEvent> {
         let mut state = self.state.lock();
-        let (mut completions, mut news) = (Vec::new(), Vec::new());
+        let (mut completions, mut prefix_events) = (Vec::new(), Vec::new());
         for event in reply.events.into_iter().filter_map(|Event { event }| event) {
             match event {
                 event::Event::Answer(answer) => {
                     let renewed = state.lanes.answered(now_ms, store, &answer);
-                    news.extend(renewed.map(|topic| KeyNews::Renewed(topic.name)));
+                    prefix_events.extend(renewed.map(|topic| PrefixEvent::Resubscribed(topic.name)));
                     // Activate subscriptions right away, so that they receive the messages that follow in
                     // this reply.
                     state.take_effects(now_ms, &mut completions);
@@ -297,16 +303,16 @@ impl Hub {
                 event::Event::ClosedGroup(group) => {
                     state.lanes.group_closed(now_ms, store, GroupId(group));
                 }
-                event::Event::Changed(changed) => news.push(KeyNews::Changed(changed)),
+                event::Event::Changed(changed) => prefix_events.push(PrefixEvent::Changed(changed)),
                 event::Event::Message(message) => {
-                    self.figures.messages.fetch_add(1, Relaxed);
+                    self.counters.messages.fetch_add(1, Relaxed);
                     let cut_off = state.deliver(message, limits, now_ms);
-                    self.figures.cut_off.fetch_add(cut_off, Relaxed);
+                    self.counters.cut_off.fetch_add(cut_off, Relaxed);
                 }
             }
         }
         self.apply_effects_with(state, now_ms, completions);
-        news
+        prefix_events
     }
 
     /// Carries out the pending effects of the lanes, and releases the lock.

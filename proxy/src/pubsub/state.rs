@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use topology::{StoreId, notifications};
 
 use super::{
-    Kind, Mailbox, Settled, Topic,
+    Acknowledgement, Kind, Mailbox, Topic,
     lane::Outcome,
     lanes::Lanes,
     registry::{Message, Registry},
@@ -97,8 +97,8 @@ impl State {
         client: ClientId,
         changed: Vec<(Topic, u64)>,
         subscribes: bool,
-    ) -> Settled {
-        let (done, settled) = oneshot::channel();
+    ) -> Acknowledgement {
+        let (done, acknowledgement) = oneshot::channel();
         self.last_ticket += 1;
         let number = self.last_ticket;
         let mut left = 0;
@@ -111,7 +111,7 @@ impl State {
             0 => self.complete(now_ms, ticket),
             _ => drop(self.tickets.insert(number, ticket)),
         }
-        settled
+        acknowledgement
     }
 
     /// Takes the effects of the lanes: completes tickets and queries, and adds the other results to

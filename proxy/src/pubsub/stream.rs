@@ -65,8 +65,8 @@ async fn exchange_messages(
     let call = client.stream(routes.cluster().signed(Request::new(requests)));
     drop(routes);
     receive_all(call, |reply| {
-        let news = host.hub().received(host.now_ms(), host.output_limits(), store, reply);
-        news.into_iter().for_each(|news| host.on_key_news(news));
+        let events = host.hub().received(host.now_ms(), host.output_limits(), store, reply);
+        events.into_iter().for_each(|event| host.on_prefix_event(event));
     })
     .await
 }

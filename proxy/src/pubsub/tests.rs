@@ -179,7 +179,12 @@ impl World {
         self.hub.disconnected(self.now_ms, StoreId(1));
     }
 
-    fn subscribe(&self, subscriber: &Arc<Subscriber>, kind: Kind, names: &[&str]) -> (Vec<usize>, Settled) {
+    fn subscribe(
+        &self,
+        subscriber: &Arc<Subscriber>,
+        kind: Kind,
+        names: &[&str],
+    ) -> (Vec<usize>, Acknowledgement) {
         let topics: Vec<Topic> = names.iter().map(|name| Topic::new(kind, name.as_bytes())).collect();
         self.hub.subscribe(self.now_ms, subscriber, &topics).unwrap()
     }
@@ -210,21 +215,21 @@ fn texts(numbers: impl Iterator<Item = u32>) -> Vec<String> {
 fn a_subscription_is_confirmed_when_the_leader_knows() {
     let mut world = World::new(1);
     let one = subscriber(1);
-    let (counts, mut settled) = world.subscribe(&one, Kind::Channel, &["a", "b", "a"]);
+    let (counts, mut acknowledgement) = world.subscribe(&one, Kind::Channel, &["a", "b", "a"]);
     assert_eq!(counts, [1, 2, 2]);
-    assert!(settled.try_recv().is_err(), "no leader has acknowledged yet");
+    assert!(acknowledgement.try_recv().is_err(), "no leader has acknowledged yet");
     world.run();
-    assert_eq!(settled.try_recv(), Ok(Ok(())));
+    assert_eq!(acknowledgement.try_recv(), Ok(Ok(())));
     let mut outcome = world.publish("a", "text1");
     world.run();
     assert_eq!(outcome.try_recv(), Ok(Ok(1)));
     assert_eq!(received(&one), ["text1"]);
 
-    let (counts, mut settled) =
+    let (counts, mut acknowledgement) =
         world.hub.unsubscribe(world.now_ms, &one, &world.hub.topics_of(1, Kind::Channel));
     assert_eq!(counts, [1, 0]);
     world.run();
-    assert_eq!(settled.try_recv(), Ok(Ok(())));
+    assert_eq!(acknowledgement.try_recv(), Ok(Ok(())));
     assert!(world.nodes[0].topics.is_empty());
 }
 
@@ -366,12 +371,12 @@ fn a_subscription_that_no_leader_accepts_is_undone() {
     let mut world = World::new(1);
     world.nodes = [1, 2].map(|_| Node { elsewhere: Some(0), ..Node::default() });
     let one = subscriber(1);
-    let (_, mut settled) = world.subscribe(&one, Kind::Channel, &["a"]);
+    let (_, mut acknowledgement) = world.subscribe(&one, Kind::Channel, &["a"]);
     let mut outcome = world.publish("a", "text");
     for _ in 0..4 {
         world.run();
     }
-    assert_eq!(settled.try_recv(), Ok(Err(RouteError::Timeout)));
+    assert_eq!(acknowledgement.try_recv(), Ok(Err(RouteError::Timeout)));
     assert!(matches!(outcome.try_recv(), Ok(Err(RouteError::Timeout | RouteError::Unknown))));
     assert_eq!((world.hub.clients(), world.hub.counts(1)), (0, SubscriptionCounts::default()));
     assert!(!one.info.is_subscribed());
@@ -409,11 +414,11 @@ fn topics_and_messages_follow_their_slots() {
     world.run();
     let outcomes: Vec<_> = names.iter().map(|name| world.publish(name, "text")).collect();
     let late = subscriber(2);
-    let (_, mut settled) = world.subscribe(&late, Kind::Channel, &names);
+    let (_, mut acknowledgement) = world.subscribe(&late, Kind::Channel, &names);
     let after = routes(2, 3);
     world.adopt(after.clone());
     world.run();
-    assert_eq!(settled.try_recv(), Ok(Ok(())));
+    assert_eq!(acknowledgement.try_recv(), Ok(Ok(())));
     assert!(outcomes.into_iter().all(|mut outcome| matches!(outcome.try_recv(), Ok(Ok(1..)))));
     assert_eq!(received(&one).len(), 30);
     for (group, kind, name) in world.nodes[0].topics.keys() {
@@ -484,7 +489,7 @@ fn subscriptions_that_no_leader_takes_are_bounded() {
         refused
     });
     assert_eq!(refused, Some(RouteError::Overloaded));
-    assert_eq!(world.hub.knows_leaders(), Err(RouteError::Overloaded));
+    assert_eq!(world.hub.check_available(), Err(RouteError::Overloaded));
     assert_eq!(world.hub.clients(), 0);
 }
 

@@ -156,7 +156,7 @@ pub async fn send_urgent(
     let mut command = Vec::new();
     wire::put_command(&mut command, id as u16, wire::flags(protocol), 0, args);
     let command = Bytes::from(command);
-    let sent = backend.groups().into_iter().map(|group| backend.ask_urgently(group, command.clone()));
+    let sent = backend.groups().into_iter().map(|group| backend.send_urgent(group, command.clone()));
     futures::future::join_all(sent).await
 }
 

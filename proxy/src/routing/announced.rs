@@ -33,7 +33,7 @@ pub enum Relation {
     MyMaster,
     Other,
     /// This proxy has not met that master (CLUSTER MEET), or the master has forgotten this proxy.
-    Stranger,
+    Unmet,
 }
 
 impl Announced {
@@ -65,7 +65,7 @@ impl Announced {
     }
 
     /// Returns true if every slot is assigned to a cluster node that this proxy knows.
-    pub fn is_whole(&self) -> bool {
+    pub fn covers_all_slots(&self) -> bool {
         self.known == SlotSet::all()
     }
 
@@ -81,7 +81,7 @@ impl Announced {
 
     /// Returns the slots that a cluster client's whole-database command covers on this proxy: the proxy's own
     /// slots, except that a read on a replica covers its master's slots.
-    pub fn here(&self, writes: bool) -> &Arc<SlotSet> {
+    pub fn visible_slots(&self, writes: bool) -> &Arc<SlotSet> {
         if writes { &self.own } else { &self.readable }
     }
 
@@ -101,7 +101,7 @@ fn unmet_masters(state: &ClusterState, realm: u64) -> impl Iterator<Item = Maste
     roles.filter(|(_, role)| !role.slots.is_empty()).filter_map(|(id, role)| {
         let proxy = state.proxies.get(&id)?;
         let address = address(&proxy.announce_host, proxy.announce_port);
-        Some(Master { slots: role.slots, address, relation: Relation::Stranger })
+        Some(Master { slots: role.slots, address, relation: Relation::Unmet })
     })
 }
 

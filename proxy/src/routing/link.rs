@@ -108,7 +108,7 @@ impl Link {
         }
         let version = routes.as_ref().map(|routes| routes.version);
         self.publish.send_modify(|topology| {
-            topology.heard = Instant::now();
+            topology.updated_at = Instant::now();
             if let Some(routes) = routes {
                 tracing::info!(version = %routes.version, "switched to a new topology");
                 topology.routes = routes;

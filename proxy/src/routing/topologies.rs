@@ -17,14 +17,14 @@ pub struct Topology {
     /// it. `None` if this version has had no lease yet.
     pub lease_until: Option<Instant>,
     /// The time of the last message from meta.
-    pub heard: Instant,
+    pub updated_at: Instant,
 }
 
 impl Topology {
     /// Returns the empty topology that is used until meta sends one.
     pub fn unknown() -> Self {
-        let heard = Instant::now();
-        Self { routes: Arc::new(Routes::empty()), leaders: Arc::from([]), lease_until: None, heard }
+        let updated_at = Instant::now();
+        Self { routes: Arc::new(Routes::empty()), leaders: Arc::from([]), lease_until: None, updated_at }
     }
 
     pub fn is_fresh(&self) -> bool {

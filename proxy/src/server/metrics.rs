@@ -113,14 +113,18 @@ impl Collector for ProxyMetrics {
             let metric = ConstCounter::new(self.0.stats.total(counter));
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;
         }
-        let figures = &self.0.pubsub.figures;
+        let counters = &self.0.pubsub.counters;
         for (name, help, count) in [
             (
                 "miraft_proxy_pubsub_messages",
                 "Messages received for clients that subscribe",
-                &figures.messages,
+                &counters.messages,
             ),
-            ("miraft_proxy_pubsub_cut_off", "Subscribers closed because they did not read", &figures.cut_off),
+            (
+                "miraft_proxy_pubsub_cut_off",
+                "Subscribers closed because they did not read",
+                &counters.cut_off,
+            ),
         ] {
             let metric = ConstCounter::new(count.load(Relaxed));
             metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)?;

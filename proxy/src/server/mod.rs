@@ -182,8 +182,8 @@ impl WorkerSetup {
         let encoding_limits = self.shared.settings.encoding_limits.clone();
         let hooks = Hooks {
             encoding_limits: Box::new(move || encoding_limits.numbers()),
-            caches: Some(caches),
-            notices: Rc::new(script_reports::ScriptReports { shared: self.shared.clone(), number }),
+            tracking: Some(caches),
+            script_events: Rc::new(script_reports::ScriptReports { shared: self.shared.clone(), number }),
         };
         let backend = Backend::start(env, self.topologies.clone(), limits, hooks);
         let (env, topologies, health) =
@@ -249,8 +249,8 @@ impl pubsub::Host for Shared {
         self.settings.pubsub_limits()
     }
 
-    fn on_key_news(&self, news: pubsub::KeyNews) {
-        self.tracking.on_key_news(news);
+    fn on_prefix_event(&self, event: pubsub::PrefixEvent) {
+        self.tracking.on_prefix_event(event);
     }
 }
 

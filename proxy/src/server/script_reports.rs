@@ -10,7 +10,7 @@ use proto::v1::{
 
 use crate::{
     authorization,
-    backend_api::Notices,
+    backend_api::ScriptEvents,
     clients::monitor,
     pubsub::{Kind, Topic},
     users::{Context, Reason},
@@ -44,7 +44,7 @@ impl ScriptReports {
     }
 }
 
-impl Notices for ScriptReports {
+impl ScriptEvents for ScriptReports {
     fn wants_calls(&self) -> bool {
         self.shared.clients.monitors.any()
     }
@@ -60,7 +60,7 @@ impl Notices for ScriptReports {
         authorization::log_denial(&self.shared, &client, reason, Context::Script, &call.object, name);
     }
 
-    fn aside(&self, aside: Aside) {
+    fn side_effects(&self, aside: Aside) {
         // ACL denials are reported separately, through `denied`.
         let Aside { published, called, errors, shown, denied: _ } = aside;
         self.show(&shown);
@@ -77,7 +77,7 @@ impl Notices for ScriptReports {
         }
     }
 
-    fn running(&self, script: &RunningScript) {
+    fn script_running(&self, script: &RunningScript) {
         self.shared.busy_scripts.record(self.shared.now_ms(), script);
     }
 

@@ -32,9 +32,9 @@ pub use self::{
     table::{TableSizes, TrackingClient},
 };
 use crate::{
-    backend_api::Caches,
+    backend_api::TrackingEvents,
     clients::{Clients, Pushed, Subscriber},
-    pubsub::{Hub, KeyNews, Settled},
+    pubsub::{Acknowledgement, Hub, PrefixEvent},
     settings::{Number, Settings},
     stats::Uptime,
 };
@@ -61,7 +61,7 @@ impl Tracking {
 
     /// Turns tracking on for a client, or changes its options. With prefixes, returns a future that resolves
     /// once the leaders report changes for them.
-    pub fn enable(&self, member: TrackingClient, prefixes: &[Bytes]) -> Option<Settled> {
+    pub fn enable(&self, member: TrackingClient, prefixes: &[Bytes]) -> Option<Acknowledgement> {
         let mut table = self.table.lock();
         table.join(member, prefixes);
         let has_prefixes = !prefixes.is_empty();
@@ -97,12 +97,16 @@ impl Tracking {
     }
 
     /// Sends invalidations to BCAST clients for a leader's report of changed keys.
-    pub fn on_key_news(&self, news: KeyNews) {
+    pub fn on_prefix_event(&self, event: PrefixEvent) {
         let table = self.table.lock();
-        let invalidations = match news {
-            KeyNews::Changed(EventChanged { everything: true, .. }) => table.invalidate_broadcast_clients(),
-            KeyNews::Changed(changed) => table.broadcast(&changed.prefix, &changed.keys, &changed.writers),
-            KeyNews::Renewed(prefix) => table.invalidate_prefix(&prefix),
+        let invalidations = match event {
+            PrefixEvent::Changed(EventChanged { everything: true, .. }) => {
+                table.invalidate_broadcast_clients()
+            }
+            PrefixEvent::Changed(changed) => {
+                table.broadcast(&changed.prefix, &changed.keys, &changed.writers)
+            }
+            PrefixEvent::Resubscribed(prefix) => table.invalidate_prefix(&prefix),
         };
         self.send_all(invalidations);
     }
@@ -143,7 +147,7 @@ impl Tracking {
         let mut message = Vec::new();
         encode(reply, protocol, &mut message);
         if to.push(&message.into(), self.settings.pubsub_limits(), self.uptime.now_ms()) == Pushed::CutOff {
-            self.pubsub.figures.cut_off.fetch_add(1, Relaxed);
+            self.pubsub.counters.cut_off.fetch_add(1, Relaxed);
         }
     }
 }
@@ -154,18 +158,18 @@ pub struct TrackingObserver {
     pub worker: usize,
 }
 
-impl Caches for TrackingObserver {
-    fn has_read(&self, client: u64, key: &[u8]) {
+impl TrackingEvents for TrackingObserver {
+    fn key_read(&self, client: u64, key: &[u8]) {
         let keys_max = self.tracking.settings.limit(Number::TrackingTableKeys);
         let mut table = self.tracking.table.lock();
         self.tracking.send_all(table.record_read(client, key, keys_max));
     }
 
-    fn is_unsure(&self, client: u64) {
+    fn read_untracked(&self, client: u64) {
         self.tracking.invalidate_all(client);
     }
 
-    fn changed(&self, changed: Changed) {
+    fn keys_changed(&self, changed: Changed) {
         let mut table = self.tracking.table.lock();
         let invalidations = match changed.everything {
             true => table.invalidate_worker(self.worker),
@@ -174,7 +178,7 @@ impl Caches for TrackingObserver {
         self.tracking.send_all(invalidations);
     }
 
-    fn stream_lost(&self) {
+    fn invalidations_lost(&self) {
         let mut table = self.tracking.table.lock();
         self.tracking.send_all(table.invalidate_worker(self.worker));
     }

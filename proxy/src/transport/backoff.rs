@@ -2,23 +2,7 @@
 
 use std::time::Duration;
 
-/// A deterministic random number generator (SplitMix64) for jitter and session ids.
-#[derive(Debug)]
-pub struct Random(u64);
-
-impl Random {
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-}
+use commands::Random;
 
 /// The shortest and the longest delay of a backoff, in milliseconds.
 #[derive(Debug, Clone, Copy)]

@@ -1,9 +1,10 @@
 //! Finds the leader of a group: follows leader hints, and otherwise tries the replicas in turn, with backoff.
 
+use commands::Random;
 use smallvec::SmallVec;
 use topology::StoreId;
 
-use super::{Backoff, DelayRange, Random};
+use super::{Backoff, DelayRange};
 
 /// Tracks which replica of one group to send to, and from when on.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ mod stream;
 mod window;
 
 pub use self::{
-    backoff::{Backoff, DelayRange, Random},
+    backoff::{Backoff, DelayRange},
     leader::{LeaderTracker, hinted_leader, replica_after},
     stream::{Linger, Requests, SendSignal, StreamError, receive_all},
     window::{Pending, Window},

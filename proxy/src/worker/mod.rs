@@ -53,7 +53,7 @@ impl Worker {
     /// Returns the time in microseconds since the process started. While a batch of replies is delivered,
     /// returns its arrival time, which saves a clock read per reply.
     pub fn now_us(&self) -> u64 {
-        self.shared.uptime.us_at(self.backend.replies_came_at().unwrap_or_else(Instant::now))
+        self.shared.uptime.us_at(self.backend.replies_arrived_at().unwrap_or_else(Instant::now))
     }
 
     /// Returns the initial access rights of a new client and publishes its user in `info`. The link to meta

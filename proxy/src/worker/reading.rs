@@ -54,7 +54,7 @@ impl Backpressure {
     pub async fn wake_on_relief(&self, backend: &Backend) {
         loop {
             self.added.notified().await;
-            backend.relief().await;
+            backend.until_uncongested().await;
             self.wakers.take().into_iter().for_each(Waker::wake);
         }
     }

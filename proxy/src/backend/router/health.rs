@@ -17,14 +17,14 @@ const PROBE_AFTER_MS: u64 = 1000;
 
 /// The responsiveness of the groups that serve slots, as one worker observes it.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Heard {
+pub struct GroupHealth {
     /// The groups that have left commands unanswered for too long.
-    pub silent: BTreeSet<GroupId>,
+    pub unresponsive: BTreeSet<GroupId>,
     /// The number of groups that have never replied, but have not been waited for long enough to count as
     /// unresponsive.
     pub unknown: usize,
     /// The groups that need a health probe: they have not replied recently and have no command pending.
-    pub to_ask: Vec<GroupId>,
+    pub to_probe: Vec<GroupId>,
 }
 
 /// The times, in milliseconds, at which a group was last asked and last heard from.
@@ -67,8 +67,8 @@ impl Activity {
 
 impl<S: Recipient> BatchRouter<S> {
     /// Classifies each group that serves slots by how recently it has replied.
-    pub fn health(&self, now_ms: u64) -> Heard {
-        let mut health = Heard::default();
+    pub fn health(&self, now_ms: u64) -> GroupHealth {
+        let mut health = GroupHealth::default();
         for group in self.routes.serving() {
             let Some(&at) = self.by_group.get(&group.id) else { continue };
             let queue = &self.queues[at];
@@ -78,14 +78,14 @@ impl<S: Recipient> BatchRouter<S> {
                 continue;
             }
             if activity.waiting_since_ms.is_some_and(|since| now_ms >= since + UNRESPONSIVE_AFTER_MS) {
-                health.silent.insert(group.id);
+                health.unresponsive.insert(group.id);
             } else if activity.replied_at_ms.is_none() {
                 health.unknown += 1;
             }
 
             let is_asked = activity.waiting_since_ms.is_some() && !queue.is_idle();
             if !is_asked && !activity.replied_within(now_ms, PROBE_AFTER_MS) {
-                health.to_ask.push(group.id);
+                health.to_probe.push(group.id);
             }
         }
         health

@@ -28,6 +28,7 @@ mod tests;
 use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
+use commands::Random;
 use proto::v1::{Aside, Batch, DeniedCall, LeaderHint};
 use topology::{GroupId, Slot, StoreId};
 
@@ -36,11 +37,10 @@ use self::{
     placement::Barrier,
     queue::{MessageBuilder, Queue},
 };
-pub use self::{health::Heard, limits::Limits};
+pub use self::{health::GroupHealth, limits::Limits};
 use crate::{
     backend_api::{ClientId, Outgoing},
     routing::{RouteError, Routes},
-    transport::Random,
 };
 
 /// The interval, in milliseconds, at which command deadlines are checked.

@@ -247,7 +247,8 @@ impl<S: Recipient> Queue<S> {
             Withdrawal::None => batch.commands.bytes.clone(),
             Withdrawal::Requested | Withdrawal::Confirmed => Bytes::new(),
         };
-        let announced = batch.commands.has_announced.then(|| ranges(message.routes.announced().here(false)));
+        let announced =
+            batch.commands.has_announced.then(|| ranges(message.routes.announced().visible_slots(false)));
         message.bytes += commands.len();
         message.batches.push(Batch {
             group: self.group.0,

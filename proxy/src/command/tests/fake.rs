@@ -70,7 +70,7 @@ impl FakeBackend {
 
     /// Reports every held reply as late, passing `command` as its encoded command.
     pub fn report_late(&self, command: &[u8]) {
-        self.held.borrow().iter().for_each(|(sink, _)| sink.to.late(sink.token, command));
+        self.held.borrow().iter().for_each(|(sink, _)| sink.to.report_slow(sink.token, command));
     }
 
     /// Delivers the held replies, in reverse order if `reversed`, then flushes each target once.
@@ -208,7 +208,7 @@ impl Submit for FakeBackend {
         if self.is_one_group.get() { vec![LEFT] } else { vec![LEFT, RIGHT] }
     }
 
-    fn announced_here(&self, writes: bool) -> Arc<SlotSet> {
+    fn visible_slots(&self, writes: bool) -> Arc<SlotSet> {
         let has_none = self.is_stranger.get() || writes && self.is_replica.get();
         Arc::new(if has_none { SlotSet::default() } else { SlotSet::share(0, 2) })
     }

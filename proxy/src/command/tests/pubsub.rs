@@ -201,8 +201,8 @@ fn a_subscriber_that_does_not_read_is_closed_alone() {
             receivers = publisher.io.read_u32().await.unwrap().to_be_bytes()[1] - b'0';
             good.expect(&frame).await;
         }
-        let figures = &fixture.worker.shared.pubsub.figures;
-        assert_eq!(figures.cut_off.load(std::sync::atomic::Ordering::Relaxed), 1);
+        let counters = &fixture.worker.shared.pubsub.counters;
+        assert_eq!(counters.cut_off.load(std::sync::atomic::Ordering::Relaxed), 1);
         publisher.ask("pubsub numsub a b", &format!("*4\r\n{}:1\r\n{}:0\r\n", bulk("a"), bulk("b"))).await;
     });
 }

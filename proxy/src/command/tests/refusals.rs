@@ -44,8 +44,8 @@ fn without_meta_no_password_is_right_or_wrong() {
     let options = Options { requirepass: "old".to_owned(), ..Options::default() };
     before_meta(options, async |fixture| {
         // Pretend that the proxy has not heard from meta for a while.
-        let heard = Instant::now() - TIMEOUT;
-        fixture.topology.send_replace(Topology { heard, ..Topology::unknown() });
+        let updated_at = Instant::now() - TIMEOUT;
+        fixture.topology.send_replace(Topology { updated_at, ..Topology::unknown() });
         let mut client = fixture.connect(ListenerKind::Plain);
         for command in ["auth old", "auth new", "hello 3 auth default old"] {
             client.ask(command, "-LOADING Miraft is loading the dataset in memory\r\n").await;

@@ -5,8 +5,8 @@ use proto::v1::{Changed, EventChanged};
 
 use super::*;
 use crate::{
-    backend_api::Caches,
-    pubsub::{KeyNews, tests::lead},
+    backend_api::TrackingEvents,
+    pubsub::{PrefixEvent, tests::lead},
     tracking::TrackingObserver,
 };
 
@@ -20,7 +20,7 @@ async fn tracker(fixture: &Fixture) -> (Client, TrackingObserver) {
 }
 
 fn changes(reader: &TrackingObserver, key: &'static str) {
-    reader.changed(Changed { keys: vec![Bytes::from(key)], ..Changed::default() });
+    reader.keys_changed(Changed { keys: vec![Bytes::from(key)], ..Changed::default() });
 }
 
 fn invalidated(key: &str) -> String {
@@ -35,7 +35,7 @@ fn an_invalidation_follows_earlier_replies() {
         fixture.backend.holding.set(true);
         client.send("get slow\r\nget k\r\nget later\r\n").await;
         until(|| fixture.backend.held() == 3).await;
-        reader.has_read(client.id, b"k");
+        reader.key_read(client.id, b"k");
         fixture.backend.release_one(1);
         changes(&reader, "k");
         settle().await;
@@ -50,7 +50,7 @@ fn an_invalidation_follows_earlier_replies() {
 fn an_own_change_is_invalidated_in_one_write_with_the_reply() {
     with_worker(Options::default(), async |fixture| {
         let (mut client, reader) = tracker(&fixture).await;
-        reader.has_read(client.id, b"k");
+        reader.key_read(client.id, b"k");
         fixture.backend.holding.set(true);
         client.send("set k new\r\n").await;
         until(|| fixture.backend.held() == 1).await;
@@ -66,7 +66,7 @@ fn an_invalidation_overtakes_unanswered_commands() {
     with_worker(Options::default(), async |fixture| {
         let (mut client, reader) = tracker(&fixture).await;
         fixture.backend.holding.set(true);
-        reader.has_read(client.id, b"k");
+        reader.key_read(client.id, b"k");
         client.send("get slow\r\n").await;
         until(|| fixture.backend.held() == 1).await;
         changes(&reader, "k");
@@ -87,7 +87,7 @@ fn an_invalidation_waits_for_merged_replies() {
         fixture.backend.release_one(1);
         fixture.backend.release_one(0);
         // Only one part of the second command gets its reply.
-        reader.has_read(client.id, b"a");
+        reader.key_read(client.id, b"a");
         fixture.backend.release_one(0);
         changes(&reader, "a");
         settle().await;
@@ -110,7 +110,7 @@ fn a_bcast_invalidation_waits_for_earlier_commands() {
         client.send("get k\r\nget other\r\n").await;
         until(|| fixture.backend.held() == 2).await;
         let changed = EventChanged { keys: vec![Bytes::from("k")], ..EventChanged::default() };
-        shared.tracking.on_key_news(KeyNews::Changed(changed));
+        shared.tracking.on_prefix_event(PrefixEvent::Changed(changed));
         settle().await;
         fixture.backend.release(false);
         client.expect(&format!("$3\r\nold\r\n_\r\n{}", invalidated("k"))).await;
@@ -136,7 +136,7 @@ fn a_bcast_invalidation_waits_for_specially_routed_commands() {
             client.send(format!("{command}\r\n")).await;
             until(|| fixture.backend.held() == 1).await;
             let changed = EventChanged { keys: vec![Bytes::from("k")], ..EventChanged::default() };
-            shared.tracking.on_key_news(KeyNews::Changed(changed));
+            shared.tracking.on_prefix_event(PrefixEvent::Changed(changed));
             settle().await;
             fixture.backend.release(false);
             client.expect(&format!("{reply}{}", invalidated("k"))).await;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use topology::{GroupId, Namespaces, Slot, namespace::shards, slot_of};
 
 use crate::{
-    backend_api::{Answer, RouteError, Submit, Target},
+    backend_api::{ReplyFuture, RouteError, Submit, Target},
     connection::ClientContext,
     requests::{
         args::{borrow_args, copy_args},
@@ -58,7 +58,7 @@ struct KeyRequest {
     spec: &'static Spec,
     args: Vec<Bytes>,
     join: Join,
-    in_flight: Vec<(Vec<Slot>, Answer)>,
+    in_flight: Vec<(Vec<Slot>, ReplyFuture)>,
 }
 
 impl KeyRequest {

@@ -92,7 +92,7 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
         ("pubsubshard_channels", shared.pubsub.topics(Kind::Shard).to_string()),
         (
             "client_output_buffer_limit_disconnections",
-            shared.pubsub.figures.cut_off.load(Relaxed).to_string(),
+            shared.pubsub.counters.cut_off.load(Relaxed).to_string(),
         ),
         ("tracking_total_keys", tracking.keys.to_string()),
         ("tracking_total_items", tracking.items.to_string()),

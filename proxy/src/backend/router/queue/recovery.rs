@@ -1,5 +1,6 @@
 //! The recovery of a queue from refused batches, lost attempts, leader changes and lost sessions.
 
+use commands::Random;
 use proto::v1::{BatchReply, Refusal};
 use topology::{StoreId, Version};
 
@@ -10,7 +11,7 @@ use crate::{
         batch::{ClosedBatch, OpenBatch, Payload, Withdrawal},
     },
     routing::{RouteError, Routes},
-    transport::{Pending, Random, hinted_leader},
+    transport::{Pending, hinted_leader},
 };
 
 /// The time in milliseconds that a queue waits, after a refusal, for the replies to its other batches in

@@ -11,10 +11,10 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use commands::Random;
 use proto::v1::{Batch, BatchReply, Refusal};
 
 use super::*;
-use crate::transport::Random;
 
 const SLOTS: u16 = 4;
 const ORIGINS: u64 = 3;

@@ -5,7 +5,7 @@ use proto::v1::{Batch, BatchReply, LeaderHint, Refusal};
 use topology::slot_of;
 
 use super::*;
-use crate::backend::router::{Heard, batch::ClosedCommands, health::SCRIPT_GRACE_MS};
+use crate::backend::router::{GroupHealth, batch::ClosedCommands, health::SCRIPT_GRACE_MS};
 
 const A: StoreId = StoreId(1);
 const B: StoreId = StoreId(2);
@@ -97,31 +97,38 @@ fn a_group_is_unresponsive_from_a_timeout_until_its_next_reply() {
         let target = router.target_of(group).expect("it has replicas");
         router.collect(now_ms, target)
     };
-    assert_eq!(router.health(0), Heard { unknown: 1, to_ask: vec![group], ..Heard::default() });
+    assert_eq!(router.health(0), GroupHealth { unknown: 1, to_probe: vec![group], ..GroupHealth::default() });
     let asked = ask(&mut router, 0);
     assert_eq!(
         router.health(1),
-        Heard { unknown: 1, ..Heard::default() },
+        GroupHealth { unknown: 1, ..GroupHealth::default() },
         "a command is pending, so no probe is needed"
     );
     router.reply(2, ok(&asked[0]));
-    assert_eq!(router.health(3), Heard::default());
-    assert_eq!(router.health(2000), Heard { to_ask: vec![group], ..Heard::default() }, "no recent reply");
+    assert_eq!(router.health(3), GroupHealth::default());
+    assert_eq!(
+        router.health(2000),
+        GroupHealth { to_probe: vec![group], ..GroupHealth::default() },
+        "no recent reply"
+    );
 
     ask(&mut router, 3000);
-    assert_eq!(router.health(4999), Heard::default());
-    assert_eq!(router.health(5000), Heard { silent: [group].into(), ..Heard::default() });
+    assert_eq!(router.health(4999), GroupHealth::default());
+    assert_eq!(router.health(5000), GroupHealth { unresponsive: [group].into(), ..GroupHealth::default() });
     // The client's command times out, so no command is pending any more.
     router.disconnected(5000, A);
     router.tick(5000);
-    assert_eq!(router.health(5000), Heard { silent: [group].into(), to_ask: vec![group], unknown: 0 });
+    assert_eq!(
+        router.health(5000),
+        GroupHealth { unresponsive: [group].into(), to_probe: vec![group], unknown: 0 }
+    );
     let asked = ask(&mut router, 6000);
     router.reply(6001, ok(&asked[0]));
-    assert_eq!(router.health(6002), Heard::default());
+    assert_eq!(router.health(6002), GroupHealth::default());
 
     ask(&mut router, 7000);
     router.script_running(8000, group);
-    assert_eq!(router.health(9000), Heard::default(), "the group runs a script");
+    assert_eq!(router.health(9000), GroupHealth::default(), "the group runs a script");
 }
 
 #[test]

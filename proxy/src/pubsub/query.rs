@@ -18,9 +18,9 @@ use crate::routing::RouteError;
 pub(super) type Answer = oneshot::Receiver<Result<Option<EventTold>, RouteError>>;
 
 /// Answers PUBSUB subcommands for the whole cluster by querying the group leaders.
-pub struct Census<'a, H>(pub &'a Arc<H>);
+pub struct Introspection<'a, H>(pub &'a Arc<H>);
 
-impl<H: Host> Census<'_, H> {
+impl<H: Host> Introspection<'_, H> {
     /// Returns the number of clients in the whole cluster that subscribe to each of the named topics.
     pub async fn subscribers(&self, kind: Kind, names: &[&[u8]]) -> Result<Vec<u64>, RouteError> {
         let topics = names.iter().map(|name| (slot_of(name), Topic::new(kind, name)));
