@@ -15,3 +15,4 @@ pub mod logging;
 pub mod meta_client;
 pub mod process;
 pub mod reminder;
+pub mod tls;
