@@ -106,8 +106,8 @@ pub trait Submit {
     fn with_announced(&self, _visit: &mut dyn FnMut(&Announced)) {}
 
     /// Sends a blocking command (BLPOP …), which waits on the storage node until it is served or `cancel`
-    /// resolves. `command` is one command in `commands::wire` encoding, with [`commands::wire::FLAG_WAIT`]
-    /// set.
+    /// resolves. `command` is one command in `commands::wire` encoding, in
+    /// [`commands::wire::Mode::Block`].
     fn send_blocking(
         &self,
         _slot: Slot,

@@ -77,7 +77,7 @@ impl Survey {
         let argv: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
         match replay::action(&argv) {
             Action::Execute(spec) => {
-                self.uses_all_keys |= spec.is_about_all_keys() || spec.id == Id::Sort;
+                self.uses_all_keys |= spec.is_database_wide() || spec.id == Id::Sort;
                 self.used_keys.extend(spec.key_positions(&argv[1..]).map(|at| words[1 + at].clone()));
             }
             Action::ChangeLibraries | Action::Ignore => {}

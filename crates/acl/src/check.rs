@@ -104,8 +104,8 @@ impl User {
 
 impl Selector {
     fn check(&self, spec: &Spec, args: &[&[u8]], keys: &mut Option<Keys>) -> Result<(), Denial> {
-        let anyone = spec.flags.has(commands::flags::flag::NO_AUTH);
-        if !anyone && !self.commands.allows(spec, args) {
+        let needs_no_auth = spec.flags.has(commands::flags::flag::NO_AUTH);
+        if !needs_no_auth && !self.commands.allows(spec, args) {
             return Err(Denial::Command);
         }
         if !self.all_keys && !spec.keys.is_empty() {

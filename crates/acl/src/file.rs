@@ -16,7 +16,7 @@ pub fn parse(name: &str, content: &[u8], channels: Channels) -> Result<BTreeMap<
         }
     }
     if errors.is_empty() {
-        users.entry(DEFAULT.to_vec()).or_insert_with(User::anyone);
+        users.entry(DEFAULT.to_vec()).or_insert_with(User::unrestricted);
         return Ok(users);
     }
     errors.extend_from_slice(

@@ -178,12 +178,12 @@ fn permissions(text: &[u8]) -> Result<(u8, &[u8]), RuleError> {
 
 impl User {
     /// Returns true if any of the user's selectors allows subscribing to the channel or pattern.
-    pub fn hears(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(channel, is_pattern))
     }
 
     /// Returns true if this user may have lost access to a channel that the user `old` could subscribe to.
-    pub fn hears_less_than(&self, old: &User) -> bool {
+    pub fn lost_channels_since(&self, old: &User) -> bool {
         if self.selectors.iter().any(|selector| selector.all_channels) {
             return false;
         }

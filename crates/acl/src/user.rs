@@ -37,7 +37,7 @@ impl User {
     }
 
     /// Creates an enabled user without a password and without restrictions: the default user of a new server.
-    pub fn anyone() -> Self {
+    pub fn unrestricted() -> Self {
         let mut user = Self::new(Channels::All);
         user.enabled = true;
         user.nopass = true;
@@ -64,7 +64,7 @@ impl User {
     }
 
     /// Returns true if a client may authenticate as this user with `password`.
-    pub fn admits(&self, password: &[u8]) -> bool {
+    pub fn accepts_password(&self, password: &[u8]) -> bool {
         if !self.enabled {
             return false;
         }
@@ -80,7 +80,7 @@ impl User {
 
     /// Replaces the user's passwords with `password`, or with `nopass` if it is empty, as CONFIG SET
     /// requirepass does.
-    pub fn require(&mut self, password: &[u8]) {
+    pub fn set_requirepass(&mut self, password: &[u8]) {
         self.passwords.clear();
         self.nopass = password.is_empty();
         if !self.nopass {

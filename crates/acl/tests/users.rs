@@ -44,8 +44,8 @@ fn listed(user: &User) -> String {
 fn a_new_user_may_do_nothing_and_anyone_everything() {
     assert_eq!(listed(&User::new(Channels::None)), "off sanitize-payload resetchannels -@all");
     assert_eq!(listed(&User::new(Channels::All)), "off sanitize-payload &* -@all");
-    assert_eq!(listed(&User::anyone()), "on nopass sanitize-payload ~* &* +@all");
-    assert!(User::anyone().is_unrestricted() && User::anyone().is_open());
+    assert_eq!(listed(&User::unrestricted()), "on nopass sanitize-payload ~* &* +@all");
+    assert!(User::unrestricted().is_unrestricted() && User::unrestricted().is_open());
     assert!(!user("on nopass ~* &* +@all -get").is_unrestricted());
     assert!(user("off -@all (~* &* +@all)").is_unrestricted());
 }
@@ -272,31 +272,36 @@ fn refusals_are_worded_as_in_redis() {
 #[test]
 fn passwords_authenticate_and_only_hashes_are_kept() {
     let mut two = user("on >one >two >one");
-    assert!(two.admits(b"one") && two.admits(b"two") && !two.admits(b"three") && !two.admits(b""));
+    assert!(
+        two.accepts_password(b"one")
+            && two.accepts_password(b"two")
+            && !two.accepts_password(b"three")
+            && !two.accepts_password(b"")
+    );
     assert_eq!(two.passwords().count(), 2);
     assert!(!listed(&two).contains("one"));
     two.set(&words("<one"), Channels::None).unwrap();
-    assert!(!two.admits(b"one") && two.admits(b"two"));
+    assert!(!two.accepts_password(b"one") && two.accepts_password(b"two"));
     two.set(&words("off"), Channels::None).unwrap();
-    assert!(!two.admits(b"two"), "disabled");
-    assert!(user("on nopass").admits(b"anything"));
-    assert!(!user("on nopass >secret").admits(b"anything"));
-    let mut default = User::anyone();
-    default.require(b"hush");
-    assert!(default.admits(b"hush") && !default.is_open());
-    default.require(b"");
-    assert_eq!(default, User::anyone());
+    assert!(!two.accepts_password(b"two"), "disabled");
+    assert!(user("on nopass").accepts_password(b"anything"));
+    assert!(!user("on nopass >secret").accepts_password(b"anything"));
+    let mut default = User::unrestricted();
+    default.set_requirepass(b"hush");
+    assert!(default.accepts_password(b"hush") && !default.is_open());
+    default.set_requirepass(b"");
+    assert_eq!(default, User::unrestricted());
 }
 
 #[test]
 fn revoked_channels_are_noticed() {
     let old = user("&foo:1 &bar:*");
-    assert!(user("&foo:1").hears_less_than(&old));
-    assert!(!user("&foo:1 &bar:* &more").hears_less_than(&old));
-    assert!(!user("allchannels").hears_less_than(&old));
-    assert!(user("&foo:1").hears_less_than(&user("allchannels")));
-    assert!(!user("(&foo:1) &bar:*").hears_less_than(&old), "by whichever selector");
-    assert!(user("&bar:*").hears(b"bar:*", true) && !user("&bar:*").hears(b"bar:1", true));
+    assert!(user("&foo:1").lost_channels_since(&old));
+    assert!(!user("&foo:1 &bar:* &more").lost_channels_since(&old));
+    assert!(!user("allchannels").lost_channels_since(&old));
+    assert!(user("&foo:1").lost_channels_since(&user("allchannels")));
+    assert!(!user("(&foo:1) &bar:*").lost_channels_since(&old), "by whichever selector");
+    assert!(user("&bar:*").allows_channel(b"bar:*", true) && !user("&bar:*").allows_channel(b"bar:1", true));
 }
 
 #[test]
@@ -304,7 +309,7 @@ fn files_are_read_whole_or_not_at_all() {
     let good = b"user alice on allcommands allkeys &* >alice\n\nuser bob -@all +@set ~set* ( +get ~a )\r\n";
     let users = acl::file::parse("users.acl", good, Channels::None).unwrap();
     assert_eq!(users.keys().map(Vec::as_slice).collect::<Vec<_>>(), [&b"alice"[..], b"bob", b"default"]);
-    assert_eq!(users[b"default".as_slice()], User::anyone());
+    assert_eq!(users[b"default".as_slice()], User::unrestricted());
     let text = acl::file::render(users.iter().map(|(name, user)| (name.as_slice(), user)));
     assert_eq!(acl::file::parse("again", &text, Channels::None).unwrap(), users);
     let bad = b"user a on >pass word\nuser a\nnobody\nuser b +nope";

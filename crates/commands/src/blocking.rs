@@ -153,7 +153,7 @@ mod tests {
         {
             let words: Vec<&str> = command.split(' ').collect();
             let argv: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-            let positions = crate::resolve(&argv).unwrap().awaited_positions(&argv[1..]);
+            let positions = crate::resolve(&argv).unwrap().blocking_key_positions(&argv[1..]);
             let keys: Vec<&str> = positions.map(|at| words[at + 1]).collect();
             assert_eq!(keys.join(" "), awaited, "{command}");
         }

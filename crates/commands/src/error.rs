@@ -102,7 +102,7 @@ pub enum CommandError {
     /// SCRIPT KILL or FUNCTION KILL found no running script.
     NotBusy,
     /// WAITAOF asks for a local fsync, but the storage nodes are configured not to fsync.
-    NothingIsSynced,
+    FsyncDisabled,
     Bit(BitError),
     List(ListError),
     HyperLogLog(HllError),
@@ -316,7 +316,7 @@ impl CommandError {
                 "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE."
             }
             Self::NotBusy => "NOTBUSY No scripts in execution right now.",
-            Self::NothingIsSynced => {
+            Self::FsyncDisabled => {
                 "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
             }
             Self::BusyKey => "BUSYKEY Target key name already exists.",

@@ -10,31 +10,31 @@ use crate::{Args, CommandError};
 
 /// The options of FUNCTION LIST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Listing<'a> {
+pub struct ListOptions<'a> {
     /// The glob pattern that library names must match.
     pub pattern: Option<&'a [u8]>,
     pub with_code: bool,
 }
 
 /// Parses `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`.
-pub fn listing<'a>(args: &Args<'a>) -> Result<Listing<'a>, CommandError> {
-    let mut listing = Listing { pattern: None, with_code: false };
+pub fn parse_list<'a>(args: &Args<'a>) -> Result<ListOptions<'a>, CommandError> {
+    let mut options = ListOptions { pattern: None, with_code: false };
     let mut rest = args.from(1).iter();
     while let Some(word) = rest.next() {
-        if is(word, "WITHCODE") && !listing.with_code {
-            listing.with_code = true;
-        } else if is(word, "LIBRARYNAME") && listing.pattern.is_none() {
+        if is(word, "WITHCODE") && !options.with_code {
+            options.with_code = true;
+        } else if is(word, "LIBRARYNAME") && options.pattern.is_none() {
             let pattern = rest.next().ok_or(CommandError::Function(FunctionError::NoLibraryName))?;
-            listing.pattern = Some(pattern);
+            options.pattern = Some(pattern);
         } else {
             return Err(CommandError::Function(FunctionError::UnknownArgument(word.to_vec())));
         }
     }
-    Ok(listing)
+    Ok(options)
 }
 
 /// Parses `FUNCTION LOAD [REPLACE] code`; returns the code, and true if REPLACE was given.
-pub fn loading<'a>(args: &Args<'a>) -> Result<(&'a [u8], bool), CommandError> {
+pub fn parse_load<'a>(args: &Args<'a>) -> Result<(&'a [u8], bool), CommandError> {
     let (code, options) = args.from(1).split_last().ok_or(CommandError::Syntax)?;
     match options.iter().find(|option| !is(option, "REPLACE")) {
         Some(unknown) => Err(CommandError::Function(FunctionError::UnknownOption(unknown.to_vec()))),
@@ -51,7 +51,7 @@ pub enum Policy {
 }
 
 /// Parses `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]` and checks the payload's checksum.
-pub fn restoring<'a>(args: &Args<'a>) -> Result<(&'a [u8], Policy), CommandError> {
+pub fn parse_restore<'a>(args: &Args<'a>) -> Result<(&'a [u8], Policy), CommandError> {
     let policy = match args.from(2) {
         [] => Policy::Append,
         [word] if is(word, "APPEND") => Policy::Append,
@@ -66,7 +66,7 @@ pub fn restoring<'a>(args: &Args<'a>) -> Result<(&'a [u8], Policy), CommandError
 }
 
 /// Checks the arguments of `FUNCTION FLUSH [ASYNC | SYNC]`.
-pub fn flushing(args: &Args<'_>) -> Result<(), CommandError> {
+pub fn parse_flush(args: &Args<'_>) -> Result<(), CommandError> {
     match args.from(1) {
         [] => Ok(()),
         [mode] if is(mode, "SYNC") || is(mode, "ASYNC") => Ok(()),
@@ -88,7 +88,7 @@ pub fn empty_payload() -> Bytes {
 
 /// Builds the `running_script` part of FUNCTION STATS: the script's name, the command that called it, and its
 /// run time.
-pub fn running(name: &str, command: &[Bytes], ran_ms: u64) -> Reply {
+pub fn running_script(name: &str, command: &[Bytes], ran_ms: u64) -> Reply {
     Reply::Map(vec![
         (Reply::bulk("name"), Reply::bulk(name)),
         (Reply::bulk("command"), Reply::Array(command.iter().cloned().map(Reply::Bulk).collect())),
@@ -111,16 +111,16 @@ mod tests {
 
     #[test]
     fn invalid_arguments_get_the_errors_of_redis() {
-        let listed = |args: &[&[u8]]| refused(listing(&Args::new(args)));
+        let listed = |args: &[&[u8]]| refused(parse_list(&Args::new(args)));
         assert_eq!(listed(&[b"list", b"LIBRARYNAME"]), "ERR library name argument was not given");
         assert_eq!(listed(&[b"list", b"WITHCODE", b"withcode"]), "ERR Unknown argument withcode");
-        let loaded = |args: &[&[u8]]| refused(loading(&Args::new(args)));
+        let loaded = |args: &[&[u8]]| refused(parse_load(&Args::new(args)));
         assert_eq!(loaded(&[b"load", b"foo", b"bar", b"code"]), "ERR Unknown option given: foo");
-        let flushed = |args: &[&[u8]]| refused(flushing(&Args::new(args)));
+        let flushed = |args: &[&[u8]]| refused(parse_flush(&Args::new(args)));
         assert_eq!(flushed(&[b"flush", b"x"]), "ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
         let number = "ERR unknown subcommand or wrong number of arguments for 'flush'. Try FUNCTION HELP.";
         assert_eq!(flushed(&[b"flush", b"sync", b"x"]), number);
-        let restored = |args: &[&[u8]]| refused(restoring(&Args::new(args)));
+        let restored = |args: &[&[u8]]| refused(parse_restore(&Args::new(args)));
         let policy = "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.";
         assert_eq!(restored(&[b"restore", b"payload", b"x"]), policy);
         let checksum = "ERR DUMP payload version or checksum are wrong";
@@ -130,12 +130,12 @@ mod tests {
     #[test]
     fn options_are_taken_in_any_case() {
         let args: &[&[u8]] = &[b"list", b"libraryname", b"a*", b"withcode"];
-        let expected = Listing { pattern: Some(b"a*"), with_code: true };
-        assert_eq!(listing(&Args::new(args)).unwrap(), expected);
-        assert_eq!(loading(&Args::new(&[b"load", b"Replace", b"c"])).unwrap(), (&b"c"[..], true));
-        assert_eq!(loading(&Args::new(&[b"load", b"replace"])).unwrap(), (&b"replace"[..], false));
+        let expected = ListOptions { pattern: Some(b"a*"), with_code: true };
+        assert_eq!(parse_list(&Args::new(args)).unwrap(), expected);
+        assert_eq!(parse_load(&Args::new(&[b"load", b"Replace", b"c"])).unwrap(), (&b"c"[..], true));
+        assert_eq!(parse_load(&Args::new(&[b"load", b"replace"])).unwrap(), (&b"replace"[..], false));
         let payload = empty_payload();
         let args: &[&[u8]] = &[b"restore", &payload, b"flush"];
-        assert_eq!(restoring(&Args::new(args)).unwrap(), (&payload[..], Policy::Flush));
+        assert_eq!(parse_restore(&Args::new(args)).unwrap(), (&payload[..], Policy::Flush));
     }
 }

@@ -45,8 +45,8 @@ pub use error::{CommandError, Null};
 pub use id::Id;
 pub use lookup::{by_id, lookup, named, resolve};
 pub use spec::{
-    ApartCommand, Cx, GroupCommand, Handler, Kind, LaterCommand, Merge, ProxyCommand, Reach, ReadFn,
-    ScriptCommand, Spec, WriteFn,
+    AsyncCommand, Cx, GroupCommand, Handler, Kind, Merge, NonTransactionalCommand, ProxyCommand, Reach,
+    ReadFn, ScriptCommand, Spec, WriteFn,
 };
 
 pub use datatypes::{Random, glob, hyperloglog::self_test as hyperloglog_self_test, kv::DATABASES};

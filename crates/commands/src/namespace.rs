@@ -31,7 +31,7 @@ pub enum Spread {
     /// is `None`, the command is atomic, so all its fields must be in one shard.
     Counted { step: usize, merge: Option<Merge> },
     /// The command runs on every shard, and the replies are merged.
-    Whole(Join),
+    AllShards(Join),
     /// HSCAN iterates over the shards one after another, as SCAN iterates over slots.
     Scan,
 }
@@ -42,11 +42,11 @@ pub enum Join {
     /// The result is the sum of the integer replies, or null if there are none.
     Sum,
     /// The result is the greatest integer reply.
-    Most,
+    Max,
     /// The result is the concatenation of the array or map replies.
     Concat,
     /// The result is the first reply other than the status `none` (for TYPE).
-    Known,
+    FirstExisting,
 }
 
 /// A command that runs on all shards of a namespace that one group holds.
@@ -103,7 +103,7 @@ impl<'a> Task<'a> {
     /// shards.
     pub fn run(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Reply, CommandError> {
         match self.spec.spread {
-            Some(Spread::Whole(join)) => self.run_on_all(kv, cx, join),
+            Some(Spread::AllShards(join)) => self.run_on_all(kv, cx, join),
             Some(Spread::Scan) => self.scan(kv.as_kv(), cx),
             _ => Err(NamespaceError::Refused(self.spec.full_name).into()),
         }
@@ -122,7 +122,7 @@ impl<'a> Task<'a> {
         if let (true, Some(&slot)) = (replies.is_empty(), self.shards.first()) {
             replies.push(self.run_on(kv, &shard_key(slot, name), cx)?);
         }
-        Ok(joined(join, replies))
+        Ok(join_replies(join, replies))
     }
 
     fn run_on(&self, kv: &mut dyn KvMut, key: &[u8], cx: &Cx) -> Result<Reply, CommandError> {
@@ -194,7 +194,7 @@ fn page(next: Cursor, found: Vec<Reply>) -> Reply {
 }
 
 /// Merges the replies of several shards or groups into one; if any reply is an error, returns that error.
-pub fn joined(join: Join, mut replies: Vec<Reply>) -> Reply {
+pub fn join_replies(join: Join, mut replies: Vec<Reply>) -> Reply {
     if let Some(error) = replies.iter().position(|reply| matches!(reply, Reply::Error(_))) {
         return replies.swap_remove(error);
     }
@@ -206,9 +206,9 @@ pub fn joined(join: Join, mut replies: Vec<Reply>) -> Reply {
     };
     match join {
         Join::Sum => numbers().reduce(i64::saturating_add).map_or(Reply::Null, Reply::Int),
-        Join::Most => numbers().max().map_or(Reply::Null, Reply::Int),
+        Join::Max => numbers().max().map_or(Reply::Null, Reply::Int),
         Join::Concat => concatenated(replies),
-        Join::Known => {
+        Join::FirstExisting => {
             let is_known = |reply: &Reply| match reply {
                 Reply::Simple(text) => *text != "none",
                 Reply::Status(text) => text != "none",
@@ -273,18 +273,18 @@ mod tests {
     #[test]
     fn replies_are_merged() {
         let ints = |list: &[i64]| list.iter().map(|&n| Reply::Int(n)).collect::<Vec<_>>();
-        assert_eq!(joined(Join::Sum, ints(&[1, 2])), Reply::Int(3));
-        assert_eq!(joined(Join::Sum, vec![Reply::Null]), Reply::Null);
-        assert_eq!(joined(Join::Most, ints(&[-2, -1])), Reply::Int(-1));
+        assert_eq!(join_replies(Join::Sum, ints(&[1, 2])), Reply::Int(3));
+        assert_eq!(join_replies(Join::Sum, vec![Reply::Null]), Reply::Null);
+        assert_eq!(join_replies(Join::Max, ints(&[-2, -1])), Reply::Int(-1));
         assert_eq!(
-            joined(Join::Known, vec![Reply::Simple("none"), Reply::Simple("hash")]),
+            join_replies(Join::FirstExisting, vec![Reply::Simple("none"), Reply::Simple("hash")]),
             Reply::Simple("hash")
         );
-        assert_eq!(joined(Join::Known, vec![Reply::Simple("none")]), Reply::Simple("none"));
+        assert_eq!(join_replies(Join::FirstExisting, vec![Reply::Simple("none")]), Reply::Simple("none"));
         let array = |n: i64| Reply::Array(vec![Reply::Int(n)]);
-        assert_eq!(joined(Join::Concat, vec![array(1), array(2)]), Reply::Array(ints(&[1, 2])));
+        assert_eq!(join_replies(Join::Concat, vec![array(1), array(2)]), Reply::Array(ints(&[1, 2])));
         let map = |n: i64| Reply::Map(vec![(Reply::Int(n), Reply::Null)]);
-        let Reply::Map(pairs) = joined(Join::Concat, vec![map(1), map(2)]) else { panic!("a map") };
+        let Reply::Map(pairs) = join_replies(Join::Concat, vec![map(1), map(2)]) else { panic!("a map") };
         assert_eq!(pairs.len(), 2);
         let bulks = |aggregate, texts: &[&str]| {
             let mut bulks = Bulks::default();
@@ -293,9 +293,12 @@ mod tests {
         };
         for aggregate in [Aggregate::Array, Aggregate::Map] {
             let parts = vec![bulks(aggregate, &["a", "b"]), bulks(aggregate, &["c", "d"])];
-            assert_eq!(joined(Join::Concat, parts), bulks(aggregate, &["a", "b", "c", "d"]));
+            assert_eq!(join_replies(Join::Concat, parts), bulks(aggregate, &["a", "b", "c", "d"]));
         }
-        assert!(matches!(joined(Join::Sum, vec![Reply::Int(1), Reply::error("ERR x")]), Reply::Error(_)));
+        assert!(matches!(
+            join_replies(Join::Sum, vec![Reply::Int(1), Reply::error("ERR x")]),
+            Reply::Error(_)
+        ));
     }
 
     #[test]

@@ -42,14 +42,14 @@ impl Progress {
 
 /// The arguments of WAIT or WAITAOF: the condition to wait for, and the timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wish {
-    pub what: Wanted,
+pub struct WaitRequest {
+    pub condition: WaitCondition,
     /// The timeout in milliseconds; 0 waits forever.
     pub timeout_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum WaitCondition {
     /// WAIT requires this many replicas to have stored the client's writes.
     Replicas(i64),
     /// WAITAOF requires an fsync of the client's writes by the leader (if `local` is 1) and by `replicas`
@@ -57,10 +57,13 @@ pub enum Wanted {
     Synced { local: u64, replicas: u64 },
 }
 
-impl Wish {
+impl WaitRequest {
     /// Parses `WAIT numreplicas timeout`.
     pub fn wait(args: &Args<'_>, now_ms: u64) -> Result<Self, CommandError> {
-        Ok(Self { what: Wanted::Replicas(args.int(0)?), timeout_ms: block_ms(args.at(1)?, now_ms)? })
+        Ok(Self {
+            condition: WaitCondition::Replicas(args.int(0)?),
+            timeout_ms: block_ms(args.at(1)?, now_ms)?,
+        })
     }
 
     /// Parses `WAITAOF numlocal numreplicas timeout`.
@@ -69,16 +72,16 @@ impl Wish {
         let local = local.ok_or(CommandError::NotBetween(0, 1))?;
         let replicas = parse_i64(args.at(1)?).and_then(|n| u64::try_from(n).ok());
         let replicas = replicas.ok_or(CommandError::NotPositive)?;
-        let what = Wanted::Synced { local, replicas };
-        Ok(Self { what, timeout_ms: block_ms(args.at(2)?, now_ms)? })
+        let condition = WaitCondition::Synced { local, replicas };
+        Ok(Self { condition, timeout_ms: block_ms(args.at(2)?, now_ms)? })
     }
 
     /// Returns true if the replication progress of every group satisfies the condition.
     pub fn is_met(&self, groups: &[Progress]) -> bool {
         let count = i64::try_from(replicas(groups)).unwrap_or(i64::MAX);
-        match self.what {
-            Wanted::Replicas(wanted) => count >= wanted,
-            Wanted::Synced { local, replicas } => {
+        match self.condition {
+            WaitCondition::Replicas(wanted) => count >= wanted,
+            WaitCondition::Synced { local, replicas } => {
                 let (synced, others) = synced(groups);
                 synced >= local && others >= replicas
             }
@@ -88,9 +91,9 @@ impl Wish {
     /// Builds the reply of WAIT or WAITAOF from the replication progress of the groups.
     pub fn reply(&self, groups: &[Progress]) -> Reply {
         let number = |n: u64| Reply::Int(i64::try_from(n).unwrap_or(i64::MAX));
-        match self.what {
-            Wanted::Replicas(_) => number(replicas(groups)),
-            Wanted::Synced { .. } => {
+        match self.condition {
+            WaitCondition::Replicas(_) => number(replicas(groups)),
+            WaitCondition::Synced { .. } => {
                 let (local, replicas) = synced(groups);
                 Reply::Array(vec![number(local), number(replicas)])
             }
@@ -99,9 +102,9 @@ impl Wish {
 
     /// Returns an error if WAITAOF asks for a local fsync although a group is configured not to fsync.
     pub fn refusal(&self, groups: &[Progress]) -> Option<CommandError> {
-        let wants_sync = matches!(self.what, Wanted::Synced { local: 1.., .. });
+        let wants_sync = matches!(self.condition, WaitCondition::Synced { local: 1.., .. });
         let refused = wants_sync && groups.iter().any(|group| !group.durable);
-        refused.then_some(CommandError::NothingIsSynced)
+        refused.then_some(CommandError::FsyncDisabled)
     }
 }
 
@@ -126,33 +129,33 @@ mod tests {
 
     #[test]
     fn the_slowest_group_decides() {
-        let wish = Wish::wait(&Args::new(&[b"2", b"0"]), 0).unwrap();
+        let request = WaitRequest::wait(&Args::new(&[b"2", b"0"]), 0).unwrap();
         let groups = [at(2, true, true), at(1, true, true)];
-        assert!(!wish.is_met(&groups) && wish.is_met(&groups[..1]) && !wish.is_met(&[]));
-        assert_eq!(wish.reply(&groups), Reply::Int(1));
-        let negative = Wish::wait(&Args::new(&[b"-1", b"0"]), 0).unwrap();
+        assert!(!request.is_met(&groups) && request.is_met(&groups[..1]) && !request.is_met(&[]));
+        assert_eq!(request.reply(&groups), Reply::Int(1));
+        let negative = WaitRequest::wait(&Args::new(&[b"-1", b"0"]), 0).unwrap();
         assert!(negative.is_met(&groups));
     }
 
     #[test]
     fn replicas_without_fsync_do_not_count() {
-        let wish = Wish::wait_aof(&Args::new(&[b"1", b"1", b"5"]), 0).unwrap();
-        assert_eq!(wish.timeout_ms, 5);
-        assert!(wish.is_met(&[at(1, true, true)]) && !wish.is_met(&[at(2, false, true)]));
-        assert!(wish.refusal(&[at(2, true, true)]).is_none());
+        let request = WaitRequest::wait_aof(&Args::new(&[b"1", b"1", b"5"]), 0).unwrap();
+        assert_eq!(request.timeout_ms, 5);
+        assert!(request.is_met(&[at(1, true, true)]) && !request.is_met(&[at(2, false, true)]));
+        assert!(request.refusal(&[at(2, true, true)]).is_none());
         let lax = [at(2, true, false)];
-        assert!(wish.refusal(&lax).is_some() && !wish.is_met(&lax));
-        assert_eq!(wish.reply(&lax), Reply::Array(vec![Reply::Int(0), Reply::Int(0)]));
+        assert!(request.refusal(&lax).is_some() && !request.is_met(&lax));
+        assert_eq!(request.reply(&lax), Reply::Array(vec![Reply::Int(0), Reply::Int(0)]));
     }
 
     #[test]
     fn arguments_are_refused_as_redis_does() {
-        let text = |wish: Result<Wish, CommandError>| match Reply::from(wish.unwrap_err()) {
+        let text = |request: Result<WaitRequest, CommandError>| match Reply::from(request.unwrap_err()) {
             Reply::Error(text) => String::from_utf8(text.to_vec()).unwrap(),
             other => panic!("{other:?}"),
         };
-        let aof = |args: [&'static str; 3]| Wish::wait_aof(&Args::new(&args.map(str::as_bytes)), 0);
-        let wait = |args: [&'static str; 2]| Wish::wait(&Args::new(&args.map(str::as_bytes)), 0);
+        let aof = |args: [&'static str; 3]| WaitRequest::wait_aof(&Args::new(&args.map(str::as_bytes)), 0);
+        let wait = |args: [&'static str; 2]| WaitRequest::wait(&Args::new(&args.map(str::as_bytes)), 0);
         assert_eq!(text(aof(["2", "0", "0"])), "ERR value is out of range, value must between 0 and 1");
         assert_eq!(text(aof(["0", "-1", "0"])), "ERR value is out of range, must be positive");
         assert_eq!(text(aof(["0", "0", "-1"])), "ERR timeout is negative");

@@ -7,9 +7,8 @@ use crate::blocking::Timeout;
 use crate::doc::{Arg, Deprecated, Doc, Group};
 use crate::flags::{Categories, Flags, flag};
 use crate::handler::keyspace;
-use crate::keyspec::{Begin, Find, KeySpec, key_flag};
+use crate::keyspec::{Begin, Find, KeyShape, KeySpec, key_flag};
 use crate::namespace::Spread;
-use crate::wire::FLAG_WAIT;
 use crate::{Args, CommandError, Id};
 
 pub type ReadFn = fn(&mut dyn Kv, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
@@ -42,7 +41,7 @@ pub enum Reach {
     All,
     /// The client sees a single keyspace, but this group holds only part of it, so keys in other slots may be
     /// out of reach.
-    Part,
+    Partial,
 }
 
 /// The function with which a storage node executes a command. A read handler gets a read-only view of the
@@ -88,7 +87,7 @@ pub enum GroupCommand {
     /// Returns a group's statistics for INFO, in this order: stored scripts, expired keys, keyspace hits and
     /// keyspace misses; for each database the number of keys and of keys with an expiry; for each database an
     /// estimate of their remaining time to live in milliseconds.
-    Figures,
+    Stats,
 }
 
 /// A command about Lua scripts or functions that a group's evaluator executes.
@@ -103,14 +102,14 @@ pub enum ScriptCommand {
     /// Stores a script in this group for SCRIPT LOAD. The next two variants serve SCRIPT EXISTS and SCRIPT
     /// FLUSH.
     Store,
-    Know,
-    Drop,
+    Exists,
+    Flush,
     /// Lists the libraries for FUNCTION LIST. Any group can serve this, and also FUNCTION DUMP and STATS.
     ListLibraries,
     DumpLibraries,
     LibraryStats,
     /// Stops the script running in this group, for SCRIPT KILL and FUNCTION KILL.
-    Stop,
+    Kill,
     /// Loads a library's code to learn which functions it registers, before meta stores the library. The next
     /// variant does so for all libraries in a FUNCTION RESTORE payload.
     ReadLibrary,
@@ -140,9 +139,9 @@ pub enum Merge {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ProxyCommand {
     /// The command waits for a reply from a storage node or from meta.
-    Later(LaterCommand),
+    Async(AsyncCommand),
     /// The command is not queued in a transaction together with other commands.
-    Apart(ApartCommand),
+    NonTransactional(NonTransactionalCommand),
     AclCat,
     AclDryRun,
     AclGenPass,
@@ -153,7 +152,7 @@ pub enum ProxyCommand {
     AclWhoAmI,
     /// The command applies only to a standalone Redis (SAVE, REPLICAOF, MODULE …); the proxy refuses it or
     /// sends a fixed reply.
-    Alone,
+    Standalone,
     Asking,
     Auth,
     ClientCaching,
@@ -224,9 +223,9 @@ pub enum ProxyCommand {
 /// A proxy command that waits for a reply from a storage node or from meta. In a transaction it runs after
 /// the commands on keys. Table rows that share a variant are distinguished by their ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum LaterCommand {
+pub enum AsyncCommand {
     /// The variant for the CLUSTER subcommands that only read.
-    ClusterQuestion,
+    ClusterQuery,
     ConfigResetStat,
     ConfigRewrite,
     /// The variant for all FUNCTION subcommands except KILL.
@@ -235,7 +234,7 @@ pub enum LaterCommand {
     /// MEMORY STATS is answered by [`crate::memory::stats`].
     MemoryStats,
     /// The variant for all pub/sub commands, such as PUBLISH, SUBSCRIBE and PUBSUB.
-    Message,
+    PubSub,
     /// The variant for SCRIPT LOAD, SCRIPT EXISTS and SCRIPT FLUSH.
     Script,
     /// The variant for WAIT and WAITAOF.
@@ -245,7 +244,7 @@ pub enum LaterCommand {
 /// A proxy command that is not queued in a transaction. After MULTI, the proxy runs EXEC, WATCH and QUIT at
 /// once and refuses the others, except for topology changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ApartCommand {
+pub enum NonTransactionalCommand {
     AclDelUser,
     AclLoad,
     AclSave,
@@ -288,7 +287,7 @@ pub struct Spec {
     /// The position of the timeout argument, if the command can block.
     pub timeout: Option<Timeout>,
     /// The type of value that a blocking command waits for.
-    pub awaits: Option<Type>,
+    pub blocks_on_type: Option<Type>,
     /// True if the blocked command is also woken when a key that it waits for is deleted.
     pub on_nokey: bool,
     /// The command's ACL categories that its flags do not imply.
@@ -325,13 +324,11 @@ impl Spec {
         series.is_none_or(|(first, step)| (argc + 1 - first).is_multiple_of(step))
     }
 
-    /// Returns, for a command that can be split, the number of arguments per key (including the key) and the
-    /// number of trailing arguments that all keys share.
-    pub fn split_shape(&self) -> (usize, usize) {
-        let Some(KeySpec { find: Find::Range { last, step, .. }, .. }) = self.keys.first() else {
-            return (1, 0);
-        };
-        (usize::from(*step), usize::from(last.unsigned_abs().saturating_sub(1)))
+    /// Returns how the keys divide `args`, for splitting the command by group. Returns `None` unless the command
+    /// has exactly one key spec and that spec locates its keys in `args`.
+    pub fn split_shape(&self, args: &[&[u8]]) -> Option<KeyShape> {
+        let [keys] = self.keys else { return None };
+        keys.shape(args)
     }
 
     /// Returns the indices of the keys in `args`, which exclude the command's name.
@@ -346,7 +343,7 @@ impl Spec {
 
     /// Returns the indices in `args` of the keys that a blocking command waits for, which are the keys that
     /// it reads.
-    pub fn awaited_positions<'a>(&self, args: &'a [&'a [u8]]) -> impl Iterator<Item = usize> + use<'a> {
+    pub fn blocking_key_positions<'a>(&self, args: &'a [&'a [u8]]) -> impl Iterator<Item = usize> + use<'a> {
         let awaited = self.keys.iter().filter(|spec| spec.flags & key_flag::ACCESS != 0);
         awaited.flat_map(move |spec| spec.indices(args))
     }
@@ -381,13 +378,8 @@ impl Spec {
 
     /// Returns true if the command applies to all keys of a database, like DBSIZE, instead of keys in its
     /// arguments.
-    pub fn is_about_all_keys(&self) -> bool {
+    pub fn is_database_wide(&self) -> bool {
         matches!(self.kind, Kind::Broadcast { .. })
-    }
-
-    /// Returns true if this is a blocking command and the wire `flags` tell the storage node to block it.
-    pub fn waits(&self, flags: u8) -> bool {
-        self.timeout.is_some() && flags & FLAG_WAIT != 0
     }
 
     /// Returns the [`GroupCommand`] if a group's evaluator executes this command itself.
@@ -487,12 +479,17 @@ pub(crate) const fn local(id: Id, name: &'static str, arity: i32, command: Proxy
     new(id, name, arity, Kind::Local(command))
 }
 
-pub(crate) const fn later(id: Id, name: &'static str, arity: i32, command: LaterCommand) -> Spec {
-    local(id, name, arity, ProxyCommand::Later(command))
+pub(crate) const fn local_async(id: Id, name: &'static str, arity: i32, command: AsyncCommand) -> Spec {
+    local(id, name, arity, ProxyCommand::Async(command))
 }
 
-pub(crate) const fn apart(id: Id, name: &'static str, arity: i32, command: ApartCommand) -> Spec {
-    local(id, name, arity, ProxyCommand::Apart(command))
+pub(crate) const fn non_transactional(
+    id: Id,
+    name: &'static str,
+    arity: i32,
+    command: NonTransactionalCommand,
+) -> Spec {
+    local(id, name, arity, ProxyCommand::NonTransactional(command))
 }
 
 pub(crate) const fn container(id: Id, name: &'static str, subcommands: &'static [Spec]) -> Spec {
@@ -511,7 +508,7 @@ const fn new(id: Id, full_name: &'static str, arity: i32, kind: Kind) -> Spec {
         split: None,
         spread: None,
         timeout: None,
-        awaits: None,
+        blocks_on_type: None,
         on_nokey: false,
         explicit_categories: 0,
         tips: &[],
@@ -543,11 +540,11 @@ impl Spec {
         self
     }
 
-    /// Marks the command as blocking until a key holds a value of type `awaits`. The handler tries once and
+    /// Marks the command as blocking until a key holds a value of type `blocks_on_type`. The handler tries once and
     /// returns [`CommandError::WouldBlock`] if there is no data yet.
-    pub const fn blocking(mut self, timeout: Timeout, awaits: Type) -> Self {
+    pub const fn blocking(mut self, timeout: Timeout, blocks_on_type: Type) -> Self {
         self.timeout = Some(timeout);
-        self.awaits = Some(awaits);
+        self.blocks_on_type = Some(blocks_on_type);
         self.flags(flag::BLOCKING)
     }
 

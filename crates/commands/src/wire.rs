@@ -23,15 +23,8 @@ pub const FLAG_RESP3: u8 = 1;
 
 /// Flag bit 1: a blocking command that has no data replies with an empty string, or with a zero byte and the
 /// arguments with which to resend it. A script whose first key is in another group replies with
-/// [`elsewhere`].
+/// [`encode_redirect`].
 pub const FLAG_TRY: u8 = 2;
-
-/// Flag bit 2 of a blocking command: the command is alone in its batch and blocks until it has data.
-pub const FLAG_WAIT: u8 = 4;
-/// Flag bit 2 of a non-blocking command: its client uses the plain listener and knows no slots. The command
-/// may access keys in any slot of its group, and a command on an entire database covers all slots instead of
-/// those announced for its proxy.
-pub const FLAG_ANY_SLOTS: u8 = FLAG_WAIT;
 
 /// Flag bit 2: the command has a [`Mode`] other than [`Mode::Normal`].
 const FLAG_MODE: u8 = 4;
@@ -147,7 +140,7 @@ pub fn put_command(out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]
 /// Appends a command like [`put_command`], together with the id `writer` of a client that must not get
 /// invalidations for its own writes. The id 0 is omitted.
 #[inline]
-pub fn put_command_of(writer: u64, out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]) {
+pub fn put_command_with_writer(writer: u64, out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]) {
     if writer == 0 {
         return put_command(out, id, flags, db, args);
     }
@@ -194,13 +187,13 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Encodes the reply with which a storage node redirects a script that has changed nothing to the group of
 /// `slot`.
-pub fn elsewhere(slot: Slot) -> [u8; 3] {
+pub fn encode_redirect(slot: Slot) -> [u8; 3] {
     let [low, high] = slot.number().to_le_bytes();
     [0, low, high]
 }
 
-/// Decodes the slot of a redirect encoded by [`elsewhere`]; returns `None` for an ordinary reply.
-pub fn read_elsewhere(reply: &[u8]) -> Option<Slot> {
+/// Decodes the slot of a redirect encoded by [`encode_redirect`]; returns `None` for an ordinary reply.
+pub fn decode_redirect(reply: &[u8]) -> Option<Slot> {
     let &[0, low, high] = reply else { return None };
     Slot::new(u16::from_le_bytes([low, high]))
 }
@@ -323,8 +316,8 @@ mod tests {
     fn the_writer_id_is_encoded_only_if_set() {
         let (mut plain, mut none, mut named) = (Vec::new(), Vec::new(), Vec::new());
         put_command(&mut plain, 9, FLAG_RESP3, 1, &[b"key"]);
-        put_command_of(0, &mut none, 9, FLAG_RESP3, 1, &[b"key"]);
-        put_command_of(77, &mut named, 9, FLAG_RESP3, 1, &[b"key"]);
+        put_command_with_writer(0, &mut none, 9, FLAG_RESP3, 1, &[b"key"]);
+        put_command_with_writer(77, &mut named, 9, FLAG_RESP3, 1, &[b"key"]);
         assert_eq!(plain, none);
         let decoded = commands(&named).next().unwrap().unwrap();
         assert_eq!((decoded.writer, decoded.flags, decoded.db), (77, FLAG_RESP3 | FLAG_WRITER, 1));
@@ -335,9 +328,9 @@ mod tests {
     #[test]
     fn a_redirect_differs_from_every_reply() {
         let slot = Slot::new(16_383).unwrap();
-        assert_eq!(read_elsewhere(&elsewhere(slot)), Some(slot));
+        assert_eq!(decode_redirect(&encode_redirect(slot)), Some(slot));
         for reply in [&b""[..], b"+OK\r\n", b":1\r\n", b"_\r\n", b"\0\0\0\0"] {
-            assert_eq!(read_elsewhere(reply), None);
+            assert_eq!(decode_redirect(reply), None);
         }
     }
 

@@ -5,7 +5,7 @@ mod support;
 use std::collections::BTreeSet;
 
 use commands::keyspec::key_flag;
-use commands::{Id, Kind, LaterCommand, ProxyCommand, resolve, table};
+use commands::{AsyncCommand, Id, Kind, ProxyCommand, resolve, table};
 use support::script::{self, Scenario, Step};
 use support::shard::Shard;
 use support::text::show;
@@ -75,7 +75,7 @@ fn is_executed_here(kind: Kind) -> bool {
                 | MemoryDoctor
                 | MemoryMallocStats
                 | MemoryPurge
-                | Later(LaterCommand::MemoryStats)
+                | Async(AsyncCommand::MemoryStats)
         ),
         _ => true,
     }

@@ -7,7 +7,7 @@ use commands::blocking::Timeout;
 use commands::flags::flag;
 use commands::{
     Args, CommandError, Cx, Handler, Id, Spec, introspect, named,
-    replication::{Progress, Wish},
+    replication::{Progress, WaitRequest},
 };
 use datatypes::{SLOT_COUNT, Savepoints, Slot, slot_of};
 use resp::Reply;
@@ -375,8 +375,8 @@ impl<'a> TableHost<'a> {
     /// Executes WAIT for a script: returns the current number of replicas without blocking.
     fn wait(&self, args: &[&[u8]]) -> Reply {
         let Some(progress) = self.progress else { return Refusal::NotAllowed.into() };
-        Wish::wait(&Args::new(args), self.cx.now_ms)
-            .map_or_else(Reply::from, |wish| wish.reply(&[progress()]))
+        WaitRequest::wait(&Args::new(args), self.cx.now_ms)
+            .map_or_else(Reply::from, |wait| wait.reply(&[progress()]))
     }
 
     fn publish(&mut self, to_shard: bool, args: &[&[u8]]) -> Reply {

@@ -19,8 +19,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub fn initial_users(file: Option<&str>, password: &[u8]) -> anyhow::Result<BTreeMap<Bytes, User>> {
     let mut users = BTreeMap::new();
     if !password.is_empty() {
-        let mut default = User::anyone();
-        default.require(password);
+        let mut default = User::unrestricted();
+        default.set_requirepass(password);
         users.insert(Bytes::from_static(DEFAULT), default);
     }
     if let Some(path) = file {

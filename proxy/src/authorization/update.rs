@@ -61,12 +61,12 @@ pub fn has_forbidden_subscription(
     before: &Account,
     now: &Account,
 ) -> bool {
-    if !client.is_subscribed() || !now.user.hears_less_than(&before.user) {
+    if !client.is_subscribed() || !now.user.lost_channels_since(&before.user) {
         return false;
     }
     let denied = |kind: Kind| {
         let topics = shared.pubsub.topics_of(client.id, kind);
-        topics.iter().any(|topic| !now.user.hears(&topic.name, kind == Kind::Pattern))
+        topics.iter().any(|topic| !now.user.allows_channel(&topic.name, kind == Kind::Pattern))
     };
     [Kind::Channel, Kind::Pattern, Kind::Shard].into_iter().any(denied)
 }

@@ -63,9 +63,7 @@ impl Store {
             let mut replies = Vec::new();
             for command in wire::commands(&batch.commands) {
                 let command = command.expect("well formed");
-                // The same flag bit has another meaning for commands that cannot block.
-                let waits =
-                    command.flags & wire::FLAG_WAIT != 0 && command.id != commands::Id::LibraryStats as u16;
+                let waits = command.mode() == wire::Mode::Block;
                 if waits || command.id == commands::Id::StopWaiting as u16 {
                     let refusal = self.refusals.lock().expect("not poisoned").pop_front();
                     if let Some(refusal) = refusal.map(i32::from) {
@@ -412,8 +410,8 @@ async fn early_commands_are_dropped_if_the_first_topology_requires_a_password() 
             announced: false,
         };
         backend.submit(command, Sink { to: early.clone(), token: 0, origin: 2 });
-        let mut default = acl::User::anyone();
-        default.require(b"hush");
+        let mut default = acl::User::unrestricted();
+        default.set_requirepass(b"hush");
         let default = topology::User { id: 1, rules: acl::latin1(&default.stored()) };
         let by_name = [("default".to_owned(), default)].into();
         authorization::update(&shared, &topology::Users { revision: 1, by_name });
@@ -452,7 +450,7 @@ fn blpop() -> Bytes {
 
 fn blpop_of(args: &[&[u8]]) -> Bytes {
     let mut command = Vec::new();
-    wire::put_command(&mut command, commands::Id::Blpop as u16, wire::FLAG_WAIT, 0, args);
+    wire::put_command(&mut command, commands::Id::Blpop as u16, wire::Mode::Block.flags(), 0, args);
     command.into()
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use commands::{LaterCommand, ProxyCommand, Spec};
+use commands::{AsyncCommand, ProxyCommand, Spec};
 use resp::Reply;
 use topology::Slot;
 
@@ -60,7 +60,7 @@ pub enum Queued {
     /// `None` for a whole-database command.
     Async {
         spec: &'static Spec,
-        command: Option<LaterCommand>,
+        command: Option<AsyncCommand>,
         db: u8,
         args: Vec<Bytes>,
     },
@@ -87,7 +87,7 @@ impl Transaction {
     pub fn push_async(
         &mut self,
         spec: &'static Spec,
-        command: Option<LaterCommand>,
+        command: Option<AsyncCommand>,
         args: &[&[u8]],
     ) -> Result<Reply, Reply> {
         let db = self.db;
@@ -102,7 +102,7 @@ impl Transaction {
     /// Returns true if a Pub/Sub command is queued.
     pub fn has_messages(&self) -> bool {
         let is_message =
-            |queued: &Queued| matches!(queued, Queued::Async { command: Some(LaterCommand::Message), .. });
+            |queued: &Queued| matches!(queued, Queued::Async { command: Some(AsyncCommand::PubSub), .. });
         self.queued.iter().any(is_message)
     }
 

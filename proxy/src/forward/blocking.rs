@@ -8,7 +8,7 @@ use acl::Denial;
 use bytes::Bytes;
 use commands::{
     Args, Spec,
-    wire::{self, FLAG_TRACKED, FLAG_TRY, FLAG_WAIT},
+    wire::{self, FLAG_TRACKED, FLAG_TRY, Mode},
 };
 use resp::Reply;
 use tokio::time::sleep;
@@ -189,8 +189,8 @@ fn encode_waiting(request: &Request) -> Bytes {
     let Caller { protocol, db, writer, .. } = request.caller;
     let args = borrow_args(&request.args);
     let mut command = Vec::new();
-    let flags = wire::flags(protocol) | FLAG_WAIT;
-    wire::put_command_of(writer, &mut command, request.spec.id as u16, flags, db, &args);
+    let flags = wire::flags(protocol) | Mode::Block.flags();
+    wire::put_command_with_writer(writer, &mut command, request.spec.id as u16, flags, db, &args);
     command.into()
 }
 
@@ -225,7 +225,7 @@ impl BlockedGuard {
     pub fn new(conn: &Connection, request: &Request) -> Self {
         let args = borrow_args(&request.args);
         let mut keys: Vec<Bytes> =
-            request.spec.awaited_positions(&args).map(|at| request.args[at].clone()).collect();
+            request.spec.blocking_key_positions(&args).map(|at| request.args[at].clone()).collect();
         keys.sort_unstable();
         keys.dedup();
         Self::waits_for(conn, request.caller.db, keys, request.spec.on_nokey)

@@ -102,7 +102,7 @@ fn run_without_keys(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool
     // The client's later commands wait for the script, because they may use the same keys.
     let work = async move {
         let mut answer = send_script(&worker, &request, FLAG_TRY).await;
-        if let Some(slot) = answer.as_ref().ok().and_then(|reply| wire::read_elsewhere(reply)) {
+        if let Some(slot) = answer.as_ref().ok().and_then(|reply| wire::decode_redirect(reply)) {
             request.target = Target::Slot(slot);
             answer = send_script(&worker, &request, 0).await;
         }

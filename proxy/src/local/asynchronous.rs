@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use commands::{Kind, LaterCommand, Merge, Spec, args::cursor};
+use commands::{AsyncCommand, Kind, Merge, Spec, args::cursor};
 use resp::Reply;
 
 use super::{
@@ -26,18 +26,18 @@ use crate::{
 };
 
 /// Executes an asynchronous proxy command outside a transaction.
-pub fn run(ctx: &mut ClientContext, command: LaterCommand, args: &[&[u8]], call: Call) {
-    use LaterCommand as L;
+pub fn run(ctx: &mut ClientContext, command: AsyncCommand, args: &[&[u8]], call: Call) {
+    use AsyncCommand as A;
     match command {
-        L::ClusterQuestion => cluster::run(ctx, args, call),
-        L::ConfigResetStat => info::reset_stat(ctx, call),
-        L::ConfigRewrite => config::rewrite(ctx, call),
-        L::Function => function::run(ctx, args, call),
-        L::Info => info::run(ctx, args, call),
-        L::MemoryStats => info::memory_stats(ctx, call),
-        L::Message => pubsub::run(ctx, args, call),
-        L::Script => script::run(ctx, args, call),
-        L::Wait => replication::run(ctx, args, call),
+        A::ClusterQuery => cluster::run(ctx, args, call),
+        A::ConfigResetStat => info::reset_stat(ctx, call),
+        A::ConfigRewrite => config::rewrite(ctx, call),
+        A::Function => function::run(ctx, args, call),
+        A::Info => info::run(ctx, args, call),
+        A::MemoryStats => info::memory_stats(ctx, call),
+        A::PubSub => pubsub::run(ctx, args, call),
+        A::Script => script::run(ctx, args, call),
+        A::Wait => replication::run(ctx, args, call),
     }
 }
 
@@ -69,22 +69,22 @@ impl AsyncContext {
 
     /// Executes one asynchronous command of a transaction; `db` is the database selected at that point of the
     /// transaction.
-    pub async fn execute(&self, spec: &Spec, command: Option<LaterCommand>, db: u8, args: &[&[u8]]) -> Reply {
-        use LaterCommand as L;
+    pub async fn execute(&self, spec: &Spec, command: Option<AsyncCommand>, db: u8, args: &[&[u8]]) -> Reply {
+        use AsyncCommand as A;
         let caller = Caller { db, ..self.caller };
         match command {
             None => self.on_all_keys(spec, caller, args).await,
-            Some(L::ClusterQuestion) => {
+            Some(A::ClusterQuery) => {
                 cluster::run_in_transaction(&self.worker, self.listener, caller, spec.id, args).await
             }
-            Some(L::ConfigResetStat) => self.info.reset_stat().await,
-            Some(L::ConfigRewrite) => config::rewrite_file(self.worker.shared.clone()).await,
-            Some(L::Function) => self.functions.execute(spec, args).await,
-            Some(L::Info) => self.info.info(args).await,
-            Some(L::MemoryStats) => self.info.memory_stats().await,
-            Some(L::Message) => self.pubsub.execute(spec.id, args).await,
-            Some(L::Script) => script::run_in_transaction(&self.worker, caller, spec.id, args).await,
-            Some(L::Wait) => self.replicas.poll_once(spec.id, args).await,
+            Some(A::ConfigResetStat) => self.info.reset_stat().await,
+            Some(A::ConfigRewrite) => config::rewrite_file(self.worker.shared.clone()).await,
+            Some(A::Function) => self.functions.execute(spec, args).await,
+            Some(A::Info) => self.info.info(args).await,
+            Some(A::MemoryStats) => self.info.memory_stats().await,
+            Some(A::PubSub) => self.pubsub.execute(spec.id, args).await,
+            Some(A::Script) => script::run_in_transaction(&self.worker, caller, spec.id, args).await,
+            Some(A::Wait) => self.replicas.poll_once(spec.id, args).await,
         }
     }
 

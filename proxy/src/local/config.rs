@@ -108,7 +108,7 @@ impl ConfigChange {
         let editor = UserEditor::new(conn.worker.shared.clone(), cluster.clone(), author);
         let require = |table: &UserTable| {
             let mut user = table.default().user.clone();
-            user.require(password);
+            user.set_requirepass(password);
             let users = [(table.default().name.clone(), Some(user))].into();
             Ok((Some(UserEdit { users, replace_all: false }), ()))
         };

@@ -68,17 +68,17 @@ fn parse(id: Id, args: &[&[u8]], joins: bool) -> Result<FunctionCommand, Reply> 
     let copy = |arg: &[u8]| Bytes::copy_from_slice(arg);
     Ok(match id {
         Id::FunctionList => {
-            functions::listing(&table)?;
+            functions::parse_list(&table)?;
             FunctionCommand::Read(Id::ListLibraries, args.iter().map(|arg| copy(arg)).collect())
         }
         Id::FunctionDump => FunctionCommand::Read(Id::DumpLibraries, Vec::new()),
         Id::FunctionStats => FunctionCommand::Stats,
         Id::FunctionLoad => {
-            let (code, replace) = functions::loading(&table)?;
+            let (code, replace) = functions::parse_load(&table)?;
             FunctionCommand::Load { code: copy(code), replace, joins }
         }
         Id::FunctionRestore => {
-            let (payload, policy) = functions::restoring(&table)?;
+            let (payload, policy) = functions::parse_restore(&table)?;
             let policy = match policy {
                 functions::Policy::Append if joins => RestorePolicy::Join,
                 functions::Policy::Append => RestorePolicy::Append,
@@ -93,7 +93,7 @@ fn parse(id: Id, args: &[&[u8]], joins: bool) -> Result<FunctionCommand, Reply> 
             FunctionCommand::Change(LibraryChange::Delete { name, joins })
         }
         Id::FunctionFlush => {
-            functions::flushing(&table)?;
+            functions::parse_flush(&table)?;
             FunctionCommand::Change(LibraryChange::Flush)
         }
         _ => return Err(super::too_many_args("function", args)),

@@ -20,7 +20,7 @@ mod tracking;
 mod transaction;
 mod watch;
 
-use commands::{ApartCommand, Args, CommandError, Id, ProxyCommand, Spec, introspect, memory};
+use commands::{Args, CommandError, Id, NonTransactionalCommand, ProxyCommand, Spec, introspect, memory};
 use resp::Reply;
 
 pub use self::transaction::{abort, queue};
@@ -31,8 +31,8 @@ use crate::{connection::ClientContext, worker::Call};
 pub fn run(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], call: Call) {
     use ProxyCommand as P;
     match command {
-        P::Later(command) => asynchronous::run(ctx, command, args, call),
-        P::Apart(command) => run_apart(ctx, command, args, call),
+        P::Async(command) => asynchronous::run(ctx, command, args, call),
+        P::NonTransactional(command) => run_non_transactional(ctx, command, args, call),
         // These may wait for meta or for another client. Inside a transaction `immediate` answers them.
         P::AclDryRun | P::AclGetUser | P::AclList | P::AclUsers => acl::read_users(ctx, command, args, call),
         P::Auth | P::Hello => connection::log_in(ctx, command, args, call),
@@ -45,25 +45,30 @@ pub fn run(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], call:
     }
 }
 
-fn run_apart(ctx: &mut ClientContext, command: ApartCommand, args: &[&[u8]], call: Call) {
-    use ApartCommand as A;
+fn run_non_transactional(
+    ctx: &mut ClientContext,
+    command: NonTransactionalCommand,
+    args: &[&[u8]],
+    call: Call,
+) {
+    use NonTransactionalCommand as N;
     match command {
-        A::AclDelUser => acl::delete_users(ctx, args, call),
-        A::AclLoad => acl::load(ctx, call),
-        A::AclSave => acl::save(ctx, call),
-        A::AclSetUser => acl::set_user(ctx, args, call),
-        A::ClientReply => client::reply_mode(ctx, args),
-        A::ClientTracking => tracking::switch(ctx, args, call),
-        A::ClusterChange => cluster::change(ctx, args, call),
-        A::ClusterMetaRaft => cluster::meta_raft(ctx, args, call),
-        A::ClusterMigration => cluster::migrate(ctx, args, call),
-        A::Exec => transaction::exec(ctx, call),
-        A::FunctionKill => script::kill(ctx, b"function", call),
-        A::Migrate => migrate::run(ctx, args, call),
-        A::Monitor => logs::monitor(ctx),
-        A::Quit => connection::quit(ctx),
-        A::ScriptKill => script::kill(ctx, b"script", call),
-        A::Watch => watch::watch(ctx, args, call),
+        N::AclDelUser => acl::delete_users(ctx, args, call),
+        N::AclLoad => acl::load(ctx, call),
+        N::AclSave => acl::save(ctx, call),
+        N::AclSetUser => acl::set_user(ctx, args, call),
+        N::ClientReply => client::reply_mode(ctx, args),
+        N::ClientTracking => tracking::switch(ctx, args, call),
+        N::ClusterChange => cluster::change(ctx, args, call),
+        N::ClusterMetaRaft => cluster::meta_raft(ctx, args, call),
+        N::ClusterMigration => cluster::migrate(ctx, args, call),
+        N::Exec => transaction::exec(ctx, call),
+        N::FunctionKill => script::kill(ctx, b"function", call),
+        N::Migrate => migrate::run(ctx, args, call),
+        N::Monitor => logs::monitor(ctx),
+        N::Quit => connection::quit(ctx),
+        N::ScriptKill => script::kill(ctx, b"script", call),
+        N::Watch => watch::watch(ctx, args, call),
     }
 }
 
@@ -72,7 +77,9 @@ fn immediate(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], spe
     use ProxyCommand as P;
     let table = Args::new(args);
     match command {
-        P::Alone => standalone::run(args, spec, ctx.session.listener, ctx.worker.shared.env.clock.now_ms()),
+        P::Standalone => {
+            standalone::run(args, spec, ctx.session.listener, ctx.worker.shared.env.clock.now_ms())
+        }
         P::Auth => connection::auth(ctx, args),
         P::Hello => connection::hello(ctx, args),
         P::Role => Ok(connection::role(ctx).reply()),
@@ -131,7 +138,7 @@ fn immediate(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], spe
         | P::LatencyLatest
         | P::LatencyReset => latency::run(ctx, command, args),
         // These commands are asynchronous; `run` and `AsyncContext` execute them.
-        P::Later(_) | P::Apart(_) => Err(Reply::error("ERR the command cannot be executed here")),
+        P::Async(_) | P::NonTransactional(_) => Err(Reply::error("ERR the command cannot be executed here")),
     }
 }
 

@@ -10,7 +10,7 @@ use std::{cell::Cell, rc::Rc};
 use bytes::Bytes;
 use commands::{
     Args, Id,
-    replication::{Progress, Wish},
+    replication::{Progress, WaitRequest},
 };
 use futures::future::{join_all, try_join_all};
 use resp::{Protocol, Reply};
@@ -30,11 +30,11 @@ use crate::{
 /// replica may be down for long.
 const POLL_DELAY: DelayRange = DelayRange { first_ms: 1, max_ms: 50 };
 
-fn parse(id: Id, args: &[&[u8]], now_ms: u64) -> Result<Wish, Reply> {
+fn parse(id: Id, args: &[&[u8]], now_ms: u64) -> Result<WaitRequest, Reply> {
     let args = Args::new(args);
     let target = match id {
-        Id::Wait => Wish::wait(&args, now_ms),
-        _ => Wish::wait_aof(&args, now_ms),
+        Id::Wait => WaitRequest::wait(&args, now_ms),
+        _ => WaitRequest::wait_aof(&args, now_ms),
     };
     target.map_err(Reply::from)
 }
@@ -128,7 +128,7 @@ impl ReplicationPoller {
     /// have acknowledged, or an error reply if that is impossible.
     async fn until_met(
         &self,
-        target: &Wish,
+        target: &WaitRequest,
         latest: &Cell<Vec<Progress>>,
         mut on_wait: impl FnMut(),
     ) -> Result<Option<Reply>, RouteError> {

@@ -45,8 +45,7 @@ impl BroadcastPart {
 /// Returns the wire flag that allows keys of different slots in one command if the client uses the plain
 /// listener; otherwise 0.
 pub fn flags(listener: ListenerKind, spec: &Spec) -> u8 {
-    // For a blocking command the same bit means FLAG_WAIT.
-    if listener == ListenerKind::Plain && spec.timeout.is_none() { wire::FLAG_ANY_SLOTS } else { 0 }
+    if listener == ListenerKind::Plain { wire::Mode::for_plain_listener(spec).flags() } else { 0 }
 }
 
 /// Returns true if a command must be limited to the slots that this proxy announces: on the cluster listener,
@@ -57,7 +56,7 @@ pub fn is_limited_to_announced(listener: ListenerKind, spec: &Spec) -> bool {
         && match spec.kind {
             Kind::Broadcast { .. } => true,
             Kind::Group { command, .. } => {
-                matches!(command, GroupCommand::Figures | GroupCommand::Script(Eval | EvalSha | Call))
+                matches!(command, GroupCommand::Stats | GroupCommand::Script(Eval | EvalSha | Call))
             }
             _ => false,
         }

@@ -87,7 +87,7 @@ impl Access {
     pub fn log_in(&mut self, users: &UserStore, name: &[u8], password: &[u8]) -> bool {
         let generation = users.generation();
         let table = users.table();
-        let Some(account) = table.get(name).filter(|account| account.user.admits(password)) else {
+        let Some(account) = table.get(name).filter(|account| account.user.accepts_password(password)) else {
             return false;
         };
         self.account = account.clone();

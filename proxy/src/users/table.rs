@@ -35,8 +35,9 @@ impl Account {
 
     /// Returns a default user that has all permissions and needs no password.
     pub fn anyone() -> Arc<Self> {
-        static ANYONE: LazyLock<Arc<Account>> =
-            LazyLock::new(|| Account::new(Bytes::from_static(DEFAULT), 0, User::anyone(), String::new()));
+        static ANYONE: LazyLock<Arc<Account>> = LazyLock::new(|| {
+            Account::new(Bytes::from_static(DEFAULT), 0, User::unrestricted(), String::new())
+        });
         ANYONE.clone()
     }
 
@@ -68,7 +69,7 @@ impl UserTable {
             let account = Account::new(name.clone(), 0, user, String::new());
             (name, account)
         });
-        Self::of(0, by_name.collect(), User::anyone)
+        Self::of(0, by_name.collect(), User::unrestricted)
     }
 
     /// Builds a table from the users of the cluster state, reusing the accounts that have not changed.

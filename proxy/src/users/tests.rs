@@ -76,8 +76,8 @@ fn a_recreated_user_is_a_different_user() {
 #[test]
 fn users_of_the_configuration_become_those_of_the_cluster() {
     let store = UserStore::default();
-    let mut configured = User::anyone();
-    configured.require(b"x");
+    let mut configured = User::unrestricted();
+    configured.set_requirepass(b"x");
     let name = Bytes::from_static(b"first");
     store.install_initial(BTreeMap::from([(name, configured)]));
     let mut access = Access::new(&store);

@@ -2,8 +2,8 @@
 
 use crate::doc::{Group, integer, one_of, string, word};
 use crate::flags::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
-use crate::spec::{apart, at_least, container, exactly, local};
-use crate::{ApartCommand, Id, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local, non_transactional};
+use crate::{Id, NonTransactionalCommand, ProxyCommand, Spec};
 
 const QUERY_FLAGS: u32 = NOSCRIPT | LOADING | STALE;
 const ADMIN_FLAGS: u32 = QUERY_FLAGS | ADMIN;
@@ -22,7 +22,7 @@ pub static ROWS: &[Spec] = &[container(
                 "Lists the categories, or the commands in one.",
             )
             .args(&[string("category").optional()]),
-        apart(Id::AclDeluser, "acl|deluser", at_least(3), ApartCommand::AclDelUser)
+        non_transactional(Id::AclDeluser, "acl|deluser", at_least(3), NonTransactionalCommand::AclDelUser)
             .flags(ADMIN_FLAGS)
             .doc(Group::Server, "6.0.0", EACH_USER, "Deletes users and closes their connections.")
             .args(&[string("username").multiple()]),
@@ -55,12 +55,9 @@ pub static ROWS: &[Spec] = &[container(
             EACH_USER,
             "Lists users and their rules.",
         ),
-        apart(Id::AclLoad, "acl|load", exactly(2), ApartCommand::AclLoad).flags(ADMIN_FLAGS).doc(
-            Group::Server,
-            "6.0.0",
-            EACH_USER,
-            "Replaces all users by those of the ACL file.",
-        ),
+        non_transactional(Id::AclLoad, "acl|load", exactly(2), NonTransactionalCommand::AclLoad)
+            .flags(ADMIN_FLAGS)
+            .doc(Group::Server, "6.0.0", EACH_USER, "Replaces all users by those of the ACL file."),
         local(Id::AclLog, "acl|log", at_least(2), ProxyCommand::AclLog)
             .flags(ADMIN_FLAGS)
             .doc(
@@ -70,13 +67,10 @@ pub static ROWS: &[Spec] = &[container(
                 "Lists what was refused to users lately.",
             )
             .args(&[one_of("operation", &[integer("count"), word("reset", "RESET")]).optional()]),
-        apart(Id::AclSave, "acl|save", exactly(2), ApartCommand::AclSave).flags(ADMIN_FLAGS).doc(
-            Group::Server,
-            "6.0.0",
-            EACH_USER,
-            "Writes all users to the ACL file.",
-        ),
-        apart(Id::AclSetuser, "acl|setuser", at_least(3), ApartCommand::AclSetUser)
+        non_transactional(Id::AclSave, "acl|save", exactly(2), NonTransactionalCommand::AclSave)
+            .flags(ADMIN_FLAGS)
+            .doc(Group::Server, "6.0.0", EACH_USER, "Writes all users to the ACL file."),
+        non_transactional(Id::AclSetuser, "acl|setuser", at_least(3), NonTransactionalCommand::AclSetUser)
             .flags(ADMIN_FLAGS)
             .doc(
                 Group::Server,

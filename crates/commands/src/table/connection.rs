@@ -3,8 +3,8 @@
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;
 use crate::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NOSCRIPT, STALE};
-use crate::spec::{apart, at_least, container, exactly, later, local};
-use crate::{ApartCommand, Id, LaterCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local, local_async, non_transactional};
+use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, Spec};
 
 pub static ROWS: &[Spec] = &[
     local(Id::Auth, "auth", at_least(2), ProxyCommand::Auth)
@@ -151,11 +151,16 @@ pub static ROWS: &[Spec] = &[
                     integer("timeout"),
                     one_of("mode", &[word("write", "WRITE"), word("all", "ALL")]).since("6.2.0").optional(),
                 ]),
-            apart(Id::ClientReply, "client|reply", exactly(3), ApartCommand::ClientReply)
-                .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(Group::Connection, "3.2.0", "O(1)", "Switches the replies to the connection on or off.")
-                .args(&[one_of("action", &[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")])]),
+            non_transactional(
+                Id::ClientReply,
+                "client|reply",
+                exactly(3),
+                NonTransactionalCommand::ClientReply,
+            )
+            .flags(NOSCRIPT | LOADING | STALE)
+            .acl(category::CONNECTION)
+            .doc(Group::Connection, "3.2.0", "O(1)", "Switches the replies to the connection on or off.")
+            .args(&[one_of("action", &[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")])]),
             local(Id::ClientSetinfo, "client|setinfo", exactly(4), ProxyCommand::ClientSetInfo)
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
@@ -171,24 +176,29 @@ pub static ROWS: &[Spec] = &[
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc(Group::Connection, "2.6.9", "O(1)", "Names the connection.")
                 .args(&[string("connection-name")]),
-            apart(Id::ClientTracking, "client|tracking", at_least(3), ApartCommand::ClientTracking)
-                .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "6.0.0",
-                    "O(1). Some options may introduce additional complexity.",
-                    "Switches telling the connection of changed keys, which it may cache, on or off.",
-                )
-                .args(&[
-                    one_of("status", &[word("on", "ON"), word("off", "OFF")]),
-                    integer("client-id").token("REDIRECT").optional(),
-                    string("prefix").token("PREFIX").optional().multiple().multiple_token(),
-                    word("BCAST", "BCAST").optional(),
-                    word("OPTIN", "OPTIN").optional(),
-                    word("OPTOUT", "OPTOUT").optional(),
-                    word("NOLOOP", "NOLOOP").optional(),
-                ]),
+            non_transactional(
+                Id::ClientTracking,
+                "client|tracking",
+                at_least(3),
+                NonTransactionalCommand::ClientTracking,
+            )
+            .flags(NOSCRIPT | LOADING | STALE)
+            .acl(category::CONNECTION)
+            .doc(
+                Group::Connection,
+                "6.0.0",
+                "O(1). Some options may introduce additional complexity.",
+                "Switches telling the connection of changed keys, which it may cache, on or off.",
+            )
+            .args(&[
+                one_of("status", &[word("on", "ON"), word("off", "OFF")]),
+                integer("client-id").token("REDIRECT").optional(),
+                string("prefix").token("PREFIX").optional().multiple().multiple_token(),
+                word("BCAST", "BCAST").optional(),
+                word("OPTIN", "OPTIN").optional(),
+                word("OPTOUT", "OPTOUT").optional(),
+                word("NOLOOP", "NOLOOP").optional(),
+            ]),
             local(
                 Id::ClientTrackinginfo,
                 "client|trackinginfo",
@@ -257,7 +267,7 @@ pub static ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .doc(Group::Connection, "1.0.0", "O(1)", "Answers PONG, or its argument.")
         .args(&[string("message").optional()]),
-    apart(Id::Quit, "quit", at_least(1), ApartCommand::Quit)
+    non_transactional(Id::Quit, "quit", at_least(1), NonTransactionalCommand::Quit)
         .flags(ALLOW_BUSY | NOSCRIPT | LOADING | STALE | FAST | NO_AUTH)
         .acl(category::CONNECTION)
         .doc(Group::Connection, "1.0.0", "O(1)", "Closes the connection.")
@@ -271,7 +281,7 @@ pub static ROWS: &[Spec] = &[
         .acl(category::CONNECTION)
         .doc(Group::Connection, "1.0.0", "O(1)", "Chooses the database of the connection.")
         .args(&[integer("index")]),
-    later(Id::Wait, "wait", exactly(3), LaterCommand::Wait)
+    local_async(Id::Wait, "wait", exactly(3), AsyncCommand::Wait)
         .acl(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .doc(
@@ -281,7 +291,7 @@ pub static ROWS: &[Spec] = &[
             "Waits until replicas have what the connection wrote, and counts them.",
         )
         .args(&[integer("numreplicas"), integer("timeout")]),
-    later(Id::Waitaof, "waitaof", exactly(4), LaterCommand::Wait)
+    local_async(Id::Waitaof, "waitaof", exactly(4), AsyncCommand::Wait)
         .flags(NOSCRIPT)
         .acl(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])

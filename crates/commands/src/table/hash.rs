@@ -38,7 +38,7 @@ pub static ROWS: &[Spec] = &[
         .doc(Group::Hash, "2.0.0", "O(1)", "Answers the value of a field of a hash.")
         .args(&[key_arg("key", 0), string("field")]),
     read(Id::Hgetall, "hgetall", exactly(2), &[key(1, RO | ACCESS)], hash::hgetall)
-        .spread(Spread::Whole(Join::Concat))
+        .spread(Spread::AllShards(Join::Concat))
         .acl(category::HASH)
         .tips(&["nondeterministic_output_order"])
         .doc(
@@ -71,7 +71,7 @@ pub static ROWS: &[Spec] = &[
         )
         .args(&[key_arg("key", 0), string("field"), double("increment")]),
     read(Id::Hkeys, "hkeys", exactly(2), &[key(1, RO | ACCESS)], hash::hkeys)
-        .spread(Spread::Whole(Join::Concat))
+        .spread(Spread::AllShards(Join::Concat))
         .acl(category::HASH)
         .tips(&["nondeterministic_output_order"])
         .doc(
@@ -82,7 +82,7 @@ pub static ROWS: &[Spec] = &[
         )
         .args(&[key_arg("key", 0)]),
     read(Id::Hlen, "hlen", exactly(2), &[key(1, RO)], hash::hlen)
-        .spread(Spread::Whole(Join::Sum))
+        .spread(Spread::AllShards(Join::Sum))
         .flags(FAST)
         .acl(category::HASH)
         .doc(Group::Hash, "2.0.0", "O(1)", "Answers the number of fields of a hash.")
@@ -159,7 +159,7 @@ pub static ROWS: &[Spec] = &[
         .doc(Group::Hash, "3.2.0", "O(1)", "Answers the length of the value of a field of a hash.")
         .args(&[key_arg("key", 0), string("field")]),
     read(Id::Hvals, "hvals", exactly(2), &[key(1, RO | ACCESS)], hash::hvals)
-        .spread(Spread::Whole(Join::Concat))
+        .spread(Spread::AllShards(Join::Concat))
         .acl(category::HASH)
         .tips(&["nondeterministic_output_order"])
         .doc(

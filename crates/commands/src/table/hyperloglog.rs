@@ -59,7 +59,7 @@ pub static ROWS: &[Spec] = &[
         "Merges HyperLogLogs into one.",
     )
     .args(&[key_arg("destkey", 0), key_arg("sourcekey", 1).optional().multiple()]),
-    local(Id::Pfselftest, "pfselftest", exactly(1), ProxyCommand::Alone)
+    local(Id::Pfselftest, "pfselftest", exactly(1), ProxyCommand::Standalone)
         .flags(ADMIN)
         .acl(category::HYPERLOGLOG)
         .system()

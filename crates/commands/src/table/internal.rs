@@ -16,10 +16,10 @@ pub static ROWS: &[Spec] = &[
         .doc(Group::Cluster, "", "O(N) where N is the number of keys asked for", "Lists keys of a slot.")
         .args(&[integer("slot"), integer("count")])
         .internal(),
-    group(Id::DropScripts, "dropscripts", exactly(1), &[], script(ScriptCommand::Drop, true))
+    group(Id::DropScripts, "dropscripts", exactly(1), &[], script(ScriptCommand::Flush, true))
         .doc(Group::Scripting, "", "O(N) where N is the number of scripts", "Forgets all scripts.")
         .internal(),
-    group(Id::KnowScripts, "knowscripts", at_least(2), &[], script(ScriptCommand::Know, false))
+    group(Id::KnowScripts, "knowscripts", at_least(2), &[], script(ScriptCommand::Exists, false))
         .doc(
             Group::Scripting,
             "",
@@ -39,7 +39,7 @@ pub static ROWS: &[Spec] = &[
     group(Id::LibraryStats, "librarystats", exactly(1), &[], script(ScriptCommand::LibraryStats, false))
         .doc(Group::Scripting, "", "O(1)", "Counts libraries and functions.")
         .internal(),
-    group(Id::StopScript, "stopscript", exactly(2), &[], script(ScriptCommand::Stop, false))
+    group(Id::StopScript, "stopscript", exactly(2), &[], script(ScriptCommand::Kill, false))
         .doc(Group::Scripting, "", "O(1)", "Stops a script, or a function.")
         .internal(),
     group(Id::ReadLibrary, "readlibrary", at_least(2), &[], script(ScriptCommand::ReadLibrary, false))
@@ -63,7 +63,7 @@ pub static ROWS: &[Spec] = &[
         "figures",
         exactly(1),
         &[],
-        Kind::Group { command: GroupCommand::Figures, writes: false },
+        Kind::Group { command: GroupCommand::Stats, writes: false },
     )
     .doc(Group::Server, "", "O(1)", "Tells what INFO shows of a group.")
     .internal(),

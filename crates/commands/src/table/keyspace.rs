@@ -8,8 +8,10 @@ use crate::keyspec::key_flag::{ACCESS, DELETE, INCOMPLETE, INSERT, OW, RM, RO, R
 use crate::keyspec::{key, key_or_empty, keys, rest};
 use crate::namespace::{Join, Spread};
 use crate::options;
-use crate::spec::{apart, at_least, broadcast_read, broadcast_write, container, exactly, local, read, write};
-use crate::{ApartCommand, Id, Merge, ProxyCommand, Spec};
+use crate::spec::{
+    at_least, broadcast_read, broadcast_write, container, exactly, local, non_transactional, read, write,
+};
+use crate::{Id, Merge, NonTransactionalCommand, ProxyCommand, Spec};
 
 pub static ROWS: &[Spec] = &[
     write(Id::Copy, "copy", at_least(3), &[key(1, RO | ACCESS), key(2, OW | UPDATE)], keyspace::copy)
@@ -33,7 +35,7 @@ pub static ROWS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .doc(Group::Server, "1.0.0", "O(1)", "Answers the number of keys of the selected database."),
     write(Id::Del, "del", at_least(2), &[keys(1, -1, 1, RM | DELETE)], keyspace::del)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .acl(category::KEYSPACE)
         .split(Merge::Sum)
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
@@ -50,7 +52,7 @@ pub static ROWS: &[Spec] = &[
         )
         .args(&[key_arg("key", 0)]),
     read(Id::Exists, "exists", at_least(2), &[keys(1, -1, 1, RO)], keyspace::exists)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .split(Merge::Sum)
@@ -85,7 +87,7 @@ pub static ROWS: &[Spec] = &[
                 .optional(),
         ]),
     read(Id::Expiretime, "expiretime", exactly(2), &[key(1, RO | ACCESS)], keyspace::expiretime)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .doc(Group::Generic, "7.0.0", "O(1)", "Answers the moment at which a key expires, in Unix seconds.")
@@ -123,7 +125,7 @@ pub static ROWS: &[Spec] = &[
             "Lists the keys whose names match a pattern.",
         )
         .args(&[pattern("pattern")]),
-    apart(Id::Migrate, "migrate", at_least(6), ApartCommand::Migrate)
+    non_transactional(Id::Migrate, "migrate", at_least(6), NonTransactionalCommand::Migrate)
         .flags(WRITE)
         .keys(&[
             key_or_empty(3, RW | ACCESS | DELETE),
@@ -207,7 +209,7 @@ pub static ROWS: &[Spec] = &[
     )
     .doc(Group::Generic, "2.2.3", "Depends on the subcommand.", "Looks at how values are held."),
     write(Id::Persist, "persist", exactly(2), &[key(1, RW | UPDATE)], keyspace::persist)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .doc(Group::Generic, "2.2.0", "O(1)", "Removes the expiry of a key.")
@@ -235,7 +237,7 @@ pub static ROWS: &[Spec] = &[
                 .optional(),
         ]),
     read(Id::Pexpiretime, "pexpiretime", exactly(2), &[key(1, RO | ACCESS)], keyspace::pexpiretime)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .doc(
@@ -246,7 +248,7 @@ pub static ROWS: &[Spec] = &[
         )
         .args(&[key_arg("key", 0)]),
     read(Id::Pttl, "pttl", exactly(2), &[key(1, RO | ACCESS)], keyspace::pttl)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .tips(&["nondeterministic_output"])
@@ -324,7 +326,7 @@ pub static ROWS: &[Spec] = &[
         )
         .args(&[integer("index1"), integer("index2")]),
     read(Id::Touch, "touch", at_least(2), &[keys(1, -1, 1, RO)], keyspace::touch)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .split(Merge::Sum)
@@ -337,20 +339,20 @@ pub static ROWS: &[Spec] = &[
         )
         .args(&[key_arg("key", 0).multiple()]),
     read(Id::Ttl, "ttl", exactly(2), &[key(1, RO | ACCESS)], keyspace::ttl)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .tips(&["nondeterministic_output"])
         .doc(Group::Generic, "1.0.0", "O(1)", "Answers the remaining time to live of a key in seconds.")
         .args(&[key_arg("key", 0)]),
     read(Id::Type, "type", exactly(2), &[key(1, RO)], keyspace::type_of)
-        .spread(Spread::Whole(Join::Known))
+        .spread(Spread::AllShards(Join::FirstExisting))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .doc(Group::Generic, "1.0.0", "O(1)", "Answers the type of the value of a key.")
         .args(&[key_arg("key", 0)]),
     write(Id::Unlink, "unlink", at_least(2), &[keys(1, -1, 1, RM | DELETE)], keyspace::del)
-        .spread(Spread::Whole(Join::Most))
+        .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .acl(category::KEYSPACE)
         .split(Merge::Sum)

@@ -4,138 +4,140 @@
 use crate::doc::{Group, pattern, string};
 use crate::flags::flag::{FAST, LOADING, NOSCRIPT, PUBSUB, STALE};
 use crate::keyspec::{KeySpec, key, key_flag::NOT_KEY, keys};
-use crate::spec::{at_least, container, exactly, later, local};
-use crate::{Id, LaterCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local, local_async};
+use crate::{AsyncCommand, Id, ProxyCommand, Spec};
 
 static SHARD_CHANNEL: &[KeySpec] = &[key(1, NOT_KEY)];
 static SHARD_CHANNELS: &[KeySpec] = &[keys(1, -1, 1, NOT_KEY)];
 
 const SUBSCRIBING: u32 = PUBSUB | NOSCRIPT | LOADING | STALE;
 
-pub static ROWS: &[Spec] =
-    &[
-        later(Id::Psubscribe, "psubscribe", at_least(2), LaterCommand::Message)
-            .flags(SUBSCRIBING)
-            .doc(
-                Group::PubSub,
-                "2.0.0",
-                "O(N) where N is the number of patterns",
-                "Receives what is published to channels whose names match patterns.",
-            )
-            .args(&[pattern("pattern").multiple()]),
-        later(Id::Publish, "publish", exactly(3), LaterCommand::Message)
-            .flags(PUBSUB | LOADING | STALE | FAST)
-            .doc(
-                Group::PubSub,
-                "2.0.0",
-                "O(N+M) where N is the number of subscribers and M the number of patterns",
-                "Sends a message to the subscribers of a channel.",
-            )
-            .args(&[string("channel"), string("message")]),
-        container(
-            Id::Pubsub,
-            "pubsub",
-            &[
-                later(Id::PubsubChannels, "pubsub|channels", at_least(2), LaterCommand::Message)
-                    .flags(PUBSUB | LOADING | STALE)
-                    .doc(
-                        Group::PubSub,
-                        "2.8.0",
-                        "O(N) where N is the number of channels with subscribers",
-                        "Lists the channels that have subscribers.",
-                    )
-                    .args(&[pattern("pattern").optional()]),
-                local(Id::PubsubHelp, "pubsub|help", exactly(2), ProxyCommand::Help)
-                    .flags(LOADING | STALE)
-                    .doc(Group::PubSub, "6.2.0", "O(1)", "Lists the subcommands."),
-                later(Id::PubsubNumpat, "pubsub|numpat", exactly(2), LaterCommand::Message)
-                    .flags(PUBSUB | LOADING | STALE)
-                    .doc(Group::PubSub, "2.8.0", "O(1)", "Counts the patterns that have subscribers."),
-                later(Id::PubsubNumsub, "pubsub|numsub", at_least(2), LaterCommand::Message)
-                    .flags(PUBSUB | LOADING | STALE)
-                    .doc(
-                        Group::PubSub,
-                        "2.8.0",
-                        "O(N) where N is the number of channels",
-                        "Counts the subscribers of channels, those of patterns not included.",
-                    )
-                    .args(&[string("channel").optional().multiple()]),
-                later(Id::PubsubShardchannels, "pubsub|shardchannels", at_least(2), LaterCommand::Message)
-                    .flags(PUBSUB | LOADING | STALE)
-                    .doc(
-                        Group::PubSub,
-                        "7.0.0",
-                        "O(N) where N is the number of shard channels with subscribers",
-                        "Lists the shard channels that have subscribers.",
-                    )
-                    .args(&[pattern("pattern").optional()]),
-                later(Id::PubsubShardnumsub, "pubsub|shardnumsub", at_least(2), LaterCommand::Message)
-                    .flags(PUBSUB | LOADING | STALE)
-                    .doc(
-                        Group::PubSub,
-                        "7.0.0",
-                        "O(N) where N is the number of shard channels",
-                        "Counts the subscribers of shard channels.",
-                    )
-                    .args(&[string("shardchannel").optional().multiple()]),
-            ],
+pub static ROWS: &[Spec] = &[
+    local_async(Id::Psubscribe, "psubscribe", at_least(2), AsyncCommand::PubSub)
+        .flags(SUBSCRIBING)
+        .doc(
+            Group::PubSub,
+            "2.0.0",
+            "O(N) where N is the number of patterns",
+            "Receives what is published to channels whose names match patterns.",
         )
-        .doc(Group::PubSub, "2.8.0", "Depends on the subcommand.", "Tells who subscribes to what."),
-        later(Id::Punsubscribe, "punsubscribe", at_least(1), LaterCommand::Message)
-            .flags(SUBSCRIBING)
-            .doc(
+        .args(&[pattern("pattern").multiple()]),
+    local_async(Id::Publish, "publish", exactly(3), AsyncCommand::PubSub)
+        .flags(PUBSUB | LOADING | STALE | FAST)
+        .doc(
+            Group::PubSub,
+            "2.0.0",
+            "O(N+M) where N is the number of subscribers and M the number of patterns",
+            "Sends a message to the subscribers of a channel.",
+        )
+        .args(&[string("channel"), string("message")]),
+    container(
+        Id::Pubsub,
+        "pubsub",
+        &[
+            local_async(Id::PubsubChannels, "pubsub|channels", at_least(2), AsyncCommand::PubSub)
+                .flags(PUBSUB | LOADING | STALE)
+                .doc(
+                    Group::PubSub,
+                    "2.8.0",
+                    "O(N) where N is the number of channels with subscribers",
+                    "Lists the channels that have subscribers.",
+                )
+                .args(&[pattern("pattern").optional()]),
+            local(Id::PubsubHelp, "pubsub|help", exactly(2), ProxyCommand::Help).flags(LOADING | STALE).doc(
                 Group::PubSub,
-                "2.0.0",
-                "O(N) where N is the number of patterns",
-                "Ends subscriptions to patterns.",
-            )
-            .args(&[pattern("pattern").optional().multiple()]),
-        later(Id::Spublish, "spublish", exactly(3), LaterCommand::Message)
-            .keys(SHARD_CHANNEL)
-            .flags(PUBSUB | LOADING | STALE | FAST)
-            .doc(
-                Group::PubSub,
-                "7.0.0",
-                "O(N) where N is the number of subscribers",
-                "Sends a message to the subscribers of a shard channel.",
-            )
-            .args(&[string("shardchannel"), string("message")]),
-        later(Id::Ssubscribe, "ssubscribe", at_least(2), LaterCommand::Message)
-            .keys(SHARD_CHANNELS)
-            .flags(SUBSCRIBING)
-            .doc(
-                Group::PubSub,
-                "7.0.0",
-                "O(N) where N is the number of shard channels",
-                "Receives what is published to shard channels.",
-            )
-            .args(&[string("shardchannel").multiple()]),
-        later(Id::Subscribe, "subscribe", at_least(2), LaterCommand::Message)
-            .flags(SUBSCRIBING)
-            .doc(
-                Group::PubSub,
-                "2.0.0",
-                "O(N) where N is the number of channels",
-                "Receives what is published to channels.",
-            )
-            .args(&[string("channel").multiple()]),
-        later(Id::Sunsubscribe, "sunsubscribe", at_least(1), LaterCommand::Message)
-            .keys(SHARD_CHANNELS)
-            .flags(SUBSCRIBING)
-            .doc(
-                Group::PubSub,
-                "7.0.0",
-                "O(N) where N is the number of shard channels",
-                "Ends subscriptions to shard channels.",
-            )
-            .args(&[string("shardchannel").optional().multiple()]),
-        later(Id::Unsubscribe, "unsubscribe", at_least(1), LaterCommand::Message)
-            .flags(SUBSCRIBING)
-            .doc(
-                Group::PubSub,
-                "2.0.0",
-                "O(N) where N is the number of channels",
-                "Ends subscriptions to channels.",
-            )
-            .args(&[string("channel").optional().multiple()]),
-    ];
+                "6.2.0",
+                "O(1)",
+                "Lists the subcommands.",
+            ),
+            local_async(Id::PubsubNumpat, "pubsub|numpat", exactly(2), AsyncCommand::PubSub)
+                .flags(PUBSUB | LOADING | STALE)
+                .doc(Group::PubSub, "2.8.0", "O(1)", "Counts the patterns that have subscribers."),
+            local_async(Id::PubsubNumsub, "pubsub|numsub", at_least(2), AsyncCommand::PubSub)
+                .flags(PUBSUB | LOADING | STALE)
+                .doc(
+                    Group::PubSub,
+                    "2.8.0",
+                    "O(N) where N is the number of channels",
+                    "Counts the subscribers of channels, those of patterns not included.",
+                )
+                .args(&[string("channel").optional().multiple()]),
+            local_async(Id::PubsubShardchannels, "pubsub|shardchannels", at_least(2), AsyncCommand::PubSub)
+                .flags(PUBSUB | LOADING | STALE)
+                .doc(
+                    Group::PubSub,
+                    "7.0.0",
+                    "O(N) where N is the number of shard channels with subscribers",
+                    "Lists the shard channels that have subscribers.",
+                )
+                .args(&[pattern("pattern").optional()]),
+            local_async(Id::PubsubShardnumsub, "pubsub|shardnumsub", at_least(2), AsyncCommand::PubSub)
+                .flags(PUBSUB | LOADING | STALE)
+                .doc(
+                    Group::PubSub,
+                    "7.0.0",
+                    "O(N) where N is the number of shard channels",
+                    "Counts the subscribers of shard channels.",
+                )
+                .args(&[string("shardchannel").optional().multiple()]),
+        ],
+    )
+    .doc(Group::PubSub, "2.8.0", "Depends on the subcommand.", "Tells who subscribes to what."),
+    local_async(Id::Punsubscribe, "punsubscribe", at_least(1), AsyncCommand::PubSub)
+        .flags(SUBSCRIBING)
+        .doc(
+            Group::PubSub,
+            "2.0.0",
+            "O(N) where N is the number of patterns",
+            "Ends subscriptions to patterns.",
+        )
+        .args(&[pattern("pattern").optional().multiple()]),
+    local_async(Id::Spublish, "spublish", exactly(3), AsyncCommand::PubSub)
+        .keys(SHARD_CHANNEL)
+        .flags(PUBSUB | LOADING | STALE | FAST)
+        .doc(
+            Group::PubSub,
+            "7.0.0",
+            "O(N) where N is the number of subscribers",
+            "Sends a message to the subscribers of a shard channel.",
+        )
+        .args(&[string("shardchannel"), string("message")]),
+    local_async(Id::Ssubscribe, "ssubscribe", at_least(2), AsyncCommand::PubSub)
+        .keys(SHARD_CHANNELS)
+        .flags(SUBSCRIBING)
+        .doc(
+            Group::PubSub,
+            "7.0.0",
+            "O(N) where N is the number of shard channels",
+            "Receives what is published to shard channels.",
+        )
+        .args(&[string("shardchannel").multiple()]),
+    local_async(Id::Subscribe, "subscribe", at_least(2), AsyncCommand::PubSub)
+        .flags(SUBSCRIBING)
+        .doc(
+            Group::PubSub,
+            "2.0.0",
+            "O(N) where N is the number of channels",
+            "Receives what is published to channels.",
+        )
+        .args(&[string("channel").multiple()]),
+    local_async(Id::Sunsubscribe, "sunsubscribe", at_least(1), AsyncCommand::PubSub)
+        .keys(SHARD_CHANNELS)
+        .flags(SUBSCRIBING)
+        .doc(
+            Group::PubSub,
+            "7.0.0",
+            "O(N) where N is the number of shard channels",
+            "Ends subscriptions to shard channels.",
+        )
+        .args(&[string("shardchannel").optional().multiple()]),
+    local_async(Id::Unsubscribe, "unsubscribe", at_least(1), AsyncCommand::PubSub)
+        .flags(SUBSCRIBING)
+        .doc(
+            Group::PubSub,
+            "2.0.0",
+            "O(N) where N is the number of channels",
+            "Ends subscriptions to channels.",
+        )
+        .args(&[string("channel").optional().multiple()]),
+];

@@ -7,8 +7,8 @@ use crate::flags::flag::{
 };
 use crate::keyspec::key_flag::{ACCESS, RO, RW, UPDATE};
 use crate::keyspec::{KeySpec, counted_keys};
-use crate::spec::{apart, at_least, container, exactly, group, later, local, script};
-use crate::{ApartCommand, Id, LaterCommand, ProxyCommand, ScriptCommand, Spec};
+use crate::spec::{at_least, container, exactly, group, local, local_async, non_transactional, script};
+use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, ScriptCommand, Spec};
 
 const WRITTEN: KeySpec = counted_keys(2, RW | ACCESS | UPDATE);
 const READ: KeySpec = counted_keys(2, RO | ACCESS);
@@ -78,7 +78,7 @@ pub static ROWS: &[Spec] = &[
                 .acl(category::SCRIPTING)
                 .doc(Group::Scripting, "3.2.0", "O(1)", "Would set the debug mode of scripts: there is none.")
                 .args(&[one_of("mode", &[word("yes", "YES"), word("sync", "SYNC"), word("no", "NO")])]),
-            later(Id::ScriptExists, "script|exists", at_least(3), LaterCommand::Script)
+            local_async(Id::ScriptExists, "script|exists", at_least(3), AsyncCommand::Script)
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
@@ -89,7 +89,7 @@ pub static ROWS: &[Spec] = &[
                     "Tells which scripts are known, by their digests.",
                 )
                 .args(&[string("sha1").multiple()]),
-            later(Id::ScriptFlush, "script|flush", at_least(2), LaterCommand::Script)
+            local_async(Id::ScriptFlush, "script|flush", at_least(2), AsyncCommand::Script)
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -106,12 +106,12 @@ pub static ROWS: &[Spec] = &[
                 .flags(LOADING | STALE)
                 .acl(category::SCRIPTING)
                 .doc(Group::Scripting, "5.0.0", "O(1)", "Lists the subcommands."),
-            apart(Id::ScriptKill, "script|kill", exactly(2), ApartCommand::ScriptKill)
+            non_transactional(Id::ScriptKill, "script|kill", exactly(2), NonTransactionalCommand::ScriptKill)
                 .flags(NOSCRIPT | ALLOW_BUSY)
                 .acl(category::SCRIPTING)
                 .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
                 .doc(Group::Scripting, "2.6.0", "O(1)", "Ends a script that runs; it leaves nothing."),
-            later(Id::ScriptLoad, "script|load", exactly(3), LaterCommand::Script)
+            local_async(Id::ScriptLoad, "script|load", exactly(3), AsyncCommand::Script)
                 .flags(NOSCRIPT | STALE)
                 .acl(category::SCRIPTING)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -129,13 +129,13 @@ pub static ROWS: &[Spec] = &[
         Id::Function,
         "function",
         &[
-            later(Id::FunctionDelete, "function|delete", exactly(3), LaterCommand::Function)
+            local_async(Id::FunctionDelete, "function|delete", exactly(3), AsyncCommand::Function)
                 .flags(NOSCRIPT | WRITE)
                 .acl(category::SCRIPTING)
                 .tips(ON_ALL_SHARDS)
                 .doc(Group::Scripting, "7.0.0", "O(1)", "Deletes a library and its functions.")
                 .args(&[string("library-name")]),
-            later(Id::FunctionDump, "function|dump", exactly(2), LaterCommand::Function)
+            local_async(Id::FunctionDump, "function|dump", exactly(2), AsyncCommand::Function)
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .doc(
@@ -144,7 +144,7 @@ pub static ROWS: &[Spec] = &[
                     "O(N) where N is the number of functions",
                     "Answers all libraries in a form that FUNCTION RESTORE takes.",
                 ),
-            later(Id::FunctionFlush, "function|flush", at_least(2), LaterCommand::Function)
+            local_async(Id::FunctionFlush, "function|flush", at_least(2), AsyncCommand::Function)
                 .flags(NOSCRIPT | WRITE)
                 .acl(category::SCRIPTING)
                 .tips(ON_ALL_SHARDS)
@@ -159,12 +159,22 @@ pub static ROWS: &[Spec] = &[
                 .flags(LOADING | STALE)
                 .acl(category::SCRIPTING)
                 .doc(Group::Scripting, "7.0.0", "O(1)", "Lists the subcommands."),
-            apart(Id::FunctionKill, "function|kill", exactly(2), ApartCommand::FunctionKill)
-                .flags(NOSCRIPT | ALLOW_BUSY)
-                .acl(category::SCRIPTING)
-                .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-                .doc(Group::Scripting, "7.0.0", "O(1)", "Ends a function that runs; it leaves nothing."),
-            later(Id::FunctionList, "function|list", at_least(2), LaterCommand::Function)
+            non_transactional(
+                Id::FunctionKill,
+                "function|kill",
+                exactly(2),
+                NonTransactionalCommand::FunctionKill,
+            )
+            .flags(NOSCRIPT | ALLOW_BUSY)
+            .acl(category::SCRIPTING)
+            .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
+            .doc(
+                Group::Scripting,
+                "7.0.0",
+                "O(1)",
+                "Ends a function that runs; it leaves nothing.",
+            ),
+            local_async(Id::FunctionList, "function|list", at_least(2), AsyncCommand::Function)
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .tips(&["nondeterministic_output_order"])
@@ -178,7 +188,7 @@ pub static ROWS: &[Spec] = &[
                     string("library-name-pattern").token("LIBRARYNAME").optional(),
                     word("withcode", "WITHCODE").optional(),
                 ]),
-            later(Id::FunctionLoad, "function|load", at_least(3), LaterCommand::Function)
+            local_async(Id::FunctionLoad, "function|load", at_least(3), AsyncCommand::Function)
                 .flags(NOSCRIPT | WRITE | DENYOOM)
                 .acl(category::SCRIPTING)
                 .tips(ON_ALL_SHARDS)
@@ -189,7 +199,7 @@ pub static ROWS: &[Spec] = &[
                     "Loads a library into the whole cluster.",
                 )
                 .args(&[word("replace", "REPLACE").optional(), string("function-code")]),
-            later(Id::FunctionRestore, "function|restore", at_least(3), LaterCommand::Function)
+            local_async(Id::FunctionRestore, "function|restore", at_least(3), AsyncCommand::Function)
                 .flags(NOSCRIPT | WRITE | DENYOOM)
                 .acl(category::SCRIPTING)
                 .tips(ON_ALL_SHARDS)
@@ -207,7 +217,7 @@ pub static ROWS: &[Spec] = &[
                     )
                     .optional(),
                 ]),
-            later(Id::FunctionStats, "function|stats", exactly(2), LaterCommand::Function)
+            local_async(Id::FunctionStats, "function|stats", exactly(2), AsyncCommand::Function)
                 .flags(NOSCRIPT | ALLOW_BUSY)
                 .acl(category::SCRIPTING)
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])

@@ -7,8 +7,8 @@ use crate::flags::flag::{ADMIN, FAST, LOADING, NOSCRIPT, STALE};
 use crate::handler::keyspace;
 use crate::keyspec::key;
 use crate::keyspec::key_flag::RO;
-use crate::spec::{apart, at_least, container, exactly, later, local, read};
-use crate::{ApartCommand, Id, LaterCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local, local_async, non_transactional, read};
+use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, Spec};
 
 pub static ROWS: &[Spec] = &[
     local(Id::Command, "command", at_least(1), ProxyCommand::Command)
@@ -112,11 +112,11 @@ pub static ROWS: &[Spec] = &[
                 "O(1)",
                 "Lists the subcommands.",
             ),
-            later(Id::ConfigResetstat, "config|resetstat", exactly(2), LaterCommand::ConfigResetStat)
+            local_async(Id::ConfigResetstat, "config|resetstat", exactly(2), AsyncCommand::ConfigResetStat)
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc(Group::Server, "2.0.0", "O(1)", "Sets the statistics of INFO back to zero."),
-            later(Id::ConfigRewrite, "config|rewrite", exactly(2), LaterCommand::ConfigRewrite)
+            local_async(Id::ConfigRewrite, "config|rewrite", exactly(2), AsyncCommand::ConfigRewrite)
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc(Group::Server, "2.8.0", "O(1)", "Writes the settings to the configuration file."),
@@ -138,7 +138,7 @@ pub static ROWS: &[Spec] = &[
         "Depends on the subcommand.",
         "Reads and changes the configuration of this node.",
     ),
-    later(Id::Info, "info", at_least(1), LaterCommand::Info)
+    local_async(Id::Info, "info", at_least(1), AsyncCommand::Info)
         .flags(LOADING | STALE)
         .acl(category::DANGEROUS)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
@@ -215,7 +215,7 @@ pub static ROWS: &[Spec] = &[
                     "O(1)",
                     "Asks the allocator to give memory back; it does so anyway.",
                 ),
-            later(Id::MemoryStats, "memory|stats", exactly(2), LaterCommand::MemoryStats)
+            local_async(Id::MemoryStats, "memory|stats", exactly(2), AsyncCommand::MemoryStats)
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
                 .doc(Group::Server, "4.0.0", "O(1)", "Answers how much memory this node uses."),
             read(Id::MemoryUsage, "memory|usage", at_least(3), &[key(2, RO)], keyspace::usage)
@@ -229,7 +229,7 @@ pub static ROWS: &[Spec] = &[
         ],
     )
     .doc(Group::Server, "4.0.0", "Depends on the subcommand.", "Looks at the use of memory."),
-    apart(Id::Monitor, "monitor", exactly(1), ApartCommand::Monitor)
+    non_transactional(Id::Monitor, "monitor", exactly(1), NonTransactionalCommand::Monitor)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .doc(Group::Server, "1.0.0", "", "Streams all commands that this node executes."),
     container(

@@ -15,17 +15,14 @@ const STANDALONE_ADMIN: u32 = NO_ASYNC_LOADING | ADMIN | NOSCRIPT;
 
 pub static ROWS: &[Spec] =
     &[
-        local(Id::Bgrewriteaof, "bgrewriteaof", exactly(1), ProxyCommand::Alone).flags(STANDALONE_ADMIN).doc(
-            Group::Server,
-            "1.0.0",
-            "O(1)",
-            "Does nothing: there is no append-only file.",
-        ),
-        local(Id::Bgsave, "bgsave", at_least(1), ProxyCommand::Alone)
+        local(Id::Bgrewriteaof, "bgrewriteaof", exactly(1), ProxyCommand::Standalone)
+            .flags(STANDALONE_ADMIN)
+            .doc(Group::Server, "1.0.0", "O(1)", "Does nothing: there is no append-only file."),
+        local(Id::Bgsave, "bgsave", at_least(1), ProxyCommand::Standalone)
             .flags(STANDALONE_ADMIN)
             .doc(Group::Server, "1.0.0", "O(1)", "Does nothing: every write is saved before it is answered.")
             .args(&[word("schedule", "SCHEDULE").optional().since("3.2.2")]),
-        local(Id::Failover, "failover", at_least(1), ProxyCommand::Alone)
+        local(Id::Failover, "failover", at_least(1), ProxyCommand::Standalone)
             .flags(ADMIN | NOSCRIPT | STALE)
             .doc(Group::Server, "6.2.0", "O(1)", "Refused: the cluster fails over by itself.")
             .args(&[
@@ -35,7 +32,7 @@ pub static ROWS: &[Spec] =
                 word("abort", "ABORT").optional(),
                 integer("milliseconds").token("TIMEOUT").optional(),
             ]),
-        local(Id::Lastsave, "lastsave", exactly(1), ProxyCommand::Alone)
+        local(Id::Lastsave, "lastsave", exactly(1), ProxyCommand::Standalone)
             .flags(LOADING | STALE | FAST)
             .acl(category::ADMIN | category::DANGEROUS)
             .tips(&["nondeterministic_output"])
@@ -45,7 +42,7 @@ pub static ROWS: &[Spec] =
                 "O(1)",
                 "Answers the present time: every write is saved before it is answered.",
             ),
-        local(Id::Lolwut, "lolwut", at_least(1), ProxyCommand::Alone)
+        local(Id::Lolwut, "lolwut", at_least(1), ProxyCommand::Standalone)
             .flags(READONLY | FAST)
             .doc(Group::Server, "5.0.0", "", "Answers the version of Redis that this is compatible with.")
             .args(&[integer("version").token("VERSION").optional()]),
@@ -56,7 +53,7 @@ pub static ROWS: &[Spec] =
                 local(Id::ModuleHelp, "module|help", exactly(2), ProxyCommand::Help)
                     .flags(LOADING | STALE)
                     .doc(Group::Server, "5.0.0", "O(1)", "Lists the subcommands."),
-                local(Id::ModuleList, "module|list", exactly(2), ProxyCommand::Alone)
+                local(Id::ModuleList, "module|list", exactly(2), ProxyCommand::Standalone)
                     .flags(ADMIN | NOSCRIPT)
                     .tips(&["nondeterministic_output_order"])
                     .doc(
@@ -65,11 +62,11 @@ pub static ROWS: &[Spec] =
                         "O(N) where N is the number of loaded modules",
                         "Lists the loaded modules: none.",
                     ),
-                local(Id::ModuleLoad, "module|load", at_least(3), ProxyCommand::Alone)
+                local(Id::ModuleLoad, "module|load", at_least(3), ProxyCommand::Standalone)
                     .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "4.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[string("path"), string("arg").optional().multiple()]),
-                local(Id::ModuleLoadex, "module|loadex", at_least(3), ProxyCommand::Alone)
+                local(Id::ModuleLoadex, "module|loadex", at_least(3), ProxyCommand::Standalone)
                     .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "7.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[
@@ -81,14 +78,14 @@ pub static ROWS: &[Spec] =
                             .multiple_token(),
                         string("args").token("ARGS").optional().multiple(),
                     ]),
-                local(Id::ModuleUnload, "module|unload", exactly(3), ProxyCommand::Alone)
+                local(Id::ModuleUnload, "module|unload", exactly(3), ProxyCommand::Standalone)
                     .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "4.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[string("name")]),
             ],
         )
         .doc(Group::Server, "4.0.0", "Depends on the subcommand.", "Looks at modules."),
-        local(Id::Replicaof, "replicaof", exactly(3), ProxyCommand::Alone)
+        local(Id::Replicaof, "replicaof", exactly(3), ProxyCommand::Standalone)
             .flags(STANDALONE_ADMIN | STALE)
             .doc(Group::Server, "5.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
             .args(&[MASTER]),
@@ -96,13 +93,13 @@ pub static ROWS: &[Spec] =
             .flags(NOSCRIPT | LOADING | STALE | FAST)
             .acl(category::ADMIN | category::DANGEROUS)
             .doc(Group::Server, "2.8.12", "O(1)", "Answers the part that this node has in replication."),
-        local(Id::Save, "save", exactly(1), ProxyCommand::Alone).flags(STANDALONE_ADMIN | NO_MULTI).doc(
+        local(Id::Save, "save", exactly(1), ProxyCommand::Standalone).flags(STANDALONE_ADMIN | NO_MULTI).doc(
             Group::Server,
             "1.0.0",
             "O(1)",
             "Does nothing: every write is saved before it is answered.",
         ),
-        local(Id::Shutdown, "shutdown", at_least(1), ProxyCommand::Alone)
+        local(Id::Shutdown, "shutdown", at_least(1), ProxyCommand::Standalone)
             .flags(ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY)
             .doc(Group::Server, "1.0.0", "O(1)", "Refused: who started a process stops it.")
             .args(&[
@@ -111,7 +108,7 @@ pub static ROWS: &[Spec] =
                 word("force", "FORCE").optional().since("7.0.0"),
                 word("abort", "ABORT").optional().since("7.0.0"),
             ]),
-        local(Id::Slaveof, "slaveof", exactly(3), ProxyCommand::Alone)
+        local(Id::Slaveof, "slaveof", exactly(3), ProxyCommand::Standalone)
             .flags(STANDALONE_ADMIN | STALE)
             .doc(Group::Server, "1.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
             .deprecated("5.0.0", "`REPLICAOF`")

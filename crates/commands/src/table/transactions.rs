@@ -5,8 +5,8 @@ use crate::flags::category::TRANSACTION;
 use crate::flags::flag::{ALLOW_BUSY, FAST, LOADING, NOSCRIPT, SKIP_SLOWLOG, STALE};
 use crate::keyspec::key_flag::RO;
 use crate::keyspec::keys;
-use crate::spec::{apart, at_least, exactly, local};
-use crate::{ApartCommand, Id, ProxyCommand, Spec};
+use crate::spec::{at_least, exactly, local, non_transactional};
+use crate::{Id, NonTransactionalCommand, ProxyCommand, Spec};
 
 pub static ROWS: &[Spec] = &[
     local(Id::Discard, "discard", exactly(1), ProxyCommand::Discard)
@@ -18,7 +18,7 @@ pub static ROWS: &[Spec] = &[
             "O(N) where N is the number of queued commands",
             "Drops a transaction.",
         ),
-    apart(Id::Exec, "exec", exactly(1), ApartCommand::Exec)
+    non_transactional(Id::Exec, "exec", exactly(1), NonTransactionalCommand::Exec)
         .flags(NOSCRIPT | LOADING | STALE | SKIP_SLOWLOG)
         .acl(TRANSACTION)
         .doc(Group::Transactions, "1.2.0", "Depends on the queued commands.", "Executes a transaction."),
@@ -30,7 +30,7 @@ pub static ROWS: &[Spec] = &[
         .flags(NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
         .acl(TRANSACTION)
         .doc(Group::Transactions, "2.2.0", "O(1)", "Forgets the keys that are watched."),
-    apart(Id::Watch, "watch", at_least(2), ApartCommand::Watch)
+    non_transactional(Id::Watch, "watch", at_least(2), NonTransactionalCommand::Watch)
         .flags(NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
         .keys(&[keys(1, -1, 1, RO)])
         .acl(TRANSACTION)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use commands::{
     Cx, lookup,
-    namespace::{Spread, Task, encode_shards, joined},
+    namespace::{Spread, Task, encode_shards, join_replies},
 };
 use datatypes::{Slot, kv::SHARDS};
 use resp::Reply;
@@ -45,10 +45,10 @@ impl Namespace {
     /// Executes `command` as three groups would and merges their replies as the proxy does.
     fn ask(&mut self, command: &str) -> Reply {
         let spec = lookup(command.split(' ').next().unwrap().as_bytes()).unwrap();
-        let Some(Spread::Whole(join)) = spec.spread else { panic!("{command} is not about the whole") };
+        let Some(Spread::AllShards(join)) = spec.spread else { panic!("{command} is not about the whole") };
         let all: Vec<Slot> = shards().collect();
         let replies = all.chunks(400).map(|some| self.task(command, some)).collect();
-        joined(join, replies)
+        join_replies(join, replies)
     }
 }
 

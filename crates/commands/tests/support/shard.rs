@@ -1,7 +1,7 @@
 //! An in-memory stand-in for a storage group, with a clock, databases, and rollback of failed commands.
 
 use commands::{
-    Args, CommandError, Cx, Handler, Kind, LaterCommand, ProxyCommand, Reach, Spec, introspect, memory,
+    Args, AsyncCommand, CommandError, Cx, Handler, Kind, ProxyCommand, Reach, Spec, introspect, memory,
     resolve,
 };
 use datatypes::Limits;
@@ -81,7 +81,7 @@ fn local(command: ProxyCommand, spec: &Spec, args: &[&[u8]]) -> Result<Reply, Co
         ProxyCommand::MemoryDoctor => memory::doctor(),
         ProxyCommand::MemoryMallocStats => memory::malloc_stats(),
         ProxyCommand::MemoryPurge => memory::purge(),
-        ProxyCommand::Later(LaterCommand::MemoryStats) => memory::stats(&memory::Process {
+        ProxyCommand::Async(AsyncCommand::MemoryStats) => memory::stats(&memory::Process {
             memory: Some(memory::Memory {
                 allocated: 1000,
                 active: 1500,

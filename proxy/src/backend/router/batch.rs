@@ -34,7 +34,7 @@ pub(super) enum Payload<'a> {
 impl Payload<'_> {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Payload::Command(c) => wire::put_command_of(c.writer, out, c.id, c.flags, c.db, c.args),
+            Payload::Command(c) => wire::put_command_with_writer(c.writer, out, c.id, c.flags, c.db, c.args),
             Payload::Encoded(bytes) => out.extend_from_slice(bytes),
         }
     }

@@ -89,7 +89,7 @@ pub fn in_transaction(
         return Ok(None);
     }
     let parts = match spec.spread {
-        Some(Spread::Whole(_) | Spread::Scan) | None => Vec::new(),
+        Some(Spread::AllShards(_) | Spread::Scan) | None => Vec::new(),
         Some(spread) => parts(args, spread),
     };
     match parts.as_slice() {
@@ -101,7 +101,7 @@ pub fn in_transaction(
 fn execute(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Call) {
     match call.spec.spread {
         None => {}
-        Some(Spread::Whole(join)) => whole::run(ctx, rules, args, call, join),
+        Some(Spread::AllShards(join)) => whole::run(ctx, rules, args, call, join),
         Some(Spread::Scan) => scan_shards(ctx, args, call),
         Some(spread) => {
             let parts = parts(args, spread);
@@ -128,7 +128,7 @@ fn merge(spread: Spread) -> Option<Merge> {
     match spread {
         Spread::Fields { merge, .. } => Some(merge),
         Spread::Counted { merge, .. } => merge,
-        Spread::Field | Spread::Whole(_) | Spread::Scan => None,
+        Spread::Field | Spread::AllShards(_) | Spread::Scan => None,
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use commands::{
     CommandError, Spec,
     error::NamespaceError,
-    namespace::{Join, TASK, encode_shards, joined},
+    namespace::{Join, TASK, encode_shards, join_replies},
 };
 use resp::Reply;
 use tokio::time::{Instant, sleep};
@@ -46,7 +46,7 @@ pub fn run(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Ca
             }
         }
         // A single key's reply is returned as it is; the counts of several keys are summed.
-        if replies.len() == 1 { replies.remove(0) } else { joined(Join::Sum, replies) }
+        if replies.len() == 1 { replies.remove(0) } else { join_replies(Join::Sum, replies) }
     });
     ctx.hold_invalidations(token);
 }
@@ -117,7 +117,7 @@ impl KeyRequest {
                 replies.push(reply.map_or_else(malformed_reply, |(reply, _)| reply));
             }
             if left.is_empty() {
-                return Ok(joined(self.join, replies));
+                return Ok(join_replies(self.join, replies));
             }
             if Instant::now() >= deadline {
                 return Ok(CommandError::from(NamespaceError::Changing).into());

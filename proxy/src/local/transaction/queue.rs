@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use commands::{
-    ApartCommand, GroupCommand, Id, Kind, LaterCommand, Merge, ProxyCommand, ScriptCommand, Spec,
+    AsyncCommand, GroupCommand, Id, Kind, Merge, NonTransactionalCommand, ProxyCommand, ScriptCommand, Spec,
     flags::flag, wire,
 };
 use resp::Reply;
@@ -42,7 +42,7 @@ pub fn queue(ctx: &mut ClientContext, spec: &'static Spec, args: &[&[u8]]) -> bo
 }
 
 fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec, args: &[&[u8]]) -> Outcome {
-    use ProxyCommand::{Apart, Later, Select};
+    use ProxyCommand::{Async, NonTransactional, Select};
     if spec.flags.has(flag::NO_MULTI) {
         return Err(Reply::error("ERR Command not allowed inside a transaction"));
     }
@@ -67,13 +67,15 @@ fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec
                 Queued::Keyed(spec)
             })
         }
-        Kind::Local(Apart(ApartCommand::ClusterChange)) if ctx.session.listener == ListenerKind::Cluster => {
+        Kind::Local(NonTransactional(NonTransactionalCommand::ClusterChange))
+            if ctx.session.listener == ListenerKind::Cluster =>
+        {
             let request = Cluster::parse_change(spec.id, args)?;
             transaction.push(bytes, |_| Queued::Topology(spec, request))
         }
-        Kind::Local(Apart(_)) | Kind::Container => Err(unavailable(spec)),
-        Kind::Local(Later(command)) => {
-            if command == LaterCommand::Message
+        Kind::Local(NonTransactional(_)) | Kind::Container => Err(unavailable(spec)),
+        Kind::Local(Async(command)) => {
+            if command == AsyncCommand::PubSub
                 && let Some(refusal) = pubsub::redirection(ctx, args, spec)
             {
                 return Err(refusal);

@@ -159,7 +159,7 @@ impl Execution<'_> {
         match (error, commands::by_id(command.id)) {
             (CommandError::WouldBlock(_), _) => true,
             (CommandError::WrongType, Some(spec)) => {
-                let mut awaited = spec.awaited_positions(&command.args);
+                let mut awaited = spec.blocking_key_positions(&command.args);
                 awaited.any(|at| self.is_of_another_type(spec, &key::head(command.db, command.args[at])))
             }
             _ => false,
@@ -170,7 +170,7 @@ impl Execution<'_> {
     /// until the type is right. Always false for XREADGROUP, which fails instead.
     fn is_of_another_type(&mut self, spec: &Spec, head: &[u8]) -> bool {
         let found = self.stored(head).and_then(|stored| Some(record::peek(&stored).ok()?.0));
-        !spec.on_nokey && found != spec.awaits
+        !spec.on_nokey && found != spec.blocks_on_type
     }
 
     fn stored(&mut self, head: &[u8]) -> Option<Bytes> {

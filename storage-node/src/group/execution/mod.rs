@@ -16,7 +16,7 @@ use commands::{
     Args, CommandError, Cx, GroupCommand, Handler, Id, Spec,
     error::NamespaceError,
     namespace::Task,
-    wire::{self, FLAG_WAIT, WireCommand},
+    wire::{self, Mode, WireCommand},
 };
 use datatypes::{
     Limits, Random,
@@ -195,7 +195,7 @@ impl Execution<'_> {
             }
             Some(GroupCommand::Replication) => self.replication(command),
             Some(GroupCommand::Spread) => self.call_on_shards(command),
-            Some(GroupCommand::Figures) => self.info_counters(command),
+            Some(GroupCommand::Stats) => self.info_counters(command),
         })
     }
 
@@ -244,7 +244,7 @@ impl Execution<'_> {
         };
         match result {
             // Discard the writes of a blocking retry: the first attempt has already recorded the consumer.
-            Err(error) if spec.waits(command.flags) => (Err(error), view.discard()),
+            Err(error) if blocks(command) => (Err(error), view.discard()),
             result => view.finish(result),
         }
     }
@@ -266,8 +266,7 @@ impl Execution<'_> {
 
 /// Returns true if the command blocks until it can be served.
 fn blocks(command: &WireCommand<'_>) -> bool {
-    command.flags & FLAG_WAIT != 0
-        && commands::by_id(command.id).is_some_and(|spec| spec.waits(command.flags))
+    command.mode() == Mode::Block
 }
 
 /// Converts a command's result into its reply. A command that would block gets its null reply.

@@ -69,7 +69,7 @@ impl Execution<'_> {
         // Refuse whole-database commands that span several groups. Outside a transaction the proxy merges the
         // replies of all groups, but inside one it cannot.
         for command in wire::commands(commands).filter_map(Result::ok) {
-            let Some(spec) = commands::by_id(command.id).filter(|spec| spec.is_about_all_keys()) else {
+            let Some(spec) = commands::by_id(command.id).filter(|spec| spec.is_database_wide()) else {
                 continue;
             };
             if !self.routing.scope(&command).is_here() {

@@ -62,6 +62,6 @@ pub fn reach(is_plain: bool, here: &SlotSet) -> Reach {
     match is_plain {
         false => Reach::Slot,
         true if *here == SlotSet::all() => Reach::All,
-        true => Reach::Part,
+        true => Reach::Partial,
     }
 }

@@ -29,7 +29,7 @@ impl<'a> Options<'a> {
                 _ if pattern.stays_in(slot) => Ok(pattern),
                 Reach::All => Ok(pattern),
                 Reach::Slot => Err(CommandError::Sort(error)),
-                Reach::Part => Err(CommandError::SeveralGroups("sort")),
+                Reach::Partial => Err(CommandError::SeveralGroups("sort")),
             }
         };
         let (by, get) = (None, Vec::new());

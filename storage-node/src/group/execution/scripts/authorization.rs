@@ -117,7 +117,7 @@ impl Rights for Restrictions<'_> {
         }
         // Refuse the command, because the script would mistake this group's part of the database for all of
         // it.
-        if spec.is_about_all_keys() && !self.scope.is_here() {
+        if spec.is_database_wide() && !self.scope.is_here() {
             return Err(CommandError::SeveralGroups(spec.full_name).text().into_owned());
         }
         Ok(())

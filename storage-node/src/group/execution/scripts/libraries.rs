@@ -53,7 +53,7 @@ fn failed(StoreError(error): StoreError) -> ScriptError {
 
 /// Returns the reply to FUNCTION LIST. `args` begin with the subcommand.
 pub fn list(libraries: &Libraries, args: &[&[u8]]) -> Result<Reply, CommandError> {
-    let listing = functions::listing(&Args::new(args))?;
+    let listing = functions::parse_list(&Args::new(args))?;
     Ok(libraries.list(listing.pattern, listing.with_code))
 }
 

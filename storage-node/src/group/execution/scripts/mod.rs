@@ -18,7 +18,7 @@ use bytes::Bytes;
 use commands::{
     CommandError, ScriptCommand, Spec, functions,
     replication::Progress,
-    wire::{self, FLAG_ANY_SLOTS, FLAG_TRY, WireCommand},
+    wire::{self, FLAG_TRY, Mode, WireCommand},
 };
 use proto::v1::{Aside, Publication};
 use resp::Reply;
@@ -102,7 +102,7 @@ impl Paused {
 
     fn shown(&self) -> Reply {
         let shown = |lua: &Lua| {
-            functions::running(lua.run.name(), &self.words, lua.deadline.ran().as_millis() as u64)
+            functions::running_script(lua.run.name(), &self.words, lua.deadline.ran().as_millis() as u64)
         };
         self.ticket.inspect(shown).unwrap_or(Reply::Null)
     }
@@ -207,7 +207,6 @@ impl<'e> Execution<'e> {
         let (namespaces, hub) = (self.routing.namespaces(), &*self.shared.node.events);
         let (group, shows_calls, is_full) =
             (self.shared.group, self.incoming.batch.shows_calls, self.disk.is_full());
-        let has = |flag: u8| command.flags & flag != 0;
         Environment {
             serves,
             progress,
@@ -217,8 +216,8 @@ impl<'e> Execution<'e> {
             group,
             shows_calls,
             is_full,
-            is_guessed: has(FLAG_TRY),
-            any_slots: has(FLAG_ANY_SLOTS),
+            is_guessed: command.flags & FLAG_TRY != 0,
+            any_slots: command.mode() == Mode::AnySlots,
             scope: self.routing.scope(command),
             name,
             args: &command.args,
@@ -305,7 +304,7 @@ impl ActiveScript {
         engines::put_back(self.lua.engine);
         if let Some(slot) = self.context.elsewhere().filter(|_| env.is_guessed && result.is_ok()) {
             self.stored.iter().for_each(|digest| digests.forget(digest));
-            let answer = Bytes::copy_from_slice(&wire::elsewhere(slot));
+            let answer = Bytes::copy_from_slice(&wire::encode_redirect(slot));
             return Step::Done((Ok(Reply::Raw(answer)), view.discard()));
         }
         result.iter().for_each(|reply| self.side_effects.call_stats.exclude_reply(reply));

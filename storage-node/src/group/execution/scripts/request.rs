@@ -107,12 +107,12 @@ impl ScriptRequest<'_> {
                 digests.store(view, &digest, self.args[0])?;
                 Ok(Reply::bulk(digest))
             }
-            ScriptCommand::Know => {
+            ScriptCommand::Exists => {
                 let found = self.args.iter().map(|digest| cache::script(view, digest));
                 let found = found.map(|script| script.map(|body| body.map_or(Reply::Null, Reply::Bulk)));
                 Ok(Reply::Array(found.collect::<Result<_, _>>()?))
             }
-            ScriptCommand::Drop => {
+            ScriptCommand::Flush => {
                 digests.drop_all(view);
                 with_engine(|engine| {
                     engine.flush_scripts();
