@@ -4,7 +4,7 @@ use std::hint::black_box;
 
 use commands::{Args, Cx, Handler, Id, Reach, by_id, lookup};
 use criterion::{Criterion, criterion_group, criterion_main};
-use datatypes::Limits;
+use datatypes::EncodingLimits;
 use datatypes::mem::MemKv;
 use resp::{Protocol, Reply};
 
@@ -16,7 +16,7 @@ const CX: Cx = Cx {
     protocol: Protocol::Resp2,
     in_script: false,
     reach: Reach::Slot,
-    limits: Limits::DEFAULT,
+    limits: EncodingLimits::DEFAULT,
 };
 
 fn execute(kv: &mut MemKv, id: Id, args: &[&[u8]]) -> Reply {

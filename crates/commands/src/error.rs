@@ -264,7 +264,9 @@ impl CommandError {
             Self::WouldBlock(_) => "ERR the command would block",
             Self::Bit(error) => error.text(),
             Self::List(error) => error.text(),
-            Self::Store(error) => return one_line([b"ERR storage error ", error.0.as_bytes(), b""]),
+            Self::Store(error) => {
+                return one_line([b"ERR storage error ", error.to_string().as_bytes(), b""]);
+            }
             Self::Syntax => "ERR syntax error",
             Self::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
             Self::NotInteger => "ERR value is not an integer or out of range",

@@ -19,7 +19,8 @@ pub mod string;
 
 use bytes::Bytes;
 use datatypes::{
-    Edit, Elements, Entry, Keyspace, Kv, KvMut, Reader, Record, Type, collection::SmallLimits, event,
+    Edit, Elements, Entry, Keyspace, ReadView, Reader, Record, Type, WriteView, collection::ListpackLimits,
+    event,
 };
 use resp::Reply;
 
@@ -34,11 +35,11 @@ const RESULT_BYTES_MAX: usize = 1 << 30;
 
 type Outcome = Result<Reply, CommandError>;
 
-fn reader<'a>(kv: &'a mut dyn Kv, cx: &Cx) -> Reader<'a> {
+fn reader<'a>(kv: &'a mut dyn ReadView, cx: &Cx) -> Reader<'a> {
     Reader::new(kv, cx.db, cx.now_ms)
 }
 
-fn keyspace<'a>(kv: &'a mut dyn KvMut, cx: &Cx) -> Keyspace<'a> {
+fn keyspace<'a>(kv: &'a mut dyn WriteView, cx: &Cx) -> Keyspace<'a> {
     Keyspace::new(kv, cx.db, cx.now_ms, cx.seed)
 }
 
@@ -47,13 +48,13 @@ fn remove(keyspace: &mut Keyspace<'_>, key: &[u8], entry: Entry) {
     let existed = entry.live().is_some();
     keyspace.remove(entry);
     if existed {
-        keyspace.announce(key, event::DEL);
+        keyspace.notify(key, event::DEL);
     }
 }
 
 /// Returns the elements of the collection at `key`: none if the key is missing, and WRONGTYPE if its type is
 /// not `kind`.
-fn elements(kv: &mut dyn Kv, key: &[u8], kind: Type, cx: &Cx) -> Result<Elements, CommandError> {
+fn elements(kv: &mut dyn ReadView, key: &[u8], kind: Type, cx: &Cx) -> Result<Elements, CommandError> {
     let record = reader(kv, cx).lookup(key)?;
     elements_of(record, key, kind, cx)
 }
@@ -74,7 +75,7 @@ fn edit<'a, 'kv>(
     keyspace: &'a mut Keyspace<'kv>,
     key: &[u8],
     kind: Type,
-    limits: SmallLimits,
+    limits: ListpackLimits,
 ) -> Result<Edit<'a, 'kv>, CommandError> {
     let entry = keyspace.entry(key)?;
     if entry.live().is_some_and(|record| record.kind != kind) {

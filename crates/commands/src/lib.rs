@@ -4,7 +4,7 @@
 //! spec, keyspec, flags, doc   the types of a row and their builders
 //! table/<family>.rs           the rows
 //! lookup                      finds a row by name or id
-//! handler/<family>            the handlers: pure functions over a `Kv`
+//! handler/<family>            the handlers: pure functions over a `ReadView`
 //! introspect                  renders COMMAND …, HELP and docs/commands.md from the rows
 //! blocking                    the timeouts of blocking commands
 //! limits                      the CONFIG parameters that limit compact encodings
@@ -49,4 +49,4 @@ pub use spec::{
     ReadFn, ScriptCommand, Spec, WriteFn,
 };
 
-pub use datatypes::{Random, glob, hyperloglog::self_test as hyperloglog_self_test, kv::DATABASES};
+pub use datatypes::{Random, database::DATABASES, glob, hyperloglog::self_test as hyperloglog_self_test};

@@ -2,7 +2,7 @@
 //!
 //! The proxy sends their values to storage nodes as a list of numbers in the order of [`LIMITS`].
 
-use datatypes::{Limits, ListLimit};
+use datatypes::{EncodingLimits, ListLimit};
 
 /// One CONFIG parameter that limits a compact encoding.
 pub struct Limit {
@@ -14,14 +14,14 @@ pub struct Limit {
     pub max: i64,
     /// True if the value is a size that may be written with a unit (`1kb`).
     pub is_memory: bool,
-    set: fn(&mut Limits, i64),
+    set: fn(&mut EncodingLimits, i64),
 }
 
 const fn limit(
     name: &'static str,
     alias: Option<&'static str>,
     default: i64,
-    set: fn(&mut Limits, i64),
+    set: fn(&mut EncodingLimits, i64),
 ) -> Limit {
     Limit { name, alias, default, min: 0, max: i64::MAX, is_memory: false, set }
 }
@@ -56,7 +56,7 @@ pub static LIMITS: [Limit; COUNT] = [
         limits.hash.value_bytes = bytes(n);
     })
     .memory(),
-    limit("set-max-intset-entries", None, 512, |limits, n| limits.set_integers = entries(n)),
+    limit("set-max-intset-entries", None, 512, |limits, n| limits.intset_entries = entries(n)),
     limit("set-max-listpack-entries", None, 128, |limits, n| limits.set.entries = entries(n)),
     limit("set-max-listpack-value", None, 64, |limits, n| limits.set.value_bytes = bytes(n)).memory(),
     limit("zset-max-listpack-entries", Some("zset-max-ziplist-entries"), 128, |limits, n| {
@@ -72,14 +72,14 @@ pub static LIMITS: [Limit; COUNT] = [
     .between(i32::MIN, i32::MAX),
     limit("stream-node-max-bytes", None, 4096, |limits, n| limits.stream.node_bytes = entries(n)).memory(),
     limit("stream-node-max-entries", None, 100, |limits, n| limits.stream.node_entries = entries(n)),
-    limit("hll-sparse-max-bytes", None, 3000, |limits, n| limits.sparse_log_bytes = bytes(n)).memory(),
+    limit("hll-sparse-max-bytes", None, 3000, |limits, n| limits.hll_sparse_bytes = bytes(n)).memory(),
 ];
 
 pub const COUNT: usize = 11;
 
 /// Converts values in the order of [`LIMITS`] into encoding limits; a missing value keeps its default.
-pub fn from_numbers(numbers: &[i64]) -> Limits {
-    let mut limits = Limits::default();
+pub fn from_numbers(numbers: &[i64]) -> EncodingLimits {
+    let mut limits = EncodingLimits::default();
     for (limit, &number) in LIMITS.iter().zip(numbers) {
         (limit.set)(&mut limits, number.clamp(limit.min, limit.max));
     }
@@ -93,8 +93,8 @@ mod tests {
     #[test]
     fn the_defaults_are_those_of_the_data_types() {
         let defaults: Vec<i64> = LIMITS.iter().map(|limit| limit.default).collect();
-        assert_eq!(from_numbers(&defaults), Limits::default());
-        assert_eq!(from_numbers(&[]), Limits::default());
+        assert_eq!(from_numbers(&defaults), EncodingLimits::default());
+        assert_eq!(from_numbers(&[]), EncodingLimits::default());
     }
 
     #[test]
@@ -102,7 +102,7 @@ mod tests {
         for at in 0..COUNT {
             let mut numbers: Vec<i64> = LIMITS.iter().map(|limit| limit.default).collect();
             numbers[at] = 3;
-            assert_ne!(from_numbers(&numbers), Limits::default(), "{}", LIMITS[at].name);
+            assert_ne!(from_numbers(&numbers), EncodingLimits::default(), "{}", LIMITS[at].name);
         }
         assert_eq!(from_numbers(&[-5]).hash.entries, 0);
     }

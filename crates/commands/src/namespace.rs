@@ -6,7 +6,7 @@
 //! shard of that group. Each group merges the replies of its shards, and the proxy merges the replies of the
 //! groups.
 
-use datatypes::{Kv, KvMut, Reader, Slot, Type};
+use datatypes::{ReadView, Reader, Slot, Type, WriteView};
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::namespace::{SHARDS, shard_key, shards_between};
@@ -101,20 +101,20 @@ impl<'a> Task<'a> {
 
     /// Runs the command on the shards and merges their replies. `cx.db` must be the database that stores the
     /// shards.
-    pub fn run(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Reply, CommandError> {
+    pub fn run(&self, kv: &mut dyn WriteView, cx: &Cx) -> Result<Reply, CommandError> {
         match self.spec.spread {
             Some(Spread::AllShards(join)) => self.run_on_all(kv, cx, join),
-            Some(Spread::Scan) => self.scan(kv.as_kv(), cx),
+            Some(Spread::Scan) => self.scan(kv, cx),
             _ => Err(NamespaceError::Refused(self.spec.full_name).into()),
         }
     }
 
-    fn run_on_all(&self, kv: &mut dyn KvMut, cx: &Cx, join: Join) -> Result<Reply, CommandError> {
+    fn run_on_all(&self, kv: &mut dyn WriteView, cx: &Cx, join: Join) -> Result<Reply, CommandError> {
         let name = self.name().ok_or(CommandError::Syntax)?;
         let mut replies = Vec::new();
         for &slot in &self.shards {
             let key = shard_key(slot, name);
-            if Reader::new(kv.as_kv(), cx.db, cx.now_ms).lookup(&key)?.is_some() {
+            if Reader::new(kv, cx.db, cx.now_ms).lookup(&key)?.is_some() {
                 replies.push(self.run_on(kv, &key, cx)?);
             }
         }
@@ -125,14 +125,14 @@ impl<'a> Task<'a> {
         Ok(join_replies(join, replies))
     }
 
-    fn run_on(&self, kv: &mut dyn KvMut, key: &[u8], cx: &Cx) -> Result<Reply, CommandError> {
+    fn run_on(&self, kv: &mut dyn WriteView, key: &[u8], cx: &Cx) -> Result<Reply, CommandError> {
         let mut args: SmallVec<[&[u8]; 8]> = SmallVec::from_slice(&self.args);
         if let Some(at) = self.spec.key_positions(&self.args).next() {
             args[at] = key;
         }
         let args = Args::new(&args);
         match self.spec.handler() {
-            Some(Handler::Read(read)) => read(kv.as_kv(), &args, cx),
+            Some(Handler::Read(read)) => read(kv, &args, cx),
             Some(Handler::Write(write)) => write(kv, &args, cx),
             None => Err(NamespaceError::Refused(self.spec.full_name).into()),
         }
@@ -140,7 +140,7 @@ impl<'a> Task<'a> {
 
     /// Runs one HSCAN step over the shards. The cursor is `slot << 39 | position`; cursor 0 in the reply
     /// means that these shards are exhausted.
-    fn scan(&self, kv: &mut dyn Kv, cx: &Cx) -> Result<Reply, CommandError> {
+    fn scan(&self, kv: &mut dyn ReadView, cx: &Cx) -> Result<Reply, CommandError> {
         let args = Args::new(&self.args);
         let (name, cursor) = (args.at(0)?, Cursor::parse(args.at(1)?)?);
         let Options { count, names_only, .. } = Options::of_elements(args.from(2), Type::Hash)?;
@@ -168,7 +168,7 @@ impl<'a> Task<'a> {
 
 /// Runs one HSCAN step on one shard, appends the results to `found`, and returns the shard's next cursor.
 fn scan_shard(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     key: &[u8],
     position: u64,
     args: &Args<'_>,

@@ -1,6 +1,6 @@
 //! [`Spec`], the row type of the command table, and the builders with which rows are written.
 
-use datatypes::{Kv, KvMut, Limits, Slot, Type, slot_of};
+use datatypes::{EncodingLimits, ReadView, Slot, Type, WriteView, slot_of};
 use resp::{Protocol, Reply};
 
 use crate::blocking::Timeout;
@@ -11,8 +11,8 @@ use crate::keyspec::{Begin, Find, KeyShape, KeySpec, key_flag};
 use crate::namespace::Spread;
 use crate::{Args, CommandError, Id};
 
-pub type ReadFn = fn(&mut dyn Kv, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
-pub type WriteFn = fn(&mut dyn KvMut, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
+pub type ReadFn = fn(&mut dyn ReadView, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
+pub type WriteFn = fn(&mut dyn WriteView, &Args<'_>, &Cx) -> Result<Reply, CommandError>;
 /// A function that derives the [`key_flag`] bits of a command's keys from its arguments.
 pub type KeyFlagsFn = fn(&[&[u8]]) -> u16;
 
@@ -29,7 +29,7 @@ pub struct Cx {
     pub in_script: bool,
     pub reach: Reach,
     /// The size limits up to which written collections keep their compact encoding.
-    pub limits: Limits,
+    pub limits: EncodingLimits,
 }
 
 /// The keys that a command may access besides those in its arguments, as SORT does with BY and GET patterns.

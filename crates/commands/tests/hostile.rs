@@ -5,7 +5,7 @@ mod noise;
 mod support;
 
 use commands::{CommandError, table, wire};
-use datatypes::collection::SmallLimits;
+use datatypes::collection::ListpackLimits;
 use noise::noise;
 use proptest::prelude::*;
 use resp::Reply;
@@ -213,7 +213,7 @@ proptest! {
         let rows: Vec<_> = table::all().filter(|spec| is_executed_alone(spec)).collect();
         let mut shard = Shard::default();
         // Tiny limits make sorted sets switch to the large encoding.
-        shard.cx.limits.sorted_set = SmallLimits { entries: 1, value_bytes: 4 };
+        shard.cx.limits.sorted_set = ListpackLimits { entries: 1, value_bytes: 4 };
         for (row, args, pause_ms) in &calls {
             let spec = *row.get(&rows);
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();

@@ -45,7 +45,7 @@ fn real_redis_announces_the_same_events() {
         server.run(&[b"SELECT", b"0"]);
         server.run(&[b"FLUSHALL"]);
         let mut shard = Shard::default();
-        shard.kv.listen();
+        shard.kv.collect_events();
         for step in &scenario.steps {
             let Step::Command { line, argv, .. } = step else {
                 if let Step::Database(db) = step {
@@ -62,7 +62,7 @@ fn real_redis_announces_the_same_events() {
             // one event.
             let is_comparable =
                 |event: &(u8, String, Bytes)| is_comparable(event) && !(failed && event.1 == "keymiss");
-            let ours = shard.kv.take_announced().into_iter();
+            let ours = shard.kv.take_events().into_iter();
             let ours = ours.map(|e| (e.db, e.event.name.to_owned(), e.key)).filter(is_comparable);
             let mut ours: Vec<_> = ours.collect();
             let mut theirs: Vec<_> = events.take(&mut server).into_iter().filter(is_comparable).collect();

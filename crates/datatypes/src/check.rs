@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use crate::collection::sorted::{Scored, SortedSet};
 use crate::collection::{Elements, Large, check_field_expiry};
+use crate::database;
 use crate::json::Document;
 use crate::key;
-use crate::kv::EXPIRING;
 use crate::list;
 use crate::mem::MemKv;
 use crate::record::{Record, Type};
@@ -28,7 +28,7 @@ pub fn check_invariants(kv: &MemKv) {
     for (stored, value) in kv.pairs() {
         if let Some(head) = key::parse_head(stored) {
             let record = Record::decode(value.clone()).expect("a readable record");
-            let expires = record.expiry_ms.is_some().then_some(head.db | EXPIRING);
+            let expires = record.expiry_ms.is_some().then_some(database::expiring_of(head.db));
             for counted in std::iter::once(head.db).chain(expires) {
                 *counts.entry((counted, head.slot.number())).or_default() += 1;
             }

@@ -6,6 +6,7 @@ use topology::Slot;
 
 use crate::kv::{Kv, KvMut, StoreError, Visit};
 use crate::mem::MemKv;
+use crate::view::{Observer, ScanContext};
 
 #[derive(Default)]
 pub(crate) struct Counting {
@@ -72,8 +73,8 @@ impl KvMut for Counting {
     fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64) {
         self.kv.clear_key_count(slots, db, removed);
     }
-
-    fn as_kv(&mut self) -> &mut dyn Kv {
-        self
-    }
 }
+
+impl Observer for Counting {}
+
+impl ScanContext for Counting {}

@@ -5,10 +5,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::collection;
+use crate::database;
 use crate::event::{self, Event};
 use crate::key::{self, ExpiryKey};
-use crate::kv::{EXPIRING, Kv, KvMut, StoreError};
+use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::Record;
+use crate::view::WriteView;
 
 /// The number of bytes of long names and values whose reading costs as much as deleting one more key.
 const BYTES_PER_KEY: usize = 4 << 10;
@@ -38,7 +40,7 @@ struct Work {
 
 /// Deletes up to `limit` keys and hash fields that have expired at `now_ms`; fewer if names or values are
 /// long.
-pub fn active_expire(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Round, StoreError> {
+pub fn active_expire(kv: &mut dyn WriteView, now_ms: u64, limit: usize) -> Result<Round, StoreError> {
     let (mut round, mut work, mut written) = (Round::default(), 0, 0);
     for entry in &expired_entries(kv, now_ms, limit)? {
         let done = expire(kv, entry, now_ms, limit - work)?;
@@ -64,7 +66,7 @@ pub fn next_expiry(kv: &mut dyn Kv) -> Result<Option<u64>, StoreError> {
     Ok(next)
 }
 
-fn expired_entries(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Vec<ExpiryKey>, StoreError> {
+fn expired_entries(kv: &mut dyn Kv, now_ms: u64, limit: usize) -> Result<Vec<ExpiryKey>, StoreError> {
     let (mut entries, mut names) = (Vec::new(), 0);
     if limit == 0 {
         return Ok(entries);
@@ -81,7 +83,7 @@ fn expired_entries(kv: &mut dyn KvMut, now_ms: u64, limit: usize) -> Result<Vec<
 }
 
 /// Processes one expiry index entry: deletes the entry, and the expired key or hash fields that it points to.
-fn expire(kv: &mut dyn KvMut, entry: &ExpiryKey, now_ms: u64, limit: usize) -> Result<Work, StoreError> {
+fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) -> Result<Work, StoreError> {
     let stored = kv.get(&entry.head)?;
     let name = entry.head.len();
     let work = Work { expired: 0, read: name + stored.as_ref().map_or(0, Bytes::len), written: name };
@@ -93,18 +95,18 @@ fn expire(kv: &mut dyn KvMut, entry: &ExpiryKey, now_ms: u64, limit: usize) -> R
     if !record.is_live(now_ms) {
         collection::drop_parts(kv, &entry.head, &record);
         remove_head(kv, entry, &record);
-        announce(kv, entry, event::EXPIRED);
+        notify(kv, entry, event::EXPIRED);
         return Ok(Work { expired: 1, ..work });
     }
     let (left, removed, names) = collection::expire_fields(kv, &record, &entry.head, now_ms, limit)?;
     if removed > 0 {
-        announce(kv, entry, event::HASH_EXPIRED);
+        notify(kv, entry, event::HASH_EXPIRED);
     }
     let payload = left.as_ref().map_or(0, |record| record.payload.len());
     match left {
         None => {
             remove_head(kv, entry, &record);
-            announce(kv, entry, event::DEL);
+            notify(kv, entry, event::DEL);
         }
         Some(record) => {
             if let Some(when) = record.next_expiry() {
@@ -116,9 +118,9 @@ fn expire(kv: &mut dyn KvMut, entry: &ExpiryKey, now_ms: u64, limit: usize) -> R
     Ok(Work { expired: removed, read: work.read + names, written: work.written + names + payload })
 }
 
-fn announce(kv: &mut dyn KvMut, entry: &ExpiryKey, event: Event) {
+fn notify(kv: &mut dyn WriteView, entry: &ExpiryKey, event: Event) {
     if let Some(at) = key::parse_head(&entry.head) {
-        kv.announce(at.db, at.key, event);
+        kv.notify(at.db, at.key, event);
     }
 }
 
@@ -127,14 +129,14 @@ fn remove_head(kv: &mut dyn KvMut, entry: &ExpiryKey, record: &Record) {
     let slot = key::slot_of_head(&entry.head);
     kv.add_key_count(slot, entry.db, -1);
     if record.expiry_ms.is_some() {
-        kv.add_key_count(slot, entry.db | EXPIRING, -1);
+        kv.add_key_count(slot, database::expiring_of(entry.db), -1);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::collection::SmallLimits;
+    use crate::collection::ListpackLimits;
     use crate::keyspace::{Keyspace, Reader};
     use crate::mem::MemKv;
     use crate::record::Type;
@@ -204,7 +206,7 @@ mod tests {
         let mut kv = MemKv::default();
         let mut keyspace = Keyspace::new(&mut kv, 0, 1000, 1);
         let entry = keyspace.entry(b"k").unwrap();
-        let limits = SmallLimits { entries: 1, value_bytes: 1 };
+        let limits = ListpackLimits { entries: 1, value_bytes: 1 };
         let mut edit = keyspace.edit(entry, Type::Hash, limits).unwrap();
         edit.put(b"stays", b"v").unwrap();
         for n in 0..10 {

@@ -14,24 +14,26 @@
 use bytes::Bytes;
 
 use crate::collection::sorted::SortedEdit;
-use crate::collection::{Edit, Large, SmallLimits, all_fields_expired, drop_parts};
+use crate::collection::{Edit, Large, ListpackLimits, all_fields_expired, drop_parts};
+use crate::database;
 use crate::event::{self, Event};
 use crate::key;
-use crate::kv::{EXPIRING, Kv, KvMut, StoreError};
+use crate::kv::StoreError;
 use crate::list::{ListEdit, ListLimit};
 use crate::random::Random;
 use crate::record::{self, Record, Type};
 use crate::stream::StreamEdit;
+use crate::view::{ReadView, WriteView};
 
 /// Read-only access to the keys of one database, with expiry evaluated at a fixed time.
 pub struct Reader<'a> {
-    kv: &'a mut dyn Kv,
+    kv: &'a mut dyn ReadView,
     db: u8,
     now_ms: u64,
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(kv: &'a mut dyn Kv, db: u8, now_ms: u64) -> Self {
+    pub fn new(kv: &'a mut dyn ReadView, db: u8, now_ms: u64) -> Self {
         Self { kv, db, now_ms }
     }
 
@@ -39,16 +41,16 @@ impl<'a> Reader<'a> {
     /// time, counts a hit or miss, and emits a `keymiss` event on a miss.
     pub fn lookup(&mut self, key: &[u8]) -> Result<Option<Record>, StoreError> {
         let head = key::head_buf(self.db, key);
-        self.kv.touch(&head, self.now_ms);
+        self.kv.record_access(&head, self.now_ms);
         let found = self.find(&head)?;
-        Ok(self.announced(key, found))
+        Ok(self.report_lookup(key, found))
     }
 
     /// Returns the record of `key` like [`Self::lookup`], but leaves the key's access time unchanged. Used by
     /// commands that read only metadata.
-    pub fn glance(&mut self, key: &[u8]) -> Result<Option<Record>, StoreError> {
+    pub fn lookup_no_touch(&mut self, key: &[u8]) -> Result<Option<Record>, StoreError> {
         let found = self.peek(key)?;
-        Ok(self.announced(key, found))
+        Ok(self.report_lookup(key, found))
     }
 
     /// Returns the record of `key` unless it is missing or expired, without access time, statistics or
@@ -57,10 +59,10 @@ impl<'a> Reader<'a> {
         self.find(&key::head_buf(self.db, key))
     }
 
-    fn announced(&mut self, key: &[u8], found: Option<Record>) -> Option<Record> {
-        self.kv.looked_up(found.is_some());
+    fn report_lookup(&mut self, key: &[u8], found: Option<Record>) -> Option<Record> {
+        self.kv.record_lookup(found.is_some());
         if found.is_none() {
-            self.kv.announce(self.db, key, event::KEYMISS);
+            self.kv.notify(self.db, key, event::KEYMISS);
         }
         found
     }
@@ -73,17 +75,17 @@ impl<'a> Reader<'a> {
 }
 
 /// Returns true if a stored key has not expired and, for a hash, at least one field has not expired.
-fn is_visible(kv: &mut dyn Kv, record: &Record, head: &[u8], now_ms: u64) -> Result<bool, StoreError> {
+fn is_visible(kv: &mut dyn ReadView, record: &Record, head: &[u8], now_ms: u64) -> Result<bool, StoreError> {
     if record.next_expiry().is_none_or(|when| when > now_ms) {
         return Ok(true);
     }
-    kv.lapsed();
+    kv.record_expired_read();
     Ok(record.is_live(now_ms) && !all_fields_expired(kv, record, head, now_ms)?)
 }
 
 /// Read and write access to the keys of one database, with expiry evaluated at a fixed time.
 pub struct Keyspace<'a> {
-    pub(crate) kv: &'a mut dyn KvMut,
+    pub(crate) kv: &'a mut dyn WriteView,
     db: u8,
     pub(crate) now_ms: u64,
     random: Random,
@@ -127,7 +129,7 @@ impl Entry {
 
 impl<'a> Keyspace<'a> {
     /// Opens database `db` at time `now_ms`. `seed` seeds the random ids of new large collections.
-    pub fn new(kv: &'a mut dyn KvMut, db: u8, now_ms: u64, seed: u64) -> Self {
+    pub fn new(kv: &'a mut dyn WriteView, db: u8, now_ms: u64, seed: u64) -> Self {
         Self { kv, db, now_ms, random: Random::new(seed) }
     }
 
@@ -140,9 +142,9 @@ impl<'a> Keyspace<'a> {
     /// a `keymiss` event if the key is missing.
     pub fn read_entry(&mut self, key: &[u8]) -> Result<Entry, StoreError> {
         let entry = self.entry(key)?;
-        self.kv.looked_up(entry.live().is_some());
+        self.kv.record_lookup(entry.live().is_some());
         if entry.live().is_none() {
-            self.announce(key, event::KEYMISS);
+            self.notify(key, event::KEYMISS);
         }
         Ok(entry)
     }
@@ -150,40 +152,35 @@ impl<'a> Keyspace<'a> {
     /// Looks up `key` in database `db`, instead of the selected database, in order to write it.
     pub fn entry_in(&mut self, db: u8, key: &[u8]) -> Result<Entry, StoreError> {
         let head = key::head(db, key);
-        self.kv.touch(&head, self.now_ms);
+        self.kv.record_access(&head, self.now_ms);
         let stored = self.kv.get(&head)?.map(Record::decode).transpose()?;
         let live = match &stored {
-            Some(record) => is_visible(self.kv.as_kv(), record, &head, self.now_ms)?,
+            Some(record) => is_visible(self.kv, record, &head, self.now_ms)?,
             None => false,
         };
         Ok(Entry { head, db, stored, live })
     }
 
     /// Emits a keyspace event for `key` in the selected database.
-    pub fn announce(&mut self, key: &[u8], event: Event) {
-        self.announce_in(self.db, key, event);
+    pub fn notify(&mut self, key: &[u8], event: Event) {
+        self.notify_in(self.db, key, event);
     }
 
     /// Emits a keyspace event for `key` in database `db`.
-    pub fn announce_in(&mut self, db: u8, key: &[u8], event: Event) {
-        self.kv.announce(db, key, event);
+    pub fn notify_in(&mut self, db: u8, key: &[u8], event: Event) {
+        self.kv.notify(db, key, event);
     }
 
     /// Emits `event` after elements were removed from the collection at `key`, followed by a `del` event if
     /// removing the last element deleted the key.
-    pub fn announce_taken(&mut self, key: &[u8], event: Event) -> Result<(), StoreError> {
-        if self.kv.announces() {
-            self.announce(key, event);
+    pub fn notify_removed(&mut self, key: &[u8], event: Event) -> Result<(), StoreError> {
+        if self.kv.wants_events() {
+            self.notify(key, event);
             if self.kv.get(&key::head_buf(self.db, key))?.is_none() {
-                self.announce(key, event::DEL);
+                self.notify(key, event::DEL);
             }
         }
         Ok(())
-    }
-
-    /// Returns the underlying store for reading.
-    pub fn as_kv(&mut self) -> &mut dyn Kv {
-        self.kv.as_kv()
     }
 
     /// Stores `record` under the entry's key, replacing any old value. If the record has already expired,
@@ -228,7 +225,7 @@ impl<'a> Keyspace<'a> {
         &mut self,
         entry: Entry,
         kind: Type,
-        limits: SmallLimits,
+        limits: ListpackLimits,
     ) -> Result<Edit<'_, 'a>, StoreError> {
         Edit::open(self, entry, kind, limits)
     }
@@ -238,7 +235,7 @@ impl<'a> Keyspace<'a> {
         &mut self,
         entry: Entry,
         kind: Type,
-        limits: SmallLimits,
+        limits: ListpackLimits,
         expiry_ms: Option<u64>,
     ) -> Edit<'_, 'a> {
         Edit::create(self, entry, kind, limits, expiry_ms)
@@ -248,7 +245,7 @@ impl<'a> Keyspace<'a> {
     pub fn edit_sorted(
         &mut self,
         entry: Entry,
-        limits: SmallLimits,
+        limits: ListpackLimits,
     ) -> Result<SortedEdit<'_, 'a>, StoreError> {
         SortedEdit::open(self, entry, limits)
     }
@@ -257,7 +254,7 @@ impl<'a> Keyspace<'a> {
     pub fn create_sorted(
         &mut self,
         entry: Entry,
-        limits: SmallLimits,
+        limits: ListpackLimits,
         expiry_ms: Option<u64>,
     ) -> SortedEdit<'_, 'a> {
         SortedEdit::create(self, entry, limits, expiry_ms)
@@ -305,7 +302,7 @@ impl<'a> Keyspace<'a> {
             return Ok(());
         }
         self.remove_head(source);
-        self.announce_replaced(&target);
+        self.notify_replaced(&target);
         self.put(target, &record);
         Ok(())
     }
@@ -321,7 +318,7 @@ impl<'a> Keyspace<'a> {
                 Record { payload: copy.payload(), ..record.clone() }
             }
         };
-        self.announce_replaced(&target);
+        self.notify_replaced(&target);
         self.put(target, &copy);
         Ok(())
     }
@@ -337,7 +334,7 @@ impl<'a> Keyspace<'a> {
         if entry.stored.is_none() {
             return;
         }
-        self.announce_expired(&entry);
+        self.notify_expired(&entry);
         self.reindex(&entry, None);
         self.count_expiring(&entry, false);
         self.kv.add_key_count(key::slot_of_head(&entry.head), entry.db, -1);
@@ -353,7 +350,7 @@ impl<'a> Keyspace<'a> {
     pub(crate) fn fresh_id(&mut self, head: &[u8]) -> Result<u64, StoreError> {
         loop {
             let id = self.random.next_u64();
-            if Large::is_vacant(self.kv.as_kv(), head, id)? {
+            if Large::is_vacant(self.kv, head, id)? {
                 return Ok(id);
             }
         }
@@ -373,30 +370,30 @@ impl<'a> Keyspace<'a> {
             self.kv.add_key_count(key::slot_of_head(&entry.head), entry.db, 1);
         }
         if !entry.live {
-            self.announce_expired(&entry);
-            self.announce_of(&entry, event::NEW);
+            self.notify_expired(&entry);
+            self.notify_for(&entry, event::NEW);
         }
         self.kv.put(entry.head, encoded);
     }
 
     /// Emits a `new` event if the entry's key exists, for commands that Redis implements by deleting the key
     /// and creating it again.
-    pub fn announce_replaced(&mut self, entry: &Entry) {
+    pub fn notify_replaced(&mut self, entry: &Entry) {
         if entry.live {
-            self.announce_of(entry, event::NEW);
+            self.notify_for(entry, event::NEW);
         }
     }
 
     /// Emits an `expired` event if the entry's key had expired but was still stored until this write.
-    fn announce_expired(&mut self, entry: &Entry) {
+    fn notify_expired(&mut self, entry: &Entry) {
         if entry.stored.is_some() && !entry.live {
-            self.announce_of(entry, event::EXPIRED);
+            self.notify_for(entry, event::EXPIRED);
         }
     }
 
-    fn announce_of(&mut self, entry: &Entry, event: Event) {
+    fn notify_for(&mut self, entry: &Entry, event: Event) {
         if let Some(at) = key::parse_head(&entry.head) {
-            self.kv.announce(at.db, at.key, event);
+            self.kv.notify(at.db, at.key, event);
         }
     }
 
@@ -413,7 +410,7 @@ impl<'a> Keyspace<'a> {
         let stored = entry.stored.as_ref().is_some_and(|record| record.expiry_ms.is_some());
         if stored != expires {
             let slot = key::slot_of_head(&entry.head);
-            self.kv.add_key_count(slot, entry.db | EXPIRING, if expires { 1 } else { -1 });
+            self.kv.add_key_count(slot, database::expiring_of(entry.db), if expires { 1 } else { -1 });
         }
     }
 

@@ -1,8 +1,8 @@
 //! Implements Redis's data types on top of an ordered key-value store: key layout, value records and expiry.
 //!
 //! The layers, lowest first:
-//! - [`kv`] is the interface of the store that a command reads and writes.
-//! - [`key`] and [`record`] define the layout of stored keys and values.
+//! - [`kv`] is the storage interface, and [`view`] adds the hooks for events, statistics and scans.
+//! - [`key`], [`database`] and [`record`] define the layout of stored keys and values.
 //! - [`keyspace`] keeps a key's head record, its parts, the key counts and the expiry index consistent.
 //! - [`collection`] implements hashes, sets and sorted sets; [`list`], [`stream`] and [`json`] implement the
 //!   other types.
@@ -18,6 +18,7 @@ pub mod check;
 pub mod collection;
 #[cfg(test)]
 mod counting;
+pub mod database;
 pub mod event;
 pub mod expiry;
 pub mod geo;
@@ -39,9 +40,10 @@ pub mod slots;
 pub mod stream;
 pub mod swap;
 pub mod varint;
+pub mod view;
 
-pub use collection::sorted::{Place, Scored, SortedEdit, SortedSet};
-pub use collection::{Edit, Element, Elements, Field, Limits};
+pub use collection::sorted::{Boundary, Scored, SortedEdit, SortedSet};
+pub use collection::{Edit, Element, Elements, EncodingLimits, Field};
 pub use event::Event;
 pub use expiry::{active_expire, next_expiry};
 pub use keyspace::{Entry, Keyspace, Reader};
@@ -50,3 +52,4 @@ pub use list::{List, ListEdit, ListLimit};
 pub use random::Random;
 pub use record::{Record, StringForm, Type};
 pub use topology::{SLOT_COUNT, Slot, slot_of};
+pub use view::{Observer, ReadView, ScanContext, TransactionView, WriteView};

@@ -4,8 +4,9 @@ use std::ops::ControlFlow;
 
 use topology::{Slot, SlotSet};
 
+use crate::database;
 use crate::key;
-use crate::kv::{EXPIRING, Kv, StoreError};
+use crate::kv::{Kv, StoreError};
 use crate::record;
 
 /// The number of expiring keys that are sampled in a database.
@@ -23,10 +24,10 @@ struct Sample {
 /// Estimates the mean remaining time to live, in milliseconds, of the expiring keys of `db` in `slots`.
 /// Returns 0 if the store has no key counts for its slots.
 pub fn mean_ttl_ms(kv: &mut dyn Kv, slots: &SlotSet, db: u8, now_ms: u64) -> Result<u64, StoreError> {
-    if kv.key_count(db | EXPIRING) == 0 {
+    if kv.key_count(database::expiring_of(db)) == 0 {
         return Ok(0);
     }
-    let Some(counts) = kv.key_counts(db | EXPIRING) else { return Ok(0) };
+    let Some(counts) = kv.key_counts(database::expiring_of(db)) else { return Ok(0) };
     let count_of = |slot: Slot| u64::from(counts[usize::from(slot.number())]);
     let total: u64 = slots.iter().map(count_of).sum();
     let (mut passed, mut taken, mut sample) = (0, 0, Sample::default());

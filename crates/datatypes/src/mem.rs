@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::event::Event;
 use crate::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
+use crate::view::{Observer, ScanContext};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
 /// A database number and a slot number.
@@ -20,16 +21,16 @@ pub struct MemKv {
     counts: BTreeMap<Place, u64>,
     undo: Option<Undo>,
     /// The open savepoints of the current transaction, oldest first.
-    marks: Vec<Mark>,
+    savepoints: Vec<Savepoint>,
     /// The collected keyspace events, or `None` while events are not being collected.
-    announced: Option<Vec<Announced>>,
+    events: Option<Vec<RecordedEvent>>,
     /// The slots that database-wide commands apply to; `None` means all slots.
     pub scope: Option<SlotSet>,
 }
 
 /// A keyspace event together with the database and key that it concerns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Announced {
+pub struct RecordedEvent {
     pub db: u8,
     pub key: Bytes,
     pub event: Event,
@@ -45,7 +46,7 @@ struct Undo {
 
 /// A savepoint: the lengths that the undo log had when the savepoint was created.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Mark {
+struct Savepoint {
     changes: usize,
     counts: usize,
 }
@@ -58,25 +59,25 @@ impl MemKv {
     /// Runs `work` as a transaction: if `work` fails, its writes and events are undone.
     pub fn transact<T, E>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E> {
         self.undo = Some(Undo::default());
-        let announced = self.announced.as_ref().map_or(0, Vec::len);
+        let collected = self.events.as_ref().map_or(0, Vec::len);
         let result = work(self);
         let undo = self.undo.take();
-        self.marks.clear();
+        self.savepoints.clear();
         if let (Err(_), Some(undo)) = (&result, undo) {
             self.undo(undo);
-            self.announced.iter_mut().for_each(|events| events.truncate(announced));
+            self.events.iter_mut().for_each(|events| events.truncate(collected));
         }
         result
     }
 
     /// Starts collecting keyspace events.
-    pub fn listen(&mut self) {
-        self.announced.get_or_insert_default();
+    pub fn collect_events(&mut self) {
+        self.events.get_or_insert_default();
     }
 
     /// Returns and clears the keyspace events collected since the last call.
-    pub fn take_announced(&mut self) -> Vec<Announced> {
-        self.announced.as_mut().map(std::mem::take).unwrap_or_default()
+    pub fn take_events(&mut self) -> Vec<RecordedEvent> {
+        self.events.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns the number of stored key-value pairs of all kinds.
@@ -152,19 +153,23 @@ impl Kv for MemKv {
         });
         Some(counts)
     }
+}
 
+impl ScanContext for MemKv {
     fn scope(&self) -> SlotSet {
         self.scope.clone().unwrap_or_else(SlotSet::all)
     }
+}
 
-    fn announce(&mut self, db: u8, key: &[u8], event: Event) {
-        if let Some(announced) = &mut self.announced {
-            announced.push(Announced { db, key: Bytes::copy_from_slice(key), event });
+impl Observer for MemKv {
+    fn notify(&mut self, db: u8, key: &[u8], event: Event) {
+        if let Some(events) = &mut self.events {
+            events.push(RecordedEvent { db, key: Bytes::copy_from_slice(key), event });
         }
     }
 
-    fn announces(&self) -> bool {
-        self.announced.is_some()
+    fn wants_events(&self) -> bool {
+        self.events.is_some()
     }
 }
 
@@ -205,32 +210,24 @@ impl KvMut for MemKv {
         self.counts.retain(|&(of, slot), _| of != db || slot < slots.0 || slot > slots.1);
         self.undo.iter_mut().for_each(|undo| undo.counts.extend_from_slice(&cleared));
     }
-
-    fn as_kv(&mut self) -> &mut dyn Kv {
-        self
-    }
 }
 
 /// Savepoints work only inside [`MemKv::transact`].
 impl Savepoints for MemKv {
-    fn mark(&mut self) {
+    fn savepoint(&mut self) {
         let undo = self.undo.as_ref().expect("savepoints are used only inside a transaction");
-        self.marks.push(Mark { changes: undo.changes.len(), counts: undo.counts.len() });
+        self.savepoints.push(Savepoint { changes: undo.changes.len(), counts: undo.counts.len() });
     }
 
-    fn keep(&mut self) {
-        self.marks.pop().expect("a savepoint exists");
+    fn release(&mut self) {
+        self.savepoints.pop().expect("a savepoint exists");
     }
 
     fn roll_back(&mut self) {
-        let mark = self.marks.pop().expect("a savepoint exists");
+        let mark = self.savepoints.pop().expect("a savepoint exists");
         let undo = self.undo.as_mut().expect("savepoints are used only inside a transaction");
         let (changes, counts) = (undo.changes.split_off(mark.changes), undo.counts.split_off(mark.counts));
         self.undo(Undo { changes, counts });
-    }
-
-    fn as_kv_mut(&mut self) -> &mut dyn KvMut {
-        self
     }
 }
 
@@ -264,18 +261,18 @@ mod tests {
         let put = |kv: &mut MemKv, value: &'static str| kv.put(Bytes::from("a"), Bytes::from(value));
         let done: Result<(), ()> = kv.transact(|kv| {
             put(kv, "1");
-            kv.mark();
+            kv.savepoint();
             put(kv, "2");
             kv.add_key_count(slot, 0, 1);
-            kv.mark();
+            kv.savepoint();
             put(kv, "3");
             kv.delete(Bytes::from("a"));
             kv.roll_back();
             assert_eq!(kv.get(b"a").unwrap().unwrap(), "2");
             kv.roll_back();
-            kv.mark();
+            kv.savepoint();
             put(kv, "4");
-            kv.keep();
+            kv.release();
             Ok(())
         });
         assert!(done.is_ok());

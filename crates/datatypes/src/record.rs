@@ -144,7 +144,8 @@ pub fn peek(stored: &[u8]) -> Result<(Type, Option<u64>), StoreError> {
     Ok((kind, expiry_ms))
 }
 
-/// Returns the earliest expiry time ([`Record::next_expiry`]) of an encoded head record, without copying long values.
+/// Returns the earliest expiry time ([`Record::next_expiry`]) of an encoded head record, without copying long
+/// values.
 pub fn peek_next_expiry(stored: &[u8]) -> Result<Option<u64>, StoreError> {
     match peek(stored)? {
         (Type::Hash, _) => Ok(Record::decode(Bytes::copy_from_slice(stored))?.next_expiry()),
@@ -189,7 +190,7 @@ fn take<const N: usize>(rest: &mut Bytes) -> Result<[u8; N], StoreError> {
 }
 
 pub(crate) fn corrupt() -> StoreError {
-    StoreError("corrupt head record".to_owned())
+    StoreError::Corrupt("head record")
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ fn measure(kv: &mut dyn Kv, from: &[u8], to: &[u8], samples: u64, len: u64) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::collection::Limits;
+    use crate::collection::EncodingLimits;
     use crate::counting::Counting;
     use crate::keyspace::{Keyspace, Reader};
 
@@ -63,7 +63,7 @@ mod tests {
         let mut kv = Counting::default();
         let mut keyspace = Keyspace::new(&mut kv, 0, 1, 1);
         let entry = keyspace.entry(b"z").unwrap();
-        let mut set = keyspace.edit_sorted(entry, Limits::DEFAULT.sorted_set).unwrap();
+        let mut set = keyspace.edit_sorted(entry, EncodingLimits::DEFAULT.sorted_set).unwrap();
         for number in 0..5000 {
             set.put(format!("member:{number:04}").as_bytes(), f64::from(number)).unwrap();
         }

@@ -6,8 +6,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::database;
 use crate::key::{self, HeadKey, KeyBuf};
-use crate::kv::{EXPIRING, Kv, KvMut, SHARDS, StoreError, databases};
+use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Type};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
@@ -84,9 +85,9 @@ fn keep_key(kept: &mut Option<Bytes>) -> impl FnMut(&[u8], &[u8]) -> ControlFlow
     }
 }
 
-/// Returns the exact number of keys of `db` in `slots`, including expired keys that are not yet deleted. With
-/// the [`EXPIRING`] flag, counts only keys that have an expiry. Scans the keys only if the store has no slot
-/// counts.
+/// Returns the exact number of keys of `db` in `slots`, including expired keys that are not yet deleted. Pass
+/// [`database::expiring_of`] to count only keys that have an expiry. Scans the keys only if the store has no
+/// slot counts.
 pub fn key_count(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<u64, StoreError> {
     Ok(key_counts(kv, slots, db)?.into_iter().sum())
 }
@@ -113,10 +114,10 @@ fn key_counts(kv: &mut dyn Kv, slots: &SlotSet, db: u8) -> Result<Vec<u64>, Stor
 fn count_by_scanning(kv: &mut dyn Kv, (first, last): (u16, u16), db: u8) -> Result<u64, StoreError> {
     let (mut from, mut count, mut failed) = (first, 0, None);
     let expires = |value: &[u8]| record::peek(value).map(|(_, expiry_ms)| expiry_ms.is_some());
-    while let Some(slot) = next_used_slot(kv, from, last + 1, db & !EXPIRING)? {
-        let range = key::heads_of_slot(slot, db & !EXPIRING);
+    while let Some(slot) = next_used_slot(kv, from, last + 1, database::counted_by(db))? {
+        let range = key::heads_of_slot(slot, database::counted_by(db));
         kv.scan(&range.from, &range.to, &mut |_, value| {
-            match if db & EXPIRING == 0 { Ok(true) } else { expires(value) } {
+            match if database::is_expiring(db) { expires(value) } else { Ok(true) } {
                 Ok(counts) => count += u64::from(counts),
                 Err(error) => failed = Some(error),
             }
@@ -172,15 +173,15 @@ pub fn next_used_slot_of(
 
 /// Deletes all keys and namespace shards of `db` in `slots`. Other databases are not changed.
 pub fn flush_database(kv: &mut dyn KvMut, slots: &SlotSet, db: u8) -> Result<(), StoreError> {
-    if [db, db | SHARDS].iter().all(|&db| kv.key_count(db) == 0) {
+    if [db, database::shards_of(db)].iter().all(|&db| kv.key_count(db) == 0) {
         return Ok(());
     }
-    flush(kv, slots, &[db, db | SHARDS])
+    flush(kv, slots, &[db, database::shards_of(db)])
 }
 
 /// Deletes all keys of all databases in `slots`.
 pub fn flush_all(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), StoreError> {
-    flush(kv, slots, &databases().collect::<Vec<_>>())
+    flush(kv, slots, &database::all().collect::<Vec<_>>())
 }
 
 /// Deletes all keys of the databases `flushed` in `slots`. If that empties the store, it takes two range
@@ -189,8 +190,8 @@ pub fn flush_all(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), StoreError> 
 pub fn flush(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), StoreError> {
     let (mut emptied, mut used, mut removed) = (Vec::new(), BTreeSet::new(), 0);
     for &db in flushed {
-        for counted in [db, db | EXPIRING] {
-            let counts = key_counts(kv.as_kv(), slots, counted)?;
+        for counted in [db, database::expiring_of(db)] {
+            let counts = key_counts(kv, slots, counted)?;
             for (&range, count) in slots.ranges().iter().zip(counts).filter(|(_, count)| *count > 0) {
                 emptied.push((range, counted, count));
                 removed += if counted == db { count } else { 0 };
@@ -198,7 +199,7 @@ pub fn flush(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), 
             }
         }
     }
-    let all: u64 = databases().map(|db| kv.key_count(db)).sum();
+    let all: u64 = database::all().map(|db| kv.key_count(db)).sum();
     if removed == all {
         remove_everything(kv);
     } else if removed > 0 {
@@ -216,11 +217,11 @@ fn remove_everything(kv: &mut dyn KvMut) {
 }
 
 fn remove_pairs(kv: &mut dyn KvMut, ranges: BTreeSet<(u16, u16)>, flushed: &[u8]) -> Result<(), StoreError> {
-    let others: Vec<u8> = databases().filter(|db| !flushed.contains(db)).collect();
+    let others: Vec<u8> = database::all().filter(|db| !flushed.contains(db)).collect();
     for (first, last) in ranges {
         let mut is_shared = false;
         for &db in &others {
-            is_shared |= kv.key_count(db) > 0 && next_used_slot(kv.as_kv(), first, last + 1, db)?.is_some();
+            is_shared |= kv.key_count(db) > 0 && next_used_slot(kv, first, last + 1, db)?.is_some();
         }
         if !is_shared {
             let range = key::slots(first, last + 1);
@@ -229,7 +230,7 @@ fn remove_pairs(kv: &mut dyn KvMut, ranges: BTreeSet<(u16, u16)>, flushed: &[u8]
         }
         for &db in flushed {
             let mut from = first;
-            while let Some(slot) = next_used_slot(kv.as_kv(), from, last + 1, db)? {
+            while let Some(slot) = next_used_slot(kv, from, last + 1, db)? {
                 let range = key::database_in_slot(slot, db);
                 kv.delete_range(Bytes::copy_from_slice(&range.from), Bytes::copy_from_slice(&range.to));
                 from = slot.number() + 1;
@@ -248,7 +249,7 @@ fn remove_from_index(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Res
     let is_flushed = |(slot, db)| flushed.contains(&db) && slots.contains(slot);
     let (mut entries, mut seen) = (Vec::new(), 0);
     let all = key::expiry_all();
-    kv.as_kv().scan(&all.from, &all.to, &mut |stored, _| {
+    kv.scan(&all.from, &all.to, &mut |stored, _| {
         if key::expiry_place(stored).is_some_and(is_flushed) {
             entries.push(Bytes::copy_from_slice(stored));
         }
@@ -314,14 +315,14 @@ mod tests {
         flush_database(&mut kv, &SlotSet::all(), 1).unwrap();
         check_invariants(&kv);
         assert_eq!([0, 1, 2].map(|db| kv.key_count(db)), [100, 0, 100]);
-        assert_eq!([0, 1, 2].map(|db| kv.key_count(db | EXPIRING)), [50, 0, 50]);
+        assert_eq!([0, 1, 2].map(|db| kv.key_count(database::expiring_of(db))), [50, 0, 50]);
         assert_eq!(count_keys(&mut kv, 0, 1000), (100, 100));
         assert_eq!(count_keys(&mut kv, 1, 1000), (0, 0));
         assert_eq!(kv.len(), 300, "200 head records and 100 index entries");
         flush_all(&mut kv, &SlotSet::all()).unwrap();
         assert!(kv.is_empty());
         assert_eq!([0, 1, 2].map(|db| kv.key_count(db)), [0, 0, 0]);
-        assert_eq!([0, 1, 2].map(|db| kv.key_count(db | EXPIRING)), [0, 0, 0]);
+        assert_eq!([0, 1, 2].map(|db| kv.key_count(database::expiring_of(db))), [0, 0, 0]);
     }
 
     /// Returns the slots of three masters. The second master has two ranges.
@@ -390,7 +391,7 @@ mod tests {
         let mut kv = filled();
         let mut uncounted = Uncounted(kv.clone());
         for slots in shares().iter().chain([&SlotSet::all(), &SlotSet::default()]) {
-            for db in [0, 1, 2, 3].into_iter().flat_map(|db| [db, db | EXPIRING]) {
+            for db in [0, 1, 2, 3].into_iter().flat_map(|db| [db, database::expiring_of(db)]) {
                 let expected = key_count(&mut kv, slots, db).unwrap();
                 assert_eq!(key_count(&mut uncounted, slots, db).unwrap(), expected);
             }

@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::database;
 use crate::key;
-use crate::kv::{EXPIRING, Kv, KvMut, StoreError};
+use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Record};
 use crate::slots::next_used_slot;
 use topology::{SLOT_COUNT, Slot};
@@ -73,7 +74,7 @@ impl Contents {
             kv.delete_range(Bytes::copy_from_slice(&range.from), Bytes::copy_from_slice(&range.to));
             let slots = (slot.number(), slot.number());
             kv.clear_key_count(slots, db, keys);
-            kv.clear_key_count(slots, db | EXPIRING, expiring);
+            kv.clear_key_count(slots, database::expiring_of(db), expiring);
         }
         for (stored, value) in &self.pairs {
             if let Some(when) = next_expiry(stored, value)? {
@@ -86,7 +87,7 @@ impl Contents {
     fn write(self, kv: &mut dyn KvMut, db: u8) -> Result<(), StoreError> {
         for SlotCounts { slot, keys, expiring } in self.slots {
             kv.add_key_count(slot, db, keys.cast_signed());
-            kv.add_key_count(slot, db | EXPIRING, expiring.cast_signed());
+            kv.add_key_count(slot, database::expiring_of(db), expiring.cast_signed());
         }
         for (stored, value) in self.pairs {
             let moved = key::in_database(&stored, db);
@@ -113,7 +114,7 @@ pub fn swap_databases(kv: &mut dyn KvMut, a: u8, b: u8) -> Result<bool, StoreErr
     if a == b {
         return Ok(true);
     }
-    let (Some(of_a), Some(of_b)) = (Contents::read(kv.as_kv(), a)?, Contents::read(kv.as_kv(), b)?) else {
+    let (Some(of_a), Some(of_b)) = (Contents::read(kv, a)?, Contents::read(kv, b)?) else {
         return Ok(false);
     };
     of_a.remove(kv, a)?;
@@ -127,12 +128,12 @@ pub fn swap_databases(kv: &mut dyn KvMut, a: u8, b: u8) -> Result<bool, StoreErr
 mod tests {
     use super::*;
     use crate::check::check_invariants;
-    use crate::collection::SmallLimits;
+    use crate::collection::ListpackLimits;
     use crate::keyspace::Keyspace;
     use crate::mem::MemKv;
     use crate::record::Type;
 
-    const LIMITS: SmallLimits = SmallLimits { entries: 2, value_bytes: 8 };
+    const LIMITS: ListpackLimits = ListpackLimits { entries: 2, value_bytes: 8 };
 
     fn fill(kv: &mut MemKv, db: u8, keys: u32) {
         let mut keyspace = Keyspace::new(kv, db, 1000, u64::from(db));

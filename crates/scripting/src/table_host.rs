@@ -9,7 +9,7 @@ use commands::{
     Args, CommandError, Cx, Handler, Id, Spec, introspect, named,
     replication::{Progress, WaitRequest},
 };
-use datatypes::{SLOT_COUNT, Savepoints, Slot, slot_of};
+use datatypes::{SLOT_COUNT, Slot, TransactionView, slot_of};
 use resp::Reply;
 
 use crate::api::VERSION;
@@ -28,7 +28,7 @@ pub type NoteRead<'a> = &'a dyn Fn(&[u8]);
 
 /// Executes a script's commands through the command table. A failed command is rolled back.
 pub struct TableHost<'a> {
-    kv: &'a mut dyn Savepoints,
+    kv: &'a mut dyn TransactionView,
     cx: Cx,
     /// Returns true if this group serves a slot, so that the script may access its keys.
     serves: &'a dyn Fn(Slot) -> bool,
@@ -122,7 +122,7 @@ impl<'a> TableHost<'a> {
     /// Creates a host for a new script. `slot` is the slot of its declared keys; `serves` says which slots
     /// this group has.
     pub fn new(
-        kv: &'a mut dyn Savepoints,
+        kv: &'a mut dyn TransactionView,
         cx: Cx,
         slot: Option<Slot>,
         serves: &'a dyn Fn(Slot) -> bool,
@@ -133,7 +133,7 @@ impl<'a> TableHost<'a> {
 
     /// Creates a host for the next time slice of a script, from the state that the previous slice left.
     pub fn resuming(
-        kv: &'a mut dyn Savepoints,
+        kv: &'a mut dyn TransactionView,
         ScriptContext { cx, slot, elsewhere }: ScriptContext,
         serves: &'a dyn Fn(Slot) -> bool,
         log: &'a mut dyn FnMut(LogLevel, &[u8]),
@@ -313,10 +313,10 @@ impl<'a> TableHost<'a> {
             args.insert(1, every_slot.as_bytes());
         }
         let args = Args::new(&args);
-        self.kv.mark();
+        self.kv.savepoint();
         let result = match handler {
-            Handler::Read(read) => read(self.kv.as_kv_mut().as_kv(), &args, &self.cx),
-            Handler::Write(write) => write(self.kv.as_kv_mut(), &args, &self.cx),
+            Handler::Read(read) => read(self.kv, &args, &self.cx),
+            Handler::Write(write) => write(self.kv, &args, &self.cx),
         };
         match result {
             _ if self.kv.is_overfull() => {
@@ -324,7 +324,7 @@ impl<'a> TableHost<'a> {
                 CommandError::TooMuchAtOnce.into()
             }
             Ok(reply) => {
-                self.kv.keep();
+                self.kv.release();
                 reply
             }
             Err(error) => {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use commands::{Cx, Reach};
-use datatypes::Limits as SmallLimits;
+use datatypes::EncodingLimits;
 use datatypes::mem::MemKv;
 use resp::{Protocol, Reply};
 use scripting::{Engine, Limits, LogLevel, Request, ScriptContext, ScriptError, Supervisor, TableHost};
@@ -85,7 +85,7 @@ fn sliced(script: &str, between: impl Fn(&AlwaysSuspend)) -> (Result<Reply, Scri
         protocol,
         in_script: false,
         reach: Reach::Slot,
-        limits: SmallLimits::default(),
+        limits: EncodingLimits::default(),
     };
     let mut context = ScriptContext::new(cx, None);
     let mut run = engine.begin(script.as_bytes(), &request).unwrap();

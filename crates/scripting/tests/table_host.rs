@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use commands::{Cx, Reach};
 use datatypes::mem::MemKv;
-use datatypes::{Limits as SmallLimits, Slot, slot_of};
+use datatypes::{EncodingLimits, Slot, slot_of};
 use resp::{Protocol, Reply};
 use scripting::{Call, Engine, Host, Limits, LogLevel, Request, ScriptError, TableHost};
 use support::memory::{MemoryServer, NeverStop};
@@ -21,7 +21,7 @@ fn cx() -> Cx {
         protocol: Protocol::Resp3,
         in_script: false,
         reach: Reach::Slot,
-        limits: SmallLimits::default(),
+        limits: EncodingLimits::default(),
     }
 }
 

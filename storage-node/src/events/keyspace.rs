@@ -1,7 +1,7 @@
 //! Keyspace notifications: the pub/sub messages that report an event on a key.
 
 use bytes::Bytes;
-use datatypes::{Event, kv::SHARDS};
+use datatypes::{Event, database};
 use topology::{Classes, notifications};
 
 /// One keyspace notification: the key, the event, and the kinds of channel (keyspace, keyevent) to publish it
@@ -18,7 +18,7 @@ impl KeyspaceEvent {
     /// Creates a notification. Returns `None` if the event's class is not enabled in `wanted`, or if the key
     /// is a shard of a namespace, because an event on one shard is not an event on the namespace.
     pub fn new(wanted: Classes, db: u8, key: &[u8], event: Event) -> Option<Self> {
-        let is_wanted = wanted.contains(event.class) && db & SHARDS == 0;
+        let is_wanted = wanted.contains(event.class) && !database::is_shards(db);
         let announced = || Self { db, key: Bytes::copy_from_slice(key), event: event.name, channels: wanted };
         is_wanted.then(announced)
     }
@@ -55,6 +55,6 @@ mod tests {
         assert_eq!(told(b"Kl"), [by_key]);
         assert_eq!(told(b"KEg"), []);
         let wanted = Classes::parse(b"KEA").unwrap();
-        assert_eq!(KeyspaceEvent::new(wanted, 3 | SHARDS, b"{000}k", Event::list("lpush")), None);
+        assert_eq!(KeyspaceEvent::new(wanted, database::shards_of(3), b"{000}k", Event::list("lpush")), None);
     }
 }

@@ -5,7 +5,7 @@
 //! if other elements change or the collection becomes large or is renamed. A small collection is returned in
 //! one step.
 
-use datatypes::{Edit, Element, Elements, Event, Keyspace, Kv, Random, SortedEdit, StoreError, Type};
+use datatypes::{Edit, Element, Elements, Event, Keyspace, Random, ReadView, SortedEdit, StoreError, Type};
 use resp::Reply;
 
 use super::Outcome;
@@ -59,7 +59,7 @@ pub fn remove_all(mut collection: impl RemoveByName, names: &[&[u8]]) -> Result<
 /// Returns the reply of HDEL, SREM or ZREM, and emits the keyspace `event` if any element was removed.
 pub fn removal_reply(keyspace: &mut Keyspace<'_>, key: &[u8], removed: usize, event: Event) -> Outcome {
     if removed > 0 {
-        keyspace.announce_taken(key, event)?;
+        keyspace.notify_removed(key, event)?;
     }
     Ok(super::count(removed))
 }
@@ -83,7 +83,7 @@ pub fn random_count(args: &Args<'_>, word: &str) -> Result<(i64, bool), CommandE
 /// Returns up to `count` distinct random elements or, for a negative count, exactly `-count` elements that
 /// may repeat.
 pub fn choose(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     elements: &Elements,
     count: i64,
     cx: &Cx,
@@ -93,7 +93,7 @@ pub fn choose(
     Ok(match count {
         0.. => elements.sample(kv, limit, &mut random)?,
         _ if limit > REPEATED_MAX && !elements.is_empty()? => return Err(CommandError::OutOfRange),
-        _ => elements.picks(kv, limit, &mut random)?,
+        _ => elements.pick_many(kv, limit, &mut random)?,
     })
 }
 
@@ -111,10 +111,10 @@ pub struct Page {
 /// Runs one scan step over a collection. The arguments after the key are `cursor [MATCH pattern] [COUNT n]`
 /// and, for a hash, `[NOVALUES]`.
 pub fn page(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     args: &Args<'_>,
     collection: Type,
-    open: impl FnOnce(&mut dyn Kv) -> Result<Elements, CommandError>,
+    open: impl FnOnce(&mut dyn ReadView) -> Result<Elements, CommandError>,
 ) -> Result<Page, CommandError> {
     let cursor = cursor(args.at(1)?)?;
     let elements = open(kv)?;

@@ -26,7 +26,7 @@ pub use setex::*;
 pub use ttl::*;
 pub use write::*;
 
-use datatypes::{Edit, Elements, Event, Keyspace, Kv, Type};
+use datatypes::{Edit, Elements, Event, Keyspace, ReadView, Type};
 
 use crate::{Args, CommandError, Cx};
 
@@ -36,7 +36,7 @@ const EXPIRE: Event = Event::hash("hexpire");
 const PERSIST: Event = Event::hash("hpersist");
 
 /// Returns the fields of the hash whose key is the first argument; none if the key is missing.
-fn fields(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Result<Elements, CommandError> {
+fn fields(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Result<Elements, CommandError> {
     super::elements(kv, args.at(0)?, Type::Hash, cx)
 }
 

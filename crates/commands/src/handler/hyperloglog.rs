@@ -1,7 +1,7 @@
 //! The handlers of the HyperLogLog commands.
 
 use datatypes::hyperloglog::{self, HyperLogLog, REGISTERS, Registers, Sketch};
-use datatypes::{Entry, Event, Keyspace, KvMut, Record, StringForm};
+use datatypes::{Entry, Event, Keyspace, Record, StringForm, WriteView};
 use resp::Reply;
 
 use super::{Outcome, expect_string, flag, keyspace, reader, string_bytes};
@@ -12,7 +12,7 @@ use crate::{Args, CommandError, Cx};
 const PFADD: Event = Event::string("pfadd");
 
 /// Executes `PFADD key [element …]` and returns 1 if the estimated cardinality may have changed.
-pub fn pfadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn pfadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
     let (mut log, mut changed) = match expect_string(entry.live())? {
@@ -20,19 +20,19 @@ pub fn pfadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         None => (HyperLogLog::default(), true),
     };
     for element in args.from(1) {
-        changed |= log.add(element, cx.limits.sparse_log_bytes)?;
+        changed |= log.add(element, cx.limits.hll_sparse_bytes)?;
     }
     if changed {
-        log.forget_estimate();
+        log.invalidate_cache();
         put(&mut keyspace, entry, log);
-        keyspace.announce(args.at(0)?, PFADD);
+        keyspace.notify(args.at(0)?, PFADD);
     }
     Ok(flag(changed))
 }
 
 /// Executes `PFCOUNT key [key …]`. It is a write command because it caches the estimate of a single key in
 /// that key's value.
-pub fn pfcount(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn pfcount(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() > 1 {
         return Ok(integer(hyperloglog::estimate(&union(kv, args.all(), cx)?.registers)));
     }
@@ -52,7 +52,7 @@ pub fn pfcount(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `PFMERGE destination [source …]`. The destination is one of the inputs, and it becomes dense if
 /// any input is dense.
-pub fn pfmerge(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn pfmerge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let union = union(kv, args.all(), cx)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
@@ -63,16 +63,16 @@ pub fn pfmerge(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     if union.any_dense {
         log.make_dense()?;
     }
-    log.merge(&union.registers, cx.limits.sparse_log_bytes)?;
-    log.forget_estimate();
+    log.merge(&union.registers, cx.limits.hll_sparse_bytes)?;
+    log.invalidate_cache();
     put(&mut keyspace, entry, log);
-    keyspace.announce(args.at(0)?, PFADD);
+    keyspace.notify(args.at(0)?, PFADD);
     Ok(Reply::OK)
 }
 
 /// Executes `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`. GETREG also converts the value to the dense
 /// encoding, as in Redis.
-pub fn pfdebug(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn pfdebug(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (subcommand, key) = (args.at(0)?, args.at(1)?);
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(key)?;
@@ -107,10 +107,10 @@ struct Union {
 }
 
 /// Merges the registers of the HyperLogLogs at `keys`, skipping missing keys.
-fn union(kv: &mut dyn KvMut, keys: &[&[u8]], cx: &Cx) -> Result<Union, CommandError> {
+fn union(kv: &mut dyn WriteView, keys: &[&[u8]], cx: &Cx) -> Result<Union, CommandError> {
     let mut union = Union { registers: [0; REGISTERS], any_dense: false };
     for key in keys {
-        let Some(value) = string_bytes(reader(kv.as_kv(), cx).lookup(key)?)? else { continue };
+        let Some(value) = string_bytes(reader(kv, cx).lookup(key)?)? else { continue };
         let sketch = Sketch::parse(&value)?;
         union.any_dense |= sketch.is_dense();
         sketch.merge_into(&mut union.registers)?;

@@ -27,16 +27,18 @@ pub use string::*;
 pub use types::*;
 
 use bytes::Bytes;
-use datatypes::json::{DOCUMENT_BYTES_MAX, Document, Held, Json, JsonError, Location, Path, deepest_first};
+use datatypes::json::{
+    DOCUMENT_BYTES_MAX, Document, Json, JsonError, Location, MemoryBudget, Path, deepest_first,
+};
 use datatypes::number::parse_i64;
-use datatypes::{Entry, Event, Keyspace, Kv, KvMut, Type};
+use datatypes::{Entry, Event, Keyspace, ReadView, Type, WriteView};
 use resp::Reply;
 
 use super::{Outcome, keyspace, reader};
 use crate::{Args, CommandError, Cx};
 
 /// Returns the stored JSON text of the document at `key`, or `None` if the key is missing.
-fn text(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Bytes>, CommandError> {
+fn text(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Bytes>, CommandError> {
     match reader(kv, cx).lookup(key)? {
         Some(record) if record.kind != Type::Json => Err(JsonError::NotJson.into()),
         record => Ok(record.map(|record| record.payload)),
@@ -44,7 +46,7 @@ fn text(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Bytes>, CommandEr
 }
 
 /// Returns the parsed JSON document at `key`, or `None` if the key is missing.
-fn document(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Document>, CommandError> {
+fn document(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Document>, CommandError> {
     Ok(text(kv, key, cx)?.map(|text| Document::read(&text)).transpose()?)
 }
 
@@ -158,17 +160,17 @@ impl Change<'_> {
     /// Applies `change` to each matched value and stores the document if any value was changed.
     fn apply<T>(
         self,
-        kv: &mut dyn KvMut,
+        kv: &mut dyn WriteView,
         cx: &Cx,
         mut change: impl FnMut(&mut Json) -> Result<T, JsonError>,
     ) -> Result<Changed<T>, CommandError> {
         let mut keyspace = keyspace(kv, cx);
         let (entry, mut document) = Opened::new(&mut keyspace, self.key)?.existing()?;
-        let places = document.places(self.path, self.wanted)?;
+        let places = document.locations(self.path, self.wanted)?;
         let mut results: Vec<Option<T>> = places.iter().map(|_| None).collect();
         let mut ordered: Vec<(usize, Location)> =
             places.into_iter().enumerate().filter_map(|(at, place)| Some((at, place?))).collect();
-        Held::default().add(ordered.len().saturating_mul(self.added_bytes))?;
+        MemoryBudget::default().add(ordered.len().saturating_mul(self.added_bytes))?;
         if let Order::DeepestFirst = self.order {
             ordered.sort_by(|(_, a), (_, b)| deepest_first(a, b));
         }
@@ -184,7 +186,7 @@ impl Change<'_> {
         let last = ordered.last().map(|(at, _)| *at);
         if last.is_some() {
             put(&mut keyspace, entry, &document)?;
-            keyspace.announce(self.key, Event::module(self.name));
+            keyspace.notify(self.key, Event::module(self.name));
         }
         Ok(Changed { results, last })
     }

@@ -20,13 +20,13 @@ pub use search::*;
 pub use transfer::*;
 
 use datatypes::list::End;
-use datatypes::{Entry, Event, Keyspace, Kv, List, ListEdit, Type};
+use datatypes::{Entry, Event, Keyspace, List, ListEdit, ReadView, Type};
 
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
 /// Returns the list whose key is the first argument, or `None` if the key is missing.
-fn list(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Result<Option<List>, CommandError> {
+fn list(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Result<Option<List>, CommandError> {
     let key = args.at(0)?;
     match super::reader(kv, cx).lookup(key)? {
         None => Ok(None),

@@ -17,17 +17,17 @@ pub use read::*;
 pub use scan::*;
 pub use write::*;
 
-use datatypes::{Edit, Elements, Keyspace, Kv, Type};
+use datatypes::{Edit, Elements, Keyspace, ReadView, Type};
 
 use crate::{Args, CommandError, Cx};
 
 /// Returns the members of the set whose key is the first argument; none if the key is missing.
-fn members(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Result<Elements, CommandError> {
+fn members(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Result<Elements, CommandError> {
     super::elements(kv, args.at(0)?, Type::Set, cx)
 }
 
 /// Returns the members of the set at `key` for a write command, without counting the lookup as a read access.
-fn members_to_change(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Elements, CommandError> {
+fn members_to_change(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Elements, CommandError> {
     let record = super::reader(kv, cx).peek(key)?;
     super::elements_of(record, key, Type::Set, cx)
 }

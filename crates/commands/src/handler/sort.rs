@@ -11,7 +11,7 @@ mod source;
 use std::ops::Range;
 
 use bytes::Bytes;
-use datatypes::{Event, Keyspace, Kv, KvMut};
+use datatypes::{Event, Keyspace, ReadView, WriteView};
 use resp::Reply;
 
 use self::options::Options;
@@ -22,23 +22,23 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern …]] [ASC | DESC]
 /// [ALPHA]`.
-pub fn sort_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sort_ro(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, false, cx.reach)?;
     sort_and_reply(kv, args.at(0)?, &options, cx)
 }
 
 /// Executes SORT, which works like SORT_RO and can also STORE the result as a list.
-pub fn sort(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sort(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, true, cx.reach)?;
-    let Some(target) = options.store else { return sort_and_reply(kv.as_kv(), args.at(0)?, &options, cx) };
-    let found = sorted(kv.as_kv(), args.at(0)?, &options, cx)?;
+    let Some(target) = options.store else { return sort_and_reply(kv, args.at(0)?, &options, cx) };
+    let found = sorted(kv, args.at(0)?, &options, cx)?;
     let found: Vec<Bytes> = found.into_iter().map(Option::unwrap_or_default).collect();
     let mut keyspace = keyspace(kv, cx);
     store(&mut keyspace, target, &found, cx)?;
     Ok(count(found.len()))
 }
 
-fn sort_and_reply(kv: &mut dyn Kv, key: &[u8], options: &Options<'_>, cx: &Cx) -> Outcome {
+fn sort_and_reply(kv: &mut dyn ReadView, key: &[u8], options: &Options<'_>, cx: &Cx) -> Outcome {
     let found = sorted(kv, key, options, cx)?;
     Ok(Reply::Array(found.into_iter().map(bulk_or_null).collect()))
 }
@@ -58,14 +58,14 @@ fn store(
     let mut list = keyspace.create_list(entry, cx.limits.list, None);
     list.fill(elements)?;
     list.save()?;
-    keyspace.announce(target, Event::list("sortstore"));
+    keyspace.notify(target, Event::list("sortstore"));
     Ok(())
 }
 
 /// Returns the result of SORT: the sorted elements within LIMIT, or the values that the GET patterns yield
 /// for them.
 fn sorted(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     key: &[u8],
     options: &Options<'_>,
     cx: &Cx,
@@ -90,7 +90,12 @@ fn sorted(
 }
 
 /// Returns the sorted elements that LIMIT selects.
-fn chosen(kv: &mut dyn Kv, key: &[u8], options: &Options<'_>, cx: &Cx) -> Result<Vec<Bytes>, CommandError> {
+fn chosen(
+    kv: &mut dyn ReadView,
+    key: &[u8],
+    options: &Options<'_>,
+    cx: &Cx,
+) -> Result<Vec<Bytes>, CommandError> {
     let source = Source::open(kv, key, cx)?;
     let (is_set, len) = (source.is_set(), source.len()?);
     let window = window(options.limit, len);

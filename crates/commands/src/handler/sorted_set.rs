@@ -30,19 +30,19 @@ pub(super) use add::{AddOptions, add};
 pub(super) use span::ScoreRange;
 
 use datatypes::number::parse_f64;
-use datatypes::{Event, Keyspace, Kv, KvMut, Record, Scored, SortedEdit, SortedSet, Type};
+use datatypes::{Event, Keyspace, ReadView, Record, Scored, SortedEdit, SortedSet, Type, WriteView};
 use resp::{Aggregate, Bulks, Protocol, Reply};
 
 use super::{Outcome, count, keyspace, reader, remove};
 use crate::{CommandError, Cx};
 
 /// Returns the sorted set at `key`, or an empty one if the key is missing.
-pub(super) fn sorted_set(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<SortedSet, CommandError> {
+pub(super) fn sorted_set(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<SortedSet, CommandError> {
     sorted_set_of(reader(kv, cx).lookup(key)?, key, cx)
 }
 
 /// Returns the sorted set at `key` for a write command, without counting the lookup as a read access.
-fn sorted_set_to_change(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<SortedSet, CommandError> {
+fn sorted_set_to_change(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<SortedSet, CommandError> {
     sorted_set_of(reader(kv, cx).peek(key)?, key, cx)
 }
 
@@ -70,7 +70,7 @@ fn edit<'a, 'kv>(
 /// Replaces the value at `key` with a sorted set of the distinct `elements` and returns their number. An
 /// empty result deletes the key. `name` is the keyspace event to emit.
 pub(super) fn store(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     key: &[u8],
     elements: &[Scored],
     name: &'static str,
@@ -86,13 +86,13 @@ pub(super) fn store(
     let mut set = keyspace.create_sorted(entry, limits, None);
     let is_large = elements.len() as u64 > limits.entries;
     if is_large || elements.iter().any(|element| limits.is_long(element.member.len())) {
-        set.grow()?;
+        set.convert_to_large()?;
     }
     for element in elements {
         set.replace(&element.member, None, element.score)?;
     }
     set.save();
-    keyspace.announce(key, Event::sorted_set(name));
+    keyspace.notify(key, Event::sorted_set(name));
     Ok(count(elements.len()))
 }
 

@@ -37,14 +37,14 @@ pub use trim::*;
 
 use bytes::Bytes;
 use datatypes::stream::{GroupEdit, Stream, StreamEdit, StreamEntry, StreamId};
-use datatypes::{Entry, Event, Keyspace, Kv, KvMut, Type};
+use datatypes::{Entry, Event, Keyspace, ReadView, Type, WriteView};
 use resp::Reply;
 
 use super::reader;
 use crate::{CommandError, Cx};
 
 /// Returns the stream at `key`, or `None` if the key is missing.
-fn open(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Option<Stream>, CommandError> {
+fn open(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Stream>, CommandError> {
     match reader(kv, cx).lookup(key)? {
         None => Ok(None),
         Some(record) if record.kind != Type::Stream => Err(CommandError::WrongType),
@@ -73,15 +73,15 @@ fn edit<'a, 'kv>(
 /// Runs `work` on the consumer group `name` of the stream at `key`, and marks the key as modified (for WATCH
 /// and blocked clients) if the group changed. Returns `None` if the key or the group is missing.
 fn in_group<T>(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     key: &[u8],
     name: &[u8],
     cx: &Cx,
-    work: impl FnOnce(&Stream, &mut GroupEdit, &mut dyn KvMut) -> Result<T, CommandError>,
+    work: impl FnOnce(&Stream, &mut GroupEdit, &mut dyn WriteView) -> Result<T, CommandError>,
 ) -> Result<Option<T>, CommandError> {
     let Some((result, changed)) = read_in_group(kv, key, name, cx, work)? else { return Ok(None) };
     if changed {
-        kv.modified(&datatypes::key::head_buf(cx.db, key));
+        kv.signal_modified(&datatypes::key::head_buf(cx.db, key));
     }
     Ok(Some(result))
 }
@@ -89,13 +89,13 @@ fn in_group<T>(
 /// Runs `work` like [`in_group`] but does not mark the key as modified, because a read by XREADGROUP cannot
 /// unblock other clients. Also returns true if the consumer group changed.
 fn read_in_group<T>(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     key: &[u8],
     name: &[u8],
     cx: &Cx,
-    work: impl FnOnce(&Stream, &mut GroupEdit, &mut dyn KvMut) -> Result<T, CommandError>,
+    work: impl FnOnce(&Stream, &mut GroupEdit, &mut dyn WriteView) -> Result<T, CommandError>,
 ) -> Result<Option<(T, bool)>, CommandError> {
-    let Some(stream) = open(kv.as_kv(), key, cx)? else { return Ok(None) };
+    let Some(stream) = open(kv, key, cx)? else { return Ok(None) };
     let Some(mut group) = GroupEdit::open(&stream, kv, name)? else { return Ok(None) };
     let result = work(&stream, &mut group, kv)?;
     let changed = group.save(kv);
@@ -107,14 +107,14 @@ const CONSUMER_CREATED: Event = Event::stream("xgroup-createconsumer");
 
 /// Updates a consumer's seen time, creating the consumer and emitting its keyspace event if it is new.
 fn touch_consumer(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     key: &[u8],
     group: &mut GroupEdit,
     consumer: &[u8],
     cx: &Cx,
 ) -> Result<(), CommandError> {
-    if group.see_consumer(kv, consumer, cx.now_ms)? {
-        kv.announce(cx.db, key, CONSUMER_CREATED);
+    if group.touch_consumer(kv, consumer, cx.now_ms)? {
+        kv.notify(cx.db, key, CONSUMER_CREATED);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::support::differential::{argv, at_least};
 use crate::support::server::Server;
 use crate::support::shard::Shard;
 use crate::support::text::show;
-use datatypes::collection::SmallLimits;
+use datatypes::collection::ListpackLimits;
 use proptest::prelude::*;
 use resp::Reply;
 
@@ -109,7 +109,7 @@ fn random_commands_on_hashes_are_answered_as_by_redis() {
         let mut server = server.borrow_mut();
         server.run(&[b"FLUSHALL"]);
         let mut shard = Shard::default();
-        shard.cx.limits.hash = SmallLimits { entries: ENTRIES, value_bytes: VALUE_BYTES };
+        shard.cx.limits.hash = ListpackLimits { entries: ENTRIES, value_bytes: VALUE_BYTES };
         for words in &commands {
             let argv = argv(words);
             shard.cx.now_ms = server.now_ms();

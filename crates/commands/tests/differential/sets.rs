@@ -8,7 +8,7 @@ use crate::support::differential::{argv, at_least};
 use crate::support::server::Server;
 use crate::support::shard::Shard;
 use crate::support::text::show;
-use datatypes::collection::SmallLimits;
+use datatypes::collection::ListpackLimits;
 use proptest::prelude::*;
 use resp::Reply;
 
@@ -69,8 +69,8 @@ fn random_commands_on_sets_are_answered_as_by_redis() {
         let mut server = server.borrow_mut();
         server.run(&[b"FLUSHALL"]);
         let mut shard = Shard::default();
-        shard.cx.limits.set = SmallLimits { entries: ENTRIES, value_bytes: 8 };
-        shard.cx.limits.set_integers = ENTRIES;
+        shard.cx.limits.set = ListpackLimits { entries: ENTRIES, value_bytes: 8 };
+        shard.cx.limits.intset_entries = ENTRIES;
         for words in &commands {
             let argv = argv(words);
             let (ours, theirs) = (shard.run(&argv), server.run(&argv));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::support::shard::Shard;
 use crate::support::text::show;
 use bytes::Bytes;
-use datatypes::collection::SmallLimits;
+use datatypes::collection::ListpackLimits;
 use proptest::prelude::*;
 use proptest::sample::select;
 use resp::Reply;
@@ -69,7 +69,7 @@ struct World {
 impl World {
     fn new(entries: u64) -> Self {
         let mut shard = Shard::default();
-        shard.cx.limits.hash = SmallLimits { entries, value_bytes: 64 };
+        shard.cx.limits.hash = ListpackLimits { entries, value_bytes: 64 };
         Self { shard, model: Model::default(), next: 0 }
     }
 
@@ -302,7 +302,7 @@ fn fields_of_a_large_hash_leave_the_store_in_steps() {
 #[test]
 fn a_field_set_with_a_past_expiry_emits_set_and_delete_events() {
     let mut shard = Shard::default();
-    shard.kv.listen();
+    shard.kv.collect_events();
     for (line, events) in [
         ("HSETEX h PX 0 FIELDS 1 f v", &["hset", "hdel", "del"][..]),
         ("HSETEX h FIELDS 2 f v g v", &["new", "hset"]),
@@ -311,7 +311,7 @@ fn a_field_set_with_a_past_expiry_emits_set_and_delete_events() {
     ] {
         let argv: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         assert_eq!(show(&shard.run(&argv)), ":1", "{line}");
-        let announced: Vec<_> = shard.kv.take_announced().iter().map(|told| told.event.name).collect();
+        let announced: Vec<_> = shard.kv.take_events().iter().map(|told| told.event.name).collect();
         assert_eq!(announced, events, "{line}");
     }
 }

@@ -7,7 +7,7 @@ use commands::{
     Cx, lookup,
     namespace::{Spread, Task, encode_shards, join_replies},
 };
-use datatypes::{Slot, kv::SHARDS};
+use datatypes::{Slot, database};
 use resp::Reply;
 use topology::namespace::{shard_key, shard_of, shards};
 
@@ -21,7 +21,7 @@ struct Namespace {
 impl Namespace {
     fn of_fields(count: usize) -> Self {
         let mut store = Shard::default();
-        store.cx.db = 1 | SHARDS;
+        store.cx.db = database::shards_of(1);
         for number in 0..count {
             let (field, value) = (format!("f{number}"), number.to_string());
             let key = shard_key(shard_of(field.as_bytes()), b"users");
@@ -123,11 +123,11 @@ fn databases_keep_their_namespaces_apart() {
     store.run(&[b"SET", b"k", b"v"]);
     assert_eq!(store.run(&[b"FLUSHDB"]), Reply::OK);
     assert_eq!(int(&namespace.ask("HLEN users")), 0, "of database 2");
-    namespace.store.cx.db = 1 | SHARDS;
+    namespace.store.cx.db = database::shards_of(1);
     assert_eq!(int(&namespace.ask("HLEN users")), 100);
     namespace.store.cx.db = 0;
     namespace.store.run(&[b"SWAPDB", b"1", b"5"]);
-    namespace.store.cx.db = 5 | SHARDS;
+    namespace.store.cx.db = database::shards_of(5);
     assert_eq!(int(&namespace.ask("HLEN users")), 100);
     namespace.store.cx.db = 5;
     namespace.store.run(&[b"FLUSHDB"]);

@@ -1,13 +1,13 @@
 //! Checks that every change of a value is visible to WATCH and to blocked clients. A command must write the
-//! key's head record or call [`KvMut::modified`], even if it changes only part of a large value.
+//! key's head record or call [`Observer::signal_modified`], even if it changes only part of a large value.
 
 use crate::support::shard::Shard;
 use bytes::Bytes;
 use commands::{Args, Handler, resolve};
-use datatypes::collection::SmallLimits;
+use datatypes::collection::ListpackLimits;
 use datatypes::kv::{StoreError, Visit};
 use datatypes::mem::MemKv;
-use datatypes::{Kv, KvMut, ListLimit, Slot, key};
+use datatypes::{Kv, KvMut, ListLimit, Observer, ScanContext, Slot, key};
 
 /// A store wrapper that records which head records were written or marked as modified.
 struct RecordingKv<'a> {
@@ -52,10 +52,6 @@ impl KvMut for RecordingKv<'_> {
         self.kv.delete_range(from, to);
     }
 
-    fn modified(&mut self, head: &[u8]) {
-        self.signalled.push(Bytes::copy_from_slice(head));
-    }
-
     fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64) {
         self.kv.add_key_count(slot, db, delta);
     }
@@ -63,11 +59,15 @@ impl KvMut for RecordingKv<'_> {
     fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64) {
         self.kv.clear_key_count(slots, db, removed);
     }
+}
 
-    fn as_kv(&mut self) -> &mut dyn Kv {
-        self
+impl Observer for RecordingKv<'_> {
+    fn signal_modified(&mut self, head: &[u8]) {
+        self.signalled.push(Bytes::copy_from_slice(head));
     }
 }
+
+impl ScanContext for RecordingKv<'_> {}
 
 /// Executes a command and returns true if it signals a change of the key `k` to watchers.
 fn signals_change(shard: &mut Shard, line: &str) -> bool {
@@ -86,9 +86,9 @@ fn signals_change(shard: &mut Shard, line: &str) -> bool {
 /// lines are setup.
 fn check(script: &str) {
     let mut shard = Shard::default();
-    let small = SmallLimits { entries: 2, value_bytes: 64 };
+    let small = ListpackLimits { entries: 2, value_bytes: 64 };
     (shard.cx.limits.hash, shard.cx.limits.set, shard.cx.limits.sorted_set) = (small, small, small);
-    (shard.cx.limits.set_integers, shard.cx.limits.list) = (2, ListLimit::of_option(2));
+    (shard.cx.limits.intset_entries, shard.cx.limits.list) = (2, ListLimit::of_option(2));
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (expected, command) = match line.split_at(1) {
             ("+", command) => (Some(true), command.trim()),

@@ -4,7 +4,7 @@ use commands::{
     Args, AsyncCommand, CommandError, Cx, Handler, Kind, ProxyCommand, Reach, Spec, introspect, memory,
     resolve,
 };
-use datatypes::Limits;
+use datatypes::EncodingLimits;
 use datatypes::mem::MemKv;
 use resp::{Aggregate, Protocol, Reply};
 
@@ -22,7 +22,7 @@ impl Default for Shard {
             protocol: Protocol::Resp2,
             in_script: false,
             reach: Reach::Slot,
-            limits: Limits::default(),
+            limits: EncodingLimits::default(),
         };
         Self { kv: MemKv::default(), cx }
     }

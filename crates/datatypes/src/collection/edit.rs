@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::large::Large;
-use super::limits::SmallLimits;
+use super::limits::ListpackLimits;
 use super::small::{Cursor, Small};
 use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
@@ -17,7 +17,7 @@ pub struct Edit<'a, 'kv> {
     entry: Entry,
     kind: Type,
     expiry_ms: Option<u64>,
-    limits: SmallLimits,
+    limits: ListpackLimits,
     body: Body,
     dirty: Dirty,
 }
@@ -67,7 +67,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
         kind: Type,
-        limits: SmallLimits,
+        limits: ListpackLimits,
     ) -> Result<Self, StoreError> {
         let body = match entry.live() {
             None => Body::Small(empty(kind)),
@@ -86,7 +86,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
         kind: Type,
-        limits: SmallLimits,
+        limits: ListpackLimits,
         expiry_ms: Option<u64>,
     ) -> Self {
         let body = Body::Small(empty(kind));
@@ -105,8 +105,8 @@ impl<'a, 'kv> Edit<'a, 'kv> {
     }
 
     /// Returns true if this collection is a set in the integer encoding.
-    pub fn is_of_integers(&self) -> bool {
-        matches!(&self.body, Body::Small(small) if small.is_of_integers())
+    pub fn is_intset(&self) -> bool {
+        matches!(&self.body, Body::Small(small) if small.is_intset())
     }
 
     pub fn get(&mut self, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -120,7 +120,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
                 let found = small.cursor().find(name)?;
                 Ok(found.map(|found| (Bytes::copy_from_slice(found.value), found.expiry_ms)))
             }
-            Body::Large(large) => large.field(self.keyspace.as_kv(), name),
+            Body::Large(large) => large.field(self.keyspace.kv, name),
         }
     }
 
@@ -138,7 +138,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         expiry_ms: Option<u64>,
     ) -> Result<bool, StoreError> {
         if self.limits.is_long(name.len()) || self.limits.is_long(value.len()) {
-            self.grow()?;
+            self.convert_to_large()?;
         }
         let is_new = match &mut self.body {
             Body::Small(small) => {
@@ -156,7 +156,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
             }
         };
         if self.len() > self.limits.entries {
-            self.grow()?;
+            self.convert_to_large()?;
         }
         Ok(is_new)
     }
@@ -165,26 +165,26 @@ impl<'a, 'kv> Edit<'a, 'kv> {
     /// `integers_max` members sorted, and switches to the general encoding at the first non-integer member.
     pub fn add(&mut self, member: &[u8], integers_max: u64) -> Result<bool, StoreError> {
         let Body::Small(small) = &mut self.body else { return self.put(member, b"") };
-        if !small.is_of_integers() {
+        if !small.is_intset() {
             return self.put(member, b"");
         }
         let Some(number) = parse_i64(member) else {
-            small.forget_integers();
+            small.convert_to_listpack();
             return self.put(member, b"");
         };
         let is_new = small.put_integer(number, member)?;
         self.dirty.raise_if(is_new, Dirty::Head);
         if self.len() > integers_max {
-            self.grow()?;
+            self.convert_to_large()?;
         }
         Ok(is_new)
     }
 
     /// Switches a small set from the integer encoding to the general one, which keeps members in insertion
     /// order.
-    pub fn forget_integers(&mut self) {
+    pub fn convert_to_listpack(&mut self) {
         if let Body::Small(small) = &mut self.body {
-            small.forget_integers();
+            small.convert_to_listpack();
         }
     }
 
@@ -204,7 +204,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
     }
 
     /// Converts a small collection to a large one by writing its elements as parts under a new id.
-    pub fn grow(&mut self) -> Result<(), StoreError> {
+    pub fn convert_to_large(&mut self) -> Result<(), StoreError> {
         let Body::Small(small) = &self.body else { return Ok(()) };
         let id = self.keyspace.fresh_id(self.entry.head())?;
         let mut large = Large::new(self.entry.head(), id);
@@ -227,7 +227,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
     pub fn save(self) {
         match self.dirty {
             Dirty::Clean => return,
-            Dirty::Parts => return self.keyspace.kv.modified(self.entry.head()),
+            Dirty::Parts => return self.keyspace.kv.signal_modified(self.entry.head()),
             Dirty::Head => {}
         }
         let contents = match self.body {
@@ -270,5 +270,5 @@ pub(super) fn save(
 
 /// Returns an empty small collection of type `kind`. A set starts in the integer encoding.
 fn empty(kind: Type) -> Small {
-    if kind == Type::Set { Small::of_integers() } else { Small::new() }
+    if kind == Type::Set { Small::new_intset() } else { Small::new() }
 }

@@ -9,9 +9,9 @@
 //!
 //! The parts without a value form an index of the fields by expiry time, so that finding expired fields needs
 //! no scan of the others. `next` is a lower bound of all field expiry times, or FF… if no field has one. The
-//! key is in the global expiry index under `next`, unless the key itself expires earlier. `next` is not raised
-//! when a field loses its expiry; active expiry corrects it. `expiring` is the number of fields that have an
-//! expiry.
+//! key is in the global expiry index under `next`, unless the key itself expires earlier. `next` is not
+//! raised when a field loses its expiry; active expiry corrects it. `expiring` is the number of fields that
+//! have an expiry.
 //!
 //! Reads hide expired fields, and hide a hash whose fields have all expired. Millions of fields may expire at
 //! once and stay stored until active expiry reaches them, so only commands that need the number of fields
@@ -108,7 +108,7 @@ pub fn expire_fields(
     limit: usize,
 ) -> Result<(Option<Record>, usize, usize), StoreError> {
     let (left, payload, (removed, names)) = match Large::of(record, head)? {
-        Some(large) if large.all_fields_expired(kv.as_kv(), now_ms)? => {
+        Some(large) if large.all_fields_expired(kv, now_ms)? => {
             Large::drop_id(kv, head, large.id());
             return Ok((None, usize::try_from(large.len()).unwrap_or(usize::MAX), 0));
         }
@@ -216,12 +216,12 @@ impl Large {
         now_ms: u64,
         limit: usize,
     ) -> Result<(usize, usize), StoreError> {
-        let found = self.fields_expiring_until(kv.as_kv(), now_ms, limit, WRITTEN_BYTES_MAX)?;
+        let found = self.fields_expiring_until(kv, now_ms, limit, WRITTEN_BYTES_MAX)?;
         for (when, name) in &found {
             self.remove_existing(kv, name);
             kv.delete(self.expiry_index_key(*when, name));
         }
-        let next = self.fields_expiring_until(kv.as_kv(), NEVER, 1, usize::MAX)?;
+        let next = self.fields_expiring_until(kv, NEVER, 1, usize::MAX)?;
         let fields = self.expiring.map_or(0, |expiring| expiring.fields).saturating_sub(found.len() as u64);
         self.expiring = Some(FieldExpiry { next_ms: next.first().map_or(NEVER, |(when, _)| *when), fields });
         Ok((found.len(), found.iter().map(|(_, name)| name.len()).sum()))

@@ -35,7 +35,8 @@ pub struct Part<'a> {
 pub struct Large {
     id: u64,
     len: u64,
-    /// The field expiry metadata of a hash in which a field has ever had an expiry; see [`super::field_expiry`].
+    /// The field expiry metadata of a hash in which a field has ever had an expiry; see
+    /// [`super::field_expiry`].
     pub(super) expiring: Option<FieldExpiry>,
     /// The type-specific bytes that follow the length in the head record.
     rest: Bytes,

@@ -6,14 +6,14 @@ use crate::stream::StreamLimits;
 
 /// The size limits up to which a collection is stored inside its head record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SmallLimits {
+pub struct ListpackLimits {
     /// The maximum number of elements in the compact encoding.
     pub entries: u64,
     /// The maximum length, in bytes, of a name or value in the compact encoding.
     pub value_bytes: usize,
 }
 
-impl SmallLimits {
+impl ListpackLimits {
     /// Returns true if a name or value of `bytes` bytes is too long for the compact encoding.
     pub fn is_long(&self, bytes: usize) -> bool {
         bytes > self.value_bytes
@@ -22,36 +22,36 @@ impl SmallLimits {
 
 /// The encoding limits of all data types. The defaults are those of Redis 7.2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct EncodingLimits {
     /// The Redis settings `hash-max-listpack-entries` and `hash-max-listpack-value`.
-    pub hash: SmallLimits,
+    pub hash: ListpackLimits,
     /// The Redis settings `set-max-listpack-entries` and `set-max-listpack-value`.
-    pub set: SmallLimits,
+    pub set: ListpackLimits,
     /// The Redis setting `set-max-intset-entries`.
-    pub set_integers: u64,
+    pub intset_entries: u64,
     /// The Redis settings `zset-max-listpack-entries` and `zset-max-listpack-value`.
-    pub sorted_set: SmallLimits,
+    pub sorted_set: ListpackLimits,
     /// The Redis setting `list-max-listpack-size`.
     pub list: ListLimit,
     /// The Redis settings `stream-node-max-entries` and `stream-node-max-bytes`.
     pub stream: StreamLimits,
     /// The Redis setting `hll-sparse-max-bytes`.
-    pub sparse_log_bytes: usize,
+    pub hll_sparse_bytes: usize,
 }
 
-impl Limits {
+impl EncodingLimits {
     pub const DEFAULT: Self = Self {
-        hash: SmallLimits { entries: 512, value_bytes: 64 },
-        set: SmallLimits { entries: 128, value_bytes: 64 },
-        set_integers: 512,
-        sorted_set: SmallLimits { entries: 128, value_bytes: 64 },
+        hash: ListpackLimits { entries: 512, value_bytes: 64 },
+        set: ListpackLimits { entries: 128, value_bytes: 64 },
+        intset_entries: 512,
+        sorted_set: ListpackLimits { entries: 128, value_bytes: 64 },
         list: ListLimit::Bytes(8192),
         stream: StreamLimits::DEFAULT,
-        sparse_log_bytes: SPARSE_BYTES_MAX,
+        hll_sparse_bytes: SPARSE_BYTES_MAX,
     };
 }
 
-impl Default for Limits {
+impl Default for EncodingLimits {
     fn default() -> Self {
         Self::DEFAULT
     }

@@ -26,9 +26,9 @@
 //! moves only the head record, and DEL deletes the head record and one key range. A type that can be both
 //! large and empty must keep at least one part, or its id could be drawn again.
 //!
-//! Other types ([`sorted`]) add their own parts under `id` (the index [`rank_index`]) and their own fields after
-//! the length in the head record. [`drop_parts`] and RENAME need not know about those additions, and COPY
-//! copies them.
+//! Other types ([`sorted`]) add their own parts under `id` (the index [`rank_index`]) and their own fields
+//! after the length in the head record. [`drop_parts`] and RENAME need not know about those additions, and
+//! COPY copies them.
 
 mod edit;
 mod elements;
@@ -47,5 +47,5 @@ pub use elements::{Element, Elements, Field, Page, VisitElement};
 pub use field_expiry::{all_fields_expired, check as check_field_expiry, expire_fields, next_field_expiry};
 pub(crate) use large::OTHER_PARTS;
 pub use large::{Large, Part, VisitPart, drop_parts, position};
-pub use limits::{Limits, SmallLimits};
-pub use small::{is_expiring, is_of_integers};
+pub use limits::{EncodingLimits, ListpackLimits};
+pub use small::{is_expiring, is_intset};

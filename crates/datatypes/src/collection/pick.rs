@@ -35,7 +35,7 @@ impl Elements {
     }
 
     /// Returns `count` random elements, possibly with repeats, or none if the collection is empty.
-    pub fn picks(
+    pub fn pick_many(
         &self,
         kv: &mut dyn Kv,
         count: usize,

@@ -110,7 +110,7 @@ impl Small {
     }
 
     /// Creates an empty set that uses the integer encoding until a non-integer member is added.
-    pub fn of_integers() -> Self {
+    pub fn new_intset() -> Self {
         Self::of_form(FORM_INTEGERS)
     }
 
@@ -125,11 +125,11 @@ impl Small {
         next_expiry(&self.payload)
     }
 
-    pub fn is_of_integers(&self) -> bool {
-        is_of_integers(&self.payload)
+    pub fn is_intset(&self) -> bool {
+        is_intset(&self.payload)
     }
 
-    pub fn forget_integers(&mut self) {
+    pub fn convert_to_listpack(&mut self) {
         self.payload[0] = FORM_PLAIN;
     }
 
@@ -262,7 +262,7 @@ impl Small {
 }
 
 /// Returns true if the payload of a small set uses the integer encoding.
-pub fn is_of_integers(payload: &[u8]) -> bool {
+pub fn is_intset(payload: &[u8]) -> bool {
     payload.first() == Some(&FORM_INTEGERS)
 }
 

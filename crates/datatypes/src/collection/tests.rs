@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::large::position;
 use super::small::{Cursor, Small};
-use super::{Elements, SmallLimits};
+use super::{Elements, ListpackLimits};
 use crate::check::check_invariants;
 use crate::counting::Counting;
 use crate::key;
@@ -19,7 +19,7 @@ use crate::record::{Record, Type};
 use crate::slots;
 use topology::SlotSet;
 
-const LIMITS: SmallLimits = SmallLimits { entries: 3, value_bytes: 4 };
+const LIMITS: ListpackLimits = ListpackLimits { entries: 3, value_bytes: 4 };
 /// The test keys: two in the same slot and one in another slot.
 const KEYS: [&str; 3] = ["{a}1", "{a}2", "{b}1"];
 
@@ -300,7 +300,7 @@ proptest! {
 
     #[test]
     fn integers_are_held_in_order(numbers in prop::collection::vec(prop_oneof![-5..5i64, any::<i64>()], 0..20)) {
-        let mut small = Small::of_integers();
+        let mut small = Small::new_intset();
         let mut model = std::collections::BTreeSet::new();
         for number in numbers {
             let name = number.to_string();
@@ -478,10 +478,10 @@ fn samples_are_different_elements_and_picks_may_repeat() {
             let sample = elements.sample(&mut kv, count, &mut random).unwrap();
             let names: std::collections::BTreeSet<_> = sample.iter().map(|e| &e.name).collect();
             assert_eq!((names.len(), sample.len()), (count.min(size as usize), count.min(size as usize)));
-            assert_eq!(elements.picks(&mut kv, count, &mut random).unwrap().len(), count);
+            assert_eq!(elements.pick_many(&mut kv, count, &mut random).unwrap().len(), count);
         }
     }
-    assert_eq!(Elements::None.picks(&mut kv, 5, &mut Random::new(1)).unwrap(), []);
+    assert_eq!(Elements::None.pick_many(&mut kv, 5, &mut Random::new(1)).unwrap(), []);
     assert_eq!(Elements::None.pick(&mut kv, &mut Random::new(1)).unwrap(), None);
 }
 

@@ -22,7 +22,7 @@ mod sparse;
 
 use estimate::Histogram;
 use hash::{position, run_of_zeros};
-pub use self_test::{Fault, self_test};
+pub use self_test::{SelfTestError, self_test};
 
 /// The number of registers in a HyperLogLog.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -200,7 +200,7 @@ impl HyperLogLog {
     }
 
     /// Marks the cached cardinality as stale. The other bits of the cache stay unchanged, as in Redis.
-    pub fn forget_estimate(&mut self) {
+    pub fn invalidate_cache(&mut self) {
         self.value[HEADER_BYTES - 1] |= 0x80;
     }
 }

@@ -6,7 +6,7 @@ const ELEMENTS: u64 = 20_000;
 
 /// A failure found by the HyperLogLog self-test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum SelfTestError {
     #[error("{count} elements were counted as {estimate}")]
     Estimate { count: u64, estimate: u64 },
     #[error("{count} elements differ in their encodings")]
@@ -17,13 +17,13 @@ pub enum Fault {
 
 /// Adds 20,000 elements to a sparse and a dense HyperLogLog, checking that both agree and estimate
 /// accurately.
-pub fn self_test() -> Result<(), Fault> {
+pub fn self_test() -> Result<(), SelfTestError> {
     let (mut compact, mut dense) = (HyperLogLog::default(), HyperLogLog::default());
     dense.make_dense()?;
     for count in 1..=ELEMENTS {
         let element = count.to_le_bytes();
         if compact.add(&element, SPARSE_BYTES_MAX)? != dense.add(&element, SPARSE_BYTES_MAX)? {
-            return Err(Fault::Encoding { count });
+            return Err(SelfTestError::Encoding { count });
         }
         if count.is_power_of_two() || count == ELEMENTS {
             check(count, &compact, &dense)?;
@@ -32,13 +32,13 @@ pub fn self_test() -> Result<(), Fault> {
     Ok(())
 }
 
-fn check(count: u64, compact: &HyperLogLog, dense: &HyperLogLog) -> Result<(), Fault> {
+fn check(count: u64, compact: &HyperLogLog, dense: &HyperLogLog) -> Result<(), SelfTestError> {
     let registers = dense.sketch().registers()?;
     if compact.sketch().registers()? != registers || compact.sketch().estimate()? != estimate(&registers) {
-        return Err(Fault::Encoding { count });
+        return Err(SelfTestError::Encoding { count });
     }
     let estimate = estimate(&registers);
-    if is_near(estimate, count) { Ok(()) } else { Err(Fault::Estimate { count, estimate }) }
+    if is_near(estimate, count) { Ok(()) } else { Err(SelfTestError::Estimate { count, estimate }) }
 }
 
 /// Returns true if `estimate` is within six standard errors (each 1.04 / sqrt(m)) of the true `count`.

@@ -90,7 +90,7 @@ fn a_cached_estimate_is_returned_until_invalidated() {
     assert_eq!(log.sketch().cached(), Some(0));
     log.cache(42);
     assert_eq!(log.sketch().cached(), Some(42));
-    log.forget_estimate();
+    log.invalidate_cache();
     assert_eq!(log.sketch().cached(), None);
     assert_eq!(log.sketch().value[CACHED_AT..HEADER_BYTES], [42, 0, 0, 0, 0, 0, 0, 0x80]);
 }

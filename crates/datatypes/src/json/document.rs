@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::location::Location;
 use super::query::Step;
 use super::select::{Budget, Found, found_max, select};
-use super::{DEPTH_MAX, Held, Json, JsonError, Path, memory};
+use super::{DEPTH_MAX, Json, JsonError, MemoryBudget, Path, memory};
 use crate::kv::StoreError;
 use crate::record::{Record, Type};
 
@@ -28,7 +28,7 @@ impl Document {
 
     /// Parses the payload of a stored record, as written by [`Self::payload`].
     pub fn read(payload: &[u8]) -> Result<Self, StoreError> {
-        let root = Json::read(payload).map_err(|_| StoreError("corrupt JSON document".to_owned()))?;
+        let root = Json::read(payload).map_err(|_| StoreError::Corrupt("JSON document"))?;
         Ok(Self::of(root, payload.len()))
     }
 
@@ -75,28 +75,28 @@ impl Document {
 
     /// Returns the location of each value that `path` matches, with `None` for values that fail the test
     /// `wanted`.
-    pub fn places(
+    pub fn locations(
         &self,
         path: &Path<'_>,
         wanted: impl Fn(&Json) -> bool,
     ) -> Result<Vec<Option<Location>>, JsonError> {
-        self.places_of(&path.compile()?.steps, wanted, &mut Held::default())
+        self.locations_of(&path.compile()?.steps, wanted, &mut MemoryBudget::default())
     }
 
     /// Returns the locations that compiled path steps match, with `None` for values that fail the test
     /// `wanted`.
-    pub(super) fn places_of(
+    pub(super) fn locations_of(
         &self,
         steps: &[Step],
         wanted: impl Fn(&Json) -> bool,
-        held: &mut Held,
+        memory: &mut MemoryBudget,
     ) -> Result<Vec<Option<Location>>, JsonError> {
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         self.select(steps, &mut |value, trail| {
-            places.push(if wanted(value) { Some(held.location(trail)?) } else { None });
-            self.check_match_count(places.len())
+            locations.push(if wanted(value) { Some(memory.location(trail)?) } else { None });
+            self.check_match_count(locations.len())
         })?;
-        Ok(places)
+        Ok(locations)
     }
 
     fn check_match_count(&self, found: usize) -> Result<(), JsonError> {

@@ -31,27 +31,27 @@ impl From<StepRef<'_>> for Part {
 }
 
 impl Json {
-    /// Returns the value at the location `place`, or `None` if the location no longer exists.
-    pub fn at_mut(&mut self, place: &[Part]) -> Option<&mut Json> {
-        place.iter().try_fold(self, |value, part| match (value, part) {
+    /// Returns the value at `location`, or `None` if the location no longer exists.
+    pub fn at_mut(&mut self, location: &[Part]) -> Option<&mut Json> {
+        location.iter().try_fold(self, |value, part| match (value, part) {
             (Json::Object(fields), Part::Name(name)) => fields.get_mut(name),
             (Json::Array(items), Part::Index(at)) => items.get_mut(*at),
             _ => None,
         })
     }
 
-    /// Deletes the values at `places`, which must come from [`outermost`], and returns their number. Never
+    /// Deletes the values at `locations`, which must come from [`outermost`], and returns their number. Never
     /// deletes the root. As in RedisJSON, an object's last field moves into the position of a deleted field.
-    pub fn remove(&mut self, places: &[Location]) -> usize {
-        self.remove_from(places, 0)
+    pub fn remove(&mut self, locations: &[Location]) -> usize {
+        self.remove_from(locations, 0)
     }
 
-    /// Deletes the values at `places` below this value. The first `depth` steps of each location lead to this
-    /// value.
-    fn remove_from(&mut self, places: &[Location], depth: usize) -> usize {
+    /// Deletes the values at `locations` below this value. The first `depth` steps of each location lead to
+    /// this value.
+    fn remove_from(&mut self, locations: &[Location], depth: usize) -> usize {
         let mut removed = 0;
         let mut elements = Vec::new();
-        for same in places.chunk_by(|a, b| a.get(depth) == b.get(depth)) {
+        for same in locations.chunk_by(|a, b| a.get(depth) == b.get(depth)) {
             let Some(part) = same[0].get(depth) else { continue };
             let is_last = same[0].len() == depth + 1;
             match (&mut *self, part) {
@@ -97,13 +97,13 @@ pub fn deepest_first(a: &Location, b: &Location) -> Ordering {
 }
 
 /// Drops the locations that are nested inside other locations, and sorts the rest with [`deepest_first`].
-pub fn outermost(mut places: Vec<Location>) -> Vec<Location> {
-    places.sort_by(deepest_first);
+pub fn outermost(mut locations: Vec<Location>) -> Vec<Location> {
+    locations.sort_by(deepest_first);
     let mut kept: Vec<Location> = Vec::new();
     // In reverse order, each location comes directly before the locations nested inside it.
-    for place in places.into_iter().rev() {
-        if kept.last().is_none_or(|outer| !place.starts_with(outer)) {
-            kept.push(place);
+    for location in locations.into_iter().rev() {
+        if kept.last().is_none_or(|outer| !location.starts_with(outer)) {
+            kept.push(location);
         }
     }
     kept.reverse();

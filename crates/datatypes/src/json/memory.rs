@@ -18,7 +18,7 @@ const ELEMENT_BYTES: usize = 24;
 const LOCATION_COPIES: usize = 4;
 
 /// Estimates the memory, in bytes, that the JSON `text` will use once it is parsed.
-pub fn held_bytes(text: &[u8]) -> usize {
+pub fn parsed_bytes(text: &[u8]) -> usize {
     let (mut bytes, mut in_string, mut escaped) = (text.len(), false, false);
     for byte in text {
         match byte {
@@ -37,16 +37,16 @@ pub fn held_bytes(text: &[u8]) -> usize {
 
 /// Returns an error if parsing the JSON `text` would by itself exceed the memory limit.
 pub(super) fn check(text: &[u8]) -> Result<(), JsonError> {
-    if text.len() < TEXT_BYTES_MIN { Ok(()) } else { Held::default().add(held_bytes(text)) }
+    if text.len() < TEXT_BYTES_MIN { Ok(()) } else { MemoryBudget::default().add(parsed_bytes(text)) }
 }
 
 /// A counter of the memory that one command uses for JSON values, which fails above a fixed limit.
 #[derive(Debug, Default)]
-pub struct Held {
+pub struct MemoryBudget {
     bytes: usize,
 }
 
-impl Held {
+impl MemoryBudget {
     pub fn add(&mut self, bytes: usize) -> Result<(), JsonError> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes <= BYTES_MAX { Ok(()) } else { Err(JsonError::TooMuchMemory) }

@@ -17,8 +17,8 @@
 //! An entire document is stored in its head record, as compact JSON text.
 //!
 //! Resources are bounded. A document nests at most [`DEPTH_MAX`] levels, so recursion over it is safe, and
-//! has at most [`DOCUMENT_BYTES_MAX`] bytes. The memory that a command uses is counted ([`Held`]). The work
-//! of a query is limited by the size of the document ([`select`]). Filters in a path nest at most
+//! has at most [`DOCUMENT_BYTES_MAX`] bytes. The memory that a command uses is counted ([`MemoryBudget`]).
+//! The work of a query is limited by the size of the document ([`select`]). Filters in a path nest at most
 //! [`query::FILTER_DEPTH_MAX`] levels.
 //!
 //! Paths follow RedisJSON rather than RFC 9535: unquoted names may contain `-`, `$` and similar characters, a
@@ -48,9 +48,9 @@ pub use document::Document;
 pub use edit::{Arithmetic, arithmetic, clear, first_index, insert, is_clearable, merge, pop, trim};
 pub use error::{JsonError, PathError};
 pub use location::{Location, Part, deepest_first, outermost};
-pub use memory::{Held, held_bytes};
+pub use memory::{MemoryBudget, parsed_bytes};
 pub use path::Path;
-pub use update::{Condition, Target, apply, places, targets};
+pub use update::{Condition, Target, apply, merge_targets, targets};
 pub use value::{Fields, Json};
 pub use write::{Layout, Writer};
 

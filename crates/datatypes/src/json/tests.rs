@@ -4,8 +4,8 @@
 use proptest::prelude::*;
 
 use super::{
-    Condition, DEPTH_MAX, Document, Held, Json, JsonError, Layout, Part, Path, Target, Writer, deepest_first,
-    outermost, targets, trim,
+    Condition, DEPTH_MAX, Document, Json, JsonError, Layout, MemoryBudget, Part, Path, Target, Writer,
+    deepest_first, outermost, targets, trim,
 };
 
 fn json(text: &str) -> Json {
@@ -225,12 +225,12 @@ fn the_work_of_many_paths_is_bounded() {
 #[test]
 fn locations_are_edited_deepest_first() {
     let document = Document::new(json(r#"{"b":[[1],[2,3]],"a":{"c":[4]}}"#));
-    let found = document.places(&path("$..*"), |_| true).unwrap();
-    let mut places: Vec<_> = found.into_iter().flatten().collect();
-    places.sort_by(deepest_first);
+    let found = document.locations(&path("$..*"), |_| true).unwrap();
+    let mut locations: Vec<_> = found.into_iter().flatten().collect();
+    locations.sort_by(deepest_first);
     let mut root = document.root;
-    for place in &places {
-        *root.at_mut(place).unwrap() = Json::Null;
+    for location in &locations {
+        *root.at_mut(location).unwrap() = Json::Null;
     }
     assert_eq!(text(&root), r#"{"b":null,"a":null}"#);
 }
@@ -245,10 +245,10 @@ fn deletion_keeps_the_order_of_remaining_values() {
         ("[1]", "$[4]", 0, "[1]"),
     ] {
         let mut document = Document::new(json(before));
-        let found = document.places(&path(query), |_| true).unwrap();
-        let places = outermost(found.into_iter().flatten().collect());
+        let found = document.locations(&path(query), |_| true).unwrap();
+        let locations = outermost(found.into_iter().flatten().collect());
         assert_eq!(
-            (document.root.remove(&places), text(&document.root)),
+            (document.root.remove(&locations), text(&document.root)),
             (count, after.to_owned()),
             "{query}"
         );
@@ -259,17 +259,17 @@ fn deletion_keeps_the_order_of_remaining_values() {
 #[test]
 fn many_elements_are_removed_at_once() {
     let mut document = Document::read(format!("[{}0]", "1,0,".repeat(2_000_000)).as_bytes()).unwrap();
-    let found = document.places(&path("$[?(@ == 1)]"), |_| true).unwrap();
-    let places = outermost(found.into_iter().flatten().collect());
-    assert_eq!(document.root.remove(&places), 2_000_000);
+    let found = document.locations(&path("$[?(@ == 1)]"), |_| true).unwrap();
+    let locations = outermost(found.into_iter().flatten().collect());
+    assert_eq!(document.root.remove(&locations), 2_000_000);
 }
 
 #[test]
 fn writes_target_the_outermost_matches() {
     let document = Document::new(json(r#"[{"a":{"a":1}},{"a":[{"a":2}]}]"#));
-    let found = targets(&document, &path("$..a"), Condition::None, &mut Held::default()).unwrap();
-    let place = |at| Target::Value(vec![Part::Index(at), Part::Name("a".into())]);
-    assert_eq!(found, [place(1), place(0)]);
+    let found = targets(&document, &path("$..a"), Condition::None, &mut MemoryBudget::default()).unwrap();
+    let location = |at| Target::Value(vec![Part::Index(at), Part::Name("a".into())]);
+    assert_eq!(found, [location(1), location(0)]);
 }
 
 #[test]
@@ -279,9 +279,9 @@ fn memory_is_counted_for_a_value_and_for_a_command() {
     // Braces and commas inside a string do not count as objects or elements.
     assert!(Json::parse(format!("\"{}\"", "{,".repeat(10_000_000)).as_bytes()).is_ok());
     let document = Document::new(json("[1,2,3]"));
-    let mut held = Held::default();
-    held.add((1 << 30) - 500).unwrap();
-    let mut paths = (0..9).map(|_| targets(&document, &path("$[*]"), Condition::None, &mut held));
+    let mut memory = MemoryBudget::default();
+    memory.add((1 << 30) - 500).unwrap();
+    let mut paths = (0..9).map(|_| targets(&document, &path("$[*]"), Condition::None, &mut memory));
     assert_eq!(paths.find_map(Result::err), Some(JsonError::TooMuchWork));
 }
 

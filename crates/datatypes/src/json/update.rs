@@ -2,7 +2,7 @@
 
 use super::location::{Location, Part, outermost};
 use super::query::Last;
-use super::{Document, Held, Json, JsonError, Path, held_bytes, merge};
+use super::{Document, Json, JsonError, MemoryBudget, Path, merge, parsed_bytes};
 
 /// The NX or XX condition of JSON.SET.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -31,14 +31,14 @@ pub fn targets(
     document: &Document,
     path: &Path<'_>,
     condition: Condition,
-    held: &mut Held,
+    memory: &mut MemoryBudget,
 ) -> Result<Vec<Target>, JsonError> {
     let query = path.compile()?;
     if condition != Condition::Missing {
-        let places = document.places_of(&query.steps, |_| true, held)?;
-        if !places.is_empty() {
-            let places = outermost(places.into_iter().flatten().collect());
-            return Ok(places.into_iter().map(Target::Value).collect());
+        let locations = document.locations_of(&query.steps, |_| true, memory)?;
+        if !locations.is_empty() {
+            let locations = outermost(locations.into_iter().flatten().collect());
+            return Ok(locations.into_iter().map(Target::Value).collect());
         }
     }
     if condition == Condition::Present {
@@ -46,10 +46,10 @@ pub fn targets(
     }
     match query.split_last()? {
         (parents, Last::Name(name)) => {
-            let parents = document.places_of(parents, |_| true, held)?;
+            let parents = document.locations_of(parents, |_| true, memory)?;
             Ok(parents.into_iter().flatten().map(|parent| Target::Field(parent, name.into())).collect())
         }
-        (_, Last::Index) if document.places_of(&query.steps, |_| true, held)?.is_empty() => {
+        (_, Last::Index) if document.locations_of(&query.steps, |_| true, memory)?.is_empty() => {
             Err(JsonError::IndexOutOfRange)
         }
         (_, Last::Index) => Ok(Vec::new()),
@@ -57,10 +57,14 @@ pub fn targets(
 }
 
 /// Returns the targets of a merge patch at `path` in document order, including targets nested inside others.
-pub fn places(document: &Document, path: &Path<'_>, held: &mut Held) -> Result<Vec<Target>, JsonError> {
-    let found = document.places_of(&path.compile()?.steps, |_| true, held)?;
+pub fn merge_targets(
+    document: &Document,
+    path: &Path<'_>,
+    memory: &mut MemoryBudget,
+) -> Result<Vec<Target>, JsonError> {
+    let found = document.locations_of(&path.compile()?.steps, |_| true, memory)?;
     if found.is_empty() {
-        return targets(document, path, Condition::None, held);
+        return targets(document, path, Condition::None, memory);
     }
     Ok(found.into_iter().flatten().map(Target::Value).collect())
 }
@@ -72,15 +76,15 @@ pub fn apply(
     targets: &[Target],
     value: &Json,
     patch: bool,
-    held: &mut Held,
+    memory: &mut MemoryBudget,
 ) -> Result<bool, JsonError> {
     if targets.len() > 1 {
-        held.add(targets.len().saturating_mul(held_bytes(&value.to_text()?)))?;
+        memory.add(targets.len().saturating_mul(parsed_bytes(&value.to_text()?)))?;
     }
     let mut written = false;
     for target in targets {
         written |= match target {
-            Target::Value(place) => match document.root.at_mut(place) {
+            Target::Value(location) => match document.root.at_mut(location) {
                 Some(old) if patch => {
                     merge(old, value.clone());
                     true
@@ -91,14 +95,14 @@ pub fn apply(
                 }
                 None => false,
             },
-            Target::Field(place, name) => add(&mut document.root, place, name, value),
+            Target::Field(location, name) => add(&mut document.root, location, name, value),
         };
     }
     Ok(written)
 }
 
-fn add(root: &mut Json, place: &[Part], name: &str, value: &Json) -> bool {
-    match root.at_mut(place) {
+fn add(root: &mut Json, location: &[Part], name: &str, value: &Json) -> bool {
+    match root.at_mut(location) {
         Some(Json::Object(fields)) if !fields.contains_key(name) => {
             fields.insert(name.into(), value.clone());
             true

@@ -75,7 +75,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
 
     /// Visits the elements starting at index `from`, in the given direction; see [`List::each`].
     pub fn each(&mut self, from: u64, direction: End, visit: &mut VisitItem<'_>) -> Result<(), StoreError> {
-        self.list.each(self.keyspace.as_kv(), from, direction, visit)
+        self.list.each(self.keyspace.kv, from, direction, visit)
     }
 
     /// Pushes `elements` onto one end of the list, one after the other.
@@ -86,7 +86,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
             // The size estimate ignores the overhead of each entry, so many tiny elements can far exceed the
             // limit.
             if self.list.id().is_none() && self.limit.is_far_exceeded_by(self.list.bytes()) {
-                self.grow()?;
+                self.convert_to_large()?;
             }
         }
         self.change.raise_if(!elements.is_empty(), Change::Modified);
@@ -104,7 +104,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
             }
         }
         if !self.limit.fits(self.list.bytes(), self.list.len()) {
-            self.grow()?;
+            self.convert_to_large()?;
         }
         for element in filled {
             self.list.push(self.keyspace.kv, End::Back, element)?;
@@ -120,7 +120,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
     /// Removes and returns up to `count` elements from one end of the list, outermost first.
     pub fn pop_many(&mut self, end: End, count: u64) -> Result<Vec<Bytes>, StoreError> {
         let from = if end == End::Front { 0 } else { self.len().saturating_sub(1) };
-        let taken = self.list.range(self.keyspace.as_kv(), from, end, count)?;
+        let taken = self.list.range(self.keyspace.kv, from, end, count)?;
         self.drop(end, taken.len() as u64)?;
         Ok(taken)
     }
@@ -176,7 +176,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
             && self.list.id().is_some()
             && self.limit.fits_in_half(self.list.bytes(), self.len())
         {
-            self.list.shrink(self.keyspace.as_kv())?;
+            self.list.convert_to_small(self.keyspace.kv)?;
         }
         if let Some(id) = self.grown.filter(|_| self.list.id().is_none()) {
             Large::drop_id(self.keyspace.kv, self.entry.head(), id);
@@ -198,16 +198,16 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
     fn grow_for(&mut self, elements: &[&[u8]]) -> Result<(), StoreError> {
         let bytes: u64 = elements.iter().map(|element| element.len() as u64).sum();
         let fits = self.limit.fits(self.list.bytes() + bytes, self.len() + elements.len() as u64);
-        if fits { Ok(()) } else { self.grow() }
+        if fits { Ok(()) } else { self.convert_to_large() }
     }
 
-    fn grow(&mut self) -> Result<(), StoreError> {
+    fn convert_to_large(&mut self) -> Result<(), StoreError> {
         if self.list.id().is_some() {
             return Ok(());
         }
         let id = self.keyspace.fresh_id(self.entry.head())?;
         self.change = self.change.max(Change::Modified);
         self.grown = Some(id);
-        self.list.grow(self.keyspace.kv, self.entry.head(), id)
+        self.list.convert_to_large(self.keyspace.kv, self.entry.head(), id)
     }
 }

@@ -67,8 +67,8 @@ impl List {
     pub(super) fn remove(&mut self, kv: &mut dyn KvMut, indices: &[u64]) -> Result<(), StoreError> {
         let mut left = indices;
         while let Some(&last) = left.last() {
-            let (place, start) = self.locate(kv.as_kv(), last)?;
-            let mut block = self.block(kv.as_kv(), &place)?;
+            let (place, start) = self.locate(kv, last)?;
+            let mut block = self.block(kv, &place)?;
             let (others, here) = left.split_at(left.partition_point(|&index| index < start));
             block.remove(here.iter().map(|index| index - start))?;
             self.put_block(kv, &place, block)?;
@@ -78,7 +78,12 @@ impl List {
     }
 
     /// Converts a small list to a large one by moving its elements into leaves under the collection `id`.
-    pub(super) fn grow(&mut self, kv: &mut dyn KvMut, head: &[u8], id: u64) -> Result<(), StoreError> {
+    pub(super) fn convert_to_large(
+        &mut self,
+        kv: &mut dyn KvMut,
+        head: &[u8],
+        id: u64,
+    ) -> Result<(), StoreError> {
         let mut blocks = std::mem::take(&mut self.front).split(LEAF_BYTES)?;
         let back = blocks.pop().unwrap_or_default();
         let mut tree = Tree::new(head, id);
@@ -90,7 +95,7 @@ impl List {
     }
 
     /// Converts a large list to a small one. The caller must delete the old parts.
-    pub(super) fn shrink(&mut self, kv: &mut dyn Kv) -> Result<(), StoreError> {
+    pub(super) fn convert_to_small(&mut self, kv: &mut dyn Kv) -> Result<(), StoreError> {
         let mut all = Pack::new();
         self.blocks(kv)?.iter().for_each(|block| all.append(block));
         *self = Self { front: all, large: None };
@@ -136,13 +141,13 @@ impl List {
     /// elements.
     fn refill(&mut self, kv: &mut dyn KvMut, end: End, unwanted: u64) -> Result<u64, StoreError> {
         let Some(large) = &mut self.large else { return Ok(0) };
-        let Some(leaf) = large.tree.edge(kv.as_kv(), end)? else {
+        let Some(leaf) = large.tree.edge(kv, end)? else {
             std::mem::swap(&mut self.front, &mut large.back);
             return Ok(0);
         };
         let removed = if leaf.len() <= unwanted { leaf.len() } else { 0 };
         if removed == 0 {
-            let block = large.tree.read(kv.as_kv(), &leaf)?;
+            let block = large.tree.read(kv, &leaf)?;
             large.tree.remove(kv, &leaf)?;
             *self.end(end) = block;
         } else {
@@ -158,8 +163,8 @@ impl List {
         removed: u64,
         element: &[u8],
     ) -> Result<(), StoreError> {
-        let (place, start) = self.locate(kv.as_kv(), index)?;
-        let mut block = self.block(kv.as_kv(), &place)?;
+        let (place, start) = self.locate(kv, index)?;
+        let mut block = self.block(kv, &place)?;
         let at = index - start;
         block.splice(at..at + removed, Some(element))?;
         self.put_block(kv, &place, block)

@@ -127,7 +127,7 @@ impl Tree {
 
     /// Adds `pack` as a new leaf at one end of the tree.
     pub fn push(&mut self, kv: &mut dyn KvMut, end: End, pack: &Pack) -> Result<(), StoreError> {
-        let mut path = match self.edge(kv.as_kv(), end)? {
+        let mut path = match self.edge(kv, end)? {
             Some(leaf) => leaf.path,
             None => smallvec![(ROOT, 0)],
         };
@@ -156,10 +156,10 @@ impl Tree {
         let shrunk = (pack.entries_bytes() as u64) < leaf.child.weight.bytes;
         if shrunk
             && pack.entries_bytes() <= LEAF_BYTES_MERGED_MAX
-            && let Some((other, follows)) = self.neighbour(kv.as_kv(), leaf)?
+            && let Some((other, follows)) = self.neighbour(kv, leaf)?
             && other.child.weight.bytes <= (LEAF_BYTES - pack.entries_bytes()) as u64
         {
-            let others = self.read(kv.as_kv(), &other)?;
+            let others = self.read(kv, &other)?;
             return match follows {
                 true => self.replace(kv, &[leaf, &other], &joined(&pack, &others)),
                 false => self.replace(kv, &[&other, leaf], &joined(&others, &pack)),
@@ -234,7 +234,7 @@ impl Tree {
     ) -> Result<(), StoreError> {
         let mut new: SmallVec<[Child; 4]> = SmallVec::from_slice(leaves);
         for &(number, slot) in path.iter().rev() {
-            let node = self.node(kv.as_kv(), number)?;
+            let node = self.node(kv, number)?;
             if slot + removed > node.len() {
                 return Err(corrupt());
             }
@@ -261,14 +261,14 @@ impl Tree {
     /// Adds a level to the tree if the root has split, and removes levels while the root has only one child.
     fn rebalance_root(&mut self, kv: &mut dyn KvMut, right: Option<Node>) -> Result<(), StoreError> {
         if let Some(right) = right {
-            let left = std::mem::take(self.node(kv.as_kv(), ROOT)?);
+            let left = std::mem::take(self.node(kv, ROOT)?);
             let children = vec![self.new_node(left), self.new_node(right)];
             self.nodes.insert(ROOT, children);
             self.height += 1;
             return Ok(());
         }
         while self.height > 1 {
-            let only = match self.node(kv.as_kv(), ROOT)?.as_slice() {
+            let only = match self.node(kv, ROOT)?.as_slice() {
                 [] => None,
                 [only] => Some(only.number),
                 _ => return Ok(()),
@@ -277,7 +277,7 @@ impl Tree {
                 self.height = 1;
                 return Ok(());
             };
-            let children = self.node(kv.as_kv(), only)?.clone();
+            let children = self.node(kv, only)?.clone();
             self.delete_node(kv, only);
             self.nodes.insert(ROOT, children);
             self.height -= 1;

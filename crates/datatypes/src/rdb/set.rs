@@ -12,7 +12,7 @@ use super::payload::{VERSION, seal};
 use super::read::Input;
 use super::write::{put_length, put_string};
 use super::{RdbError, listpack};
-use crate::collection::{Element, is_of_integers};
+use crate::collection::{Element, is_intset};
 use crate::number::parse_i64;
 use crate::record::Record;
 
@@ -38,7 +38,7 @@ pub fn dump_set(record: &Record, members: &[Element]) -> Bytes {
         out.put_u8(SET);
         put_length(&mut out, members.len() as u64);
         names.for_each(|name| put_string(&mut out, name));
-    } else if is_of_integers(&record.payload) {
+    } else if is_intset(&record.payload) {
         out.put_u8(SET_INTSET);
         let numbers: Vec<i64> = names.filter_map(parse_i64).collect();
         put_string(&mut out, &intset(&numbers));

@@ -34,7 +34,7 @@ struct Loaded {
 impl GroupEdit {
     /// Opens the consumer group `name` of `stream` for editing. Returns `None` if the group does not exist.
     pub fn open(stream: &Stream, kv: &mut dyn KvMut, name: &[u8]) -> Result<Option<Self>, StoreError> {
-        let Some(group) = stream.group(kv.as_kv(), name)? else { return Ok(None) };
+        let Some(group) = stream.group(kv, name)? else { return Ok(None) };
         let name = Bytes::copy_from_slice(name);
         let consumers = BTreeMap::new();
         Ok(Some(Self { stream: *stream, name, group, stored: group, consumers, modified: false }))
@@ -64,7 +64,7 @@ impl GroupEdit {
     /// Returns the consumer `name` for modification, loading it if needed, or `None` if it does not exist.
     pub fn consumer(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<Option<&mut Consumer>, StoreError> {
         if !self.consumers.contains_key(name) {
-            let Some(consumer) = self.stream.consumer(kv.as_kv(), &self.group, name)? else {
+            let Some(consumer) = self.stream.consumer(kv, &self.group, name)? else {
                 return Ok(None);
             };
             let loaded = Loaded { consumer, stored: Some(consumer) };
@@ -91,7 +91,12 @@ impl GroupEdit {
     }
 
     /// Sets a consumer's seen time to now, creating the consumer if needed. Returns true if it was created.
-    pub fn see_consumer(&mut self, kv: &mut dyn KvMut, name: &[u8], now_ms: u64) -> Result<bool, StoreError> {
+    pub fn touch_consumer(
+        &mut self,
+        kv: &mut dyn KvMut,
+        name: &[u8],
+        now_ms: u64,
+    ) -> Result<bool, StoreError> {
         let is_new = self.create_consumer(kv, name, now_ms)?;
         if let Some(consumer) = self.consumer(kv, name)? {
             consumer.seen_ms = now_ms.cast_signed();
@@ -100,7 +105,7 @@ impl GroupEdit {
     }
 
     /// Sets a consumer's active time to now, because the consumer has received an entry.
-    pub fn activate(&mut self, kv: &mut dyn KvMut, name: &[u8], now_ms: u64) -> Result<(), StoreError> {
+    pub fn mark_active(&mut self, kv: &mut dyn KvMut, name: &[u8], now_ms: u64) -> Result<(), StoreError> {
         if let Some(consumer) = self.consumer(kv, name)? {
             consumer.active_ms = Some(now_ms.cast_signed());
         }
@@ -114,7 +119,7 @@ impl GroupEdit {
         id: StreamId,
         delivery: &Pending,
     ) -> Result<(), StoreError> {
-        let former = self.stream.pending(kv.as_kv(), &self.group, id)?;
+        let former = self.stream.pending(kv, &self.group, id)?;
         if former.as_ref().is_none_or(|former| former.consumer != delivery.consumer) {
             match &former {
                 Some(former) => self.take_from(kv, &former.consumer, id)?,
@@ -138,7 +143,7 @@ impl GroupEdit {
 
     /// Removes the entry `id` from the group's pending entries. Returns true if the entry was pending.
     pub fn release(&mut self, kv: &mut dyn KvMut, id: StreamId) -> Result<bool, StoreError> {
-        let Some(former) = self.stream.pending(kv.as_kv(), &self.group, id)? else { return Ok(false) };
+        let Some(former) = self.stream.pending(kv, &self.group, id)? else { return Ok(false) };
         kv.delete(owned(&self.stream.parts.pending(self.group.number, id)));
         self.group.pending = self.group.pending.saturating_sub(1);
         self.modified = true;
@@ -158,7 +163,7 @@ impl GroupEdit {
     pub fn delete_consumer(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<u64, StoreError> {
         let Some(pending) = self.consumer(kv, name)?.map(|consumer| consumer.pending) else { return Ok(0) };
         let all = (StreamId::MIN, StreamId::MAX);
-        for id in self.stream.pending_ids_of(kv.as_kv(), &self.group, name, all, usize::MAX)? {
+        for id in self.stream.pending_ids_of(kv, &self.group, name, all, usize::MAX)? {
             self.release(kv, id)?;
         }
         self.consumers.remove(name);

@@ -6,8 +6,9 @@ use super::Stream;
 use super::parts::{Parts, owned};
 use super::state::State;
 use crate::keyspace::{Entry, Keyspace};
-use crate::kv::{KvMut, StoreError};
+use crate::kv::StoreError;
 use crate::record::{Record, Type};
+use crate::view::WriteView;
 
 /// An open edit of a stream. Parts are written immediately; the head record is written by [`Self::save`].
 #[must_use = "call `save` to store the changes"]
@@ -43,7 +44,7 @@ impl<'a, 'kv> StreamEdit<'a, 'kv> {
     }
 
     /// Returns the stream and its store as two separate mutable borrows.
-    pub fn split(&mut self) -> (&mut Stream, &mut dyn KvMut) {
+    pub fn split(&mut self) -> (&mut Stream, &mut dyn WriteView) {
         (&mut self.stream, self.keyspace.kv)
     }
 

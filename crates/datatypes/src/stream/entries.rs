@@ -65,17 +65,17 @@ impl Stream {
 
     /// Deletes the stream entry `id`. Returns true if the entry existed.
     pub fn delete(&mut self, kv: &mut dyn KvMut, id: StreamId) -> Result<bool, StoreError> {
-        if !self.has(kv.as_kv(), id)? {
+        if !self.has(kv, id)? {
             return Ok(false);
         }
-        let mut leaf = self.leaf_before(kv.as_kv(), id)?.ok_or_else(corrupt)?;
+        let mut leaf = self.leaf_before(kv, id)?.ok_or_else(corrupt)?;
         kv.delete(owned(&self.parts.entry(id)));
         leaf.live = leaf.live.saturating_sub(1);
         self.update_leaf(kv, leaf)?;
         self.state.len = self.state.len.saturating_sub(1);
         self.state.max_deleted = self.state.max_deleted.max(id);
         if self.state.first == id {
-            self.find_first(kv.as_kv(), id)?;
+            self.find_first(kv, id)?;
         }
         Ok(true)
     }

@@ -150,7 +150,7 @@ impl Stream {
         last: StreamId,
         entries_read: Option<u64>,
     ) -> Result<bool, StoreError> {
-        if self.group(kv.as_kv(), name)?.is_some() {
+        if self.group(kv, name)?.is_some() {
             return Ok(false);
         }
         let number = self.state.next_group;
@@ -162,7 +162,7 @@ impl Stream {
 
     /// Deletes a consumer group with its consumers and pending entries. Returns true if the group existed.
     pub fn destroy_group(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<bool, StoreError> {
-        let Some(group) = self.group(kv.as_kv(), name)? else { return Ok(false) };
+        let Some(group) = self.group(kv, name)? else { return Ok(false) };
         kv.delete(owned(&self.parts.group(name)));
         if group.consumers > 0 {
             let (from, to) = self.parts.all_of_group(group.number);

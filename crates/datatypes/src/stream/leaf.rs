@@ -191,7 +191,7 @@ impl Stream {
     pub(super) fn drop_leaf(&mut self, kv: &mut dyn KvMut, leaf: Leaf) -> Result<(), StoreError> {
         if self.is_tail(leaf) {
             self.state.tail = None;
-            let Some(previous) = self.leaf_before(kv.as_kv(), StreamId::MAX)? else { return Ok(()) };
+            let Some(previous) = self.leaf_before(kv, StreamId::MAX)? else { return Ok(()) };
             self.state.tail = Some(previous);
             self.delete_leaf(kv, previous);
         } else {

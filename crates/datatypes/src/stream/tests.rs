@@ -91,7 +91,7 @@ fn apply(kv: &mut MemKv, model: &mut Model, step: &Step) {
         Step::Deliver(ms, consumer) => {
             group(kv, |group, kv| {
                 let consumer = Bytes::from_static(CONSUMERS[consumer]);
-                group.see_consumer(kv, &consumer, 5).unwrap();
+                group.touch_consumer(kv, &consumer, 5).unwrap();
                 group.deliver(kv, id(ms), &Pending { delivered_ms: -3, deliveries: ms, consumer }).unwrap();
             });
             model.pending.insert(id(ms), consumer);
@@ -195,7 +195,7 @@ fn the_last_pending_entry_is_found_among_many() {
     let mut kv = MemKv::default();
     edit(&mut kv, |stream, kv| stream.append(kv, id(5), &[b"f", b"v"], LIMITS));
     let last = group(&mut kv, |group, kv| {
-        group.see_consumer(kv, b"c", 5).unwrap();
+        group.touch_consumer(kv, b"c", 5).unwrap();
         let delivery = Pending { delivered_ms: 1, deliveries: 1, consumer: Bytes::from("c") };
         for ms in 1..1000 {
             group.deliver(kv, id(ms * ms * ms), &delivery).unwrap();

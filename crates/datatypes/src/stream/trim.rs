@@ -38,7 +38,7 @@ impl Stream {
         let before = self.state;
         let (mut trimmed_until, mut leaves) = (None, 0);
         while !self.is_within(trim.bound)
-            && let Some(leaf) = self.first_leaf(kv.as_kv())?
+            && let Some(leaf) = self.first_leaf(kv)?
         {
             let deleted = before.len - self.state.len;
             if trim.limit > 0 && deleted + leaf.live > trim.limit {
@@ -53,7 +53,7 @@ impl Stream {
             self.drop_leaf(kv, leaf)?;
             self.state.len = self.state.len.saturating_sub(leaf.live);
             trimmed_until = Some(leaf.last);
-            self.find_first(kv.as_kv(), leaf.last)?;
+            self.find_first(kv, leaf.last)?;
             leaves += 1;
             if leaves == LEAVES_SINGLY_MAX {
                 let deleted = before.len - self.state.len;
@@ -77,7 +77,7 @@ impl Stream {
         deleted: u64,
     ) -> Result<Option<StreamId>, StoreError> {
         let (mut dropped, mut last, mut live) = (Vec::new(), None, 0);
-        self.each_closed_leaf(kv.as_kv(), &mut |leaf| {
+        self.each_closed_leaf(kv, &mut |leaf| {
             let is_fully_trimmed = match trim.bound {
                 Bound::Len(max_len) => self.state.len - live - leaf.live >= max_len,
                 Bound::Id(min_id) => leaf.last < min_id,
@@ -93,7 +93,7 @@ impl Stream {
         if let Some(last) = last {
             self.state.len -= live;
             self.delete_oldest_leaves(kv, &dropped);
-            self.find_first(kv.as_kv(), last)?;
+            self.find_first(kv, last)?;
         }
         Ok(last)
     }
@@ -123,7 +123,7 @@ impl Stream {
     ) -> Result<Option<StreamId>, StoreError> {
         let (mut last, mut count) = (None, 0);
         let (from, to) = (self.parts.entry(self.state.first), self.parts.entries_after(leaf.last));
-        scan_ids(kv.as_kv(), &from, &to, &mut |id, _| {
+        scan_ids(kv, &from, &to, &mut |id, _| {
             let stays = match bound {
                 Bound::Len(max_len) => self.state.len - count <= max_len,
                 Bound::Id(min_id) => id >= min_id,
@@ -137,7 +137,7 @@ impl Stream {
         self.state.len -= count;
         self.update_leaf(kv, Leaf { live: leaf.live - count, ..leaf })?;
         if let Some(last) = last {
-            self.find_first(kv.as_kv(), last)?;
+            self.find_first(kv, last)?;
         }
         Ok(last)
     }
@@ -156,7 +156,7 @@ impl Stream {
             return Ok(());
         }
         let mut ids = Vec::new();
-        scan_ids(kv.as_kv(), &from, &to, &mut |id, _| {
+        scan_ids(kv, &from, &to, &mut |id, _| {
             ids.push(id);
             Ok(ControlFlow::Continue(()))
         })?;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use commands::{Args, Cx, Handler, Reach, resolve};
-use datatypes::Limits as SmallLimits;
+use datatypes::EncodingLimits;
 use datatypes::mem::MemKv;
 use resp::{Protocol, Reply};
 use scripting::{
@@ -43,7 +43,7 @@ impl MemoryServer {
             protocol: Protocol::Resp2,
             in_script: false,
             reach: Reach::Slot,
-            limits: SmallLimits::default(),
+            limits: EncodingLimits::default(),
         };
         Self {
             kv: MemKv::default(),

@@ -6,7 +6,8 @@
 use std::{collections::BTreeSet, ops::ControlFlow};
 
 use datatypes::{
-    kv::{Kv, SHARDS, StoreError, databases},
+    database,
+    kv::{Kv, StoreError},
     slots,
 };
 use topology::{
@@ -28,7 +29,7 @@ pub(super) struct Search {
 
 impl Search {
     pub fn new(version: u64) -> Self {
-        Self { version, databases: databases().collect(), slot: 0, in_use: BTreeSet::new() }
+        Self { version, databases: database::all().collect(), slot: 0, in_use: BTreeSet::new() }
     }
 
     /// Returns the topology version of the newest rule that the search covers.
@@ -67,9 +68,9 @@ impl Search {
 
 /// Returns the rule being added or removed that would hide this key, if there is one.
 fn conflicting_rule<'a>(rules: &'a Namespaces, db: u8, key: &[u8]) -> Option<&'a str> {
-    let (name, phase) = match db & SHARDS {
-        0 => (key, Phase::Adding),
-        _ => (name_of(key)?, Phase::Removing),
+    let (name, phase) = match database::is_shards(db) {
+        false => (key, Phase::Adding),
+        true => (name_of(key)?, Phase::Removing),
     };
     rules.of(name).filter(|(_, rule)| rule.phase == phase).map(|(text, _)| text)
 }
@@ -96,8 +97,8 @@ mod tests {
         let rules = &state.namespaces;
         assert_eq!(conflicting_rule(rules, 3, b"users"), Some("users"));
         assert_eq!(conflicting_rule(rules, 3, b"old:1"), None, "keys can come back to it");
-        assert_eq!(conflicting_rule(rules, 3 | SHARDS, b"{abc}old:1"), Some("old:*"));
-        assert_eq!(conflicting_rule(rules, 3 | SHARDS, b"{abc}calm"), None);
+        assert_eq!(conflicting_rule(rules, database::shards_of(3), b"{abc}old:1"), Some("old:*"));
+        assert_eq!(conflicting_rule(rules, database::shards_of(3), b"{abc}calm"), None);
         assert_eq!(conflicting_rule(rules, 3, b"other"), None);
     }
 }

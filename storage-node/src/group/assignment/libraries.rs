@@ -35,7 +35,7 @@ const LIBRARIES_KEY: [u8; 3] = [0xFF, 0x05, 0x01];
 /// Writes the libraries from meta into the state if they are newer than the stored ones. Returns true if it
 /// wrote them.
 pub fn adopt(view: &mut dyn KvMut, assigned: &AssignedLibraries) -> Result<bool, StoreError> {
-    if assigned.version <= version(view.as_kv())? {
+    if assigned.version <= version(view)? {
         return Ok(false);
     }
     let number = Bytes::copy_from_slice(&assigned.version.to_be_bytes());

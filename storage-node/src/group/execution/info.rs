@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use commands::{CommandError, wire::WireCommand};
 use datatypes::{
-    kv::{DATABASES, EXPIRING},
+    database::{self, DATABASES},
     lifetime::mean_ttl_ms,
     slots,
 };
@@ -21,7 +21,7 @@ impl Execution<'_> {
         let slots = self.routing.scope(command).slots();
         let mut view = self.pending.view(self.state);
         let scripts = scripts::stored_count(&mut view);
-        let databases = (0..DATABASES).flat_map(|db| [db, db | EXPIRING]);
+        let databases = (0..DATABASES).flat_map(|db| [db, database::expiring_of(db)]);
         let counts: Result<Vec<u64>, _> =
             databases.map(|db| slots::key_count(&mut view, &slots, db)).collect();
         let ttls: Result<Vec<u64>, _> =

@@ -19,8 +19,8 @@ use commands::{
     wire::{self, Mode, WireCommand},
 };
 use datatypes::{
-    Limits, Random,
-    kv::{DATABASES, SHARDS},
+    EncodingLimits, Random,
+    database::{self, DATABASES},
 };
 use proto::v1::Aside;
 use raft_rocks::Raft;
@@ -160,7 +160,7 @@ pub struct Execution<'a> {
     time_ms: u64,
     routing: Routing<'a>,
     /// The size limits of the compact encodings of collections.
-    limits: Limits,
+    limits: EncodingLimits,
     disk: DiskLimit,
     tracking: TrackingState,
     /// The side effects of this batch's scripts: published messages, statistics and ACL denials.
@@ -221,7 +221,11 @@ impl Execution<'_> {
     fn context(&mut self, command: &WireCommand<'_>) -> Cx {
         Cx {
             now_ms: self.time_ms,
-            db: if command.flags & wire::FLAG_SHARD == 0 { command.db } else { command.db | SHARDS },
+            db: if command.flags & wire::FLAG_SHARD == 0 {
+                command.db
+            } else {
+                database::shards_of(command.db)
+            },
             seed: self.random.next_u64(),
             protocol: protocol(command),
             in_script: false,
@@ -257,7 +261,7 @@ impl Execution<'_> {
             return (Err(NamespaceError::Changing.into()), 0);
         }
         self.track_namespace(&task);
-        let cx = Cx { db: command.db | SHARDS, ..self.context(command) };
+        let cx = Cx { db: database::shards_of(command.db), ..self.context(command) };
         let mut view = self.pending.view(self.state);
         let result = task.run(&mut view, &cx);
         view.finish(result)

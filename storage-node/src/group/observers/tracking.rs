@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use datatypes::{key, kv::SHARDS};
+use datatypes::{database, key};
 use smallvec::SmallVec;
 use topology::namespace::name_of;
 
@@ -151,7 +151,7 @@ pub fn send_lost_invalidations(group: u64, invalidations: impl Iterator<Item = I
 /// Returns the user key of a head record, or the name of the namespace if the record belongs to a shard.
 fn changed_key(head: &Bytes) -> Option<Bytes> {
     let at = key::parse_head(head)?;
-    if at.db & SHARDS == 0 {
+    if !database::is_shards(at.db) {
         Some(key::user_key(head))
     } else {
         name_of(at.key).map(|name| head.slice_ref(name))

@@ -197,7 +197,7 @@ impl GroupState {
 
     /// Records that the range `from <= key < to` is about to be scanned, so that a range that is scanned
     /// often gets cached.
-    pub fn expect_walk(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
+    pub fn expect_scans(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
         self.range_cache.record_scan(&self.db, from, to)
     }
 

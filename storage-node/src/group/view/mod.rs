@@ -15,8 +15,8 @@ use std::{cell::Cell, ops::ControlFlow};
 
 use bytes::Bytes;
 use commands::CommandError;
-use datatypes::Event;
 use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
+use datatypes::{Event, Observer, ScanContext};
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::{Slot, SlotSet};
@@ -309,7 +309,7 @@ impl<'a> View<'a> {
         if over_quota {
             return self.fail_overfull();
         }
-        let deleted_until = scanned.map_err(|error| self.unreadable(&error))?;
+        let deleted_until = scanned.map_err(|error| self.unreadable(error))?;
         deleted_until.into_iter().for_each(|end| self.overlay.deleted_ranges.add(from, end));
         Ok(())
     }
@@ -318,12 +318,12 @@ impl<'a> View<'a> {
     /// back anyway.
     fn fail_overfull<T>(&mut self) -> Result<T, StoreError> {
         self.overfull = true;
-        Err(StoreError("the command takes or writes too much".to_owned()))
+        Err(StoreError::LimitExceeded)
     }
 
-    fn unreadable(&self, error: &EngineError) -> StoreError {
+    fn unreadable(&self, error: EngineError) -> StoreError {
         self.state.note_disk_failure();
-        StoreError(error.to_string())
+        StoreError::Engine(Box::new(error))
     }
 
     fn tag(&self) -> Tag {
@@ -380,7 +380,7 @@ impl Kv for View<'_> {
                 self.depend_on(tag.entry_seq);
                 (value, Some(tag.position))
             }
-            Found::Below => (self.state.get(key).map_err(|error| self.unreadable(&error))?, None),
+            Found::Below => (self.state.get(key).map_err(|error| self.unreadable(error))?, None),
         };
         if let Some(value) = value.as_ref().filter(|value| value.len() >= PATCHED_MIN) {
             self.last_read = Some(LastRead { key: key.into(), value: value.clone(), position });
@@ -396,8 +396,8 @@ impl Kv for View<'_> {
         self.scan_in(Direction::Backward, from, to, visit)
     }
 
-    fn expect_walk(&mut self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
-        self.state.expect_walk(from, to).map_err(|error| self.unreadable(&error))
+    fn expect_scans(&mut self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
+        self.state.expect_scans(from, to).map_err(|error| self.unreadable(error))
     }
 
     fn key_count(&self, db: u8) -> u64 {
@@ -415,54 +415,6 @@ impl Kv for View<'_> {
             change.apply(&mut counts);
         }
         Some(counts)
-    }
-
-    fn scope(&self) -> SlotSet {
-        self.scope.slots()
-    }
-
-    fn announce(&mut self, db: u8, key: &[u8], event: Event) {
-        if self.overlay.settings.event_classes.announces() {
-            self.written.notifications.events.extend(KeyspaceEvent::new(
-                self.overlay.settings.event_classes,
-                db,
-                key,
-                event,
-            ));
-        }
-    }
-
-    fn touch(&mut self, head: &[u8], now_ms: u64) {
-        if !self.overlay.settings.no_touch {
-            self.overlay.access_times.record(head, now_ms);
-        }
-    }
-
-    fn looked_up(&mut self, found: bool) {
-        let Lookups { hits, misses } = &mut self.overlay.lookups;
-        *(if found { hits } else { misses }) += 1;
-    }
-
-    /// Makes the reply wait for the pending entry after the command found an expired key. That entry
-    /// replicates the current time; before that, a new leader with a slower clock could find the key alive.
-    fn lapsed(&mut self) {
-        self.depend_on(self.entry_seq);
-    }
-
-    fn idle_ms(&self, head: &[u8], now_ms: u64) -> u64 {
-        self.overlay.access_times.idle_ms(head, now_ms)
-    }
-
-    fn bookmark(&mut self, number: u64, key: &[u8]) {
-        self.overlay.cursors.set(number, key);
-    }
-
-    fn bookmarked(&self, number: u64) -> Option<Bytes> {
-        self.overlay.cursors.get(number)
-    }
-
-    fn announces(&self) -> bool {
-        self.overlay.settings.event_classes.announces()
     }
 }
 
@@ -508,12 +460,6 @@ impl KvMut for View<'_> {
         self.undo.push(Undo::Range(from, to, hidden));
     }
 
-    fn modified(&mut self, head: &[u8]) {
-        if self.overlay.settings.observed {
-            self.written.modified.push(Bytes::copy_from_slice(head));
-        }
-    }
-
     fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64) {
         if delta != 0 {
             self.effects.count(slot, db, delta);
@@ -527,19 +473,15 @@ impl KvMut for View<'_> {
             self.count(db, -removed.cast_signed());
         }
     }
-
-    fn as_kv(&mut self) -> &mut dyn Kv {
-        self
-    }
 }
 
 impl Savepoints for View<'_> {
-    fn mark(&mut self) {
+    fn savepoint(&mut self) {
         let now = RollbackPoint::now(&self.undo, self.effects, self.written);
         self.marks.push((now, self.counts.clone(), self.overfull));
     }
 
-    fn keep(&mut self) {
+    fn release(&mut self) {
         let (kept, ..) = self.marks.pop().expect("a savepoint is open");
         let before = self.marks.last().map_or(self.start, |(outer, ..)| *outer);
         // A key that was written both before and after this savepoint, within the enclosing one, never rolls
@@ -561,8 +503,58 @@ impl Savepoints for View<'_> {
     fn is_overfull(&self) -> bool {
         self.overfull
     }
+}
 
-    fn as_kv_mut(&mut self) -> &mut dyn KvMut {
-        self
+impl Observer for View<'_> {
+    fn notify(&mut self, db: u8, key: &[u8], event: Event) {
+        let classes = self.overlay.settings.event_classes;
+        if classes.announces() {
+            self.written.notifications.events.extend(KeyspaceEvent::new(classes, db, key, event));
+        }
+    }
+
+    fn wants_events(&self) -> bool {
+        self.overlay.settings.event_classes.announces()
+    }
+
+    fn signal_modified(&mut self, head: &[u8]) {
+        if self.overlay.settings.observed {
+            self.written.modified.push(Bytes::copy_from_slice(head));
+        }
+    }
+
+    fn record_lookup(&mut self, found: bool) {
+        let Lookups { hits, misses } = &mut self.overlay.lookups;
+        *(if found { hits } else { misses }) += 1;
+    }
+
+    fn record_access(&mut self, head: &[u8], now_ms: u64) {
+        if !self.overlay.settings.no_touch {
+            self.overlay.access_times.record(head, now_ms);
+        }
+    }
+
+    fn idle_ms(&self, head: &[u8], now_ms: u64) -> u64 {
+        self.overlay.access_times.idle_ms(head, now_ms)
+    }
+
+    /// Makes the reply wait for the pending entry after the command found an expired key. That entry
+    /// replicates the current time; before that, a new leader with a slower clock could find the key alive.
+    fn record_expired_read(&mut self) {
+        self.depend_on(self.entry_seq);
+    }
+}
+
+impl ScanContext for View<'_> {
+    fn scope(&self) -> SlotSet {
+        self.scope.slots()
+    }
+
+    fn save_bookmark(&mut self, number: u64, key: &[u8]) {
+        self.overlay.cursors.set(number, key);
+    }
+
+    fn load_bookmark(&self, number: u64) -> Option<Bytes> {
+        self.overlay.cursors.get(number)
     }
 }

@@ -1,7 +1,7 @@
 //! The handlers of GETBIT and SETBIT.
 
 use datatypes::number::parse_i64;
-use datatypes::{Kv, KvMut, bits};
+use datatypes::{ReadView, WriteView, bits};
 
 use super::super::{Outcome, expect_string, flag, keyspace, reader, string_bytes};
 use super::SETBIT;
@@ -9,7 +9,7 @@ use super::offset::offset;
 use crate::error::BitError;
 use crate::{Args, CommandError, Cx};
 
-pub fn getbit(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn getbit(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = offset(args.at(1)?)?;
     let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?.unwrap_or_default();
     Ok(flag(bits::get(&value, offset)))
@@ -17,7 +17,7 @@ pub fn getbit(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `SETBIT key offset bit` and returns the previous bit. A string that is too short is padded with
 /// zero bytes.
-pub fn setbit(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn setbit(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = offset(args.at(1)?)?;
     let on = match parse_i64(args.at(2)?) {
         Some(0) => false,
@@ -35,7 +35,7 @@ pub fn setbit(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
             bytes[..old.len()].copy_from_slice(&old);
             bits::set(bytes, offset, on);
         });
-        keyspace.announce(args.at(0)?, SETBIT);
+        keyspace.notify(args.at(0)?, SETBIT);
     }
     Ok(flag(was_on))
 }

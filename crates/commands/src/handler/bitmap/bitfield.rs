@@ -2,7 +2,7 @@
 
 use datatypes::bits::{FieldType, Overflow, bytes_for};
 use datatypes::number::parse_i64;
-use datatypes::{Kv, KvMut};
+use datatypes::{ReadView, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, expect_string, keyspace, reader, string_bytes};
@@ -29,10 +29,10 @@ struct Operation {
 
 /// Executes `BITFIELD key [GET type offset | [OVERFLOW mode] SET type offset value | … INCRBY type offset
 /// amount] …`.
-pub fn bitfield(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn bitfield(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let operations = parse(args.from(1))?;
     let Some(last_bit) = last_bit_written(&operations) else {
-        return read(kv.as_kv(), args, cx, &operations);
+        return read(kv, args, cx, &operations);
     };
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
@@ -53,13 +53,13 @@ pub fn bitfield(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         !matches!(operation.action, Action::Get) && !matches!(reply, Reply::Null)
     };
     if operations.iter().zip(&replies).any(is_written) {
-        keyspace.announce(args.at(0)?, SETBIT);
+        keyspace.notify(args.at(0)?, SETBIT);
     }
     Ok(Reply::Array(replies))
 }
 
 /// Executes `BITFIELD_RO key [GET type offset] …`.
-pub fn bitfield_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn bitfield_ro(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let operations = parse(args.from(1))?;
     if last_bit_written(&operations).is_some() {
         return Err(CommandError::Bit(BitError::ReadOnlyField));
@@ -67,7 +67,7 @@ pub fn bitfield_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     read(kv, args, cx, &operations)
 }
 
-fn read(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, operations: &[Operation]) -> Outcome {
+fn read(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, operations: &[Operation]) -> Outcome {
     let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?.unwrap_or_default();
     Ok(Reply::Array(operations.iter().map(|operation| operation.preview(&value)).collect()))
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use datatypes::bits::{self, Operation};
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 
 use super::super::{Outcome, count, keyspace, reader, remove, string_bytes};
 use crate::args::is;
@@ -15,7 +15,7 @@ const SOURCES_BYTES_MAX: usize = 8 << 30;
 
 /// Executes `BITOP AND | OR | XOR | NOT destination key [key …]`. A missing key counts as an empty string,
 /// shorter strings are padded with zeros, and an empty result deletes the destination.
-pub fn bitop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn bitop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let operation = operation(args.at(0)?)?;
     if operation == Operation::Not && args.len() != 3 {
         return Err(CommandError::Bit(BitError::NotTakesOne));
@@ -23,7 +23,7 @@ pub fn bitop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut sources: Vec<Bytes> = Vec::with_capacity(args.from(2).len());
     let mut room = SOURCES_BYTES_MAX;
     for key in args.from(2) {
-        let source = string_bytes(reader(kv.as_kv(), cx).lookup(key)?)?.unwrap_or_default();
+        let source = string_bytes(reader(kv, cx).lookup(key)?)?.unwrap_or_default();
         room = room.checked_sub(source.len()).ok_or(CommandError::TooMuchAtOnce)?;
         sources.push(source);
     }
@@ -35,7 +35,7 @@ pub fn bitop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     } else {
         let sources: Vec<&[u8]> = sources.iter().map(|source| &source[..]).collect();
         keyspace.put_edited(destination, None, len, |out| bits::combine(operation, &sources, out));
-        keyspace.announce(args.at(1)?, Event::string("set"));
+        keyspace.notify(args.at(1)?, Event::string("set"));
     }
     Ok(count(len))
 }

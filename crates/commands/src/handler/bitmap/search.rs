@@ -2,7 +2,7 @@
 //!
 //! As in Redis up to 7.2, a missing key gets its reply before the range arguments are validated.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::bits::{self, BitRange, Unit};
 use resp::Reply;
 
@@ -12,7 +12,7 @@ use crate::error::BitError;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `BITCOUNT key [start end [BYTE | BIT]]`.
-pub fn bitcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn bitcount(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let Some(value) = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)? else { return Ok(Reply::Int(0)) };
     let range = match args.len() {
         1 => BitRange::whole(value.len()),
@@ -30,7 +30,7 @@ pub fn bitcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `BITPOS key bit [start [end [BYTE | BIT]]]`.
-pub fn bitpos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn bitpos(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let bit = match args.int(1)? {
         0 => false,
         1 => true,

@@ -1,6 +1,6 @@
 //! The handler of GEOADD.
 
-use datatypes::KvMut;
+use datatypes::WriteView;
 use datatypes::geo::score_of;
 
 use super::{AddOptions, Outcome, add, point};
@@ -8,7 +8,7 @@ use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`.
-pub fn geoadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn geoadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut options = AddOptions::default();
     let mut take = |word: &&&[u8]| {
         let known = [("NX", &mut options.nx), ("XX", &mut options.xx), ("CH", &mut options.ch)];

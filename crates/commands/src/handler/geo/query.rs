@@ -2,7 +2,7 @@
 
 use datatypes::geo::{Point, Shape};
 use datatypes::number::parse_f64;
-use datatypes::{Kv, SortedSet};
+use datatypes::{ReadView, SortedSet};
 
 use super::{GeoError, point, unit_m};
 use crate::CommandError;
@@ -70,7 +70,7 @@ pub struct Query<'a> {
 impl<'a> Query<'a> {
     /// Parses the arguments that follow the source key of a geospatial search.
     pub fn parse(
-        kv: &mut dyn Kv,
+        kv: &mut dyn ReadView,
         set: &SortedSet,
         words: &'a [&'a [u8]],
         form: Form,
@@ -136,7 +136,7 @@ impl<'a> Query<'a> {
     /// arguments.
     fn take_option(
         &mut self,
-        kv: &mut dyn Kv,
+        kv: &mut dyn ReadView,
         set: &SortedSet,
         word: &[u8],
         others: &'a [&'a [u8]],
@@ -208,7 +208,7 @@ impl<'a> Query<'a> {
     }
 }
 
-fn position_of(kv: &mut dyn Kv, set: &SortedSet, member: &[u8]) -> Result<Point, CommandError> {
+fn position_of(kv: &mut dyn ReadView, set: &SortedSet, member: &[u8]) -> Result<Point, CommandError> {
     let score = set.score(kv, member)?.ok_or(GeoError::NoSuchMember)?;
     Ok(Point::of_score(score))
 }

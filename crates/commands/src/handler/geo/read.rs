@@ -1,6 +1,6 @@
 //! The handlers of GEOPOS, GEOHASH and GEODIST.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::geo::{self, Point, distance_m};
 use resp::Reply;
 
@@ -8,17 +8,17 @@ use super::{Outcome, coordinates, distance, sorted_set, unit_m};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `GEOPOS key [member …]`.
-pub fn geopos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn geopos(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     each_member(kv, args, cx, Reply::NullArray, |point| coordinates(point, cx))
 }
 
 /// Executes `GEOHASH key [member …]`.
-pub fn geohash(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn geohash(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     each_member(kv, args, cx, Reply::Null, |point| Reply::bulk(geo::geohash(point)))
 }
 
 fn each_member(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     args: &Args<'_>,
     cx: &Cx,
     missing: Reply,
@@ -34,7 +34,7 @@ fn each_member(
 }
 
 /// Executes `GEODIST key member1 member2 [M | KM | FT | MI]`.
-pub fn geodist(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn geodist(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let unit_m = match args.from(3) {
         [] => 1.0,
         [name] => unit_m(name)?,

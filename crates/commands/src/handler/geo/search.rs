@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use datatypes::geo::{Point, Shape, cells_around};
-use datatypes::{Kv, KvMut, Scored, SortedSet};
+use datatypes::{ReadView, Scored, SortedSet, WriteView};
 use resp::Reply;
 
 use super::query::{Form, Query, Sort};
@@ -22,50 +22,50 @@ struct Found {
 }
 
 /// Executes `GEORADIUS key longitude latitude radius unit [options]`.
-pub fn georadius(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn georadius(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     search_or_store(kv, args, cx, Form::Radius { may_store: true })
 }
 
 /// Executes `GEORADIUS_RO key longitude latitude radius unit [options]`.
-pub fn georadius_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn georadius_ro(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     search(kv, args, cx, Form::Radius { may_store: false })
 }
 
 /// Executes `GEORADIUSBYMEMBER key member radius unit [options]`.
-pub fn georadiusbymember(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn georadiusbymember(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     search_or_store(kv, args, cx, Form::RadiusByMember { may_store: true })
 }
 
 /// Executes `GEORADIUSBYMEMBER_RO key member radius unit [options]`.
-pub fn georadiusbymember_ro(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn georadiusbymember_ro(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     search(kv, args, cx, Form::RadiusByMember { may_store: false })
 }
 
 /// Executes `GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius unit | BYBOX
 /// width height unit> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`.
-pub fn geosearch(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn geosearch(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     search(kv, args, cx, Form::Search)
 }
 
 /// Executes `GEOSEARCHSTORE destination source …`, which takes the search options of GEOSEARCH and
 /// `[STOREDIST]`.
-pub fn geosearchstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let set = sorted_set(kv.as_kv(), args.at(1)?, cx)?;
-    let query = Query::parse(kv.as_kv(), &set, args.from(2), Form::SearchStore)?;
-    let found = find(kv.as_kv(), &set, &query)?;
+pub fn geosearchstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let set = sorted_set(kv, args.at(1)?, cx)?;
+    let query = Query::parse(kv, &set, args.from(2), Form::SearchStore)?;
+    let found = find(kv, &set, &query)?;
     store_found(kv, args.at(0)?, found, &query, "geosearchstore", cx)
 }
 
-fn search(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
+fn search(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
     let set = sorted_set(kv, args.at(0)?, cx)?;
     let query = Query::parse(kv, &set, args.from(1), form)?;
     Ok(show(find(kv, &set, &query)?, &query, cx))
 }
 
-fn search_or_store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
-    let set = sorted_set(kv.as_kv(), args.at(0)?, cx)?;
-    let query = Query::parse(kv.as_kv(), &set, args.from(1), form)?;
-    let found = find(kv.as_kv(), &set, &query)?;
+fn search_or_store(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, form: Form) -> Outcome {
+    let set = sorted_set(kv, args.at(0)?, cx)?;
+    let query = Query::parse(kv, &set, args.from(1), form)?;
+    let found = find(kv, &set, &query)?;
     match query.store {
         Some(key) => store_found(kv, key, found, &query, "georadiusstore", cx),
         None => Ok(show(found, &query, cx)),
@@ -73,7 +73,7 @@ fn search_or_store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, form: Form) -> 
 }
 
 /// Returns the members inside the search area, sorted and limited as the query requests.
-fn find(kv: &mut dyn Kv, set: &SortedSet, query: &Query<'_>) -> Result<Vec<Found>, CommandError> {
+fn find(kv: &mut dyn ReadView, set: &SortedSet, query: &Query<'_>) -> Result<Vec<Found>, CommandError> {
     let (Some(center), Some(shape)) = (query.center, query.shape) else { return Ok(Vec::new()) };
     let limit = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
     let mut found = Vec::new();
@@ -117,7 +117,7 @@ fn show(found: Vec<Found>, query: &Query<'_>, cx: &Cx) -> Reply {
 }
 
 fn store_found(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     key: &[u8],
     found: Vec<Found>,
     query: &Query<'_>,

@@ -1,6 +1,6 @@
 //! The handlers of HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT, which set the expiry of hash fields.
 
-use datatypes::{Edit, KvMut};
+use datatypes::{Edit, WriteView};
 use resp::Reply;
 
 use super::super::expiry::Unit;
@@ -16,19 +16,19 @@ const NOT_MET: i64 = 0;
 const SET: i64 = 1;
 const DELETED: i64 = 2;
 
-pub fn hexpire(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hexpire(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::Seconds, "hexpire")
 }
 
-pub fn hpexpire(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hpexpire(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::Milliseconds, "hpexpire")
 }
 
-pub fn hexpireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hexpireat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::UnixSeconds, "hexpireat")
 }
 
-pub fn hpexpireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hpexpireat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::UnixMilliseconds, "hpexpireat")
 }
 
@@ -63,7 +63,7 @@ impl Condition {
 
 /// Executes a command of the HEXPIRE family: `key amount [NX | XX | GT | LT] FIELDS numfields field [field
 /// …]`.
-fn set_expiry(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
+fn set_expiry(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let when = field_args::deadline_ms(unit, args.at(1)?, name, cx.now_ms)?;
@@ -75,9 +75,9 @@ fn set_expiry(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'
     }
     hash.save();
     if results.contains(&DELETED) {
-        keyspace.announce_taken(args.at(0)?, super::DELETED)?;
+        keyspace.notify_removed(args.at(0)?, super::DELETED)?;
     } else if results.contains(&SET) {
-        keyspace.announce(args.at(0)?, EXPIRE);
+        keyspace.notify(args.at(0)?, EXPIRE);
     }
     Ok(Reply::Array(results.into_iter().map(Reply::Int).collect()))
 }

@@ -1,6 +1,6 @@
 //! The handlers of HGETEX and HGETDEL, which return hash fields and then change their expiry or delete them.
 
-use datatypes::KvMut;
+use datatypes::WriteView;
 use resp::Reply;
 
 use super::super::expiry::ExpiryOption;
@@ -12,7 +12,7 @@ use crate::error::FieldError;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `HGETDEL key FIELDS numfields field [field …]`.
-pub fn hgetdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hgetdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let (mut values, mut deleted) = (Vec::new(), false);
@@ -22,7 +22,7 @@ pub fn hgetdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     hash.save();
     if deleted {
-        keyspace.announce_taken(args.at(0)?, DELETED)?;
+        keyspace.notify_removed(args.at(0)?, DELETED)?;
     }
     Ok(Reply::Array(values))
 }
@@ -36,7 +36,7 @@ enum Change {
 }
 
 /// Executes `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field …]`.
-pub fn hgetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hgetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let (names, change) = parse(args, cx)?;
@@ -59,7 +59,7 @@ pub fn hgetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     hash.save();
     if let Some(event) = event {
-        keyspace.announce_taken(args.at(0)?, event)?;
+        keyspace.notify_removed(args.at(0)?, event)?;
     }
     Ok(Reply::Array(values))
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use datatypes::number::{LongDouble, parse_i64};
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, keyspace};
@@ -10,7 +10,7 @@ use super::edit;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `HINCRBY key field increment`; a missing field counts as 0.
-pub fn hincrby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hincrby(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (field, amount) = (args.at(1)?, args.int(2)?);
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
@@ -23,12 +23,12 @@ pub fn hincrby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let sum = value.checked_add(amount).ok_or(CommandError::IncrementOverflow)?;
     hash.put_expiring(field, itoa::Buffer::new().format(sum).as_bytes(), expiry_ms)?;
     hash.save();
-    keyspace.announce(args.at(0)?, Event::hash("hincrby"));
+    keyspace.notify(args.at(0)?, Event::hash("hincrby"));
     Ok(Reply::Int(sum))
 }
 
 /// Executes `HINCRBYFLOAT key field increment`; a missing field counts as 0.
-pub fn hincrbyfloat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hincrbyfloat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (field, amount) = (args.at(1)?, LongDouble::parse(args.at(2)?).ok_or(CommandError::NotFloat)?);
     if !amount.is_finite() {
         return Err(CommandError::InfiniteIncrement);
@@ -41,6 +41,6 @@ pub fn hincrbyfloat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let text = Bytes::from(sum.to_text());
     hash.put_expiring(field, &text, expiry_ms)?;
     hash.save();
-    keyspace.announce(args.at(0)?, Event::hash("hincrbyfloat"));
+    keyspace.notify(args.at(0)?, Event::hash("hincrbyfloat"));
     Ok(Reply::Bulk(text))
 }

@@ -1,6 +1,6 @@
 //! The handler of HRANDFIELD.
 
-use datatypes::{Element, Kv, Random};
+use datatypes::{Element, Random, ReadView};
 use resp::{Protocol, Reply};
 
 use super::super::{Outcome, bulk_or_null, elements};
@@ -9,7 +9,7 @@ use crate::{Args, Cx};
 
 /// Executes `HRANDFIELD key [count [WITHVALUES]]`. A positive count returns distinct fields; a negative count
 /// returns exactly `-count` fields that may repeat.
-pub fn hrandfield(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hrandfield(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() == 1 {
         let field = fields(kv, args, cx)?.counted(kv)?.pick(kv, &mut Random::new(cx.seed))?;
         return Ok(bulk_or_null(field.map(|field| field.name)));

@@ -1,6 +1,6 @@
 //! The handler of HSCAN.
 
-use datatypes::{Kv, Type};
+use datatypes::{ReadView, Type};
 use resp::Reply;
 
 use super::super::{Outcome, elements};
@@ -8,7 +8,7 @@ use super::fields;
 use crate::{Args, Cx};
 
 /// Executes `HSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES]`.
-pub fn hscan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hscan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let page = elements::page(kv, args, Type::Hash, |kv| fields(kv, args, cx))?;
     let found = page.found.into_iter();
     let shown = match page.names_only {

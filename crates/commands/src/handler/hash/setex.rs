@@ -1,6 +1,6 @@
 //! The handler of HSETEX, which sets hash fields together with their expiry.
 
-use datatypes::{Edit, KvMut};
+use datatypes::{Edit, WriteView};
 
 use super::super::expiry::{ExpiryOption, MissingAmount};
 use super::super::{Outcome, flag, keyspace};
@@ -33,7 +33,7 @@ struct Options<'a> {
 
 /// Executes `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS numfields field value
 /// [field value …]` and returns 1 if the fields were set. An expiry in the past deletes the fields.
-pub fn hsetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hsetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, cx)?;
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
@@ -41,7 +41,7 @@ pub fn hsetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Ok(flag(false));
     }
     if options.pairs.len() as u64 > cx.limits.hash.entries {
-        hash.grow()?;
+        hash.convert_to_large()?;
     }
     for [field, value] in options.pairs {
         match options.expiry {
@@ -62,10 +62,10 @@ pub fn hsetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     hash.save();
     let key = args.at(0)?;
-    keyspace.announce(key, SET);
+    keyspace.notify(key, SET);
     match options.expiry {
-        Some(Expiry::At(when)) if when <= cx.now_ms => keyspace.announce_taken(key, DELETED)?,
-        Some(Expiry::At(_)) => keyspace.announce(key, EXPIRE),
+        Some(Expiry::At(when)) if when <= cx.now_ms => keyspace.notify_removed(key, DELETED)?,
+        Some(Expiry::At(_)) => keyspace.notify(key, EXPIRE),
         _ => {}
     }
     Ok(flag(true))

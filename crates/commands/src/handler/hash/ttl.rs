@@ -1,6 +1,6 @@
 //! The handlers of the HTTL family and HPERSIST, which read and remove the expiry of hash fields.
 
-use datatypes::{Kv, KvMut};
+use datatypes::{ReadView, WriteView};
 use resp::Reply;
 
 use super::super::expiry::Unit;
@@ -14,25 +14,25 @@ const NO_FIELD: i64 = -2;
 const NO_EXPIRY: i64 = -1;
 const REMOVED: i64 = 1;
 
-pub fn httl(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn httl(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     read_expiry(kv, args, cx, Unit::Seconds)
 }
 
-pub fn hpttl(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hpttl(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     read_expiry(kv, args, cx, Unit::Milliseconds)
 }
 
-pub fn hexpiretime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hexpiretime(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     read_expiry(kv, args, cx, Unit::UnixSeconds)
 }
 
-pub fn hpexpiretime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hpexpiretime(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     read_expiry(kv, args, cx, Unit::UnixMilliseconds)
 }
 
 /// Executes a command of the HTTL family (`key FIELDS numfields field [field …]`), reporting each expiry in
 /// `unit`.
-fn read_expiry(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, unit: Unit) -> Outcome {
+fn read_expiry(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, unit: Unit) -> Outcome {
     let hash = fields(kv, args, cx)?;
     let mut results = Vec::new();
     for field in field_args::fields(args, 1, FieldError::NoCount)? {
@@ -46,7 +46,7 @@ fn read_expiry(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, unit: Unit) -> Outcome
 }
 
 /// Executes `HPERSIST key FIELDS numfields field [field …]`.
-pub fn hpersist(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn hpersist(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut hash = edit(&mut keyspace, args, cx)?;
     let mut results = Vec::new();
@@ -62,7 +62,7 @@ pub fn hpersist(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     hash.save();
     if results.contains(&REMOVED) {
-        keyspace.announce(args.at(0)?, PERSIST);
+        keyspace.notify(args.at(0)?, PERSIST);
     }
     Ok(Reply::Array(results.into_iter().map(Reply::Int).collect()))
 }

@@ -1,7 +1,7 @@
 //! The handlers of the JSON.ARR… commands on JSON arrays.
 
-use datatypes::json::{Json, JsonError, Path, first_index, held_bytes, insert, pop, trim};
-use datatypes::{Kv, KvMut};
+use datatypes::json::{Json, JsonError, Path, first_index, insert, parsed_bytes, pop, trim};
+use datatypes::{ReadView, WriteView};
 use resp::{Protocol, Reply};
 
 use super::super::{Outcome, count};
@@ -13,7 +13,7 @@ use crate::{Args, CommandError, Cx};
 const NOT_AN_ARRAY: &str = "not an array";
 
 /// Executes `JSON.ARRAPPEND key path value [value …]` and returns the new length of each array.
-pub fn arrappend(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn arrappend(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path) = (args.at(0)?, path(args, 1)?);
     let (values, added_bytes) = values(args.from(2), "json.arrappend")?;
     let change = Change {
@@ -33,7 +33,7 @@ pub fn arrappend(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `JSON.ARRINSERT key path index value [value …]` and returns the new length of each array.
-pub fn arrinsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn arrinsert(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path, index) = (args.at(0)?, path(args, 1)?, integer(args.at(2)?)?);
     let (values, added_bytes) = values(args.from(3), "json.arrinsert")?;
     let change = Change {
@@ -53,7 +53,7 @@ pub fn arrinsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `JSON.ARRTRIM key path start stop` and returns the new length of each array.
-pub fn arrtrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn arrtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path) = (args.at(0)?, path(args, 1)?);
     let (start, stop) = (integer(args.at(2)?)?, integer(args.at(3)?)?);
     let order = Order::DeepestFirst;
@@ -69,7 +69,7 @@ pub fn arrtrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `JSON.ARRPOP key [FORMAT STRINGS | EXPAND1 | EXPAND] [path [index]]` and returns the popped
 /// elements, with null for an empty array.
-pub fn arrpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn arrpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (format, rest) = pop_format(args.from(1), cx)?;
     let path = Path::new(rest.first().copied().unwrap_or(Path::ROOT))?;
     let index = rest.get(1).and_then(|text| integer(text).ok()).unwrap_or(-1);
@@ -92,7 +92,7 @@ fn has_items(value: &Json) -> bool {
 }
 
 /// Executes `JSON.ARRLEN key [path]`.
-pub fn arrlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn arrlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let len = |value: &Json| items(value).map(|items| count(items.len()));
     match document(kv, args.at(0)?, cx)? {
@@ -111,7 +111,7 @@ pub fn arrlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `JSON.ARRINDEX key path value [start [stop]]`; returns -1 for an array that does not contain the
 /// value.
-pub fn arrindex(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn arrindex(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let bound = |at: usize| args.all().get(at).map_or(Ok(0), |text| integer(text));
     let (start, stop) = (bound(3)?, bound(4)?);
@@ -158,7 +158,7 @@ fn values(texts: &[&[u8]], name: &'static str) -> Result<(Vec<Json>, usize), Com
         return Err(CommandError::WrongArity(name));
     }
     let values = texts.iter().map(|text| Json::parse(text)).collect::<Result<_, _>>()?;
-    Ok((values, texts.iter().map(|text| held_bytes(text)).sum()))
+    Ok((values, texts.iter().map(|text| parsed_bytes(text)).sum()))
 }
 
 /// Parses the FORMAT option of JSON.ARRPOP and returns it with the remaining arguments. `FORMAT` without a

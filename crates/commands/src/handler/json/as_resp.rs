@@ -1,6 +1,6 @@
 //! The handler of JSON.RESP, which maps JSON values to RESP2 types as RedisJSON 1 did.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::json::{Json, JsonError};
 use resp::Reply;
 
@@ -10,7 +10,7 @@ use crate::{Args, Cx};
 
 /// Executes `JSON.RESP key [path]`. A JSON array or object becomes a RESP array whose first element is `[` or
 /// `{`.
-pub fn resp(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn resp(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let Some(document) = document(kv, args.at(0)?, cx)? else { return Ok(Reply::Null) };
     if path.is_legacy() {

@@ -1,6 +1,6 @@
 //! The handler of JSON.DEBUG MEMORY.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::json::{Json, JsonError};
 use resp::Reply;
 
@@ -13,7 +13,7 @@ const WORD_BYTES: usize = 8;
 
 /// Executes `JSON.DEBUG MEMORY key [path]` and returns the bytes that RedisJSON would use for the matched
 /// values.
-pub fn memory(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn memory(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 2)?;
     let bytes = |value: &Json| count(value.memory_bytes());
     match document(kv, args.at(1)?, cx)? {

@@ -1,7 +1,7 @@
 //! The handlers of JSON.DEL (also called JSON.FORGET) and JSON.CLEAR.
 
 use datatypes::json::{clear as empty, is_clearable, outermost};
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, count, keyspace};
@@ -11,17 +11,17 @@ use crate::{Args, Cx};
 const DELETED: Event = Event::module("json.del");
 
 /// Executes `JSON.DEL key [path]`. Deleting the root, or the last element of the root, deletes the key.
-pub fn del(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn del(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let mut keyspace = keyspace(kv, cx);
     let Opened { entry, document } = Opened::new(&mut keyspace, args.at(0)?)?;
     let Some(mut document) = document else { return Ok(Reply::Int(0)) };
     if path.is_root() {
         keyspace.remove(entry);
-        keyspace.announce(args.at(0)?, DELETED);
+        keyspace.notify(args.at(0)?, DELETED);
         return Ok(Reply::Int(1));
     }
-    let places = outermost(document.places(&path, |_| true)?.into_iter().flatten().collect());
+    let places = outermost(document.locations(&path, |_| true)?.into_iter().flatten().collect());
     let removed = document.root.remove(&places);
     if removed > 0 && document.root.is_empty() {
         keyspace.remove(entry);
@@ -29,17 +29,17 @@ pub fn del(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         put(&mut keyspace, entry, &document)?;
     }
     if removed > 0 {
-        keyspace.announce(args.at(0)?, DELETED);
+        keyspace.notify(args.at(0)?, DELETED);
     }
     Ok(count(removed))
 }
 
 /// Executes `JSON.CLEAR key [path]` and returns the number of containers emptied and numbers set to 0.
-pub fn clear(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn clear(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let mut keyspace = keyspace(kv, cx);
     let (entry, mut document) = Opened::new(&mut keyspace, args.at(0)?)?.existing()?;
-    let places = document.places(&path, is_clearable)?;
+    let places = document.locations(&path, is_clearable)?;
     let mut cleared = 0;
     for place in places.into_iter().flatten() {
         // The value may be gone because an enclosing container was already cleared.
@@ -50,7 +50,7 @@ pub fn clear(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     if cleared > 0 {
         put(&mut keyspace, entry, &document)?;
-        keyspace.announce(args.at(0)?, Event::module("json.clear"));
+        keyspace.notify(args.at(0)?, Event::module("json.clear"));
     }
     Ok(count(cleared))
 }

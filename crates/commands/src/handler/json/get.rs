@@ -1,6 +1,6 @@
 //! The handlers of JSON.GET and JSON.MGET, which return JSON as text or as RESP3 values.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::json::{Document, Json, JsonError, Layout, Path, Writer};
 use indexmap::IndexMap;
 use resp::{Protocol, Reply};
@@ -11,7 +11,7 @@ use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path …]`.
-pub fn get(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn get(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args.from(1), cx)?;
     let key = args.at(0)?;
     if options.wants_text_as_stored() {
@@ -30,7 +30,7 @@ pub fn get(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `JSON.MGET key [key …] path`; returns null for a key that holds no document or lacks the path.
-pub fn mget(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn mget(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let Some((path, keys)) = args.all().split_last().filter(|(_, keys)| !keys.is_empty()) else {
         return Err(CommandError::WrongArity("json.mget"));
     };
@@ -46,7 +46,12 @@ pub fn mget(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(replies))
 }
 
-fn text_at(kv: &mut dyn Kv, key: &[u8], path: &Path<'_>, cx: &Cx) -> Result<Option<Vec<u8>>, CommandError> {
+fn text_at(
+    kv: &mut dyn ReadView,
+    key: &[u8],
+    path: &Path<'_>,
+    cx: &Cx,
+) -> Result<Option<Vec<u8>>, CommandError> {
     let Some(document) = document(kv, key, cx)? else { return Ok(None) };
     let mut writer = Writer::default();
     put_single(&mut writer, &document, path)?;

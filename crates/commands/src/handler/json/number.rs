@@ -1,6 +1,6 @@
 //! The handlers of JSON.NUMINCRBY and JSON.NUMMULTBY.
 
-use datatypes::KvMut;
+use datatypes::WriteView;
 use datatypes::json::{Arithmetic, Json, JsonError, Writer, arithmetic};
 use resp::{Protocol, Reply};
 
@@ -9,18 +9,18 @@ use super::get::Format;
 use super::{Change, Order, no_path_or, operand, path};
 use crate::{Args, Cx};
 
-pub fn numincrby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn numincrby(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     change(kv, args, cx, Arithmetic::Add, "json.numincrby")
 }
 
-pub fn nummultby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn nummultby(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     change(kv, args, cx, Arithmetic::Multiply, "json.nummultby")
 }
 
 /// Applies `operation` to each matched number and returns the new values: as an array of numbers in RESP3,
 /// and as one JSON text in RESP2.
 fn change(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     args: &Args<'_>,
     cx: &Cx,
     operation: Arithmetic,

@@ -1,6 +1,6 @@
 //! The handlers of JSON.OBJKEYS and JSON.OBJLEN.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::json::{Fields, Json, JsonError};
 use resp::Reply;
 
@@ -12,7 +12,7 @@ use crate::{Args, Cx};
 const PART_BYTES: usize = size_of::<Reply>();
 
 /// Executes `JSON.OBJKEYS key [path]`.
-pub fn objkeys(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn objkeys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let names =
         |fields: &Fields| Reply::Array(fields.keys().map(|name| Reply::bulk(name.as_bytes())).collect());
@@ -38,7 +38,7 @@ pub fn objkeys(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `JSON.OBJLEN key [path]`.
-pub fn objlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn objlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let len = |fields: &Fields| count(fields.len());
     match document(kv, args.at(0)?, cx)? {

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use datatypes::json::{
-    Condition, Document, Held, Json, JsonError, Path, Target, apply, held_bytes, places, targets,
+    Condition, Document, Json, JsonError, MemoryBudget, Path, Target, apply, merge_targets, parsed_bytes,
+    targets,
 };
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, keyspace};
@@ -17,7 +18,7 @@ const SET: Event = Event::module("json.set");
 const MERGED: Event = Event::module("json.merge");
 
 /// Executes `JSON.SET key path value [NX | XX] [FORMAT STRING | JSON]`.
-pub fn set(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn set(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = Path::new(args.at(1)?)?;
     let condition = options(args, "json.set", true)?;
     let mut keyspace = keyspace(kv, cx);
@@ -28,27 +29,27 @@ pub fn set(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
             return Ok(Reply::Null);
         }
         put(&mut keyspace, entry, &created(&path, value)?)?;
-        keyspace.announce(args.at(0)?, SET);
+        keyspace.notify(args.at(0)?, SET);
         return Ok(Reply::OK);
     };
     let written = if path.is_root() {
         document.root = value;
         condition != Condition::Missing
     } else {
-        let mut held = Held::default();
-        let targets = targets(&document, &path, condition, &mut held)?;
-        apply(&mut document, &targets, &value, false, &mut held)?
+        let mut memory = MemoryBudget::default();
+        let targets = targets(&document, &path, condition, &mut memory)?;
+        apply(&mut document, &targets, &value, false, &mut memory)?
     };
     if !written {
         return Ok(Reply::Null);
     }
     put(&mut keyspace, entry, &document)?;
-    keyspace.announce(args.at(0)?, SET);
+    keyspace.notify(args.at(0)?, SET);
     Ok(Reply::OK)
 }
 
 /// Executes `JSON.MERGE key path value [FORMAT STRING | JSON]`.
-pub fn merge(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn merge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = Path::new(args.at(1)?)?;
     options(args, "json.merge", false)?;
     let mut keyspace = keyspace(kv, cx);
@@ -56,55 +57,55 @@ pub fn merge(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let patch = Json::parse(args.at(2)?)?;
     let Some(mut document) = document else {
         put(&mut keyspace, entry, &created(&path, patch)?)?;
-        keyspace.announce(args.at(0)?, MERGED);
+        keyspace.notify(args.at(0)?, MERGED);
         return Ok(Reply::OK);
     };
-    let mut held = Held::default();
-    let targets = places(&document, &path, &mut held)?;
-    if !apply(&mut document, &targets, &patch, true, &mut held)? {
+    let mut memory = MemoryBudget::default();
+    let targets = merge_targets(&document, &path, &mut memory)?;
+    if !apply(&mut document, &targets, &patch, true, &mut memory)? {
         return Ok(Reply::Null);
     }
     put(&mut keyspace, entry, &document)?;
-    keyspace.announce(args.at(0)?, MERGED);
+    keyspace.notify(args.at(0)?, MERGED);
     Ok(Reply::OK)
 }
 
 /// Executes `JSON.MSET key path value [key path value …]`.
 ///
 /// All paths are resolved against the documents as they were before the command.
-pub fn mset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn mset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (triplets, []) = args.all().as_chunks() else { return Err(CommandError::WrongArity("json.mset")) };
     let mut keyspace = keyspace(kv, cx);
     let mut opened = BTreeMap::new();
     let mut writes = Vec::new();
     // All documents, values and matches are in memory at the same time, so they share one memory limit.
-    let mut held = Held::default();
+    let mut memory = MemoryBudget::default();
     for [key, path, text] in triplets {
         if !opened.contains_key(key) {
             let found = Opened::new(&mut keyspace, key)?;
-            held.add(found.entry.live().map_or(0, |record| held_bytes(&record.payload)))?;
+            memory.add(found.entry.live().map_or(0, |record| parsed_bytes(&record.payload)))?;
             opened.insert(*key, found);
         }
         let path = Path::new(path)?;
         let targets = match &opened[key].document {
             _ if path.is_root() => vec![Target::Value(Vec::new())],
-            Some(document) => targets(document, &path, Condition::None, &mut held)?,
+            Some(document) => targets(document, &path, Condition::None, &mut memory)?,
             None => return Err(JsonError::NotAtRoot.into()),
         };
-        held.add(held_bytes(text))?;
+        memory.add(parsed_bytes(text))?;
         writes.push((*key, targets, Json::parse(text)?));
     }
     for (key, targets, value) in writes {
         let Some(Opened { document, .. }) = opened.get_mut(key) else { continue };
         match document {
-            Some(document) => drop(apply(document, &targets, &value, false, &mut held)?),
+            Some(document) => drop(apply(document, &targets, &value, false, &mut memory)?),
             None => *document = Some(Document::new(value)),
         }
     }
     for (key, Opened { entry, document }) in opened {
         if let Some(document) = document {
             put(&mut keyspace, entry, &document)?;
-            keyspace.announce(key, Event::module("json.mset"));
+            keyspace.notify(key, Event::module("json.mset"));
         }
     }
     Ok(Reply::OK)

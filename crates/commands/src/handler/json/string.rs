@@ -1,7 +1,7 @@
 //! The handlers of JSON.STRLEN and JSON.STRAPPEND.
 
 use datatypes::json::{Json, JsonError, Path};
-use datatypes::{Kv, KvMut};
+use datatypes::{ReadView, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, count};
@@ -9,7 +9,7 @@ use super::{Change, Order, document, no_path_or, operand, path, wrong_type};
 use crate::{Args, Cx};
 
 /// Executes `JSON.STRLEN key [path]`; lengths are in bytes.
-pub fn strlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn strlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let len = |value: &Json| match value {
         Json::String(text) => Some(count(text.len())),
@@ -30,7 +30,7 @@ pub fn strlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `JSON.STRAPPEND key [path] value` and returns the new length of each string.
-pub fn strappend(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn strappend(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let key = args.at(0)?;
     let (path, text) = match args.all() {
         [_, path, text, ..] => (Path::new(path)?, *text),

@@ -1,7 +1,7 @@
 //! The handlers of JSON.TYPE and JSON.TOGGLE.
 
 use datatypes::json::{Json, JsonError};
-use datatypes::{Kv, KvMut};
+use datatypes::{ReadView, WriteView};
 use resp::{Protocol, Reply};
 
 use super::super::Outcome;
@@ -9,7 +9,7 @@ use super::{Change, Order, document, no_path_or, or_null, path};
 use crate::{Args, Cx};
 
 /// Executes `JSON.TYPE key [path]`; RESP3 wraps the reply in an extra array.
-pub fn type_of(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn type_of(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let name = |value: &Json| Reply::bulk(value.type_name());
     let reply = match document(kv, args.at(0)?, cx)? {
@@ -22,7 +22,7 @@ pub fn type_of(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `JSON.TOGGLE key path` and returns the new values: 0 or 1 for a JSONPath, and `true` or `false`
 /// for a legacy path.
-pub fn toggle(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn toggle(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, path) = (args.at(0)?, path(args, 1)?);
     let change = Change {
         name: "json.toggle",

@@ -1,13 +1,13 @@
 //! The handlers of DEL, UNLINK, EXISTS, TOUCH and TYPE.
 
-use datatypes::{Kv, KvMut, Record, StoreError};
+use datatypes::{ReadView, Record, StoreError, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, count, keyspace, reader, remove};
 use crate::{Args, Cx};
 
 /// Executes DEL or UNLINK. They are the same here, because deleting a key takes two writes whatever its size.
-pub fn del(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn del(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut removed = 0;
     for key in args.all() {
@@ -19,12 +19,12 @@ pub fn del(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes EXISTS; a key that is given twice counts twice.
-pub fn exists(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    count_found(args, |key| reader(kv, cx).glance(key))
+pub fn exists(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    count_found(args, |key| reader(kv, cx).lookup_no_touch(key))
 }
 
 /// Executes TOUCH, which counts keys like EXISTS and also resets their idle time.
-pub fn touch(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn touch(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     count_found(args, |key| reader(kv, cx).lookup(key))
 }
 
@@ -39,7 +39,7 @@ fn count_found(
     Ok(count(found))
 }
 
-pub fn type_of(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let record = reader(kv, cx).glance(args.at(0)?)?;
+pub fn type_of(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let record = reader(kv, cx).lookup_no_touch(args.at(0)?)?;
     Ok(Reply::Simple(record.map_or("none", |record| record.kind.name())))
 }

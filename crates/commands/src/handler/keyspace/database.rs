@@ -3,21 +3,21 @@
 
 use std::ops::ControlFlow;
 
-use datatypes::{Kv, KvMut, SLOT_COUNT, glob, slots};
+use datatypes::{ReadView, SLOT_COUNT, WriteView, glob, slots};
 use resp::Reply;
 
 use super::super::Outcome;
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
-pub fn dbsize(kv: &mut dyn Kv, _: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn dbsize(kv: &mut dyn ReadView, _: &Args<'_>, cx: &Cx) -> Outcome {
     let slots = kv.scope();
     Ok(Reply::Int(slots::key_count(kv, &slots, cx.db)?.cast_signed()))
 }
 
 /// Executes `KEYS pattern`. The proxy may append a first slot and an exclusive end slot to fetch the keys
 /// range by range.
-pub fn keys(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn keys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pattern = args.at(0)?;
     let slot_arg = |at| u16::try_from(args.int(at)?).map_err(|_| CommandError::InvalidSlot);
     let (mut from, end) =
@@ -36,14 +36,14 @@ pub fn keys(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `FLUSHDB [ASYNC | SYNC]`. Both modes are the same here, because deleting a key range is cheap.
-pub fn flushdb(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn flushdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     check_flush_mode(args)?;
     let slots = kv.scope();
     slots::flush_database(kv, &slots, cx.db)?;
     Ok(Reply::OK)
 }
 
-pub fn flushall(kv: &mut dyn KvMut, args: &Args<'_>, _: &Cx) -> Outcome {
+pub fn flushall(kv: &mut dyn WriteView, args: &Args<'_>, _: &Cx) -> Outcome {
     check_flush_mode(args)?;
     let slots = kv.scope();
     slots::flush_all(kv, &slots)?;

@@ -4,7 +4,7 @@ use datatypes::json::Document;
 use datatypes::rdb::{self, Members, RdbError, Value};
 use datatypes::stream::Stream;
 use datatypes::{
-    Edit, Element, Elements, Event, Field, Kv, KvMut, List, Scored, SortedEdit, SortedSet, Type,
+    Edit, Element, Elements, Event, Field, List, ReadView, Scored, SortedEdit, SortedSet, Type, WriteView,
 };
 use resp::Reply;
 
@@ -12,7 +12,7 @@ use super::super::{Outcome, keyspace, print_score, reader, remove};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
-pub fn dump(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn dump(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let key = args.at(0)?;
     let Some(record) = reader(kv, cx).lookup(key)? else { return Ok(Reply::Null) };
     Ok(Reply::Bulk(match record.kind {
@@ -40,7 +40,7 @@ pub fn dump(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s | FREQ n]`.
 ///
 /// RESTORE-ASKING uses this handler too; it differs only in how the proxy routes it.
-pub fn restore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn restore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args.from(3))?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
@@ -54,7 +54,7 @@ pub fn restore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         remove(&mut keyspace, args.at(0)?, entry);
         return Ok(Reply::OK);
     }
-    keyspace.announce_replaced(&entry);
+    keyspace.notify_replaced(&entry);
     match value {
         Value::String(text) => keyspace.put_string(entry, &text, expiry_ms),
         Value::Hash(fields) => {
@@ -88,7 +88,7 @@ pub fn restore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
             stream.save();
         }
     }
-    keyspace.announce(args.at(0)?, Event::generic("restore"));
+    keyspace.notify(args.at(0)?, Event::generic("restore"));
     Ok(Reply::OK)
 }
 
@@ -126,16 +126,16 @@ fn restore_expiring(mut hash: Edit<'_, '_>, fields: &[Field], cx: &Cx) -> Result
 }
 
 fn restore_members(mut set: Edit<'_, '_>, members: &Members, cx: &Cx) -> Result<(), CommandError> {
-    let limit = if members.listpack { cx.limits.set.entries } else { cx.limits.set_integers };
+    let limit = if members.listpack { cx.limits.set.entries } else { cx.limits.intset_entries };
     if members.listpack {
-        set.forget_integers();
+        set.convert_to_listpack();
     }
     // Like Redis, choose the large encoding from the number of members before adding any.
     if members.members.len() as u64 > limit {
-        set.grow()?;
+        set.convert_to_large()?;
     }
     for member in &members.members {
-        if !set.add(member, cx.limits.set_integers)? {
+        if !set.add(member, cx.limits.intset_entries)? {
             return Err(RdbError::Format.into());
         }
     }

@@ -1,7 +1,7 @@
 //! The handlers of the commands that set, read and remove the expiry of a key, such as EXPIRE, TTL and
 //! PERSIST.
 
-use datatypes::{Kv, KvMut, event};
+use datatypes::{ReadView, WriteView, event};
 use resp::Reply;
 
 use super::super::expiry::Unit;
@@ -9,19 +9,19 @@ use super::super::{Outcome, flag, keyspace, reader};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
-pub fn expire(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn expire(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::Seconds, "expire")
 }
 
-pub fn pexpire(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn pexpire(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::Milliseconds, "pexpire")
 }
 
-pub fn expireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn expireat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::UnixSeconds, "expireat")
 }
 
-pub fn pexpireat(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn pexpireat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiry(kv, args, cx, Unit::UnixMilliseconds, "pexpireat")
 }
 
@@ -67,7 +67,7 @@ impl Conditions {
 }
 
 /// Executes a command of the EXPIRE family, whose time argument is in `unit`. A time in the past deletes the key.
-fn set_expiry(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
+fn set_expiry(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
     let conditions = Conditions::parse(args.from(2))?;
     let when = unit.unix_ms(args.int(1)?, cx.now_ms).ok_or(CommandError::InvalidExpire(name))?;
     let mut keyspace = keyspace(kv, cx);
@@ -78,41 +78,41 @@ fn set_expiry(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'
     }
     let when = u64::try_from(when).unwrap_or(0);
     keyspace.set_expiry(entry, Some(when));
-    keyspace.announce(args.at(0)?, if when <= cx.now_ms { event::DEL } else { event::EXPIRE });
+    keyspace.notify(args.at(0)?, if when <= cx.now_ms { event::DEL } else { event::EXPIRE });
     Ok(flag(true))
 }
 
-pub fn persist(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn persist(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
     let expires = entry.live().is_some_and(|record| record.expiry_ms.is_some());
     if expires {
         keyspace.set_expiry(entry, None);
-        keyspace.announce(args.at(0)?, event::PERSIST);
+        keyspace.notify(args.at(0)?, event::PERSIST);
     }
     Ok(flag(expires))
 }
 
-pub fn ttl(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn ttl(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     time_left(kv, args, cx, |when| (when.saturating_sub(cx.now_ms) + 500) / 1000)
 }
 
-pub fn pttl(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn pttl(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     time_left(kv, args, cx, |when| when.saturating_sub(cx.now_ms))
 }
 
-pub fn expiretime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn expiretime(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     time_left(kv, args, cx, |when| when.saturating_add(500) / 1000)
 }
 
-pub fn pexpiretime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn pexpiretime(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     time_left(kv, args, cx, |when| when)
 }
 
 /// Executes a command of the TTL family: returns -2 for a missing key, -1 for a key without expiry, and
 /// otherwise the expiry converted by `show`.
-fn time_left(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, show: impl Fn(u64) -> u64) -> Outcome {
-    Ok(Reply::Int(match reader(kv, cx).glance(args.at(0)?)? {
+fn time_left(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, show: impl Fn(u64) -> u64) -> Outcome {
+    Ok(Reply::Int(match reader(kv, cx).lookup_no_touch(args.at(0)?)? {
         None => -2,
         Some(record) => record.expiry_ms.map_or(-1, |when| show(when).cast_signed()),
     }))

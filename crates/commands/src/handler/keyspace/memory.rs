@@ -1,6 +1,6 @@
 //! The handler of MEMORY USAGE, which reports the bytes stored for a key.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::size::stored_bytes;
 use resp::Reply;
 
@@ -12,7 +12,7 @@ use crate::{Args, CommandError, Cx};
 const SAMPLES_DEFAULT: u64 = 5;
 
 /// Executes `MEMORY USAGE key [SAMPLES count]`; a count of 0 samples all elements.
-pub fn usage(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn usage(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, samples) = (args.at(1)?, samples(args.from(2))?);
     match reader(kv, cx).peek(key)? {
         Some(record) => Ok(Reply::Int(stored_bytes(kv, &record, cx.db, key, samples)?.cast_signed())),

@@ -1,8 +1,8 @@
 //! The handlers of the OBJECT subcommands, which report how Redis would store a value.
 
-use datatypes::collection::{is_expiring, is_of_integers};
+use datatypes::collection::{is_expiring, is_intset};
 use datatypes::number::parse_i64;
-use datatypes::{Kv, Record, StringForm, Type, key};
+use datatypes::{ReadView, Record, StringForm, Type, key};
 use resp::Reply;
 
 use super::super::{Outcome, reader};
@@ -14,7 +14,7 @@ const EMBSTR_BYTES_MAX: usize = 44;
 const SHARED_INTEGERS: std::ops::Range<i64> = 0..10_000;
 const SHARED_COUNT: i64 = i32::MAX as i64;
 
-pub fn encoding(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn encoding(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     with_record(kv, args, cx, |record| Ok(Reply::bulk(encoding_of(record))))
 }
 
@@ -24,7 +24,7 @@ fn encoding_of(record: &Record) -> &'static str {
         Type::List if record.large => "quicklist",
         Type::Set | Type::Hash if record.large => "hashtable",
         Type::SortedSet if record.large => "skiplist",
-        Type::Set if is_of_integers(&record.payload) => "intset",
+        Type::Set if is_intset(&record.payload) => "intset",
         Type::Hash if is_expiring(&record.payload) => "listpackex",
         Type::List | Type::Set | Type::Hash | Type::SortedSet => "listpack",
         Type::Stream => "stream",
@@ -43,7 +43,7 @@ fn string_encoding(record: &Record) -> &'static str {
 
 /// Executes OBJECT REFCOUNT. It returns `i32::MAX` for small integers, which Redis shares between keys, and 1
 /// otherwise.
-pub fn refcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn refcount(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     with_record(kv, args, cx, |record| {
         let shared = record.kind == Type::String && record.form == StringForm::Natural;
         let small = parse_i64(&record.payload).is_some_and(|number| SHARED_INTEGERS.contains(&number));
@@ -51,18 +51,23 @@ pub fn refcount(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     })
 }
 
-pub fn idletime(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn idletime(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let idle_ms = kv.idle_ms(&key::head(cx.db, args.at(1)?), cx.now_ms);
     with_record(kv, args, cx, |_| Ok(Reply::Int((idle_ms / 1000).cast_signed())))
 }
 
-pub fn freq(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn freq(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     with_record(kv, args, cx, |_| Err(CommandError::FrequencyNotTracked))
 }
 
 /// Looks up the key of an OBJECT subcommand (the second argument) and returns `reply` for its record, or
 /// null if the key is missing.
-fn with_record(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, reply: impl FnOnce(&Record) -> Outcome) -> Outcome {
+fn with_record(
+    kv: &mut dyn ReadView,
+    args: &Args<'_>,
+    cx: &Cx,
+    reply: impl FnOnce(&Record) -> Outcome,
+) -> Outcome {
     match reader(kv, cx).peek(args.at(1)?)? {
         Some(record) => reply(&record),
         None => Ok(Reply::Null),

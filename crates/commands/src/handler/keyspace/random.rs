@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{Kv, Random, SLOT_COUNT, Slot, slots};
+use datatypes::{Random, ReadView, SLOT_COUNT, Slot, slots};
 use resp::Reply;
 
 use super::super::Outcome;
@@ -20,7 +20,7 @@ const SAMPLE_MAX: u64 = 128;
 /// keys.
 const ENDS_ONE_IN: u64 = 256;
 
-pub fn randomkey(kv: &mut dyn Kv, _: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn randomkey(kv: &mut dyn ReadView, _: &Args<'_>, cx: &Cx) -> Outcome {
     let mut sampler = Sampler { kv, cx, random: Random::new(cx.seed), key: None, seen: 0 };
     if sampler.kv.key_count(cx.db) > 0 {
         sampler.sample()?;
@@ -30,7 +30,7 @@ pub fn randomkey(kv: &mut dyn Kv, _: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// A reservoir sampler that picks one of the unexpired keys that it visits, each with equal probability.
 struct Sampler<'a> {
-    kv: &'a mut dyn Kv,
+    kv: &'a mut dyn ReadView,
     cx: &'a Cx,
     random: Random,
     key: Option<Bytes>,
@@ -105,7 +105,12 @@ impl Sampler<'_> {
 
 /// Finds a random starting key, possibly expired, in a slot with many keys. It extends a prefix byte by byte,
 /// choosing each byte between those of the first and the last key with that prefix.
-fn descend(kv: &mut dyn Kv, slot: Slot, random: &mut Random, cx: &Cx) -> Result<Option<Bytes>, CommandError> {
+fn descend(
+    kv: &mut dyn ReadView,
+    slot: Slot,
+    random: &mut Random,
+    cx: &Cx,
+) -> Result<Option<Bytes>, CommandError> {
     let mut prefix = Vec::new();
     loop {
         let first = slots::first_key_from(kv, slot, cx.db, &prefix)?;

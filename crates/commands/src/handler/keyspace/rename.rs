@@ -1,24 +1,24 @@
 //! The handlers of RENAME, RENAMENX, COPY and MOVE. The proxy ensures that source and destination are in one
 //! group.
 
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, flag, keyspace};
 use crate::args::{database, is};
 use crate::{Args, CommandError, Cx};
 
-pub fn rename(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn rename(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     move_key(kv, args, cx, true)?;
     Ok(Reply::OK)
 }
 
-pub fn renamenx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn renamenx(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(flag(move_key(kv, args, cx, false)?))
 }
 
 /// Renames a key, keeping its expiry, and returns true if the key was renamed.
-fn move_key(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, replace: bool) -> Result<bool, CommandError> {
+fn move_key(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, replace: bool) -> Result<bool, CommandError> {
     let (from, to) = (args.at(0)?, args.at(1)?);
     let mut keyspace = keyspace(kv, cx);
     let source = keyspace.entry(from)?;
@@ -33,13 +33,13 @@ fn move_key(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, replace: bool) -> Resu
         return Ok(false);
     }
     keyspace.rename(source, target)?;
-    keyspace.announce(from, Event::generic("rename_from"));
-    keyspace.announce(to, Event::generic("rename_to"));
+    keyspace.notify(from, Event::generic("rename_from"));
+    keyspace.notify(to, Event::generic("rename_to"));
     Ok(true)
 }
 
 /// Executes `COPY source destination [DB n] [REPLACE]`.
-pub fn copy(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn copy(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (from, to) = (args.at(0)?, args.at(1)?);
     let (db, replace) = copy_options(args)?;
     let db = db.unwrap_or(cx.db);
@@ -56,7 +56,7 @@ pub fn copy(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Ok(flag(false));
     }
     keyspace.copy(&source, target)?;
-    keyspace.announce_in(db, to, Event::generic("copy_to"));
+    keyspace.notify_in(db, to, Event::generic("copy_to"));
     Ok(flag(true))
 }
 
@@ -84,7 +84,7 @@ fn copy_options(args: &Args<'_>) -> Result<(Option<u8>, bool), CommandError> {
 
 /// Executes `MOVE key db`. The key keeps its expiry, and an existing key in the destination is never
 /// overwritten.
-pub fn move_to_database(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn move_to_database(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, db) = (args.at(0)?, database(args.at(1)?)?);
     if db == cx.db {
         return Err(CommandError::SameObject);
@@ -95,7 +95,7 @@ pub fn move_to_database(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome
         return Ok(flag(false));
     }
     keyspace.rename(source, target)?;
-    keyspace.announce(key, Event::generic("move_from"));
-    keyspace.announce_in(db, key, Event::generic("move_to"));
+    keyspace.notify(key, Event::generic("move_from"));
+    keyspace.notify_in(db, key, Event::generic("move_to"));
     Ok(flag(true))
 }

@@ -9,7 +9,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{Kv, SLOT_COUNT, Slot, Type, glob, slots};
+use datatypes::{ReadView, SLOT_COUNT, Slot, Type, glob, slots};
 use resp::Reply;
 
 use super::super::Outcome;
@@ -99,7 +99,7 @@ impl<'a> Options<'a> {
 
 /// Executes one SCAN step with the arguments `cursor end-slot [options]`. The returned cursor is 0 once all
 /// slots before `end-slot` are exhausted.
-pub fn scan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn scan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut cursor = Cursor::parse(args.at(0)?)?;
     let end = u16::try_from(args.int(1)?).map_err(|_| CommandError::InvalidSlot)?.min(SLOT_COUNT);
     let options = Options::parse(args.from(2))?;
@@ -116,7 +116,7 @@ pub fn scan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
         cursor = match part.next {
             Some(key) => {
                 let next = Cursor { position: position(&key), ..cursor };
-                kv.bookmark(next.number(), &key);
+                kv.save_bookmark(next.number(), &key);
                 next
             }
             None => Cursor { slot: cursor.slot + 1, position: 0 },
@@ -141,7 +141,7 @@ struct KeyRun {
 impl KeyRun {
     /// Reads `max_keys` keys of `slot` from the cursor's position; fewer only if the slot ends.
     fn collect(
-        kv: &mut dyn Kv,
+        kv: &mut dyn ReadView,
         slot: Slot,
         cursor: Cursor,
         max_keys: usize,
@@ -164,11 +164,11 @@ impl KeyRun {
 
 /// Returns the key at which `cursor` resumes. If that key is neither cached nor stored any more, the slot is
 /// scanned from its start again: keys may be returned twice, but none is skipped.
-fn key_at(kv: &mut dyn Kv, slot: Slot, cursor: Cursor, cx: &Cx) -> Result<Bytes, CommandError> {
+fn key_at(kv: &mut dyn ReadView, slot: Slot, cursor: Cursor, cx: &Cx) -> Result<Bytes, CommandError> {
     if cursor.position == 0 {
         return Ok(Bytes::new());
     }
-    if let Some(key) = kv.bookmarked(cursor.number()) {
+    if let Some(key) = kv.load_bookmark(cursor.number()) {
         return Ok(key);
     }
     let mut found = Bytes::new();

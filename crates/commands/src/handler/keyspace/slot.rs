@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use datatypes::{Kv, Slot, kv::SHARDS, slots};
+use datatypes::{ReadView, Slot, database, slots};
 use resp::Reply;
 use topology::SlotSet;
 
@@ -11,15 +11,15 @@ use super::super::Outcome;
 use crate::{Args, CommandError, Cx};
 
 /// Returns the number of keys in the slot given as the argument. Each shard of a namespace counts as one key.
-pub fn count_keys_in_slot(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn count_keys_in_slot(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let slot = slot(args.int(0)?).ok_or(CommandError::InvalidSlot)?;
     let slot = SlotSet::from_slots([slot]);
-    let keys = slots::key_count(kv, &slot, cx.db)? + slots::key_count(kv, &slot, cx.db | SHARDS)?;
+    let keys = slots::key_count(kv, &slot, cx.db)? + slots::key_count(kv, &slot, database::shards_of(cx.db))?;
     Ok(Reply::Int(keys.cast_signed()))
 }
 
 /// Returns keys of a slot; the arguments are the slot and the maximum number of keys.
-pub fn get_keys_in_slot(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn get_keys_in_slot(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (number, most) = (args.int(0)?, args.int(1)?);
     let slot = slot(number).ok_or(CommandError::InvalidKeyCount)?;
     let most = usize::try_from(most).map_err(|_| CommandError::InvalidKeyCount)?;

@@ -1,7 +1,7 @@
 //! The handler of SWAPDB.
 
-use datatypes::KvMut;
-use datatypes::kv::SHARDS;
+use datatypes::WriteView;
+use datatypes::database;
 use datatypes::number::parse_i64;
 use datatypes::swap::swap_databases;
 use resp::Reply;
@@ -15,14 +15,14 @@ const INVALID_SECOND: CommandError = CommandError::Specific("ERR invalid second 
 const TOO_LARGE: CommandError = CommandError::Specific("ERR the databases hold too much to be swapped");
 
 /// Executes `SWAPDB index1 index2` on the keys of this group.
-pub fn swapdb(kv: &mut dyn KvMut, args: &Args<'_>, _: &Cx) -> Outcome {
+pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, _: &Cx) -> Outcome {
     let first = index(args.at(0)?, INVALID_FIRST)?;
     let second = index(args.at(1)?, INVALID_SECOND)?;
     let database = |index: i32| u8::try_from(index).ok().filter(|&db| db < DATABASES);
     let (Some(first), Some(second)) = (database(first), database(second)) else {
         return Err(CommandError::DatabaseOutOfRange);
     };
-    let (shards, other_shards) = (first | SHARDS, second | SHARDS);
+    let (shards, other_shards) = (database::shards_of(first), database::shards_of(second));
     if swap_databases(kv, first, second)? && swap_databases(kv, shards, other_shards)? {
         Ok(Reply::OK)
     } else {

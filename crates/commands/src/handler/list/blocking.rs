@@ -1,7 +1,7 @@
 //! The handlers of the blocking list commands, such as BLPOP. Each tries once and returns `WouldBlock` if
 //! there is no element.
 
-use datatypes::KvMut;
+use datatypes::WriteView;
 use datatypes::list::End;
 use resp::Reply;
 
@@ -12,16 +12,16 @@ use super::{edit, popped};
 use crate::blocking::timeout_ms;
 use crate::{Args, CommandError, Cx, Null};
 
-pub fn blpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn blpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     pop(kv, args, cx, End::Front)
 }
 
-pub fn brpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn brpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     pop(kv, args, cx, End::Back)
 }
 
 /// Executes BLPOP or BRPOP (`key [key …] timeout`) and returns the key with the popped element.
-fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
+fn pop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
     let (timeout, keys) = args.all().split_last().ok_or(CommandError::Syntax)?;
     timeout_ms(timeout, cx.now_ms)?;
     let mut keyspace = keyspace(kv, cx);
@@ -30,31 +30,31 @@ fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
     let mut list = edit(&mut keyspace, key, cx)?;
     let element = list.pop(end)?.ok_or(nothing)?;
     list.save()?;
-    keyspace.announce_taken(key, popped(end))?;
+    keyspace.notify_removed(key, popped(end))?;
     Ok(Reply::Array(vec![Reply::bulk(key), Reply::Bulk(element)]))
 }
 
 /// Executes `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`.
-pub fn blmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn blmpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pop = MultiPop::parse(args.from(1))?;
     timeout_ms(args.at(0)?, cx.now_ms)?;
     pop.execute(kv, cx)?.ok_or(CommandError::WouldBlock(Null::Array))
 }
 
 /// Executes `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`.
-pub fn blmove(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn blmove(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let transfer = Transfer::parse(args)?;
     timeout_ms(args.at(4)?, cx.now_ms)?;
     wait_for(transfer, kv, cx)
 }
 
 /// Executes `BRPOPLPUSH source destination timeout`.
-pub fn brpoplpush(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn brpoplpush(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     timeout_ms(args.at(2)?, cx.now_ms)?;
     wait_for(Transfer::right_to_left(args)?, kv, cx)
 }
 
-fn wait_for(transfer: Transfer<'_>, kv: &mut dyn KvMut, cx: &Cx) -> Outcome {
+fn wait_for(transfer: Transfer<'_>, kv: &mut dyn WriteView, cx: &Cx) -> Outcome {
     let moved = transfer.execute(kv, cx)?;
     moved.map(Reply::Bulk).ok_or(CommandError::WouldBlock(Null::Bulk))
 }

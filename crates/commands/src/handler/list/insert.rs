@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use datatypes::list::{End, Needle};
-use datatypes::{Event, KvMut, ListEdit};
+use datatypes::{Event, ListEdit, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, count, keyspace};
@@ -14,7 +14,7 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `LINSERT key BEFORE|AFTER pivot element` and returns the new length, or -1 if the pivot is not
 /// found.
-pub fn linsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn linsert(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = match args.at(1)? {
         word if is(word, "AFTER") => 1,
         word if is(word, "BEFORE") => 0,
@@ -30,12 +30,12 @@ pub fn linsert(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     list.insert(pivot + offset, args.at(3)?)?;
     let len = list.len();
     list.save()?;
-    keyspace.announce(args.at(0)?, Event::list("linsert"));
+    keyspace.notify(args.at(0)?, Event::list("linsert"));
     Ok(Reply::Int(len.cast_signed()))
 }
 
 /// Executes `LSET key index element`.
-pub fn lset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut list = edit(&mut keyspace, args.at(0)?, cx)?;
     if list.is_empty() {
@@ -46,13 +46,13 @@ pub fn lset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Err(ListError::Index.into());
     }
     list.save()?;
-    keyspace.announce(args.at(0)?, Event::list("lset"));
+    keyspace.notify(args.at(0)?, Event::list("lset"));
     Ok(Reply::OK)
 }
 
 /// Executes `LREM key count element` and returns the number of removed elements. A positive count removes
 /// from the head, a negative count from the tail, and 0 removes all matches.
-pub fn lrem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lrem(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let number = args.int(1)?;
     let direction = if number < 0 { End::Back } else { End::Front };
     let limit = if number == 0 { u64::MAX } else { number.unsigned_abs() };
@@ -63,7 +63,7 @@ pub fn lrem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     list.remove(&found)?;
     list.save()?;
     if !found.is_empty() {
-        keyspace.announce_taken(args.at(0)?, Event::list("lrem"))?;
+        keyspace.notify_removed(args.at(0)?, Event::list("lrem"))?;
     }
     Ok(count(found.len()))
 }

@@ -2,7 +2,7 @@
 
 use datatypes::list::End;
 use datatypes::number::parse_i64;
-use datatypes::{Keyspace, KvMut};
+use datatypes::{Keyspace, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, bulk_or_null, keyspace};
@@ -11,16 +11,16 @@ use crate::args::is;
 use crate::error::ListError;
 use crate::{Args, CommandError, Cx};
 
-pub fn lpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     pop(kv, args, cx, End::Front, "lpop")
 }
 
-pub fn rpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn rpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     pop(kv, args, cx, End::Back, "rpop")
 }
 
 /// Executes LPOP or RPOP (`key [count]`); with a count, the reply is an array.
-fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End, name: &'static str) -> Outcome {
+fn pop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, end: End, name: &'static str) -> Outcome {
     let count = match args.from(1) {
         [] => None,
         [count] => Some(at_least(count, 0, CommandError::NotPositive)?),
@@ -32,7 +32,7 @@ fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End, name: &'static st
         let element = list.pop(end)?;
         list.save()?;
         if element.is_some() {
-            keyspace.announce_taken(args.at(0)?, popped(end))?;
+            keyspace.notify_removed(args.at(0)?, popped(end))?;
         }
         return Ok(bulk_or_null(element));
     };
@@ -42,13 +42,13 @@ fn pop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End, name: &'static st
     let elements = list.pop_many(end, count)?;
     list.save()?;
     if !elements.is_empty() {
-        keyspace.announce_taken(args.at(0)?, popped(end))?;
+        keyspace.notify_removed(args.at(0)?, popped(end))?;
     }
     Ok(Reply::Array(elements.into_iter().map(Reply::Bulk).collect()))
 }
 
 /// Executes `LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]`.
-pub fn lmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lmpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pop = MultiPop::parse(args.all())?;
     Ok(pop.execute(kv, cx)?.unwrap_or(Reply::NullArray))
 }
@@ -80,13 +80,13 @@ impl<'a> MultiPop<'a> {
 
     /// Pops from the first non-empty list and returns its key with the elements, or `None` if all keys are
     /// missing.
-    pub fn execute(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Option<Reply>, CommandError> {
+    pub fn execute(&self, kv: &mut dyn WriteView, cx: &Cx) -> Result<Option<Reply>, CommandError> {
         let mut keyspace = keyspace(kv, cx);
         let Some(key) = first_list(&mut keyspace, self.keys, cx)? else { return Ok(None) };
         let mut list = edit(&mut keyspace, key, cx)?;
         let elements = list.pop_many(self.end, self.count)?;
         list.save()?;
-        keyspace.announce_taken(key, popped(self.end))?;
+        keyspace.notify_removed(key, popped(self.end))?;
         let elements = Reply::Array(elements.into_iter().map(Reply::Bulk).collect());
         Ok(Some(Reply::Array(vec![Reply::bulk(key), elements])))
     }

@@ -3,27 +3,27 @@
 use std::ops::{ControlFlow, Range};
 
 use datatypes::list::End;
-use datatypes::{Event, Kv, KvMut};
+use datatypes::{Event, ReadView, WriteView};
 use resp::{Aggregate, Bulks, Reply};
 
 use super::super::{Outcome, bulk_or_null, keyspace};
 use super::{absolute, edit, list, position};
 use crate::{Args, Cx};
 
-pub fn llen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn llen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let len = list(kv, args, cx)?.map_or(0, |list| list.len());
     Ok(Reply::Int(len.cast_signed()))
 }
 
 /// Executes `LINDEX key index`. As in Redis, a missing key returns null even if the index is invalid.
-pub fn lindex(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lindex(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let Some(mut list) = list(kv, args, cx)? else { return Ok(Reply::Null) };
     let Some(index) = position(args.int(1)?, list.len()) else { return Ok(Reply::Null) };
     Ok(bulk_or_null(list.get(kv, index)?))
 }
 
 /// Executes `LRANGE key start stop`; both ends are inclusive.
-pub fn lrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (start, stop) = (args.int(1)?, args.int(2)?);
     let Some(mut list) = list(kv, args, cx)? else { return Ok(Reply::Array(Vec::new())) };
     let range = range(start, stop, list.len());
@@ -38,7 +38,7 @@ pub fn lrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `LTRIM key start stop`; both ends are inclusive.
-pub fn ltrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn ltrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (start, stop) = (args.int(1)?, args.int(2)?);
     let mut keyspace = keyspace(kv, cx);
     let mut list = edit(&mut keyspace, args.at(0)?, cx)?;
@@ -49,7 +49,7 @@ pub fn ltrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     list.touch();
     list.save()?;
     if len > 0 {
-        keyspace.announce_taken(args.at(0)?, Event::list("ltrim"))?;
+        keyspace.notify_removed(args.at(0)?, Event::list("ltrim"))?;
     }
     Ok(Reply::OK)
 }

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use datatypes::list::{End, Needle};
-use datatypes::{Kv, List};
+use datatypes::{List, ReadView};
 use resp::Reply;
 
 use super::super::Outcome;
@@ -14,7 +14,7 @@ use crate::error::ListError;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `LPOS key element [RANK rank] [COUNT count] [MAXLEN len]`; with COUNT, the reply is an array.
-pub fn lpos(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lpos(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let search = Search::parse(args.from(2))?;
     let found = match list(kv, args, cx)? {
         Some(mut list) => search.indices(kv, &mut list, &Needle::new(args.at(1)?))?,
@@ -69,7 +69,7 @@ impl Search {
 
     fn indices(
         &self,
-        kv: &mut dyn Kv,
+        kv: &mut dyn ReadView,
         list: &mut List,
         needle: &Needle<'_>,
     ) -> Result<Vec<u64>, CommandError> {

@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 use datatypes::list::End;
-use datatypes::{Keyspace, KvMut};
+use datatypes::{Keyspace, WriteView};
 
 use super::super::{Outcome, bulk_or_null, keyspace};
 use super::{edit, end, entry, popped, pushed};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`.
-pub fn lmove(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lmove(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let transfer = Transfer::parse(args)?;
     Ok(bulk_or_null(transfer.execute(kv, cx)?))
 }
 
 /// Executes `RPOPLPUSH source destination`.
-pub fn rpoplpush(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn rpoplpush(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let transfer = Transfer::right_to_left(args)?;
     Ok(bulk_or_null(transfer.execute(kv, cx)?))
 }
@@ -41,7 +41,7 @@ impl<'a> Transfer<'a> {
     }
 
     /// Moves the element and returns it, or returns `None` if the source key is missing.
-    pub fn execute(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Option<Bytes>, CommandError> {
+    pub fn execute(&self, kv: &mut dyn WriteView, cx: &Cx) -> Result<Option<Bytes>, CommandError> {
         let mut keyspace = keyspace(kv, cx);
         if entry(&mut keyspace, self.source)?.live().is_none() {
             return Ok(None);
@@ -57,7 +57,7 @@ impl<'a> Transfer<'a> {
         let mut destination = edit(&mut keyspace, self.destination, cx)?;
         destination.push(self.to, &[&element])?;
         destination.save()?;
-        self.announce(&mut keyspace)?;
+        self.notify(&mut keyspace)?;
         Ok(Some(element))
     }
 
@@ -66,13 +66,13 @@ impl<'a> Transfer<'a> {
         let Some(element) = list.pop(self.from)? else { return Ok(None) };
         list.push(self.to, &[&element])?;
         list.save()?;
-        self.announce(keyspace)?;
+        self.notify(keyspace)?;
         Ok(Some(element))
     }
 
     /// Emits the keyspace events of the move in Redis's order: the push, then the pop.
-    fn announce(&self, keyspace: &mut Keyspace<'_>) -> Result<(), CommandError> {
-        keyspace.announce(self.destination, pushed(self.to));
-        Ok(keyspace.announce_taken(self.source, popped(self.from))?)
+    fn notify(&self, keyspace: &mut Keyspace<'_>) -> Result<(), CommandError> {
+        keyspace.notify(self.destination, pushed(self.to));
+        Ok(keyspace.notify_removed(self.source, popped(self.from))?)
     }
 }

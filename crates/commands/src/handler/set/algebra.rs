@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{Elements, Event, Kv, KvMut, Type};
+use datatypes::{Elements, Event, ReadView, Type, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, count, elements, keyspace, remove};
@@ -15,41 +15,41 @@ use crate::{Args, CommandError, Cx};
 const PAGE_MEMBERS: usize = 256;
 
 /// A function that computes the intersection, union or difference of sets.
-type Combine = fn(&mut dyn Kv, &[Elements]) -> Result<Vec<Bytes>, CommandError>;
+type Combine = fn(&mut dyn ReadView, &[Elements]) -> Result<Vec<Bytes>, CommandError>;
 
-pub fn sinter(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sinter(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, intersection)
 }
 
-pub fn sunion(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sunion(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, union)
 }
 
-pub fn sdiff(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sdiff(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, difference)
 }
 
-pub fn sinterstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sinterstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     store(kv, args, cx, intersection, Event::set("sinterstore"))
 }
 
-pub fn sunionstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sunionstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     store(kv, args, cx, union, Event::set("sunionstore"))
 }
 
-pub fn sdiffstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sdiffstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     store(kv, args, cx, difference, Event::set("sdiffstore"))
 }
 
-fn combine_and_reply(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, combine: Combine) -> Outcome {
+fn combine_and_reply(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, combine: Combine) -> Outcome {
     let sets = sets(kv, args.all(), cx)?;
     Ok(Reply::Set(combine(kv, &sets)?.into_iter().map(Reply::Bulk).collect()))
 }
 
 /// Stores the combined sets at the first key, replacing its value; an empty result deletes the key.
-fn store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, combine: Combine, stored: Event) -> Outcome {
-    let sets = sets(kv.as_kv(), args.from(1), cx)?;
-    let members = combine(kv.as_kv(), &sets)?;
+fn store(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, combine: Combine, stored: Event) -> Outcome {
+    let sets = sets(kv, args.from(1), cx)?;
+    let members = combine(kv, &sets)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
     if members.is_empty() {
@@ -58,18 +58,18 @@ fn store(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, combine: Combine, stored:
     }
     let mut set = keyspace.create(entry, Type::Set, cx.limits.set, None);
     for member in &members {
-        set.add(member, cx.limits.set_integers)?;
+        set.add(member, cx.limits.intset_entries)?;
     }
     set.save();
-    keyspace.announce(args.at(0)?, stored);
+    keyspace.notify(args.at(0)?, stored);
     Ok(count(members.len()))
 }
 
-pub(super) fn sets(kv: &mut dyn Kv, keys: &[&[u8]], cx: &Cx) -> Result<Vec<Elements>, CommandError> {
+pub(super) fn sets(kv: &mut dyn ReadView, keys: &[&[u8]], cx: &Cx) -> Result<Vec<Elements>, CommandError> {
     keys.iter().map(|key| elements(kv, key, Type::Set, cx)).collect()
 }
 
-fn intersection(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {
+fn intersection(kv: &mut dyn ReadView, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {
     let mut common = Vec::new();
     each_common(kv, sets, &mut |member| {
         common.push(member);
@@ -81,7 +81,7 @@ fn intersection(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, Comman
 /// Calls `visit` for each member of the intersection until it breaks, by looking up the smallest set's
 /// members in the other sets.
 pub(super) fn each_common(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     sets: &[Elements],
     visit: &mut dyn FnMut(Bytes) -> ControlFlow<()>,
 ) -> Result<(), CommandError> {
@@ -110,7 +110,7 @@ fn by_size(sets: &[Elements]) -> Result<Vec<(u64, &Elements)>, CommandError> {
     Ok(by_size)
 }
 
-fn is_in_all(kv: &mut dyn Kv, sets: &[(u64, &Elements)], member: &[u8]) -> Result<bool, CommandError> {
+fn is_in_all(kv: &mut dyn ReadView, sets: &[(u64, &Elements)], member: &[u8]) -> Result<bool, CommandError> {
     for (_, set) in sets {
         if set.get(kv, member)?.is_none() {
             return Ok(false);
@@ -119,7 +119,7 @@ fn is_in_all(kv: &mut dyn Kv, sets: &[(u64, &Elements)], member: &[u8]) -> Resul
     Ok(true)
 }
 
-fn union(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {
+fn union(kv: &mut dyn ReadView, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {
     let (mut seen, mut all) = (BTreeSet::new(), Vec::new());
     for set in sets {
         set.each(kv, &mut |member, _| {
@@ -135,7 +135,7 @@ fn union(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError>
 }
 
 /// Returns the members of the first set that are in none of the other sets.
-fn difference(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {
+fn difference(kv: &mut dyn ReadView, sets: &[Elements]) -> Result<Vec<Bytes>, CommandError> {
     let Some((first, others)) = sets.split_first() else { return Ok(Vec::new()) };
     let mut left = Vec::new();
     for member in first.all(kv)? {
@@ -146,7 +146,7 @@ fn difference(kv: &mut dyn Kv, sets: &[Elements]) -> Result<Vec<Bytes>, CommandE
     Ok(left)
 }
 
-fn is_in_any(kv: &mut dyn Kv, sets: &[Elements], member: &[u8]) -> Result<bool, CommandError> {
+fn is_in_any(kv: &mut dyn ReadView, sets: &[Elements], member: &[u8]) -> Result<bool, CommandError> {
     for set in sets {
         if set.get(kv, member)?.is_some() {
             return Ok(true);

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use resp::Reply;
 
 use super::super::Outcome;
@@ -16,7 +16,7 @@ const TOO_FEW_KEYS: CommandError =
 const NEGATIVE_LIMIT: CommandError = CommandError::Specific("ERR LIMIT can't be negative");
 
 /// Executes `SINTERCARD numkeys key [key …] [LIMIT limit]`. Counting stops at the limit; 0 means no limit.
-pub fn sintercard(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sintercard(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let count = args.int(0).ok().and_then(|count| usize::try_from(count).ok()).filter(|&count| count > 0);
     let count = count.ok_or(NO_KEYS)?;
     let keys = args.from(1).get(..count).ok_or(TOO_FEW_KEYS)?;

@@ -1,7 +1,7 @@
 //! The handlers of SRANDMEMBER and SPOP.
 
 use datatypes::number::parse_i64;
-use datatypes::{Element, Event, Kv, KvMut, Random};
+use datatypes::{Element, Event, Random, ReadView, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, bulk_or_null, elements, keyspace};
@@ -10,7 +10,7 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `SRANDMEMBER key [count]`. A positive count returns distinct members; a negative count returns
 /// exactly `-count` members that may repeat.
-pub fn srandmember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn srandmember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() == 1 {
         let member = members(kv, args, cx)?.pick(kv, &mut Random::new(cx.seed))?;
         return Ok(bulk_or_null(member.map(|member| member.name)));
@@ -28,14 +28,14 @@ pub fn srandmember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 /// Executes `SPOP key [count]`.
-pub fn spop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn spop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let count = match args.len() {
         1 => None,
         2 => Some(positive(args.at(1)?)?),
         _ => return Err(CommandError::Syntax),
     };
-    let members = super::members_to_change(kv.as_kv(), args.at(0)?, cx)?;
-    let chosen = members.sample(kv.as_kv(), count.unwrap_or(1), &mut Random::new(cx.seed))?;
+    let members = super::members_to_change(kv, args.at(0)?, cx)?;
+    let chosen = members.sample(kv, count.unwrap_or(1), &mut Random::new(cx.seed))?;
     let mut keyspace = keyspace(kv, cx);
     if count.is_some() && chosen.len() as u64 == members.len()? {
         let entry = keyspace.entry(args.at(0)?)?;
@@ -48,7 +48,7 @@ pub fn spop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         set.save();
     }
     if !chosen.is_empty() {
-        keyspace.announce_taken(args.at(0)?, Event::set("spop"))?;
+        keyspace.notify_removed(args.at(0)?, Event::set("spop"))?;
     }
     Ok(match count {
         None => bulk_or_null(chosen.into_iter().next().map(|member| member.name)),

@@ -2,24 +2,24 @@
 
 use std::ops::ControlFlow;
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use resp::{Aggregate, Bulks, Reply};
 
 use super::super::{Outcome, flag};
 use super::members;
 use crate::{Args, Cx};
 
-pub fn scard(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn scard(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let len = members(kv, args, cx)?.len()?;
     Ok(Reply::Int(len.cast_signed()))
 }
 
-pub fn sismember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sismember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let found = members(kv, args, cx)?.get(kv, args.at(1)?)?;
     Ok(flag(found.is_some()))
 }
 
-pub fn smismember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn smismember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let members = members(kv, args, cx)?;
     let mut found = Vec::with_capacity(args.len());
     for member in args.from(1) {
@@ -28,7 +28,7 @@ pub fn smismember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(found))
 }
 
-pub fn smembers(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn smembers(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut all = Bulks::default();
     members(kv, args, cx)?.each(kv, &mut |member, _| {
         all.push(member);

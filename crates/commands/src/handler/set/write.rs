@@ -1,7 +1,7 @@
 //! The handlers of SADD, SREM and SMOVE.
 
 use datatypes::number::parse_i64;
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 
 use super::super::{Outcome, count, elements, flag, keyspace};
 use super::edit;
@@ -11,35 +11,35 @@ const ADDED: Event = Event::set("sadd");
 const REMOVED: Event = Event::set("srem");
 
 /// Executes `SADD key member [member …]` and returns the number of new members.
-pub fn sadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn sadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let mut set = edit(&mut keyspace, args.at(0)?, cx)?;
     // Like Redis, switch to the large encoding up front, assuming that all given members are distinct.
-    let integers = if set.is_empty() { parse_i64(args.at(1)?).is_some() } else { set.is_of_integers() };
-    let limit = if integers { cx.limits.set_integers } else { cx.limits.set.entries };
+    let integers = if set.is_empty() { parse_i64(args.at(1)?).is_some() } else { set.is_intset() };
+    let limit = if integers { cx.limits.intset_entries } else { cx.limits.set.entries };
     if args.from(1).len() as u64 > limit {
-        set.grow()?;
+        set.convert_to_large()?;
     }
     let mut added = 0;
     for member in args.from(1) {
-        added += usize::from(set.add(member, cx.limits.set_integers)?);
+        added += usize::from(set.add(member, cx.limits.intset_entries)?);
     }
     set.save();
     if added > 0 {
-        keyspace.announce(args.at(0)?, ADDED);
+        keyspace.notify(args.at(0)?, ADDED);
     }
     Ok(count(added))
 }
 
 /// Executes `SREM key member [member …]`; removing the last member deletes the key.
-pub fn srem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn srem(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let removed = elements::remove_all(edit(&mut keyspace, args.at(0)?, cx)?, args.from(1))?;
     elements::removal_reply(&mut keyspace, args.at(0)?, removed, REMOVED)
 }
 
 /// Executes `SMOVE source destination member`.
-pub fn smove(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn smove(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (from, to, member) = (args.at(0)?, args.at(1)?, args.at(2)?);
     let mut keyspace = keyspace(kv, cx);
     if keyspace.entry(from)?.live().is_none() {
@@ -54,12 +54,12 @@ pub fn smove(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut source = edit(&mut keyspace, from, cx)?;
     source.remove(member)?;
     source.save();
-    keyspace.announce_taken(from, REMOVED)?;
+    keyspace.notify_removed(from, REMOVED)?;
     let mut target = edit(&mut keyspace, to, cx)?;
-    let added = target.add(member, cx.limits.set_integers)?;
+    let added = target.add(member, cx.limits.intset_entries)?;
     target.save();
     if added {
-        keyspace.announce(to, ADDED);
+        keyspace.notify(to, ADDED);
     }
     Ok(flag(true))
 }

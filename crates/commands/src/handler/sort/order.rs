@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::number::parse_f64_in_range;
 
 use super::options::Options;
@@ -13,7 +13,7 @@ use crate::{CommandError, Cx};
 
 /// Sorts the elements by their weights. If `forced` is true, sorts them lexicographically and ignores BY.
 pub fn sort(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     elements: Vec<Bytes>,
     options: &Options<'_>,
     forced: bool,
@@ -35,7 +35,7 @@ pub fn sort(
 /// Looks up each element's weight, which may be missing, converts it with `read`, and returns (weight,
 /// element) pairs.
 fn weigh<W>(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     elements: Vec<Bytes>,
     by: Option<Pattern<'_>>,
     cx: &Cx,

@@ -1,7 +1,7 @@
 //! The BY and GET patterns of SORT, which map an element to a key or to a hash field.
 
 use bytes::Bytes;
-use datatypes::{Elements, Kv, Slot, Type, slot_of};
+use datatypes::{Elements, ReadView, Slot, Type, slot_of};
 
 use super::super::reader;
 use crate::{CommandError, Cx};
@@ -40,7 +40,12 @@ impl<'a> Pattern<'a> {
     }
 
     /// Returns the string or hash field value that the pattern yields for `element`, if it exists.
-    pub fn lookup(&self, kv: &mut dyn Kv, element: &Bytes, cx: &Cx) -> Result<Option<Bytes>, CommandError> {
+    pub fn lookup(
+        &self,
+        kv: &mut dyn ReadView,
+        element: &Bytes,
+        cx: &Cx,
+    ) -> Result<Option<Bytes>, CommandError> {
         let (key, field) = match self {
             Self::Element => return Ok(Some(element.clone())),
             Self::Constant => return Ok(None),

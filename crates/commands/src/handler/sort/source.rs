@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use datatypes::list::End;
-use datatypes::{Elements, Kv, List, SortedSet, Type};
+use datatypes::{Elements, List, ReadView, SortedSet, Type};
 
 use super::super::reader;
 use crate::{CommandError, Cx};
@@ -17,7 +17,7 @@ pub enum Source {
 }
 
 impl Source {
-    pub fn open(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Self, CommandError> {
+    pub fn open(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Self, CommandError> {
         let Some(record) = reader(kv, cx).lookup(key)? else { return Ok(Self::List(List::default())) };
         Ok(match record.kind {
             Type::List => Self::List(List::of(&record, cx.db, key)?),
@@ -40,7 +40,7 @@ impl Source {
     }
 
     /// Returns the elements at the indices `places`. A set has no order, so all its members are returned.
-    pub fn read(self, kv: &mut dyn Kv, places: Range<u64>) -> Result<Vec<Bytes>, CommandError> {
+    pub fn read(self, kv: &mut dyn ReadView, places: Range<u64>) -> Result<Vec<Bytes>, CommandError> {
         Ok(match self {
             Self::List(mut list) => list.range(kv, places.start, End::Front, places.end - places.start)?,
             Self::Set(members) => members.all(kv)?.into_iter().map(|member| member.name).collect(),

@@ -1,6 +1,6 @@
 //! The handlers of ZADD and ZINCRBY.
 
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 use smallvec::SmallVec;
 
@@ -27,16 +27,16 @@ pub struct AddOptions {
 }
 
 /// Executes `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`.
-pub fn zadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     add_with(kv, args, AddOptions::default(), cx)
 }
 
 /// Executes `ZINCRBY key increment member`; a missing member starts with score 0.
-pub fn zincrby(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zincrby(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     add_with(kv, args, AddOptions { incr: true, ..AddOptions::default() }, cx)
 }
 
-fn add_with(kv: &mut dyn KvMut, args: &Args<'_>, mut options: AddOptions, cx: &Cx) -> Outcome {
+fn add_with(kv: &mut dyn WriteView, args: &Args<'_>, mut options: AddOptions, cx: &Cx) -> Outcome {
     let option_count = args.from(1).iter().take_while(|word| options.take(word)).count();
     let (pairs, []) = args.from(1 + option_count).as_chunks() else { return Err(CommandError::Syntax) };
     if pairs.is_empty() {
@@ -53,7 +53,7 @@ fn add_with(kv: &mut dyn KvMut, args: &Args<'_>, mut options: AddOptions, cx: &C
 /// Adds members to the sorted set at `key` or updates their scores, as the ZADD options allow, and returns
 /// ZADD's reply.
 pub fn add(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     key: &[u8],
     options: AddOptions,
     elements: &[(f64, &[u8])],
@@ -63,7 +63,7 @@ pub fn add(
     let mut set = edit(&mut keyspace, key, cx)?;
     // Like Redis, switch to the large encoding up front, assuming that all given members are distinct.
     if elements.len() as u64 > cx.limits.sorted_set.entries {
-        set.grow()?;
+        set.convert_to_large()?;
     }
     let (mut added, mut changed, mut sum) = (0, 0, None);
     for &(score, member) in elements {
@@ -77,7 +77,7 @@ pub fn add(
     }
     set.save();
     if added + changed > 0 {
-        keyspace.announce(key, Event::sorted_set(if options.incr { "zincr" } else { "zadd" }));
+        keyspace.notify(key, Event::sorted_set(if options.incr { "zincr" } else { "zadd" }));
     }
     Ok(match sum {
         _ if !options.incr => count(if options.ch { added + changed } else { added }),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{Kv, KvMut, Scored};
+use datatypes::{ReadView, Scored, WriteView};
 
 use super::super::{Outcome, count};
 use super::operands::{AcceptedOptions, Operands, zero_for_nan};
@@ -16,51 +16,51 @@ use crate::{Args, CommandError, Cx};
 const PAGE_MEMBERS: usize = 256;
 
 /// A function that computes the union, intersection or difference of sorted sets.
-type Combine = fn(&mut dyn Kv, Operands) -> Result<Vec<Scored>, CommandError>;
+type Combine = fn(&mut dyn ReadView, Operands) -> Result<Vec<Scored>, CommandError>;
 
 /// Executes `ZUNION numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
 /// [WITHSCORES]`.
-pub fn zunion(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zunion(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, "zunion", union)
 }
 
 /// Executes `ZINTER numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN | MAX>]
 /// [WITHSCORES]`.
-pub fn zinter(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zinter(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, "zinter", intersection)
 }
 
 /// Executes `ZDIFF numkeys key [key …] [WITHSCORES]`.
-pub fn zdiff(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zdiff(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_and_reply(kv, args, cx, "zdiff", difference)
 }
 
 /// Executes `ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN |
 /// MAX>]`.
-pub fn zunionstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zunionstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_into(kv, args, cx, "zunionstore", union)
 }
 
 /// Executes `ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE <SUM | MIN |
 /// MAX>]`.
-pub fn zinterstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zinterstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_into(kv, args, cx, "zinterstore", intersection)
 }
 
 /// Executes `ZDIFFSTORE destination numkeys key [key …]`.
-pub fn zdiffstore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zdiffstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     combine_into(kv, args, cx, "zdiffstore", difference)
 }
 
 /// Executes `ZINTERCARD numkeys key [key …] [LIMIT limit]`.
-pub fn zintercard(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zintercard(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let accepted = AcceptedOptions { weights: false, with_scores: false, limit: true };
     let operands = Operands::parse(kv, args.all(), "zintercard", accepted, cx)?;
     Ok(count(intersection(kv, operands)?.len()))
 }
 
 fn combine_and_reply(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     args: &Args<'_>,
     cx: &Cx,
     name: &'static str,
@@ -73,15 +73,15 @@ fn combine_and_reply(
 }
 
 fn combine_into(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     args: &Args<'_>,
     cx: &Cx,
     name: &'static str,
     combine: Combine,
 ) -> Outcome {
     let accepted = AcceptedOptions { weights: name != "zdiffstore", with_scores: false, limit: false };
-    let operands = Operands::parse(kv.as_kv(), args.from(1), name, accepted, cx)?;
-    let elements = in_order(combine(kv.as_kv(), operands)?);
+    let operands = Operands::parse(kv, args.from(1), name, accepted, cx)?;
+    let elements = in_order(combine(kv, operands)?);
     store(kv, args.at(0)?, &elements, name, cx)
 }
 
@@ -101,7 +101,7 @@ fn by_size(operands: &mut Operands) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn union(kv: &mut dyn Kv, mut operands: Operands) -> Result<Vec<Scored>, CommandError> {
+fn union(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Scored>, CommandError> {
     by_size(&mut operands)?;
     let mut scores = BTreeMap::<Bytes, f64>::new();
     for set in &operands.sets {
@@ -119,7 +119,7 @@ fn union(kv: &mut dyn Kv, mut operands: Operands) -> Result<Vec<Scored>, Command
 
 /// Computes the intersection, up to LIMIT members, by looking up the smallest set's members in the other
 /// sets.
-fn intersection(kv: &mut dyn Kv, mut operands: Operands) -> Result<Vec<Scored>, CommandError> {
+fn intersection(kv: &mut dyn ReadView, mut operands: Operands) -> Result<Vec<Scored>, CommandError> {
     by_size(&mut operands)?;
     let Some((smallest, others)) = operands.sets.split_first() else { return Ok(Vec::new()) };
     let (mut common, mut next) = (Vec::new(), Some(0));
@@ -142,7 +142,7 @@ fn intersection(kv: &mut dyn Kv, mut operands: Operands) -> Result<Vec<Scored>, 
 }
 
 /// Returns the members of the first set that are in none of the other sets.
-fn difference(kv: &mut dyn Kv, operands: Operands) -> Result<Vec<Scored>, CommandError> {
+fn difference(kv: &mut dyn ReadView, operands: Operands) -> Result<Vec<Scored>, CommandError> {
     let Some((first, others)) = operands.sets.split_first() else { return Ok(Vec::new()) };
     let mut left = Vec::new();
     'members: for (member, score) in first.all(kv)? {

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use datatypes::collection::sorted::{VisitScored, decode_score};
 use datatypes::number::{parse_f64, parse_i64};
-use datatypes::{Elements, Kv, StoreError, Type};
+use datatypes::{Elements, ReadView, StoreError, Type};
 
 use super::super::reader;
 use super::SortedSetError;
@@ -68,7 +68,7 @@ pub struct Operand {
 impl Operands {
     /// Parses `numkeys key [key …] [options]` of the command `name` and opens the input sets.
     pub fn parse(
-        kv: &mut dyn Kv,
+        kv: &mut dyn ReadView,
         words: &[&[u8]],
         name: &'static str,
         accepted: AcceptedOptions,
@@ -118,7 +118,7 @@ impl Operands {
 }
 
 impl Operand {
-    fn open(kv: &mut dyn Kv, key: &[u8], cx: &Cx) -> Result<Self, CommandError> {
+    fn open(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Self, CommandError> {
         let (elements, kind) = match reader(kv, cx).lookup(key)? {
             None => (Elements::None, Type::SortedSet),
             Some(record) if matches!(record.kind, Type::Set | Type::SortedSet) => {
@@ -134,12 +134,12 @@ impl Operand {
     }
 
     /// Returns a member's score before weighting; every member of a plain set has score 1.
-    pub fn score(&self, kv: &mut dyn Kv, member: &[u8]) -> Result<Option<f64>, StoreError> {
+    pub fn score(&self, kv: &mut dyn ReadView, member: &[u8]) -> Result<Option<f64>, StoreError> {
         self.elements.get(kv, member)?.map(|value| self.score_of(&value)).transpose()
     }
 
     /// Visits all members with their scores, in no particular order.
-    pub fn each(&self, kv: &mut dyn Kv, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {
+    pub fn each(&self, kv: &mut dyn ReadView, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {
         let mut failed = None;
         self.elements.each(kv, &mut |member, value| match self.score_of(value) {
             Ok(score) => visit(member, score),
@@ -153,14 +153,14 @@ impl Operand {
 
     /// Returns at least `count` members with their scores from position `from` (or all that remain), and the
     /// position of the next page.
-    pub fn page(&self, kv: &mut dyn Kv, from: u64, count: usize) -> Result<Page, StoreError> {
+    pub fn page(&self, kv: &mut dyn ReadView, from: u64, count: usize) -> Result<Page, StoreError> {
         let page = self.elements.page(kv, from, count)?;
         let scored = page.elements.into_iter().map(|member| Ok((member.name, self.score_of(&member.value)?)));
         Ok((scored.collect::<Result<_, _>>()?, page.next.map(u64::from)))
     }
 
     /// Returns all members of the input set with their scores.
-    pub fn all(&self, kv: &mut dyn Kv) -> Result<Vec<(Bytes, f64)>, StoreError> {
+    pub fn all(&self, kv: &mut dyn ReadView) -> Result<Vec<(Bytes, f64)>, StoreError> {
         let mut all = Vec::new();
         self.each(kv, &mut |member, score| {
             all.push((Bytes::copy_from_slice(member), score));

@@ -1,7 +1,7 @@
 //! The handlers of ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 
 use datatypes::number::parse_i64;
-use datatypes::{Event, KvMut, Scored};
+use datatypes::{Event, Scored, WriteView};
 use resp::{Protocol, Reply};
 
 use super::super::Outcome;
@@ -20,39 +20,39 @@ enum End {
 }
 
 /// Executes `ZPOPMIN key [count]`.
-pub fn zpopmin(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zpopmin(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     zpop(kv, args, cx, End::Min)
 }
 
 /// Executes `ZPOPMAX key [count]`.
-pub fn zpopmax(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zpopmax(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     zpop(kv, args, cx, End::Max)
 }
 
 /// Executes `BZPOPMIN key [key …] timeout`.
-pub fn bzpopmin(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn bzpopmin(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     bzpop(kv, args, cx, End::Min)
 }
 
 /// Executes `BZPOPMAX key [key …] timeout`.
-pub fn bzpopmax(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn bzpopmax(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     bzpop(kv, args, cx, End::Max)
 }
 
 /// Executes `ZMPOP numkeys key [key …] <MIN | MAX> [COUNT count]`.
-pub fn zmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zmpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let request = MultiPop::parse(args.all())?;
     Ok(request.pop(kv, cx)?.unwrap_or(Reply::NullArray))
 }
 
 /// Executes `BZMPOP timeout numkeys key [key …] <MIN | MAX> [COUNT count]`.
-pub fn bzmpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn bzmpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let request = MultiPop::parse(args.from(1))?;
     timeout_ms(args.at(0)?, cx.now_ms)?;
     request.pop(kv, cx)?.ok_or(CommandError::WouldBlock(Null::Array))
 }
 
-fn zpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
+fn zpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
     let count = match args.from(1) {
         [] => None,
         [count] => Some(parse_i64(count).and_then(|count| u64::try_from(count).ok())),
@@ -66,7 +66,7 @@ fn zpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
     }))
 }
 
-fn bzpop(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
+fn bzpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, end: End) -> Outcome {
     let Some((timeout, keys)) = args.all().split_last() else { return Err(CommandError::Syntax) };
     timeout_ms(timeout, cx.now_ms)?;
     for key in keys {
@@ -110,7 +110,7 @@ impl<'a> MultiPop<'a> {
 
     /// Pops from the first non-empty sorted set and returns its key with the elements, or `None` if all keys
     /// are missing.
-    fn pop(&self, kv: &mut dyn KvMut, cx: &Cx) -> Result<Option<Reply>, CommandError> {
+    fn pop(&self, kv: &mut dyn WriteView, cx: &Cx) -> Result<Option<Reply>, CommandError> {
         for key in self.keys {
             let popped = pop(kv, key, self.count, self.end, cx)?;
             if !popped.is_empty() {
@@ -127,14 +127,20 @@ fn positive(text: &[u8]) -> Option<u64> {
 
 /// Pops up to `limit` elements from one end of the sorted set and returns them in the order in which they
 /// were popped.
-fn pop(kv: &mut dyn KvMut, key: &[u8], limit: u64, end: End, cx: &Cx) -> Result<Vec<Scored>, CommandError> {
-    let set = sorted_set_to_change(kv.as_kv(), key, cx)?;
+fn pop(
+    kv: &mut dyn WriteView,
+    key: &[u8],
+    limit: u64,
+    end: End,
+    cx: &Cx,
+) -> Result<Vec<Scored>, CommandError> {
+    let set = sorted_set_to_change(kv, key, cx)?;
     let len = set.len()?;
     let ranks = match end {
         End::Min => 0..limit.min(len),
         End::Max => len.saturating_sub(limit)..len,
     };
-    let mut popped = set.slice(kv.as_kv(), ranks)?;
+    let mut popped = set.slice(kv, ranks)?;
     let event = Event::sorted_set(if end == End::Min { "zpopmin" } else { "zpopmax" });
     remove_run(kv, key, &popped, event, cx)?;
     if end == End::Max {

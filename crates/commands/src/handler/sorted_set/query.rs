@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use datatypes::collection::sorted::{Place, VisitAll, collect};
-use datatypes::{Kv, Scored, SortedSet};
+use datatypes::collection::sorted::{Boundary, VisitAll, collect};
+use datatypes::{ReadView, Scored, SortedSet};
 
 use super::SortedSetError;
 use super::span::{LexRange, RankRange, ScoreRange, Span};
@@ -35,7 +35,7 @@ pub struct Form {
 enum Extent {
     /// The elements between two positions, with the number of elements to skip and the maximum number to
     /// return.
-    Places(Range<Place>, u64, u64),
+    Places(Range<Boundary>, u64, u64),
     Ranks(Range<u64>),
 }
 
@@ -88,14 +88,14 @@ impl Query {
     }
 
     /// Returns the elements that the query selects, in reply order.
-    pub fn run(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Vec<Scored>, CommandError> {
+    pub fn run(&self, kv: &mut dyn ReadView, set: &SortedSet) -> Result<Vec<Scored>, CommandError> {
         collect(|visit| self.each(kv, set, visit))
     }
 
     /// Calls `visit` for each element that the query selects, in reply order.
     pub fn each(
         &self,
-        kv: &mut dyn Kv,
+        kv: &mut dyn ReadView,
         set: &SortedSet,
         visit: &mut VisitAll<'_>,
     ) -> Result<(), CommandError> {
@@ -109,7 +109,7 @@ impl Query {
         Ok(())
     }
 
-    fn extent(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Extent, CommandError> {
+    fn extent(&self, kv: &mut dyn ReadView, set: &SortedSet) -> Result<Extent, CommandError> {
         let places = match &self.span {
             Span::Ranks(range) => {
                 let len = set.len()?;

@@ -1,7 +1,7 @@
 //! The handler of ZRANDMEMBER.
 
 use datatypes::collection::sorted::decode_score;
-use datatypes::{Kv, Random, Scored};
+use datatypes::{Random, ReadView, Scored};
 
 use super::super::{Outcome, RESULT_BYTES_MAX, bulk_or_null, elements};
 use super::{listed, sorted_set};
@@ -9,7 +9,7 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `ZRANDMEMBER key [count [WITHSCORES]]`. A positive count returns distinct members; a negative
 /// count returns exactly `-count` members that may repeat.
-pub fn zrandmember(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zrandmember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if args.len() == 1 {
         let set = sorted_set(kv, args.at(0)?, cx)?;
         let member = set.elements().pick(kv, &mut Random::new(cx.seed))?;

@@ -1,6 +1,6 @@
 //! The handlers of ZREM and the ZREMRANGEBY… commands.
 
-use datatypes::{Event, KvMut, Scored};
+use datatypes::{Event, Scored, WriteView};
 
 use super::super::{Outcome, count, elements, keyspace};
 use super::span::{LexRange, RankRange, ScoreRange};
@@ -8,45 +8,45 @@ use super::{edit, sorted_set_to_change};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `ZREM key member [member …]`; removing the last member deletes the key.
-pub fn zrem(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zrem(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let removed = elements::remove_all(edit(&mut keyspace, args.at(0)?, cx)?, args.from(1))?;
     elements::removal_reply(&mut keyspace, args.at(0)?, removed, Event::sorted_set("zrem"))
 }
 
 /// Executes `ZREMRANGEBYRANK key start stop`.
-pub fn zremrangebyrank(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zremrangebyrank(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = RankRange::parse(args.at(1)?, args.at(2)?)?;
-    let set = sorted_set_to_change(kv.as_kv(), args.at(0)?, cx)?;
-    let run = set.slice(kv.as_kv(), range.of(set.len()?))?;
+    let set = sorted_set_to_change(kv, args.at(0)?, cx)?;
+    let run = set.slice(kv, range.of(set.len()?))?;
     remove(kv, args.at(0)?, &run, "zremrangebyrank", cx)
 }
 
 /// Executes `ZREMRANGEBYSCORE key min max`.
-pub fn zremrangebyscore(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zremrangebyscore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = ScoreRange::parse(args.at(1)?, args.at(2)?)?;
-    let set = sorted_set_to_change(kv.as_kv(), args.at(0)?, cx)?;
-    let run = set.between(kv.as_kv(), &range.places())?;
+    let set = sorted_set_to_change(kv, args.at(0)?, cx)?;
+    let run = set.between(kv, &range.places())?;
     remove(kv, args.at(0)?, &run, "zremrangebyscore", cx)
 }
 
 /// Executes `ZREMRANGEBYLEX key min max`.
-pub fn zremrangebylex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zremrangebylex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let range = LexRange::parse(args.at(1)?, args.at(2)?)?;
-    let set = sorted_set_to_change(kv.as_kv(), args.at(0)?, cx)?;
-    let places = range.places(kv.as_kv(), &set)?;
-    let run = set.between(kv.as_kv(), &places)?;
+    let set = sorted_set_to_change(kv, args.at(0)?, cx)?;
+    let places = range.places(kv, &set)?;
+    let run = set.between(kv, &places)?;
     remove(kv, args.at(0)?, &run, "zremrangebylex", cx)
 }
 
-fn remove(kv: &mut dyn KvMut, key: &[u8], run: &[Scored], name: &'static str, cx: &Cx) -> Outcome {
+fn remove(kv: &mut dyn WriteView, key: &[u8], run: &[Scored], name: &'static str, cx: &Cx) -> Outcome {
     remove_run(kv, key, run, Event::sorted_set(name), cx)?;
     Ok(count(run.len()))
 }
 
 /// Removes `run`, a sequence of adjacent existing elements, from the sorted set at `key` and emits `event`.
 pub(super) fn remove_run(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     key: &[u8],
     run: &[Scored],
     event: Event,
@@ -59,5 +59,5 @@ pub(super) fn remove_run(
     let mut set = edit(&mut keyspace, key, cx)?;
     set.remove_run(run)?;
     set.save();
-    Ok(keyspace.announce_taken(key, event)?)
+    Ok(keyspace.notify_removed(key, event)?)
 }

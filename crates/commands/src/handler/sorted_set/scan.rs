@@ -2,7 +2,7 @@
 
 use datatypes::collection::sorted::decode_score;
 use datatypes::number::print_f64_long;
-use datatypes::{Elements, Kv, Type};
+use datatypes::{Elements, ReadView, Type};
 use resp::Reply;
 
 use super::super::{Outcome, elements, print_score};
@@ -13,9 +13,9 @@ use crate::{Args, Cx};
 ///
 /// Like Redis, it prints the scores of a large sorted set with full precision instead of in their shortest
 /// form.
-pub fn zscan(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn zscan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut large = false;
-    let open = |kv: &mut dyn Kv| {
+    let open = |kv: &mut dyn ReadView| {
         let set = sorted_set(kv, args.at(0)?, cx)?.elements().clone();
         large = matches!(set, Elements::Large(_));
         Ok(set)

@@ -4,7 +4,7 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use datatypes::number::parse_f64_like_c;
-use datatypes::{Kv, Place, SortedSet};
+use datatypes::{Boundary, ReadView, SortedSet};
 
 use super::SortedSetError;
 use crate::CommandError;
@@ -59,9 +59,9 @@ impl ScoreRange {
         Self { min: (min, false), max: (max, true) }
     }
 
-    pub fn places(&self) -> Range<Place> {
+    pub fn places(&self) -> Range<Boundary> {
         let place =
-            |score, behind| if behind { Place::behind_score(score) } else { Place::before_score(score) };
+            |score, behind| if behind { Boundary::after_score(score) } else { Boundary::before_score(score) };
         let ((min, without_min), (max, without_max)) = (self.min, self.max);
         place(min, without_min)..place(max, !without_max)
     }
@@ -101,8 +101,8 @@ impl LexRange {
 
     /// Returns the positions that the range covers: from the first member that satisfies `min` to the next
     /// member that exceeds `max`.
-    pub fn places(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Range<Place>, CommandError> {
-        let nothing = Place::start()..Place::start();
+    pub fn places(&self, kv: &mut dyn ReadView, set: &SortedSet) -> Result<Range<Boundary>, CommandError> {
+        let nothing = Boundary::start()..Boundary::start();
         if self.min == LexBound::Greatest || self.max == LexBound::Least {
             return Ok(nothing);
         }
@@ -116,20 +116,24 @@ impl LexRange {
     }
 
     /// Finds the range's positions by a linear scan, which is needed when the scores differ.
-    fn places_by_scan(&self, kv: &mut dyn Kv, set: &SortedSet) -> Result<Range<Place>, CommandError> {
+    fn places_by_scan(
+        &self,
+        kv: &mut dyn ReadView,
+        set: &SortedSet,
+    ) -> Result<Range<Boundary>, CommandError> {
         let (mut start, mut end) = (None, None);
-        set.scan(kv, &Place::start(), &mut |member, score| {
+        set.scan(kv, &Boundary::start(), &mut |member, score| {
             if start.is_none() && !self.min.is_after(member, true) {
-                start = Some(Place::before(score, member));
+                start = Some(Boundary::before(score, member));
             }
             if start.is_some() && !self.max.is_after(member, false) {
-                end = Some(Place::before(score, member));
+                end = Some(Boundary::before(score, member));
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         })?;
-        let start = start.unwrap_or_else(Place::end);
-        Ok(start..end.unwrap_or_else(Place::end))
+        let start = start.unwrap_or_else(Boundary::end);
+        Ok(start..end.unwrap_or_else(Boundary::end))
     }
 }
 
@@ -147,12 +151,12 @@ impl LexBound {
 
     /// Returns the position of this bound among elements that all have `score`; `lower` is true for the lower
     /// bound.
-    fn place(&self, score: f64, lower: bool) -> Place {
+    fn place(&self, score: f64, lower: bool) -> Boundary {
         match self {
-            Self::Least => Place::start(),
-            Self::Greatest => Place::end(),
-            Self::Member(member, exclusive) if *exclusive == lower => Place::behind(score, member),
-            Self::Member(member, _) => Place::before(score, member),
+            Self::Least => Boundary::start(),
+            Self::Greatest => Boundary::end(),
+            Self::Member(member, exclusive) if *exclusive == lower => Boundary::after(score, member),
+            Self::Member(member, _) => Boundary::before(score, member),
         }
     }
 

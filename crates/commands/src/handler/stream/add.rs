@@ -1,7 +1,7 @@
 //! The handler of XADD.
 
 use datatypes::stream::{NewId, StreamId};
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, keyspace};
@@ -14,7 +14,7 @@ const ENTRY_BYTES_MAX: usize = 1 << 30;
 
 /// Executes `XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value
 /// …`.
-pub fn xadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let refused = |error| Err(CommandError::Stream(error));
     let (options, fields_at) = Options::parse(args, true)?;
     let trim = options.trim(cx.limits.stream)?;
@@ -47,9 +47,9 @@ pub fn xadd(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         None => 0,
     };
     edit.save();
-    keyspace.announce(args.at(0)?, Event::stream("xadd"));
+    keyspace.notify(args.at(0)?, Event::stream("xadd"));
     if trimmed > 0 {
-        keyspace.announce(args.at(0)?, TRIMMED);
+        keyspace.notify(args.at(0)?, TRIMMED);
     }
     Ok(show_id(id))
 }

@@ -1,7 +1,7 @@
 //! The handler of XAUTOCLAIM.
 
 use bytes::Bytes;
-use datatypes::KvMut;
+use datatypes::WriteView;
 use datatypes::number::parse_i64;
 use datatypes::stream::{GroupEdit, Pending, Stream, StreamId};
 use resp::Reply;
@@ -18,7 +18,7 @@ const ATTEMPTS: usize = 10;
 
 /// Executes `XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]`. Returns the next start
 /// id, the claimed entries, and the ids of pending entries that were deleted from the stream.
-pub fn xautoclaim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xautoclaim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(0)?, args.at(1)?);
     let options = Options::parse(args)?;
     let reply = in_group(kv, key, name, cx, |stream, group, kv| {
@@ -28,10 +28,16 @@ pub fn xautoclaim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     reply.ok_or_else(|| CommandError::Stream(StreamError::no_key_or_group(key, name)))
 }
 
-fn claim(stream: &Stream, group: &mut GroupEdit, kv: &mut dyn KvMut, options: &Options, cx: &Cx) -> Outcome {
+fn claim(
+    stream: &Stream,
+    group: &mut GroupEdit,
+    kv: &mut dyn WriteView,
+    options: &Options,
+    cx: &Cx,
+) -> Outcome {
     let attempts = options.count.saturating_mul(ATTEMPTS);
     let max_count = attempts.saturating_add(1);
-    let ids = stream.pending_ids(kv.as_kv(), group.group(), options.start, max_count)?;
+    let ids = stream.pending_ids(kv, group.group(), options.start, max_count)?;
     let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
     let mut seen = 0;
     for &id in ids.iter().take(attempts) {
@@ -39,19 +45,19 @@ fn claim(stream: &Stream, group: &mut GroupEdit, kv: &mut dyn KvMut, options: &O
             break;
         }
         seen += 1;
-        let Some(entry) = stream.get(kv.as_kv(), id)? else {
+        let Some(entry) = stream.get(kv, id)? else {
             group.release(kv, id)?;
             deleted.push(show_id(id));
             continue;
         };
-        let Some(former) = stream.pending(kv.as_kv(), group.group(), id)? else { continue };
+        let Some(former) = stream.pending(kv, group.group(), id)? else { continue };
         if former.idle_ms(cx.now_ms) < options.min_idle_ms {
             continue;
         }
         let deliveries = former.deliveries.wrapping_add(u64::from(!options.just_id));
         let (delivered_ms, consumer) = (cx.now_ms.cast_signed(), options.consumer.clone());
         group.deliver(kv, id, &Pending { delivered_ms, deliveries, consumer })?;
-        group.activate(kv, &options.consumer, cx.now_ms)?;
+        group.mark_active(kv, &options.consumer, cx.now_ms)?;
         claimed.push(if options.just_id { show_id(id) } else { show_entry(entry) });
     }
     let next = ids.get(seen).copied().unwrap_or(StreamId::MIN);

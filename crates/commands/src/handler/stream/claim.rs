@@ -1,7 +1,7 @@
 //! The handler of XCLAIM.
 
 use bytes::Bytes;
-use datatypes::KvMut;
+use datatypes::WriteView;
 use datatypes::number::parse_i64;
 use datatypes::stream::{GroupEdit, Pending, Stream, StreamId};
 use resp::Reply;
@@ -13,7 +13,7 @@ use crate::{Args, CommandError, Cx};
 
 /// Executes `XCLAIM key group consumer min-idle-time id … [IDLE ms] [TIME unix-ms] [RETRYCOUNT n] [FORCE]
 /// [JUSTID] [LASTID id]`.
-pub fn xclaim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xclaim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(0)?, args.at(1)?);
     let consumer = Bytes::copy_from_slice(args.at(2)?);
     let claimed = in_group(kv, key, name, cx, |stream, group, kv| {
@@ -35,14 +35,14 @@ pub fn xclaim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 fn claim(
     stream: &Stream,
     group: &mut GroupEdit,
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     consumer: &Bytes,
     id: StreamId,
     options: &Options,
     cx: &Cx,
 ) -> Result<Option<Reply>, CommandError> {
-    let former = stream.pending(kv.as_kv(), group.group(), id)?;
-    let Some(entry) = stream.get(kv.as_kv(), id)? else {
+    let former = stream.pending(kv, group.group(), id)?;
+    let Some(entry) = stream.get(kv, id)? else {
         group.release(kv, id)?;
         return Ok(None);
     };
@@ -58,7 +58,7 @@ fn claim(
     };
     let delivery = Pending { delivered_ms: options.delivered_ms, deliveries, consumer: consumer.clone() };
     group.deliver(kv, id, &delivery)?;
-    group.activate(kv, consumer, cx.now_ms)?;
+    group.mark_active(kv, consumer, cx.now_ms)?;
     Ok(Some(if options.just_id { show_id(id) } else { show_entry(entry) }))
 }
 

@@ -1,6 +1,6 @@
 //! The handler of XDEL.
 
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, count, keyspace};
@@ -8,7 +8,7 @@ use super::{edit, parse_ids};
 use crate::{Args, Cx};
 
 /// Executes `XDEL key id [id …]` and returns the number of deleted entries. An emptied stream keeps its key.
-pub fn xdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let Some(mut edit) = edit(&mut keyspace, args.at(0)?)? else { return Ok(Reply::Int(0)) };
     let (stream, kv) = edit.split();
@@ -18,7 +18,7 @@ pub fn xdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     edit.save();
     if deleted > 0 {
-        keyspace.announce(args.at(0)?, Event::stream("xdel"));
+        keyspace.notify(args.at(0)?, Event::stream("xdel"));
     }
     Ok(count(deleted))
 }

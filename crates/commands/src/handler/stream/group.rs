@@ -2,7 +2,7 @@
 //! consumer group.
 
 use datatypes::stream::{StreamEdit, StreamId};
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, flag, keyspace};
@@ -11,7 +11,7 @@ use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD n]`.
-pub fn create(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn create(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, true)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = entry(&mut keyspace, args.at(1)?)?;
@@ -35,12 +35,12 @@ pub fn create(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         return Err(CommandError::Stream(StreamError::BusyGroup));
     }
     edit.save();
-    keyspace.announce(args.at(1)?, Event::stream("xgroup-create"));
+    keyspace.notify(args.at(1)?, Event::stream("xgroup-create"));
     Ok(Reply::OK)
 }
 
 /// Executes `XGROUP SETID key group <id | $> [ENTRIESREAD n]`.
-pub fn set_id(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn set_id(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, false)?;
     change(kv, args, cx, |kv, key, name| {
         in_group(kv, key, name, cx, |stream, group, kv| {
@@ -52,14 +52,14 @@ pub fn set_id(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
                 id => StreamId::parse_bound(id, 0).ok_or(CommandError::Stream(StreamError::InvalidId))?,
             };
             group.set_last(last, options.entries_read);
-            kv.announce(cx.db, key, Event::stream("xgroup-setid"));
+            kv.notify(cx.db, key, Event::stream("xgroup-setid"));
             Ok(Reply::OK)
         })
     })
 }
 
 /// Executes `XGROUP DESTROY key group` and returns 1 if the consumer group existed.
-pub fn destroy(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn destroy(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let edit = edit(&mut keyspace, args.at(1)?)?;
     let mut edit = edit.ok_or(CommandError::Stream(StreamError::NoKey))?;
@@ -67,19 +67,19 @@ pub fn destroy(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let destroyed = stream.destroy_group(kv, args.at(2)?)?;
     edit.save();
     if destroyed {
-        keyspace.announce(args.at(1)?, Event::stream("xgroup-destroy"));
+        keyspace.notify(args.at(1)?, Event::stream("xgroup-destroy"));
     }
     Ok(flag(destroyed))
 }
 
 /// Executes `XGROUP CREATECONSUMER key group consumer` and returns 1 if the consumer is new.
-pub fn create_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn create_consumer(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let consumer = args.at(3)?;
     change(kv, args, cx, |kv, key, name| {
         in_group(kv, key, name, cx, |_, group, kv| {
             let is_new = group.create_consumer(kv, consumer, cx.now_ms)?;
             if is_new {
-                kv.announce(cx.db, key, CONSUMER_CREATED);
+                kv.notify(cx.db, key, CONSUMER_CREATED);
             }
             Ok(flag(is_new))
         })
@@ -88,7 +88,7 @@ pub fn create_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome 
 
 /// Executes `XGROUP DELCONSUMER key group consumer` and returns the number of entries that were pending for
 /// the consumer.
-pub fn delete_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn delete_consumer(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let consumer = args.at(3)?;
     change(kv, args, cx, |kv, key, name| {
         in_group(kv, key, name, cx, |_, group, kv| {
@@ -96,7 +96,7 @@ pub fn delete_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome 
                 return Ok(Reply::Int(0));
             }
             let pending = group.delete_consumer(kv, consumer)?;
-            kv.announce(cx.db, key, Event::stream("xgroup-delconsumer"));
+            kv.notify(cx.db, key, Event::stream("xgroup-delconsumer"));
             Ok(Reply::Int(pending.cast_signed()))
         })
     })
@@ -105,13 +105,13 @@ pub fn delete_consumer(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome 
 /// Runs `work` for an XGROUP subcommand and returns Redis's error if the key or the consumer group is
 /// missing.
 fn change(
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     args: &Args<'_>,
     cx: &Cx,
-    work: impl FnOnce(&mut dyn KvMut, &[u8], &[u8]) -> Result<Option<Reply>, CommandError>,
+    work: impl FnOnce(&mut dyn WriteView, &[u8], &[u8]) -> Result<Option<Reply>, CommandError>,
 ) -> Outcome {
     let (key, name) = (args.at(1)?, args.at(2)?);
-    if open(kv.as_kv(), key, cx)?.is_none() {
+    if open(kv, key, cx)?.is_none() {
         return Err(CommandError::Stream(StreamError::NoKey));
     }
     work(kv, key, name)?.ok_or_else(|| CommandError::Stream(StreamError::no_group(key, name)))

@@ -1,6 +1,6 @@
 //! The handlers of the XINFO subcommands, whose arguments begin with the subcommand and the key.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::stream::{Group, State, Stream, StreamId};
 use resp::Reply;
 
@@ -12,7 +12,7 @@ use crate::{Args, CommandError, Cx};
 const FULL_COUNT_DEFAULT: i64 = 10;
 
 /// Executes `XINFO STREAM key [FULL [COUNT n]]`.
-pub fn stream(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn stream(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let stream = open(kv, args.at(1)?, cx)?.ok_or(CommandError::NoSuchKey)?;
     let count = match args.from(2) {
         [] => return Ok(Reply::Map(summary(kv, &stream)?)),
@@ -54,7 +54,7 @@ fn state_fields(state: &State) -> Vec<Field> {
     ]
 }
 
-fn summary(kv: &mut dyn Kv, stream: &Stream) -> Result<Vec<Field>, CommandError> {
+fn summary(kv: &mut dyn ReadView, stream: &Stream) -> Result<Vec<Field>, CommandError> {
     let (from, to) = (StreamId::MIN, StreamId::MAX);
     let mut ends = [stream.range(kv, from, to, 1)?, stream.range_back(kv, from, to, 1)?]
         .map(|found| found.into_iter().next().map_or(Reply::Null, show_entry));
@@ -67,7 +67,7 @@ fn summary(kv: &mut dyn Kv, stream: &Stream) -> Result<Vec<Field>, CommandError>
 }
 
 /// Executes `XINFO GROUPS key`.
-pub fn groups(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn groups(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let stream = open(kv, args.at(1)?, cx)?.ok_or(CommandError::NoSuchKey)?;
     let groups = stream.groups(kv)?.into_iter().map(|(name, group)| {
         let mut fields = vec![
@@ -91,7 +91,7 @@ pub(super) fn progress(state: &State, group: &Group) -> [Field; 3] {
 }
 
 /// Executes `XINFO CONSUMERS key group`.
-pub fn consumers(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn consumers(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(1)?, args.at(2)?);
     let stream = open(kv, key, cx)?.ok_or(CommandError::NoSuchKey)?;
     let Some(group) = stream.group(kv, name)? else {

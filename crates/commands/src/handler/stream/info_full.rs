@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::stream::{Consumer, Group, Pending, Stream, StreamId};
 use resp::Reply;
 
@@ -14,7 +14,11 @@ use crate::CommandError;
 
 /// Returns the `entries` and `groups` fields of XINFO STREAM FULL, with at most `max_count` entries in each list
 /// of entries.
-pub(super) fn fields(kv: &mut dyn Kv, stream: &Stream, max_count: usize) -> Result<[Field; 2], CommandError> {
+pub(super) fn fields(
+    kv: &mut dyn ReadView,
+    stream: &Stream,
+    max_count: usize,
+) -> Result<[Field; 2], CommandError> {
     let entries = stream.range(kv, StreamId::MIN, StreamId::MAX, max_count)?;
     let mut groups = Vec::new();
     for (name, group) in stream.groups(kv)? {
@@ -24,7 +28,7 @@ pub(super) fn fields(kv: &mut dyn Kv, stream: &Stream, max_count: usize) -> Resu
 }
 
 fn show_group(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     stream: &Stream,
     name: Bytes,
     group: &Group,
@@ -51,7 +55,7 @@ fn show_group(
 }
 
 fn show_consumer(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     stream: &Stream,
     group: &Group,
     name: Bytes,

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::stream::{Group, Pending, Stream, StreamId};
 use resp::Reply;
 
@@ -12,7 +12,7 @@ use crate::args::is;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`.
-pub fn xpending(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xpending(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, name) = (args.at(0)?, args.at(1)?);
     let filter = Filter::parse(args)?;
     let stream = open(kv, key, cx)?;
@@ -28,7 +28,7 @@ pub fn xpending(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Builds the summary reply of XPENDING: the number of pending entries, their lowest and highest id, and the
 /// count for each consumer.
-fn summary(kv: &mut dyn Kv, stream: &Stream, group: &Group) -> Outcome {
+fn summary(kv: &mut dyn ReadView, stream: &Stream, group: &Group) -> Outcome {
     let first = stream.pending_ids(kv, group, StreamId::MIN, 1)?;
     let (Some(&first), Some(last)) = (first.first(), stream.last_pending(kv, group)?) else {
         return Ok(Reply::Array(vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray]));
@@ -75,7 +75,7 @@ impl<'a> Filter<'a> {
         Ok(Some(Self { min_idle_ms, start, end, count, consumer }))
     }
 
-    fn select(&self, kv: &mut dyn Kv, stream: &Stream, group: &Group, cx: &Cx) -> Outcome {
+    fn select(&self, kv: &mut dyn ReadView, stream: &Stream, group: &Group, cx: &Cx) -> Outcome {
         let mut found = Vec::new();
         if self.count == 0 {
             return Ok(Reply::Array(found));

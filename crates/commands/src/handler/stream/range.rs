@@ -1,6 +1,6 @@
 //! The handlers of XLEN, XRANGE and XREVRANGE.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use resp::Reply;
 
 use super::super::Outcome;
@@ -8,22 +8,22 @@ use super::{open, parse_end, parse_start, show_entries, unlimited};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
-pub fn xlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let len = open(kv, args.at(0)?, cx)?.map_or(0, |stream| stream.state().len);
     Ok(Reply::Int(len.cast_signed()))
 }
 
 /// Executes `XRANGE key start end [COUNT n]`.
-pub fn xrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     range(kv, args, cx, false)
 }
 
 /// Executes `XREVRANGE key end start [COUNT n]`.
-pub fn xrevrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xrevrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     range(kv, args, cx, true)
 }
 
-fn range(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx, back: bool) -> Outcome {
+fn range(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, back: bool) -> Outcome {
     let (start, end) = if back { (args.at(2)?, args.at(1)?) } else { (args.at(1)?, args.at(2)?) };
     let (start, end) = (parse_start(start)?, parse_end(end)?);
     let count = parse_count(args.from(3))?;

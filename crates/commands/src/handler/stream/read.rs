@@ -1,6 +1,6 @@
 //! The handler of XREAD, and the argument parser that it shares with XREADGROUP.
 
-use datatypes::Kv;
+use datatypes::ReadView;
 use datatypes::stream::StreamId;
 use resp::{Protocol, Reply};
 
@@ -12,7 +12,7 @@ use crate::error::Null;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `XREAD [COUNT n] [BLOCK ms] STREAMS key … id …`.
-pub fn xread(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xread(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, "xread", cx.now_ms)?;
     let mut wanted = Vec::new();
     for (key, id) in options.streams() {
@@ -38,7 +38,7 @@ pub fn xread(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Returns the arguments of an XREAD that is about to block with each `$` replaced by its stream's last id,
 /// so that a retry returns the entries added since now. Returns `None` if there is no `$`.
 pub fn resolve_last_ids(
-    kv: &mut dyn Kv,
+    kv: &mut dyn ReadView,
     args: &Args<'_>,
     cx: &Cx,
 ) -> Result<Option<Vec<Vec<u8>>>, CommandError> {

@@ -1,7 +1,7 @@
 //! The handler of XREADGROUP.
 
 use bytes::Bytes;
-use datatypes::KvMut;
+use datatypes::WriteView;
 use datatypes::stream::{GroupEdit, Pending, Stream, StreamId};
 use resp::Reply;
 
@@ -13,13 +13,13 @@ use crate::{Args, CommandError, Cx};
 /// Executes `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key … id …`.
 ///
 /// The id `>` delivers new entries; any other id redelivers the consumer's pending entries after that id.
-pub fn xreadgroup(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xreadgroup(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args, "xreadgroup", cx.now_ms)?;
     let (name, consumer) = options.group.ok_or(CommandError::Stream(StreamError::MissingGroup))?;
     let mut wanted = Vec::new();
     for (key, id) in options.streams() {
-        let group = match open(kv.as_kv(), key, cx)? {
-            Some(stream) => stream.group(kv.as_kv(), name)?,
+        let group = match open(kv, key, cx)? {
+            Some(stream) => stream.group(kv, name)?,
             None => None,
         };
         if group.is_none() {
@@ -58,13 +58,13 @@ fn parse_after(id: &[u8]) -> Result<Option<StreamId>, CommandError> {
 fn deliver_new(
     stream: &Stream,
     group: &mut GroupEdit,
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     consumer: &Bytes,
     options: &Options<'_>,
     cx: &Cx,
 ) -> Result<Option<Reply>, CommandError> {
     let Some(start) = group.group().last.next() else { return Ok(None) };
-    let entries = stream.range(kv.as_kv(), start, StreamId::MAX, options.max_count)?;
+    let entries = stream.range(kv, start, StreamId::MAX, options.max_count)?;
     if entries.is_empty() {
         return Ok(None);
     }
@@ -77,7 +77,7 @@ fn deliver_new(
         }
     }
     if !options.noack {
-        group.activate(kv, consumer, cx.now_ms)?;
+        group.mark_active(kv, consumer, cx.now_ms)?;
     }
     Ok(Some(show_entries(entries)))
 }
@@ -87,21 +87,21 @@ fn deliver_new(
 fn deliver_again(
     stream: &Stream,
     group: &mut GroupEdit,
-    kv: &mut dyn KvMut,
+    kv: &mut dyn WriteView,
     consumer: &Bytes,
     after: StreamId,
     options: &Options<'_>,
     cx: &Cx,
 ) -> Result<Reply, CommandError> {
     let range = (after.next().unwrap_or(StreamId::MAX), StreamId::MAX);
-    let ids = stream.pending_ids_of(kv.as_kv(), group.group(), consumer, range, options.max_count)?;
+    let ids = stream.pending_ids_of(kv, group.group(), consumer, range, options.max_count)?;
     let mut shown = Vec::new();
     for id in ids {
-        let Some(entry) = stream.get(kv.as_kv(), id)? else {
+        let Some(entry) = stream.get(kv, id)? else {
             shown.push(Reply::Array(vec![show_id(id), Reply::NullArray]));
             continue;
         };
-        if let Some(delivery) = stream.pending(kv.as_kv(), group.group(), id)? {
+        if let Some(delivery) = stream.pending(kv, group.group(), id)? {
             let deliveries = delivery.deliveries.wrapping_add(1);
             group.update(kv, id, &Pending { delivered_ms: cx.now_ms.cast_signed(), deliveries, ..delivery });
         }

@@ -1,7 +1,7 @@
 //! The handler of XSETID.
 
 use datatypes::stream::StreamId;
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, keyspace};
@@ -10,7 +10,7 @@ use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `XSETID key last-id [ENTRIESADDED n] [MAXDELETEDID id]`.
-pub fn xsetid(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xsetid(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let refused = |error| Err(CommandError::Stream(error));
     let last = parse_id(args.at(1)?)?;
     let (added, max_deleted) = parse_options(args.from(2), last)?;
@@ -20,7 +20,7 @@ pub fn xsetid(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     if last < stream.state().max_deleted {
         return refused(StreamError::LastBelowDeleted);
     }
-    if stream.last_entry_id(kv.as_kv())?.is_some_and(|top| last < top) {
+    if stream.last_entry_id(kv)?.is_some_and(|top| last < top) {
         return refused(StreamError::LastBelowTop);
     }
     if added.is_some_and(|added| added < stream.state().len) {
@@ -28,7 +28,7 @@ pub fn xsetid(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     stream.set_ids(last, added, max_deleted);
     edit.save();
-    keyspace.announce(args.at(0)?, Event::stream("xsetid"));
+    keyspace.notify(args.at(0)?, Event::stream("xsetid"));
     Ok(Reply::OK)
 }
 

@@ -1,7 +1,7 @@
 //! The handler of XTRIM, and the trimming options that it shares with XADD.
 
 use datatypes::stream::{Bound, NewId, StreamLimits, Trim};
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 use resp::Reply;
 
 use super::super::{Outcome, keyspace};
@@ -18,7 +18,7 @@ const LIMIT_MAX: u64 = 1_000_000;
 pub(super) const TRIMMED: Event = Event::stream("xtrim");
 
 /// Executes `XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]`.
-pub fn xtrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn xtrim(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (options, _) = Options::parse(args, false)?;
     let no_strategy = || CommandError::Stream(StreamError::NoStrategy);
     if options.asks_for_nothing() {
@@ -31,7 +31,7 @@ pub fn xtrim(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     let deleted = stream.trim(kv, trim)?;
     edit.save();
     if deleted > 0 {
-        keyspace.announce(args.at(0)?, TRIMMED);
+        keyspace.notify(args.at(0)?, TRIMMED);
     }
     Ok(Reply::Int(deleted.cast_signed()))
 }

@@ -1,6 +1,6 @@
 //! The handlers of the commands that read a string, including GETDEL and GETEX, which also change the key.
 
-use datatypes::{Kv, KvMut, event};
+use datatypes::{ReadView, WriteView, event};
 use resp::Reply;
 
 use super::super::expiry::ExpiryOption;
@@ -8,27 +8,27 @@ use super::super::{Outcome, bulk_or_null, count, expect_string, keyspace, reader
 use super::options::{Options, deadline_ms};
 use crate::{Args, CommandError, Cx};
 
-pub fn get(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn get(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(bulk_or_null(string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?))
 }
 
-pub fn strlen(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn strlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?;
     Ok(count(value.map_or(0, |bytes| bytes.len())))
 }
 
-pub fn getdel(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn getdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
     let Some(record) = expect_string(entry.live())? else { return Ok(Reply::Null) };
     let value = record.payload.clone();
     keyspace.remove(entry);
-    keyspace.announce(args.at(0)?, event::DEL);
+    keyspace.notify(args.at(0)?, event::DEL);
     Ok(Reply::Bulk(value))
 }
 
 /// Executes `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
-pub fn getex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn getex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let Options { condition, get, expiry } = Options::parse(args.from(1))?;
     if condition.is_some() || get || expiry == Some(ExpiryOption::KeepTtl) {
         return Err(CommandError::Syntax);
@@ -42,13 +42,13 @@ pub fn getex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         Some(ExpiryOption::Persist) if old.is_none() => {}
         Some(ExpiryOption::Persist) => {
             keyspace.set_expiry(entry, None);
-            keyspace.announce(args.at(0)?, event::PERSIST);
+            keyspace.notify(args.at(0)?, event::PERSIST);
         }
         Some(ExpiryOption::Time(unit, amount)) => {
             let when = deadline_ms(unit, amount, "getex", cx.now_ms)?;
             keyspace.set_expiry(entry, Some(when));
             let event = if when <= cx.now_ms { event::DEL } else { event::EXPIRE };
-            keyspace.announce(args.at(0)?, event);
+            keyspace.notify(args.at(0)?, event);
         }
     }
     Ok(Reply::Bulk(value))
@@ -56,7 +56,7 @@ pub fn getex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `GETRANGE key start end`. Both ends are inclusive, and negative indices count from the end of the
 /// string.
-pub fn getrange(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn getrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (start, end) = (args.int(1)?, args.int(2)?);
     let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?.unwrap_or_default();
     let len = value.len() as i64;

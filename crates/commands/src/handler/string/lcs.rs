@@ -1,7 +1,7 @@
 //! The handler of LCS, which finds the longest common subsequence by dynamic programming and backtracking.
 
 use bytes::Bytes;
-use datatypes::{Kv, Reader, Type};
+use datatypes::{ReadView, Reader, Type};
 use resp::Reply;
 
 use super::super::{Outcome, STRING_BYTES_MAX, count, reader};
@@ -46,7 +46,7 @@ impl Options {
 }
 
 /// Executes `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]`.
-pub fn lcs(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn lcs(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut reader = reader(kv, cx);
     let a = text(&mut reader, args.at(0)?)?;
     let b = text(&mut reader, args.at(1)?)?;

@@ -1,7 +1,7 @@
 //! The handlers of the commands on several strings. The proxy splits MGET and MSET by group; the others are
 //! atomic and need all keys in one group.
 
-use datatypes::{Kv, KvMut, Type, event};
+use datatypes::{ReadView, Type, WriteView, event};
 use resp::Reply;
 
 use super::super::{Outcome, flag, keyspace, reader};
@@ -14,7 +14,7 @@ const INVALID_NUMKEYS: CommandError = CommandError::Specific("ERR invalid numkey
 const TOO_FEW_PAIRS: CommandError = CommandError::Specific("ERR wrong number of key-value pairs");
 
 /// Executes MGET; a key that holds another type yields null, like a missing key.
-pub fn mget(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn mget(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut reader = reader(kv, cx);
     let mut values = Vec::with_capacity(args.len());
     for key in args.all() {
@@ -26,13 +26,13 @@ pub fn mget(kv: &mut dyn Kv, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(Reply::Array(values))
 }
 
-pub fn mset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn mset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_pairs(kv, pairs(args, "mset")?, cx)?;
     Ok(Reply::OK)
 }
 
 /// Executes MSETNX, which sets all keys, or none if any of them exists.
-pub fn msetnx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn msetnx(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pairs = pairs(args, "msetnx")?;
     for [key, _] in pairs {
         if keyspace(kv, cx).entry(key)?.live().is_some() {
@@ -45,7 +45,7 @@ pub fn msetnx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 /// Executes `MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
 /// It sets all keys and returns 1, or sets none and returns 0 if any key fails the condition.
-pub fn msetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn msetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let numkeys = int32(args.at(0)?).ok().and_then(|numkeys| usize::try_from(numkeys).ok());
     let numkeys = numkeys.filter(|&numkeys| numkeys > 0).ok_or(INVALID_NUMKEYS)?;
     let pairs = args.from(1).as_chunks::<2>().0.get(..numkeys).ok_or(TOO_FEW_PAIRS)?;
@@ -68,22 +68,22 @@ pub fn msetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         keyspace.put_string(entry, value, expiry_ms);
         // Redis emits `expire` before `set` for MSETEX, unlike for SET.
         if let NewExpiry::At(_) = expiry {
-            keyspace.announce(key, event::EXPIRE);
+            keyspace.notify(key, event::EXPIRE);
         }
-        keyspace.announce(key, SET);
+        keyspace.notify(key, SET);
         if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= cx.now_ms) {
-            keyspace.announce(key, event::EXPIRED);
+            keyspace.notify(key, event::EXPIRED);
         }
     }
     Ok(flag(true))
 }
 
-fn set_pairs(kv: &mut dyn KvMut, pairs: &[[&[u8]; 2]], cx: &Cx) -> Result<(), CommandError> {
+fn set_pairs(kv: &mut dyn WriteView, pairs: &[[&[u8]; 2]], cx: &Cx) -> Result<(), CommandError> {
     let mut keyspace = keyspace(kv, cx);
     for [key, value] in pairs {
         let entry = keyspace.entry(key)?;
         keyspace.put_string(entry, value, None);
-        keyspace.announce(key, SET);
+        keyspace.notify(key, SET);
     }
     Ok(())
 }

@@ -1,19 +1,19 @@
 //! The handlers of APPEND and SETRANGE, which change part of a string.
 
-use datatypes::{Event, KvMut};
+use datatypes::{Event, WriteView};
 
 use super::super::{Outcome, STRING_BYTES_MAX, count, expect_string, keyspace};
 use crate::{Args, CommandError, Cx};
 
 const APPEND: Event = Event::string("append");
 
-pub fn append(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn append(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let tail = args.at(1)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
     let Some(old) = expect_string(entry.live())? else {
         keyspace.put_string(entry, tail, None);
-        keyspace.announce(args.at(0)?, APPEND);
+        keyspace.notify(args.at(0)?, APPEND);
         return Ok(count(tail.len()));
     };
     let (expiry_ms, old) = (old.expiry_ms, old.payload.clone());
@@ -22,12 +22,12 @@ pub fn append(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         bytes[..old.len()].copy_from_slice(&old);
         bytes[old.len()..].copy_from_slice(tail);
     });
-    keyspace.announce(args.at(0)?, APPEND);
+    keyspace.notify(args.at(0)?, APPEND);
     Ok(count(len))
 }
 
 /// Executes `SETRANGE key offset value`. A string shorter than the offset is padded with zero bytes.
-pub fn setrange(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn setrange(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = usize::try_from(args.int(1)?).map_err(|_| CommandError::OffsetOutOfRange)?;
     let patch = args.at(2)?;
     let mut keyspace = keyspace(kv, cx);
@@ -44,7 +44,7 @@ pub fn setrange(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
         bytes[..old.len()].copy_from_slice(&old);
         bytes[offset..end].copy_from_slice(patch);
     });
-    keyspace.announce(args.at(0)?, Event::string("setrange"));
+    keyspace.notify(args.at(0)?, Event::string("setrange"));
     Ok(count(len))
 }
 

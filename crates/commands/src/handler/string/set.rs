@@ -1,7 +1,7 @@
 //! The handlers of SET, SETNX, SETEX, PSETEX and GETSET.
 
 use datatypes::event::{self, Event};
-use datatypes::{Keyspace, KvMut};
+use datatypes::{Keyspace, WriteView};
 use resp::Reply;
 
 use super::super::expiry::Unit;
@@ -12,7 +12,7 @@ use crate::{Args, Cx};
 pub(super) const SET: Event = Event::string("set");
 
 /// Executes `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
-pub fn set(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn set(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (key, value) = (args.at(0)?, args.at(1)?);
     let options = Options::parse(args.from(2))?;
     let expiry = options.new_expiry("set", cx.now_ms)?;
@@ -28,55 +28,55 @@ pub fn set(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let expiry_ms = expiry.resolve(old);
     keyspace.put_string(entry, value, expiry_ms);
-    announce_set(&mut keyspace, key, expiry, cx);
+    notify_set(&mut keyspace, key, expiry, cx);
     Ok(old_reply.unwrap_or(Reply::OK))
 }
 
 /// Emits the keyspace events of SET: `set`, then `expire` if there is a new deadline, then `expired` if that
 /// deadline has passed.
-fn announce_set(keyspace: &mut Keyspace<'_>, key: &[u8], expiry: NewExpiry, cx: &Cx) {
-    keyspace.announce(key, SET);
+fn notify_set(keyspace: &mut Keyspace<'_>, key: &[u8], expiry: NewExpiry, cx: &Cx) {
+    keyspace.notify(key, SET);
     if let NewExpiry::At(deadline_ms) = expiry {
-        keyspace.announce(key, event::EXPIRE);
+        keyspace.notify(key, event::EXPIRE);
         if deadline_ms <= cx.now_ms {
-            keyspace.announce(key, event::EXPIRED);
+            keyspace.notify(key, event::EXPIRED);
         }
     }
 }
 
-pub fn setnx(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn setnx(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
     let missing = entry.live().is_none();
     if missing {
         keyspace.put_string(entry, args.at(1)?, None);
-        keyspace.announce(args.at(0)?, SET);
+        keyspace.notify(args.at(0)?, SET);
     }
     Ok(flag(missing))
 }
 
-pub fn setex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn setex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiring(kv, args, cx, Unit::Seconds, "setex")
 }
 
-pub fn psetex(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn psetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     set_expiring(kv, args, cx, Unit::Milliseconds, "psetex")
 }
 
-fn set_expiring(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
+fn set_expiring(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, unit: Unit, name: &'static str) -> Outcome {
     let deadline = deadline_ms(unit, args.at(1)?, name, cx.now_ms)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
     keyspace.put_string(entry, args.at(2)?, Some(deadline));
-    announce_set(&mut keyspace, args.at(0)?, NewExpiry::At(deadline), cx);
+    notify_set(&mut keyspace, args.at(0)?, NewExpiry::At(deadline), cx);
     Ok(Reply::OK)
 }
 
-pub fn getset(kv: &mut dyn KvMut, args: &Args<'_>, cx: &Cx) -> Outcome {
+pub fn getset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
     let old = expect_string(entry.live())?.map(|record| record.payload.clone());
     keyspace.put_string(entry, args.at(1)?, None);
-    keyspace.announce(args.at(0)?, SET);
+    keyspace.notify(args.at(0)?, SET);
     Ok(bulk_or_null(old))
 }

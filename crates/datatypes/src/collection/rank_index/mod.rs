@@ -173,10 +173,10 @@ impl RankIndex {
 
     /// Inserts an index entry, or overwrites the entry if `key` exists.
     pub fn put(&mut self, kv: &mut dyn KvMut, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        let Some(old) = self.get(kv.as_kv(), key)? else { return self.put_new(kv, key, value) };
+        let Some(old) = self.get(kv, key)? else { return self.put_new(kv, key, value) };
         let (old, new) = (self.weight_of(&old)?, self.weight_of(value)?);
         if old != new {
-            for (level, last) in (1..).zip(&self.last_before(kv.as_kv(), &successor(key))?) {
+            for (level, last) in (1..).zip(&self.last_before(kv, &successor(key))?) {
                 self.set(kv, level, last, last.weight.saturating_sub(old).saturating_add(new));
             }
             self.total = self.total.saturating_sub(old).saturating_add(new);
@@ -190,7 +190,7 @@ impl RankIndex {
         let weight = self.weight_of(value)?;
         match self.levels_of(key) {
             0 => {
-                for (level, last) in (1..).zip(&self.last_before(kv.as_kv(), &successor(key))?) {
+                for (level, last) in (1..).zip(&self.last_before(kv, &successor(key))?) {
                     self.set(kv, level, last, last.weight.saturating_add(weight));
                 }
             }
@@ -210,8 +210,8 @@ impl RankIndex {
         weight: u64,
         levels: usize,
     ) -> Result<(), StoreError> {
-        let path = self.descend(kv.as_kv(), |separator, _| separator <= key)?;
-        let rank = self.rank_from(kv.as_kv(), path.first(), key)?;
+        let path = self.descend(kv, |separator, _| separator <= key)?;
+        let rank = self.rank_from(kv, path.first(), key)?;
         for (level, step) in (1..).zip(&path) {
             let last = &step.separator;
             if usize::from(level) > levels {
@@ -233,9 +233,9 @@ impl RankIndex {
 
     /// Deletes an index entry. Returns true if the entry existed.
     pub fn remove(&mut self, kv: &mut dyn KvMut, key: &[u8]) -> Result<bool, StoreError> {
-        let Some(value) = self.get(kv.as_kv(), key)? else { return Ok(false) };
+        let Some(value) = self.get(kv, key)? else { return Ok(false) };
         let (weight, levels) = (self.weight_of(&value)?, self.levels_of(key));
-        for (level, last) in (1..).zip(&self.last_before(kv.as_kv(), key)?) {
+        for (level, last) in (1..).zip(&self.last_before(kv, key)?) {
             let mut left = last.weight;
             if usize::from(level) <= levels {
                 let stored = self.stored(level, key);
@@ -264,8 +264,8 @@ impl RankIndex {
             return self.put_new(kv, new, value);
         }
         let weight = self.weight_of(value)?;
-        let from = self.last_before(kv.as_kv(), &successor(old))?;
-        let to = self.last_before(kv.as_kv(), &successor(new))?;
+        let from = self.last_before(kv, &successor(old))?;
+        let to = self.last_before(kv, &successor(new))?;
         for (level, (from, to)) in (1..).zip(from.iter().zip(&to)) {
             if from.key != to.key {
                 self.set(kv, level, from, from.weight.saturating_sub(weight));
@@ -282,10 +282,10 @@ impl RankIndex {
         if from >= to {
             return Ok(());
         }
-        let before = self.descend(kv.as_kv(), |separator, _| separator < from)?;
-        let last = self.descend(kv.as_kv(), |separator, _| separator < to)?;
-        let start = self.rank_from(kv.as_kv(), before.first(), from)?;
-        let end = self.rank_from(kv.as_kv(), last.first(), to)?;
+        let before = self.descend(kv, |separator, _| separator < from)?;
+        let last = self.descend(kv, |separator, _| separator < to)?;
+        let start = self.rank_from(kv, before.first(), from)?;
+        let end = self.rank_from(kv, last.first(), to)?;
         for (level, (before, last)) in (1..).zip(before.iter().zip(&last)) {
             let left = start.saturating_sub(before.rank);
             let after = last.end().saturating_sub(end);
@@ -299,9 +299,9 @@ impl RankIndex {
         Ok(())
     }
 
-    /// Searches the skip list from the top level down. On each level, advances while `advances` returns true
-    /// for the key and rank of the next separator. Returns the last separator reached on each level, level 1
-    /// first.
+    /// Searches the skip list from the top level down. On each level, moves right while `advances` returns
+    /// true for the key and rank of the next separator. Returns the last separator reached on each level,
+    /// level 1 first.
     fn descend(
         &self,
         kv: &mut dyn Kv,
@@ -365,7 +365,7 @@ impl RankIndex {
         if self.starts.is_empty() {
             return Ok(());
         }
-        kv.expect_walk(&self.stored(ENTRIES + 1, &[]), &self.stored(LEVELS_MAX as u8 + 1, &[]))
+        kv.expect_scans(&self.stored(ENTRIES + 1, &[]), &self.stored(LEVELS_MAX as u8 + 1, &[]))
     }
 
     /// Visits the pairs of one skip list level with `from <= key < to`; without `to`, up to the end of the

@@ -1,10 +1,10 @@
 //! Edits a sorted set in either the small or the large encoding.
 
 use super::read::index_of;
-use super::{Place, Scored, index_value, score, weigh};
+use super::{Boundary, Scored, index_value, score, weigh};
 use crate::collection::edit::{Contents, save};
 use crate::collection::large::Large;
-use crate::collection::limits::SmallLimits;
+use crate::collection::limits::ListpackLimits;
 use crate::collection::rank_index::RankIndex;
 use crate::collection::small::Small;
 use crate::keyspace::{Entry, Keyspace};
@@ -20,7 +20,7 @@ pub struct SortedEdit<'a, 'kv> {
     keyspace: &'a mut Keyspace<'kv>,
     entry: Entry,
     expiry_ms: Option<u64>,
-    limits: SmallLimits,
+    limits: ListpackLimits,
     body: Body,
     /// True if this edit replaces the stored value (or a missing key) instead of updating a stored large set.
     replaces: bool,
@@ -37,7 +37,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     pub(crate) fn open(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
-        limits: SmallLimits,
+        limits: ListpackLimits,
     ) -> Result<Self, StoreError> {
         let body = match entry.live() {
             None => Body::Small(Small::new()),
@@ -57,7 +57,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     pub(crate) fn create(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
-        limits: SmallLimits,
+        limits: ListpackLimits,
         expiry_ms: Option<u64>,
     ) -> Self {
         let body = Body::Small(Small::new());
@@ -81,7 +81,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
                 small.cursor().find(member)?.map(|found| score::decode(found.value)).transpose()
             }
             Body::Large(large, _) => {
-                large.get(self.keyspace.as_kv(), member)?.map(|value| score::decode(&value)).transpose()
+                large.get(self.keyspace.kv, member)?.map(|value| score::decode(&value)).transpose()
             }
         }?;
         Ok(value)
@@ -98,7 +98,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     /// new.
     pub fn replace(&mut self, member: &[u8], old: Option<f64>, score: f64) -> Result<(), StoreError> {
         if old.is_none() && (self.limits.is_long(member.len()) || self.len() >= self.limits.entries) {
-            self.grow()?;
+            self.convert_to_large()?;
         }
         match &mut self.body {
             Body::Small(small) => {
@@ -111,7 +111,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
             Body::Large(large, index) => {
                 self.changed = true;
                 let kv = &mut *self.keyspace.kv;
-                let new = Place::before(score, member);
+                let new = Boundary::before(score, member);
                 match old {
                     None => {
                         large.put_new(kv, member, &score::encode(score));
@@ -119,7 +119,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
                     }
                     Some(old) => {
                         large.replace(kv, member, &score::encode(score));
-                        let old = Place::before(old, member);
+                        let old = Boundary::before(old, member);
                         if old == new {
                             index.put(kv, new.key(), index_value(score))?;
                         } else {
@@ -159,8 +159,8 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
             Body::Large(large, index) if run.len() >= RUN_MIN => {
                 let kv = &mut *self.keyspace.kv;
                 run.iter().for_each(|element| large.remove_existing(kv, &element.member));
-                let from = Place::before(first.score, &first.member);
-                let to = Place::behind(last.score, &last.member);
+                let from = Boundary::before(first.score, &first.member);
+                let to = Boundary::after(last.score, &last.member);
                 index.remove_range(kv, from.key(), to.key())
             }
             _ => {
@@ -173,7 +173,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     }
 
     /// Converts a small sorted set to a large one by writing its elements and index as parts under a new id.
-    pub fn grow(&mut self) -> Result<(), StoreError> {
+    pub fn convert_to_large(&mut self) -> Result<(), StoreError> {
         let Body::Small(small) = &self.body else { return Ok(()) };
         let id = self.keyspace.fresh_id(self.entry.head())?;
         let seed = self.keyspace.random();
@@ -183,7 +183,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         while let Some(found) = cursor.next()? {
             large.put_new(self.keyspace.kv, found.name, found.value);
             let score = score::decode(found.value)?;
-            index.put_new(self.keyspace.kv, Place::before(score, found.name).key(), index_value(score))?;
+            index.put_new(self.keyspace.kv, Boundary::before(score, found.name).key(), index_value(score))?;
         }
         self.body = Body::Large(large, index);
         self.replaces = true;
@@ -202,7 +202,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
                 let stored = self.entry.live().filter(|_| !self.replaces);
                 if stored.is_some_and(|record| record.payload == payload) {
                     if self.changed {
-                        self.keyspace.kv.modified(self.entry.head());
+                        self.keyspace.kv.signal_modified(self.entry.head());
                     }
                     return;
                 }
@@ -215,7 +215,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     fn remove_parts(&mut self, member: &[u8], score: f64) -> Result<(), StoreError> {
         if let Body::Large(large, index) = &mut self.body {
             large.remove_existing(self.keyspace.kv, member);
-            index.remove(self.keyspace.kv, Place::before(score, member).key())?;
+            index.remove(self.keyspace.kv, Boundary::before(score, member).key())?;
         }
         Ok(())
     }
@@ -234,8 +234,8 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
 /// Inserts a new element into a small sorted set in order. As in Redis, a small set stores -0 as 0.
 fn insert(small: &mut Small, member: &[u8], score: f64) -> Result<(), StoreError> {
     let score = if score == 0.0 { 0.0 } else { score };
-    let place = Place::before(score, member);
+    let boundary = Boundary::before(score, member);
     small.insert(member, &score::encode(score), |other| {
-        Ok(place.is_after(score::decode(other.value)?, other.name))
+        Ok(boundary.is_after(score::decode(other.value)?, other.name))
     })
 }

@@ -10,22 +10,22 @@
 //! ```
 //!
 //! Lookups by member (ZSCORE, ZSCAN, ZRANDMEMBER) read only the elements. Queries by order (ZRANGE, ZRANK,
-//! ZCOUNT) read only the index, a [`super::rank_index`] in which each entry has weight 1. Adding a member to a
-//! large set writes two pairs, one weight on each index level, and the head record. Invariant: the elements
+//! ZCOUNT) read only the index, a [`super::rank_index`] in which each entry has weight 1. Adding a member to
+//! a large set writes two pairs, one weight on each index level, and the head record. Invariant: the elements
 //! and the index entries describe the same members and scores.
 //!
-//! A range is a pair of [`Place`]s. The ranks of its ends are looked up in the index only if the command
+//! A range is a pair of [`Boundary`]s. The ranks of its ends are looked up in the index only if the command
 //! needs them or reads the range in reverse.
 
+mod boundary;
 mod edit;
-mod place;
 mod read;
 mod score;
 #[cfg(test)]
 mod tests;
 
+pub use boundary::Boundary;
 pub use edit::SortedEdit;
-pub use place::Place;
 pub use read::{SortedSet, VisitAll, VisitScored, collect};
 pub use score::decode as decode_score;
 

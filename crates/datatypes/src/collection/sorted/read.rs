@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Range};
 use bytes::Bytes;
 
 use super::score::{self, BYTES};
-use super::{Place, Scored, weigh};
+use super::{Boundary, Scored, weigh};
 use crate::collection::Elements;
 use crate::collection::large::Large;
 use crate::collection::rank_index::RankIndex;
@@ -62,14 +62,14 @@ impl SortedSet {
         self.elements.get(kv, member)?.map(|value| score::decode(&value)).transpose()
     }
 
-    /// Returns the number of elements before the boundary `place`.
-    pub fn rank(&self, kv: &mut dyn Kv, place: &Place) -> Result<u64, StoreError> {
+    /// Returns the number of elements before `boundary`.
+    pub fn rank(&self, kv: &mut dyn Kv, boundary: &Boundary) -> Result<u64, StoreError> {
         if let Some(index) = &self.index {
-            return index.rank(kv, place.key());
+            return index.rank(kv, boundary.key());
         }
         let mut rank = 0;
-        self.scan(kv, &Place::start(), &mut |member, score| {
-            if !place.is_after(score, member) {
+        self.scan(kv, &Boundary::start(), &mut |member, score| {
+            if !boundary.is_after(score, member) {
                 return ControlFlow::Break(());
             }
             rank += 1;
@@ -79,7 +79,12 @@ impl SortedSet {
     }
 
     /// Visits the elements after the boundary `from`, in ascending order.
-    pub fn scan(&self, kv: &mut dyn Kv, from: &Place, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {
+    pub fn scan(
+        &self,
+        kv: &mut dyn Kv,
+        from: &Boundary,
+        visit: &mut VisitScored<'_>,
+    ) -> Result<(), StoreError> {
         match (&self.index, &self.elements) {
             (Some(index), _) => scan_index(index, kv, from, visit),
             (None, Elements::Small(payload)) => scan_small(payload, from, visit),
@@ -88,8 +93,8 @@ impl SortedSet {
     }
 
     /// Returns the elements between two boundaries, in ascending order.
-    pub fn between(&self, kv: &mut dyn Kv, places: &Range<Place>) -> Result<Vec<Scored>, StoreError> {
-        collect(|visit| self.visit_between(kv, places, 0, u64::MAX, visit))
+    pub fn between(&self, kv: &mut dyn Kv, boundaries: &Range<Boundary>) -> Result<Vec<Scored>, StoreError> {
+        collect(|visit| self.visit_between(kv, boundaries, 0, u64::MAX, visit))
     }
 
     /// Returns the elements in a range of ranks. Ranks past the end of the set are ignored.
@@ -101,7 +106,7 @@ impl SortedSet {
     pub fn visit_between(
         &self,
         kv: &mut dyn Kv,
-        places: &Range<Place>,
+        boundaries: &Range<Boundary>,
         skip: u64,
         take: u64,
         visit: &mut VisitAll<'_>,
@@ -110,8 +115,8 @@ impl SortedSet {
         if take == 0 {
             return Ok(());
         }
-        self.scan(kv, &places.start, &mut |member, score| {
-            if !places.end.is_after(score, member) {
+        self.scan(kv, &boundaries.start, &mut |member, score| {
+            if !boundaries.end.is_after(score, member) {
                 return ControlFlow::Break(());
             }
             if skip > 0 {
@@ -134,12 +139,12 @@ impl SortedSet {
         let take = ranks.end.saturating_sub(ranks.start);
         let (from, skip) = match &self.index {
             Some(index) if ranks.start > 0 && take > 0 => match index.select(kv, ranks.start)? {
-                Some(selected) => (Place::of_key(&selected.key), 0),
+                Some(selected) => (Boundary::of_key(&selected.key), 0),
                 None => return Ok(()),
             },
-            _ => (Place::start(), ranks.start),
+            _ => (Boundary::start(), ranks.start),
         };
-        self.visit_between(kv, &(from..Place::end()), skip, take, visit)
+        self.visit_between(kv, &(from..Boundary::end()), skip, take, visit)
     }
 
     /// Panics if the rank index is inconsistent. Returns the number of parts in the index.
@@ -159,7 +164,7 @@ pub(super) fn index_of(large: &Large, head: &[u8]) -> Result<RankIndex, StoreErr
     RankIndex::decode(head, large.id(), large.rest(), weigh)
 }
 
-fn scan_small(payload: &[u8], from: &Place, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {
+fn scan_small(payload: &[u8], from: &Boundary, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {
     let mut cursor = Cursor::new(payload)?;
     while let Some(found) = cursor.next()? {
         let score = score::decode(found.value)?;
@@ -173,7 +178,7 @@ fn scan_small(payload: &[u8], from: &Place, visit: &mut VisitScored<'_>) -> Resu
 fn scan_index(
     index: &RankIndex,
     kv: &mut dyn Kv,
-    from: &Place,
+    from: &Boundary,
     visit: &mut VisitScored<'_>,
 ) -> Result<(), StoreError> {
     let mut failed = false;

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{Place, Scored, SortedSet};
+use super::{Boundary, Scored, SortedSet};
 use crate::check::check_invariants;
-use crate::collection::SmallLimits;
+use crate::collection::ListpackLimits;
 use crate::counting::Counting;
 use crate::keyspace::{Keyspace, Reader};
 use crate::mem::MemKv;
 use crate::record::{Record, Type};
 
-const LIMITS: SmallLimits = SmallLimits { entries: 4, value_bytes: 3 };
+const LIMITS: ListpackLimits = ListpackLimits { entries: 4, value_bytes: 3 };
 const KEYS: [&[u8]; 2] = [b"{k}1", b"{k}2"];
 const SCORES: [f64; 8] = [0.0, -0.0, 1.0, 1.5, -3.0, f64::INFINITY, f64::NEG_INFINITY, 1e300];
 
@@ -125,17 +125,17 @@ impl World {
         for (rank, Scored { member, score }) in ordered.iter().enumerate() {
             let rank = rank as u64;
             assert_eq!(set.score(&mut self.kv, member).unwrap(), Some(*score));
-            assert_eq!(set.rank(&mut self.kv, &Place::before(*score, member)).unwrap(), rank);
-            assert_eq!(set.rank(&mut self.kv, &Place::behind(*score, member)).unwrap(), rank + 1);
+            assert_eq!(set.rank(&mut self.kv, &Boundary::before(*score, member)).unwrap(), rank);
+            assert_eq!(set.rank(&mut self.kv, &Boundary::after(*score, member)).unwrap(), rank + 1);
             assert_eq!(set.slice(&mut self.kv, rank..rank + 1).unwrap(), ordered[rank as usize..][..1]);
         }
         for score in SCORES {
             let before = ordered.iter().filter(|element| element.score < score).count() as u64;
             let until = ordered.iter().filter(|element| element.score <= score).count() as u64;
-            assert_eq!(set.rank(&mut self.kv, &Place::before_score(score)).unwrap(), before);
-            assert_eq!(set.rank(&mut self.kv, &Place::behind_score(score)).unwrap(), until);
+            assert_eq!(set.rank(&mut self.kv, &Boundary::before_score(score)).unwrap(), before);
+            assert_eq!(set.rank(&mut self.kv, &Boundary::after_score(score)).unwrap(), until);
         }
-        assert_eq!(set.rank(&mut self.kv, &Place::end()).unwrap(), ordered.len() as u64);
+        assert_eq!(set.rank(&mut self.kv, &Boundary::end()).unwrap(), ordered.len() as u64);
     }
 }
 
@@ -159,7 +159,7 @@ proptest! {
         let Ok(record) = Record::decode(stored) else { return Ok(()) };
         let Ok(set) = SortedSet::of(&record, 0, b"k") else { return Ok(()) };
         let mut kv = MemKv::default();
-        let _ = (set.len(), set.score(&mut kv, &name), set.rank(&mut kv, &Place::before(1.0, &name)));
+        let _ = (set.len(), set.score(&mut kv, &name), set.rank(&mut kv, &Boundary::before(1.0, &name)));
         let _ = (set.slice(&mut kv, 0..9), set.slice(&mut kv, 3..9));
         let mut keyspace = Keyspace::new(&mut kv, 0, 1, 1);
         let entry = keyspace.entry(b"k").unwrap();

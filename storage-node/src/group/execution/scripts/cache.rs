@@ -43,8 +43,8 @@ impl StoredDigests {
         if self.0.contains(digest) || length > SCRIPTS_BYTES_MAX {
             return Ok(());
         }
-        if view.as_kv().get(&body_key(digest.as_bytes()))?.is_none() {
-            let mut totals = totals(view.as_kv())?;
+        if view.get(&body_key(digest.as_bytes()))?.is_none() {
+            let mut totals = totals(view)?;
             while totals.scripts >= SCRIPTS_MAX || totals.bytes + length > SCRIPTS_BYTES_MAX {
                 if !self.evict_oldest(view, &mut totals)? {
                     break;
@@ -63,16 +63,12 @@ impl StoredDigests {
 
     fn evict_oldest(&mut self, view: &mut dyn KvMut, totals: &mut Totals) -> Result<bool, StoreError> {
         let mut oldest = None;
-        view.as_kv().scan(
-            &[PREFIX[0], PREFIX[1], ORDER],
-            &[PREFIX[0], PREFIX[1], TOTALS],
-            &mut |key, digest| {
-                oldest = Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(digest)));
-                ControlFlow::Break(())
-            },
-        )?;
+        view.scan(&[PREFIX[0], PREFIX[1], ORDER], &[PREFIX[0], PREFIX[1], TOTALS], &mut |key, digest| {
+            oldest = Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(digest)));
+            ControlFlow::Break(())
+        })?;
         let Some((order, digest)) = oldest else { return Ok(false) };
-        let length = script(view.as_kv(), &digest)?.map_or(0, |body| body.len() as u64);
+        let length = script(view, &digest)?.map_or(0, |body| body.len() as u64);
         self.0.remove(&*String::from_utf8_lossy(&digest));
         view.delete(order);
         view.delete(body_key(&digest));

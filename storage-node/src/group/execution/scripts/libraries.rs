@@ -47,8 +47,8 @@ fn decoded(stored: &[u8]) -> Result<Libraries, ScriptError> {
     Ok(libraries)
 }
 
-fn failed(StoreError(error): StoreError) -> ScriptError {
-    ScriptError::Vm(error)
+fn failed(error: StoreError) -> ScriptError {
+    ScriptError::Vm(error.to_string())
 }
 
 /// Returns the reply to FUNCTION LIST. `args` begin with the subcommand.

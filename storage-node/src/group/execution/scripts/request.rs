@@ -46,8 +46,8 @@ impl From<CommandError> for Failure {
 }
 
 impl From<StoreError> for Failure {
-    fn from(StoreError(error): StoreError) -> Self {
-        Self::Script(ScriptError::Vm(error))
+    fn from(error: StoreError) -> Self {
+        Self::Script(ScriptError::Vm(error.to_string()))
     }
 }
 

@@ -9,7 +9,7 @@
 //!         | first:u16le + 8000  db:u8  last:u16le  removed:varint   no key is left in these slots
 //! ```
 //!
-//! The database number may have the bits [`SHARDS`] and [`EXPIRING`] set. The totals per database are part of
+//! The database number may have the flags described in [`database`]. The totals per database are part of
 //! the applied record. The counts per slot are kept in [pages](SlotCounts), and a flush writes the changed
 //! pages to RocksDB:
 //!
@@ -26,7 +26,7 @@ pub mod recount;
 use std::ops::{Deref, DerefMut};
 
 use commands::wire::{put_varint, take_varint};
-use datatypes::kv::{DATABASES, EXPIRING, SHARDS};
+use datatypes::database::{self, DATABASES};
 use serde::{Deserialize, Serialize};
 use topology::{SLOT_COUNT, Slot};
 
@@ -66,14 +66,17 @@ impl<T> DerefMut for ByDatabase<T> {
 /// Returns the index of a database in [`ByDatabase`].
 #[inline]
 pub fn index_of(db: u8) -> usize {
-    let index = |bit: u8, at: usize| if db & bit == 0 { 0 } else { at };
-    usize::from(db) % DATABASE_COUNT + index(SHARDS, DATABASE_COUNT) + index(EXPIRING, ALL_KEYS)
+    let shards = usize::from(database::is_shards(db)) * DATABASE_COUNT;
+    let expiring = usize::from(database::is_expiring(db)) * ALL_KEYS;
+    usize::from(db) % DATABASE_COUNT + shards + expiring
 }
 
 /// Returns the database that has this index in [`ByDatabase`].
 pub fn database_at(index: usize) -> u8 {
-    let bit = |every: usize, bit: u8| if (index / every).is_multiple_of(2) { 0 } else { bit };
-    (index % DATABASE_COUNT) as u8 | bit(DATABASE_COUNT, SHARDS) | bit(ALL_KEYS, EXPIRING)
+    let is_odd = |stride: usize| !(index / stride).is_multiple_of(2);
+    let db = (index % DATABASE_COUNT) as u8;
+    let db = if is_odd(DATABASE_COUNT) { database::shards_of(db) } else { db };
+    if is_odd(ALL_KEYS) { database::expiring_of(db) } else { db }
 }
 
 /// The number of keys in each database. It is stored as a list, to which later builds may append.
@@ -384,8 +387,11 @@ mod tests {
     fn one_more_key_takes_four_bytes() {
         for delta in [1, -1] {
             let mut encoded = Vec::new();
-            CountChange { db: 15 | EXPIRING, kind: ChangeKind::InSlot(Slot::new(16_383).unwrap(), delta) }
-                .encode(&mut encoded);
+            CountChange {
+                db: database::expiring_of(15),
+                kind: ChangeKind::InSlot(Slot::new(16_383).unwrap(), delta),
+            }
+            .encode(&mut encoded);
             assert_eq!(encoded.len(), 4);
         }
     }

@@ -4,11 +4,7 @@
 //! stored with that entry are off by a constant for each slot, and these constants stay the same as long as
 //! later entries name their slots.
 
-use datatypes::{
-    key,
-    kv::{EXPIRING, StoreError},
-    record,
-};
+use datatypes::{database, key, kv::StoreError, record};
 
 use super::SlotCounts;
 use crate::engine::{EngineError, GroupDb, StoredPairs};
@@ -52,7 +48,7 @@ impl<'a> Recount<'a> {
                 missing.add(head.db, head.slot, 1);
                 let (_, expiry_ms) = record::peek(value)?;
                 if expiry_ms.is_some() {
-                    missing.add(head.db | EXPIRING, head.slot, 1);
+                    missing.add(database::expiring_of(head.db), head.slot, 1);
                 }
             } else if let Some(part) = key::parse_part(stored) {
                 // Skip the rest of this database in this slot, which holds only parts of collections.

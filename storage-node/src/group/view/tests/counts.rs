@@ -5,12 +5,7 @@ use std::{
     ops::ControlFlow,
 };
 
-use datatypes::{
-    Keyspace,
-    kv::{EXPIRING, Kv, databases},
-    slots,
-    swap::swap_databases,
-};
+use datatypes::{Keyspace, database, kv::Kv, slots, swap::swap_databases};
 use proptest::prelude::*;
 use topology::{Slot, SlotSet};
 
@@ -151,12 +146,12 @@ impl World {
         let mut view = self.view();
         let mut scanned = Tally::default();
         let used: BTreeSet<Slot> = KEYS.iter().map(|key| topology::slot_of(key)).collect();
-        for db in databases() {
+        for db in database::all() {
             for &slot in &used {
                 let all = datatypes::key::heads_of_slot(slot, db);
                 view.scan(&all.from, &all.to, &mut |_, value| {
                     let expires = datatypes::record::peek(value).unwrap().1.is_some();
-                    for db in [Some(db), expires.then_some(db | EXPIRING)].into_iter().flatten() {
+                    for db in [Some(db), expires.then_some(database::expiring_of(db))].into_iter().flatten() {
                         *scanned.0.entry((db, slot.number())).or_default() += 1;
                     }
                     ControlFlow::Continue(())
@@ -164,7 +159,7 @@ impl World {
                 .unwrap();
             }
         }
-        for db in databases().flat_map(|db| [db, db | EXPIRING]) {
+        for db in database::all().flat_map(|db| [db, database::expiring_of(db)]) {
             let in_db = scanned.0.range((db, 0)..=(db, u16::MAX));
             let sum: u64 = in_db.clone().map(|(_, &count)| u64::from(count)).sum();
             assert_eq!(view.key_count(db), sum, "database {db}");

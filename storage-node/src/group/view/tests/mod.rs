@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::ControlFlow, os::unix::fs::FileExt as _, s
 use bytes::Bytes;
 use commands::{Args, CommandError, Cx, Handler, Id, Reach};
 use datatypes::kv::{Kv, KvMut, Savepoints};
-use datatypes::{Keyspace, Limits, Slot};
+use datatypes::{EncodingLimits, Keyspace, Slot};
 use proptest::prelude::*;
 use resp::{Protocol, Reply};
 
@@ -196,7 +196,7 @@ impl World {
             Step::Crash => self.crash(),
             Step::Cache => {
                 for _ in 0..10 {
-                    self.view().expect_walk(&[0], &[1]).unwrap();
+                    self.view().expect_scans(&[0], &[1]).unwrap();
                 }
             }
         }
@@ -208,12 +208,12 @@ impl World {
         let mut view = self.view();
         let keys = view.key_count(0);
         for step in 0..4 {
-            view.mark();
+            view.savepoint();
             view.put(key(k), value(step));
             view.add_key_count(slot(k), 0, 1);
             match step {
                 1 => view.roll_back(),
-                _ => view.keep(),
+                _ => view.release(),
             }
             let left = if step == 1 { 0 } else { step };
             assert_eq!(view.get(&key(k)).unwrap(), Some(value(left)));
@@ -367,7 +367,7 @@ fn a_command_that_does_not_fit_into_an_entry_is_refused() {
     assert!(finish(&mut world, &[10], 100).is_ok());
     // A savepoint that overfills the entry can be rolled back without failing the whole command.
     let mut view = world.view();
-    view.mark();
+    view.savepoint();
     view.put(key(3), text(500));
     assert!(view.is_overfull());
     // Reads fail while the entry is overfull.
@@ -395,7 +395,7 @@ fn an_overfull_command_stays_overfull_after_a_savepoint_or_pause() {
     let mut view = world.view();
     view.put(key(1), Bytes::from(vec![b'x'; 2000]));
     view.put(key(2), value(1));
-    view.mark();
+    view.savepoint();
     view.roll_back();
     assert!(view.is_overfull());
     let paused = view.pause();
@@ -461,10 +461,10 @@ fn a_value_may_change_more_often_than_an_entry_could_hold_it() {
     }
     let mut view = world.view();
     for v in (0..30).step_by(3) {
-        view.mark();
+        view.savepoint();
         view.put(key(1), value(v));
         assert!(!view.is_overfull());
-        view.keep();
+        view.release();
     }
     assert!(view.finish(Ok(Reply::OK)).0.is_ok());
     world.apply();
@@ -483,7 +483,7 @@ fn scan_continues_after_a_deleted_key() {
         protocol: Protocol::Resp2,
         in_script: false,
         reach: Reach::Slot,
-        limits: Limits::DEFAULT,
+        limits: EncodingLimits::DEFAULT,
     };
     let mut view = world.view();
     for n in 0..500 {

@@ -6,9 +6,9 @@ use super::score::{BYTES, order};
 
 /// A boundary in the order of a sorted set. Elements with a smaller index key are before the boundary.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(SmallVec<[u8; 64]>);
+pub struct Boundary(SmallVec<[u8; 64]>);
 
-impl Place {
+impl Boundary {
     pub fn start() -> Self {
         Self(SmallVec::new())
     }
@@ -24,7 +24,7 @@ impl Place {
     }
 
     /// Returns the boundary just after all elements with this score.
-    pub fn behind_score(score: f64) -> Self {
+    pub fn after_score(score: f64) -> Self {
         let next = u64::from_be_bytes(order(score)) + 1;
         Self(SmallVec::from_slice(&next.to_be_bytes()))
     }
@@ -37,10 +37,10 @@ impl Place {
     }
 
     /// Returns the boundary just after the given element, which does not have to exist.
-    pub fn behind(score: f64, member: &[u8]) -> Self {
-        let mut place = Self::before(score, member);
-        place.0.push(0);
-        place
+    pub fn after(score: f64, member: &[u8]) -> Self {
+        let mut boundary = Self::before(score, member);
+        boundary.0.push(0);
+        boundary
     }
 
     pub(super) fn of_key(key: &[u8]) -> Self {

@@ -1,0 +1,83 @@
+//! The interfaces that a command runs against: storage ([`crate::kv`]) combined with the server's hooks.
+//!
+//! ```text
+//! ReadView         = Kv + Observer + ScanContext      for commands that only read
+//! WriteView        = ReadView + KvMut                 for commands that write
+//! TransactionView  = WriteView + Savepoints           for scripts
+//! ```
+//!
+//! The three views are implemented automatically. Every method of [`Observer`] and [`ScanContext`] has a
+//! default, so a new store or test double implements [`Kv`] and [`KvMut`] and leaves those two traits empty.
+//! Code that only reads or writes key-value pairs takes `dyn Kv` or `dyn KvMut`, to which a view coerces.
+
+use bytes::Bytes;
+use topology::SlotSet;
+
+use crate::event::Event;
+use crate::kv::{Kv, KvMut, Savepoints};
+
+/// The hooks through which a command reports how it uses keys: keyspace events, accesses, hits and misses,
+/// and modifications. By default every report is ignored.
+pub trait Observer {
+    /// Records a keyspace event. Subscribed clients are notified once the command's writes are committed.
+    fn notify(&mut self, _db: u8, _key: &[u8], _event: Event) {}
+
+    /// Returns true if keyspace events are being collected, so that callers can skip work needed only for
+    /// events.
+    fn wants_events(&self) -> bool {
+        false
+    }
+
+    /// Reports, for WATCH and client tracking, that a key changed although its head record, stored under
+    /// `head`, was not rewritten. A write of the head record itself needs no such report.
+    fn signal_modified(&mut self, _head: &[u8]) {}
+
+    /// Counts a read lookup of a key as a keyspace hit (`found`) or miss.
+    fn record_lookup(&mut self, _found: bool) {}
+
+    /// Records `now_ms` as the last access time of the key whose head record is stored under `head`.
+    fn record_access(&mut self, _head: &[u8], _now_ms: u64) {}
+
+    /// Returns the milliseconds since the last recorded access to the key whose head record is stored under
+    /// `head`.
+    fn idle_ms(&self, _head: &[u8], _now_ms: u64) -> u64 {
+        0
+    }
+
+    /// Reports that a read found an expired key or field that is still stored. The reply then depends on the
+    /// current time, so a replicated store must commit that time before it replies.
+    fn record_expired_read(&mut self) {}
+}
+
+/// The context of commands that cover an entire database, such as SCAN, KEYS and FLUSHDB: the slots that they
+/// apply to, and the keys at which unfinished SCANs resume. By default they cover all slots and save no keys.
+pub trait ScanContext {
+    /// Returns the slots that a database-wide command applies to.
+    fn scope(&self) -> SlotSet {
+        SlotSet::all()
+    }
+
+    /// Remembers that a SCAN resumes at `key`. The next SCAN call looks the key up by `number`, which is
+    /// derived from the key.
+    fn save_bookmark(&mut self, _number: u64, _key: &[u8]) {}
+
+    /// Returns the key at which a SCAN resumes, saved under `number`, unless the bookmark was evicted.
+    fn load_bookmark(&self, _number: u64) -> Option<Bytes> {
+        None
+    }
+}
+
+/// The interface of a read-only command: readable storage and the server's hooks.
+pub trait ReadView: Kv + Observer + ScanContext {}
+
+impl<T: Kv + Observer + ScanContext> ReadView for T {}
+
+/// The interface of a write command: writable storage and the server's hooks.
+pub trait WriteView: ReadView + KvMut {}
+
+impl<T: ReadView + KvMut> WriteView for T {}
+
+/// The interface of a script: writable storage with savepoints, and the server's hooks.
+pub trait TransactionView: WriteView + Savepoints {}
+
+impl<T: WriteView + Savepoints> TransactionView for T {}
