@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use commands::{Args, Cx, DATABASES, Handler, Id, Reach, Spec, doc::Group};
-use datatypes::{Kv as _, Limits, mem::MemKv, rdb, rdb::file::Key};
+use datatypes::{EncodingLimits, Kv as _, mem::MemKv, rdb, rdb::file::Key};
 use resp::{Protocol, Reply};
 
 use super::{
@@ -167,7 +167,7 @@ impl Replay {
 
     fn execute(&mut self, spec: &Spec, db: u8, args: &[&[u8]], now_ms: u64) -> anyhow::Result<Reply> {
         self.executed += 1;
-        let (seed, protocol, limits) = (self.executed, Protocol::Resp2, Limits::DEFAULT);
+        let (seed, protocol, limits) = (self.executed, Protocol::Resp2, EncodingLimits::DEFAULT);
         let cx = Cx { now_ms, db, seed, protocol, in_script: false, reach: Reach::All, limits };
         let outcome = match spec.handler() {
             Some(Handler::Read(read)) => read(&mut self.kv, &Args::new(args), &cx),
