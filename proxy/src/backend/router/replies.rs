@@ -38,7 +38,8 @@ impl<S: Recipient> BatchRouter<S> {
             // The first chunk of a reply lists the tracked keys of the whole batch.
             let earlier = std::mem::take(&mut attempt.tracked_reads);
             let reads = reads.map(|reads| if reads.is_empty() { earlier } else { reads });
-            let to = if more { from + count(&replies) } else { commands.entries.len() };
+            let all = commands.entries.len();
+            let to = if more { all.min(from + count(&replies)) } else { all };
             attempt.tracked_reads = self.report_tracked_reads(&commands, from..to, reads);
         }
         if let Some(mut side_effects) = aside {

@@ -183,6 +183,19 @@ fn tracked_keys_are_reported_with_the_reply_of_their_command() {
 }
 
 #[test]
+fn more_replies_than_tracked_commands_are_ignored() {
+    let mut router = router();
+    let (target, flags, args) = (Target::Slot(slot(0)), wire::FLAG_TRACKED, [&b"k"[..]]);
+    let command =
+        Outgoing { target, id: READ, flags, db: 0, args: &args, write: false, writer: 0, announced: false };
+    router.submit(0, &command, tag(0));
+    let batch = router.collect(0, A).remove(0);
+    let chunk = chunks(&batch, &[1]).remove(0);
+    router.reply(1, BatchReply { replies: chunk.replies.repeat(3).into(), more: true, reads: None, ..chunk });
+    assert_eq!(answers(&mut router).len(), 1);
+}
+
+#[test]
 fn a_partly_answered_batch_is_resent() {
     for write in [false, true] {
         let mut router = router();
