@@ -47,6 +47,9 @@ pub struct Args {
     /// Run each node as a child process instead of a thread.
     #[arg(long)]
     processes: bool,
+    /// Use TLS between the nodes, with certificates that are made in DIR/tls.
+    #[arg(long)]
+    tls: bool,
     /// Slot assignment mode: automatic or manual.
     #[arg(long, value_enum, default_value_t = BootstrapArg::Auto)]
     bootstrap: BootstrapArg,
@@ -118,6 +121,9 @@ fn config(args: &Args) -> anyhow::Result<Config> {
         bootstrap,
         ..Config::new(&args.dir)
     };
+    if args.tls {
+        config = config.with_tls()?;
+    }
     config = config.option(Role::Storage, "durability", durability);
     for role in Role::ALL {
         config = config.option(role, "log_level", &args.log_level);

@@ -5,7 +5,9 @@
 //! and 2 for an invalid command line.
 
 mod admin;
+mod certs;
 mod cluster;
+mod credentials;
 mod dev;
 mod import;
 mod manual;
@@ -51,6 +53,8 @@ enum Command {
     Recover(recover::Args),
     /// Load an RDB file or an append-only file of Redis, Valkey or KeyDB into a cluster.
     Import(import::Args),
+    /// Make a certificate authority and the certificates for a cluster with TLS.
+    Certs(certs::Args),
     /// Write manual pages and shell completions into a directory.
     #[command(hide = true)]
     Manual { dir: PathBuf },
@@ -135,6 +139,7 @@ fn run(cli: Cli) -> anyhow::Result<Outcome> {
         Command::Doctor(args) => process::block_on(cluster::run(cluster::Command::Doctor(args)))?,
         Command::Recover(args) => recover::run(&args),
         Command::Import(args) => import::run(&args),
+        Command::Certs(args) => certs::run(&args).map(|()| Outcome::Fine),
         Command::Manual { dir } => manual::write(command(), &dir).map(|()| Outcome::Fine),
     }
 }

@@ -8,8 +8,14 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use daemon::meta_client;
+use daemon::{
+    env::Env,
+    meta_client,
+    tls::{self, Authority},
+};
 use local_cluster::{Listener, Manifest, Role};
+
+use crate::credentials::Credentials;
 
 /// The address of the meta node of a `miraft server` on this machine.
 const SERVER: &str = "127.0.0.1:7300";
@@ -33,11 +39,20 @@ pub(crate) struct Target {
     /// Print the output as JSON.
     #[arg(long)]
     pub json: bool,
+    #[command(flatten)]
+    credentials: Credentials,
 }
 
 impl Target {
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout_s)
+    }
+
+    /// Returns the environment for calls to meta, with the certificate and secret from the flags, or else with
+    /// the certificate of the cluster in `--dir`.
+    pub fn env(&self) -> anyhow::Result<Env> {
+        let certificates = self.manifest().and_then(|manifest| manifest.certificates);
+        self.credentials.env(certificates.map(|dir| Authority::files(&dir, tls::Role::Admin.name())))
     }
 
     /// Returns at least one meta address: from `--meta`, from the manifest in `--dir`, or that of a local

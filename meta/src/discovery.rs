@@ -234,7 +234,8 @@ mod tests {
     #[test]
     fn members_are_dialled_where_they_replied() {
         let env = Env::real();
-        let peers = Peers::new(Arc::new(daemon::grpc::dialer(&env)), OwnCluster::default());
+        let peers =
+            Peers::new(Arc::new(daemon::grpc::dialer(&env, daemon::tls::Role::Meta)), OwnCluster::default());
         let mut discovery = Discovery::new(env, peers, Some("a:1".to_owned()), BTreeSet::new());
         let history_id = HistoryId::new("c", None);
         let mut moved_after = |members: &[(u64, &str)], answers: &[(&str, u64)]| {

@@ -25,7 +25,7 @@ pub enum Bootstrap {
     Manual,
 }
 
-daemon::options! {
+daemon::server_options! {
     /// Options of a meta node.
     pub struct Options("miraft-meta", "meta", check = problems) {
         /// Id of this node, which must be unique among the peers and never change. 0 makes the node pick one
@@ -144,6 +144,7 @@ fn problems(options: &Options) -> Vec<(&'static str, String)> {
         ("listen", Some(&options.listen)),
         ("http_listen", options.http_listen.as_deref()),
     ]);
+    problems.extend(options.security().problems());
     if !options.advertise.is_empty() {
         problems.extend(dial_problem(&options.advertise).map(|problem| ("advertise", problem)));
     }

@@ -46,7 +46,7 @@ pub(crate) enum QueryError {
 
 /// Queries the meta node at `addr` for its view of the group. `own` identifies the caller's cluster.
 pub(crate) async fn query(env: &Env, addr: &str, own: &OwnCluster) -> Result<PeerReply, QueryError> {
-    let channel = grpc::channel(env, addr).map_err(|_| QueryError::Silent)?;
+    let channel = grpc::meta_channel(env, addr).map_err(|_| QueryError::Silent)?;
     let mut admin = MetaAdminClient::new(channel);
     let request = own.signed(Request::new(MembersRequest {}));
     match timeout(QUERY_TIMEOUT, admin.members(request)).await {
@@ -89,7 +89,7 @@ pub(crate) async fn report_address(
     own: &OwnCluster,
     (id, addr): (u64, &str),
 ) -> Result<(), String> {
-    let channel = grpc::channel(env, leader).map_err(|error| error.to_string())?;
+    let channel = grpc::meta_channel(env, leader).map_err(|error| error.to_string())?;
     let request = own.signed(Request::new(ChangeAddressRequest { id, addr: addr.to_owned() }));
     match timeout(REPORT_TIMEOUT, MetaAdminClient::new(channel).change_address(request)).await {
         Ok(Ok(_)) => Ok(()),

@@ -86,7 +86,9 @@ async fn read(data_dir: &Path, id: u64) -> anyhow::Result<StoredMeta> {
     let log = LogStore::open_on(Arc::new(disk), log_options(Durability::Os), AdaptiveExecutor)?;
     let (machine, watches) = MetaMachine::open(data_dir.join(CHECKPOINT), OwnCluster::default())?;
     let config = raft_rocks::raft_config(Options::default().timings());
-    let network = Peers::new(Arc::new(grpc::dialer(&Env::real())), OwnCluster::default()).network(META_GROUP);
+    let network =
+        Peers::new(Arc::new(grpc::dialer(&Env::real(), daemon::tls::Role::Meta)), OwnCluster::default())
+            .network(META_GROUP);
     let raft = Raft::new(id, config, network, log.group(META_GROUP), machine).await?;
     let last = raft.with_raft_state(|state| state.log_ids.last().copied()).await?;
     let metrics = raft_rocks::metrics(&raft);

@@ -7,6 +7,7 @@ use daemon::{
     env::Env,
     grpc,
     http::{self, Readiness},
+    tls::Role,
 };
 use futures::future::LocalBoxFuture;
 use proto::{
@@ -18,7 +19,7 @@ use raft_rocks::{
     RaftMetrics, Registry, SimDisk,
 };
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, service::interceptor::InterceptedService, transport::server::Router};
+use tonic::{Request, service::interceptor::InterceptedService};
 
 use crate::{
     consensus::{Consensus, META_GROUP},
@@ -97,6 +98,7 @@ async fn run_node(
     started: Started,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
+    let env = env.secured(&options.security(), Role::Meta)?;
     formation::refuse_lost(&options.data_dir)?;
     let listener =
         env.net.bind(&options.listen).await.with_context(|| format!("listen: {}", options.listen))?;
@@ -106,7 +108,7 @@ async fn run_node(
     options.id = identity.id;
 
     let registry = Registry::spooling_in(&options.data_dir);
-    let peers = Peers::new(Arc::new(grpc::dialer(&env)), registry.cluster().clone());
+    let peers = Peers::new(Arc::new(grpc::dialer(&env, Role::Meta)), registry.cluster().clone());
     let stored_history_id = HistoryId::parse(&identity.history_id);
     let about = (unnumbered_peers, stored_history_id);
     let (consensus, watches) = start_raft(&options, &env, &peers, about, log_disk).await?;
@@ -139,7 +141,7 @@ async fn run_node(
     let membership = MembershipChanger::new(core.clone());
     let service = Service::new(core.clone(), membership.clone());
     let router = router(service, core.consensus.cluster.clone(), registry.clone())?;
-    let mut serving = tokio::spawn(grpc::serve(listener, router, shutdown));
+    let mut serving = tokio::spawn(grpc::serve_in(env.clone(), listener, router, shutdown));
     started(Addresses { rpc, http });
 
     tokio::spawn(tasks.clone().run_until_cancelled_owned(timer));
@@ -235,7 +237,7 @@ async fn start_raft(
     Ok((consensus, watches))
 }
 
-fn router(service: Service, cluster: OwnCluster, registry: Registry) -> anyhow::Result<Router> {
+fn router(service: Service, cluster: OwnCluster, registry: Registry) -> anyhow::Result<grpc::Router> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
         .build_v1()?;

@@ -14,7 +14,7 @@ pub enum Moved {
     Always,
 }
 
-daemon::options! {
+daemon::server_options! {
     /// Configuration of `miraft-proxy`.
     pub struct Options("miraft-proxy", "proxy", check = check) {
         /// host:port of the cluster listener, on which this proxy acts as a Redis Cluster node. Port 0 picks
@@ -79,6 +79,7 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
         ("plain_listen", options.plain_listen.as_deref()),
         ("http_listen", options.http_listen.as_deref()),
     ]));
+    problems.extend(options.security().problems());
     if options.workers == 0 {
         problems.push(("workers", "must be at least 1".to_owned()));
     }

@@ -18,7 +18,7 @@ pub enum Reads {
     Quorum,
 }
 
-daemon::options! {
+daemon::server_options! {
     /// Configuration of `miraft-storage`.
     pub struct Options("miraft-storage", "storage", check = check) {
         /// Directory for the Raft log and the data of all groups. A missing directory is created when the
@@ -114,6 +114,7 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
         ("listen", Some(&options.listen)),
         ("http_listen", options.http_listen.as_deref()),
     ]));
+    problems.extend(options.security().problems());
     if !options.advertise.is_empty()
         && let Some(problem) = meta_client::dial_problem(&options.advertise)
     {

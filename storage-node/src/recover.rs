@@ -93,7 +93,10 @@ async fn describe_group(
 ) -> anyhow::Result<StoredGroup> {
     let state = Arc::new(Mutex::new(GroupState::open(engine.open_to_read(group)?)?));
     let config = raft_rocks::raft_config(Options::default().timings());
-    let peers = Peers::new(Arc::new(grpc::dialer(&Env::real())), proto::OwnCluster::default());
+    let peers = Peers::new(
+        Arc::new(grpc::dialer(&Env::real(), daemon::tls::Role::Storage)),
+        proto::OwnCluster::default(),
+    );
     let raft = Raft::new(replica, config, peers.network(group), log, Replay(state.clone())).await?;
     let stored = raft.with_raft_state(|raft| {
         (raft.log_ids.last().copied(), raft.membership_state.effective().membership().clone())

@@ -23,12 +23,20 @@ pub struct Hosts {
     first: u8,
     dir: TempDir,
     running: Vec<(u8, Child)>,
+    /// Further flags of `miraft server`, the same on every host.
+    pub flags: Vec<String>,
 }
 
 impl Hosts {
     /// Prepares a cluster with `first` founding hosts, without starting them.
     pub fn new(first: u8) -> Self {
-        Self { network: network(), first, dir: tempfile::tempdir().unwrap(), running: Vec::new() }
+        Self {
+            network: network(),
+            first,
+            dir: tempfile::tempdir().unwrap(),
+            running: Vec::new(),
+            flags: Vec::new(),
+        }
     }
 
     pub fn address(&self, host: u8) -> String {
@@ -71,7 +79,7 @@ impl Hosts {
         let own = self.address(host);
         let mut command = Command::new(binary("miraft"));
         command.args(["server", "--join", &self.join(), "--advertise", &own, "--data-dir"]);
-        command.arg(self.data_dir(host));
+        command.arg(self.data_dir(host)).args(&self.flags);
         command.env("MIRAFT_META_LISTEN", format!("{own}:7300"));
         command.env("MIRAFT_STORAGE_LISTEN", format!("{own}:7400"));
         command.env("MIRAFT_PROXY_LISTEN", format!("{own}:6379"));

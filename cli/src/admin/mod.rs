@@ -13,7 +13,10 @@ use proto::v1::{
     AddLearnerRequest, ApplyRequest, GetHealthRequest, GetStateRequest, MembersRequest, PromoteRequest,
     RemoveRequest, meta_admin_client::MetaAdminClient,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
 use tonic::{Code, Response, Status};
 use topology::{ClusterState, Command, GroupId, StoreId};
 
@@ -62,8 +65,7 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    pub fn new(addresses: Vec<String>, time_limit: Duration) -> Self {
-        let env = Env::real();
+    pub fn new(env: Env, addresses: Vec<String>, time_limit: Duration) -> Self {
         let client = MetaClient::new(env.clone(), addresses.clone());
         Self { env, client, addresses, time_limit }
     }
@@ -163,6 +165,27 @@ impl Admin {
         asked
     }
 
+    /// Returns the address of a configured meta node that runs but does not accept this command's certificate or
+    /// secret, with the reason.
+    pub async fn denial(&self) -> Option<(String, String)> {
+        let reactions = access_to_each(&self.env, &self.addresses, self.time_limit.min(NODE_TIMEOUT)).await;
+        reactions.into_iter().find_map(|(address, access)| match access {
+            Access::Denied(reason) => Some((address, reason)),
+            Access::Granted | Access::NoAnswer => None,
+        })
+    }
+
+    /// Returns those of the meta and storage nodes at `addresses` that serve callers without a certificate or
+    /// secret.
+    pub async fn open_among(&self, addresses: &[String]) -> Vec<String> {
+        let reactions = access_to_each(&Env::real(), addresses, self.time_limit.min(NODE_TIMEOUT)).await;
+        reactions
+            .into_iter()
+            .filter(|(_, access)| *access == Access::Granted)
+            .map(|(address, _)| address)
+            .collect()
+    }
+
     /// Returns the most authoritative view of meta's membership among the replies, or an error if no node
     /// replied.
     pub fn best_view(&self, metas: &[MetaNodeReply]) -> Result<Members, AdminError> {
@@ -200,6 +223,37 @@ impl Admin {
             Ok(Err(refused)) => Err(AdminError::Refused(refused.to_string())),
             Err(_) => Err(AdminError::Unreachable(self.explain(self.time_limit / 4).await)),
         }
+    }
+}
+
+/// A node's reaction to a caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Access {
+    Granted,
+    Denied(String),
+    NoAnswer,
+}
+
+/// Makes a harmless call to each meta or storage node concurrently, to learn whether it accepts callers with the
+/// certificate and secret of `env`.
+async fn access_to_each(env: &Env, addresses: &[String], time_limit: Duration) -> Vec<(String, Access)> {
+    let mut calls = JoinSet::new();
+    for (env, address) in addresses.iter().map(|address| (env.clone(), address.clone())) {
+        calls.spawn(async move { (address.clone(), access(&env, &address, time_limit).await) });
+    }
+    let mut reactions = calls.join_all().await;
+    reactions.sort_by(|one, other| one.0.cmp(&other.0));
+    reactions
+}
+
+async fn access(env: &Env, address: &str, time_limit: Duration) -> Access {
+    let Ok(channel) = grpc::meta_channel(env, address) else { return Access::NoAnswer };
+    match timeout(time_limit, MetaAdminClient::new(channel).members(MembersRequest {})).await {
+        Ok(Ok(_)) => Access::Granted,
+        // A storage node lacks the method, and says so only to callers that it accepts.
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Access::Granted,
+        Ok(Err(status)) if grpc::is_denial(&status) => Access::Denied(grpc::cause_of(&status)),
+        _ => Access::NoAnswer,
     }
 }
 
@@ -248,7 +302,7 @@ async fn query_nodes(env: &Env, addresses: Vec<String>, time_limit: Duration) ->
 
 async fn query_node(env: Env, address: String, time_limit: Duration) -> MetaNodeReply {
     let answer = async {
-        let channel = grpc::channel(&env, &address).map_err(|error| error.to_string())?;
+        let channel = grpc::meta_channel(&env, &address).map_err(|error| error.to_string())?;
         let asked = timeout(time_limit, MetaAdminClient::new(channel).members(MembersRequest {})).await;
         match asked {
             Ok(Ok(members)) => Ok(Members::from(members.into_inner())),
@@ -270,7 +324,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dead = listener.local_addr().unwrap().to_string();
         drop(listener);
-        let admin = Admin::new(vec![dead.clone()], Duration::from_millis(400));
+        let admin = Admin::new(Env::real(), vec![dead.clone()], Duration::from_millis(400));
         let message = admin.snapshot().await.unwrap_err().to_string();
         assert_eq!(message, format!("no answer from meta: {dead}: connection refused"));
     }

@@ -114,7 +114,7 @@ impl Overview {
 }
 
 fn admin(target: &Target) -> anyhow::Result<Admin> {
-    Ok(Admin::new(target.meta_addresses()?, target.timeout()))
+    Ok(Admin::new(target.env()?, target.meta_addresses()?, target.timeout()))
 }
 
 /// Prints a report to stdout: as JSON with `--json`, or else as text.

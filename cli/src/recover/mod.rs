@@ -23,6 +23,7 @@ use crate::{
     Outcome,
     admin::Admin,
     cluster::names,
+    credentials::Credentials,
     paint::{Paint, Tone},
     table::{Cell, Table},
     target::parse_address,
@@ -48,6 +49,8 @@ pub(crate) struct Args {
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    credentials: Credentials,
 }
 
 /// The result of `miraft recover`, as `--json` prints it.
@@ -92,7 +95,7 @@ struct CopyRow {
 /// start their own.
 pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     let found = copies::read(&args.dirs)?;
-    let serving = process::block_on(serving(&args.meta, &found))?;
+    let serving = process::block_on(serving(args, &found))??;
     let mut report = Report::of(&found, &serving);
     if args.write {
         let chosen = chosen(&found, &serving);
@@ -121,15 +124,19 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
 }
 
 /// Returns the groups, and meta, that still have a working leader according to the reachable meta nodes.
-async fn serving(named: &[String], found: &Found) -> BTreeSet<Part> {
+async fn serving(args: &Args, found: &Found) -> anyhow::Result<BTreeSet<Part>> {
     let metas = found.parts.get(&Part::Meta).into_iter().flatten().flat_map(|copy| copy.voters.values());
-    let addresses: BTreeSet<String> = named.iter().chain(metas).cloned().collect();
-    let admin = Admin::new(addresses.into_iter().collect(), META_TIMEOUT);
-    let has_leader =
-        admin.query_each().await.iter().any(|node| node.answer.as_ref().is_ok_and(|m| m.leader.is_some()));
+    let addresses: BTreeSet<String> = args.meta.iter().chain(metas).cloned().collect();
+    let admin = Admin::new(args.credentials.env(None)?, addresses.into_iter().collect(), META_TIMEOUT);
+    let (denial, replies) = tokio::join!(admin.denial(), admin.query_each());
+    // A meta node that refuses this command is not lost, and its groups may well be working.
+    if let Some((address, reason)) = denial {
+        anyhow::bail!("cannot ask the meta node at {address} which groups still work: {reason}");
+    }
+    let has_leader = replies.iter().any(|node| node.answer.as_ref().is_ok_and(|m| m.leader.is_some()));
     let snapshot = if has_leader { admin.settled().await.ok() } else { None };
     let Some(snapshot) = snapshot.filter(|snapshot| snapshot.state.cluster_id == found.cluster_id) else {
-        return BTreeSet::new();
+        return Ok(BTreeSet::new());
     };
     let health = admin.health().await.ok().flatten();
     let is_served = |group: &GroupId| match &health {
@@ -137,7 +144,7 @@ async fn serving(named: &[String], found: &Found) -> BTreeSet<Part> {
         None => snapshot.leaders.contains_key(group),
     };
     let groups = snapshot.state.groups.keys().copied().filter(is_served);
-    groups.map(Part::Group).chain([Part::Meta]).collect()
+    Ok(groups.map(Part::Group).chain([Part::Meta]).collect())
 }
 
 /// Returns the best copy of each group, or meta, that needs recovery.

@@ -9,7 +9,7 @@ use super::hosts::Host;
 /// The maximum number of hosts that run a meta node.
 const META_HOSTS_MAX: usize = 5;
 
-daemon::options! {
+daemon::server_options! {
     /// The options of `miraft server`. The tables `[meta]`, `[storage]` and `[proxy]` in its file take the
     /// options of the separate programs.
     pub struct Options("miraft server", "server", check = problems) {
@@ -51,6 +51,7 @@ fn problems(options: &Options) -> Vec<(&'static str, String)> {
             format!("`{text}` is not a valid host: write a name or an address, as in `10.0.0.1`"),
         ));
     }
+    problems.extend(options.security().problems());
     let hosts = options.hosts();
     if let Some(twice) = hosts.iter().find(|host| hosts.iter().filter(|other| other == host).count() > 1) {
         problems.push(("join", format!("`{}` is named twice", twice.name)));

@@ -30,7 +30,10 @@ pub(super) fn announce(
     let proxy = roles.proxy.as_ref();
     let cluster = proxy.map(|proxy| local(&proxy.listen));
     let plain = proxy.and_then(|proxy| proxy.plain_listen.as_deref()).map(local);
-    let meta = MetaClient::new(env, roles.meta_addresses.clone());
+    // The proxy loads the same files, and reports what is wrong with them.
+    let secured =
+        proxy.and_then(|proxy| env.clone().secured(&proxy.security(), daemon::tls::Role::Proxy).ok());
+    let meta = MetaClient::new(secured.unwrap_or(env), roles.meta_addresses.clone());
     let dir: PathBuf = options.data_dir.clone();
     async move {
         if let (Some(cluster), Ok(())) = (cluster, started.await) {

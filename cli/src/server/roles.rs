@@ -67,13 +67,13 @@ impl Roles {
             advertise: own.meta_address(),
             peers: meta_addresses.clone(),
             expected_nodes: options.join.len().clamp(1, REPLICAS) as u32,
-            ..meta::Options::default()
+            ..meta::Options::default().with_security(options.security())
         });
         let storage = runs(Role::Storage).then(|| storage_node::Options {
             data_dir: options.data_dir.join("storage"),
             listen: listen(STORAGE_PORT),
             meta: meta_addresses.clone(),
-            ..storage_node::Options::default()
+            ..storage_node::Options::default().with_security(options.security())
         });
         let proxy = runs(Role::Proxy).then(|| proxy::Options {
             listen: listen(CLUSTER_PORT),
@@ -81,7 +81,7 @@ impl Roles {
             announce_host: own.name.clone(),
             meta: meta_addresses.clone(),
             settings_file: Some(options.data_dir.join("proxy.conf").display().to_string()),
-            ..proxy::Options::default()
+            ..proxy::Options::default().with_security(options.security())
         });
 
         let (meta, storage, proxy) =

@@ -20,7 +20,7 @@ use tokio::{
     net::TcpSocket,
 };
 
-use crate::local::LocalNodes;
+use crate::{local::LocalNodes, security::Security};
 
 /// A bidirectional byte stream, such as a TCP connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -93,6 +93,8 @@ pub struct Env {
     pub net: Arc<dyn Net>,
     /// The storage nodes that run in this process, which a proxy reaches without the network.
     pub local: LocalNodes,
+    /// The certificate and secret for gRPC connections; none until [`Env::secured`] sets them.
+    pub security: Security,
 }
 
 impl Env {
@@ -103,6 +105,7 @@ impl Env {
             entropy: Arc::new(OsEntropy),
             net: Arc::new(Tcp),
             local: LocalNodes::default(),
+            security: Security::default(),
         }
     }
 }

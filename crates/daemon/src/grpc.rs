@@ -4,13 +4,26 @@
 use std::{error::Error as _, future::Future, io, iter, net::SocketAddr, pin::Pin, task, time::Duration};
 
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, BufReader, ReadBuf},
+    time::Sleep,
+};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     Code, Status,
-    transport::{Channel, Endpoint, Uri, server::Connected, server::Router},
+    service::Routes,
+    transport::{Channel, Endpoint, Uri, server::Connected},
+};
+use tower::layer::{
+    LayerFn, layer_fn,
+    util::{Identity, Stack},
 };
 
-use crate::env::{Accepted, BoxIo, Env, Listener};
+use crate::{
+    env::{BoxIo, Env, Listener},
+    security::{Caller, Gate},
+    tls::{self, Role},
+};
 
 /// The maximum size of a gRPC message: 1 GiB of commands or replies, plus room for the envelope.
 pub const MESSAGE_BYTES_MAX: usize = (1 << 30) + (64 << 20);
@@ -24,6 +37,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// busy server may not have read the reply yet; it matches how long a busy storage node keeps its
 /// leaderships.
 const SERVER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time after which the connection of a refused caller is closed.
+const REFUSED_LIFETIME: Duration = Duration::from_secs(5);
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 /// The maximum HTTP/2 frame size that peers may send. It is large because each frame costs a system call on
 /// both sides.
@@ -32,6 +47,11 @@ const FRAME_BYTES: u32 = 256 << 10;
 const READ_BYTES: usize = 64 << 10;
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+
+/// The layers of every gRPC server: only the check of who may call what.
+type Layers = Stack<LayerFn<fn(Routes) -> Gate<Routes>>, Identity>;
+/// A [`server`] with its services.
+pub type Router = tonic::transport::server::Router<Layers>;
 
 /// Returns the host:port that a process advertises to others: the configured one, or else its listening
 /// address.
@@ -43,9 +63,14 @@ pub fn advertised(configured: &str, bound: SocketAddr) -> anyhow::Result<String>
     Ok(if configured.is_empty() { bound.to_string() } else { configured.to_owned() })
 }
 
-/// Creates a gRPC channel to `addr` (host:port) that connects on first use and reconnects after a failure.
+/// Creates a gRPC channel to the storage node at `addr` (host:port) that connects on first use and reconnects after a failure.
 pub fn channel(env: &Env, addr: &str) -> Result<Channel, tonic::transport::Error> {
     patient_channel(env, addr, KEEPALIVE_TIMEOUT)
+}
+
+/// Creates a [`channel`] to a meta node.
+pub fn meta_channel(env: &Env, addr: &str) -> Result<Channel, tonic::transport::Error> {
+    channel_to(env, addr, Role::Meta, KEEPALIVE_TIMEOUT)
 }
 
 /// Creates a [`channel`] whose keepalive timeout is `patience`. A storage node answers no pings while it
@@ -55,7 +80,17 @@ pub fn patient_channel(
     addr: &str,
     patience: Duration,
 ) -> Result<Channel, tonic::transport::Error> {
-    let net = env.net.clone();
+    channel_to(env, addr, Role::Storage, patience)
+}
+
+/// Creates a channel to a node whose certificate, with TLS, must have `role`.
+fn channel_to(
+    env: &Env,
+    addr: &str,
+    role: Role,
+    patience: Duration,
+) -> Result<Channel, tonic::transport::Error> {
+    let env = env.clone();
     let target = addr.to_owned();
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?
         .connect_timeout(CONNECT_TIMEOUT)
@@ -66,20 +101,28 @@ pub fn patient_channel(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-        let (net, target) = (net.clone(), target.clone());
-        async move { net.dial(&target).await.map(|io| TokioIo::new(buffered(io))) }
+        let (env, target) = (env.clone(), target.clone());
+        async move { env.security.dial(&env, &target, role).await.map(|io| TokioIo::new(buffered(io))) }
     })))
 }
 
 /// Describes why a gRPC call failed: the server's message if it replied, or else the connection error.
 pub fn cause_of(status: &Status) -> String {
-    let Some(source) = status.source() else { return status.message().to_owned() };
-    let mut sources = iter::successors(Some(source), |&error| error.source());
-    match sources.find_map(|error| error.downcast_ref::<io::Error>()) {
+    match io_error_of(status) {
         Some(error) => cause_of_io(error),
-        None if status.code() == Code::Internal => "no gRPC server".to_owned(),
+        None if status.code() == Code::Internal && status.source().is_some() => "no gRPC server".to_owned(),
         None => status.message().to_owned(),
     }
+}
+
+/// Returns true if a call failed because the server is there but one side does not accept the other.
+pub fn is_denial(status: &Status) -> bool {
+    matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied)
+        || io_error_of(status).is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+}
+
+fn io_error_of(status: &Status) -> Option<&io::Error> {
+    iter::successors(status.source(), |&error| error.source()).find_map(|error| error.downcast_ref())
 }
 
 fn cause_of_io(error: &io::Error) -> String {
@@ -94,30 +137,52 @@ fn cause_of_io(error: &io::Error) -> String {
     }
 }
 
-/// Returns a function that creates a [`channel`] to a given address in this environment.
-pub fn dialer(env: &Env) -> impl Fn(&str) -> Result<Channel, tonic::transport::Error> + use<> {
+/// Returns a function that creates a [`channel`] to the node with `role` at a given address.
+pub fn dialer(env: &Env, role: Role) -> impl Fn(&str) -> Result<Channel, tonic::transport::Error> + use<> {
     let env = env.clone();
-    move |addr| channel(&env, addr)
+    move |addr| channel_to(&env, addr, role, KEEPALIVE_TIMEOUT)
 }
 
 /// Returns a gRPC server builder with the settings that all Miraft servers use.
-pub fn server() -> tonic::transport::Server {
+pub fn server() -> tonic::transport::Server<Layers> {
     tonic::transport::Server::builder()
         .max_frame_size(FRAME_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(SERVER_KEEPALIVE_TIMEOUT))
+        .layer(layer_fn(Gate as fn(Routes) -> Gate<Routes>))
 }
 
-/// Serves `router` on `listener` until `shutdown` resolves. Running calls then get a short grace period and
-/// are cut off, because streams between processes never end by themselves.
+/// Serves like [`serve_in`], but to every caller. Tests use it for their stand-ins.
 pub async fn serve(
     listener: Box<dyn Listener>,
     router: Router,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
-    let incoming = futures_accept(listener);
+    serve_in(Env::real(), listener, router, shutdown).await
+}
+
+/// Serves `router` on `listener`, to the callers that `env` accepts, until `shutdown` resolves. Running calls then get a short grace period and
+/// are cut off, because streams between processes never end by themselves.
+pub async fn serve_in(
+    env: Env,
+    listener: Box<dyn Listener>,
+    router: Router,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), tonic::transport::Error> {
+    if let Ok(bound) = listener.local_addr() {
+        env.security.warn_if_open(bound);
+    }
+    let incoming = ReceiverStream::new(tls::handshakes(listener, move |accepted| {
+        let env = env.clone();
+        async move {
+            let (io, caller) = env.security.accept(&env, accepted).await?;
+            let is_refused = matches!(caller, Caller::Refused(_));
+            let end = is_refused.then(|| Box::pin(tokio::time::sleep(REFUSED_LIFETIME)));
+            Some(io::Result::Ok(ServerIo { io: buffered(io), caller, end }))
+        }
+    }));
     let (ending, ended) = tokio::sync::oneshot::channel::<()>();
     let grace_over = async {
         shutdown.await;
@@ -130,42 +195,24 @@ pub async fn serve(
     }
 }
 
-fn futures_accept(listener: Box<dyn Listener>) -> impl tokio_stream::Stream<Item = io::Result<ServerIo>> {
-    let (tx, rx) = tokio::sync::mpsc::channel(64);
-    tokio::spawn(accept_loop(listener, tx));
-    tokio_stream::wrappers::ReceiverStream::new(rx)
-}
-
-async fn accept_loop(mut listener: Box<dyn Listener>, tx: tokio::sync::mpsc::Sender<io::Result<ServerIo>>) {
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = tx.closed() => return,
-        };
-        match accepted {
-            Ok(Accepted { io, .. }) => {
-                if tx.send(Ok(ServerIo(buffered(io)))).await.is_err() {
-                    return;
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "accept failed");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    }
-}
-
 /// Adapts an accepted connection to the traits that tonic requires.
-struct ServerIo(BufReader<BoxIo>);
+struct ServerIo {
+    io: BufReader<BoxIo>,
+    caller: Caller,
+    /// The timer that ends the connection of a refused caller.
+    end: Option<Pin<Box<Sleep>>>,
+}
 
 fn buffered(io: BoxIo) -> BufReader<BoxIo> {
     BufReader::with_capacity(READ_BYTES, io)
 }
 
 impl Connected for ServerIo {
-    type ConnectInfo = ();
-    fn connect_info(&self) -> Self::ConnectInfo {}
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.caller.clone()
+    }
 }
 
 impl AsyncRead for ServerIo {
@@ -174,7 +221,10 @@ impl AsyncRead for ServerIo {
         cx: &mut task::Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> task::Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
+        if self.end.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) {
+            return task::Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        Pin::new(&mut self.io).poll_read(cx, buf)
     }
 }
 
@@ -184,15 +234,15 @@ impl AsyncWrite for ServerIo {
         cx: &mut task::Context<'_>,
         buf: &[u8],
     ) -> task::Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
+        Pin::new(&mut self.io).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> task::Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.io).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> task::Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.io).poll_shutdown(cx)
     }
 
     fn poll_write_vectored(
@@ -200,11 +250,11 @@ impl AsyncWrite for ServerIo {
         cx: &mut task::Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> task::Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, bufs)
+        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.io.is_write_vectored()
     }
 }
 
@@ -216,14 +266,11 @@ mod tests {
         data_server::{Data, DataServer},
         meta_admin_client::MetaAdminClient,
     };
-    use tokio::{
-        io::{AsyncReadExt as _, AsyncWriteExt as _},
-        time::Sleep,
-    };
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tonic::{Request, Response, Streaming};
 
     use super::*;
-    use crate::env::BoxFuture;
+    use crate::env::{Accepted, BoxFuture};
 
     #[test]
     fn the_advertised_address_can_be_dialled() {

@@ -1,5 +1,5 @@
 //! Infrastructure that every Miraft process needs: clock and network traits, configuration, files, logging,
-//! health, metrics, the client of meta, and startup and shutdown. It knows nothing of Redis, Raft or the
+//! health, metrics, TLS, the client of meta, and startup and shutdown. It knows nothing of Redis, Raft or the
 //! topology.
 
 // `options!` expands to paths that begin with `daemon::`, which must resolve inside this crate too.
@@ -15,4 +15,5 @@ pub mod logging;
 pub mod meta_client;
 pub mod process;
 pub mod reminder;
+pub mod security;
 pub mod tls;

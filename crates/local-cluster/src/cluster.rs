@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use daemon::{env::Env, meta_client::MetaClient};
+use daemon::{env::Env, meta_client::MetaClient, tls};
 use proto::v1::{GetHealthRequest, GetStateRequest};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
@@ -35,6 +35,8 @@ pub struct LocalCluster {
     /// The cluster's directory (`config.dir`) as an absolute path.
     dir: PathBuf,
     layout: Layout,
+    /// The environment with the certificate and secret of `config.operator`.
+    env: Env,
     /// The thread or process of each member, in the order of `layout.members`.
     running: Vec<Running>,
     /// The reservations of the members' ports, held as long as the cluster runs.
@@ -63,7 +65,8 @@ impl LocalCluster {
         let (layout, ports) = reserve_layout(&config, &dir).await?;
         layout.save(&dir)?;
         let running = layout.members.iter().map(|_| Running::Stopped).collect();
-        let mut cluster = Self { config, dir, layout, running, ports, _lock: lock };
+        let env = Env::real().secured(&config.operator, tls::Role::Admin)?;
+        let mut cluster = Self { config, dir, layout, env, running, ports, _lock: lock };
         for at in 0..cluster.running.len() {
             cluster.start_at(at)?;
         }
@@ -99,7 +102,7 @@ impl LocalCluster {
 
     /// Returns a client of this cluster's meta group.
     pub fn meta_client(&self) -> MetaClient {
-        MetaClient::new(Env::real(), self.meta_addresses())
+        MetaClient::new(self.env.clone(), self.meta_addresses())
     }
 
     /// Fetches the cluster state from meta, with a linearizable read.
@@ -175,6 +178,13 @@ impl LocalCluster {
         let at = self.position(id)?;
         ensure!(matches!(self.running[at], Running::Stopped), "{id} is already running");
         self.start_at(at)
+    }
+
+    /// Changes the options with which members start from now on, and the operator's certificate and secret.
+    pub fn reconfigure(&mut self, change: impl FnOnce(Config) -> Config) -> anyhow::Result<()> {
+        self.config = change(self.config.clone());
+        self.env = Env::real().secured(&self.config.operator, tls::Role::Admin)?;
+        Ok(())
     }
 
     /// Adds a storage node to the cluster and starts it.
@@ -294,6 +304,11 @@ impl LocalCluster {
 
     pub(crate) fn mode(&self) -> &Mode {
         &self.config.mode
+    }
+
+    /// Returns the directory of the certificates, if the cluster uses TLS.
+    pub fn certificates(&self) -> Option<&Path> {
+        self.config.operator.tls_cert_file.as_deref()?.parent()
     }
 
     pub(crate) fn announced(&self) -> &str {

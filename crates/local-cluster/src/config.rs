@@ -2,6 +2,11 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use daemon::{
+    env::Env,
+    security,
+    tls::{self, Authority, Subject},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{MemberId, Role};
@@ -79,6 +84,8 @@ pub struct Config {
     pub options: Vec<(Role, String, String)>,
     /// Extra environment variables as (member, name, value). They apply only to child processes.
     pub variables: Vec<(MemberId, String, String)>,
+    /// The certificate and secret with which this process calls meta.
+    pub operator: security::Options,
     /// The time after which starting the cluster fails if it is not ready.
     pub start_timeout: Duration,
 }
@@ -103,6 +110,7 @@ impl Config {
             bootstrap: Bootstrap::Auto,
             options: Vec::new(),
             variables: Vec::new(),
+            operator: security::Options::default(),
             start_timeout: Duration::from_secs(120),
         }
     }
@@ -110,6 +118,39 @@ impl Config {
     /// Returns the default configuration of [`Config::new`], but with free ports.
     pub fn on_free_ports(dir: impl Into<PathBuf>) -> Self {
         Self { port: Some(0), plain_port: Some(0), ..Self::new(dir) }
+    }
+
+    /// Returns the directory in which [`Config::with_tls`] keeps the authority and its certificates.
+    pub fn certificates(&self) -> PathBuf {
+        self.dir.join("tls")
+    }
+
+    /// Requires TLS between all members. Issues a new certificate for each role and one named `client`, from an
+    /// authority that is created at the first start.
+    pub fn with_tls(mut self) -> anyhow::Result<Self> {
+        let (dir, now_s) = (std::path::absolute(self.certificates())?, Env::real().clock.now_ms() / 1000);
+        let authority = Authority::open_or_create(&dir, now_s)?;
+        let issue = |name: &str, role: Option<tls::Role>| {
+            let mut subject = Subject { roles: role.into_iter().collect(), ..Subject::new(name, now_s) };
+            if !subject.hosts.contains(&self.announce) {
+                subject.hosts.push(self.announce.clone());
+            }
+            authority.issue(name, &subject)
+        };
+        issue("client", None)?;
+        for role in tls::Role::ALL {
+            issue(role.name(), Some(role))?;
+        }
+        self.operator = security::Options::with_tls(Authority::files(&dir, tls::Role::Admin.name()));
+        for role in Role::ALL {
+            let files = Authority::files(&dir, role.as_str());
+            self = self
+                .option(role, "tls_cluster", "yes")
+                .option(role, "tls_cert_file", files.cert.display())
+                .option(role, "tls_key_file", files.key.display())
+                .option(role, "tls_ca_cert_file", dir.join(Authority::CERT_FILE).display());
+        }
+        Ok(self)
     }
 
     /// Adds an option for all members of `role`.

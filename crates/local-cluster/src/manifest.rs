@@ -1,7 +1,11 @@
 //! `cluster.json`, which describes a running local cluster to tools. It exists only while the cluster is
 //! ready.
 
-use std::{collections::BTreeMap, io, path::Path};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
 
 use daemon::files;
 use serde::{Deserialize, Serialize};
@@ -20,6 +24,9 @@ const FILE: &str = "cluster.json";
 pub struct Manifest {
     pub cluster_id: String,
     pub nodes: Vec<ManifestNode>,
+    /// The directory with `ca.crt`, `admin.crt` and `admin.key`; absent without TLS.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub certificates: Option<PathBuf>,
 }
 
 /// The description of one running member in `cluster.json`.
@@ -63,7 +70,11 @@ impl LocalCluster {
     pub async fn manifest(&self) -> anyhow::Result<Manifest> {
         let state = self.state().await?;
         let nodes = self.members().iter().map(|member| self.describe(member, &state)).collect();
-        Ok(Manifest { cluster_id: state.cluster_id, nodes })
+        Ok(Manifest {
+            cluster_id: state.cluster_id,
+            nodes,
+            certificates: self.certificates().map(Path::to_owned),
+        })
     }
 
     /// Writes `cluster.json` into the cluster's directory.

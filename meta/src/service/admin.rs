@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use daemon::{security::Caller, tls::Role};
 use proto::v1::{
     AddLearnerRequest, ApplyRequest, ApplyResponse, ChangeAddressRequest, ChangeReply, GetHealthRequest,
     GetHealthResponse, GetStateRequest, GetStateResponse, MembersRequest, MembersResponse, PromoteRequest,
@@ -68,7 +69,7 @@ impl MetaAdmin for Service {
     /// Applies a command to the cluster state. Reports success only once no proxy can answer from an older
     /// topology.
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = (Caller::of(&request), request.into_inner());
         let leadership = self.leadership()?;
         let wait = match request.timeout_ms {
             0 => self.core.apply_timeout,
@@ -76,6 +77,9 @@ impl MetaAdmin for Service {
         };
         let deadline = Instant::now() + wait;
         let proposal = Proposal { silent: self.core.silent_stores(), ..proposal_of(request)? };
+        if !comes_from_proxies(&proposal.command) {
+            caller.require(&[Role::Admin], "change storage nodes, groups or namespaces")?;
+        }
         let published = self.core.states.borrow().clone();
         if let Some(refused) = waits_for_format(&published.state, &proposal.command) {
             let (version, error) = (published.state.version.0, refused.to_string());
@@ -115,6 +119,12 @@ fn proposal_of(request: ApplyRequest) -> Result<Proposal, Status> {
         true => Ok(Proposal { operation: request.operation_id, ..command.into() }),
         false => Err(Status::invalid_argument("command: meta decides that by itself")),
     }
+}
+
+/// Returns true if proxies send the command for their clients' CLUSTER, ACL, FUNCTION and CONFIG commands.
+fn comes_from_proxies(command: &Command) -> bool {
+    use Command::*;
+    matches!(command, Cluster { .. } | ChangeUsers(_) | Libraries { .. } | SetNotifications { .. })
 }
 
 /// Returns true if the command changes the behaviour of storage nodes, so that the caller must wait for them

@@ -1,5 +1,6 @@
 //! The `Meta` gRPC service, through which storage nodes and proxies register and watch the cluster state.
 
+use daemon::{security::Caller, tls::Role};
 use proto::v1::{
     Heartbeat, RegisterProxyRequest, RegisterProxyResponse, RegisterStorageRequest, RegisterStorageResponse,
     StoreStanding, WatchEvent, meta_server::Meta,
@@ -91,10 +92,14 @@ impl Meta for Service {
         &self,
         request: Request<Streaming<Heartbeat>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let mut heartbeats = request.into_inner();
+        let (caller, mut heartbeats) = (Caller::of(&request), request.into_inner());
         let leadership = self.leadership()?;
         let first = heartbeats.message().await?.ok_or_else(|| Status::invalid_argument("no heartbeat"))?;
         let peer = Peer::of(&first).ok_or_else(|| Status::invalid_argument("the heartbeat names no node"))?;
+        match peer {
+            Peer::Store(_) => caller.require(&[Role::Storage], "send the heartbeats of a storage node")?,
+            Peer::Proxy(..) => caller.require(&[Role::Proxy], "send the heartbeats of a proxy")?,
+        }
         let (events, outbound) = mpsc::channel(EVENTS_QUEUED);
         let session = WatchSession::open(self.core.clone(), (peer, first.format), leadership, events)?;
         tokio::spawn(session.run(first, heartbeats));

@@ -354,12 +354,12 @@ impl Metas {
     }
 
     pub fn admin_at(&self, addr: &str) -> Admin {
-        MetaAdminClient::new(daemon::grpc::channel(&self.env, addr).unwrap())
+        MetaAdminClient::new(daemon::grpc::meta_channel(&self.env, addr).unwrap())
     }
 
     /// Returns a client of the node's `Meta` service, where storage nodes and proxies register.
     pub fn meta_service(&self, id: u64) -> rpc::MetaClient<tonic::transport::Channel> {
-        rpc::MetaClient::new(daemon::grpc::channel(&self.env, &name(id)).unwrap())
+        rpc::MetaClient::new(daemon::grpc::meta_channel(&self.env, &name(id)).unwrap())
     }
 
     pub async fn leader(&self) -> u64 {

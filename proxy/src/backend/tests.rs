@@ -96,7 +96,7 @@ impl Data for Store {
 }
 
 /// Starts a gRPC server on a free port. Returns its address and a sender that stops it when dropped.
-async fn serve(router: tonic::transport::server::Router) -> (String, oneshot::Sender<()>) {
+async fn serve(router: grpc::Router) -> (String, oneshot::Sender<()>) {
     let listener = Env::real().net.bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let (stop, stopped) = oneshot::channel::<()>();

@@ -88,6 +88,7 @@ async fn run_until_stopped(
     started: Started,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
+    let env = env.secured(&options.security(), daemon::tls::Role::Proxy)?;
     let shared = Arc::new(Shared::new(&options, env.clone()));
     if let (Some(file), Some(path)) = (&shared.settings.file, &options.settings_file) {
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;

@@ -60,7 +60,7 @@ impl Listeners {
         let cluster = state.registry.cluster().clone();
         let local = LocalService { replicas: state.replicas.clone(), cluster, stopped: end.clone() };
         let local = env.local.add(&advertise, Arc::new(local));
-        let server = tokio::spawn(serve(listener, state.clone(), end.clone()));
+        let server = tokio::spawn(serve(env.clone(), listener, state.clone(), end.clone()));
         Ok(Self { addresses: Addresses { rpc, http }, advertise, server, _local: local })
     }
 
@@ -70,7 +70,7 @@ impl Listeners {
     }
 }
 
-async fn serve(listener: Box<dyn Listener>, state: NodeState, end: CancellationToken) {
+async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: CancellationToken) {
     let NodeState { replicas, registry, events } = state;
     let cluster = registry.cluster().clone();
     let router = grpc::server()
@@ -85,7 +85,7 @@ async fn serve(listener: Box<dyn Listener>, state: NodeState, end: CancellationT
                 .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX),
         )
         .add_service(PeerService::server(registry));
-    if let Err(error) = grpc::serve(listener, router, end.cancelled_owned()).await {
+    if let Err(error) = grpc::serve_in(env, listener, router, end.cancelled_owned()).await {
         tracing::error!(%error, "the gRPC listener failed");
     }
 }

@@ -106,6 +106,7 @@ async fn run_node(
     started: Started,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
+    let env = env.secured(&options.security(), daemon::tls::Role::Storage)?;
     let (state, readiness) = (NodeState::new(&options, &env), Readiness::default());
     // The listeners have their own token: proxies and peers must be served until leadership has been
     // transferred.

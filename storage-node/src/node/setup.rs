@@ -50,7 +50,8 @@ impl NodeState {
             &options.compression,
         );
         let registry = self.registry.clone();
-        let peers = Peers::new(Arc::new(grpc::dialer(env)), registry.cluster().clone());
+        let peers =
+            Peers::new(Arc::new(grpc::dialer(env, daemon::tls::Role::Storage)), registry.cluster().clone());
         let slack = if switches.faults.old_leases { Duration::MAX } else { options.slack() };
         Ok(ReplicaConfig {
             delta: Budget::new(options.delta_bytes),

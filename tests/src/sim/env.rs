@@ -40,6 +40,7 @@ pub fn env(seed: u64, name: &str, start: u64, skew: Skew, trace: Trace) -> Env {
         entropy: Arc::new(SimEntropy(Mutex::new(Rng::new(seed, &format!("{name}/{start}"))))),
         net: Arc::new(SimNet { host: name.into(), trace }),
         local: Default::default(),
+        security: Default::default(),
     }
 }
 

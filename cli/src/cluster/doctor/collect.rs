@@ -26,6 +26,8 @@ pub(crate) struct Collected {
     pub probes: Vec<Probe>,
     /// The result of a TCP connection attempt to each storage node.
     pub stores: BTreeMap<StoreId, Result<(), String>>,
+    /// The addresses of the meta and storage nodes that serve callers without a certificate or secret.
+    pub open: Vec<String>,
 }
 
 /// The result of probing one announced proxy address.
@@ -48,7 +50,9 @@ impl Collected {
         let (metas, snapshot) = tokio::join!(admin.query_each(), admin.settled());
         let snapshot = snapshot.ok();
         let addresses = announced(snapshot.as_ref(), target);
-        let (probes, stores) = tokio::join!(
+        let nodes = node_addresses(&metas, snapshot.as_ref());
+        let (open, probes, stores) = tokio::join!(
+            admin.open_among(&nodes),
             probe_all(addresses, password),
             reach_all(snapshot.as_ref().map(|snapshot| &snapshot.state))
         );
@@ -56,7 +60,7 @@ impl Collected {
             Some(_) => admin.health().await.ok().flatten(),
             None => None,
         };
-        Self { metas, snapshot, health, probes, stores }
+        Self { metas, snapshot, health, probes, stores, open }
     }
 
     pub fn snapshot(&self) -> Result<&Snapshot, Unknown> {
@@ -106,6 +110,14 @@ async fn reach_all(state: Option<&ClusterState>) -> BTreeMap<StoreId, Result<(),
         tokio::spawn(async move { (id, probe::listener(&address).await) })
     };
     joined(stores.map(start).collect()).await.into_iter().collect()
+}
+
+/// Returns the gRPC addresses of the meta nodes that replied, and of the storage nodes.
+fn node_addresses(metas: &[MetaNodeReply], snapshot: Option<&Snapshot>) -> Vec<String> {
+    let stores = snapshot.into_iter().flat_map(|snapshot| snapshot.state.stores.values());
+    let stores = stores.filter(|store| store.is_member()).map(|store| &store.rpc_addr);
+    let metas = metas.iter().filter(|node| node.answer.is_ok()).map(|node| &node.address);
+    metas.chain(stores).cloned().collect()
 }
 
 /// Awaits all tasks and returns their results. None is missing, because nothing cancels the tasks.

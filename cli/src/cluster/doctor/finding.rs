@@ -7,6 +7,8 @@ use serde::Serialize;
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Severity {
     Ok,
+    /// The cluster works as configured, but the configuration deserves a second look.
+    Notice,
     /// The check could not run, because the data it needs is unavailable.
     Unknown,
     /// The cluster works, but with reduced redundancy or at risk of failing soon.

@@ -40,7 +40,12 @@ struct Report {
 
 pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     let admin = super::admin(&args.target)?;
-    let collected = Collected::ask(&admin, &args.target, args.auth.as_deref()).await;
+    let (denial, collected) =
+        tokio::join!(admin.denial(), Collected::ask(&admin, &args.target, args.auth.as_deref()));
+    // Without this, a refusal would be reported as the loss of meta.
+    if let (Some((address, reason)), None) = (denial, collected.members()) {
+        anyhow::bail!("cannot ask the meta node at {address}: {reason}");
+    }
     let report = Report::of(checks::run(&collected));
     super::print(&args.target, &report, |paint| report.text(paint))?;
     Ok(if report.healthy { Outcome::Fine } else { Outcome::Findings })
@@ -70,6 +75,7 @@ impl Finding {
     fn text(&self, paint: Paint) -> String {
         let (tone, word) = match self.severity {
             Severity::Ok => (Tone::Good, "ok"),
+            Severity::Notice => (Tone::Warning, "notice"),
             Severity::Unknown => (Tone::Faint, "?"),
             Severity::Warning => (Tone::Warning, "warning"),
             Severity::Error => (Tone::Bad, "ERROR"),

@@ -337,7 +337,7 @@ mod tests {
     pub(super) fn cluster(change: impl FnOnce(&mut Overview)) -> Cluster {
         let mut seen = sample::seen();
         change(&mut seen);
-        let admin = Admin::new(Vec::new(), Duration::ZERO);
+        let admin = Admin::new(daemon::env::Env::real(), Vec::new(), Duration::ZERO);
         Cluster { admin, state: seen.snapshot.state, health: seen.health }
     }
 

@@ -60,6 +60,11 @@ impl Field {
         format!("here it is `{name}`: {}", self.help())
     }
 
+    /// Returns true if the option's value must never be shown.
+    pub(super) fn is_secret(&self) -> bool {
+        self.rust_type.contains("Secret")
+    }
+
     pub fn kind(&self) -> Kind {
         let plain = self.rust_type.replace(' ', "");
         let inner = plain.strip_prefix("Option<").and_then(|t| t.strip_suffix('>')).unwrap_or(&plain);

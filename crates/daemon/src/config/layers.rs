@@ -72,8 +72,13 @@ fn toml_text(
         Ok(parsed) => parsed,
         Err(error) => {
             let foreign = error.span().and_then(|span| text::foreign_character(path, text, span.start));
-            let syntax =
-                || Problem::Syntax { path: path.to_owned(), text: error.to_string().trim_end().to_owned() };
+            let mut shown = error.to_string().trim_end().to_owned();
+            // The parser's message quotes the faulty line.
+            if let Some(secret) = fields.iter().find(|field| field.is_secret() && shown.contains(field.name))
+            {
+                shown = format!("in the line of `{}`: {}", secret.name, error.message());
+            }
+            let syntax = || Problem::Syntax { path: path.to_owned(), text: shown };
             return problems.push(foreign.unwrap_or_else(syntax));
         }
     };

@@ -10,7 +10,8 @@ use super::{
 };
 use crate::logging;
 
-/// Renders `options` as a TOML file with a comment for each key. Loading that file gives the same options.
+/// Renders `options` as a TOML file with a comment for each key. Loading that file gives the same options,
+/// except for secrets, which are left out.
 pub fn dump<T: Options>(options: &T, logging: &logging::Options) -> String {
     let mut values = flags::object(options);
     values.extend(flags::object(logging));
@@ -21,6 +22,7 @@ fn dump_field(field: &Field, values: &Map<String, Value>) -> String {
     let comment = field.doc.lines().map(|line| format!("#{line}\n")).collect::<String>();
     match &values[field.name] {
         Value::Null => format!("{comment}# {} =\n", field.name),
+        _ if field.is_secret() => format!("{comment}# {} is set, and not shown\n", field.name),
         value => format!("{comment}{} = {}\n", field.name, toml_text(value)),
     }
 }

@@ -16,7 +16,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use axum::{
@@ -28,11 +27,16 @@ use axum::{
     serve::IncomingStream,
 };
 use prometheus_client::registry::Registry;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    sync::mpsc,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    env::{Accepted, BoxIo, Env, Listener},
+    env::{Accepted, BoxIo, Env},
     logging,
+    tls::{self, ClientAuth, Credentials, Greeting},
 };
 
 /// A shared flag that says whether the process is ready to serve (`/readyz`). It is initially false.
@@ -70,8 +74,10 @@ pub async fn start(
     let bound = listener.local_addr()?;
     let app = router(Shown { readiness, registry: Arc::new(registry) });
     let app = app.into_make_service_with_connect_info::<Peer>();
+    let certificate = env.security.http();
+    let connections = tls::handshakes(listener, move |accepted| secure(certificate.clone(), accepted));
     tokio::spawn(async move {
-        let serve = axum::serve(AxumListener(listener), app);
+        let serve = axum::serve(AxumListener { connections, bound }, app);
         if let Err(error) = serve.with_graceful_shutdown(stop.cancelled_owned()).await {
             tracing::error!(%error, "the HTTP listener failed");
         }
@@ -136,28 +142,49 @@ impl Connected<IncomingStream<'_, AxumListener>> for Peer {
     }
 }
 
-/// Adapts a [`Listener`] to axum's listener trait.
-struct AxumListener(Box<dyn Listener>);
+/// Performs the TLS handshake if the listener has a certificate. A client without TLS gets an HTTP error.
+async fn secure(certificate: Option<Credentials>, accepted: Accepted) -> Option<(BoxIo, SocketAddr)> {
+    const USE_HTTPS: &[u8] =
+        b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nthis port requires TLS: use https://\n";
+    /// The number of bytes of a refused request that are read, because closing over unread bytes resets the
+    /// connection.
+    const REQUEST_BYTES: u64 = 4096;
+    let Some(certificate) = certificate else { return Some((accepted.io, accepted.peer)) };
+    let (greeting, mut io) = tls::greeting(accepted.io).await.ok()?;
+    if greeting != Greeting::Tls {
+        let refuse = async {
+            io.write_all(USE_HTTPS).await?;
+            io.shutdown().await?;
+            tokio::io::copy(&mut io.take(REQUEST_BYTES), &mut tokio::io::sink()).await
+        };
+        let _ = tokio::time::timeout(tls::HANDSHAKE_TIMEOUT, refuse).await;
+        return None;
+    }
+    let secured = certificate.accept(io, ClientAuth::No).await;
+    let secured = secured.inspect_err(|error| tracing::debug!(%error, "an HTTPS handshake failed")).ok()?;
+    Some((secured.io, accepted.peer))
+}
+
+/// Adapts the connections that are ready for HTTP to axum's listener trait.
+struct AxumListener {
+    connections: mpsc::Receiver<(BoxIo, SocketAddr)>,
+    bound: SocketAddr,
+}
 
 impl axum::serve::Listener for AxumListener {
     type Io = BoxIo;
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (BoxIo, SocketAddr) {
-        const PAUSE: Duration = Duration::from_millis(50);
-        loop {
-            match self.0.accept().await {
-                Ok(Accepted { io, peer, .. }) => return (io, peer),
-                Err(error) => {
-                    tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(PAUSE).await;
-                }
-            }
+        match self.connections.recv().await {
+            Some(connection) => connection,
+            // The accept loop only ends when the runtime shuts down.
+            None => std::future::pending().await,
         }
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        Ok(self.bound)
     }
 }
 

@@ -39,7 +39,7 @@ impl LeaderTracker {
         if let Some((_, channel)) = self.channels.iter().find(|(known, _)| *known == addr) {
             return Ok((addr, channel.clone()));
         }
-        let channel = grpc::channel(env, &addr)
+        let channel = grpc::meta_channel(env, &addr)
             .map_err(|error| Status::invalid_argument(format!("meta address {addr}: {error}")))?;
         self.close_unused_channels();
         self.channels.push((addr.clone(), channel.clone()));

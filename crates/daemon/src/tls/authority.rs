@@ -123,6 +123,14 @@ impl Authority {
         Ok(Self { dir: dir.to_owned(), issuer: Issuer::new(authority_params(&name, own.not_before_s)?, key) })
     }
 
+    /// Opens the authority in `dir`, or creates one if there is none.
+    pub fn open_or_create(dir: &Path, now_s: u64) -> Result<Self, IssueError> {
+        match Self::create(dir, now_s) {
+            Err(IssueError::Exists(_)) => Self::open(dir),
+            created => created,
+        }
+    }
+
     /// Returns the paths of the certificate `name` of the authority in `dir`.
     pub fn files(dir: &Path, name: &str) -> Files {
         let file = |extension| dir.join(format!("{name}.{extension}"));

@@ -1,6 +1,7 @@
 //! The list of doctor checks. Each is a pure function of the collected data, and its tests break exactly one
 //! thing in a healthy cluster.
 
+mod access;
 mod announce;
 mod format;
 mod groups;
@@ -56,6 +57,7 @@ const CHECKS: &[Check] = &[
     check("announced-distinct", "no address is announced twice", announce::distinct),
     check("announced-sensible", "announced addresses can be reached from elsewhere", announce::sensible),
     check("cluster-nodes", "CLUSTER NODES is the same everywhere", view::agrees),
+    check("access", "no node is open to strangers on the network", access::closed),
 ];
 
 pub(super) fn run(seen: &Collected) -> Vec<Finding> {

@@ -1,0 +1,46 @@
+//! The flags with which a command authenticates itself to meta: an admin certificate, the cluster's secret, or
+//! both.
+
+use std::path::PathBuf;
+
+use anyhow::anyhow;
+use daemon::{
+    env::Env,
+    security::{self, Secret},
+    tls::{Files, Role},
+};
+
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct Credentials {
+    /// Certificate with the role admin, for a cluster with TLS [default: that of `miraft dev --tls`].
+    #[arg(long, env = "MIRAFT_TLS_CERT_FILE", requires_all = ["tls_key_file", "tls_ca_cert_file"])]
+    tls_cert_file: Option<PathBuf>,
+    /// Private key of that certificate.
+    #[arg(long, env = "MIRAFT_TLS_KEY_FILE", requires = "tls_cert_file")]
+    tls_key_file: Option<PathBuf>,
+    /// Certificate of the cluster's authority.
+    #[arg(long, env = "MIRAFT_TLS_CA_CERT_FILE", requires = "tls_cert_file")]
+    tls_ca_cert_file: Option<PathBuf>,
+    /// Secret of the cluster. Other users of the machine can see a flag, so prefer the variable or a file.
+    #[arg(long, env = "MIRAFT_CLUSTER_SECRET", hide_env_values = true)]
+    cluster_secret: Option<String>,
+    /// File that holds the secret of the cluster.
+    #[arg(long, env = "MIRAFT_CLUSTER_SECRET_FILE", conflicts_with = "cluster_secret")]
+    cluster_secret_file: Option<PathBuf>,
+}
+
+impl Credentials {
+    /// Returns the environment for calls to meta. `found` is the certificate to use if no flag names one.
+    pub fn env(&self, found: Option<Files>) -> anyhow::Result<Env> {
+        let named = self.tls_cert_file.clone().zip(self.tls_key_file.clone());
+        let files = named.map(|(cert, key)| Files { cert, key, ca: self.tls_ca_cert_file.clone() }).or(found);
+        // Clap's error for an invalid value would quote the secret.
+        let secret = self.cluster_secret.as_deref().map(Secret::new).transpose();
+        let options = security::Options {
+            cluster_secret: secret.map_err(|problem| anyhow!(problem))?,
+            cluster_secret_file: self.cluster_secret_file.clone(),
+            ..files.map(security::Options::with_tls).unwrap_or_default()
+        };
+        Env::real().secured(&options, Role::Admin)
+    }
+}

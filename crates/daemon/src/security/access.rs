@@ -1,0 +1,156 @@
+//! The table of which role may call which gRPC method, and the layer that enforces it. A method without a row
+//! is refused to every holder of a certificate.
+
+use std::{
+    future::ready,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use tonic::{Request, Status, body::Body};
+use tower::Service;
+
+use crate::{
+    env::BoxFuture,
+    tls::{
+        Peer,
+        Role::{self, Admin, Meta, Proxy, Storage},
+    },
+};
+
+/// The rows (role of the server, method, roles of the callers). Meta narrows two of them further by the content
+/// of the request, with [`Caller::require`]: a node may only watch as what it is, and a proxy may only apply the
+/// commands of its clients.
+const ACCESS: &[(Role, &str, &[Role])] = &[
+    (Storage, "/miraft.v1.Data/Stream", &[Proxy]),
+    (Storage, "/miraft.v1.Events/Stream", &[Proxy]),
+    (Storage, "/miraft.v1.RaftPeer/Exchange", &[Storage]),
+    (Storage, "/miraft.v1.RaftPeer/Snapshot", &[Storage]),
+    (Meta, "/miraft.v1.RaftPeer/Exchange", &[Meta]),
+    (Meta, "/miraft.v1.RaftPeer/Snapshot", &[Meta]),
+    (Meta, "/miraft.v1.Meta/RegisterStorage", &[Storage]),
+    (Meta, "/miraft.v1.Meta/RegisterProxy", &[Proxy]),
+    (Meta, "/miraft.v1.Meta/Watch", &[Storage, Proxy]),
+    (Meta, "/miraft.v1.MetaAdmin/GetState", &[Admin, Proxy]),
+    (Meta, "/miraft.v1.MetaAdmin/GetHealth", &[Admin]),
+    (Meta, "/miraft.v1.MetaAdmin/Apply", &[Admin, Proxy]),
+    (Meta, "/miraft.v1.MetaAdmin/Members", &[Admin, Meta, Proxy]),
+    (Meta, "/miraft.v1.MetaAdmin/AddLearner", &[Admin, Meta]),
+    (Meta, "/miraft.v1.MetaAdmin/Promote", &[Admin, Meta]),
+    (Meta, "/miraft.v1.MetaAdmin/ChangeAddress", &[Admin, Meta]),
+    (Meta, "/miraft.v1.MetaAdmin/Remove", &[Admin]),
+    (Meta, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &[Admin]),
+];
+
+/// The other side of an accepted gRPC connection.
+#[derive(Debug, Clone)]
+pub enum Caller {
+    /// A caller that may do everything: it has no certificate, and has met all that the server requires.
+    Trusted,
+    /// A caller that may do what the roles of its certificate allow on a server with the role `server`.
+    Certified { holder: Arc<Peer>, server: Role },
+    /// A caller that may do nothing, with the reason.
+    Refused(&'static str),
+}
+
+impl Caller {
+    /// Returns the caller of a request.
+    pub fn of<T>(request: &Request<T>) -> Self {
+        Self::or_unknown(request.extensions().get())
+    }
+
+    fn or_unknown(caller: Option<&Self>) -> Self {
+        caller.cloned().unwrap_or(Self::Refused("the connection was not authenticated"))
+    }
+
+    /// Refuses a caller whose certificate has none of `roles`. `action` names what it tried to do.
+    pub fn require(&self, roles: &[Role], action: &str) -> Result<(), Status> {
+        let holder = match self {
+            Self::Trusted => return Ok(()),
+            Self::Refused(reason) => return Err(Status::unauthenticated(*reason)),
+            Self::Certified { holder, .. } => holder,
+        };
+        if roles.iter().any(|role| holder.roles.contains(role)) {
+            return Ok(());
+        }
+        let next = match roles.first() {
+            Some(role) => format!("use one with the role {role}"),
+            None => "check the address, since this node offers that to nobody".to_owned(),
+        };
+        Err(Status::permission_denied(format!(
+            "a certificate with {} may not {action}: {next}",
+            holder.roles_text()
+        )))
+    }
+
+    fn may_call(&self, method: &str) -> Result<(), Status> {
+        let row = match self {
+            Self::Certified { server, .. } => ACCESS.iter().find(|row| (row.0, row.1) == (*server, method)),
+            Self::Trusted | Self::Refused(_) => None,
+        };
+        self.require(row.map_or(&[], |row| row.2), &format!("call {}", method.trim_start_matches('/')))
+    }
+}
+
+/// A service that passes on only the calls that their [`Caller`] may make.
+#[derive(Debug, Clone)]
+pub struct Gate<S>(pub(crate) S);
+
+impl<S> Service<http::Request<Body>> for Gate<S>
+where
+    S: Service<
+            http::Request<Body>,
+            Response = http::Response<Body>,
+            Error: Send + 'static,
+            Future: Send + 'static,
+        >,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        match Caller::or_unknown(request.extensions().get()).may_call(request.uri().path()) {
+            Ok(()) => Box::pin(self.0.call(request)),
+            Err(refusal) => Box::pin(ready(Ok(refusal.into_http()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, fs};
+
+    use super::*;
+
+    #[test]
+    fn the_table_has_exactly_the_methods_of_the_definitions() {
+        let mut defined = BTreeSet::new();
+        for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/proto/miraft/v1")).unwrap()
+        {
+            let (text, mut service) = (fs::read_to_string(file.unwrap().path()).unwrap(), "");
+            for line in text.lines() {
+                match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
+                    ["service", name, ..] => service = name,
+                    ["rpc", name, ..] => drop(defined.insert(format!("/miraft.v1.{service}/{name}"))),
+                    _ => {}
+                }
+            }
+        }
+        let listed = ACCESS.iter().map(|row| row.1.to_owned()).filter(|method| method.starts_with("/miraft"));
+        assert_eq!(listed.collect::<BTreeSet<_>>(), defined);
+    }
+
+    #[test]
+    fn a_method_without_a_row_is_refused_to_every_role() {
+        let holder = Peer { common_name: None, roles: Role::ALL.into(), not_before_s: 0, not_after_s: 0 };
+        let caller = Caller::Certified { holder: Arc::new(holder), server: Storage };
+        assert!(caller.may_call("/miraft.v1.Data/Stream").is_ok());
+        assert!(caller.may_call("/miraft.v1.Data/New").is_err());
+        assert!(caller.may_call("/miraft.v1.MetaAdmin/Apply").is_err());
+    }
+}

@@ -1,0 +1,212 @@
+//! Authentication between Miraft's own processes: mutual TLS with roles, a shared secret, both or neither
+//! (ADR 37).
+//!
+//! Both are settled once for each connection, before gRPC begins: first TLS, then the secret. Each can be
+//! optional, so that it is introduced one process at a time: the process then accepts connections without it,
+//! and dials again without it if the peer lacks it.
+
+mod access;
+mod options;
+mod secret;
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, Once},
+    time::Duration,
+};
+
+pub use access::{Caller, Gate};
+pub use options::{Options, TlsMode};
+use parking_lot::Mutex;
+pub use secret::Secret;
+use secret::SecretError;
+use tokio::time::Instant;
+
+use crate::{
+    env::{Accepted, BoxIo, Env},
+    tls::{self, ClientAuth, Credentials, Greeting, HandshakeError, Role},
+};
+
+/// The minimum interval between log messages about failed handshakes, because a refused peer keeps retrying.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+const NEEDS_TLS: &str = "this node accepts only TLS: give the caller a certificate (tls_cert_file, tls_key_file \
+    and tls_ca_cert_file, and for a server also tls_cluster)";
+const NEEDS_SECRET: &str =
+    "this node requires the cluster's secret: give the caller cluster_secret or cluster_secret_file";
+
+/// The means by which a process authenticates itself and its peers. The default has none and trusts everyone.
+#[derive(Debug, Clone, Default)]
+pub struct Security(Option<Arc<Inner>>);
+
+#[derive(Debug)]
+struct Inner {
+    /// The role of this process, which selects its rows of the access table.
+    role: Role,
+    tls: Option<Means<Credentials>>,
+    secret: Option<Means<Secret>>,
+    /// The certificate of the HTTP listener, if that uses TLS.
+    http: Option<Credentials>,
+    /// The earliest times of the next log messages about outgoing and incoming connections.
+    log_at: [Mutex<Option<Instant>>; 2],
+}
+
+/// A certificate or secret, and the demand that every peer has one too.
+#[derive(Debug)]
+struct Means<T> {
+    own: T,
+    is_required: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Direction {
+    Outgoing,
+    Incoming,
+}
+
+/// The reason why a connection could not be authenticated.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Tls(#[from] HandshakeError),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+}
+
+impl Failure {
+    /// Returns true if the peer went away or fell silent, which says nothing about its configuration.
+    fn is_outage(&self) -> bool {
+        matches!(
+            self,
+            Self::Tls(HandshakeError::Disconnected(_) | HandshakeError::Timeout)
+                | Self::Secret(SecretError::Disconnected(_) | SecretError::Timeout)
+        )
+    }
+}
+
+impl Env {
+    /// Returns this environment with the certificates and the secret that `options` name, for a process with
+    /// `role`. It must be called within a runtime, which then follows changes of the certificate files.
+    pub fn secured(self, options: &Options, role: Role) -> anyhow::Result<Self> {
+        if let Some((key, problem)) = options.problems().into_iter().next() {
+            anyhow::bail!("{key} {problem}");
+        }
+        let (tls, http) = (options.cluster_files(), options.http_files());
+        let tls = tls.map(|files| Credentials::load_for(role, files, self.clock.clone())).transpose()?;
+        let http = http.map(|files| Credentials::load(files, self.clock.clone())).transpose()?;
+        tls.iter().chain(&http).for_each(Credentials::watch);
+        let tls = tls.map(|own| Means { own, is_required: options.tls_cluster == TlsMode::Yes });
+        let secret = options.secret()?.map(|own| Means { own, is_required: options.cluster_secret_required });
+        let has_any = tls.is_some() || secret.is_some() || http.is_some();
+        let inner = has_any.then(|| Arc::new(Inner { role, tls, secret, http, log_at: Default::default() }));
+        Ok(Self { security: Security(inner), ..self })
+    }
+}
+
+impl Security {
+    /// Logs a warning, once in a process, if anyone on the network may use the gRPC listener at `bound`.
+    pub(crate) fn warn_if_open(&self, bound: SocketAddr) {
+        static WARNED: Once = Once::new();
+        let is_closed = self.0.as_ref().is_some_and(|own| is_required(&own.tls) || is_required(&own.secret));
+        if !is_closed && !bound.ip().to_canonical().is_loopback() {
+            WARNED.call_once(|| {
+                tracing::warn!(
+                    "anyone who reaches port {} can read and change all data: require tls_cluster or \
+                     cluster_secret (docs/operating/security.md)",
+                    bound.port()
+                );
+            });
+        }
+    }
+
+    pub(crate) fn http(&self) -> Option<Credentials> {
+        self.0.as_ref()?.http.clone()
+    }
+
+    /// Connects to the node at `addr`, which must have `role`, and authenticates both sides.
+    pub(crate) async fn dial(&self, env: &Env, addr: &str, role: Role) -> io::Result<BoxIo> {
+        let Some(own) = &self.0 else { return env.net.dial(addr).await };
+        let (mut tls, mut secret) = (own.tls.as_ref(), own.secret.as_ref());
+        loop {
+            let mut io = env.net.dial(addr).await?;
+            let authenticated = async {
+                if let Some(tls) = tls {
+                    io = tls.own.connect(io, role).await?.io;
+                }
+                if let Some(secret) = secret {
+                    secret.own.prove(&mut io, &*env.entropy).await?;
+                }
+                Ok(io)
+            };
+            match authenticated.await {
+                Ok(io) => return Ok(io),
+                Err(Failure::Tls(HandshakeError::NotTls)) if !is_required(&own.tls) => tls = None,
+                Err(Failure::Secret(SecretError::Missing)) if !is_required(&own.secret) => secret = None,
+                Err(failure) => {
+                    own.log(Direction::Outgoing, addr, &failure);
+                    match failure {
+                        Failure::Secret(SecretError::Wrong) if !is_required(&own.secret) => secret = None,
+                        _ if failure.is_outage() => return Err(io::Error::other(failure)),
+                        _ => return Err(io::Error::new(io::ErrorKind::PermissionDenied, failure)),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Authenticates an accepted connection. Returns `None` if its handshake failed. A caller that attempts no
+    /// required handshake is returned as refused, so that gRPC can tell it why.
+    pub(crate) async fn accept(&self, env: &Env, accepted: Accepted) -> Option<(BoxIo, Caller)> {
+        let Some(own) = &self.0 else { return Some((accepted.io, Caller::Trusted)) };
+        let peer = accepted.peer.to_string();
+        let authenticated = own.accept(env, accepted.io).await;
+        authenticated.inspect_err(|failure| own.log(Direction::Incoming, &peer, failure)).ok()
+    }
+}
+
+impl Inner {
+    async fn accept(&self, env: &Env, io: BoxIo) -> Result<(BoxIo, Caller), Failure> {
+        const SECRET: Greeting = Greeting::Other(secret::FIRST_BYTE);
+        let (greeting, mut io) = tls::greeting(io).await?;
+        let mut caller = Caller::Trusted;
+        match &self.tls {
+            Some(tls) if greeting == Greeting::Tls => {
+                let secured = tls.own.accept(io, ClientAuth::Yes).await?;
+                let holder = secured.peer.ok_or(HandshakeError::NoCertificate)?;
+                (io, caller) =
+                    (secured.io, Caller::Certified { holder: Arc::new(holder), server: self.role });
+            }
+            Some(tls) if tls.is_required && greeting == SECRET => {
+                secret::demand_tls(&mut io).await?;
+                return Err(HandshakeError::NotTls.into());
+            }
+            Some(tls) if tls.is_required => return Ok((io, Caller::Refused(NEEDS_TLS))),
+            _ => {}
+        }
+        let Some(secret) = &self.secret else { return Ok((io, caller)) };
+        let (greeting, mut io) = tls::greeting(io).await?;
+        if greeting == SECRET {
+            secret.own.challenge(&mut io, &*env.entropy).await?;
+        } else if secret.is_required {
+            caller = Caller::Refused(NEEDS_SECRET);
+        }
+        Ok((io, caller))
+    }
+
+    fn log(&self, direction: Direction, peer: &str, failure: &Failure) {
+        let (mut log_at, now) = (self.log_at[direction as usize].lock(), Instant::now());
+        if failure.is_outage() || log_at.is_some_and(|at| now < at) {
+            return;
+        }
+        *log_at = Some(now + LOG_INTERVAL);
+        match direction {
+            Direction::Outgoing => tracing::warn!("cannot authenticate with {peer}, because {failure}"),
+            Direction::Incoming => tracing::warn!("refused a connection from {peer}, because {failure}"),
+        }
+    }
+}
+
+fn is_required<T>(means: &Option<Means<T>>) -> bool {
+    means.as_ref().is_some_and(|means| means.is_required)
+}

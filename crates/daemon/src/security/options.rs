@@ -1,0 +1,150 @@
+//! The options for TLS and the cluster's secret, which every server has.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, anyhow};
+use serde::{Deserialize, Serialize};
+
+use super::Secret;
+use crate::tls::Files;
+
+/// The use of TLS between Miraft's processes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TlsMode {
+    No,
+    /// TLS is used with every peer that has it, and peers without it are trusted.
+    Optional,
+    Yes,
+}
+
+/// Declares the options of a server like [`options!`](crate::options), and appends those of
+/// [`security::Options`](crate::security::Options). The methods `security` and `with_security` get and set them.
+#[macro_export]
+macro_rules! server_options {
+    ($(#[$meta:meta])* $vis:vis struct $name:ident $about:tt { $($own:tt)* }) => {
+        $crate::server_options! {
+            @append [$(#[$meta])* $vis struct] $name $about { $($own)* }
+            /// Path of this process's certificate chain in PEM format. Changed certificate, key and CA files take
+            /// effect without a restart.
+            tls_cert_file: Option<std::path::PathBuf> = None,
+            /// Path of the certificate's private key in PEM format, without a passphrase.
+            tls_key_file: Option<std::path::PathBuf> = None,
+            /// Path of the PEM file with the authorities whose certificates are accepted.
+            tls_ca_cert_file: Option<std::path::PathBuf> = None,
+            /// Mutual TLS between Miraft's processes: no, yes, or optional (used where both sides have it, while
+            /// it is introduced).
+            tls_cluster: $crate::security::TlsMode = $crate::security::TlsMode::No,
+            /// Path of a separate certificate for `tls_cluster`. Unset: `tls_cert_file`.
+            tls_cluster_cert_file: Option<std::path::PathBuf> = None,
+            /// Path of the key of `tls_cluster_cert_file`. Unset: `tls_key_file`.
+            tls_cluster_key_file: Option<std::path::PathBuf> = None,
+            /// Path of separate authorities for `tls_cluster`. Unset: `tls_ca_cert_file`.
+            tls_cluster_ca_cert_file: Option<std::path::PathBuf> = None,
+            /// Serve `http_listen` as HTTPS, with `tls_cert_file`. Its clients need no certificate.
+            tls_http: bool = false,
+            /// Secret of at least 16 characters that all processes of the cluster share. Other users of the
+            /// machine can see a flag, so prefer the variable or a file.
+            cluster_secret: Option<$crate::security::Secret> = None,
+            /// Path of a file that holds `cluster_secret`. It is read at start-up.
+            cluster_secret_file: Option<std::path::PathBuf> = None,
+            /// Refuse processes that do not know the secret, if one is set. Turn this off while the secret is
+            /// introduced or changed.
+            cluster_secret_required: bool = true,
+        }
+    };
+    (
+        @append [$($head:tt)*] $name:ident $about:tt { $($own:tt)* }
+        $( $(#[doc = $doc:literal])+ $field:ident : $ty:ty = $default:expr, )+
+    ) => {
+        $crate::options! {
+            $($head)* $name $about { $($own)* $( $(#[doc = $doc])+ pub $field: $ty = $default, )+ }
+        }
+
+        impl $name {
+            /// Returns the options for TLS and the cluster's secret.
+            pub fn security(&self) -> $crate::security::Options {
+                $crate::security::Options { $( $field: self.$field.clone(), )+ }
+            }
+
+            /// Replaces the options for TLS and the cluster's secret.
+            pub fn with_security(mut self, security: $crate::security::Options) -> Self {
+                $( self.$field = security.$field; )+
+                self
+            }
+        }
+    };
+}
+
+server_options! {
+    /// The options for TLS and the cluster's secret.
+    pub struct Options("miraft", "security") {}
+}
+
+impl Options {
+    /// Returns the options of a process that requires TLS between processes, with this certificate.
+    pub fn with_tls(files: Files) -> Self {
+        let (tls_cert_file, tls_key_file) = (Some(files.cert), Some(files.key));
+        Self {
+            tls_cluster: TlsMode::Yes,
+            tls_cert_file,
+            tls_key_file,
+            tls_ca_cert_file: files.ca,
+            ..Self::default()
+        }
+    }
+
+    /// Returns a (key, advice) pair for each option that is missing or conflicts with another.
+    pub fn problems(&self) -> Vec<(&'static str, String)> {
+        const FOR_CLUSTER: &str =
+            "is needed for `tls_cluster`: give its path, or make the files with `miraft certs`";
+        const FOR_HTTP: &str =
+            "is needed for `tls_http`: give its path, or make the files with `miraft certs`";
+        let (inside, [cert, key, ca]) = (self.tls_cluster != TlsMode::No, self.cluster_paths());
+        let rules = [
+            (inside && cert.is_none(), "tls_cert_file", FOR_CLUSTER),
+            (inside && key.is_none(), "tls_key_file", FOR_CLUSTER),
+            (inside && ca.is_none(), "tls_ca_cert_file", FOR_CLUSTER),
+            (self.tls_http && self.tls_cert_file.is_none(), "tls_cert_file", FOR_HTTP),
+            (self.tls_http && self.tls_key_file.is_none(), "tls_key_file", FOR_HTTP),
+            (
+                self.cluster_secret.is_some() && self.cluster_secret_file.is_some(),
+                "cluster_secret_file",
+                "conflicts with `cluster_secret`: set only one of them",
+            ),
+        ];
+        rules.into_iter().filter(|rule| rule.0).map(|(_, key, advice)| (key, advice.to_owned())).collect()
+    }
+
+    /// Returns the certificate for connections between processes, or `None` if they do not use TLS.
+    pub(super) fn cluster_files(&self) -> Option<Files> {
+        let [cert, key, ca] = self.cluster_paths();
+        (self.tls_cluster != TlsMode::No).then_some(Files { cert: cert?, key: key?, ca })
+    }
+
+    fn cluster_paths(&self) -> [Option<PathBuf>; 3] {
+        [
+            (&self.tls_cluster_cert_file, &self.tls_cert_file),
+            (&self.tls_cluster_key_file, &self.tls_key_file),
+            (&self.tls_cluster_ca_cert_file, &self.tls_ca_cert_file),
+        ]
+        .map(|(separate, common)| separate.as_ref().or(common.as_ref()).cloned())
+    }
+
+    /// Returns the certificate of the HTTP listener, or `None` if it does not use TLS.
+    pub(super) fn http_files(&self) -> Option<Files> {
+        self.tls_http.then_some(Files {
+            cert: self.tls_cert_file.clone()?,
+            key: self.tls_key_file.clone()?,
+            ca: None,
+        })
+    }
+
+    /// Returns the cluster's secret, reading its file if one is named.
+    pub(super) fn secret(&self) -> anyhow::Result<Option<Secret>> {
+        let Some(path) = &self.cluster_secret_file else { return Ok(self.cluster_secret.clone()) };
+        let text = std::fs::read_to_string(path)
+            .with_context(|| format!("cannot read {}; check cluster_secret_file", path.display()))?;
+        Secret::new(&text).map(Some).map_err(|problem| anyhow!("{}: {problem}", path.display()))
+    }
+}
