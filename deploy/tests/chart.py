@@ -47,7 +47,7 @@ INNER_PORTS = {7300, 7400}
 
 CASES = {
     "defaults": "",
-    "values from before there was a mode": "{mode: null, servers: null}",
+    "values from before there was a mode": "{mode: null, servers: null, tls: null}",
     "everything set": """
 image: {repository: registry.example/miraft, tag: v9, pullPolicy: Always}
 imagePullSecrets: [{name: pull}]
@@ -71,6 +71,7 @@ proxy:
   antiAffinity: none
   options: {workers: 4, slowlog_slower_us: -1}
 auth: {existingSecret: mine}
+tls: {cluster: yes, issuerRef: {name: ours, kind: Issuer}}
 service: {type: LoadBalancer, annotations: {a: b}}
 clusterDomain: cluster.local
 """,
@@ -79,6 +80,7 @@ auth: {enabled: false}
 networkPolicy: {enabled: false}
 meta: {replicas: 1}
 storage: {replicas: 1}
+tls: {cluster: optional, existingSecret: certificates}
 """,
     "servers": "mode: servers",
     "servers, everything set": """
@@ -92,11 +94,13 @@ meta: {replicas: 5, groups: 6, options: {proxy_lease_ms: 4000}}
 storage: {options: {block_cache_bytes: 8589934592}}
 proxy: {announce: ip, clusterPort: 7000, plainPort: 7001, options: {workers: 4}}
 auth: {existingSecret: mine}
+tls: {cluster: "yes", issuerRef: {name: ours}}
 clusterDomain: cluster.local
 """,
     "two servers": """
 mode: servers
 servers: {replicas: 2}
+tls: {cluster: "yes", existingSecret: certificates}
 auth: {enabled: false}
 """,
 }
@@ -115,6 +119,7 @@ JOINED = {"servers": (3, 3), "servers, everything set": (5, 6), "two servers": (
 REFUSED = {
     "unknown mode": "mode: server",
     "even number of meta nodes": "meta: {replicas: 2}",
+    "TLS without certificates": "tls: {cluster: yes}",
     "unknown value": "storag: {replicas: 3}",
 }
 
@@ -192,7 +197,8 @@ def check_schemas(objects):
         print("not checked against Kubernetes's schemas: kubernetes-validate is not installed", file=sys.stderr)
         return
     for version in VERSIONS:
-        for item in objects:
+        # The schema of cert-manager's Certificate is not among those of Kubernetes.
+        for item in (item for item in objects if item["kind"] != "Certificate"):
             try:
                 kubernetes_validate.validate(item, version, strict=True)
             except kubernetes_validate.ValidationError as error:
@@ -335,6 +341,28 @@ def check_secret(objects, values):
     require(len(own) == (1 if wanted and not given else 0), f"secrets made: {own}")
     expected = {given} if given else own
     require(secrets == expected, f"secrets asked for: {secrets}, expected: {expected}")
+
+
+def check_certificates(objects, values):
+    """Checks that each pod mounts the certificate files that it names, with its own roles and no others."""
+    tls = values.get("tls") or {}
+    issued = {item["spec"]["secretName"]: item["spec"] for item in of_kind(objects, "Certificate").values()}
+    require(bool(issued) == ("issuerRef" in tls), f"certificates: {list(issued)}")
+    for name, item in of_kind(objects, "StatefulSet").items():
+        part, environment = part_of(item), environment_of(item, 1)
+        mode = environment.get(f"MIRAFT_{part.upper()}_TLS_CLUSTER")
+        require(mode == {True: "yes"}.get(tls.get("cluster"), tls.get("cluster")), f"{name}: tls_cluster is {mode}")
+        volumes = [volume for volume in item["spec"]["template"]["spec"]["volumes"] if "projected" in volume]
+        secrets = [source["secret"] for volume in volumes for source in volume["projected"]["sources"]]
+        mounted = {f"/etc/miraft-tls/{file['path']}" for secret in secrets for file in secret["items"]}
+        named = {value for key, value in environment.items() if re.search("_TLS_.*_FILE$", key)}
+        require(mounted == named and bool(named) == bool(tls), f"{name}: mounts {mounted}, names {named}")
+        if issued:
+            roles = {uri.removeprefix("urn:miraft:role:") for secret in secrets for uri in issued[secret["name"]]["uris"]}
+            expected = {"meta": {"meta", "admin"}, "server": {"proxy", "storage", "meta", "admin"}}.get(part, {part})
+            require(roles == expected, f"{name} has the roles {roles}")
+        else:
+            require(all(secret["name"] == tls["existingSecret"] for secret in secrets), f"{name} mounts {secrets}")
 
 
 # ---- the effective configuration of the processes -------------------------------------------------
@@ -526,6 +554,7 @@ def main():
                 check_network(objects, values)
                 check_pods(objects)
                 check_secret(objects, values)
+                check_certificates(objects, values)
                 if given.bin:
                     check_processes(objects, case, given.bin, scratch)
             except Failed as failed:

@@ -81,11 +81,17 @@ auth:
   password: ""               # empty: generated at the first installation and kept
   existingSecret: ""         # your own Secret, with the key `password`
 
+# Mutual TLS between the pods (docs/operating/security.md). Give either `issuerRef` or `existingSecret`.
+tls:
+  cluster: "no"              # "yes"; for a running release, first "optional" and then "yes"
+  issuerRef: {}              # a cert-manager issuer for this release alone, for instance {name: miraft-ca, kind: Issuer}
+  existingSecret: ""         # a Secret with the files of `miraft certs`, except ca.key
+
 service:
   type: ClusterIP
   annotations: {}
 
-# Meta and storage nodes have no authentication, so only pods of this release may reach them.
+# Without `tls`, meta and storage nodes obey every caller, so only pods of this release may reach them.
 networkPolicy:
   enabled: true
 

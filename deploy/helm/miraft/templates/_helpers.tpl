@@ -229,3 +229,53 @@ volumeClaimTemplates:
         requests:
           storage: {{ .persistence.size }}
 {{- end }}
+
+{{- /* "optional" or "yes" if the pods use TLS between them, or else nothing. YAML reads a bare yes as true. */ -}}
+{{- define "miraft.tlsMode" -}}
+{{- get (dict "optional" "optional" "yes" "yes" "true" "yes") (toString (.Values.tls | default dict).cluster) -}}
+{{- end }}
+
+{{- /* The names of the certificates in a pod. A pod with a meta node also gets the CLI's, since it controls the cluster anyway. */ -}}
+{{- define "miraft.certificates" -}}
+{{ .part }}{{ if has .part (list "meta" "server") }} admin{{ end }}
+{{- end }}
+
+{{- define "miraft.tlsEnvironment" -}}
+{{- with include "miraft.tlsMode" .root }}
+- {name: MIRAFT_{{ upper $.part }}_TLS_CLUSTER, value: {{ quote . }} }
+{{- range splitList " " (include "miraft.certificates" $) }}
+{{- $prefix := ternary "MIRAFT" (printf "MIRAFT_%s" (upper .)) (eq . "admin") }}
+- {name: {{ $prefix }}_TLS_CERT_FILE, value: /etc/miraft-tls/{{ . }}.crt}
+- {name: {{ $prefix }}_TLS_KEY_FILE, value: /etc/miraft-tls/{{ . }}.key}
+- {name: {{ $prefix }}_TLS_CA_CERT_FILE, value: /etc/miraft-tls/ca.crt}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "miraft.tlsMount" -}}
+{{- if include "miraft.tlsMode" .root }}
+- {name: tls, mountPath: /etc/miraft-tls, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- /* The volume with only the pod's own certificates. Kubernetes updates it when a Secret changes. */ -}}
+{{- define "miraft.tlsVolume" -}}
+{{- if include "miraft.tlsMode" .root }}
+{{- $existing := .root.Values.tls.existingSecret }}
+- name: tls
+  projected:
+    defaultMode: 288 # 0440
+    sources:
+      {{- range splitList " " (include "miraft.certificates" .) }}
+      {{- $key := ternary "tls" . (empty $existing) }}
+      - secret:
+          name: {{ $existing | default (printf "%s-%s-tls" (include "miraft.name" $.root) .) }}
+          items:
+            - {key: {{ $key }}.crt, path: {{ . }}.crt}
+            - {key: {{ $key }}.key, path: {{ . }}.key}
+            {{- if ne . "admin" }}
+            - {key: ca.crt, path: ca.crt}
+            {{- end }}
+      {{- end }}
+{{- end }}
+{{- end }}

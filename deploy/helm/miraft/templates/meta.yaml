@@ -35,11 +35,14 @@ spec:
             - name: MIRAFT_META_PEERS
               value: {{ include "miraft.metaPeers" . }}
             {{- include "miraft.metaEnvironment" (dict "root" . "nodes" .Values.storage.replicas) | nindent 12 }}
+            {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}
             - {name: data, mountPath: /var/lib/miraft}
+            {{- include "miraft.tlsMount" $part | trim | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "miraft.name" . }}-config}
+        {{- include "miraft.tlsVolume" $part | trim | nindent 8 }}
   {{- include "miraft.claim" .Values.meta | nindent 2 }}
 {{- end }}

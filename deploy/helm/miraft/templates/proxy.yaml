@@ -28,9 +28,12 @@ spec:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             {{- include "miraft.proxyEnvironment" $part | nindent 12 }}
+            {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}
+            {{- include "miraft.tlsMount" $part | trim | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "miraft.name" . }}-config}
+        {{- include "miraft.tlsVolume" $part | trim | nindent 8 }}
 {{- end }}

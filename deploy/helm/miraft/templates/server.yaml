@@ -42,11 +42,14 @@ spec:
             {{- include "miraft.metaEnvironment" (dict "root" . "nodes" $nodes) | nindent 12 }}
             {{- include "miraft.options" (dict "part" "storage" "options" .Values.storage.options) | nindent 12 }}
             {{- include "miraft.proxyEnvironment" $part | nindent 12 }}
+            {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}
             - {name: data, mountPath: /var/lib/miraft}
+            {{- include "miraft.tlsMount" $part | trim | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "miraft.name" . }}-config}
+        {{- include "miraft.tlsVolume" $part | trim | nindent 8 }}
   {{- include "miraft.claim" .Values.servers | nindent 2 }}
 {{- end }}

@@ -31,11 +31,14 @@ spec:
             - name: MIRAFT_STORAGE_META
               value: {{ include "miraft.metaAddresses" . }}
             {{- include "miraft.options" (dict "part" "storage" "options" .Values.storage.options) | nindent 12 }}
+            {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}
             - {name: data, mountPath: /var/lib/miraft}
+            {{- include "miraft.tlsMount" $part | trim | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "miraft.name" . }}-config}
+        {{- include "miraft.tlsVolume" $part | trim | nindent 8 }}
   {{- include "miraft.claim" .Values.storage | nindent 2 }}
 {{- end }}
