@@ -89,8 +89,8 @@ impl ProxyMetrics {
         for spec in table::all() {
             let Some(durations) = self.0.stats.durations(spec) else { continue };
             let limits = BUCKET_EXPONENTS.map(|exponent| f64::from(1u32 << exponent) / 1e6);
-            // The encoder writes the limit `f64::MAX` as +Inf.
-            let mut buckets: Vec<(f64, u64)> = limits.chain([f64::MAX]).map(|limit| (limit, 0)).collect();
+            let mut buckets: Vec<(f64, u64)> =
+                limits.chain([f64::INFINITY]).map(|limit| (limit, 0)).collect();
             let mut counted = 0;
             for (usec, cumulative) in durations.doubling() {
                 let at = buckets.partition_point(|&(limit, _)| limit < usec as f64 / 1e6);
