@@ -33,7 +33,7 @@ commands() {
     echo 'XADD stream 2-1 b 2'
     echo 'XGROUP CREATE stream g 0'
     echo 'XREADGROUP GROUP g c1 COUNT 1 STREAMS stream >'
-    echo "PFADD hll $(each 99 'element:&' | on_one_line)"
+    echo "PFADD hll $(each 99 'e&' | on_one_line)"
     echo 'SETBIT bits 100 1'
     echo 'GEOADD geo 13.361389 38.115556 Palermo'
     echo "JSON.SET json $ '{\"a\":[1,2,{\"b\":null}],\"c\":\"d\"}'"
