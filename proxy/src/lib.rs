@@ -12,6 +12,7 @@
 //! - `options`: the configuration of the process.
 //! - `routing`: the topology from meta: which group serves a slot, and which proxy is announced for it.
 //! - `transport`: leader tracking, backoff and streams to storage nodes.
+//! - `export`: freezes all groups at one instant and joins their keys into one RDB file.
 //! - `backend_api`: the traits through which the client half uses the backend.
 //! - `backend`: batches, sends and retries commands.
 //! - `stats`: counters, histograms, the slow log and latency events.
@@ -37,6 +38,7 @@ mod clients;
 mod cluster;
 mod command;
 mod connection;
+mod export;
 mod forward;
 mod local;
 mod options;

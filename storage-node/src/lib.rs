@@ -3,12 +3,14 @@
 //! - `group` is one replica: a small single-threaded Redis whose effects are replicated by Raft.
 //! - `node` starts the process and runs the replicas that meta placed here.
 //! - `engine` wraps RocksDB.
-//! - `data_service` receives commands from proxies; `events` handles their pub/sub.
+//! - `data_service` receives commands from proxies; `events` handles their pub/sub, and `export` their
+//!   requests for an RDB file.
 
 mod contents;
 mod data_service;
 mod engine;
 mod events;
+mod export;
 mod faults;
 mod group;
 mod metrics;

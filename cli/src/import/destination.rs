@@ -6,9 +6,11 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, bail};
-use bytes::Bytes;
-use datatypes::rdb::file::Key;
+use anyhow::{Context as _, bail, ensure};
+use datatypes::{
+    Field,
+    rdb::{self, Value, file::Key},
+};
 use resp::encode::{put_bulk, put_head};
 
 use super::printable;
@@ -20,6 +22,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 const BATCH_KEYS_MAX: usize = 2000;
 const BATCH_BYTES_MAX: usize = 2 << 20;
 const LINE_BYTES_MAX: u64 = 64 << 10;
+/// The end of the error with which a proxy refuses to RESTORE a key that a namespace rule covers.
+const ON_NAMESPACE: &str = "does not work on a namespace";
 
 pub(super) struct Destination {
     address: String,
@@ -30,7 +34,7 @@ pub(super) struct Destination {
     /// The encoded commands of the batch that has not been sent yet.
     batch: Vec<u8>,
     /// The key of each command in the batch.
-    batch_keys: Vec<Bytes>,
+    batch_keys: Vec<Key>,
     restored: u64,
 }
 
@@ -78,7 +82,7 @@ impl Destination {
         let mut words: Vec<&[u8]> = vec![b"RESTORE", &key.name, expiry.as_bytes(), &key.payload, b"ABSTTL"];
         words.extend(self.replace.then_some(&b"REPLACE"[..]));
         put_command(&mut self.batch, &words);
-        self.batch_keys.push(key.name);
+        self.batch_keys.push(key);
         if self.batch_keys.len() >= BATCH_KEYS_MAX || self.batch.len() >= BATCH_BYTES_MAX {
             self.flush()?;
         }
@@ -88,9 +92,46 @@ impl Destination {
     /// Sends the batch and waits for its replies. Fails at the first key that the proxy refuses.
     pub fn flush(&mut self) -> anyhow::Result<()> {
         self.send()?;
+        let context = |key: &Key| format!("cannot restore \"{}\"", printable(&key.name));
+        let mut namespaces = Vec::new();
         for key in std::mem::take(&mut self.batch_keys) {
-            self.reply().with_context(|| format!("cannot restore \"{}\"", printable(&key)))?;
+            match self.reply() {
+                Ok(_) => self.restored += 1,
+                Err(error) if error.to_string().ends_with(ON_NAMESPACE) => namespaces.push(key),
+                Err(error) => return Err(error.context(context(&key))),
+            }
+        }
+        for key in namespaces {
+            self.fill_namespace(&key).with_context(|| context(&key))?;
             self.restored += 1;
+        }
+        Ok(())
+    }
+
+    /// Writes a hash field by field, because a namespace rule covers its name.
+    fn fill_namespace(&mut self, key: &Key) -> anyhow::Result<()> {
+        let fields = match (rdb::restore(&key.payload)?, key.expiry_ms) {
+            (Value::ExpiringHash(fields), None) => fields,
+            (Value::Hash(fields), None) => fields
+                .into_iter()
+                .map(|field| Field { name: field.name, value: field.value, expiry_ms: None })
+                .collect(),
+            _ => bail!("a namespace rule covers it, but it is not a hash without expiry time"),
+        };
+        let existed = self.call(&[if self.replace { b"DEL" } else { b"EXISTS" }, &key.name])? != "0";
+        ensure!(self.replace || !existed, "a namespace of this name exists");
+        for fields in fields.chunks(BATCH_KEYS_MAX) {
+            for Field { name, value, expiry_ms } in fields {
+                match expiry_ms.map(|when_ms| when_ms.to_string()) {
+                    None => put_command(&mut self.batch, &[b"HSET", &key.name, name, value]),
+                    Some(when) => put_command(
+                        &mut self.batch,
+                        &[b"HSETEX", &key.name, b"PXAT", when.as_bytes(), b"FIELDS", b"1", name, value],
+                    ),
+                }
+            }
+            self.send()?;
+            fields.iter().try_for_each(|_| self.reply().map(drop))?;
         }
         Ok(())
     }

@@ -81,7 +81,7 @@ impl User {
         let mut denial = Denial::Command;
         for selector in &self.selectors {
             match selector.check(spec, args, &mut keys) {
-                Ok(()) => return self.check_sort(spec, args, &mut keys),
+                Ok(()) => return self.check_sort(spec, args),
                 Err(other) if other.rank() > denial.rank() => denial = other,
                 Err(_) => {}
             }
@@ -89,13 +89,18 @@ impl User {
         Err(denial)
     }
 
+    /// Returns true if one of the user's selectors allows both the command and reading every key.
+    pub fn may_read_all_keys_with(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        let may =
+            |selector: &Selector| selector.reads_all_keys() && selector.check(spec, args, &mut None).is_ok();
+        self.selectors.iter().any(may)
+    }
+
     /// Checks that a user who runs SORT with a BY or GET pattern may read all keys, because a pattern can
     /// produce any key.
-    fn check_sort(&self, spec: &Spec, args: &[&[u8]], keys: &mut Option<Keys>) -> Result<(), Denial> {
+    fn check_sort(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         let Some(option) = access::sort_pattern(spec, args) else { return Ok(()) };
-        let may =
-            |s: &Selector, keys: &mut Option<Keys>| s.reads_all_keys() && s.check(spec, args, keys).is_ok();
-        match self.selectors.iter().any(|selector| may(selector, keys)) {
+        match self.may_read_all_keys_with(spec, args) {
             true => Ok(()),
             false => Err(Denial::SortOption(option)),
         }

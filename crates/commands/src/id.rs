@@ -433,9 +433,12 @@ pub enum Id {
     ClusterMigrateslots = 425,
     ClusterMigration = 426,
     Msetex = 427,
+    Psync = 428,
+    Replconf = 429,
+    Sync = 430,
 }
 
 impl Id {
     /// The number of ids, which run from 0 without gaps.
-    pub const COUNT: usize = Self::Msetex as usize + 1;
+    pub const COUNT: usize = Self::Sync as usize + 1;
 }

@@ -49,4 +49,7 @@ pub use spec::{
     ReadFn, ScriptCommand, Spec, WriteFn,
 };
 
-pub use datatypes::{Random, database::DATABASES, glob, hyperloglog::self_test as hyperloglog_self_test};
+pub use datatypes::{
+    Random, database::DATABASES, glob, hyperloglog::self_test as hyperloglog_self_test,
+    rdb::export as rdb_export,
+};

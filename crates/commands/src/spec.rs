@@ -262,7 +262,10 @@ pub enum NonTransactionalCommand {
     Migrate,
     Monitor,
     Quit,
+    Replconf,
     ScriptKill,
+    /// The variant for SYNC and PSYNC.
+    Sync,
     Watch,
 }
 

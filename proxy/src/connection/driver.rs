@@ -153,6 +153,9 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         if let Poll::Ready(Err(_)) = written {
             return Err(Closed);
         }
+        if conn.is_busy() && written.is_ready() {
+            conn.drained.notify_waiters();
+        }
         let ended = (self.ctx.session.closing || self.eof && !self.has_backlog) && output.is_done();
         let limit = conn.worker.shared.settings.limit(Number::OutputBytesMax);
         if output.bytes() > limit {

@@ -42,7 +42,7 @@ use tokio::sync::Notify;
 pub use self::{
     context::ClientContext,
     driver::{Execution, serve},
-    session::{ClientSession, ReplyMode},
+    session::{ClientSession, ReplyMode, SyncOptions},
     transaction::{Queued, Transaction, copied_bytes},
     watched_keys::WatchedKeys,
 };
@@ -74,6 +74,8 @@ pub struct Connection {
     /// Notified when the client disconnects.
     disconnect: Notify,
     is_disconnected: Cell<bool>,
+    /// Notified when all output has been written while a command works in the background, and on disconnect.
+    drained: Notify,
     me: Weak<Self>,
 }
 
@@ -107,6 +109,7 @@ impl Connection {
             background: RefCell::default(),
             disconnect: Notify::new(),
             is_disconnected: Cell::new(false),
+            drained: Notify::new(),
             me: me.clone(),
         })
     }
@@ -142,6 +145,17 @@ impl Connection {
         subscriber.take(usize::MAX, |message| messages.extend_from_slice(message));
         if !messages.is_empty() {
             self.output.borrow_mut().push(&Reply::Raw(messages.into()), Protocol::Resp2);
+        }
+    }
+
+    /// Writes a part of a long reply, and waits until the socket has taken it or the client has disconnected.
+    /// For the background work of the only command that waits for its reply.
+    pub async fn write_part(&self, bytes: &[u8]) {
+        let drained = self.drained.notified();
+        if !self.is_disconnected() {
+            self.output.borrow_mut().push_message(None, bytes);
+            self.wake();
+            drained.await;
         }
     }
 
@@ -248,6 +262,7 @@ impl Connection {
         self.run_due(u64::MAX);
         self.is_disconnected.set(true);
         self.disconnect.notify_waiters();
+        self.drained.notify_waiters();
     }
 
     pub fn is_disconnected(&self) -> bool {

@@ -25,6 +25,17 @@ pub enum ReplyMode {
     Skip,
 }
 
+/// The options that REPLCONF has set for a following SYNC.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SyncOptions {
+    /// True if the client accepts a file that ends with a mark instead of starting with its length.
+    pub reads_end_mark: bool,
+    /// True if the client wants no commands after the file.
+    pub rdb_only: bool,
+    pub skips_keys: bool,
+    pub skips_functions: bool,
+}
+
 /// The state of a connection that commands read and change.
 pub struct ClientSession {
     pub listener: ListenerKind,
@@ -48,6 +59,7 @@ pub struct ClientSession {
     pub tracking: Option<Box<TrackingOptions>>,
     /// The writer id that identifies the client's own changes under CLIENT TRACKING NOLOOP; otherwise 0.
     pub writer: u64,
+    pub sync: SyncOptions,
     /// True if no further command is read and the connection closes once its replies are written.
     pub closing: bool,
 }
@@ -68,6 +80,7 @@ impl ClientSession {
             wire_flags: 0,
             tracking: None,
             writer: 0,
+            sync: SyncOptions::default(),
             closing: false,
         }
     }

@@ -16,6 +16,7 @@ mod pubsub;
 mod replication;
 mod script;
 mod standalone;
+mod sync;
 mod tracking;
 mod transaction;
 mod watch;
@@ -67,7 +68,9 @@ fn run_non_transactional(
         N::Migrate => migrate::run(ctx, args, call),
         N::Monitor => logs::monitor(ctx),
         N::Quit => connection::quit(ctx),
+        N::Replconf => sync::replconf(ctx, args),
         N::ScriptKill => script::kill(ctx, b"script", call),
+        N::Sync => sync::sync(ctx, args, call),
         N::Watch => watch::watch(ctx, args, call),
     }
 }

@@ -22,6 +22,7 @@ use self::parameters::{BYTES_MAX, Kind, Parameter, parameters};
 pub use self::{
     encoding_limits::EncodingLimits,
     file::{SettingsFile, replace_private_file},
+    parameters::RDB_VERSIONS,
 };
 use crate::{
     clients::OutputLimits,
@@ -52,6 +53,10 @@ pub enum Number {
     /// `busy-reply-threshold`: the milliseconds that a script may run before other clients get BUSY; 0
     /// disables BUSY.
     BusyReplyMs,
+    /// `rdb-version`, as an index into [`RDB_VERSIONS`].
+    RdbVersion,
+    /// `repl-timeout`: the seconds for which the transfer of an RDB file may stand still.
+    ReplTimeoutS,
     KeepaliveS,
 }
 
@@ -131,6 +136,7 @@ impl Settings {
             (Number::LatencyTracking, 1),
             (Number::TrackingTableKeys, 1_000_000),
             (Number::BusyReplyMs, 5000),
+            (Number::ReplTimeoutS, 60),
             (Number::KeepaliveS, 300),
         ] {
             settings.atomic(number).store(value, Relaxed);

@@ -48,6 +48,9 @@ const fn parameter(name: &'static str, kind: Kind) -> Parameter {
 pub const BYTES_MAX: i64 = resp::request::BUFFER_BYTES_MAX as i64;
 const INT_MAX: i64 = i32::MAX as i64;
 
+/// The values of `rdb-version`. With `auto`, an export has the oldest version that can store the data.
+pub const RDB_VERSIONS: &[&str] = &["auto", "10", "11", "12", "80"];
+
 const MAJORITY: &str = "each write waits for a majority of the replicas";
 const NO_DUMPS: &str = "keys are in the data directories of the storage nodes, and there are no dump files";
 const NO_EVICTION: &str = "keys are on the disks of the storage nodes, and none is evicted";
@@ -71,6 +74,8 @@ static PARAMETERS: &[Parameter] = &[
     parameter("acllog-max-len", Kind::Number(Number::AclLogLen, 0, i64::MAX, false)),
     parameter("acl-pubsub-default", Kind::Enum(Number::AclPubsubDefault, &["resetchannels", "allchannels"])),
     parameter("tracking-table-max-keys", Kind::Number(Number::TrackingTableKeys, 0, i64::MAX, false)),
+    parameter("rdb-version", Kind::Enum(Number::RdbVersion, RDB_VERSIONS)),
+    parameter("repl-timeout", Kind::Number(Number::ReplTimeoutS, 1, INT_MAX, false)),
     parameter("cluster-announce-hostname", Kind::Hostname),
     // These have no effect: deletion is always lazy, keys are never evicted, and the storage nodes decide
     // about compression.
@@ -90,7 +95,7 @@ static PARAMETERS: &[Parameter] = &[
     parameter("appendfsync", Kind::IgnoredEnum("always", &["everysec", "always", "no"])),
     parameter("stop-writes-on-bgsave-error", Kind::IgnoredFlag("yes")),
     parameter("rdbcompression", Kind::IgnoredFlag("yes")),
-    parameter("rdbchecksum", Kind::Fixed("yes", "the payloads of DUMP always have a checksum")),
+    parameter("rdbchecksum", Kind::Fixed("yes", "exports and the payloads of DUMP always have a checksum")),
     parameter("aof-use-rdb-preamble", Kind::IgnoredFlag("yes")),
     parameter("auto-aof-rewrite-percentage", Kind::IgnoredNumber("100", 0, INT_MAX, false)),
     parameter("auto-aof-rewrite-min-size", Kind::IgnoredNumber("67108864", 0, i64::MAX, true)),
@@ -98,7 +103,6 @@ static PARAMETERS: &[Parameter] = &[
     parameter("repl-backlog-size", Kind::IgnoredNumber("1048576", 1, i64::MAX, true)),
     parameter("repl-backlog-ttl", Kind::IgnoredNumber("3600", 0, i64::MAX, false)),
     parameter("repl-diskless-sync", Kind::IgnoredFlag("yes")),
-    parameter("repl-timeout", Kind::IgnoredNumber("60", 1, INT_MAX, false)),
     // These are fixed, because a stricter value would not be enforced.
     parameter("min-replicas-to-write", Kind::Fixed("0", MAJORITY)),
     parameter("min-slaves-to-write", Kind::Fixed("0", MAJORITY)),

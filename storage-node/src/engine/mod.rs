@@ -6,6 +6,7 @@
 //! - All databases share one block cache.
 
 mod builder;
+mod checkpoint;
 mod pages;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use rocksdb::{
 pub use rocksdb::{DBRawIterator as StoredPairs, Error as EngineError, WriteBatch};
 
 pub use builder::DbBuilder;
+pub use checkpoint::Checkpoint;
 pub use pages::Pages;
 
 const CURRENT: &str = "CURRENT";
@@ -275,10 +277,9 @@ impl GroupDb {
         self.db.raw_iterator_opt(options)
     }
 
-    /// Creates a RocksDB checkpoint (hard links) of the data written so far, to be read page by page for a
-    /// snapshot.
-    pub fn pages(&self, name: &str) -> io::Result<Pages> {
-        Pages::of_checkpoint(&self.db, self.dir.join(format!("snapshot-{name}")))
+    /// Creates a RocksDB checkpoint (hard links) of the data written so far.
+    pub fn checkpoint(&self, name: &str) -> io::Result<Checkpoint> {
+        Checkpoint::create(&self.db, self.dir.join(format!("snapshot-{name}")))
     }
 
     /// Closes and deletes this database generation after a newer one has become current. All other handles to

@@ -1,10 +1,11 @@
 //! Reads a RocksDB checkpoint page by page, to send it as a Raft snapshot.
 
-use std::{fs, io, ops::Bound, path::PathBuf};
+use std::{io, ops::Bound};
 
 use bytes::Bytes;
 use commands::wire::put_bytes;
-use rocksdb::{DB, checkpoint::Checkpoint};
+
+use super::Checkpoint;
 
 /// The target size of a snapshot page in bytes. A page ends with the first key-value pair that reaches this
 /// size.
@@ -13,29 +14,21 @@ const PAGE_BYTES: usize = 1 << 20;
 /// A reader over a RocksDB checkpoint that returns its key-value pairs in pages. Dropping it deletes the
 /// checkpoint.
 pub struct Pages {
-    db: Option<DB>,
-    path: PathBuf,
+    checkpoint: Checkpoint,
     /// The position at which the next page starts. `None` after the last page.
     next: Option<Bound<Vec<u8>>>,
 }
 
 impl Pages {
-    pub(super) fn of_checkpoint(db: &DB, path: PathBuf) -> io::Result<Self> {
-        if path.exists() {
-            fs::remove_dir_all(&path)?;
-        }
-        let checkpoint = Checkpoint::new(db).map_err(io::Error::other)?;
-        checkpoint.create_checkpoint(&path).map_err(io::Error::other)?;
-        let frozen =
-            DB::open_for_read_only(&rocksdb::Options::default(), &path, false).map_err(io::Error::other)?;
-        Ok(Self { db: Some(frozen), path, next: Some(Bound::Included(Vec::new())) })
+    pub fn new(checkpoint: Checkpoint) -> Self {
+        Self { checkpoint, next: Some(Bound::Included(Vec::new())) }
     }
 
     /// Returns the next page of pairs in key order (length-prefixed key, length-prefixed value, …), or `None`
     /// at the end.
     pub fn next_page(&mut self) -> io::Result<Option<Bytes>> {
-        let (Some(db), Some(next)) = (&self.db, &self.next) else { return Ok(None) };
-        let mut iterator = db.raw_iterator();
+        let Some(next) = &self.next else { return Ok(None) };
+        let mut iterator = self.checkpoint.pairs();
         match next {
             Bound::Included(key) => iterator.seek(key),
             Bound::Excluded(key) => {
@@ -59,14 +52,5 @@ impl Pages {
             iterator.next();
         }
         Ok((!page.is_empty()).then(|| Bytes::from(page)))
-    }
-}
-
-impl Drop for Pages {
-    fn drop(&mut self) {
-        self.db = None;
-        if let Err(error) = fs::remove_dir_all(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot delete a snapshot directory");
-        }
     }
 }

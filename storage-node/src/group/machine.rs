@@ -16,7 +16,7 @@ use raft_rocks::{
     ApplyItem, CommittedLeaderId, EntryPayload, LogId, Raft, RaftSnapshotBuilder, RaftStateMachine, Response,
     Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig,
 };
-
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -26,7 +26,7 @@ use super::{
         state::{Applied, GroupState},
     },
 };
-use crate::engine::{Engine, EngineError, Pages};
+use crate::engine::{Checkpoint, Engine, EngineError, Pages};
 
 /// The pause before a failed flush is retried. The disk may have been full.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -260,11 +260,24 @@ impl StateMachine {
     async fn freeze(self, frozen_meta: Arc<FrozenMeta>) -> io::Result<Pages> {
         let _one = self.flushing.lock().await;
         let applied = self.flush().await?;
-        let db = self.shared.state.lock().db().clone();
-        let name = format!("{:016x}", self.shared.node.entropy.next_u64());
-        let pages = self.blocking.run(move || db.pages(&name)).await??;
+        let pages = Pages::new(self.copy_database().await?);
         frozen_meta.get_or_init(|| meta_of(&applied));
         Ok(pages)
+    }
+
+    /// Returns a read-only copy of what RocksDB holds. The caller holds `flushing`.
+    async fn copy_database(&self) -> io::Result<Checkpoint> {
+        let db = self.shared.state.lock().db().clone();
+        let name = format!("{:016x}", self.shared.node.entropy.next_u64());
+        self.blocking.run(move || db.checkpoint(&name)).await?
+    }
+
+    /// Waits until no flush is running and returns the permit for the next one, or `None` if the last flush has
+    /// failed and must be repeated first.
+    pub async fn flush_permit(&self) -> Option<FlushPermit> {
+        let flushing = self.flushing.clone().lock_owned().await;
+        let has_failed = self.shared.state.lock().is_flushing();
+        (!has_failed).then(|| FlushPermit { machine: self.clone(), _flushing: flushing })
     }
 
     /// Returns the stream of a snapshot's pages. The state is frozen when the first page is requested.
@@ -289,6 +302,39 @@ impl StateMachine {
             Some((begun, _)) if !self.shared.node.disk_space.is_used_up() => begun.clone(),
             _ => meta_of(&self.durable.lock()),
         }
+    }
+}
+
+/// The channel on which the copy of a frozen state is delivered.
+pub type FreezeResult = oneshot::Sender<io::Result<Checkpoint>>;
+
+/// The exclusive right to flush a replica's state.
+pub struct FlushPermit {
+    machine: StateMachine,
+    _flushing: OwnedMutexGuard<()>,
+}
+
+impl FlushPermit {
+    /// Freezes the state at once and returns its applied record. The state is flushed only after the returned
+    /// channel is used or dropped; using it also asks for a copy.
+    pub fn freeze(self) -> (Applied, oneshot::Sender<FreezeResult>) {
+        let mut state = self.machine.shared.state.lock();
+        // Freeing the previous layer takes milliseconds, and writes are waiting now.
+        let previous = state.flushed_layer();
+        let applied = state.start_flush().applied.clone();
+        drop(state);
+        let (keep, kept) = oneshot::channel::<FreezeResult>();
+        tokio::spawn(async move {
+            let (permit, result) = (self, kept.await);
+            let machine = &permit.machine;
+            let _ = machine.blocking.run(move || drop(previous)).await;
+            match (machine.flush_layer().await, result) {
+                (Ok(_), Ok(result)) => drop(result.send(machine.copy_database().await)),
+                (Err(error), Ok(result)) => drop(result.send(Err(error))),
+                (flushed, Err(_)) => _ = machine.log_flush(flushed),
+            }
+        });
+        (applied, keep)
     }
 }
 

@@ -12,7 +12,7 @@
 //! - `machine`: the state machine that Raft drives.
 //! - `execution`: the commands of one batch, including transactions and scripts.
 //! - `evaluator`: the leader's task, which turns batches into log entries and sends the replies.
-//! - `replica`: starting and stopping all of this, checkpoints, and membership changes.
+//! - `replica`: starting and stopping all of this, checkpoints, membership changes, and freezing for an export.
 
 mod assignment;
 mod evaluator;
@@ -25,7 +25,10 @@ mod shared;
 mod store;
 mod view;
 
-pub use assignment::{AssignedLibraries, Desired, libraries::applied_version as libraries_version};
+pub use assignment::{
+    AssignedLibraries, Desired, libraries as stored_libraries,
+    libraries::applied_version as libraries_version,
+};
 pub use machine::Blocking;
 pub use queues::{Incoming, ReplyQueue};
 pub use replica::{CutOff, Replica, ReplicaConfig};

@@ -10,7 +10,7 @@ use daemon::{
     http::{self, Readiness},
     local::LocalNode,
 };
-use proto::v1::{data_server::DataServer, events_server::EventsServer};
+use proto::v1::{data_server::DataServer, events_server::EventsServer, export_server::ExportServer};
 use raft_rocks::PeerService;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,7 @@ use super::{Addresses, setup::NodeState};
 use crate::{
     data_service::{DataService, LocalService},
     events::EventsService,
+    export::ExportService,
     options::Options,
 };
 
@@ -79,6 +80,7 @@ async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: Can
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX),
         )
+        .add_service(ExportServer::new(ExportService::new(replicas.clone(), cluster.clone())))
         .add_service(
             EventsServer::new(EventsService::new(replicas, events, cluster))
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)

@@ -1,7 +1,7 @@
 //! The table rows of commands that apply only to a standalone Redis: persistence, replication and modules.
 //!
 //! The cluster persists and replicates every write on its own, so the proxy refuses these commands with
-//! Redis's error texts or replies without doing anything.
+//! Redis's error texts or replies without doing anything. SYNC, PSYNC and REPLCONF serve `redis-cli --rdb`.
 
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;
@@ -9,7 +9,7 @@ use crate::flags::flag::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, READONLY, STALE,
 };
 use crate::spec::{at_least, container, exactly, local};
-use crate::{Id, ProxyCommand, Spec};
+use crate::{Id, NonTransactionalCommand, ProxyCommand, Spec};
 
 const STANDALONE_ADMIN: u32 = NO_ASYNC_LOADING | ADMIN | NOSCRIPT;
 
@@ -85,6 +85,18 @@ pub static ROWS: &[Spec] =
             ],
         )
         .doc(Group::Server, "4.0.0", "Depends on the subcommand.", "Looks at modules."),
+        local(Id::Psync, "psync", at_least(3), ProxyCommand::NonTransactional(NonTransactionalCommand::Sync))
+            .flags(STANDALONE_ADMIN | NO_MULTI)
+            .doc(Group::Server, "2.8.0", "O(N) in the size of all data", "Sends an RDB file, as SYNC does.")
+            .args(&[string("replicationid"), integer("offset")]),
+        local(
+            Id::Replconf,
+            "replconf",
+            at_least(1),
+            ProxyCommand::NonTransactional(NonTransactionalCommand::Replconf),
+        )
+        .flags(ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
+        .doc(Group::Server, "3.0.0", "O(1)", "Sets the options of a following SYNC or PSYNC."),
         local(Id::Replicaof, "replicaof", exactly(3), ProxyCommand::Standalone)
             .flags(STANDALONE_ADMIN | STALE)
             .doc(Group::Server, "5.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
@@ -113,6 +125,14 @@ pub static ROWS: &[Spec] =
             .doc(Group::Server, "1.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
             .deprecated("5.0.0", "`REPLICAOF`")
             .args(&[MASTER]),
+        local(Id::Sync, "sync", exactly(1), ProxyCommand::NonTransactional(NonTransactionalCommand::Sync))
+            .flags(STANDALONE_ADMIN | NO_MULTI)
+            .doc(
+                Group::Server,
+                "1.0.0",
+                "O(N) in the size of all data",
+                "Sends an RDB file of the whole cluster, for `redis-cli --rdb`.",
+            ),
     ];
 
 const MASTER: crate::doc::Arg = one_of(

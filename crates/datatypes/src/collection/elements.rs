@@ -13,6 +13,9 @@ use crate::record::Record;
 /// The callback of a scan over a collection, called with the name and value of each element.
 pub type VisitElement<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
+/// The callback of a scan over a hash, called with the name, value and expiry time of each field.
+type VisitField<'a> = dyn FnMut(&[u8], &[u8], Option<u64>) -> ControlFlow<()> + 'a;
+
 /// A hash field with its value, or a set member with an empty value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Element {
@@ -118,24 +121,31 @@ impl Elements {
     /// Returns all fields with their expiry times, in the order of [`Self::each`].
     pub fn fields(&self, kv: &mut dyn Kv) -> Result<Vec<Field>, StoreError> {
         let mut fields = Vec::new();
-        let mut add = |name: &[u8], value: &[u8], expiry_ms| {
+        self.each_field(kv, &mut |name, value, expiry_ms| {
             let Element { name, value } = element(name, value);
             fields.push(Field { name, value, expiry_ms });
-        };
+            ControlFlow::Continue(())
+        })?;
+        Ok(fields)
+    }
+
+    /// Visits all fields with their expiry times, in the order of [`Self::each`].
+    pub(crate) fn each_field(&self, kv: &mut dyn Kv, visit: &mut VisitField<'_>) -> Result<(), StoreError> {
         match self {
-            Self::None => {}
+            Self::None => Ok(()),
             Self::Small(payload) => {
                 let mut cursor = Cursor::new(payload)?;
                 while let Some(found) = cursor.next()? {
-                    add(found.name, found.value, found.expiry_ms);
+                    if visit(found.name, found.value, found.expiry_ms).is_break() {
+                        break;
+                    }
                 }
+                Ok(())
             }
-            Self::Large(large) => large.scan_parts(kv, 0, &mut |part| {
-                add(part.name, part.value, part.expiry_ms);
-                ControlFlow::Continue(())
-            })?,
+            Self::Large(large) => {
+                large.scan_parts(kv, 0, &mut |part| visit(part.name, part.value, part.expiry_ms))
+            }
         }
-        Ok(fields)
     }
 
     /// Visits all elements: in insertion order if the collection is small, in pseudo-random order if it is

@@ -26,12 +26,12 @@ const SLOT_SIZES: u8 = 244;
 const MODULE_DATA: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
-const AUXILIARY: u8 = 250;
+pub(super) const AUXILIARY: u8 = 250;
 const DATABASE_SIZES: u8 = 251;
-const EXPIRY_MS: u8 = 252;
+pub(super) const EXPIRY_MS: u8 = 252;
 const EXPIRY_S: u8 = 253;
-const SELECT: u8 = 254;
-const END: u8 = 255;
+pub(super) const SELECT: u8 = 254;
+pub(super) const END: u8 = 255;
 
 /// The length of the header of an RDB file, in bytes.
 pub const HEADER_BYTES: usize = 9;

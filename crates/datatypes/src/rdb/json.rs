@@ -29,6 +29,11 @@ const STRING: u64 = 5;
 
 pub(super) fn write(out: &mut BytesMut, text: &[u8]) {
     out.put_u8(MODULE);
+    put_document(out, text);
+}
+
+/// Writes a document without the type byte that precedes it.
+pub(super) fn put_document(out: &mut BytesMut, text: &[u8]) {
     put_length(out, type_id() << ENCODING_BITS | ENCODING);
     put_length(out, STRING);
     put_length(out, text.len() as u64);

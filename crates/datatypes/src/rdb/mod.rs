@@ -20,6 +20,7 @@
 //! deliberately never compresses, because every reader accepts uncompressed strings.
 
 mod crc64;
+pub mod export;
 pub mod file;
 mod hash;
 mod json;

@@ -52,20 +52,29 @@ const NEVER: i64 = -1;
 /// Encodes a stream as a DUMP payload of the given RDB `version`.
 pub fn dump_stream(stream: &StreamValue, version: u16) -> Bytes {
     let mut out = BytesMut::new();
-    let form = if version < VERSION { SECOND } else { THIRD };
+    let form = form_of(version);
     out.put_u8(form);
     put_length(&mut out, stream.leaves.len() as u64);
     stream.leaves.iter().for_each(|leaf| put_leaf(&mut out, leaf));
-    let state = stream.state();
-    put_length(&mut out, state.len);
-    for id in [state.last, state.first, state.max_deleted] {
-        put_id(&mut out, id);
-    }
-    put_length(&mut out, state.added);
-    put_length(&mut out, stream.groups.len() as u64);
+    put_state(&mut out, &stream.state(), stream.groups.len());
     stream.groups.iter().for_each(|group| put_group(&mut out, group, form));
     seal(&mut out, version);
     out.freeze()
+}
+
+/// Returns the RDB type byte that a stream has in the RDB `version`.
+pub(super) fn form_of(version: u16) -> u8 {
+    if version < VERSION { SECOND } else { THIRD }
+}
+
+/// Writes everything between a stream's leaves and its consumer groups.
+pub(super) fn put_state(out: &mut BytesMut, state: &State, groups: usize) {
+    put_length(out, state.len);
+    for id in [state.last, state.first, state.max_deleted] {
+        put_id(out, id);
+    }
+    put_length(out, state.added);
+    put_length(out, groups as u64);
 }
 
 fn put_id(out: &mut BytesMut, id: StreamId) {
@@ -73,7 +82,7 @@ fn put_id(out: &mut BytesMut, id: StreamId) {
     put_length(out, id.seq);
 }
 
-fn put_leaf(out: &mut BytesMut, leaf: &LeafValue) {
+pub(super) fn put_leaf(out: &mut BytesMut, leaf: &LeafValue) {
     put_length(out, 16);
     out.put_slice(&leaf.first.to_bytes());
     let names = names(leaf.entries.first());
@@ -104,7 +113,7 @@ fn names(entry: Option<&StreamEntry>) -> Vec<Bytes> {
     entry.map_or_else(Vec::new, |entry| entry.fields.iter().step_by(2).cloned().collect())
 }
 
-fn put_group(out: &mut BytesMut, group: &GroupValue, form: u8) {
+pub(super) fn put_group(out: &mut BytesMut, group: &GroupValue, form: u8) {
     put_string(out, &group.name);
     put_id(out, group.last);
     put_length(out, group.entries_read.unwrap_or(UNKNOWN));

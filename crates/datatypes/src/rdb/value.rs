@@ -20,7 +20,7 @@ use crate::record::{Record, Type};
 use crate::stream::StreamValue;
 
 /// The RDB type byte of a string value.
-const STRING: u8 = 0;
+pub(super) const STRING: u8 = 0;
 /// The maximum size, in bytes, of the length prefix of an RDB string.
 const LENGTH_BYTES_MAX: usize = 9;
 

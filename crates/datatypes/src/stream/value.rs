@@ -79,22 +79,33 @@ impl Stream {
             groups.push(self.group_value(kv, name, &group)?);
         }
         let (last, max_deleted, added) = (state.last, state.max_deleted, state.added);
-        Ok(StreamValue { leaves: self.leaf_values(kv)?, last, max_deleted, added, groups })
+        let leaves = self.leaves(kv)?.into_iter().map(|leaf| self.leaf_value(kv, leaf));
+        Ok(StreamValue { leaves: leaves.collect::<Result<_, _>>()?, last, max_deleted, added, groups })
     }
 
-    fn leaf_values(&self, kv: &mut dyn Kv) -> Result<Vec<LeafValue>, StoreError> {
+    /// Returns the leaves that have entries, in order, without reading the entries.
+    pub(crate) fn leaves(&self, kv: &mut dyn Kv) -> Result<Vec<Leaf>, StoreError> {
         let mut leaves = Vec::new();
         let mut next = Some(self.state.first).filter(|_| self.state.len > 0);
         while let Some(id) = next {
-            let Leaf { first, last, added, .. } = self.leaf_before(kv, id)?.ok_or_else(corrupt)?;
-            let entries = self.range(kv, first, last, usize::MAX)?;
-            leaves.push(LeafValue { first, last, added, entries });
-            next = self.id_after(kv, last)?;
+            let leaf = self.leaf_before(kv, id)?.ok_or_else(corrupt)?;
+            next = self.id_after(kv, leaf.last)?;
+            leaves.push(leaf);
         }
         Ok(leaves)
     }
 
-    fn group_value(&self, kv: &mut dyn Kv, name: Bytes, group: &Group) -> Result<GroupValue, StoreError> {
+    pub(crate) fn leaf_value(&self, kv: &mut dyn Kv, leaf: Leaf) -> Result<LeafValue, StoreError> {
+        let Leaf { first, last, added, .. } = leaf;
+        Ok(LeafValue { first, last, added, entries: self.range(kv, first, last, usize::MAX)? })
+    }
+
+    pub(crate) fn group_value(
+        &self,
+        kv: &mut dyn Kv,
+        name: Bytes,
+        group: &Group,
+    ) -> Result<GroupValue, StoreError> {
         let mut pending = BTreeMap::<Bytes, Vec<_>>::new();
         self.each_pending(kv, group, StreamId::MIN, StreamId::MAX, &mut |id, delivery| {
             let Pending { delivered_ms, deliveries, consumer } = delivery;

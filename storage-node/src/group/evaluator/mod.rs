@@ -16,6 +16,7 @@ mod admission;
 mod adoption;
 mod batches;
 mod expiry;
+mod hold;
 mod idle_sessions;
 mod leadership;
 mod notifications;
@@ -36,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     admission::SessionSeqs,
     expiry::ExpirySchedule,
+    hold::Hold,
     idle_sessions::IdleSessions,
     proposals::{Outcome, Proposals},
     suspended::{Suspended, yield_between_slices},
@@ -78,6 +80,8 @@ pub struct Evaluator {
     executor: Executor,
     pending: Pending,
     proposals: Proposals,
+    /// The hold of an export, during which the pending entry is not proposed.
+    hold: Option<Hold>,
     observers: Observers,
     assignment: Assignment,
     expiry: ExpirySchedule,
@@ -96,6 +100,7 @@ impl Evaluator {
             executor: Executor::new(shared.clone(), raft.clone()),
             pending: Pending::default(),
             proposals: Proposals::default(),
+            hold: None,
             observers: Observers::new(shared.node.entropy.next_u64()),
             assignment: Assignment::default(),
             expiry: ExpirySchedule::default(),
@@ -126,7 +131,9 @@ impl Evaluator {
                     self.follow_leadership();
                     tick.as_mut().reset(Instant::now() + TICK);
                 }
-                outcome = self.proposals.first_outcome() => self.on_outcome(outcome),
+                outcome = self.proposals.first_outcome(), if !self.is_held() => self.on_outcome(outcome),
+                release = hold::ended(&mut self.hold) => self.end_hold(release).await,
+                request = self.shared.holds.next() => self.begin_hold(request),
                 () = self.shared.meta.changed() => {
                     if self.is_serving() {
                         self.adopt();
@@ -160,6 +167,7 @@ impl Evaluator {
 
     /// Evaluates the waiting batches and proposes the pending entry.
     async fn work(&mut self) {
+        self.answer_hold();
         if self.suspended.is_some() {
             self.resume().await;
         }
@@ -175,10 +183,13 @@ impl Evaluator {
         self.shared.set_phase(if self.is_serving() { Phase::Serving } else { Phase::NotServing });
     }
 
-    /// Returns true if the pending entry has effects and no entry is in flight. With one entry in flight at a
-    /// time, entries grow with the load: batches that arrive meanwhile join the next entry.
+    /// Returns true if the pending entry has effects, no entry is in flight and there is no hold. With one entry
+    /// in flight at a time, entries grow with the load: batches that arrive meanwhile join the next entry.
     fn has_entry(&self) -> bool {
-        !self.pending.is_empty() && self.suspended.is_none() && self.proposals.is_empty()
+        !self.pending.is_empty()
+            && self.suspended.is_none()
+            && self.proposals.is_empty()
+            && self.hold.is_none()
     }
 
     /// Proposes the pending entry, if it has effects and no entry is in flight.

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod cut_off;
+mod freeze;
 mod membership;
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,7 @@
 
 mod commit_delay;
 mod disk_space;
+mod hold;
 mod settings;
 mod status;
 
@@ -13,8 +14,10 @@ use parking_lot::Mutex;
 use raft_rocks::NodeHealth;
 use tokio::sync::Notify;
 
-use self::status::Status;
-pub use self::{commit_delay::CommitDelay, disk_space::DiskSpace, settings::Settings, status::Phase};
+pub use self::{
+    commit_delay::CommitDelay, disk_space::DiskSpace, hold::HoldRequest, settings::Settings, status::Phase,
+};
+use self::{hold::HoldRequests, status::Status};
 use super::{
     assignment::MetaLink,
     queues::Inbox,
@@ -54,6 +57,7 @@ pub struct Shared {
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
+    pub(super) holds: HoldRequests,
     pub(super) settings: Settings,
     pub(super) node: NodeServices,
     pub(super) status: Status,
@@ -68,8 +72,20 @@ impl Shared {
         settings: Settings,
         node: NodeServices,
     ) -> Self {
-        let (stats, applied, inbox, status) = Default::default();
-        Self { group, replica, state: Mutex::new(state), meta, stats, applied, inbox, settings, node, status }
+        let (stats, applied, inbox, holds, status) = Default::default();
+        Self {
+            group,
+            replica,
+            state: Mutex::new(state),
+            meta,
+            stats,
+            applied,
+            inbox,
+            holds,
+            settings,
+            node,
+            status,
+        }
     }
 
     /// Publishes the evaluator's phase. When serving starts or ends, meta gets a report; when it ends, the

@@ -398,6 +398,14 @@ impl GroupState {
         job
     }
 
+    /// Returns the layer that RocksDB already has, and that the next flush discards.
+    pub(in crate::group) fn flushed_layer(&self) -> Option<Arc<Layer<()>>> {
+        match &self.frozen {
+            Frozen::Flushed(layer) => Some(layer.clone()),
+            Frozen::None | Frozen::Flushing(..) => None,
+        }
+    }
+
     /// Records that the frozen layer has been written to RocksDB.
     pub fn finish_flush(&mut self) {
         if let Frozen::Flushing(layer, job) = &self.frozen {

@@ -1,6 +1,7 @@
 //! Tests that send batches to a group with a single replica and check the replies.
 
 mod databases;
+mod hold;
 mod time;
 
 use std::{

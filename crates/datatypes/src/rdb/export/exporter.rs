@@ -1,0 +1,173 @@
+//! Walks through the keys and namespaces of one group, and emits them as pieces of an RDB file.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use topology::namespace::{name_of, shard_key, shards};
+use topology::{SLOT_COUNT, Slot, SlotSet};
+
+use super::super::file::SELECT;
+use super::super::write::put_length;
+use super::Version;
+use super::values::{Hash, HashForm, Key};
+use crate::collection::next_field_expiry;
+use crate::database::{self, DATABASES, shards_of};
+use crate::key;
+use crate::kv::{Kv, StoreError};
+use crate::record::{Record, corrupt};
+use crate::slots::{first_key_from, next_used_slot_of};
+
+/// The most bytes in one [`Piece::Bytes`].
+pub const CHUNK_BYTES: usize = 128 << 10;
+
+/// A piece of one group's share of an RDB file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Piece {
+    /// Encoded bytes, which may end in the middle of a key.
+    Bytes(Bytes),
+    /// The start of this group's share of a namespace. The bytes up to the next such piece are its fields.
+    Namespace { db: u8, name: Bytes, fields: u64 },
+}
+
+/// The buffer that collects encoded bytes and emits them in chunks.
+pub(super) struct Chunks<'a> {
+    pub bytes: BytesMut,
+    emit: &'a mut dyn FnMut(Piece),
+}
+
+impl Chunks<'_> {
+    /// Emits all full chunks.
+    pub fn spill(&mut self) {
+        while self.bytes.len() >= CHUNK_BYTES {
+            (self.emit)(Piece::Bytes(self.bytes.split_to(CHUNK_BYTES).freeze()));
+        }
+    }
+
+    fn flush(&mut self) {
+        self.spill();
+        if !self.bytes.is_empty() {
+            (self.emit)(Piece::Bytes(self.bytes.split().freeze()));
+        }
+    }
+}
+
+/// A reader of one group's frozen state. To cancel an export, let the store return an error.
+pub struct Exporter<'a, K> {
+    /// The store, which must not change. It is cloned for reads in the middle of a scan.
+    pub kv: K,
+    pub slots: &'a SlotSet,
+    /// The time of the export. Keys and fields that have expired by then are left out.
+    pub now_ms: u64,
+}
+
+impl<K: Kv + Clone> Exporter<'_, K> {
+    /// Returns true if a hash or namespace has a field with an expiry time. Unless nothing expires at all, this
+    /// reads every head record.
+    pub fn has_field_expiry(&self) -> Result<bool, StoreError> {
+        let (mut kv, index, mut expires) = (self.kv.clone(), key::expiry_all(), false);
+        kv.scan(&index.from, &index.to, &mut |_, _| {
+            expires = true;
+            ControlFlow::Break(())
+        })?;
+        let mut found = false;
+        for db in database::all().filter(|_| expires) {
+            self.each_key(db, |key| {
+                if !found && next_field_expiry(&key.record).is_some() {
+                    found = Hash::open(&mut kv, key)?.has_expiry;
+                }
+                Ok(if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            })?;
+        }
+        Ok(found)
+    }
+
+    /// Emits all keys except namespaces, each database after the opcode that selects it.
+    pub fn keys(&self, version: Version, emit: &mut dyn FnMut(Piece)) -> Result<(), StoreError> {
+        let (mut kv, mut out) = (self.kv.clone(), Chunks { bytes: BytesMut::new(), emit });
+        for db in (0..DATABASES).filter(|&db| self.kv.key_count(db) > 0) {
+            out.bytes.put_u8(SELECT);
+            put_length(&mut out.bytes, db.into());
+            self.each_key(db, |key| key.write(&mut kv, version, &mut out).map(ControlFlow::Continue))?;
+        }
+        out.flush();
+        Ok(())
+    }
+
+    /// Emits this group's share of each namespace, ordered by database and name, so that the shares of all
+    /// groups can be merged.
+    pub fn namespaces(&self, version: Version, emit: &mut dyn FnMut(Piece)) -> Result<(), StoreError> {
+        let mut out = Chunks { bytes: BytesMut::new(), emit };
+        let mut kv = self.kv.clone();
+        for db in (0..DATABASES).filter(|&db| self.kv.key_count(shards_of(db)) > 0) {
+            // Each slot is listed under the name of its next namespace.
+            let mut next = BTreeMap::<Bytes, Vec<Slot>>::new();
+            let mut slots: Vec<Slot> = shards().filter(|&slot| self.slots.contains(slot)).collect();
+            let mut from = Vec::new();
+            loop {
+                for slot in slots {
+                    let Some(key) = first_key_from(&mut kv, slot, shards_of(db), &shard_key(slot, &from))?
+                    else {
+                        continue;
+                    };
+                    next.entry(key.slice_ref(name_of(&key).ok_or_else(corrupt)?)).or_default().push(slot);
+                }
+                let Some((name, holders)) = next.pop_first() else { break };
+                self.namespace(db, &name, &holders, HashForm::of(version), &mut out)?;
+                (slots, from) = (holders, [&name[..], &[0]].concat());
+            }
+        }
+        Ok(())
+    }
+
+    /// Emits the fields that the shards in `slots` have of one namespace, unless all of them have expired.
+    fn namespace(
+        &self,
+        db: u8,
+        name: &Bytes,
+        slots: &[Slot],
+        form: HashForm,
+        out: &mut Chunks<'_>,
+    ) -> Result<(), StoreError> {
+        let (mut kv, mut hashes) = (self.kv.clone(), Vec::new());
+        for &slot in slots {
+            let (name, db) = (shard_key(slot, name), shards_of(db));
+            let record = Record::decode(kv.get(&key::head_buf(db, &name))?.ok_or_else(corrupt)?)?;
+            hashes.push(Hash::open(&mut kv, &Key { db, name: &name, record, now_ms: self.now_ms })?);
+        }
+        let fields = hashes.iter().map(|hash| hash.len).sum();
+        if fields > 0 {
+            (out.emit)(Piece::Namespace { db, name: name.clone(), fields });
+            hashes.iter().try_for_each(|hash| hash.write_fields(&mut kv, form, out))?;
+            out.flush();
+        }
+        Ok(())
+    }
+
+    /// Visits the keys of `db` that have not expired.
+    fn each_key(
+        &self,
+        db: u8,
+        mut visit: impl FnMut(&Key<'_>) -> Result<ControlFlow<()>, StoreError>,
+    ) -> Result<(), StoreError> {
+        let (mut kv, now_ms) = (self.kv.clone(), self.now_ms);
+        let mut visit_stored = |stored: &[u8], value: &[u8]| {
+            let name = key::parse_head(stored).ok_or_else(corrupt)?.key;
+            let record = Record::decode(Bytes::copy_from_slice(value))?;
+            match record.is_live(now_ms) {
+                true => visit(&Key { db, name, record, now_ms }),
+                false => Ok(ControlFlow::Continue(())),
+            }
+        };
+        let mut from = if kv.key_count(db) > 0 { 0 } else { SLOT_COUNT };
+        while let Some(slot) = next_used_slot_of(&mut kv, self.slots, from, SLOT_COUNT, db)? {
+            let (heads, mut outcome) = (key::heads_of_slot(slot, db), Ok(ControlFlow::Continue(())));
+            kv.scan(&heads.from, &heads.to, &mut |stored, value| {
+                outcome = visit_stored(stored, value);
+                outcome.as_ref().map_or(ControlFlow::Break(()), |flow| *flow)
+            })?;
+            from = if outcome?.is_break() { SLOT_COUNT } else { slot.number() + 1 };
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! Exports the whole cluster at one instant as one RDB file (ADR 39).
+//!
+//! [`moment`] has the leaders of all groups freeze their state, over one [`stream`] each. This file then asks
+//! them for their keys, one group after another, and joins the pieces. Nothing is stored in the proxy: a piece
+//! is read from its group only when the previous one has been written. Dropping an [`Export`] closes its
+//! streams, which frees the storage nodes.
+
+mod error;
+mod moment;
+mod stream;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use commands::rdb_export::{Frame, Version};
+use daemon::env::Env;
+use futures::future::try_join_all;
+use proto::v1::{ExportNamespace, export_reply::Answer, export_request::Step};
+
+pub use self::error::ExportError;
+use self::{moment::Moment, stream::GroupStream};
+use crate::routing::Topologies;
+
+/// The contents and the format of an export.
+#[derive(Debug, Clone, Copy)]
+pub struct Request {
+    pub keys: bool,
+    pub functions: bool,
+    /// The RDB version; `None` selects the oldest one that can store the data.
+    pub version: Option<Version>,
+    /// The longest time to wait for the next piece from a group.
+    pub patience: Duration,
+}
+
+/// The receiver of the bytes of a file.
+pub trait Destination {
+    /// Writes the next bytes, and waits until there is room for more.
+    async fn write(&self, bytes: &[u8]) -> Result<(), ExportError>;
+}
+
+/// A cluster that is frozen at one moment and ready to be written.
+pub struct Export {
+    request: Request,
+    moment: Moment,
+    version: Version,
+    libraries: Vec<Bytes>,
+}
+
+impl Export {
+    /// Freezes the cluster and chooses the RDB version. Everything that can refuse an export happens here.
+    pub async fn begin(env: &Env, topologies: &Topologies, request: Request) -> Result<Self, ExportError> {
+        let mut moment = Moment::take(env, topologies).await?;
+        let searches = request.keys && !request.version.is_some_and(Version::has_field_expiry);
+        let surveys =
+            moment.groups.iter_mut().map(async |group| match group.ask(Step::Survey(searches)).await? {
+                Answer::Survey(survey) => Ok(survey),
+                _ => Err(group.unexpected()),
+            });
+        let surveys = try_join_all(surveys).await?;
+        let version = match (request.version, surveys.iter().any(|survey| survey.has_field_expiry)) {
+            (Some(version), true) => return Err(ExportError::FieldExpiry(version as u8)),
+            (Some(version), false) => version,
+            (None, true) => Version::Redis74,
+            (None, false) => Version::Redis70,
+        };
+        // A change of the libraries reaches the groups one by one, and the first may have used it already.
+        let newest = surveys.into_iter().max_by_key(|survey| survey.libraries_version);
+        let libraries = newest.filter(|_| request.functions).unwrap_or_default().libraries;
+        Ok(Self { request, moment, version, libraries })
+    }
+
+    /// Returns the number of the file's RDB version.
+    pub fn version(&self) -> u32 {
+        self.version as u32
+    }
+
+    /// Returns the time from asking the groups to hold their commits until all had confirmed their release.
+    pub fn held(&self) -> Duration {
+        self.moment.held
+    }
+
+    /// Writes the file.
+    pub async fn write(mut self, to: &impl Destination) -> Result<(), ExportError> {
+        let (frame, start) = Frame::begin(self.version, self.moment.time_ms, &self.libraries);
+        to.write(&start).await?;
+        let mut file = File { frame, to, patience: self.request.patience };
+        if self.request.keys {
+            let (version, groups) = (self.version(), &mut self.moment.groups);
+            for group in groups.iter_mut() {
+                group.send(Step::CopyKeys(version));
+                if file.copy(group).await?.is_some() {
+                    return Err(group.unexpected());
+                }
+            }
+            file.merge_namespaces(groups, version).await?;
+        }
+        to.write(&file.frame.end()).await
+    }
+}
+
+/// An RDB file that is being written.
+struct File<'a, D> {
+    frame: Frame,
+    to: &'a D,
+    patience: Duration,
+}
+
+impl<D: Destination> File<'_, D> {
+    /// Copies a group's bytes to the file, up to the start of its next namespace, which is returned, or else to
+    /// the end of its copy.
+    async fn copy(&mut self, group: &mut GroupStream) -> Result<Option<ExportNamespace>, ExportError> {
+        loop {
+            match group.answer_within(self.patience).await? {
+                Answer::Bytes(bytes) => self.to.write(&self.frame.pass(bytes)).await?,
+                Answer::Namespace(namespace) => return Ok(Some(namespace)),
+                Answer::Copied(_) => return Ok(None),
+                _ => return Err(group.unexpected()),
+            }
+        }
+    }
+
+    /// Writes each namespace as one hash. All groups send their shares in the same order.
+    async fn merge_namespaces(
+        &mut self,
+        groups: &mut [GroupStream],
+        version: u32,
+    ) -> Result<(), ExportError> {
+        let mut next = Vec::new();
+        for group in groups {
+            group.send(Step::CopyNamespaces(version));
+            next.push((self.copy(group).await?, group));
+        }
+        let place = |share: &ExportNamespace| (share.db, share.name.clone());
+        while let Some(first) = next.iter().filter_map(|(share, _)| share.as_ref().map(place)).min() {
+            let fields_of = |share: &Option<ExportNamespace>| {
+                share.as_ref().filter(|share| place(share) == first).map(|share| share.fields)
+            };
+            let fields = next.iter().filter_map(|(share, _)| fields_of(share)).fold(0, u64::saturating_add);
+            self.to.write(&self.frame.namespace(first.0 as u8, &first.1, fields)).await?;
+            for (share, group) in next.iter_mut().filter(|(share, _)| fields_of(share).is_some()) {
+                *share = self.copy(group).await?;
+            }
+        }
+        Ok(())
+    }
+}

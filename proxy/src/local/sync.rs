@@ -1,0 +1,158 @@
+//! SYNC, PSYNC and REPLCONF, as far as `redis-cli --rdb` needs them: the client gets an RDB file of the whole
+//! cluster, and no stream of commands after it.
+//!
+//! ```text
+//! "\n"*  ["+FULLRESYNC id 0\r\n"]  "$EOF:" mark "\r\n"  file  mark        mark: 40 random bytes
+//! ```
+//!
+//! An error is an ordinary reply as long as only newlines were sent. A later one closes the connection without
+//! the mark, so that the client cannot take the file for complete.
+
+use std::{pin::pin, rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use commands::{Id, rdb_export::Version};
+use resp::Reply;
+use tokio::time::{Instant, timeout};
+
+use super::{integer, is, syntax_error};
+use crate::{
+    clients::ListenerKind,
+    connection::{ClientContext, Connection, SyncOptions},
+    export::{Destination, Export, ExportError, Request},
+    settings::{Number, RDB_VERSIONS},
+    worker::Call,
+};
+
+/// The interval between the newlines that show a waiting client, and the proxy, that the other is still there.
+const KEEPALIVE: Duration = Duration::from_secs(1);
+
+/// Executes REPLCONF.
+pub fn replconf(ctx: &mut ClientContext, args: &[&[u8]]) {
+    // Redis never answers these.
+    if args.len() > 1 && (is(args[0], "ack") || is(args[0], "getack")) {
+        return;
+    }
+    let outcome = match args.as_chunks() {
+        (pairs, []) => {
+            pairs.iter().try_for_each(|[name, value]| set_option(&mut ctx.session.sync, name, value))
+        }
+        _ => Err(syntax_error()),
+    };
+    ctx.reply(&outcome.map_or_else(|error| error, |()| Reply::OK));
+}
+
+fn set_option(options: &mut SyncOptions, name: &[u8], value: &[u8]) -> Result<(), Reply> {
+    let shown = |text: &[u8]| text[..text.len().min(128)].escape_ascii().to_string();
+    match name.to_ascii_lowercase().as_slice() {
+        b"capa" => options.reads_end_mark |= is(value, "eof"),
+        b"rdb-only" => options.rdb_only = integer(value)? != 0,
+        b"rdb-filter-only" if value.is_empty() || is(value, "functions") => {
+            (options.skips_keys, options.skips_functions) = (true, value.is_empty());
+        }
+        b"rdb-filter-only" => {
+            return Err(Reply::error(format!("ERR Unsupported rdb-filter-only option: {}", shown(value))));
+        }
+        b"listening-port" | b"ip-address" => {}
+        _ => return Err(Reply::error(format!("ERR Unrecognized REPLCONF option: {}", shown(name)))),
+    }
+    Ok(())
+}
+
+/// Executes SYNC or PSYNC.
+pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    if let Some(refusal) = refusal(ctx, args, call) {
+        return ctx.reject(&Reply::error(refusal));
+    }
+    let (settings, options) = (&ctx.worker.shared.settings, ctx.session.sync);
+    let version = RDB_VERSIONS.get(settings.limit(Number::RdbVersion)).and_then(|word| word.parse().ok());
+    let patience = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
+    let (keys, functions) = (!options.skips_keys, !options.skips_functions);
+    let request = Request { keys, functions, version: version.and_then(Version::of), patience };
+    let client = Client { conn: ctx.conn.clone(), patience };
+    ctx.reply_after(call, client.serve(request, call.spec.id == Id::Psync), |ctx, refused| {
+        ctx.session.closing |= refused.is_none();
+        refused.map_or(Reply::Raw(Bytes::new()), |error| Reply::error(format!("ERR {error}")))
+    });
+}
+
+/// Returns the error for a client that may not or cannot receive an export.
+fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static str> {
+    let session = &ctx.session;
+    let gets_messages =
+        ctx.conn.info.is_subscribed() || session.monitor.is_some() || session.tracking.is_some();
+    Some(if !session.access.account().user.may_read_all_keys_with(call.spec, args) {
+        "NOPERM an export contains every key, so its user needs the permission to read all keys (%R~*)"
+    } else if session.listener == ListenerKind::Cluster {
+        "ERR an export contains the whole cluster, so it is served on the plain listener of a proxy (`plain_listen`)"
+    } else if !session.sync.rdb_only {
+        "ERR Miraft cannot have a Redis replica; copy its data with `redis-cli --rdb`, which sends REPLCONF rdb-only 1"
+    } else if !session.sync.reads_end_mark {
+        "ERR the length of an export is not known in advance; send REPLCONF capa eof first, as redis-cli does"
+    } else if gets_messages || ctx.conn.has_pending_replies() {
+        "ERR SYNC and PSYNC are invalid with pending output"
+    } else {
+        return None;
+    })
+}
+
+/// The connection that an export is written to.
+struct Client {
+    conn: Rc<Connection>,
+    /// The longest time for which the client may read nothing.
+    patience: Duration,
+}
+
+impl Client {
+    /// Sends an export. Returns its error if that can still be sent as a reply.
+    async fn serve(self, request: Request, is_psync: bool) -> Option<ExportError> {
+        let (started, client) = (Instant::now(), &self.conn.info.peer);
+        let export = match self.begin(request).await {
+            Ok(export) => export,
+            Err(error) => return Some(error),
+        };
+        let (version, held_us) = (export.version(), export.held().as_micros() as u64);
+        match self.send(export, is_psync).await {
+            Ok(()) => {
+                let took_ms = started.elapsed().as_millis() as u64;
+                tracing::info!(%client, version, held_us, took_ms, "sent an RDB file");
+            }
+            Err(error) => {
+                tracing::warn!(%client, %error, "broke off an RDB file");
+                self.conn.info.kill();
+            }
+        }
+        None
+    }
+
+    async fn begin(&self, request: Request) -> Result<Export, ExportError> {
+        let worker = &self.conn.worker;
+        let topologies = worker.cluster.topologies();
+        let mut begun = pin!(Export::begin(&worker.shared.env, &topologies, request));
+        loop {
+            match timeout(KEEPALIVE, &mut begun).await {
+                Ok(outcome) => return outcome,
+                Err(_) => self.write(b"\n").await?,
+            }
+        }
+    }
+
+    async fn send(&self, export: Export, is_psync: bool) -> Result<(), ExportError> {
+        let entropy = &self.conn.worker.shared.env.entropy;
+        let random = || (0..5).map(|_| format!("{:08x}", entropy.next_u64() as u32)).collect::<String>();
+        if is_psync {
+            self.write(format!("+FULLRESYNC {} 0\r\n", random()).as_bytes()).await?;
+        }
+        let mark = random();
+        self.write(format!("$EOF:{mark}\r\n").as_bytes()).await?;
+        export.write(self).await?;
+        self.write(mark.as_bytes()).await
+    }
+}
+
+impl Destination for Client {
+    async fn write(&self, bytes: &[u8]) -> Result<(), ExportError> {
+        timeout(self.patience, self.conn.write_part(bytes)).await.map_err(|_| ExportError::Stalled)?;
+        if self.conn.is_disconnected() { Err(ExportError::Disconnected) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,60 @@
+//! A read-only copy of a group's database, made of hard links to its files.
+
+use std::{fs, io, path::PathBuf};
+
+use bytes::Bytes;
+use rocksdb::{DB, ReadOptions};
+
+use super::{EngineError, StoredPairs};
+
+/// A RocksDB checkpoint. It has its own block cache, does not depend on the database that it was made of, and
+/// is deleted when it is dropped.
+pub struct Checkpoint {
+    db: DB,
+    /// Declared after `db`, so that the database is closed first.
+    _directory: Directory,
+}
+
+impl Checkpoint {
+    pub(super) fn create(db: &DB, path: PathBuf) -> io::Result<Self> {
+        if path.exists() {
+            fs::remove_dir_all(&path)?;
+        }
+        let checkpoint = rocksdb::checkpoint::Checkpoint::new(db).map_err(io::Error::other)?;
+        checkpoint.create_checkpoint(&path).map_err(io::Error::other)?;
+        let directory = Directory(path);
+        let db = DB::open_for_read_only(&rocksdb::Options::default(), &directory.0, false);
+        Ok(Self { db: db.map_err(io::Error::other)?, _directory: directory })
+    }
+
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.db.get(key)?.map(Bytes::from))
+    }
+
+    /// Returns an iterator over all keys, which has no position yet.
+    pub(super) fn pairs(&self) -> StoredPairs<'_> {
+        self.db.raw_iterator()
+    }
+
+    /// Returns an iterator over the keys in `from <= key < to`, which has no position yet.
+    pub fn pairs_between(&self, from: &[u8], to: &[u8]) -> StoredPairs<'_> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_lower_bound(from);
+        options.set_iterate_upper_bound(to);
+        self.db.raw_iterator_opt(options)
+    }
+}
+
+/// A directory that is deleted when this value is dropped.
+struct Directory(PathBuf);
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // The directory is gone if its replica was removed or restarted meanwhile.
+        if let Err(error) = fs::remove_dir_all(&self.0)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %self.0.display(), %error, "cannot delete a snapshot directory");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Holds back the leader's proposals while an export freezes the state of all groups (ADR 39).
+//!
+//! Invariant: from the answer to a hold until its end, no entry of this leader is in Raft, so the applied state
+//! does not change. Commands are still evaluated. Their writes, and a script that is half done, stay in the
+//! pending entry, which nobody sees before it is committed.
+
+use tokio::{sync::oneshot, time::timeout_at};
+
+use super::{Evaluator, Role};
+use crate::group::shared::HoldRequest;
+
+/// A hold that the evaluator has accepted.
+pub(super) struct Hold {
+    until: tokio::time::Instant,
+    phase: Phase,
+    release: oneshot::Receiver<oneshot::Sender<()>>,
+}
+
+enum Phase {
+    /// Entries are still in flight. The channel is answered once they are settled.
+    Draining(oneshot::Sender<u64>),
+    Held,
+}
+
+/// Waits for the end of the hold, and returns the channel for the confirmation if it was released in time.
+/// Never resolves if there is no hold.
+pub(super) async fn ended(hold: &mut Option<Hold>) -> Option<oneshot::Sender<()>> {
+    let Some(hold) = hold else { return std::future::pending().await };
+    timeout_at(hold.until, &mut hold.release).await.ok()?.ok()
+}
+
+impl Evaluator {
+    /// Accepts a hold if this replica serves.
+    pub(super) fn begin_hold(&mut self, HoldRequest { until, held, release }: HoldRequest) {
+        self.hold = self.is_serving().then_some(Hold { until, phase: Phase::Draining(held), release });
+    }
+
+    /// Returns true if the hold has been answered, so that not even a queued entry may be proposed.
+    pub(super) fn is_held(&self) -> bool {
+        matches!(self.hold, Some(Hold { phase: Phase::Held, .. }))
+    }
+
+    /// Answers the hold once no entry is in flight.
+    pub(super) fn answer_hold(&mut self) {
+        let Some(hold) = self.hold.as_mut().filter(|_| self.proposals.is_empty()) else { return };
+        let Phase::Draining(held) = std::mem::replace(&mut hold.phase, Phase::Held) else { return };
+        if self.suspended.is_none() {
+            self.advance_time();
+        }
+        let _ = held.send(self.time.now_ms());
+    }
+
+    /// Ends the hold. Confirms a release if this replica still leads, which proves that no other leader has
+    /// committed anything before the release.
+    pub(super) async fn end_hold(&mut self, release: Option<oneshot::Sender<()>>) {
+        let was_held = self.is_held();
+        self.hold = None;
+        let (Some(confirmed), &Role::Serving(leader)) = (release, &self.role) else { return };
+        if was_held && self.leads_now().await && raft_rocks::leads_as(&self.raft) == Some(leader) {
+            let _ = confirmed.send(());
+        }
+    }
+}

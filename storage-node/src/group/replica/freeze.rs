@@ -1,0 +1,78 @@
+//! Freezes a leader's state for an export, in three steps: [`Prepared`], [`Held`], [`Released`] (ADR 39).
+//!
+//! Only the second step makes writes wait, and it copies nothing: it starts a flush, which sets the changes in
+//! memory aside. No other flush runs from the first step on, so once that flush is done, RocksDB holds exactly
+//! the frozen state, and a checkpoint keeps it. Dropping a step abandons the export.
+
+use std::{io, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
+
+use super::Replica;
+use crate::{
+    engine::Checkpoint,
+    group::{
+        machine::{FlushPermit, FreezeResult},
+        shared::{HoldRequest, Shared},
+        store::state::Applied,
+    },
+};
+
+/// A leader that can freeze its state without waiting for a flush. Its flushes are blocked meanwhile.
+pub struct Prepared {
+    shared: Arc<Shared>,
+    permit: FlushPermit,
+}
+
+/// A leader that has frozen its state and commits nothing.
+pub struct Held {
+    pub applied: Applied,
+    /// The group time of the frozen state, in milliseconds.
+    pub time_ms: u64,
+    release: oneshot::Sender<oneshot::Sender<()>>,
+    keep: oneshot::Sender<FreezeResult>,
+}
+
+/// A frozen state whose leader has led and held until the release.
+pub struct Released(oneshot::Receiver<io::Result<Checkpoint>>);
+
+impl Replica {
+    /// Waits for a running flush and blocks further ones. Returns `None` if the last flush has failed.
+    pub async fn prepare_freeze(&self) -> Option<Prepared> {
+        Some(Prepared { shared: self.shared.clone(), permit: self.machine.flush_permit().await? })
+    }
+}
+
+impl Prepared {
+    /// Stops the group's commits for at most `limit`, and freezes its state. Returns `None` if this replica
+    /// does not lead, or if its entries in flight were not committed in time.
+    pub async fn hold(self, limit: Duration) -> Option<Held> {
+        let until = Instant::now() + limit;
+        let ((held, is_held), (release, released)) = (oneshot::channel(), oneshot::channel());
+        self.shared.holds.put(HoldRequest { until, held, release: released });
+        let time_ms = timeout_at(until, is_held).await.ok()?.ok()?;
+        let (applied, keep) = self.permit.freeze();
+        Some(Held { applied, time_ms, release, keep })
+    }
+}
+
+impl Held {
+    /// Lets the group commit again. Returns `None` if the hold or the leadership had ended before.
+    pub async fn release(self) -> Option<Released> {
+        let ((confirm, confirmed), (result, checkpoint)) = (oneshot::channel(), oneshot::channel());
+        self.release.send(confirm).ok()?;
+        confirmed.await.ok()?;
+        self.keep.send(result).ok()?;
+        Some(Released(checkpoint))
+    }
+}
+
+impl Released {
+    /// Waits until the frozen state is on the disk, and returns it.
+    pub async fn checkpoint(self) -> io::Result<Checkpoint> {
+        self.0.await.map_err(io::Error::other)?
+    }
+}
