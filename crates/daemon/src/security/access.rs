@@ -24,6 +24,7 @@ use crate::{
 const ACCESS: &[(Role, &str, &[Role])] = &[
     (Storage, "/miraft.v1.Data/Stream", &[Proxy]),
     (Storage, "/miraft.v1.Events/Stream", &[Proxy]),
+    (Storage, "/miraft.v1.Export/Stream", &[Proxy]),
     (Storage, "/miraft.v1.RaftPeer/Exchange", &[Storage]),
     (Storage, "/miraft.v1.RaftPeer/Snapshot", &[Storage]),
     (Meta, "/miraft.v1.RaftPeer/Exchange", &[Meta]),
