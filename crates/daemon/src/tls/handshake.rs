@@ -113,12 +113,18 @@ pub enum Greeting {
     Other(u8),
 }
 
-/// Waits for a client's first byte. The returned connection still delivers that byte.
+/// Waits for a client's first byte, within [`HANDSHAKE_TIMEOUT`]. The returned connection still delivers that
+/// byte.
 pub async fn greeting(io: BoxIo) -> Result<(Greeting, BoxIo), HandshakeError> {
+    in_time(patient_greeting(io)).await
+}
+
+/// Waits for a client's first byte as [`greeting`] does, but without a timeout.
+pub async fn patient_greeting(io: BoxIo) -> io::Result<(Greeting, BoxIo)> {
     // Later reads bypass a buffer of one byte.
     let mut io = BufReader::with_capacity(1, io);
-    let greeting = match in_time(io.fill_buf()).await?.first() {
-        None => return Err(HandshakeError::Disconnected(io::ErrorKind::UnexpectedEof.into())),
+    let greeting = match io.fill_buf().await?.first() {
+        None => return Err(io::ErrorKind::UnexpectedEof.into()),
         Some(&FIRST_BYTE) => Greeting::Tls,
         Some(&other) => Greeting::Other(other),
     };

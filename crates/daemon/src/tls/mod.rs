@@ -16,7 +16,9 @@ mod tests;
 pub use authority::{Authority, IssueError, Subject};
 pub use connector::Connector;
 pub use credentials::{ClientAuth, Credentials, Files};
-pub use handshake::{FIRST_BYTE, Greeting, HANDSHAKE_TIMEOUT, HandshakeError, Secured, greeting, handshakes};
+pub use handshake::{
+    FIRST_BYTE, Greeting, HANDSHAKE_TIMEOUT, HandshakeError, Secured, greeting, handshakes, patient_greeting,
+};
 pub use peer::{Peer, Role, date};
 pub use pem::LoadError;
 
