@@ -53,5 +53,6 @@ mod transport;
 mod users;
 mod worker;
 
-pub use options::Options;
+pub use clients::TLS_REQUIRED;
+pub use options::{Options, PortTls};
 pub use server::{Addresses, run, serve};

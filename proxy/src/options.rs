@@ -1,6 +1,6 @@
 //! The configuration options of a proxy process.
 
-use daemon::meta_client;
+use daemon::{meta_client, tls::ClientAuth};
 use serde::{Deserialize, Serialize};
 
 /// The policy for a cluster client that sends a command to a proxy that is not the announced master of the
@@ -14,6 +14,29 @@ pub enum Moved {
     Always,
 }
 
+/// The use of TLS on a port for clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PortTls {
+    /// Accept only plain text.
+    No,
+    /// Accept both TLS and plain text; a client's first byte tells them apart.
+    Optional,
+    /// Accept only TLS.
+    Yes,
+}
+
+/// The field of a client's certificate that names its ACL user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UserField {
+    /// Certificates log nobody in.
+    #[serde(rename = "off")]
+    Off,
+    /// The common name of the certificate's subject is the user's name.
+    #[serde(rename = "CN", alias = "cn")]
+    CommonName,
+}
+
 daemon::server_options! {
     /// Configuration of `miraft-proxy`.
     pub struct Options("miraft-proxy", "proxy", check = check) {
@@ -23,6 +46,17 @@ daemon::server_options! {
         /// host:port of the plain listener, on which this proxy acts as one standalone Redis with 16
         /// databases. Off if unset. Non-cluster clients receive all keyspace events only on this listener.
         pub plain_listen: Option<String> = None,
+        /// TLS on the port of `listen`: no, yes, or optional (TLS and plain text on the same port).
+        pub cluster_listener_tls: PortTls = PortTls::No,
+        /// TLS on the port of `plain_listen`: no, yes, or optional (TLS and plain text on the same port).
+        pub plain_listener_tls: PortTls = PortTls::No,
+        /// host:port of a separate port of the plain listener that accepts only TLS. Off if unset.
+        pub tls_listen: Option<String> = None,
+        /// Require a certificate from TLS clients: yes, no, or optional (checked if the client sends one).
+        pub tls_auth_clients: ClientAuth = ClientAuth::Yes,
+        /// Log TLS clients in by their certificate: CN (as the ACL user with the certificate's common name)
+        /// or off.
+        pub tls_auth_clients_user: UserField = UserField::Off,
         /// Host announced to cluster clients. Empty: the address that `listen` is bound to.
         pub announce_host: String = String::new(),
         /// Port announced to cluster clients. 0: the port that `listen` is bound to.
@@ -72,14 +106,23 @@ daemon::server_options! {
     }
 }
 
+impl Options {
+    /// Returns true if any port for clients accepts TLS.
+    pub fn serves_tls(&self) -> bool {
+        self.tls_listen.is_some() || [self.cluster_listener_tls, self.plain_listener_tls] != [PortTls::No; 2]
+    }
+}
+
 fn check(options: &Options) -> Vec<(&'static str, String)> {
     let mut problems = meta_client::problems_of(&options.meta);
     problems.extend(meta_client::listen_problems(&[
         ("listen", Some(&options.listen)),
         ("plain_listen", options.plain_listen.as_deref()),
+        ("tls_listen", options.tls_listen.as_deref()),
         ("http_listen", options.http_listen.as_deref()),
     ]));
     problems.extend(options.security().problems());
+    problems.extend(client_tls_problems(options));
     if options.workers == 0 {
         problems.push(("workers", "must be at least 1".to_owned()));
     }
@@ -96,4 +139,36 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
         problems.push(("query_buffer_bytes", "must be 1048576 to 4294967295".to_owned()));
     }
     problems
+}
+
+fn client_tls_problems(options: &Options) -> impl Iterator<Item = (&'static str, String)> {
+    let (serves_tls, checks_clients) = (options.serves_tls(), options.tls_auth_clients != ClientAuth::No);
+    let rules = [
+        (
+            serves_tls && options.tls_cert_file.is_none(),
+            "tls_cert_file",
+            "is needed for TLS: give the path of a certificate, or make one with `miraft certs`",
+        ),
+        (
+            serves_tls && options.tls_key_file.is_none(),
+            "tls_key_file",
+            "is needed for TLS: give the path of the certificate's private key",
+        ),
+        (
+            serves_tls && checks_clients && options.tls_ca_cert_file.is_none(),
+            "tls_ca_cert_file",
+            "is needed to check the certificates of clients: give its path, or set `tls_auth_clients` to no",
+        ),
+        (
+            options.tls_auth_clients_user != UserField::Off && !checks_clients,
+            "tls_auth_clients_user",
+            "needs the certificates of clients: set `tls_auth_clients` to yes or optional",
+        ),
+        (
+            options.plain_listener_tls != PortTls::No && options.plain_listen.is_none(),
+            "plain_listener_tls",
+            "applies to the port of `plain_listen`, which is unset: set it too",
+        ),
+    ];
+    rules.into_iter().filter(|(is_broken, ..)| *is_broken).map(|(_, key, text)| (key, text.to_owned()))
 }

@@ -62,6 +62,7 @@ async fn reply_to_editor(rules: &str) -> Result<(), Reply> {
         announce_host: "127.0.0.1".to_owned(),
         announce_port: 7000,
         announce_hostname: String::new(),
+        accepts_tls: false,
     };
     let meta = MetaClient::new(Env::real(), Vec::new());
     let topologies = Topologies::new(reader);

@@ -7,6 +7,7 @@ mod info;
 mod login;
 pub mod monitor;
 pub mod pause;
+mod refusals;
 mod registry;
 pub mod subscriber;
 mod tracking_status;
@@ -14,6 +15,7 @@ mod tracking_status;
 pub use self::{
     activity::UnblockReason,
     info::{ClientInfo, ListenerKind},
+    refusals::TLS_REQUIRED,
     registry::Clients,
     subscriber::{OutputLimits, Pushed, Subscriber, SubscriptionCounts},
 };

@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{ClientInfo, blocked_keys::BlockedKeys, monitor::Monitors, pause::Pause};
+use super::{ClientInfo, blocked_keys::BlockedKeys, monitor::Monitors, pause::Pause, refusals::RefusalLog};
 
 /// The mask for the random first client id: a multiple of 2^32 below 2^52, so that JavaScript clients can
 /// represent every id.
@@ -24,6 +24,7 @@ pub struct Clients {
     pub blocked_keys: BlockedKeys,
     pub monitors: Monitors,
     pub pause: Pause,
+    pub refusals: RefusalLog,
 }
 
 impl Clients {
@@ -37,6 +38,7 @@ impl Clients {
             blocked_keys: BlockedKeys::default(),
             monitors: Monitors::default(),
             pause: Pause::default(),
+            refusals: RefusalLog::default(),
         }
     }
 

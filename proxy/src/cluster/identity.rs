@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use topology::ClusterState;
 
 use crate::{
-    options::Options,
+    options::{Options, PortTls},
     routing::{LinkOptions, Topologies},
 };
 
@@ -21,6 +21,7 @@ pub fn announced_address(options: &Options, bound: SocketAddr) -> LinkOptions {
         announce_host: host,
         announce_port: port,
         announce_hostname: options.announce_hostname.clone(),
+        accepts_tls: options.cluster_listener_tls != PortTls::No,
     }
 }
 

@@ -11,6 +11,8 @@ use tokio::{
 };
 use topology::{ClusterState, ProxyId};
 
+use crate::clients::TLS_REQUIRED;
+
 const MYID_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 1024;
 
@@ -50,7 +52,7 @@ pub async fn fetch_id(env: &Env, state: &ClusterState, host: &str, port: u16) ->
 /// The outcome of sending CLUSTER MYID to another node.
 enum MyId {
     Is(String),
-    /// The node refused to reply, because it requires a password or is in protected mode.
+    /// The node refused to reply, because it requires a password or TLS, or is in protected mode.
     Refused,
     None,
 }
@@ -69,7 +71,9 @@ async fn my_id(env: &Env, host: &str, port: u16) -> std::io::Result<MyId> {
         if let Some(id) = id_in(&answer) {
             return Ok(MyId::Is(id));
         }
-        if answer.starts_with(b"-NOAUTH") || answer.starts_with(b"-DENIED") {
+        let is_error =
+            |text: &str| answer.strip_prefix(b"-").is_some_and(|rest| rest.starts_with(text.as_bytes()));
+        if ["NOAUTH", "DENIED", TLS_REQUIRED].into_iter().any(is_error) {
             return Ok(MyId::Refused);
         }
         let failed = answer.starts_with(b"-") && answer.ends_with(b"\r\n");

@@ -95,6 +95,8 @@ struct LocalNode {
     proxy: Proxy,
     /// Tracks which groups are reachable from this proxy.
     health: Health,
+    /// True if the cluster listener accepts TLS.
+    accepts_tls: bool,
 }
 
 /// A parsed read-only CLUSTER subcommand whose reply depends on the topology.
@@ -127,7 +129,8 @@ impl Cluster {
             live: true,
             ..Proxy::default()
         };
-        let myself = Rc::new(LocalNode { id: identity.proxy_id(), proxy, health });
+        let myself =
+            Rc::new(LocalNode { id: identity.proxy_id(), proxy, health, accepts_tls: identity.accepts_tls });
         Self { topologies, myself, meta: MetaAccess::new(&env, meta), env }
     }
 
@@ -339,7 +342,7 @@ impl LocalNode {
             InfoQuery::Info => render::text(view.info_text(&self.health.silent().unwrap_or_default())),
             InfoQuery::Nodes => render::text(view.nodes_text()),
             InfoQuery::Slots => render::slots(&view),
-            InfoQuery::Shards => render::shards(&view),
+            InfoQuery::Shards => render::shards(&view, self.accepts_tls),
             InfoQuery::MyId => Reply::bulk(view.myself().id.as_str()),
             InfoQuery::MyShardId => Reply::bulk(view.my_shard_id()),
             InfoQuery::Replicas(id) => render::replicas(&view, id),

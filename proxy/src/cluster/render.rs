@@ -24,13 +24,14 @@ fn endpoint(node: &Node<'_>) -> Reply {
     Reply::Array(vec![Reply::bulk(node.host), port, Reply::bulk(node.id.as_str()), Reply::Map(more)])
 }
 
-/// Returns the reply of CLUSTER SHARDS: `{slots: [start, end, …], nodes: [{…}, …]}` for each shard.
-pub(super) fn shards(view: &View<'_>) -> Reply {
+/// Returns the reply of CLUSTER SHARDS: `{slots: [start, end, …], nodes: [{…}, …]}` for each shard. With
+/// `tls`, each node's port is also shown as its `tls-port`.
+pub(super) fn shards(view: &View<'_>, tls: bool) -> Reply {
     let offset = view.version().0 as i64;
     let shard = |shard: Shard<'_, '_>| {
         let bounds = shard.slots.ranges().iter().flat_map(|&(first, last)| [first, last]);
         let slots = bounds.map(|n| Reply::Int(i64::from(n))).collect();
-        let nodes = shard.nodes.into_iter().map(|node| shard_node(node, offset)).collect();
+        let nodes = shard.nodes.into_iter().map(|node| shard_node(node, offset, tls)).collect();
         Reply::Map(vec![
             (Reply::bulk("slots"), Reply::Array(slots)),
             (Reply::bulk("nodes"), Reply::Array(nodes)),
@@ -41,13 +42,16 @@ pub(super) fn shards(view: &View<'_>) -> Reply {
 
 /// Describes one node for CLUSTER SHARDS. All nodes report the same replication offset, because no proxy lags
 /// behind another.
-fn shard_node(node: &Node<'_>, offset: i64) -> Reply {
+fn shard_node(node: &Node<'_>, offset: i64, tls: bool) -> Reply {
     let mut fields = vec![
         (Reply::bulk("id"), Reply::bulk(node.id.as_str())),
         (Reply::bulk("port"), Reply::Int(i64::from(node.port))),
-        (Reply::bulk("ip"), Reply::bulk(node.host)),
-        (Reply::bulk("endpoint"), Reply::bulk(node.host)),
     ];
+    if tls {
+        fields.push((Reply::bulk("tls-port"), Reply::Int(i64::from(node.port))));
+    }
+    fields.push((Reply::bulk("ip"), Reply::bulk(node.host)));
+    fields.push((Reply::bulk("endpoint"), Reply::bulk(node.host)));
     if !node.hostname.is_empty() {
         fields.push((Reply::bulk("hostname"), Reply::bulk(node.hostname)));
     }

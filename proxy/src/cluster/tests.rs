@@ -55,6 +55,7 @@ fn with_health(topologies: Topologies, health: Health, port: u16) -> Cluster {
         announce_host: "127.0.0.1".to_owned(),
         announce_port: port,
         announce_hostname: String::new(),
+        accepts_tls: false,
     };
     Cluster::new(Env::real(), topologies, health, &identity, MetaClient::new(Env::real(), Vec::new()))
 }

@@ -7,14 +7,14 @@ use std::{
     pin::{Pin, pin},
     rc::Rc,
     sync::{Arc, atomic::Ordering::Relaxed},
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use daemon::env::BoxIo;
+use daemon::{env::BoxIo, tls};
 use resp::{Decoded, Decoder, Reply};
 use tokio::{
-    io::{AsyncRead, ReadBuf},
+    io::{AsyncRead, AsyncWrite, ReadBuf},
     task::yield_now,
     time::{Sleep, sleep},
 };
@@ -37,6 +37,8 @@ const REPLY_BYTES_AHEAD: usize = 256 * 1024;
 const MESSAGES_BYTES_READY: usize = 64 * 1024;
 /// The size in bytes above which an idle connection frees its decoder's memory.
 const DECODER_BYTES_KEPT: usize = 2 * 1024;
+/// The first bytes of a TLS handshake: the record type and the major version.
+const TLS_HANDSHAKE: [u8; 2] = [tls::FIRST_BYTE, 3];
 
 /// The outcome of trying to execute one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,12 +50,23 @@ pub enum Execution {
     Paused { until_ms: u64 },
 }
 
+/// The way in which a client's bytes travel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Transport {
+    PlainText,
+    /// TLS, with the name of the ACL user that the client's certificate logs it in as.
+    Tls {
+        user: Option<String>,
+    },
+}
+
 /// Serves a client until it disconnects or is closed. `execute` is called for each request with its words and
 /// the time at which it was read, in microseconds since the process started.
 pub async fn serve(
     worker: Rc<Worker>,
     info: Arc<ClientInfo>,
     io: BoxIo,
+    transport: Transport,
     execute: impl Fn(&mut ClientContext, &[&[u8]], u64) -> Execution,
 ) {
     let access = worker.initial_access(&info);
@@ -69,7 +82,13 @@ pub async fn serve(
         pause: None,
         eof: false,
     };
+    if let Transport::Tls { user: Some(name) } = &transport {
+        driver.ctx.log_in_by_certificate(name);
+    }
     poll_fn(|cx| driver.poll(cx)).await;
+    if transport != Transport::PlainText {
+        driver.send_close_notify();
+    }
     driver.close();
 }
 
@@ -252,11 +271,19 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         let read = Pin::new(io).poll_read(cx, &mut buf);
         let count = buf.filled().len();
         Counters::add(&conn.worker.recorder.counters().input_bytes, count as u64);
-        read.map_ok(|()| count)
+        match read {
+            // Many TLS clients close without `close_notify`. Their complete requests count, as in plain text.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
+            read => read.map_ok(|()| count),
+        }
     }
 
     fn on_received(&mut self, received: &[u8]) -> Result<bool, Closed> {
         if self.input.is_empty() {
+            if received.starts_with(&TLS_HANDSHAKE) {
+                self.refuse_handshake();
+                return Ok(true);
+            }
             let consumed = self.process(received);
             self.input.push(&received[consumed..]);
         } else {
@@ -269,6 +296,15 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             return Err(Closed);
         }
         Ok(true)
+    }
+
+    /// Closes a client that began a TLS handshake. The decoder would wait for the end of an inline command.
+    fn refuse_handshake(&mut self) {
+        const CAUSE: &str = "it speaks TLS on a port without TLS: connect without TLS, or turn it on with \
+            `cluster_listener_tls` or `plain_listener_tls`";
+        let shared = &self.ctx.worker.shared;
+        shared.clients.refusals.log(&self.ctx.conn.info, CAUSE, shared.now_ms());
+        self.ctx.reply_and_close(&Reply::error("ERR This port does not accept TLS"));
     }
 
     /// Executes the requests in the input buffer.
@@ -413,6 +449,14 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             waker.clone_from(cx.waker());
             conn.info.set_waker(cx.waker());
         }
+    }
+
+    /// Tells a TLS client that the stream ends here. It does not wait for a socket that is full.
+    fn send_close_notify(&self) {
+        let Some(io) = &mut *self.ctx.conn.io.borrow_mut() else { return };
+        // The task may have used up its Tokio budget, and is not polled again.
+        let shutdown = tokio::task::unconstrained(poll_fn(|cx| Pin::new(&mut *io).poll_shutdown(cx)));
+        let _ = pin!(shutdown).poll(&mut Context::from_waker(Waker::noop()));
     }
 
     fn close(&mut self) {

@@ -41,7 +41,7 @@ use tokio::sync::Notify;
 
 pub use self::{
     context::ClientContext,
-    driver::{Execution, serve},
+    driver::{Execution, Transport, serve},
     session::{ClientSession, ReplyMode, SyncOptions},
     transaction::{Queued, Transaction, copied_bytes},
     watched_keys::WatchedKeys,

@@ -53,7 +53,8 @@ struct PendingReply {
 enum Socket {
     #[default]
     Writable,
-    /// The socket accepts no more bytes; the connection's task waits until it does.
+    /// The socket accepts no more bytes; the connection's task waits until it does. A TLS stream may hold the
+    /// last bytes itself, so the output buffer can be empty.
     Full,
     /// The connection is closed, and all further output is dropped.
     Closed,
@@ -105,7 +106,7 @@ impl Output {
 
     /// Returns true if no reply is pending and everything has been written.
     pub fn is_done(&self) -> bool {
-        self.queue.is_empty() && self.is_written()
+        self.queue.is_empty() && self.is_written() && self.socket != Socket::Full
     }
 
     fn is_written(&self) -> bool {
@@ -259,9 +260,12 @@ impl Output {
         *self = Self { socket: Socket::Closed, ..Self::default() };
     }
 
-    /// Writes until the buffer is empty, or returns `Pending` when the socket is full.
+    /// Writes and flushes the whole buffer, or returns `Pending` when the socket is full.
     pub fn poll_write(&mut self, io: &mut BoxIo, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.flush_requested = false;
+        if self.buffer.is_empty() && self.socket != Socket::Full {
+            return Poll::Ready(Ok(()));
+        }
         while !self.is_written() {
             match Pin::new(&mut *io).poll_write(cx, &self.buffer[self.written..]) {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -277,15 +281,14 @@ impl Output {
                 }
             }
         }
-        if self.socket == Socket::Full {
-            self.socket = Socket::Writable;
-        }
         self.buffer.clear();
         self.written = 0;
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Vec::new();
         }
-        Poll::Ready(Ok(()))
+        let flushed = Pin::new(io).poll_flush(cx);
+        self.socket = if flushed.is_pending() { Socket::Full } else { Socket::Writable };
+        flushed
     }
 
     /// Returns the number of bytes written to the socket since the previous call.
@@ -407,6 +410,23 @@ mod tests {
         output.push(&Reply::OK, Protocol::Resp2);
         assert!(output.wants_flush());
         assert!(!output.wants_flush());
+    }
+
+    #[test]
+    fn output_that_the_stream_holds_back_is_not_done() {
+        use tokio::io::{AsyncRead as _, BufWriter, ReadBuf};
+        let (mut client, socket) = tokio::io::duplex(3);
+        let mut io: BoxIo = Box::new(BufWriter::new(socket));
+        let cx = &mut Context::from_waker(std::task::Waker::noop());
+        let mut output = Output::default();
+        output.push(&Reply::OK, Protocol::Resp2);
+        let mut received = [0; 5];
+        let mut received = ReadBuf::new(&mut received);
+        for is_done in [false, true] {
+            assert_eq!((output.poll_write(&mut io, cx).is_ready(), output.is_done()), (is_done, is_done));
+            assert!(Pin::new(&mut client).poll_read(cx, &mut received).is_ready());
+        }
+        assert_eq!(received.filled(), b"+OK\r\n");
     }
 
     #[test]

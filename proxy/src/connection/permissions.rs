@@ -8,10 +8,25 @@ use resp::Reply;
 use super::ClientContext;
 use crate::{
     authorization,
-    users::{Context, Refusal, UserDeleted},
+    users::{Context, Reason, Refusal, UserDeleted},
 };
 
 impl ClientContext {
+    /// Logs a new client in as the user that its certificate names. As in Redis, the client stays the default
+    /// user if there is no such enabled user, and the ACL log records that.
+    pub(super) fn log_in_by_certificate(&mut self, name: &str) {
+        let (shared, info) = (&self.worker.shared, &self.conn.info);
+        // Check for a stale user table before the login, in the same order as `Worker::initial_access`.
+        let is_unverified = self.worker.cluster.is_cut_off();
+        if self.session.access.log_in_by_certificate(&shared.users, name.as_bytes()) {
+            info.login.set_account(self.session.access.account().clone());
+            info.login.set_unverified(is_unverified);
+        } else {
+            let name = Bytes::copy_from_slice(name.as_bytes());
+            authorization::log_denial(shared, info, Reason::TlsCert, Context::Toplevel, b"", name);
+        }
+    }
+
     /// Applies changes of the ACL users to this client. Closes the connection if its user was deleted or its
     /// access revoked.
     pub(super) fn refresh_user(&mut self) {

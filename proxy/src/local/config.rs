@@ -62,6 +62,7 @@ fn listener_value(ctx: &ClientContext, name: &str) -> Option<Bytes> {
         "databases" if ctx.session.listener == ListenerKind::Cluster => Some(Bytes::from_static(b"1")),
         "aclfile" => ctx.worker.shared.settings.acl_file.clone().map(Bytes::from),
         "port" => Some(ctx.conn.info.local.port().to_string().into()),
+        "tls-port" => Some(ctx.worker.shared.settings.tls.port_of(&ctx.conn.info)?.to_string().into()),
         _ => None,
     }
 }

@@ -27,6 +27,8 @@ pub struct LinkOptions {
     pub announce_port: u16,
     /// The announced host name; empty if there is none.
     pub announce_hostname: String,
+    /// True if the announced port accepts TLS. Meta is not told, because the port is the same either way.
+    pub accepts_tls: bool,
 }
 
 impl LinkOptions {

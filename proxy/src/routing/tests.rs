@@ -101,6 +101,7 @@ async fn the_link_finds_the_leader_of_meta_and_acknowledges_versions() {
         announce_host: "127.0.0.1".to_owned(),
         announce_port: 6379,
         announce_hostname: String::new(),
+        accepts_tls: false,
     };
     let (run, topologies) =
         link(&Env::real(), MetaClient::new(Env::real(), vec![follower]), options, Box::new(|_| ()));

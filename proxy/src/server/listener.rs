@@ -1,5 +1,5 @@
 //! Accepts client connections for one worker. `maxclients` and protected mode are enforced before anything is
-//! read.
+//! read, so a client counts during its TLS handshake.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -7,9 +7,12 @@ use daemon::env::{Accepted, BoxIo, Listener};
 use tokio::{io::AsyncWriteExt, task::spawn_local, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::tls::ClientTls;
 use crate::{
     clients::{ClientInfo, ListenerKind},
-    command, connection,
+    command,
+    connection::{self, Transport},
+    options::PortTls,
     settings::Number,
     worker::Worker,
 };
@@ -25,11 +28,20 @@ const PROTECTED: &str = "-DENIED Miraft is running in protected mode because pro
     CONFIG SET from the same machine), or turn protected mode off (protected_mode = false in the configuration, \
     or CONFIG SET protected-mode no from the same machine).\r\n";
 
+/// The service that one listening port offers.
+#[derive(Clone)]
+pub struct Port {
+    pub kind: ListenerKind,
+    pub mode: PortTls,
+    /// The certificate for clients; `None` if `mode` is `No`.
+    pub tls: Option<Arc<ClientTls>>,
+}
+
 /// Accepts clients on `listener` until `stop` is cancelled.
 pub async fn accept(
     worker: Rc<Worker>,
     mut listener: Box<dyn Listener>,
-    kind: ListenerKind,
+    port: Port,
     stop: CancellationToken,
 ) {
     listener.set_keepalive(worker.shared.settings.keepalive_s.clone());
@@ -39,7 +51,7 @@ pub async fn accept(
             () = stop.cancelled() => return,
         };
         match accepted {
-            Ok(accepted) => admit(&worker, accepted, kind),
+            Ok(accepted) => admit(&worker, accepted, port.clone()),
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -48,25 +60,32 @@ pub async fn accept(
     }
 }
 
-fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, kind: ListenerKind) {
+fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, port: Port) {
     worker.recorder.increment(|c| &c.connections);
     let shared = &worker.shared;
     let settings = &shared.settings;
     let is_exposed = settings.number(Number::ProtectedMode) != 0 && shared.users.are_open();
     if is_exposed && !peer.ip().to_canonical().is_loopback() {
         worker.recorder.increment(|c| &c.rejected_connections);
-        return reject(io, PROTECTED);
+        return reject(io, port, PROTECTED);
     }
     let Some(id) = shared.clients.admit(settings.limit(Number::MaxClients)) else {
         worker.recorder.increment(|c| &c.rejected_connections);
-        return reject(io, TOO_MANY);
+        return reject(io, port, TOO_MANY);
     };
-    let info = Arc::new(ClientInfo::new(id, peer, local, kind, shared.now_ms()));
+    let info = Arc::new(ClientInfo::new(id, peer, local, port.kind, shared.now_ms()));
     shared.clients.insert(info.clone());
     let served = worker.clone();
     spawn_local(async move {
         let registration = Registration { worker: served.clone(), id };
-        connection::serve(served, info, io, command::execute).await;
+        let opened = match &port.tls {
+            // The handshake's state is large, and boxed so that the tasks of other clients stay small.
+            Some(tls) => Box::pin(tls.open(&served, &info, io, port.mode)).await,
+            None => Some((io, Transport::PlainText)),
+        };
+        if let Some((io, transport)) = opened {
+            connection::serve(served, info, io, transport, command::execute).await;
+        }
         drop(registration);
     });
 }
@@ -83,8 +102,11 @@ impl Drop for Registration {
     }
 }
 
-fn reject(mut io: BoxIo, text: &'static str) {
+fn reject(mut io: BoxIo, port: Port, text: &'static str) {
     spawn_local(async move {
+        if let Some(tls) = port.tls {
+            return tls.reject(io, text).await;
+        }
         // Ignore a failed write: the client may have disconnected already.
         let _ = timeout(REFUSAL_TIMEOUT, io.write_all(text.as_bytes())).await;
     });

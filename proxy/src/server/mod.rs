@@ -6,6 +6,7 @@
 mod listener;
 mod metrics;
 pub mod script_reports;
+mod tls;
 
 use std::{collections::BTreeSet, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
@@ -22,7 +23,7 @@ use tokio::{sync::mpsc, task::spawn_local, time::sleep};
 use tokio_util::sync::CancellationToken;
 use topology::ClusterState;
 
-use self::metrics::ProxyMetrics;
+use self::{listener::Port, metrics::ProxyMetrics, tls::ClientTls};
 use crate::{
     authorization,
     backend::{Backend, Hooks, Limits},
@@ -32,7 +33,7 @@ use crate::{
         health::{self, Health},
         identity,
     },
-    options::Options,
+    options::{Options, PortTls},
     pubsub,
     routing::{LinkOptions, Topologies, link},
     settings::Number,
@@ -53,6 +54,8 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Addresses {
     pub cluster: SocketAddr,
     pub plain: Option<SocketAddr>,
+    /// The plain listener's separate port for TLS.
+    pub tls: Option<SocketAddr>,
     pub http: Option<SocketAddr>,
 }
 
@@ -66,7 +69,7 @@ pub fn serve(
     stop: CancellationToken,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
     let started = |at: Addresses| {
-        tracing::info!(cluster = %at.cluster, plain = ?at.plain, http = ?at.http, "serves");
+        tracing::info!(cluster = %at.cluster, plain = ?at.plain, tls = ?at.tls, http = ?at.http, "serves");
     };
     run(options, env, Box::new(started), stop)
 }
@@ -93,6 +96,7 @@ async fn run_until_stopped(
     if let (Some(file), Some(path)) = (&shared.settings.file, &options.settings_file) {
         file.load(&shared.settings).with_context(|| format!("settings_file: {path}"))?;
     }
+    let tls = ClientTls::load(&options, &env)?;
     if options.workers > 1 {
         // With SO_REUSEPORT the bind would succeed even if another proxy used the port, so bind exclusively
         // once first.
@@ -134,8 +138,15 @@ async fn run_until_stopped(
     }
     spawn_local(pubsub::run(shared.clone(), topologies.clone()));
 
-    let setup =
-        WorkerSetup { shared: shared.clone(), topologies, meta, identity, options, closing: closing.clone() };
+    let setup = WorkerSetup {
+        shared: shared.clone(),
+        topologies,
+        meta,
+        identity,
+        options,
+        tls,
+        closing: closing.clone(),
+    };
     let (ended, mut endings) = mpsc::channel::<()>(1);
     for number in 1..setup.options.workers {
         setup.clone().spawn(number, addresses, ended.clone())?;
@@ -167,6 +178,8 @@ struct WorkerSetup {
     meta: MetaClient,
     identity: LinkOptions,
     options: Options,
+    /// The certificate for clients; `None` if no port accepts TLS.
+    tls: Option<Arc<ClientTls>>,
     closing: CancellationToken,
 }
 
@@ -196,14 +209,14 @@ impl WorkerSetup {
         let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), cluster, number);
         let congested = worker.clone();
         spawn_local(async move { congested.backpressure.wake_on_relief(&backend).await });
-        spawn_local(listener::accept(
-            worker.clone(),
-            listeners.cluster,
-            ListenerKind::Cluster,
-            self.closing.clone(),
-        ));
-        if let Some(plain) = listeners.plain {
-            spawn_local(listener::accept(worker, plain, ListenerKind::Plain, self.closing.clone()));
+        for (listener, kind, mode) in [
+            (Some(listeners.cluster), ListenerKind::Cluster, self.options.cluster_listener_tls),
+            (listeners.plain, ListenerKind::Plain, self.options.plain_listener_tls),
+            (listeners.tls, ListenerKind::Plain, PortTls::Yes),
+        ] {
+            let Some(listener) = listener else { continue };
+            let port = Port { kind, mode, tls: self.tls.clone().filter(|_| mode != PortTls::No) };
+            spawn_local(listener::accept(worker.clone(), listener, port, self.closing.clone()));
         }
     }
 
@@ -211,6 +224,7 @@ impl WorkerSetup {
     fn spawn(mut self, number: usize, addresses: Addresses, ended: mpsc::Sender<()>) -> io::Result<()> {
         self.options.listen = addresses.cluster.to_string();
         self.options.plain_listen = addresses.plain.map(|addr| addr.to_string());
+        self.options.tls_listen = addresses.tls.map(|addr| addr.to_string());
         let name = format!("proxy-worker-{number}");
         let thread = std::thread::Builder::new().name(name);
         thread.spawn(move || {
@@ -259,6 +273,7 @@ impl pubsub::Host for Shared {
 struct Listeners {
     cluster: Box<dyn Listener>,
     plain: Option<Box<dyn Listener>>,
+    tls: Option<Box<dyn Listener>>,
 }
 
 impl Listeners {
@@ -273,12 +288,17 @@ impl Listeners {
             Some(addr) => Some(bind("plain_listen", addr).await?),
             None => None,
         };
-        Ok(Self { cluster, plain })
+        let tls = match &options.tls_listen {
+            Some(addr) => Some(bind("tls_listen", addr).await?),
+            None => None,
+        };
+        Ok(Self { cluster, plain, tls })
     }
 
     fn addresses(&self) -> io::Result<Addresses> {
         let plain = self.plain.as_ref().map(|listener| listener.local_addr()).transpose()?;
-        Ok(Addresses { cluster: self.cluster.local_addr()?, plain, http: None })
+        let tls = self.tls.as_ref().map(|listener| listener.local_addr()).transpose()?;
+        Ok(Addresses { cluster: self.cluster.local_addr()?, plain, tls, http: None })
     }
 }
 

@@ -8,6 +8,7 @@ mod file;
 mod parameters;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::sync::{
     Arc,
@@ -23,6 +24,7 @@ pub use self::{
     encoding_limits::EncodingLimits,
     file::{SettingsFile, replace_private_file},
     parameters::RDB_VERSIONS,
+    tls::TlsSettings,
 };
 use crate::{
     clients::OutputLimits,
@@ -86,6 +88,7 @@ pub struct Settings {
     pub keepalive_s: Arc<AtomicI64>,
     pub encoding_limits: Arc<EncodingLimits>,
     pub percentiles: Percentiles,
+    pub tls: TlsSettings,
     /// The default user's password until the cluster stores its own users; empty if there is none.
     initial_password: Mutex<Bytes>,
     ignored: Mutex<Vec<(&'static str, String)>>,
@@ -111,6 +114,7 @@ impl Settings {
             keepalive_s: Arc::default(),
             encoding_limits: Arc::default(),
             percentiles: Percentiles::default(),
+            tls: TlsSettings::new(options),
             initial_password: Mutex::new(Bytes::copy_from_slice(options.requirepass.as_bytes())),
             ignored: Mutex::new(Vec::new()),
             hostname: Bytes::copy_from_slice(options.announce_hostname.as_bytes()),
@@ -276,6 +280,7 @@ impl Settings {
             Kind::Password => *self.initial_password.lock() = Bytes::copy_from_slice(value),
             Kind::OutputLimits => self.set_output_limits(value).map_err(refused)?,
             Kind::Percentiles => self.percentiles.set(value).map_err(refused)?,
+            Kind::Tls(parameter) => self.tls.set(parameter, value)?,
             Kind::IgnoredFlag(_) => {
                 let flag = yes_or_no(value).ok_or_else(|| refused("argument must be 'yes' or 'no'"))?;
                 self.store_ignored(parameter.name, if flag { "yes" } else { "no" }.to_owned());
@@ -322,6 +327,7 @@ impl Settings {
             Kind::Password => Bytes::new(),
             Kind::OutputLimits => self.output_limits().into(),
             Kind::Percentiles => self.percentiles.text().into(),
+            Kind::Tls(parameter) => self.tls.value(parameter),
             Kind::IgnoredFlag(default) | Kind::IgnoredEnum(default, _) | Kind::IgnoredNumber(default, ..) => {
                 self.ignored_value(parameter.name, default)
             }

@@ -2,7 +2,7 @@
 
 use commands::limits::LIMITS;
 
-use super::Number;
+use super::{Number, tls::TlsParameter};
 
 /// The type of a parameter's value, and where the value is stored.
 #[derive(Clone, Copy)]
@@ -20,6 +20,8 @@ pub enum Kind {
     OutputLimits,
     /// The latency percentiles that INFO shows.
     Percentiles,
+    /// A setting of TLS for clients.
+    Tls(TlsParameter),
     /// A `yes` or `no` that is stored but has no effect; holds the default.
     IgnoredFlag(&'static str),
     /// An enumeration that is stored but has no effect; holds the default and the allowed words.
@@ -77,6 +79,12 @@ static PARAMETERS: &[Parameter] = &[
     parameter("rdb-version", Kind::Enum(Number::RdbVersion, RDB_VERSIONS)),
     parameter("repl-timeout", Kind::Number(Number::ReplTimeoutS, 1, INT_MAX, false)),
     parameter("cluster-announce-hostname", Kind::Hostname),
+    parameter("tls-cert-file", Kind::Tls(TlsParameter::CertFile)),
+    parameter("tls-key-file", Kind::Tls(TlsParameter::KeyFile)),
+    parameter("tls-ca-cert-file", Kind::Tls(TlsParameter::CaCertFile)),
+    parameter("tls-auth-clients", Kind::Tls(TlsParameter::AuthClients)),
+    parameter("tls-auth-clients-user", Kind::Tls(TlsParameter::AuthClientsUser)),
+    parameter("tls-protocols", Kind::Fixed("TLSv1.2 TLSv1.3", "both versions are always accepted")),
     // These have no effect: deletion is always lazy, keys are never evicted, and the storage nodes decide
     // about compression.
     parameter("list-compress-depth", Kind::IgnoredNumber("0", 0, INT_MAX, false)),
@@ -123,6 +131,7 @@ static PARAMETERS: &[Parameter] = &[
     parameter("aclfile", Kind::Fixed("", "the option `aclfile` of the proxy says it")),
     parameter("cluster-enabled", Kind::Fixed("no", "it follows from the listener that a client uses")),
     parameter("port", Kind::Fixed("0", "the options `listen` and `plain_listen` of the proxy say it")),
+    parameter("tls-port", Kind::Tls(TlsParameter::Port)),
     // These are fixed, so that an application that relies on eviction gets an error.
     parameter("maxmemory", Kind::Fixed("0", NO_EVICTION)),
     parameter("maxmemory-policy", Kind::Fixed("noeviction", NO_EVICTION)),

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use acl::Denial;
+use acl::{Denial, User};
 use bytes::Bytes;
 use commands::{Spec, flags::flag};
 use resp::Reply;
@@ -85,9 +85,19 @@ impl Access {
     /// Authenticates the client as user `name`. Returns false if the user is unknown or disabled, or the
     /// password is wrong.
     pub fn log_in(&mut self, users: &UserStore, name: &[u8], password: &[u8]) -> bool {
+        self.log_in_if(users, name, |user| user.accepts_password(password))
+    }
+
+    /// Authenticates the client as the user that its verified certificate names. Returns false if the user is
+    /// unknown or disabled.
+    pub fn log_in_by_certificate(&mut self, users: &UserStore, name: &[u8]) -> bool {
+        self.log_in_if(users, name, |user| user.enabled)
+    }
+
+    fn log_in_if(&mut self, users: &UserStore, name: &[u8], admits: impl Fn(&User) -> bool) -> bool {
         let generation = users.generation();
         let table = users.table();
-        let Some(account) = table.get(name).filter(|account| account.user.accepts_password(password)) else {
+        let Some(account) = table.get(name).filter(|account| admits(&account.user)) else {
             return false;
         };
         self.account = account.clone();

@@ -28,6 +28,8 @@ pub enum Reason {
     Key,
     Channel,
     Auth,
+    /// A client certificate named a user that does not exist or is disabled.
+    TlsCert,
 }
 
 impl Reason {
@@ -37,6 +39,7 @@ impl Reason {
             Self::Key => "key",
             Self::Channel => "channel",
             Self::Auth => "auth",
+            Self::TlsCert => "tls-cert",
         }
     }
 
@@ -71,7 +74,7 @@ impl Context {
 
 /// Counters of ACL denials since the process started, one for each reason.
 #[derive(Debug, Default)]
-pub struct Denied([AtomicU64; 4]);
+pub struct Denied([AtomicU64; 5]);
 
 impl Denied {
     pub fn count(&self, reason: Reason) {

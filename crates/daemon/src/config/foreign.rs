@@ -3,7 +3,7 @@
 use super::field::Field;
 
 /// Pairs of (option name in other servers, option name here).
-const NAMES: [(&str, &str); 10] = [
+const NAMES: [(&str, &str); 13] = [
     ("addr", "listen"),
     ("address", "listen"),
     ("bind", "listen"),
@@ -14,6 +14,9 @@ const NAMES: [(&str, &str); 10] = [
     ("password", "requirepass"),
     ("cluster_announce_ip", "announce_host"),
     ("cluster_announce_port", "announce_port"),
+    ("cluster_announce_tls_port", "announce_port"),
+    ("tls_port", "tls_listen"),
+    ("tls_ca_cert_dir", "tls_ca_cert_file"),
 ];
 
 /// Returns the other servers' names for this program's options, each with the option that it corresponds to.

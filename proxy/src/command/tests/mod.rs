@@ -30,6 +30,7 @@ use crate::{
     authorization::{self, initial_users},
     clients::{ClientInfo, ListenerKind},
     cluster::Cluster,
+    connection::{Transport, serve},
     options::Options,
     routing::{Topologies, Topology},
     worker::{Shared, Worker},
@@ -44,6 +45,7 @@ fn identity(port: u16) -> crate::routing::LinkOptions {
         announce_host: "127.0.0.1".to_owned(),
         announce_port: port,
         announce_hostname: String::new(),
+        accepts_tls: false,
     }
 }
 
@@ -76,7 +78,7 @@ impl Fixture {
         shared.clients.insert(info.clone());
         let worker = self.worker.clone();
         spawn_local(async move {
-            crate::connection::serve(worker.clone(), info, Box::new(far) as BoxIo, super::execute).await;
+            serve(worker.clone(), info, Box::new(far) as BoxIo, Transport::PlainText, super::execute).await;
             worker.shared.clients.remove(id);
         });
         Client { io: near, id }

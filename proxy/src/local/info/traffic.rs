@@ -103,6 +103,7 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
         ("acl_access_denied_cmd", denied(Reason::Command)),
         ("acl_access_denied_key", denied(Reason::Key)),
         ("acl_access_denied_channel", denied(Reason::Channel)),
+        ("acl_access_denied_tls_cert", denied(Reason::TlsCert)),
     ]);
     shown.extend(zeros(&IDLE));
     if let Some(stats) = group_stats {
