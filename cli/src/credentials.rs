@@ -30,10 +30,15 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
+    /// Returns the certificate that the flags name, or else `found`.
+    pub fn files(&self, found: Option<Files>) -> Option<Files> {
+        let named = self.tls_cert_file.clone().zip(self.tls_key_file.clone());
+        named.map(|(cert, key)| Files { cert, key, ca: self.tls_ca_cert_file.clone() }).or(found)
+    }
+
     /// Returns the environment for calls to meta. `found` is the certificate to use if no flag names one.
     pub fn env(&self, found: Option<Files>) -> anyhow::Result<Env> {
-        let named = self.tls_cert_file.clone().zip(self.tls_key_file.clone());
-        let files = named.map(|(cert, key)| Files { cert, key, ca: self.tls_ca_cert_file.clone() }).or(found);
+        let files = self.files(found);
         // Clap's error for an invalid value would quote the secret.
         let secret = self.cluster_secret.as_deref().map(Secret::new).transpose();
         let options = security::Options {

@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use daemon::{
     env::Env,
     meta_client,
-    tls::{self, Authority},
+    tls::{self, Authority, Connector, Files},
 };
 use local_cluster::{Listener, Manifest, Role};
 
@@ -51,8 +51,17 @@ impl Target {
     /// Returns the environment for calls to meta, with the certificate and secret from the flags, or else with
     /// the certificate of the cluster in `--dir`.
     pub fn env(&self) -> anyhow::Result<Env> {
-        let certificates = self.manifest().and_then(|manifest| manifest.certificates);
-        self.credentials.env(certificates.map(|dir| Authority::files(&dir, tls::Role::Admin.name())))
+        self.credentials.env(self.found_certificate())
+    }
+
+    /// Returns a TLS client for proxies with the certificate of [`Self::env`], if there is a usable one.
+    pub fn connector(&self) -> Option<Connector> {
+        let Files { cert, key, ca } = self.credentials.files(self.found_certificate())?;
+        Connector::new(&ca?, Some((&cert, &key))).ok()
+    }
+
+    fn found_certificate(&self) -> Option<Files> {
+        Some(Authority::files(&self.manifest()?.certificates?, tls::Role::Admin.name()))
     }
 
     /// Returns at least one meta address: from `--meta`, from the manifest in `--dir`, or that of a local
@@ -110,6 +119,11 @@ fn addresses(manifest: &Manifest, role: Role, listener: Listener) -> Vec<String>
 /// Validates a host:port argument.
 pub(crate) fn parse_address(text: &str) -> Result<String, String> {
     meta_client::dial_problem(text).map_or_else(|| Ok(text.to_owned()), Err)
+}
+
+/// Returns the host of a host:port address, without the brackets of an IPv6 address.
+pub(crate) fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! The connection to the proxy that an import writes to. RESTORE commands are pipelined in bounded batches.
 
 use std::{
-    io::{self, BufRead as _, BufReader, Read as _, Write as _},
+    io::{self, BufRead as _, BufReader, Read, Write},
     net::{TcpStream, ToSocketAddrs as _},
     time::Duration,
 };
 
 use anyhow::{Context as _, bail, ensure};
+use daemon::tls::Connector;
 use datatypes::{
     Field,
     rdb::{self, Value, file::Key},
@@ -14,6 +15,7 @@ use datatypes::{
 use resp::encode::{put_bulk, put_head};
 
 use super::printable;
+use crate::target::host_of;
 
 /// The longest wait for a connection, and for the replies that show a proxy is there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,9 +27,15 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 /// The end of the error with which a proxy refuses to RESTORE a key that a namespace rule covers.
 const ON_NAMESPACE: &str = "does not work on a namespace";
 
+/// A blocking connection, in plain text or with TLS.
+trait Stream: Read + Write {}
+impl<T: Read + Write> Stream for T {}
+
 pub(super) struct Destination {
     address: String,
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Stream>>,
+    /// The socket underneath `stream`, for changing its timeouts.
+    socket: TcpStream,
     /// True if existing keys and libraries are overwritten.
     replace: bool,
     db: u64,
@@ -39,23 +47,42 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    pub fn connect(address: &str, replace: bool) -> anyhow::Result<Self> {
-        let stream = dial(address).with_context(|| {
+    pub fn connect(address: &str, tls: Option<Connector>, replace: bool) -> anyhow::Result<Self> {
+        let socket = dial(address).with_context(|| {
             format!("cannot connect to {address}; name the plain listener of a proxy with --to")
         })?;
+        let stream: Box<dyn Stream> = match tls {
+            Some(tls) => {
+                let secured = tls.connect_blocking(socket.try_clone()?, host_of(address));
+                Box::new(secured.with_context(|| format!("cannot connect to {address} with TLS"))?)
+            }
+            None => Box::new(socket.try_clone()?),
+        };
         let (address, stream) = (address.to_owned(), BufReader::new(stream));
-        Ok(Self { address, stream, replace, db: 0, batch: Vec::new(), batch_keys: Vec::new(), restored: 0 })
+        Ok(Self {
+            address,
+            stream,
+            socket,
+            replace,
+            db: 0,
+            batch: Vec::new(),
+            batch_keys: Vec::new(),
+            restored: 0,
+        })
     }
 
     /// Authenticates if there is a password, and checks that the peer then executes commands.
     pub fn log_in(&mut self, user: Option<&str>, password: Option<&str>) -> anyhow::Result<()> {
-        let advice = format!("cannot log in at {}; check --to, --user and --password", self.address);
+        let advice = format!(
+            "cannot log in at {}; check --to, --user, --password and the flags for TLS",
+            self.address
+        );
         if let Some(password) = password {
             self.call(&[b"AUTH", user.unwrap_or("default").as_bytes(), password.as_bytes()])
                 .context(advice.clone())?;
         }
         self.call(&[b"PING"]).context(advice)?;
-        Ok(self.stream.get_ref().set_read_timeout(Some(REPLY_TIMEOUT))?)
+        Ok(self.socket.set_read_timeout(Some(REPLY_TIMEOUT))?)
     }
 
     /// Returns the number of keys that the proxy has confirmed so far.
@@ -154,10 +181,9 @@ impl Destination {
     }
 
     fn send(&mut self) -> anyhow::Result<()> {
-        self.stream
-            .get_mut()
-            .write_all(&self.batch)
-            .with_context(|| format!("cannot send to {}", self.address))?;
+        let stream = self.stream.get_mut();
+        let sent = stream.write_all(&self.batch).and_then(|()| stream.flush());
+        sent.with_context(|| format!("cannot send to {}", self.address))?;
         self.batch.clear();
         Ok(())
     }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use daemon::env::Env;
+use daemon::{env::Env, tls::Connector};
 use datatypes::rdb::file::Key;
 use indicatif::{ProgressBar, ProgressStyle};
 use local_cluster::{Listener, Manifest};
@@ -53,6 +53,18 @@ pub(crate) struct Args {
     /// The password to log in with.
     #[arg(long, env = "REDISCLI_AUTH", hide_env_values = true)]
     password: Option<String>,
+    /// Connect with TLS.
+    #[arg(long, requires = "cacert")]
+    tls: bool,
+    /// The PEM file with the authority of the proxy's certificate.
+    #[arg(long, requires = "tls", value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// The client certificate to present, in PEM format.
+    #[arg(long, requires_all = ["tls", "key"], value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// The private key of the client certificate.
+    #[arg(long, requires = "cert", value_name = "FILE")]
+    key: Option<PathBuf>,
     /// Read and check the files, and write nothing.
     #[arg(long)]
     check: bool,
@@ -81,7 +93,9 @@ impl Args {
     }
 
     fn connect(&self) -> anyhow::Result<Destination> {
-        let mut destination = Destination::connect(&self.address()?, self.replace)?;
+        let identity = self.cert.as_deref().zip(self.key.as_deref());
+        let tls = self.cacert.as_deref().map(|ca| Connector::new(ca, identity)).transpose()?;
+        let mut destination = Destination::connect(&self.address()?, tls, self.replace)?;
         destination.log_in(self.user.as_deref(), self.password.as_deref())?;
         Ok(destination)
     }

@@ -4,6 +4,7 @@ use std::{convert::Infallible, future::pending, path::PathBuf, time::Duration};
 
 use daemon::{env::Env, meta_client::MetaClient, reminder::Reminder};
 use proto::v1::GetStateRequest;
+use proxy::PortTls;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,
@@ -34,41 +35,55 @@ pub(super) fn announce(
     let secured =
         proxy.and_then(|proxy| env.clone().secured(&proxy.security(), daemon::tls::Role::Proxy).ok());
     let meta = MetaClient::new(secured.unwrap_or(env), roles.meta_addresses.clone());
+    let tls_flag = |mode| if mode == Some(PortTls::Yes) { " --tls" } else { "" };
+    let cluster_tls = tls_flag(proxy.map(|proxy| proxy.cluster_listener_tls));
+    let plain_tls = tls_flag(proxy.map(|proxy| proxy.plain_listener_tls));
+    let in_plain_text = [(&cluster, cluster_tls), (&plain, plain_tls)];
+    let probed =
+        in_plain_text.into_iter().find_map(|(address, tls)| address.clone().filter(|_| tls.is_empty()));
     let dir: PathBuf = options.data_dir.clone();
     async move {
         if let (Some(cluster), Ok(())) = (cluster, started.await) {
-            until_served(&cluster, &meta).await;
-            let command = |address: &str, flag| match address.rsplit_once(':') {
+            until_served(probed.as_deref(), &meta).await;
+            let command = |address: &str, flag: &str| match address.rsplit_once(':') {
                 Some((host, port)) => {
                     format!("redis-cli{flag} -h {} -p {port}", host.trim_matches(['[', ']']))
                 }
                 None => String::new(),
             };
-            let plain = plain.map(|plain| format!(" or {} (plain)", command(&plain, ""))).unwrap_or_default();
-            let cluster = command(&cluster, " -c");
+            let plain =
+                plain.map(|plain| format!(" or {} (plain)", command(&plain, plain_tls))).unwrap_or_default();
+            let cluster = command(&cluster, &format!(" -c{cluster_tls}"));
             println!("ready: {cluster} (cluster){plain}; data in {}; Ctrl-C stops it", dir.display());
         }
         pending().await
     }
 }
 
-/// Waits until the proxy serves keys, and periodically logs what is still missing.
-async fn until_served(proxy: &str, meta: &MetaClient) {
+/// Waits until the proxy serves keys, and periodically logs what is still missing. Without a port
+/// for plain text to ask, it waits until every group has formed.
+async fn until_served(proxy: Option<&str>, meta: &MetaClient) {
     let mut reminder = Reminder::default();
-    while !is_served(proxy).await.unwrap_or(false) {
+    let is_ready = async || match proxy {
+        Some(proxy) => is_served(proxy).await.unwrap_or(false),
+        None => state(meta)
+            .await
+            .is_some_and(|state| !state.groups.is_empty() && state.groups.values().all(|group| group.formed)),
+    };
+    while !is_ready().await {
         if reminder.is_due() {
-            let asked = meta.admin(async |mut admin| admin.get_state(GetStateRequest {}).await);
-            match timeout(META_TIMEOUT, asked).await {
-                Ok(Ok(answer)) => {
-                    if let Ok(state) = serde_json::from_slice::<ClusterState>(&answer.state) {
-                        tracing::info!("{}", missing(&state));
-                    }
-                }
-                _ => tracing::info!("waiting for the meta nodes of the first hosts in `join`"),
+            match state(meta).await {
+                Some(state) => tracing::info!("{}", missing(&state)),
+                None => tracing::info!("waiting for the meta nodes of the first hosts in `join`"),
             }
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+async fn state(meta: &MetaClient) -> Option<ClusterState> {
+    let asked = meta.admin(async |mut admin| admin.get_state(GetStateRequest {}).await);
+    serde_json::from_slice(&timeout(META_TIMEOUT, asked).await.ok()?.ok()?.state).ok()
 }
 
 fn missing(state: &ClusterState) -> String {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use daemon::tls::Connector;
 use tokio::task::JoinHandle;
 use topology::{ClusterState, ProxyId, StoreId};
 
@@ -53,7 +54,7 @@ impl Collected {
         let nodes = node_addresses(&metas, snapshot.as_ref());
         let (open, probes, stores) = tokio::join!(
             admin.open_among(&nodes),
-            probe_all(addresses, password),
+            probe_all(addresses, password, target.connector()),
             reach_all(snapshot.as_ref().map(|snapshot| &snapshot.state))
         );
         let health = match snapshot {
@@ -92,11 +93,15 @@ fn announced(snapshot: Option<&Snapshot>, target: &Target) -> Vec<(Option<ProxyI
     }
 }
 
-async fn probe_all(addresses: Vec<(Option<ProxyId>, String)>, password: Option<&str>) -> Vec<Probe> {
+async fn probe_all(
+    addresses: Vec<(Option<ProxyId>, String)>,
+    password: Option<&str>,
+    tls: Option<Connector>,
+) -> Vec<Probe> {
     let start = |(proxy, address): (Option<ProxyId>, String)| {
-        let password = password.map(str::to_owned);
+        let (password, tls) = (password.map(str::to_owned), tls.clone());
         tokio::spawn(async move {
-            let reached = probe::proxy(&address, password.as_deref()).await;
+            let reached = probe::proxy(&address, password.as_deref(), tls).await;
             Probe { proxy, address, reached }
         })
     };

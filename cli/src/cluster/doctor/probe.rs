@@ -3,6 +3,7 @@
 
 use std::{io, time::Duration};
 
+use daemon::{env::BoxIo, tls::Connector};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,
@@ -10,6 +11,7 @@ use tokio::{
 };
 
 use super::nodes_text::{NodeLine, parse};
+use crate::target::host_of;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for CLUSTER NODES, which a proxy without a lease of meta delays.
@@ -27,6 +29,8 @@ pub(crate) enum ProbeResult {
     NotRedis(String),
     /// A Redis server refused PING with this error, usually because it needs a password.
     AuthRequired(String),
+    /// A proxy that accepts only TLS could not be asked, for this reason.
+    TlsRequired(String),
     /// A Redis server without cluster support replied, such as a proxy's plain listener.
     Plain,
     Node(NodeReplies),
@@ -40,9 +44,9 @@ pub(crate) struct NodeReplies {
     pub nodes: Result<Vec<NodeLine>, String>,
 }
 
-/// Probes a proxy's address with PING, CLUSTER MYID and CLUSTER NODES.
-pub(super) async fn proxy(address: &str, password: Option<&str>) -> ProbeResult {
-    match timeout(TIMEOUT, ask_proxy(address, password)).await {
+/// Probes a proxy's address with PING, CLUSTER MYID and CLUSTER NODES; with `tls` if the proxy demands TLS.
+pub(super) async fn proxy(address: &str, password: Option<&str>, tls: Option<Connector>) -> ProbeResult {
+    match timeout(TIMEOUT, ask_proxy(address, password, tls)).await {
         Ok(Ok(reached)) => reached,
         Ok(Err(error)) => ProbeResult::Unreachable(error.to_string()),
         Err(_) => ProbeResult::Unreachable(format!("no answer within {} s", TIMEOUT.as_secs())),
@@ -58,13 +62,32 @@ pub(super) async fn listener(address: &str) -> Result<(), String> {
     }
 }
 
-async fn ask_proxy(address: &str, password: Option<&str>) -> io::Result<ProbeResult> {
-    let mut stream = BufReader::new(TcpStream::connect(address).await?);
-    if let Some(password) = password {
-        // Ignore AUTH's reply: a server without a password refuses AUTH but still answers the other commands.
-        let _refused = ask(&mut stream, &["AUTH", password]).await?;
+async fn ask_proxy(address: &str, password: Option<&str>, tls: Option<Connector>) -> io::Result<ProbeResult> {
+    let result = ask_over(Box::new(TcpStream::connect(address).await?), password).await?;
+    let (ProbeResult::TlsRequired(_), Some(tls)) = (&result, tls) else { return Ok(result) };
+    // A failure need not be a fault, because clients may have another authority than the doctor.
+    let failed = |error: String| ProbeResult::TlsRequired(format!("the doctor cannot connect: {error}"));
+    Ok(match tls.connect(Box::new(TcpStream::connect(address).await?), host_of(address)).await {
+        Ok(secured) => ask_over(secured.io, password).await.unwrap_or_else(|error| failed(error.to_string())),
+        Err(error) => failed(error.to_string()),
+    })
+}
+
+async fn ask_over(io: BoxIo, password: Option<&str>) -> io::Result<ProbeResult> {
+    let mut stream = BufReader::new(io);
+    let mut pong = ask(&mut stream, &["PING"]).await?;
+    // PING comes first, so that the password is never sent in plain text to a port that requires TLS.
+    if matches!(&pong, Reply::Error(text) if text == proxy::TLS_REQUIRED) {
+        return Ok(ProbeResult::TlsRequired("the doctor has no certificate".to_owned()));
     }
-    match ask(&mut stream, &["PING"]).await? {
+    if let Some(password) =
+        password.filter(|_| matches!(&pong, Reply::Error(text) if text.starts_with("NOAUTH")))
+    {
+        // Ignore AUTH's reply: PING shows whether it has worked.
+        let _refused = ask(&mut stream, &["AUTH", password]).await?;
+        pong = ask(&mut stream, &["PING"]).await?;
+    }
+    match pong {
         Reply::Text(text) if text == "PONG" => {}
         Reply::Error(text) => return Ok(ProbeResult::AuthRequired(text)),
         Reply::Foreign(line) if line.starts_with("HTTP/") => return Ok(ProbeResult::Http),
@@ -91,12 +114,13 @@ enum Reply {
     Foreign(String),
 }
 
-async fn ask(stream: &mut BufReader<TcpStream>, words: &[&str]) -> io::Result<Reply> {
+async fn ask(stream: &mut BufReader<BoxIo>, words: &[&str]) -> io::Result<Reply> {
     let mut request = format!("*{}\r\n", words.len());
     for word in words {
         request += &format!("${}\r\n{word}\r\n", word.len());
     }
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let line = line(stream).await?;
     Ok(match line.split_at_checked(1) {
         Some(("+", text)) => Reply::Text(text.to_owned()),
@@ -111,7 +135,7 @@ async fn ask(stream: &mut BufReader<TcpStream>, words: &[&str]) -> io::Result<Re
 
 /// Reads one line and strips its line ending. The length is limited, because a foreign server may never send
 /// a newline.
-async fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
+async fn line(stream: &mut BufReader<BoxIo>) -> io::Result<String> {
     let mut line = Vec::new();
     stream.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
     if line.is_empty() {
@@ -122,7 +146,7 @@ async fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
 }
 
 /// Reads a bulk string's content. Memory grows as bytes arrive, so a false length allocates nothing.
-async fn bulk(stream: &mut BufReader<TcpStream>, length: usize) -> io::Result<String> {
+async fn bulk(stream: &mut BufReader<BoxIo>, length: usize) -> io::Result<String> {
     let mut content = Vec::new();
     stream.take(length as u64 + 2).read_to_end(&mut content).await?;
     if content.len() < length + 2 {
@@ -177,11 +201,11 @@ mod tests {
             ),
         ];
         for (answers, expected) in cases {
-            let seen = proxy(&server(answers).await, None).await;
+            let seen = proxy(&server(answers).await, None, None).await;
             assert!(expected(&seen), "{answers:?}: {seen:?}");
         }
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-        assert!(matches!(proxy(&free, None).await, ProbeResult::Unreachable(_)));
+        assert!(matches!(proxy(&free, None, None).await, ProbeResult::Unreachable(_)));
         assert!(listener(&free).await.is_err());
     }
 }

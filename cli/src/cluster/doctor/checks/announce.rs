@@ -36,6 +36,7 @@ fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
             format!("{address} is announced, but is a plain listener, not a cluster listener")
         }
         ProbeResult::AuthRequired(message) => return Some(locked(address, message)),
+        ProbeResult::TlsRequired(why) => return Some(encrypted(address, why)),
         ProbeResult::Node(replies) => {
             let expected = expected_ids(seen, probe)?;
             if expected.contains(&replies.my_id) {
@@ -59,6 +60,14 @@ fn locked(address: &str, message: &str) -> Fault {
     Fault { severity: Severity::Unknown, ..Fault::warning(what) }
         .because("its view of the cluster could not be checked")
         .next("give the password with --auth or REDISCLI_AUTH")
+}
+
+fn encrypted(address: &str, why: &str) -> Fault {
+    Fault { severity: Severity::Unknown, ..Fault::warning(format!("{address} accepts only TLS, and {why}")) }
+        .because("its view of the cluster could not be checked")
+        .next(
+            "give a certificate that it accepts with --tls-cert-file, or use redis-cli --tls --cluster check",
+        )
 }
 
 /// Returns the node ids that a probed proxy may report: its current id and its original one. `None` without
