@@ -40,7 +40,8 @@ impl Credentials {
     pub fn env(&self, found: Option<Files>) -> anyhow::Result<Env> {
         let files = self.files(found);
         // Clap's error for an invalid value would quote the secret.
-        let secret = self.cluster_secret.as_deref().map(Secret::new).transpose();
+        let secret =
+            self.cluster_secret.as_deref().filter(|text| !text.is_empty()).map(Secret::new).transpose();
         let options = security::Options {
             cluster_secret: secret.map_err(|problem| anyhow!(problem))?,
             cluster_secret_file: self.cluster_secret_file.clone(),

@@ -48,8 +48,19 @@ fn with_secret(mut config: Config) -> Config {
     everywhere(config, "cluster_secret", SECRET)
 }
 
+/// Starts a cluster with TLS whose proxy has a separate certificate, without a role, for its clients.
 async fn cluster_with_tls() -> TestCluster {
-    TestCluster::start_small(|config| config.with_tls().unwrap()).await
+    TestCluster::start_small(|config| {
+        let [inside, outside] =
+            ["proxy", "client"].map(|name| Authority::files(&config.certificates(), name));
+        let config = config.with_tls().unwrap();
+        config
+            .option(Role::Proxy, "tls_cluster_cert_file", inside.cert.display())
+            .option(Role::Proxy, "tls_cluster_key_file", inside.key.display())
+            .option(Role::Proxy, "tls_cert_file", outside.cert.display())
+            .option(Role::Proxy, "tls_key_file", outside.key.display())
+    })
+    .await
 }
 
 /// Returns the environment of a caller with the cluster's certificate for `role`.
@@ -345,12 +356,18 @@ async fn certificates_and_their_authority_are_replaced_without_a_restart() {
             .await
             .map(drop)
     };
+    let certificate = text(&old.join("meta.crt"));
     fs::write(old.join("meta.crt"), "-----BEGIN CERTIFICATE-----\nMIIB").unwrap();
     until_logged(&log, "keeping the old TLS certificate").await;
     members(Authority::files(&old, "admin")).await.unwrap();
+    fs::write(old.join("meta.crt"), certificate).unwrap();
 
     miraft(["certs", "--dir", new.to_str().unwrap()]).unwrap();
     assert!(members(Authority::files(&new, "admin")).await.is_err());
+    fs::write(old.join("ca.crt"), text(&old.join("ca.crt")) + &text(&new.join("ca.crt"))).unwrap();
+    let trusting_both = Files { ca: Some(old.join("ca.crt")), ..Authority::files(&new, "admin") };
+    wait::until("both authorities", PATIENCE, async || members(trusting_both.clone()).await).await;
+    members(Authority::files(&old, "admin")).await.unwrap();
     for name in ["meta", "storage", "proxy", "admin"] {
         let (from, to) = (Authority::files(&new, name), Authority::files(&old, name));
         fs::copy(from.cert, to.cert).and_then(|_| fs::copy(from.key, to.key)).unwrap();

@@ -103,7 +103,7 @@ impl HeartbeatSender {
 /// An error from meta that a retry would not fix.
 #[derive(Debug, thiserror::Error)]
 #[error("meta refused: {}", .0.message())]
-pub struct Refused(#[from] Box<Status>);
+pub struct Refused(Box<Status>);
 
 /// Validates the meta addresses of a process's `meta` option, and returns the errors.
 pub fn problems_of(addrs: &[String]) -> Vec<(&'static str, String)> {
