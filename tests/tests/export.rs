@@ -301,7 +301,7 @@ fn frozen_copies(cluster: &TestCluster) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_export_that_cannot_finish_fails_and_frees_the_nodes() {
-    let mut cluster = TestCluster::start_small(three_groups).await;
+    let mut cluster = TestCluster::start_small(|config| three_groups(config).with_tls().unwrap()).await;
     let client = &mut cluster.connect().await;
     // This is more than all buffers between a storage node and the reader of redis-cli's output.
     for number in 0..32 {
