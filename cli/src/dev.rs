@@ -11,6 +11,7 @@ use clap::ValueEnum;
 use daemon::{
     logging,
     process::{CancellationToken, stop_on_signals},
+    tls::Authority,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use local_cluster::{Bootstrap, Config, LocalCluster, Mode, Progress, Role};
@@ -47,7 +48,7 @@ pub struct Args {
     /// Run each node as a child process instead of a thread.
     #[arg(long)]
     processes: bool,
-    /// Use TLS between the nodes, with certificates that are made in DIR/tls.
+    /// Use TLS between the nodes and for clients, with certificates that are made in DIR/tls.
     #[arg(long)]
     tls: bool,
     /// Slot assignment mode: automatic or manual.
@@ -122,7 +123,11 @@ fn config(args: &Args) -> anyhow::Result<Config> {
         ..Config::new(&args.dir)
     };
     if args.tls {
-        config = config.with_tls()?;
+        config = config
+            .with_tls()?
+            .option(Role::Proxy, "cluster_listener_tls", "yes")
+            .option(Role::Proxy, "plain_listener_tls", "yes")
+            .option(Role::Proxy, "tls_auth_clients", "optional");
     }
     config = config.option(Role::Storage, "durability", durability);
     for role in Role::ALL {
@@ -162,8 +167,10 @@ async fn serve(cluster: &mut LocalCluster, args: &Args) -> anyhow::Result<()> {
 
 fn announce(cluster: &LocalCluster, args: &Args) -> anyhow::Result<()> {
     let first = |addresses: Vec<String>| addresses.into_iter().next().unwrap_or_default();
+    let authority = cluster.certificates().map(|dir| dir.join(Authority::CERT_FILE));
+    let tls = authority.map(|file| format!(" --tls --cacert {}", file.display())).unwrap_or_default();
     let redis_cli = |address: &str, flag: &str| match address.rsplit_once(':') {
-        Some((host, port)) => format!("redis-cli{flag} -h {host} -p {port}"),
+        Some((host, port)) => format!("redis-cli{flag}{tls} -h {host} -p {port}"),
         None => String::new(),
     };
     let state = match args.bootstrap {

@@ -402,13 +402,18 @@ async fn healthz(mut io: daemon::env::BoxIo) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cli_finds_the_certificate_of_miraft_dev() {
+async fn miraft_dev_serves_the_cli_and_redis_cli_with_tls() {
     let dir = tempfile::tempdir().unwrap();
     let (data, log) = (dir.path().join("data"), dir.path().join("log"));
     let words =
         format!("dev --tls --meta 1 --nodes 1 --proxies 1 --port 0 --plain-port 0 --dir {}", data.display());
     let _dev = Running::start(&words, &log);
     until_logged(&log, "ready: ").await;
+    let printed = text(&log);
+    let (_, command) = printed.split_once("ready: redis-cli ").unwrap();
+    let flags = command.split(' ').take_while(|word| *word != "(cluster)");
+    let reply = Command::new("redis-cli").args(flags).args(["SET", "key", "value"]).output().unwrap();
+    assert!(command.contains("--tls") && reply.stdout == b"OK\n", "{command}: {reply:?}");
     miraft(["status", "--dir", data.to_str().unwrap()]).unwrap();
     let meta = &Manifest::read(&data).unwrap().nodes[0].addresses[&Listener::Rpc];
     assert_says(miraft(["status", "--meta", meta]), "accepts only TLS");
