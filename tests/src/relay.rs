@@ -35,6 +35,14 @@ impl Relay {
     /// Starts a relay on a free port. Each chunk is delayed by a random time in `delay_ms`, and the order is
     /// preserved.
     pub async fn start(delay_ms: RangeInclusive<u64>) -> std::io::Result<Self> {
+        Self::start_with(move |_| delay_ms.clone()).await
+    }
+
+    /// Starts a relay that asks `delay_ms` for the delays of each new connection, given the number of earlier
+    /// connections.
+    pub async fn start_with(
+        delay_ms: impl Fn(u64) -> RangeInclusive<u64> + Send + 'static,
+    ) -> std::io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let relay =
             Self { address: listener.local_addr()?, target: Arc::default(), accepted: Arc::default() };
@@ -62,12 +70,11 @@ async fn accept(
     listener: TcpListener,
     target: Arc<OnceLock<String>>,
     accepted: Arc<AtomicU64>,
-    delay_ms: RangeInclusive<u64>,
+    delay_ms: impl Fn(u64) -> RangeInclusive<u64>,
 ) {
     while let Ok((near, _)) = listener.accept().await {
         let Some(target) = target.get().cloned() else { continue };
-        accepted.fetch_add(1, Ordering::Relaxed);
-        let delay_ms = delay_ms.clone();
+        let delay_ms = delay_ms(accepted.fetch_add(1, Ordering::Relaxed));
         tokio::spawn(async move {
             let Ok(far) = TcpStream::connect(target).await else { return };
             let (near_read, near_write) = near.into_split();

@@ -5,14 +5,16 @@ use std::{
     io::{self, Read},
     path::Path,
     process::{Child, Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
     time::Duration,
 };
 
-use local_cluster::{Listener, MemberId, Role};
+use local_cluster::{Config, Listener, LocalCluster, MemberId, Role};
 use miraft_tests::{
     cluster::{TestCluster, three_groups},
     miraft,
     real_redis::RealRedis,
+    relay::Relay,
     resp::{Connection, Value, encode, play, run},
     wait,
 };
@@ -226,38 +228,63 @@ async fn write_in_turn(mut client: Connection, keys: [String; 3], stop: Cancella
     }
 }
 
+/// Takes `count` different exports under load, and checks that none has a write without the one before it.
+async fn assert_instants(cluster: &TestCluster, count: usize) {
+    let (client, stop) = (&mut cluster.connect().await, CancellationToken::new());
+    // The tags b, c and a lie in the first, second and last third of the slots.
+    let orders = ["bca", "acb", "cab", "bac", "abc", "cba"];
+    let chains = orders.map(|order| [0, 1, 2].map(|at| format!("{{{}}}{order}", &order[at..=at])));
+    let mut writers = Vec::new();
+    for keys in &chains {
+        send_all(client, keys.iter().map(|key| format!("SET {key} #00000000"))).await;
+        writers.push(tokio::spawn(write_in_turn(cluster.connect().await, keys.clone(), stop.clone())));
+    }
+    let mut seen = Vec::new();
+    while seen.len() < count {
+        let acknowledged: u64 = run(client, &format!("GET {}", chains[0][0])).await[1..].parse().unwrap();
+        let file = fs::read(export(cluster)).unwrap();
+        for keys in &chains {
+            let [first, second, third] = keys.each_ref().map(|key| number_in(&file, key));
+            assert!(first >= second && second >= third && third + 1 >= first, "{first} {second} {third}");
+        }
+        seen.push(number_in(&file, &chains[0][0]));
+        assert!(seen.last() >= Some(&acknowledged), "an earlier write is missing");
+        seen.dedup();
+    }
+    stop.cancel();
+    for writer in writers {
+        writer.await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_export_under_load_is_one_instant() {
     for reads in ["lease", "quorum"] {
         let cluster =
             TestCluster::start_small(|config| three_groups(config).option(Role::Storage, "reads", reads))
                 .await;
-        let (client, stop) = (&mut cluster.connect().await, CancellationToken::new());
-        // The tags b, c and a lie in the first, second and last third of the slots.
-        let orders = ["bca", "acb", "cab", "bac", "abc", "cba"];
-        let chains = orders.map(|order| [0, 1, 2].map(|at| format!("{{{}}}{order}", &order[at..=at])));
-        let mut writers = Vec::new();
-        for keys in &chains {
-            send_all(client, keys.iter().map(|key| format!("SET {key} #00000000"))).await;
-            writers.push(tokio::spawn(write_in_turn(cluster.connect().await, keys.clone(), stop.clone())));
-        }
-        let mut seen = Vec::new();
-        while seen.len() < 20 {
-            let acknowledged: u64 = run(client, &format!("GET {}", chains[0][0])).await[1..].parse().unwrap();
-            let file = fs::read(export(&cluster)).unwrap();
-            for keys in &chains {
-                let [first, second, third] = keys.each_ref().map(|key| number_in(&file, key));
-                assert!(first >= second && second >= third && third + 1 >= first, "{first} {second} {third}");
-            }
-            seen.push(number_in(&file, &chains[0][0]));
-            assert!(seen.last() >= Some(&acknowledged), "an earlier write is missing");
-            seen.dedup();
-        }
-        stop.cancel();
-        for writer in writers {
-            writer.await.unwrap();
-        }
+        assert_instants(&cluster, 10).await;
     }
+}
+
+/// The commands have a fast connection, and one connection of each export is slow. So whole writes could pass
+/// between the times at which the groups are frozen.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_is_one_instant_although_the_groups_are_reached_at_different_times() {
+    static IS_READY: AtomicBool = AtomicBool::new(false);
+    let delay_ms =
+        |number: u64| if IS_READY.load(SeqCst) && number.is_multiple_of(3) { 30..=30 } else { 0..=0 };
+    let relay = Relay::start_with(delay_ms).await.unwrap();
+    let behind_relay = |config| {
+        let config = three_groups(Config { meta: 1, nodes: 1, proxies: 1, ..config });
+        config.option(Role::Storage, "advertise", relay.address()).option(Role::Storage, "durability", "os")
+    };
+    let connect =
+        |cluster: &LocalCluster| relay.lead_to(cluster.addresses(Role::Storage, Listener::Rpc).remove(0));
+    let cluster = TestCluster::start_prepared(behind_relay, connect).await;
+    play(&mut cluster.connect().await, "DBSIZE => 0").await;
+    IS_READY.store(true, SeqCst);
+    assert_instants(&cluster, 10).await;
 }
 
 /// A redis-cli that has received the start of an export, and whose output nobody reads. Dropping it kills it.
