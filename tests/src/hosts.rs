@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::{binary, resp::Connection, wait};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The hosts of one test, numbered from 1. Dropping this value kills all their processes.
 pub struct Hosts {
@@ -117,7 +117,7 @@ impl Hosts {
     /// there.
     pub async fn client(&self, host: u8) -> Connection {
         let address = format!("{}:6379", self.address(host));
-        wait::until("the cluster is whole", PATIENCE, async || {
+        wait::until("the cluster is whole", TIMEOUT, async || {
             let mut client = Connection::open(&address).await.map_err(|error| error.to_string())?;
             let info = client.run("CLUSTER INFO").await.map_err(|error| error.to_string())?.text();
             if info.contains("cluster_state:ok") {
@@ -132,7 +132,7 @@ impl Hosts {
     /// Waits until the host's meta node is a voter. Returns the number of members of the meta group.
     pub async fn wait_for_vote(&self, host: u8) -> usize {
         let meta = self.meta(host);
-        wait::until("its meta node has a vote", PATIENCE, async || {
+        wait::until("its meta node has a vote", TIMEOUT, async || {
             let shown = crate::miraft(["cluster", "metaraft", "members", "--json", "--meta", &meta])?;
             let report: serde_json::Value = serde_json::from_str(&shown).unwrap_or_default();
             let members = report["members"].as_array().cloned().unwrap_or_default();

@@ -7,7 +7,7 @@ use crate::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS_IN_BATCH: usize = 40;
 
 /// The batches of keys that were written and must still exist.
@@ -60,7 +60,7 @@ fn keys_of(batch: usize) -> impl Iterator<Item = String> {
 
 /// Sends the commands as a pipeline, retrying until no reply is an error, and returns the replies.
 async fn answers(proxy: &str, commands: &[Vec<u8>]) -> Vec<Value> {
-    wait::until("all keys are served", PATIENCE, async || {
+    wait::until("all keys are served", TIMEOUT, async || {
         let mut connection = Connection::open(proxy).await.map_err(|error| error.to_string())?;
         let replies = connection.pipeline(commands).await.map_err(|error| error.to_string())?;
         match replies.iter().find_map(Value::error) {

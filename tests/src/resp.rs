@@ -11,7 +11,7 @@ use tokio::{
 };
 
 /// The timeout for a reply, long enough to cover a failover.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const READ_BYTES: usize = 64 << 10;
 
 /// A reply, with the RESP type that it had on the wire.
@@ -111,7 +111,7 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(address: &str) -> io::Result<Self> {
-        let stream = timeout(PATIENCE, TcpStream::connect(address)).await??;
+        let stream = timeout(TIMEOUT, TcpStream::connect(address)).await??;
         stream.set_nodelay(true)?;
         Ok(Self { stream, buffer: BytesMut::new() })
     }
@@ -146,7 +146,7 @@ impl Connection {
 
     /// Sends raw bytes without encoding them.
     pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        timeout(PATIENCE, self.stream.write_all(bytes)).await?
+        timeout(TIMEOUT, self.stream.write_all(bytes)).await?
     }
 
     /// Reads one reply.
@@ -159,7 +159,7 @@ impl Connection {
         if !self.buffer.is_empty() {
             return Err(io::Error::other("unread bytes"));
         }
-        match timeout(PATIENCE, self.stream.read_buf(&mut self.buffer)).await? {
+        match timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await? {
             Ok(0) => Ok(()),
             Ok(count) => Err(io::Error::other(format!("{count} more bytes"))),
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(()),
@@ -178,7 +178,7 @@ pub(crate) async fn next(stream: &mut (impl AsyncRead + Unpin), buffer: &mut Byt
             return Ok(value);
         }
         buffer.reserve(READ_BYTES);
-        if timeout(PATIENCE, stream.read_buf(buffer)).await?? == 0 {
+        if timeout(TIMEOUT, stream.read_buf(buffer)).await?? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }

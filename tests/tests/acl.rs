@@ -15,7 +15,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn open(address: &str) -> Connection {
     Connection::open(address).await.unwrap()
@@ -126,7 +126,7 @@ async fn subscribers_transactions_and_waiting_commands_lose_rights() {
     expect(&mut queued, "ACL LIST", "QUEUED").await;
     let mut waiting = logged_in(&plain[2], "loser", "x").await;
     waiting.write(&encode(["BLPOP", "acl:empty", "0"])).await.unwrap();
-    wait::until_true("a client waits", PATIENCE, || async {
+    wait::until_true("a client waits", TIMEOUT, || async {
         let blocked = info_field(&mut open(&plain[2]).await, "INFO clients", "blocked_clients").await;
         blocked.is_ok_and(|count| count == "1")
     })
@@ -155,7 +155,7 @@ async fn subscribers_transactions_and_waiting_commands_lose_rights() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_refused_is_logged_where_it_was() {
+async fn a_denial_is_logged_on_the_proxy_that_denied() {
     let cluster = cluster::shared().await;
     let address = cluster.plain_addresses().swap_remove(1);
     let mut admin = open(&address).await;
@@ -269,7 +269,7 @@ async fn users_outlive_a_leader_of_meta_and_everything_else() {
             cluster.kill(leader).unwrap();
         }
         // After the deadline the outcome is unknown, so the command is retried.
-        wait::until("a user is made", PATIENCE, || {
+        wait::until("a user is made", TIMEOUT, || {
             let rule = format!("ACL SETUSER user{number} on >word{number} ~* &* +@all");
             let address = cluster.plain();
             async move {
@@ -298,7 +298,7 @@ async fn users_outlive_a_leader_of_meta_and_everything_else() {
         cluster.restart(member).unwrap();
     }
     let address = cluster.proxy_address(3, Listener::Plain);
-    let after = wait::until("the cluster is back", PATIENCE, || async {
+    let after = wait::until("the cluster is back", TIMEOUT, || async {
         let mut client = Connection::open(&address).await.map_err(|error| error.to_string())?;
         let reply = client.run("AUTH hush").await.map_err(|error| error.to_string())?;
         if reply.to_string() != "OK" {
@@ -334,7 +334,7 @@ async fn without_meta_users_stay_as_they_are() {
     assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());
     expect_error(&mut admin, "ACL SETUSER steady off", "ERR The change is not confirmed").await;
     cluster.restart(meta).unwrap();
-    wait::until_true("users can be changed again", PATIENCE, || async {
+    wait::until_true("users can be changed again", TIMEOUT, || async {
         let reply = open(&cluster.plain()).await.run("ACL SETUSER steady off").await;
         reply.is_ok_and(|reply| reply.to_string() == "OK")
     })

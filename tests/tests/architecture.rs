@@ -322,7 +322,7 @@ fn the_paths_in_these_rules_exist() {
 }
 
 #[test]
-fn what_is_stored_has_forms_of_its_own() {
+fn stored_data_uses_no_protobuf_types() {
     let stored = |path: &str| STORED.iter().any(|place| path.starts_with(place));
     let names_messages = |text: &str| code_of(text).any(|line| names(line, "v1::"));
     let offenders = all_sources().into_iter().filter(|(path, text)| stored(path) && names_messages(text));

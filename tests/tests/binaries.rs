@@ -116,7 +116,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn who_finds_no_meta_says_why_and_where() {
+fn a_process_that_cannot_reach_meta_names_cause_and_address() {
     let dir = tempfile::tempdir().unwrap();
     // Bind a port without listening, so that connections to it are refused.
     let socket = TcpSocket::new_v4().unwrap();

@@ -9,7 +9,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Sends a blocking command on a new connection and waits until CLIENT LIST shows the client as blocked.
 async fn waiting(address: &str, command: &str) -> Connection {
@@ -17,7 +17,7 @@ async fn waiting(address: &str, command: &str) -> Connection {
     let id = client.run("CLIENT ID").await.unwrap().int().unwrap();
     client.write(&encode(command.split_whitespace())).await.unwrap();
     let mut other = Connection::open(address).await.unwrap();
-    wait::until_true("the client is blocked", PATIENCE, async || {
+    wait::until_true("the client is blocked", WAIT_MAX, async || {
         run(&mut other, &format!("CLIENT LIST ID {id}")).await.contains(" flags=b ")
     })
     .await;
@@ -35,7 +35,7 @@ async fn settled(address: &str, key: &str) {
 
 // covers: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_longest_is_served_first_through_any_proxy() {
+async fn the_longest_blocked_client_is_served_first_through_any_proxy() {
     let cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
     let plain = cluster.plain_addresses();
     let mut pusher = Connection::open(&plain[0]).await.unwrap();
@@ -106,7 +106,7 @@ async fn ended(plain: &[String]) {
         let mut blocked = Connection::open(&plain[0]).await.unwrap();
         let id = blocked.run("CLIENT ID").await.unwrap().int().unwrap();
         blocked.write(&encode(["BLPOP", "{b}e", "0"])).await.unwrap();
-        wait::until_true("its command is read", PATIENCE, async || {
+        wait::until_true("its command is read", WAIT_MAX, async || {
             run(&mut client, &format!("CLIENT LIST ID {id}")).await.contains(" cmd=blpop ")
         })
         .await;
@@ -118,12 +118,12 @@ async fn ended(plain: &[String]) {
     }
     drop(waiting(&plain[1], "BLPOP {b}e 0").await);
     let mut other = Connection::open(&plain[1]).await.unwrap();
-    wait::until_true("nobody is blocked", PATIENCE, async || {
+    wait::until_true("nobody is blocked", WAIT_MAX, async || {
         run(&mut other, "INFO clients").await.contains("blocked_clients:0")
     })
     .await;
     // Pushed elements stay in the list once the storage node has learned of the disconnect.
-    wait::until_true("what is pushed stays", PATIENCE, async || {
+    wait::until_true("what is pushed stays", WAIT_MAX, async || {
         run(&mut client, "RPUSH {b}e kept").await;
         run(&mut client, "LLEN {b}e").await != "0"
     })

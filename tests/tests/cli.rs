@@ -10,7 +10,7 @@ use local_cluster::{Bootstrap, Config, MemberId};
 use miraft_tests::{binary, cluster::TestCluster, joiner::Joiner, resp::Connection, wait};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn miraft(dir: &Path, words: &str) -> Output {
     Command::new(binary("miraft")).args(words.split(' ')).arg("--dir").arg(dir).output().unwrap()
@@ -58,7 +58,7 @@ fn complaints(dir: &Path) -> Vec<String> {
 async fn complains(dir: &Path, check: &str, names: &[&str]) {
     let fits =
         |complaint: &String| complaint.starts_with(check) && names.iter().all(|n| complaint.contains(n));
-    wait::until(&format!("the doctor names {names:?}"), PATIENCE, || async {
+    wait::until(&format!("the doctor names {names:?}"), TIMEOUT, || async {
         let complaints = complaints(dir);
         if complaints.iter().any(fits) { Ok(()) } else { Err(format!("{complaints:?}")) }
     })
@@ -66,7 +66,7 @@ async fn complains(dir: &Path, check: &str, names: &[&str]) {
 }
 
 async fn is_healthy(dir: &Path) {
-    wait::until("the doctor finds nothing", PATIENCE, || async {
+    wait::until("the doctor finds nothing", TIMEOUT, || async {
         let complaints = complaints(dir);
         if complaints.is_empty() { Ok(()) } else { Err(format!("{complaints:?}")) }
     })
@@ -92,7 +92,7 @@ async fn a_cluster_is_shown_and_its_faults_are_found() {
     complains(&dir, "storage-heard", &["storage-3"]).await;
     assert_eq!(fine(&dir, "cluster status")["summary"]["cluster_state"], "ok", "two of three go on");
     cluster.kill(MemberId::storage(2)).unwrap();
-    wait::until("the status says that keys cannot be reached", PATIENCE, async || {
+    wait::until("the status says that keys cannot be reached", TIMEOUT, async || {
         let (status, code) = json(&dir, "cluster status");
         let is_told = status["summary"]["cluster_state"] == "fail" && code == Some(1);
         if is_told { Ok(()) } else { Err(status["summary"].to_string()) }
@@ -238,12 +238,12 @@ async fn a_meta_node_joins_and_leaves(dir: &Path) {
         if output.status.success() { Ok(()) } else { Err(format!("{asked}: {}", text(&output.stderr))) }
     };
     let add = format!("cluster metaraft add-learner 4 {}", joiner.address);
-    wait::until("it is added", PATIENCE, || done(add.clone())).await;
+    wait::until("it is added", TIMEOUT, || done(add.clone())).await;
     assert_eq!(voters(&fine(dir, "cluster metaraft members")), 3);
     let promote = format!("cluster metaraft promote {:040x}", 4);
-    wait::until("it has caught up", PATIENCE, || done(promote.clone())).await;
+    wait::until("it has caught up", TIMEOUT, || done(promote.clone())).await;
     assert_eq!(voters(&fine(dir, "cluster metaraft status")), 4);
     assert!(complaints(dir).iter().any(|what| what.starts_with("meta-voters: meta has 4 voters")));
-    wait::until("it is removed", PATIENCE, || done("cluster metaraft remove 4".to_owned())).await;
+    wait::until("it is removed", TIMEOUT, || done("cluster metaraft remove 4".to_owned())).await;
     assert_eq!(array(&fine(dir, "cluster metaraft members")["members"]).len(), 3);
 }

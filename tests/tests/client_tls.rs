@@ -30,7 +30,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const YEAR_S: u64 = 365 * 24 * 3600;
 /// The options for the files of a certificate, with their names in [`Certificates`].
 const FILES: [(&str, &str); 3] =
@@ -111,7 +111,7 @@ fn redis_cli(address: &str, flags: &str, command: &str) -> String {
 
 /// Waits until the first proxy has logged `text`, and returns the lines that contain it.
 async fn logged(cluster: &TestCluster, text: &str) -> Vec<String> {
-    wait::until(text, PATIENCE, async || {
+    wait::until(text, TIMEOUT, async || {
         let log = fs::read_to_string(cluster.log(MemberId::proxy(1))).unwrap();
         let lines: Vec<String> = log.lines().filter(|line| line.contains(text)).map(str::to_owned).collect();
         if lines.is_empty() { Err(log) } else { Ok(lines) }
@@ -260,11 +260,11 @@ async fn certificates_log_users_in() {
     cluster.kill(MemberId::meta(1)).unwrap();
     cluster.kill(MemberId::proxy(1)).unwrap();
     cluster.restart(MemberId::proxy(1)).unwrap();
-    wait::until("the proxy listens", PATIENCE, async || Connection::open(&address).await).await;
+    wait::until("the proxy listens", TIMEOUT, async || Connection::open(&address).await).await;
     let early = redis_cli(&address, &alice, "ACL WHOAMI");
     assert!(early.starts_with("LOADING"), "{early}");
     cluster.restart(MemberId::meta(1)).unwrap();
-    wait::until_true("alice is known", PATIENCE, async || {
+    wait::until_true("alice is known", TIMEOUT, async || {
         redis_cli(&address, &alice, "ACL WHOAMI") == "alice"
     })
     .await;
@@ -282,7 +282,7 @@ async fn a_certificate_is_replaced_under_an_open_connection() {
     assert_eq!(shown().await, "server");
 
     certificates.issue("server", &Subject::new("renewed", now_s()));
-    wait::until_true("the new certificate is shown", PATIENCE, async || shown().await == "renewed").await;
+    wait::until_true("the new certificate is shown", TIMEOUT, async || shown().await == "renewed").await;
     open.write_all(b"PING\r\nQUIT\r\n").await.unwrap();
     open.flush().await.unwrap();
     let mut replies = String::new();
@@ -330,7 +330,7 @@ async fn unfinished_handshakes_count_as_clients_until_they_time_out() {
     let mut admin = cluster.connect().await;
     let await_clients = async |admin: &mut Connection, count: &str| {
         let counted = async || info_field(admin, "INFO clients", "connected_clients").await.unwrap() == count;
-        wait::until_true("the number of clients", PATIENCE, counted).await;
+        wait::until_true("the number of clients", TIMEOUT, counted).await;
     };
     await_clients(&mut admin, "1").await;
 
@@ -409,7 +409,7 @@ async fn miraft_server_takes_the_options_from_its_file() {
     ]);
     command.arg(hosts.data_dir(1));
     hosts.spawn(1, command);
-    let log = wait::until("the ready line", PATIENCE, async || {
+    let log = wait::until("the ready line", TIMEOUT, async || {
         let log = fs::read_to_string(hosts.log(1)).unwrap();
         if log.contains("ready: redis-cli -c --tls") { Ok(log) } else { Err(log) }
     })

@@ -32,7 +32,7 @@ use proto::v1::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Status, transport::Channel};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SECRET: &str = "the-secret-of-this-test-cluster";
 
 fn now_s() -> u64 {
@@ -97,7 +97,7 @@ fn assert_says(outcome: Result<String, String>, expected: &str) {
 async fn until_logged(log: &Path, expected: &str) {
     wait::until(
         expected,
-        PATIENCE,
+        TIMEOUT,
         async || if text(log).contains(expected) { Ok(()) } else { Err(text(log)) },
     )
     .await;
@@ -367,14 +367,14 @@ async fn certificates_and_their_authority_are_replaced_without_a_restart() {
     assert!(members(Authority::files(&new, "admin")).await.is_err());
     fs::write(old.join("ca.crt"), text(&old.join("ca.crt")) + &text(&new.join("ca.crt"))).unwrap();
     let trusting_both = Files { ca: Some(old.join("ca.crt")), ..Authority::files(&new, "admin") };
-    wait::until("both authorities", PATIENCE, async || members(trusting_both.clone()).await).await;
+    wait::until("both authorities", TIMEOUT, async || members(trusting_both.clone()).await).await;
     members(Authority::files(&old, "admin")).await.unwrap();
     for name in ["meta", "storage", "proxy", "admin"] {
         let (from, to) = (Authority::files(&new, name), Authority::files(&old, name));
         fs::copy(from.cert, to.cert).and_then(|_| fs::copy(from.key, to.key)).unwrap();
     }
     fs::copy(new.join("ca.crt"), old.join("ca.crt")).unwrap();
-    wait::until("the new authority", PATIENCE, async || members(Authority::files(&new, "admin")).await).await;
+    wait::until("the new authority", TIMEOUT, async || members(Authority::files(&new, "admin")).await).await;
 
     // The other processes reach a restarted storage node only if they have switched too.
     for number in 1..=2 {
@@ -382,13 +382,13 @@ async fn certificates_and_their_authority_are_replaced_without_a_restart() {
         cluster.restart(MemberId::storage(number)).unwrap();
     }
     let mut client = cluster.connect().await;
-    wait::until_true("a write", PATIENCE, async || client.run("SET key value").await.unwrap().text() == "OK")
+    wait::until_true("a write", TIMEOUT, async || client.run("SET key value").await.unwrap().text() == "OK")
         .await;
 
     let http = &cluster.addresses(Role::Meta, Listener::Http)[0];
     let https = Connector::new(&new.join("ca.crt"), None).unwrap();
     let connect = async || https.connect(Env::real().net.dial(http).await.unwrap(), "127.0.0.1").await;
-    let secured = wait::until("HTTPS with the new certificate", PATIENCE, connect).await.io;
+    let secured = wait::until("HTTPS with the new certificate", TIMEOUT, connect).await.io;
     assert!(healthz(secured).await.starts_with("HTTP/1.1 200"));
     assert!(healthz(Env::real().net.dial(http).await.unwrap()).await.ends_with("use https://\n"));
 }

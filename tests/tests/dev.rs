@@ -11,7 +11,7 @@ use std::{
 use local_cluster::{Listener, Manifest, Role};
 use miraft_tests::{binary, resp::Connection, wait};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn miraft() -> Command {
     Command::new(binary("miraft"))
@@ -169,7 +169,7 @@ async fn child_processes_die_with_their_parent(dir: &Path) {
         dev.signal(signal);
         assert_eq!(dev.wait().0.code(), status);
         let gone = |pid: &u32| !Path::new(&format!("/proc/{pid}/exe")).exists();
-        wait::until_true("all children are gone", PATIENCE, async || pids.iter().all(gone)).await;
+        wait::until_true("all children are gone", TIMEOUT, async || pids.iter().all(gone)).await;
     }
 }
 

@@ -20,7 +20,7 @@ const RESERVE_BYTES: u64 = 48 << 20;
 const VALUE_BYTES: usize = 256 << 10;
 /// A number of writes that exceeds the capacity of a test disk.
 const WRITES_MAX: usize = 2 * (DISK_BYTES as usize / VALUE_BYTES);
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A small file system that stays mounted until it is dropped.
 struct Disk {
@@ -207,7 +207,7 @@ async fn full_disks_refuse_writes_and_serve_reads() {
 /// Writes keys, waits until a storage node other than `unfit` leads, and writes again.
 async fn assert_led_by_others(cluster: &TestCluster, unfit: MemberId, keys: &mut Keys) {
     keys.write(&cluster.plain()).await;
-    wait::until("a node with a good disk leads", PATIENCE, async || {
+    wait::until("a node with a good disk leads", TIMEOUT, async || {
         let leader = cluster.a_leader().await;
         anyhow::ensure!(leader != unfit, "{leader} still leads");
         anyhow::Ok(())
@@ -235,7 +235,7 @@ async fn a_leader_whose_disk_is_full_lets_another_lead() {
     assert_led_by_others(&cluster, leader, &mut keys).await;
     assert_eq!(cluster.take_dead(), Vec::new(), "it only follows");
     disk.resize(DISK_BYTES);
-    cluster.wait_replicated(PATIENCE).await;
+    cluster.wait_replicated(TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -262,5 +262,5 @@ async fn a_leader_whose_disk_is_read_only_lets_another_lead() {
     }
     disk.repair();
     cluster.restart(leader).unwrap();
-    cluster.wait_replicated(PATIENCE).await;
+    cluster.wait_replicated(TIMEOUT).await;
 }

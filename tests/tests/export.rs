@@ -22,7 +22,7 @@ use tempfile::NamedTempFile;
 use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const FUTURE_MS: &str = "4102444800000";
 const LIBRARY: &str = "#!lua name=numbers\nredis.register_function('one', function() return 1 end)";
 /// The databases that the tests fill.
@@ -59,7 +59,7 @@ async fn load(file: &NamedTempFile) -> (RealRedis, Connection) {
     let redis =
         RealRedis::start(&["--dir", dir, "--dbfilename", name, "--sanitize-dump-payload", "yes"]).await;
     let mut client = Connection::open(&redis.address).await.unwrap();
-    wait::until_true("the file is loaded", PATIENCE, async || run(&mut client, "PING").await == "PONG").await;
+    wait::until_true("the file is loaded", TIMEOUT, async || run(&mut client, "PING").await == "PONG").await;
     (redis, client)
 }
 
@@ -335,7 +335,7 @@ async fn an_export_that_cannot_finish_fails_and_frees_the_nodes() {
         play(client, &format!("SETRANGE {{a}}{number} 1048575 x => 1048576")).await;
     }
     let freed = async |cluster: &TestCluster| {
-        wait::until_true("the frozen copies are deleted", PATIENCE, async || frozen_copies(cluster) == 0)
+        wait::until_true("the frozen copies are deleted", TIMEOUT, async || frozen_copies(cluster) == 0)
             .await;
     };
 

@@ -9,7 +9,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn start() -> TestCluster {
     TestCluster::start_with(|config| Config { proxies: 1, ..config }).await
@@ -51,7 +51,7 @@ async fn info_counts_what_commands_did() {
     assert_eq!(field(client, "errorstats", "errorstat_ERR").await, "count=2");
     assert_eq!(field(client, "errorstats", "errorstat_WRONGTYPE").await, "count=1");
     assert_eq!(field(client, "stats", "total_error_replies").await, "3");
-    wait::until_true("commands per second are told", PATIENCE, async || {
+    wait::until_true("commands per second are told", TIMEOUT, async || {
         let rate = |text: String| text.parse::<f64>().unwrap();
         let commands = rate(field(client, "stats", "instantaneous_ops_per_sec").await);
         let input = rate(field(client, "stats", "instantaneous_input_kbps").await);
@@ -91,7 +91,7 @@ async fn slow(client: &mut Connection) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_slow_log_tells_words_clients_and_no_secrets() {
+async fn the_slow_log_shows_arguments_and_clients_but_no_secrets() {
     let cluster = start().await;
     let client = &mut cluster.connect().await;
     let other = &mut cluster.connect().await;
@@ -140,7 +140,7 @@ async fn the_slow_log_tells_words_clients_and_no_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn latency_is_remembered_and_told() {
+async fn latency_is_recorded_and_reported() {
     let cluster = start().await;
     let client = &mut cluster.connect().await;
     let report = run(client, "LATENCY DOCTOR").await;
@@ -246,12 +246,12 @@ async fn lookups_are_counted_where_they_happen() {
 
 /// Reads by a client with CLIENT NO-TOUCH do not reset a key's idle time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_touch_lets_keys_age() {
+async fn a_no_touch_client_lets_keys_age() {
     let cluster = start().await;
     let client = &mut cluster.connect().await;
     run(client, "SET a 1").await;
     assert_eq!(run(client, "CLIENT NO-TOUCH ON").await, "OK");
-    wait::until_true("the key is idle", PATIENCE, async || {
+    wait::until_true("the key is idle", TIMEOUT, async || {
         for command in ["GET a", "SET a 2", "EVAL return(redis.call('TOUCH',KEYS[1])) 1 a"] {
             run(client, command).await;
         }
@@ -264,7 +264,7 @@ async fn who_does_not_touch_lets_keys_age() {
 
 /// Waits until `count` clients are blocked or paused.
 async fn held(client: &mut Connection, count: usize) {
-    wait::until_true("clients are held back", PATIENCE, async || {
+    wait::until_true("clients are held back", TIMEOUT, async || {
         field(client, "clients", "blocked_clients").await == count.to_string()
     })
     .await;

@@ -23,7 +23,7 @@ use miraft_tests::{
 use serde::Deserialize;
 use topology::{FORMAT, SlotSet};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const WRITES: u64 = 300;
 
 #[derive(Deserialize)]
@@ -81,7 +81,7 @@ async fn assert_as_it_was(cluster: &TestCluster, rows: &str) {
 }
 
 async fn until_raised(cluster: &LocalCluster) {
-    wait::until("every process reads the present format", PATIENCE, async || {
+    wait::until("every process reads the present format", TIMEOUT, async || {
         let state = cluster.state().await?;
         anyhow::ensure!(state.format == FORMAT, "format {}", state.format);
         anyhow::Ok(())

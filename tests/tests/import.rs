@@ -17,7 +17,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The replies that the keys of `tests/import/commands.txt` give.
 const COMMON: &str = "
@@ -132,7 +132,7 @@ async fn an_append_only_directory_gives_the_state_after_its_last_command() {
     {
         run(source, command).await;
     }
-    wait::until("the base file is written", PATIENCE, async || {
+    wait::until("the base file is written", TIMEOUT, async || {
         let mut source = Connection::open(&redis.address).await?;
         anyhow::ensure!(info_field(&mut source, "INFO", "aof_rewrite_in_progress").await? == "0");
         anyhow::Ok(())
@@ -166,7 +166,7 @@ async fn an_append_only_directory_gives_the_state_after_its_last_command() {
 
     let cluster = start().await;
     let client = &mut cluster.connect().await;
-    wait::until("the first expiry times have passed", PATIENCE, async || {
+    wait::until("the first expiry times have passed", TIMEOUT, async || {
         anyhow::ensure!(written.elapsed() > Duration::from_millis(300));
         anyhow::Ok(())
     })

@@ -11,7 +11,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const FOURTH: MemberId = MemberId::storage(4);
 /// The number of successful writes that shows that the load is making progress.
 const FLOWING: u64 = 300;
@@ -22,7 +22,7 @@ async fn until_placed(
     what: &str,
     is_right: impl Fn(&BTreeMap<MemberId, usize>) -> bool,
 ) {
-    wait::until(what, PATIENCE, async || {
+    wait::until(what, TIMEOUT, async || {
         let mut replicas = BTreeMap::new();
         let running = cluster.members().iter().filter(|member| cluster.pid(member.id).is_some());
         for node in running.filter(|member| member.id.role == Role::Storage) {
@@ -45,7 +45,7 @@ async fn a_spare_takes_the_place_of_a_node_that_stays_away() {
     let mut keys = Keys::default();
     keys.write(&cluster.plain()).await;
     assert_eq!(cluster.add_storage().unwrap(), FOURTH);
-    wait::until("it has registered", PATIENCE, async || {
+    wait::until("it has registered", TIMEOUT, async || {
         let stores = cluster.state().await?.stores.len();
         anyhow::ensure!(stores == 4, "{stores} stores");
         anyhow::Ok(())
@@ -56,7 +56,7 @@ async fn a_spare_takes_the_place_of_a_node_that_stays_away() {
     let away = cluster.a_leader().await;
     cluster.kill(away).unwrap();
     keys.write(&cluster.plain()).await;
-    cluster.wait_replicated(PATIENCE).await;
+    cluster.wait_replicated(TIMEOUT).await;
     cluster.restart(away).unwrap();
     until_placed(&cluster, "they have changed places", |replicas| {
         replicas.len() == 4 && replicas[&away] == 0 && replicas[&FOURTH] == 1
@@ -89,13 +89,13 @@ async fn a_node_gets_its_share_and_another_is_removed_under_load() {
     let mut report = load.stop().await;
     assert_eq!(report.errors(), Vec::<&str>::new());
     assert_eq!(report.lost_replies(), 0);
-    cluster.wait_replicated(PATIENCE).await;
+    cluster.wait_replicated(TIMEOUT).await;
     report.read_back(&cluster.plain()).await.unwrap();
     report.assert_consistent(&cluster.plain()).await;
 
     // The removed node is refused with its old data directory, but joins as a new node with an empty one.
     cluster.restart(leaving).unwrap();
-    wait::until_true("the log says that it was removed", PATIENCE, async || {
+    wait::until_true("the log says that it was removed", TIMEOUT, async || {
         text(&cluster.log(leaving)).contains("was removed from the cluster")
     })
     .await;

@@ -18,7 +18,7 @@ use miraft_tests::{
 use topology::namespace::{shard_of, shards};
 
 const FIELDS: usize = 10_000;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn start() -> TestCluster {
     let cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
@@ -112,7 +112,7 @@ async fn fields_are_spread_and_found_again() {
 async fn who_waits_to_write_there_is_told(cluster: &TestCluster, client: &mut Connection) {
     let begins = async {
         let mut asker = Connection::open(&cluster.plain_addresses()[0]).await.unwrap();
-        wait::until_true("it waits", PATIENCE, async || {
+        wait::until_true("it waits", TIMEOUT, async || {
             run(&mut asker, "INFO clients").await.contains("blocked_clients:1")
         })
         .await;
@@ -175,7 +175,7 @@ async fn on_fields(one: &mut Connection, other: &mut Connection) {
     run(other, "HELLO 2").await;
     // Expired fields disappear from all shards.
     assert_eq!(run(one, "HPEXPIRE session:1 1 FIELDS 3 a b {t}x").await, "[1 1 1]");
-    wait::until_true("expired fields are gone", PATIENCE, async || {
+    wait::until_true("expired fields are gone", TIMEOUT, async || {
         run(other, "HGETALL session:1").await == "[{t}y 2]"
     })
     .await;
@@ -301,7 +301,7 @@ async fn by_real_clients(cluster: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_cache_are_told_of_namespaces() {
+async fn tracking_clients_get_invalidations_for_namespaces() {
     let cluster = start().await;
     namespaces(&cluster, "add users").unwrap();
     let plain = cluster.plain_addresses();
@@ -314,7 +314,7 @@ async fn clients_that_cache_are_told_of_namespaces() {
     let mut told = async |read: &str, written: &str| {
         assert!(reader.run(read).await.unwrap().error().is_none(), "{read}");
         run(&mut writer, written).await;
-        let heard = tokio::time::timeout(PATIENCE, reader.read()).await.expect("something is told").unwrap();
+        let heard = tokio::time::timeout(TIMEOUT, reader.read()).await.expect("something is told").unwrap();
         assert_eq!(heard.to_string(), "[invalidate [users]]", "{read} | {written}");
         // The client is notified once, however many groups hold shards of the namespace.
         assert_eq!(run(&mut reader, "PING").await, "PONG");
@@ -406,7 +406,7 @@ async fn counters_are_exact_and_rules_survive() {
         cluster.restart(member).unwrap();
     }
     let address = cluster.proxy_address(1, Listener::Plain);
-    wait::until("the namespace is back", PATIENCE, || async {
+    wait::until("the namespace is back", TIMEOUT, || async {
         let mut client = Connection::open(&address).await?;
         let length = client.run("HLEN users").await?;
         anyhow::ensure!(length == Value::Int(50), "{length}");
@@ -419,7 +419,7 @@ async fn counters_are_exact_and_rules_survive() {
 
 /// Waits until the namespace is served, which needs a leader in every group.
 async fn serves(address: &str) {
-    wait::until("the namespace is served", PATIENCE, || async {
+    wait::until("the namespace is served", TIMEOUT, || async {
         let length = Connection::open(address).await?.run("HLEN users").await?;
         anyhow::ensure!(length.int().is_some(), "{length}");
         anyhow::Ok(())

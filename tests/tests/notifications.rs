@@ -10,7 +10,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The time to wait for a notification before repeating the write.
 const SILENCE: Duration = Duration::from_millis(500);
 
@@ -69,7 +69,7 @@ static SETTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 // covers: D3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_happens_to_keys_is_told_at_every_proxy() {
+async fn keyspace_events_reach_every_proxy() {
     let _turn = SETTING.lock().await;
     let cluster = cluster::shared().await;
     let (plain, nodes) = (cluster.plain_addresses(), cluster.cluster_addresses());
@@ -123,7 +123,7 @@ async fn what_happens_to_keys_is_told_at_every_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_class_is_refused() {
+async fn an_unknown_event_class_is_refused() {
     let _turn = SETTING.lock().await;
     let cluster = cluster::shared().await;
     let mut client = cluster.connect().await;
@@ -137,7 +137,7 @@ async fn what_is_no_class_is_refused() {
 
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_told_that_did_not_happen_when_a_leader_dies() {
+async fn no_uncommitted_event_is_published_when_a_leader_dies() {
     const KEY: &str = "counted";
     let mut cluster = TestCluster::start().await;
     let mut writer = open(&cluster.proxy_address(1, Listener::Plain)).await;
@@ -163,7 +163,7 @@ async fn nothing_is_told_that_did_not_happen_when_a_leader_dies() {
     }
     cluster.kill(leader).unwrap();
     // Events from before the leader died may still be in flight, so wait explicitly for a new leader.
-    wait::until("another leader", PATIENCE, || async {
+    wait::until("another leader", TIMEOUT, || async {
         let now = cluster.leader_of(KEY).await;
         anyhow::ensure!(now != leader, "{leader} still leads");
         anyhow::Ok(())
@@ -189,7 +189,7 @@ async fn nothing_is_told_that_did_not_happen_when_a_leader_dies() {
             heard += 1;
         }
     };
-    tokio::time::timeout(PATIENCE, hears_the_end).await.expect("the next leader tells what happens");
+    tokio::time::timeout(TIMEOUT, hears_the_end).await.expect("the next leader tells what happens");
     assert_eq!(writer.run(&format!("GET {KEY}")).await.unwrap().text(), last.to_string());
     assert!(heard <= last, "{heard} increments were told, {last} happened");
 }

@@ -11,7 +11,7 @@ use miraft_tests::{
 };
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const MESSAGES: usize = 1000;
 
 async fn open(address: &str) -> Connection {
@@ -96,7 +96,7 @@ async fn a_storage_node_without_others_delivers_messages_and_invalidations() {
     let node = MemberId::storage(1);
     cluster.kill(node).unwrap();
     cluster.restart(node).unwrap();
-    wait::until("messages pass again", PATIENCE, async || {
+    wait::until("messages pass again", TIMEOUT, async || {
         let receivers = Connection::open(&plain[1]).await?.run("PUBLISH news again").await?;
         anyhow::ensure!(receivers == Value::Int(1), "{receivers}");
         anyhow::Ok(())
@@ -152,7 +152,7 @@ async fn audience(address: &str) -> anyhow::Result<[i64; 3]> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pubsub_tells_of_the_subscribers_of_every_proxy() {
+async fn pubsub_reports_the_subscribers_of_every_proxy() {
     let mut cluster = TestCluster::start_with(|config| Config { proxies: 2, ..config }).await;
     let (plain, nodes) = (cluster.plain_addresses(), cluster.cluster_addresses());
     let mut listeners = Vec::new();
@@ -183,7 +183,7 @@ async fn pubsub_tells_of_the_subscribers_of_every_proxy() {
     assert_eq!(own.to_string(), "[room]");
 
     let expect = async |expected: [i64; 3]| {
-        wait::until("everybody is counted", PATIENCE, async || {
+        wait::until("everybody is counted", TIMEOUT, async || {
             let told = audience(&plain[0]).await?;
             anyhow::ensure!(told == expected, "{told:?}");
             anyhow::Ok(())
@@ -235,7 +235,7 @@ async fn a_leader_that_dies_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_read_is_closed_and_others_go_on() {
+async fn a_subscriber_that_does_not_read_is_closed_and_others_continue() {
     const FIELD: &str = "client_output_buffer_limit_disconnections";
     let cluster = cluster::shared().await;
     let plain = cluster.plain_addresses();
@@ -256,7 +256,7 @@ async fn who_does_not_read_is_closed_and_others_go_on() {
     }
     assert_eq!(cut_off, before + 1);
     while deaf.read().await.is_ok() {}
-    wait::until("only one is left", PATIENCE, || async {
+    wait::until("only one is left", TIMEOUT, || async {
         let mut publisher = Connection::open(&plain[2]).await?;
         let receivers = publisher.call(["PUBLISH", "flood", "end"]).await?;
         anyhow::ensure!(receivers == Value::Int(1), "{receivers}");

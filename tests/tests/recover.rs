@@ -6,7 +6,7 @@ use std::{ffi::OsStr, fs, path::PathBuf, time::Duration};
 use local_cluster::{Config, MemberId, Role};
 use miraft_tests::{cluster::TestCluster, hosts::Hosts, joiner::Joiner, keys::Keys, miraft, wait};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The copies that survive in a group of meta or storage nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ fn lose(cluster: &mut TestCluster, ids: &[MemberId], left: Left) -> Vec<PathBuf>
 
 // covers: R8
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_go_on_with_what_is_left_and_grow_again() {
+async fn groups_recover_from_the_surviving_copy_and_grow_again() {
     for left in CASES {
         eprintln!("{left:?}");
         let nodes = if left == Left::OneOfTwo { 2 } else { 3 };
@@ -79,7 +79,7 @@ async fn groups_go_on_with_what_is_left_and_grow_again() {
         keys.assert_there(&cluster.plain()).await;
         keys.write(&cluster.plain()).await;
         others.iter().for_each(|&id| cluster.restart(id).unwrap());
-        cluster.wait_replicated(PATIENCE).await;
+        cluster.wait_replicated(TIMEOUT).await;
         if nodes == 3 {
             // Kill the recovered node, so that only the new copies form the majority.
             kill(&mut cluster, &[last]);
@@ -89,7 +89,7 @@ async fn groups_go_on_with_what_is_left_and_grow_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn meta_goes_on_with_what_is_left_and_grows_again() {
+async fn meta_recovers_from_the_surviving_node_and_grows_again() {
     for left in CASES {
         eprintln!("{left:?}");
         let mut cluster = TestCluster::start_with(|config| Config { proxies: 1, ..config }).await;
@@ -97,12 +97,12 @@ async fn meta_goes_on_with_what_is_left_and_grows_again() {
         keys.write(&cluster.plain()).await;
         let mut metas = vec![MemberId::meta(1), MemberId::meta(2), MemberId::meta(3)];
         if left == Left::OneOfTwo {
-            wait::until("one is removed", PATIENCE, async || cluster.miraft("cluster metaraft remove 1"))
+            wait::until("one is removed", TIMEOUT, async || cluster.miraft("cluster metaraft remove 1"))
                 .await;
         }
         // Kill the first node, so that later changes must reach the last node for a majority.
         kill(&mut cluster, &metas[..1]);
-        wait::until("a rule is added", PATIENCE, async || cluster.miraft("cluster namespaces add users"))
+        wait::until("a rule is added", TIMEOUT, async || cluster.miraft("cluster namespaces add users"))
             .await;
         if left == Left::OneOfTwo {
             metas.remove(0);
@@ -114,20 +114,20 @@ async fn meta_goes_on_with_what_is_left_and_grows_again() {
         let last = metas[metas.len() - 1];
         cluster.restart(last).unwrap();
         let rules =
-            wait::until("meta serves", PATIENCE, async || cluster.miraft("cluster namespaces list")).await;
+            wait::until("meta serves", TIMEOUT, async || cluster.miraft("cluster namespaces list")).await;
         assert!(rules.contains("users"), "{rules}");
         let joiners = [4, 5].map(Joiner::start);
         for (id, joiner) in (4..).zip(&joiners) {
             for step in [format!("add-learner {id} {}", joiner.address), format!("promote {id}")] {
                 let words = format!("cluster metaraft {step}");
-                wait::until(&words, PATIENCE, async || cluster.miraft(&words)).await;
+                wait::until(&words, TIMEOUT, async || cluster.miraft(&words)).await;
             }
         }
         // Kill the recovered node, so that only the new nodes form the majority.
         kill(&mut cluster, &[last]);
         let others = joiners.each_ref().map(|joiner| joiner.address.as_str()).join(",");
         let list = ["cluster", "namespaces", "list", "--meta", &others];
-        wait::until("meta serves without the one that was left", PATIENCE, async || miraft(list)).await;
+        wait::until("meta serves without the one that was left", TIMEOUT, async || miraft(list)).await;
         keys.assert_there(&cluster.plain()).await;
     }
 }

@@ -9,7 +9,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Returns a storage node that does not lead the group of `key`.
 async fn follower(cluster: &TestCluster, key: &str) -> MemberId {
@@ -21,7 +21,7 @@ async fn follower(cluster: &TestCluster, key: &str) -> MemberId {
 /// Repeats the WAIT or WAITAOF `command` until it returns `expected`, meaning that the lagging replica has
 /// caught up.
 async fn until_all_have_it(client: &mut Connection, command: &str, expected: &str) {
-    wait::until("all replicas have it", PATIENCE, async || {
+    wait::until("all replicas have it", WAIT_MAX, async || {
         let reply = run(client, command).await;
         if reply == expected { Ok(()) } else { Err(reply) }
     })
@@ -84,7 +84,7 @@ async fn ends_by_hand(cluster: &TestCluster, writer: &mut Connection) {
         assert_eq!(run(&mut waiter, "SET {w}b 1").await, "OK");
         let id = waiter.run("CLIENT ID").await.unwrap().int().unwrap();
         waiter.write(&encode(["WAIT", "2", "0"])).await.unwrap();
-        wait::until_true("it waits, and is unblocked", PATIENCE, async || {
+        wait::until_true("it waits, and is unblocked", WAIT_MAX, async || {
             run(writer, &format!("CLIENT UNBLOCK {id} {how}")).await == "1"
         })
         .await;

@@ -15,7 +15,7 @@ use miraft_tests::{
 };
 use topology::slot_of;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns keys in enough different slots to cover every group.
 fn keys() -> impl Iterator<Item = String> {
@@ -69,7 +69,7 @@ async fn list(client: &mut Connection) -> Vec<String> {
 
 /// A client may send the same FUNCTION command to every master, as cluster client libraries do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_may_tell_every_master_of_a_library() {
+async fn a_client_may_send_a_library_to_every_master() {
     let cluster = TestCluster::start().await;
     let mut masters = Vec::new();
     for address in cluster.cluster_addresses() {
@@ -242,7 +242,7 @@ async fn libraries_outlive_leaders_and_restarts_and_calls_count_once() {
     all_say(&mut clients, "lasting", "changed").await;
     cluster.restart(meta).unwrap();
     cluster.restart(second).unwrap();
-    wait::until_true("meta takes changes again", PATIENCE, async || {
+    wait::until_true("meta takes changes again", TIMEOUT, async || {
         load(&mut open(&cluster.plain()).await, "lasting", "at last").await == "lasting"
     })
     .await;
@@ -256,7 +256,7 @@ async fn libraries_outlive_leaders_and_restarts_and_calls_count_once() {
     for &member in &members {
         cluster.restart(member).unwrap();
     }
-    wait::until("a function of before", PATIENCE, async || {
+    wait::until("a function of before", TIMEOUT, async || {
         let mut client = Connection::open(&cluster.plain()).await?;
         let said = client.call(["FCALL", "lasting_say", "1", "k"]).await?.to_string();
         anyhow::ensure!(said == "at last", "{said}");

@@ -9,7 +9,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn three_hosts_become_a_cluster_that_a_fourth_joins_and_one_is_replaced() {
@@ -19,14 +19,14 @@ async fn three_hosts_become_a_cluster_that_a_fourth_joins_and_one_is_replaced() 
     }
     let mut client = hosts.client(2).await;
     assert_eq!(run(&mut client, "SET greeting hello").await, "OK");
-    wait::until_true("the program says so", PATIENCE, async || {
+    wait::until_true("the program says so", TIMEOUT, async || {
         text(&hosts.log(2)).contains(&format!("ready: redis-cli -c -h {} -p 6379", hosts.address(2)))
     })
     .await;
 
     hosts.start(4);
     assert_eq!(run(&mut hosts.client(4).await, "GET greeting").await, "hello");
-    wait::until_true("all four are announced", PATIENCE, async || {
+    wait::until_true("all four are announced", TIMEOUT, async || {
         run(&mut client, "CLUSTER NODES").await.matches(" connected ").count() == 4
     })
     .await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use local_cluster::{Config, MemberId};
 use miraft_tests::{cluster::TestCluster, resp::Connection, wait};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn rewritten_settings_survive_a_kill() {
@@ -24,7 +24,7 @@ async fn rewritten_settings_survive_a_kill() {
     cluster.kill(proxy).unwrap();
     cluster.restart(proxy).unwrap();
     let address = cluster.plain();
-    let mut client = wait::until("the proxy is back, and has heard from meta", PATIENCE, || async {
+    let mut client = wait::until("the proxy is back, and has heard from meta", TIMEOUT, || async {
         let mut client = Connection::open(&address).await.map_err(|error| error.to_string())?;
         let shown = client.run("CONFIG GET timeout").await.map_err(|error| error.to_string())?;
         if shown.error().is_none() { Ok(client) } else { Err(shown.to_string()) }

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use topology::StoreId;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const REVIVE_INTERVAL: Duration = Duration::from_secs(2);
 const META: MemberId = MemberId::meta(1);
 const STORAGE: [MemberId; 3] = [MemberId::storage(1), MemberId::storage(2), MemberId::storage(3)];
@@ -221,8 +221,8 @@ impl Site {
     }
 
     async fn wait_until_whole(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
-        while timeout(REVIVE_INTERVAL, self.cluster.wait_replicated(PATIENCE)).await.is_err() {
+        let deadline = Instant::now() + TIMEOUT;
+        while timeout(REVIVE_INTERVAL, self.cluster.wait_replicated(TIMEOUT)).await.is_err() {
             self.revive();
             if Instant::now() >= deadline {
                 // Check once more without waiting, to panic with a message that says what is missing.
@@ -337,7 +337,7 @@ impl Site {
         }
         self.restart(nodes);
         self.write().await;
-        self.cluster.wait_replicated(PATIENCE).await;
+        self.cluster.wait_replicated(TIMEOUT).await;
     }
 
     /// Moves the nodes' data directories away and puts `found` in their place. Returns the nodes that now
@@ -392,7 +392,7 @@ impl Site {
         for &id in nodes.iter().filter(|id| self.place(**id).join("identity.json").exists()) {
             let member = self.cluster.members().iter().find(|member| member.id == id).unwrap();
             let address = member.address(Listener::Http).unwrap();
-            wait::until("a storage node starts without meta", PATIENCE, async || {
+            wait::until("a storage node starts without meta", TIMEOUT, async || {
                 let replicas = metrics::replicas(&address).await?;
                 anyhow::ensure!(!replicas.is_empty(), "{id} has no replicas");
                 anyhow::Ok(())
@@ -423,7 +423,7 @@ impl Site {
         for &id in wrong {
             let member = self.cluster.members().iter().find(|member| member.id == id).unwrap();
             let address = member.address(Listener::Rpc).unwrap();
-            wait::until(&format!("the directory of {id} is noticed"), PATIENCE, async || {
+            wait::until(&format!("the directory of {id} is noticed"), TIMEOUT, async || {
                 self.revive();
                 let log = text(&self.cluster.log(id));
                 let log = log.get(logs[id.number as usize - 1]..).unwrap_or_default();
@@ -471,7 +471,7 @@ impl Site {
         mortal.push(self.set_mortal("meanwhile").await);
         match whose {
             Whose::Leader => {
-                wait::until_true("a node with the right time leads", PATIENCE, async || {
+                wait::until_true("a node with the right time leads", TIMEOUT, async || {
                     self.cluster.a_leader().await != node
                 })
                 .await;
@@ -509,7 +509,7 @@ impl Site {
 
     /// Retries a command until it succeeds, and returns the reply.
     async fn ask(&self, command: &str) -> String {
-        wait::until(command, PATIENCE, async || {
+        wait::until(command, TIMEOUT, async || {
             let reply = Connection::open(&self.cluster.plain()).await?.run(command).await?;
             anyhow::ensure!(reply.error().is_none(), "{reply}");
             anyhow::Ok(reply.to_string())
@@ -534,7 +534,7 @@ async fn a_cluster_of_one_outlives_its_guests() {
         named(("guest", stays_until_it_has_all), async {
             keys.write(&cluster.plain()).await;
             let guest = cluster.add_storage().unwrap();
-            wait::until("the guest joins", PATIENCE, async || {
+            wait::until("the guest joins", TIMEOUT, async || {
                 let replicas = replicas_of(&cluster, guest).await?;
                 let has_all = replicas == replicas_of(&cluster, STORAGE[0]).await?;
                 anyhow::ensure!(has_all || !stays_until_it_has_all && !replicas.is_empty(), "{replicas:?}");
@@ -556,7 +556,7 @@ async fn a_cluster_of_one_outlives_its_guests() {
         cluster.kill(STORAGE[0]).unwrap();
         fs::rename(&place, &aside).unwrap();
         cluster.restart(STORAGE[0]).unwrap();
-        wait::until_true("the log says what to do", PATIENCE, async || {
+        wait::until_true("the log says what to do", TIMEOUT, async || {
             text(&cluster.log(STORAGE[0])).contains("miraft cluster storage replace storage-1")
         })
         .await;

@@ -8,7 +8,7 @@ use proto::v1::{GetHealthRequest, Heartbeat, RegisterStorageRequest, heartbeat::
 use tokio_stream::StreamExt as _;
 use topology::StoreId;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn write(cluster: &TestCluster, keys: usize) {
     let sets: Vec<_> = (0..keys).map(|number| encode(["INCR", &number.to_string()])).collect();
@@ -28,16 +28,16 @@ async fn an_older_directory_is_brought_up_to_date() {
     cluster.terminate(follower).await.unwrap();
     copy_directory(&dir, &older);
     cluster.restart(follower).unwrap();
-    cluster.wait_replicated(PATIENCE).await;
+    cluster.wait_replicated(TIMEOUT).await;
     for _ in 0..10 {
         write(&cluster, 100).await;
     }
-    cluster.wait_replicated(PATIENCE).await;
+    cluster.wait_replicated(TIMEOUT).await;
     cluster.kill(follower).unwrap();
     cluster.wipe(follower).unwrap();
     std::fs::rename(&older, &dir).unwrap();
     cluster.restart(follower).unwrap();
-    cluster.wait_replicated(PATIENCE).await;
+    cluster.wait_replicated(TIMEOUT).await;
 }
 
 /// A lost storage node is rebuilt even if its first replacement dies before becoming a voter.
@@ -63,7 +63,7 @@ async fn a_node_that_is_lost_while_it_is_rebuilt_is_rebuilt() {
     let heartbeat = Heartbeat { node: Some(Node::StoreId(STAND_IN)), ..Heartbeat::default() };
     let (alive, mut updates) = client.watch(heartbeat);
     let listening = tokio::spawn(async move { while updates.next().await.is_some() {} });
-    wait::until("it is to have all groups", PATIENCE, || async {
+    wait::until("it is to have all groups", TIMEOUT, || async {
         let state = cluster.state().await?;
         let has_it = |group: &topology::Group| group.replicas.iter().any(|r| r.store == StoreId(STAND_IN));
         anyhow::ensure!(state.groups.values().all(has_it), "{:?}", state.groups);
@@ -74,8 +74,8 @@ async fn a_node_that_is_lost_while_it_is_rebuilt_is_rebuilt() {
     listening.await.unwrap();
 
     cluster.restart(lost).unwrap();
-    cluster.wait_replicated(PATIENCE).await;
-    wait::until("nothing is left of the one in between", PATIENCE, || async {
+    cluster.wait_replicated(TIMEOUT).await;
+    wait::until("nothing is left of the one in between", TIMEOUT, || async {
         let asked = client.admin(async |mut admin| admin.get_health(GetHealthRequest {}).await);
         let stores = asked.await?.stores;
         let learners: Vec<_> = stores.iter().flat_map(|s| &s.replicas).flat_map(|r| &r.learners).collect();

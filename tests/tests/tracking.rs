@@ -9,7 +9,7 @@ use miraft_tests::{
     resp::{Connection, run},
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn open(address: &str) -> Connection {
     Connection::open(address).await.unwrap()
@@ -24,7 +24,7 @@ async fn tracking(address: &str, options: &str) -> Connection {
 }
 
 async fn heard(connection: &mut Connection) -> String {
-    tokio::time::timeout(PATIENCE, connection.read()).await.expect("something is told").unwrap().to_string()
+    tokio::time::timeout(TIMEOUT, connection.read()).await.expect("something is told").unwrap().to_string()
 }
 
 /// Asserts that no invalidation arrives before the reply to a PING.
@@ -40,7 +40,7 @@ async fn two_proxies() -> (std::sync::Arc<TestCluster>, String, Connection) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_through_any_proxy_is_told_once() {
+async fn a_change_through_any_proxy_invalidates_once() {
     let (_cluster, here, mut writer) = two_proxies().await;
     let mut reader = tracking(&here, "").await;
     assert_eq!(run(&mut reader, "GET t:a").await, "nil");
@@ -60,7 +60,7 @@ async fn a_change_through_any_proxy_is_told_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_expires_or_is_flushed_is_told() {
+async fn expiry_and_flushes_invalidate() {
     let cluster = TestCluster::start().await;
     let plain = cluster.plain_addresses();
     let mut reader = tracking(&plain[0], "").await;
@@ -140,7 +140,7 @@ async fn a_transaction_says_what_is_cached_of_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prefixes_are_told_of_whatever_was_read() {
+async fn prefixes_get_invalidations_whatever_was_read() {
     let (_cluster, here, mut writer) = two_proxies().await;
     let mut reader = tracking(&here, "BCAST PREFIX p:{x} PREFIX q:").await;
     let mut quiet = tracking(&here, "BCAST NOLOOP PREFIX p:").await;
@@ -179,7 +179,7 @@ async fn scripts_and_transactions_read_for_their_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_client_may_be_told() {
+async fn invalidations_may_be_redirected_to_another_client() {
     let (_cluster, here, mut writer) = two_proxies().await;
     let mut listener = open(&here).await;
     let id = run(&mut listener, "CLIENT ID").await;
@@ -200,7 +200,7 @@ async fn another_client_may_be_told() {
 
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_dead_leader_knew_is_not_believed_any_more() {
+async fn the_death_of_a_leader_invalidates_caches() {
     const KEY: &str = "d:a";
     let mut cluster = TestCluster::start().await;
     let mut reader = tracking(&cluster.proxy_address(1, Listener::Plain), "").await;

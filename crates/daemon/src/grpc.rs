@@ -65,7 +65,7 @@ pub fn advertised(configured: &str, bound: SocketAddr) -> anyhow::Result<String>
 
 /// Creates a gRPC channel to the storage node at `addr` (host:port) that connects on first use and reconnects after a failure.
 pub fn channel(env: &Env, addr: &str) -> Result<Channel, tonic::transport::Error> {
-    patient_channel(env, addr, KEEPALIVE_TIMEOUT)
+    channel_with_ping_timeout(env, addr, KEEPALIVE_TIMEOUT)
 }
 
 /// Creates a [`channel`] to a meta node.
@@ -73,14 +73,14 @@ pub fn meta_channel(env: &Env, addr: &str) -> Result<Channel, tonic::transport::
     channel_to(env, addr, Role::Meta, KEEPALIVE_TIMEOUT)
 }
 
-/// Creates a [`channel`] whose keepalive timeout is `patience`. A storage node answers no pings while it
+/// Creates a [`channel`] whose keepalive timeout is `ping_timeout`. A storage node answers no pings while it
 /// executes a long command; a client that gave up would lose the reply and send the same command again.
-pub fn patient_channel(
+pub fn channel_with_ping_timeout(
     env: &Env,
     addr: &str,
-    patience: Duration,
+    ping_timeout: Duration,
 ) -> Result<Channel, tonic::transport::Error> {
-    channel_to(env, addr, Role::Storage, patience)
+    channel_to(env, addr, Role::Storage, ping_timeout)
 }
 
 /// Creates a channel to a node whose certificate, with TLS, must have `role`.
@@ -88,14 +88,14 @@ fn channel_to(
     env: &Env,
     addr: &str,
     role: Role,
-    patience: Duration,
+    ping_timeout: Duration,
 ) -> Result<Channel, tonic::transport::Error> {
     let env = env.clone();
     let target = addr.to_owned();
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(patience)
+        .keep_alive_timeout(ping_timeout)
         .keep_alive_while_idle(true)
         .max_frame_size(FRAME_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -359,7 +359,7 @@ mod tests {
             DataClient::new(channel.unwrap()).stream(requests).await.map(drop)
         };
         let (patient, other) =
-            tokio::join!(ask(patient_channel(&env, &addr, 2 * busy)), ask(channel(&env, &addr)));
+            tokio::join!(ask(channel_with_ping_timeout(&env, &addr, 2 * busy)), ask(channel(&env, &addr)));
         assert!(patient.is_ok(), "{patient:?}");
         assert!(other.is_err(), "it takes the server to be gone");
     }

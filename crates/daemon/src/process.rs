@@ -105,7 +105,7 @@ pub fn block_on<F: Future>(future: F) -> io::Result<F::Output> {
 /// Cancels `stop` at the first SIGTERM or SIGINT. A second signal exits the process at once, without a
 /// graceful shutdown.
 pub fn stop_on_signals(stop: CancellationToken) -> io::Result<()> {
-    const STATUS_IMPATIENT: i32 = 130;
+    const STATUS_INTERRUPTED: i32 = 130;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     tokio::spawn(async move {
         let mut either = async || {
@@ -118,7 +118,7 @@ pub fn stop_on_signals(stop: CancellationToken) -> io::Result<()> {
         tracing::info!(signal = name, "stopping");
         stop.cancel();
         either().await;
-        std::process::exit(STATUS_IMPATIENT);
+        std::process::exit(STATUS_INTERRUPTED);
     });
     Ok(())
 }

@@ -100,7 +100,8 @@ impl Node {
         // The keepalive timeout equals the command deadline: a node that is busy with a long command is not
         // dead.
         let timeout = driver.router.borrow().deadline();
-        let channel = grpc::patient_channel(&driver.env, address, timeout).map_err(StreamError::Address)?;
+        let channel =
+            grpc::channel_with_ping_timeout(&driver.env, address, timeout).map_err(StreamError::Address)?;
         let mut client = DataClient::new(channel)
             .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);

@@ -498,6 +498,6 @@ async fn overloaded_is_final_only_for_the_first_attempt() {
         run_blpop(3, &[UnknownOutcome, Overloaded], &[Overloaded]).await,
         (Ok(BlockingOutcome::Cancelled), 5)
     );
-    // Past the patience of the client.
+    // The deadline of the command has passed.
     assert_eq!(run_blpop(1, &[], &[Overloaded; 6]).await, (Err(RouteError::Unknown), 8));
 }

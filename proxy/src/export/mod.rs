@@ -29,7 +29,7 @@ pub struct Request {
     /// The RDB version; `None` selects the oldest one that can store the data.
     pub version: Option<Version>,
     /// The longest time to wait for the next piece from a group.
-    pub patience: Duration,
+    pub stall_timeout: Duration,
 }
 
 /// The receiver of the bytes of a file.
@@ -83,7 +83,7 @@ impl Export {
     pub async fn write(mut self, to: &impl Destination) -> Result<(), ExportError> {
         let (frame, start) = Frame::begin(self.version, self.moment.time_ms, &self.libraries);
         to.write(&start).await?;
-        let mut file = File { frame, to, patience: self.request.patience };
+        let mut file = File { frame, to, stall_timeout: self.request.stall_timeout };
         if self.request.keys {
             let (version, groups) = (self.version(), &mut self.moment.groups);
             for group in groups.iter_mut() {
@@ -102,7 +102,7 @@ impl Export {
 struct File<'a, D> {
     frame: Frame,
     to: &'a D,
-    patience: Duration,
+    stall_timeout: Duration,
 }
 
 impl<D: Destination> File<'_, D> {
@@ -110,7 +110,7 @@ impl<D: Destination> File<'_, D> {
     /// the end of its copy.
     async fn copy(&mut self, group: &mut GroupStream) -> Result<Option<ExportNamespace>, ExportError> {
         loop {
-            match group.answer_within(self.patience).await? {
+            match group.answer_within(self.stall_timeout).await? {
                 Answer::Bytes(bytes) => self.to.write(&self.frame.pass(bytes)).await?,
                 Answer::Namespace(namespace) => return Ok(Some(namespace)),
                 Answer::Copied(_) => return Ok(None),

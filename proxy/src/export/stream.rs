@@ -66,7 +66,8 @@ impl GroupStream {
         group: GroupId,
         export: u64,
     ) -> Result<(Self, Answer), ExportError> {
-        let channel = routes.address(store).and_then(|at| grpc::patient_channel(env, at, PING_TIMEOUT).ok());
+        let channel =
+            routes.address(store).and_then(|at| grpc::channel_with_ping_timeout(env, at, PING_TIMEOUT).ok());
         let client = ExportClient::new(channel.ok_or(ExportError::NoLeader(group))?);
         let (steps, queued) = mpsc::channel(1);
         let request = routes.cluster().signed(Request::new(ReceiverStream::new(queued)));

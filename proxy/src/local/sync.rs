@@ -66,10 +66,10 @@ pub fn sync(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     }
     let (settings, options) = (&ctx.worker.shared.settings, ctx.session.sync);
     let version = RDB_VERSIONS.get(settings.limit(Number::RdbVersion)).and_then(|word| word.parse().ok());
-    let patience = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
+    let stall_timeout = Duration::from_secs(settings.limit(Number::ReplTimeoutS) as u64);
     let (keys, functions) = (!options.skips_keys, !options.skips_functions);
-    let request = Request { keys, functions, version: version.and_then(Version::of), patience };
-    let client = Client { conn: ctx.conn.clone(), patience };
+    let request = Request { keys, functions, version: version.and_then(Version::of), stall_timeout };
+    let client = Client { conn: ctx.conn.clone(), stall_timeout };
     ctx.reply_after(call, client.serve(request, call.spec.id == Id::Psync), |ctx, refused| {
         ctx.session.closing |= refused.is_none();
         refused.map_or(Reply::Raw(Bytes::new()), |error| Reply::error(format!("ERR {error}")))
@@ -100,7 +100,7 @@ fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static s
 struct Client {
     conn: Rc<Connection>,
     /// The longest time for which the client may read nothing.
-    patience: Duration,
+    stall_timeout: Duration,
 }
 
 impl Client {
@@ -152,7 +152,7 @@ impl Client {
 
 impl Destination for Client {
     async fn write(&self, bytes: &[u8]) -> Result<(), ExportError> {
-        timeout(self.patience, self.conn.write_part(bytes)).await.map_err(|_| ExportError::Stalled)?;
+        timeout(self.stall_timeout, self.conn.write_part(bytes)).await.map_err(|_| ExportError::Stalled)?;
         if self.conn.is_disconnected() { Err(ExportError::Disconnected) } else { Ok(()) }
     }
 }

@@ -91,7 +91,7 @@ impl ClientTls {
         let (greeting, io) = match mode {
             PortTls::Yes => tls::greeting(io).await?,
             // A plain-text client may stay silent for as long as any idle client, as those of a pool do.
-            _ => tls::patient_greeting(io).await?,
+            _ => tls::greeting_without_timeout(io).await?,
         };
         if let Greeting::Other(_) = greeting {
             if mode != PortTls::Yes {

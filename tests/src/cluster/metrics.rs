@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER: &str = "miraft_storage_group_leader";
 
 /// The metrics that a storage node reports for one replica.
@@ -22,7 +22,7 @@ pub struct Replica {
 
 /// Sends an HTTP GET request for `path` and returns the body of the response.
 pub async fn http_get(address: &str, path: &str) -> io::Result<String> {
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         let mut stream = TcpStream::connect(address).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;

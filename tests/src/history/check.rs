@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{Entry, Operation, Outcome, model};
 
 /// The timeout for checking one key. A key with a thousand operations takes milliseconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of operations printed for a violation.
 const SHOWN_MAX: usize = 60;
 
@@ -62,7 +62,7 @@ pub(super) fn check(entries: &[Entry]) -> Result<Summary, Violation> {
 fn check_key(key: &str, entries: &[&Entry], start: Instant) -> Result<(), Violation> {
     let mut operations: Vec<Checked> = that_count(entries).map(|entry| checked(entry, start)).collect();
     operations.sort_by_key(|operation| operation.call_time);
-    let verdict = check_operations_timeout(&operations, PATIENCE);
+    let verdict = check_operations_timeout(&operations, TIMEOUT);
     if verdict == CheckResult::Ok {
         return Ok(());
     }
@@ -108,7 +108,7 @@ fn checked(entry: &Entry, start: Instant) -> Checked {
 
 /// Formats the operations around the first one that is missing from the longest linearizable prefix.
 fn explain(operations: &[Checked]) -> String {
-    let (_, info) = check_operations_info_timeout(operations, PATIENCE);
+    let (_, info) = check_operations_info_timeout(operations, TIMEOUT);
     let longest = info.partial_linearizations.iter().flatten().max_by_key(|order| order.len());
     let placed: HashSet<usize> = longest.into_iter().flatten().copied().collect();
     let left_out = |&at: &usize| !placed.contains(&at) && operations[at].return_time != i64::MAX;

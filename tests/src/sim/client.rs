@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The client's timeout for a command. It exceeds the time for which a proxy retries.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(300);
 /// The time after which clients rotate to new keys, so that each key's history stays short.
@@ -121,7 +121,7 @@ impl Client {
 
     /// Sends one command and returns its reply. An I/O error or a timeout closes the connection.
     async fn call(&mut self, command: &[&str]) -> io::Result<Value> {
-        let asked = timeout(PATIENCE, async {
+        let asked = timeout(TIMEOUT, async {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
                 None => {
@@ -218,7 +218,7 @@ pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
         sleep(POLL).await;
     }
     // After this pause every client has received its last reply or has timed out.
-    sleep(PATIENCE).await;
+    sleep(TIMEOUT).await;
     let env = env::env(shared.seed, "operator", 1, env::Skew::default(), shared.trace.clone());
     operator::make_whole(env, meta_addrs(shared.metas)).await;
     for proxy in 0..PROXIES {

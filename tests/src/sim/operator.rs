@@ -10,7 +10,7 @@ use topology::{ClusterState, Command, Group, GroupId, StoreId};
 
 const POLL: Duration = Duration::from_millis(200);
 /// The time within which every storage node that still exists has reconnected to meta.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits until every group has all its replicas, and gives up the stores whose data directory no longer
 /// exists.
@@ -24,7 +24,7 @@ pub async fn make_whole(env: Env, metas: Vec<String>) {
             if state.groups.iter().all(is_whole) {
                 return;
             }
-            if begun.elapsed() >= PATIENCE {
+            if begun.elapsed() >= TIMEOUT {
                 give_up_lost(&client, &state, &health).await;
             }
         }

@@ -37,7 +37,7 @@ const DEATHS: usize = 2;
 const MORE_RUNS: usize = 10;
 /// The timeout for the workers to start. Thirty interpreters start slowly on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(90);
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time after the last failure within which all jobs must have run and the workers have exited.
 const END_WITHIN: Duration = Duration::from_secs(90);
 
@@ -59,7 +59,7 @@ async fn jobs_run_as_often_as_they_should_while_leaders_die() {
     for _ in 0..DEATHS {
         let leader = cluster.a_leader().await;
         cluster.kill(leader).unwrap();
-        wait::until_true("another node leads", PATIENCE, async || cluster.a_leader().await != leader).await;
+        wait::until_true("another node leads", TIMEOUT, async || cluster.a_leader().await != leader).await;
         cluster.restart(leader).unwrap();
         wait_for_all_replicas(&cluster).await;
         wait_for_runs(&running, dir.path()).await;
@@ -106,7 +106,7 @@ async fn wait_for_runs(running: &[(&str, Program)], dir: &Path) {
 /// Waits until both followers have caught up with the leader.
 async fn wait_for_all_replicas(cluster: &TestCluster) {
     let mut client = cluster.connect().await;
-    wait::until("both followers have a write", PATIENCE, async || {
+    wait::until("both followers have a write", TIMEOUT, async || {
         client.run("SET written now").await?;
         let followers = client.run("WAIT 2 1000").await?;
         anyhow::ensure!(followers.int() == Some(2), "{followers} have it");

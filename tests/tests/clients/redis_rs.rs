@@ -12,7 +12,7 @@ use super::{Client, STOP, Verdict};
 
 const NAME: &str = "redis_rs";
 const READY: u64 = 200;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) fn start(seed: &str) -> Client {
@@ -36,7 +36,7 @@ async fn run(seed: String, announce: oneshot::Sender<()>) -> Result<Verdict, Str
                     break;
                 }
             }
-            Err(error) if last_success.elapsed() > PATIENCE => {
+            Err(error) if last_success.elapsed() > TIMEOUT => {
                 return Err(format!("nothing succeeds any more: {error}"));
             }
             Err(_) => {

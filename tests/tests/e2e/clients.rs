@@ -6,11 +6,11 @@ use miraft_tests::cluster;
 use redis::{AsyncCommands as _, AsyncConnectionConfig, aio::MultiplexedConnection};
 
 /// The reply timeout. The library's default of half a second is too short for a busy disk.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn multiplexed(client: &redis::Client) -> MultiplexedConnection {
     let config = AsyncConnectionConfig::new();
-    let config = config.set_response_timeout(Some(PATIENCE)).set_connection_timeout(Some(PATIENCE));
+    let config = config.set_response_timeout(Some(TIMEOUT)).set_connection_timeout(Some(TIMEOUT));
     client.get_multiplexed_async_connection_with_config(&config).await.unwrap()
 }
 
@@ -43,7 +43,7 @@ async fn cluster_client_from_any_seed() {
     let cluster = cluster::shared().await;
     for (turn, seed) in cluster.cluster_addresses().into_iter().enumerate() {
         let builder = redis::cluster::ClusterClientBuilder::new(vec![format!("redis://{seed}")]);
-        let client = builder.response_timeout(PATIENCE).connection_timeout(PATIENCE).build().unwrap();
+        let client = builder.response_timeout(TIMEOUT).connection_timeout(TIMEOUT).build().unwrap();
         let mut connection = client.get_async_connection().await.unwrap();
         for number in 0..50 {
             let () = connection.set(format!("rs-cluster:{turn}:{number}"), number).await.unwrap();

@@ -182,7 +182,7 @@ async fn expiry_is_the_same_through_every_proxy() {
 }
 
 #[tokio::test]
-async fn keys_in_a_slot_are_told() {
+async fn keys_in_a_slot_are_reported() {
     let cluster = cluster::shared().await;
     let mut connection = Connection::open(&cluster.cluster_addresses()[0]).await.unwrap();
     for number in 0..5 {

@@ -80,7 +80,7 @@ const MALFORMED: &[(&[u8], &str)] = &[
 ];
 
 #[tokio::test]
-async fn what_came_before_a_protocol_error_is_answered() {
+async fn commands_before_a_protocol_error_are_answered() {
     let cluster = cluster::shared().await;
     let mut connection = cluster.connect().await;
     let mut bytes = encode(["SET", "before:k", "v"]);

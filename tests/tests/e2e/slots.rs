@@ -10,7 +10,7 @@ use miraft_tests::{
     wait,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A script of multi-key commands with their replies. Its three keys are in different slots, and with three
 /// groups in different groups.
@@ -162,7 +162,7 @@ async fn blocked(client: &mut Connection, address: &str) {
     ] {
         let mut waiter = Connection::open(address).await.unwrap();
         waiter.write(&encode(command.split_whitespace())).await.unwrap();
-        wait::until_true("the client is blocked", PATIENCE, async || {
+        wait::until_true("the client is blocked", TIMEOUT, async || {
             run(client, "INFO clients").await.contains("blocked_clients:1")
         })
         .await;

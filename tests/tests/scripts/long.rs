@@ -8,7 +8,7 @@ use miraft_tests::{
 };
 use topology::{GroupId, slot_of};
 
-use super::{PATIENCE, call, keys, open, open_all};
+use super::{TIMEOUT, call, keys, open, open_all};
 
 /// A script that increments a key and then runs for `ARGV[1]` seconds.
 const SCRIPT: &str = "redis.call('INCR', KEYS[1]) local begun = os.clock() \
@@ -29,7 +29,7 @@ async fn wait_until_it_runs(client: &mut Connection) {
     let mut shown = String::new();
     let begun = tokio::time::Instant::now();
     while !shown.contains("duration_ms") {
-        assert!(begun.elapsed() < PATIENCE, "no script runs: {shown}");
+        assert!(begun.elapsed() < TIMEOUT, "no script runs: {shown}");
         shown = call(client, &["FUNCTION", "STATS"]).await;
     }
 }
@@ -87,7 +87,7 @@ async fn a_script_is_stopped_through_any_proxy_and_leaves_nothing() {
     assert_eq!(call(&mut clients[1], &["SCRIPT", "KILL"]).await, "OK");
     let stopped = script.await.unwrap();
     assert!(stopped.starts_with(KILLED), "{stopped}");
-    wait::until("the proxy hears of it", PATIENCE, async || {
+    wait::until("the proxy hears of it", TIMEOUT, async || {
         let said = open(&addresses[0]).await.run("PING").await?.to_string();
         anyhow::ensure!(said == "PONG", "{said}");
         anyhow::Ok(())
@@ -113,7 +113,7 @@ async fn refused_in_the_end(client: &mut Connection, refusal: &str) {
         if said == refusal {
             return;
         }
-        assert!(said == "PONG" && begun.elapsed() < PATIENCE, "{said}");
+        assert!(said == "PONG" && begun.elapsed() < TIMEOUT, "{said}");
     }
 }
 
@@ -133,7 +133,7 @@ async fn a_script_whose_leader_dies_counts_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_script_publishes_is_delivered_once_it_is_committed() {
+async fn a_script_s_messages_are_delivered_once_it_is_committed() {
     let cluster = cluster::shared_with(cluster::three_groups).await;
     let mut clients = open_all(&cluster).await;
     let (publisher, subscriber) = (0, 1);

@@ -84,7 +84,7 @@ async fn roles_change(addresses: &[String], rounds: usize) {
 
 // covers: T5
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_of_meta_changes_fail_and_data_goes_on() {
+async fn without_a_quorum_of_meta_changes_fail_and_data_is_served() {
     let mut cluster = manual(3).await;
     let addresses = cluster.cluster_addresses();
     by_hand(&addresses).await;

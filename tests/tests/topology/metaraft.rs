@@ -7,7 +7,7 @@ use miraft_tests::{joiner::Joiner, wait};
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn members(address: &str) -> Vec<(String, String)> {
     let members = Connection::open(address).await.unwrap().run("CLUSTER METARAFT MEMBERS").await.unwrap();
@@ -55,13 +55,13 @@ async fn meta_nodes_join_and_leave() {
     let (_fifth, _sixth) = (joined(at, 5).await, joined(at, 6).await);
     for number in (1..=3).filter(|number| *number != dead.number) {
         let remove = format!("CLUSTER METARAFT REMOVE {number}");
-        wait::until_true("it is removed", PATIENCE, || async { ask(at, &remove).await == "OK" }).await;
+        wait::until_true("it is removed", TIMEOUT, || async { ask(at, &remove).await == "OK" }).await;
         cluster.kill(MemberId::meta(number)).unwrap();
     }
     assert_eq!(members(at).await, are(&[(4, "voter"), (5, "voter"), (6, "voter")]));
     for address in &addresses {
         let bump = || async { !ask(address, "CLUSTER BUMPEPOCH").await.starts_with('-') };
-        wait::until_true("changes go on", PATIENCE, bump).await;
+        wait::until_true("changes go on", TIMEOUT, bump).await;
     }
     assert_eq!(text(&addresses[1], "GET key").await, "value");
 }
@@ -70,9 +70,9 @@ async fn meta_nodes_join_and_leave() {
 async fn joined(at: &str, id: u64) -> Joiner {
     let joiner = Joiner::start(id);
     let add = format!("CLUSTER METARAFT ADDLEARNER {id} {}", joiner.address);
-    wait::until_true("it is added", PATIENCE, || async { ask(at, &add).await == "OK" }).await;
+    wait::until_true("it is added", TIMEOUT, || async { ask(at, &add).await == "OK" }).await;
     must(at, &add).await;
     let promote = format!("CLUSTER METARAFT PROMOTE {id:040x}");
-    wait::until_true("it has caught up", PATIENCE, || async { ask(at, &promote).await == "OK" }).await;
+    wait::until_true("it has caught up", TIMEOUT, || async { ask(at, &promote).await == "OK" }).await;
     joiner
 }

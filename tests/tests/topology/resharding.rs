@@ -7,7 +7,7 @@ use miraft_tests::{resp::encode, wait};
 
 use super::{writers::Writers, *};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a cluster in manual mode with `groups` groups, and writes `keys` keys before any slot is assigned.
 async fn with_keys(groups: u32, proxies: u32, keys: usize) -> TestCluster {
@@ -85,7 +85,7 @@ async fn nodes_come_and_go_while_clients_write() {
             let four = four.clone();
             async move { ask(&four, "BLPOP {waits}list 0").await }
         });
-        wait::until_true("a client waits", PATIENCE, async || {
+        wait::until_true("a client waits", TIMEOUT, async || {
             text(four, "INFO clients").await.contains("blocked_clients:1")
         })
         .await;
@@ -103,7 +103,7 @@ async fn nodes_come_and_go_while_clients_write() {
 /// Waits until the key counts of the masters add up to the total. That happens once the writers have created
 /// all their counters.
 async fn assert_all_counted_soon(cluster: &TestCluster, nodes: &[String]) {
-    wait::until("the masters count all keys", PATIENCE, async || {
+    wait::until("the masters count all keys", TIMEOUT, async || {
         let mut sum = 0;
         for address in nodes {
             sum += ask(address, "DBSIZE").await.parse::<usize>().unwrap();

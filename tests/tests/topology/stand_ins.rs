@@ -7,7 +7,7 @@ use miraft_tests::wait;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 // covers: T17
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -22,7 +22,7 @@ async fn a_replica_stands_in_for_a_dead_master() {
     must(&addresses[0], "SET key value").await;
 
     cluster.kill(MemberId::proxy(2)).unwrap();
-    wait::until_true("its replica is announced", PATIENCE, || async {
+    wait::until_true("its replica is announced", TIMEOUT, || async {
         let seen = nodes(&addresses[0]).await;
         !seen.contains_key(&dead) && seen[&replica].ends_with(" 5461-10922")
     })
@@ -31,7 +31,7 @@ async fn a_replica_stands_in_for_a_dead_master() {
     assert_eq!(text(&addresses[3], "GET key").await, "value");
 
     cluster.restart(MemberId::proxy(2)).unwrap();
-    wait::until_true("its slots return with it", PATIENCE, || async {
+    wait::until_true("its slots return with it", TIMEOUT, || async {
         let seen = nodes(&addresses[0]).await;
         let is_back = seen.get(&dead).is_some_and(|line| line.ends_with(" 5461-10922"));
         is_back && seen[&replica].contains(&format!("slave {dead} "))
@@ -49,14 +49,14 @@ async fn a_master_stands_in_for_a_dead_one() {
     let dead = my_id(&addresses[1]).await;
     let slots = nodes(&addresses[0]).await[&dead].split(' ').next_back().unwrap().to_owned();
     cluster.kill(MemberId::proxy(2)).unwrap();
-    wait::until_true("others have its slots", PATIENCE, || async {
+    wait::until_true("others have its slots", TIMEOUT, || async {
         !nodes(&addresses[0]).await.contains_key(&dead)
     })
     .await;
     assert_eq!(info(&addresses[2], "cluster_state").await, "ok");
     assert_eq!(info(&addresses[2], "cluster_size").await, "2");
     cluster.restart(MemberId::proxy(2)).unwrap();
-    wait::until_true("its slots return with it", PATIENCE, || async {
+    wait::until_true("its slots return with it", TIMEOUT, || async {
         nodes(&addresses[0]).await.get(&dead).is_some_and(|line| line.ends_with(&format!(" {slots}")))
     })
     .await;

@@ -116,11 +116,11 @@ pub enum Greeting {
 /// Waits for a client's first byte, within [`HANDSHAKE_TIMEOUT`]. The returned connection still delivers that
 /// byte.
 pub async fn greeting(io: BoxIo) -> Result<(Greeting, BoxIo), HandshakeError> {
-    in_time(patient_greeting(io)).await
+    in_time(greeting_without_timeout(io)).await
 }
 
 /// Waits for a client's first byte as [`greeting`] does, but without a timeout.
-pub async fn patient_greeting(io: BoxIo) -> io::Result<(Greeting, BoxIo)> {
+pub async fn greeting_without_timeout(io: BoxIo) -> io::Result<(Greeting, BoxIo)> {
     // Later reads bypass a buffer of one byte.
     let mut io = BufReader::with_capacity(1, io);
     let greeting = match io.fill_buf().await?.first() {

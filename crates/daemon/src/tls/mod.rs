@@ -17,7 +17,8 @@ pub use authority::{Authority, IssueError, Subject};
 pub use connector::Connector;
 pub use credentials::{ClientAuth, Credentials, Files};
 pub use handshake::{
-    FIRST_BYTE, Greeting, HANDSHAKE_TIMEOUT, HandshakeError, Secured, greeting, handshakes, patient_greeting,
+    FIRST_BYTE, Greeting, HANDSHAKE_TIMEOUT, HandshakeError, Secured, greeting, greeting_without_timeout,
+    handshakes,
 };
 pub use peer::{Peer, Role, date};
 pub use pem::LoadError;

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn older_and_foreign_values_are_told_apart() {
+    fn older_encodings_are_read_and_other_modules_are_refused() {
         let value = |encoding: u64, rest: &[u8]| {
             let id = (type_id() << 10 | encoding).to_be_bytes();
             restore(&sealed(&[&[7, 0x81][..], &id, rest].concat()))

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn malformed_input_is_refused() {
         for (input, len) in [
             (&b"\x02ab"[..], 3), // the literal is truncated
             (b"\x02abc", 2),     // the output is longer than declared

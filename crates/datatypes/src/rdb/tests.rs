@@ -59,7 +59,7 @@ fn footers_are_checked() {
 }
 
 #[test]
-fn what_is_no_value_is_refused() {
+fn malformed_values_are_refused() {
     for body in [
         &b""[..],
         b"\x00",
@@ -209,7 +209,7 @@ fn hashes_with_fields_that_expire_survive_the_round_trip() {
 }
 
 #[test]
-fn what_is_no_hash_is_refused() {
+fn malformed_hashes_are_refused() {
     for body in [
         &b"\x04"[..],
         b"\x04\x00",
@@ -257,7 +257,7 @@ fn sets_survive_the_round_trip() {
 }
 
 #[test]
-fn what_is_no_set_is_refused() {
+fn malformed_sets_are_refused() {
     for body in [
         &b"\x02"[..],
         b"\x02\x00",

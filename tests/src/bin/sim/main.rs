@@ -33,7 +33,7 @@ use storage_node::Faults;
 const PREPARED: &str = "MIRAFT_SIM_PREPARED";
 const STORM_MS: u64 = 25_000;
 /// The timeout of one simulation run, in real time.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const HANGS: i32 = 3;
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -83,7 +83,7 @@ fn simulate(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
 fn watch(root: PathBuf) -> mpsc::Sender<()> {
     let (done, finished) = mpsc::channel();
     std::thread::spawn(move || {
-        if finished.recv_timeout(PATIENCE) == Err(mpsc::RecvTimeoutError::Timeout) {
+        if finished.recv_timeout(TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
             eprintln!("the simulation hangs");
             // Cleaning up is best effort: the process exits even if files remain.
             let _ = std::fs::remove_dir_all(root);
