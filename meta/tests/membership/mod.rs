@@ -73,7 +73,7 @@ async fn a_learner_that_lags_gets_no_vote() {
     let lag = refused.split_once("ERR Node 4 lags ").and_then(|(_, rest)| rest.split(' ').next());
     let lag: u64 = lag.unwrap_or_else(|| panic!("{refused}")).parse().unwrap();
     assert!((150..200).contains(&lag), "{refused}");
-    assert!(refused.ends_with("entries behind, try again when it has caught up\""), "{refused}");
+    assert!(refused.ends_with("entries behind, try again when it has caught up"), "{refused}");
 
     metas.add_learner(5, &name(5)).await.unwrap();
     let refused = metas.promote(&[5]).await.unwrap_err().to_string();
