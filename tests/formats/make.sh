@@ -48,6 +48,8 @@ commands() {
 # keep NAME SIZE SIGNAL GROUPS
 keep() {
     local directory="$work/$1"
+    # Empty the output first, or the wait below could see the "ready" line of the previous cluster.
+    : >"$work/said"
     "$programs/miraft" dev --dir "$directory" --port 0 --plain-port 0 --meta "$2" --nodes "$2" --proxies "$2" \
         --groups "$4" >"$work/said" &
     local pid=$! port
