@@ -8,7 +8,8 @@
 //! jumped keeps the time on which the majority last agreed.
 //!
 //! A delayed frame makes the sender's clock seem behind, but a frame is never early. The largest offset of
-//! the last minute is therefore used.
+//! the last minute is therefore used. A delay does not make the reported times run backwards, so if they do
+//! by more than a minute, the peer's clock was set back and its earlier offsets are dropped.
 
 use std::{
     collections::BTreeMap,
@@ -59,18 +60,21 @@ struct PeerHealth {
     since: i64,
     /// The largest offset of the peer's clock in the previous window.
     ahead_before: i64,
+    /// The wall-clock time in the peer's last frame, in milliseconds since the Unix epoch.
+    reported_ms: i64,
 }
 
 impl PeerHealth {
     fn new(at: i64, ahead: i64, disk_full: bool) -> Self {
-        Self { at, disk_full, ahead, since: at, ahead_before: ahead }
+        Self { at, disk_full, ahead, since: at, ahead_before: ahead, reported_ms: at + ahead }
     }
 
     fn update(&mut self, at: i64, ahead: i64, disk_full: bool) {
         match at - self.since {
+            _ if at + ahead < self.reported_ms - 2 * FRESH_MS => *self = Self::new(at, ahead, disk_full),
             ..FRESH_MS => {
                 self.ahead = self.ahead.max(ahead);
-                (self.at, self.disk_full) = (at, disk_full);
+                (self.at, self.disk_full, self.reported_ms) = (at, disk_full, at + ahead);
             }
             age if age < 2 * FRESH_MS => {
                 *self = Self { ahead_before: self.ahead, ..Self::new(at, ahead, disk_full) };
@@ -255,12 +259,19 @@ mod tests {
         assert_eq!(seen.ahead(), HOUR);
         seen.update(20_000, 2 * HOUR, false);
         assert_eq!(seen.ahead(), 2 * HOUR, "set ahead");
-        seen.update(FRESH_MS, 0, false);
+        seen.update(FRESH_MS, 2 * HOUR - 50_000, false);
         assert_eq!(seen.ahead(), 2 * HOUR);
-        seen.update(2 * FRESH_MS, 0, false);
-        assert_eq!(seen.ahead(), 0, "set back");
-        seen.update(9 * FRESH_MS, -HOUR, false);
-        assert_eq!(seen.ahead(), -HOUR, "nothing was heard in between");
+        seen.update(2 * FRESH_MS, 2 * HOUR - 50_000, false);
+        assert_eq!(seen.ahead(), 2 * HOUR - 50_000, "set back");
+        seen.update(9 * FRESH_MS, 2 * HOUR - 90_000, false);
+        assert_eq!(seen.ahead(), 2 * HOUR - 90_000, "nothing was heard in between");
+    }
+
+    #[test]
+    fn a_clock_that_was_far_ahead_counts_as_corrected_from_its_next_frame() {
+        let mut seen = PeerHealth::new(0, HOUR, false);
+        seen.update(1_000, 0, false);
+        assert_eq!(seen.ahead(), 0);
     }
 
     #[test]
