@@ -106,7 +106,9 @@ async fn a_new_leader_remembers_the_clock_of_the_one_before() {
     let raft = cluster.nodes[old as usize - 1].raft();
     raft.add_learner(id, member, true).await.expect("added");
     raft.change_membership([1, 2, 3], false).await.expect("changed");
-    cluster.converge(1).await;
+    // The new node can win only with the last membership entry, which may have been committed without it.
+    cluster.write("second").await;
+    cluster.converge(2).await;
     // Disable elections on the other follower, so that the new node wins although it has never dialled a
     // peer.
     cluster.nodes[2 - old as usize].raft().runtime_config().elect(false);
