@@ -73,6 +73,16 @@ async fn is_healthy(dir: &Path) {
     .await;
 }
 
+/// Waits until `miraft cluster status` reports this cluster state and exits with `code`.
+async fn status_becomes(dir: &Path, state: &str, code: i32) {
+    wait::until(&format!("the status is {state}"), TIMEOUT, async || {
+        let (status, exit) = json(dir, "cluster status");
+        let is_told = status["summary"]["cluster_state"] == state && exit == Some(code);
+        if is_told { Ok(()) } else { Err(status["summary"].to_string()) }
+    })
+    .await;
+}
+
 // covers: O4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_shown_and_its_faults_are_found() {
@@ -90,14 +100,10 @@ async fn a_cluster_is_shown_and_its_faults_are_found() {
     complains(&dir, "proxies-live", &[&proxy]).await;
     cluster.kill(MemberId::storage(3)).unwrap();
     complains(&dir, "storage-heard", &["storage-3"]).await;
-    assert_eq!(fine(&dir, "cluster status")["summary"]["cluster_state"], "ok", "two of three go on");
+    // The killed node may have led the group, which then serves nothing until the election is over.
+    status_becomes(&dir, "ok", 0).await;
     cluster.kill(MemberId::storage(2)).unwrap();
-    wait::until("the status says that keys cannot be reached", TIMEOUT, async || {
-        let (status, code) = json(&dir, "cluster status");
-        let is_told = status["summary"]["cluster_state"] == "fail" && code == Some(1);
-        if is_told { Ok(()) } else { Err(status["summary"].to_string()) }
-    })
-    .await;
+    status_becomes(&dir, "fail", 1).await;
     cluster.restart(MemberId::storage(2)).unwrap();
     let metas = cluster.meta_addresses();
     cluster.kill(MemberId::meta(1)).unwrap();
