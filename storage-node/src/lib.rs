@@ -6,6 +6,7 @@
 //! - `data_service` receives commands from proxies; `events` handles their pub/sub, and `export` their
 //!   requests for an RDB file.
 
+mod backup;
 mod contents;
 mod data_service;
 mod engine;

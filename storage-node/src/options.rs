@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use archive::{Location, Recipients};
 use daemon::meta_client;
 pub use raft_rocks::Durability;
 use raft_rocks::RaftTimings;
@@ -78,6 +79,14 @@ daemon::server_options! {
         pub disk_reserve_bytes: u64 = 256 << 20,
         /// Compression of values on disk: `none`, `lz4` or `zstd`.
         pub compression: String = "lz4".to_owned(),
+        /// Place for backups, the same on all storage nodes: an existing directory that they all see, or
+        /// `s3://bucket/prefix`, optionally with `?endpoint=URL&region=NAME`. Empty means no backups.
+        pub archive: String = String::new(),
+        /// Public keys (`age1…`) for which backups are encrypted; any one of their secret keys can restore.
+        /// Empty means no encryption.
+        pub archive_recipients: Vec<String> = Vec::new(),
+        /// Most data that this node reads for a backup's copy, bytes per second; 0 means no limit.
+        pub archive_rate: u64 = 32 << 20,
     }
 }
 
@@ -131,6 +140,12 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
     }
     if !["none", "lz4", "zstd"].contains(&options.compression.as_str()) {
         problems.push(("compression", "must be none, lz4 or zstd".to_owned()));
+    }
+    if let Some(Err(problem)) = (!options.archive.is_empty()).then(|| options.archive.parse::<Location>()) {
+        problems.push(("archive", problem.to_owned()));
+    }
+    if let Err(problem) = Recipients::parse(&options.archive_recipients) {
+        problems.push(("archive_recipients", problem.to_owned()));
     }
     problems
 }

@@ -15,8 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Change, Classes, ClusterState, GroupId, InvariantViolation, LibraryChange, LibraryRefused, ProxyId,
-    ReplicaId, ReplyText, SlotSet, Start, StoreId, UsersChange, Version, check,
+    BackupEnd, BackupPolicy, BackupRequest, Change, Classes, ClusterState, GroupId, InvariantViolation,
+    LibraryChange, LibraryRefused, ProxyId, ReplicaId, ReplyText, SlotSet, Start, StoreId, UsersChange,
+    Version, check,
 };
 
 /// One change of the cluster state, serialised as JSON (`{"do": "group_formed", "group": 3}`).
@@ -184,6 +185,18 @@ pub enum Command {
         since: Version,
         in_use: bool,
     },
+    /// Records the archive that the backup coordinator is configured with; empty if it has none.
+    SetArchive {
+        archive: String,
+    },
+    /// Sets or removes the schedule of backups.
+    SetBackupPolicy {
+        policy: Option<BackupPolicy>,
+    },
+    /// Asks for a copy of the cluster. Refused while another request has not ended.
+    RequestBackup(BackupRequest),
+    /// Records the end of the current request. Does nothing for any other request.
+    BackupEnded(BackupEnd),
 }
 
 /// The role that [`Command::SetFronts`] gives to one proxy.
@@ -296,6 +309,14 @@ pub enum Refused {
     UsersChanged,
     #[error("ERR There would be too many users")]
     TooManyUsers,
+    #[error("ERR No archive is configured: set the option `archive` on all storage nodes")]
+    NoArchive,
+    #[error("ERR Background save already in progress")]
+    BackupRunning,
+    #[error("ERR The name of a backup has up to {max} letters, digits, `-`, `_` and `.`: choose another")]
+    BackupName { max: usize },
+    #[error("ERR Only the time for the log may be 0: give the others at least 1s")]
+    BackupInterval,
     #[error(transparent)]
     Library(#[from] LibraryRefused),
     #[error("ERR {0}")]

@@ -2,6 +2,7 @@
 //! function libraries that meta keeps beside it.
 
 mod announced;
+mod backup;
 pub mod change;
 pub mod command;
 mod first_format;
@@ -19,6 +20,7 @@ pub mod users;
 pub mod view;
 
 pub use announced::Announced;
+pub use backup::{BackupEnd, BackupPolicy, BackupRequest, Backups, CopySummary, FORMAT_WITH_BACKUPS};
 pub use change::{Change, ReplyText, SlotMark};
 pub use command::{Command, Outcome, Refused, Role};
 pub use id::{GroupId, MetaId, ProxyId, ReplicaId, StoreId, Version};

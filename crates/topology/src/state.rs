@@ -14,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Classes, GroupId, Namespaces, ProxyId, ReplicaId, Slot, SlotSet, StoreId, Users, Version,
+    Backups, Classes, GroupId, Namespaces, ProxyId, ReplicaId, Slot, SlotSet, StoreId, Users, Version,
     first_format::DetachedSlots,
 };
 
 /// The newest data format that this build reads and writes, for the cluster state, its commands and the
 /// storage nodes' logs. Format 0 is that of commit `0c22d61`. Format 2 adds the detection of outdated data
-/// directories and the tracking of departing replicas.
-pub const FORMAT: u32 = 2;
+/// directories and the tracking of departing replicas, and format 3 adds backups and restores.
+pub const FORMAT: u32 = 3;
 
 /// The replicated state of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +67,9 @@ pub struct ClusterState {
     /// The enabled classes of keyspace notifications.
     #[serde(default)]
     pub notifications: Classes,
+    /// The backup policy, and the copy that is running.
+    #[serde(default, skip_serializing_if = "Backups::is_unused")]
+    pub backups: Backups,
 }
 
 impl Default for ClusterState {
@@ -88,6 +91,7 @@ impl Default for ClusterState {
             forgotten: BTreeSet::new(),
             users: Users::default(),
             notifications: Classes::default(),
+            backups: Backups::default(),
         }
     }
 }

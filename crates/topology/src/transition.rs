@@ -126,6 +126,10 @@ impl ClusterState {
                 self.settle_namespace(rule, *since, *in_use);
                 Ok(())
             }
+            Command::SetArchive { archive } => self.set_archive(archive),
+            Command::SetBackupPolicy { policy } => self.set_backup_policy(*policy),
+            Command::RequestBackup(request) => self.request_backup(request),
+            Command::BackupEnded(end) => self.end_backup(end),
         }
     }
 

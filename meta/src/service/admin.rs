@@ -77,9 +77,8 @@ impl MetaAdmin for Service {
         };
         let deadline = Instant::now() + wait;
         let proposal = Proposal { silent: self.core.silent_stores(), ..proposal_of(request)? };
-        if !comes_from_proxies(&proposal.command) {
-            caller.require(&[Role::Admin], "change storage nodes, groups or namespaces")?;
-        }
+        let (roles, action) = who_may_apply(&proposal.command);
+        caller.require(roles, action)?;
         let published = self.core.states.borrow().clone();
         if let Some(refused) = waits_for_format(&published.state, &proposal.command) {
             let (version, error) = (published.state.version.0, refused.to_string());
@@ -121,10 +120,19 @@ fn proposal_of(request: ApplyRequest) -> Result<Proposal, Status> {
     }
 }
 
-/// Returns true if proxies send the command for their clients' CLUSTER, ACL, FUNCTION and CONFIG commands.
-fn comes_from_proxies(command: &Command) -> bool {
+/// Returns the roles that may apply the command, and a description of it for the refusal. Proxies apply what
+/// their clients ask for, and storage nodes what the backup coordinator does.
+fn who_may_apply(command: &Command) -> (&'static [Role], &'static str) {
     use Command::*;
-    matches!(command, Cluster { .. } | ChangeUsers(_) | Libraries { .. } | SetNotifications { .. })
+    match command {
+        Cluster { .. } | ChangeUsers(_) | Libraries { .. } | SetNotifications { .. } => {
+            (&[Role::Admin, Role::Proxy], "change slots, users, libraries or settings")
+        }
+        RequestBackup(_) => (&[Role::Admin, Role::Proxy, Role::Storage], "ask for a backup"),
+        SetArchive { .. } | BackupEnded(_) => (&[Role::Storage, Role::Admin], "report on backups"),
+        SetBackupPolicy { .. } => (&[Role::Admin], "change the backup policy"),
+        _ => (&[Role::Admin], "change storage nodes, groups or namespaces"),
+    }
 }
 
 /// Returns true if the command changes the behaviour of storage nodes, so that the caller must wait for them
@@ -140,10 +148,18 @@ fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> 
         command,
         Command::GiveUpStore { .. } | Command::AcceptStore { .. } | Command::DrainStore { .. }
     );
+    let needs_third = matches!(
+        command,
+        Command::SetArchive { .. }
+            | Command::SetBackupPolicy { .. }
+            | Command::RequestBackup(_)
+            | Command::BackupEnded(_)
+    );
     match state.format {
         _ if state.cluster_id.is_empty() => None,
         0 if changes_slots(state, command) => Some(Refused::FirstFormat),
         0 | 1 if needs_second => Some(Refused::EarlierFormat),
+        0..=2 if needs_third => Some(Refused::EarlierFormat),
         _ => None,
     }
 }

@@ -1,13 +1,11 @@
 //! Exports the whole cluster at one instant as one RDB file (ADR 39).
 //!
-//! [`moment`] has the leaders of all groups freeze their state, over one [`stream`] each. This file then asks
+//! A [`Moment`] has the leaders of all groups freeze their state, over one stream each. This file then asks
 //! them for their keys, one group after another, and joins the pieces. Nothing is stored in the proxy: a piece
 //! is read from its group only when the previous one has been written. Dropping an [`Export`] closes its
 //! streams, which frees the storage nodes.
 
 mod error;
-mod moment;
-mod stream;
 
 use std::time::Duration;
 
@@ -15,10 +13,10 @@ use bytes::Bytes;
 use commands::rdb_export::{Frame, Version};
 use daemon::env::Env;
 use futures::future::try_join_all;
-use proto::v1::{ExportNamespace, export_reply::Answer, export_request::Step};
+use moment::{GroupStream, Groups, Moment};
+use proto::v1::{ExportNamespace, ExportPurpose, export_reply::Answer, export_request::Step};
 
 pub use self::error::ExportError;
-use self::{moment::Moment, stream::GroupStream};
 use crate::routing::Topologies;
 
 /// The contents and the format of an export.
@@ -49,7 +47,11 @@ pub struct Export {
 impl Export {
     /// Freezes the cluster and chooses the RDB version. Everything that can refuse an export happens here.
     pub async fn begin(env: &Env, topologies: &Topologies, request: Request) -> Result<Self, ExportError> {
-        let mut moment = Moment::take(env, topologies).await?;
+        let groups = || {
+            let topology = topologies.newest();
+            Groups::new(&topology.routes.state, &topology.leaders)
+        };
+        let mut moment = Moment::take(env, groups, ExportPurpose::ForFile).await?;
         let searches = request.keys && !request.version.is_some_and(Version::has_field_expiry);
         let surveys =
             moment.groups.iter_mut().map(async |group| match group.ask(Step::Survey(searches)).await? {
@@ -89,7 +91,7 @@ impl Export {
             for group in groups.iter_mut() {
                 group.send(Step::CopyKeys(version));
                 if file.copy(group).await?.is_some() {
-                    return Err(group.unexpected());
+                    return Err(group.unexpected().into());
                 }
             }
             file.merge_namespaces(groups, version).await?;
@@ -114,7 +116,7 @@ impl<D: Destination> File<'_, D> {
                 Answer::Bytes(bytes) => self.to.write(&self.frame.pass(bytes)).await?,
                 Answer::Namespace(namespace) => return Ok(Some(namespace)),
                 Answer::Copied(_) => return Ok(None),
-                _ => return Err(group.unexpected()),
+                _ => return Err(group.unexpected().into()),
             }
         }
     }

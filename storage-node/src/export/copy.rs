@@ -42,7 +42,7 @@ impl FrozenGroup {
             }
             Step::CopyKeys(number) => exporter.keys(version(number)?, send).map(copied),
             Step::CopyNamespaces(number) => exporter.namespaces(version(number)?, send).map(copied),
-            Step::Open(_) | Step::HoldMs(_) | Step::Release(_) => return Err(out_of_order()),
+            _ => return Err(out_of_order()),
         };
         answer.map_err(|error| Status::internal(error.to_string()))
     }

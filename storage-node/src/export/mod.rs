@@ -76,7 +76,7 @@ impl ExportService {
         let (applied, time_ms) = (held.applied.clone(), held.time_ms);
         let bounds = applied.slots.ranges().iter().flat_map(|&(first, last)| [first, last].map(u32::from));
         let slots = Some(SlotRanges { bounds: bounds.collect() });
-        call.send(Answer::Held(ExportHeld { slots, time_ms })).await?;
+        call.send(Answer::Held(ExportHeld { slots, time_ms, ..ExportHeld::default() })).await?;
 
         let Step::Release(_) = in_time(call.next()).await?? else { return Err(out_of_order()) };
         let released = in_time(held.release()).await?;

@@ -19,12 +19,14 @@ use crate::{
 };
 
 /// The rows (role of the server, method, roles of the callers). Meta narrows two of them further by the content
-/// of the request, with [`Caller::require`]: a node may only watch as what it is, and a proxy may only apply the
-/// commands of its clients.
+/// of the request, with [`Caller::require`]: a node may only watch as what it is, and only apply the commands that
+/// belong to its work.
 const ACCESS: &[(Role, &str, &[Role])] = &[
     (Storage, "/miraft.v1.Data/Stream", &[Proxy]),
     (Storage, "/miraft.v1.Events/Stream", &[Proxy]),
-    (Storage, "/miraft.v1.Export/Stream", &[Proxy]),
+    (Storage, "/miraft.v1.Export/Stream", &[Proxy, Storage]),
+    (Storage, "/miraft.v1.Backup/Archived", &[Storage]),
+    (Storage, "/miraft.v1.Backup/Status", &[Admin]),
     (Storage, "/miraft.v1.RaftPeer/Exchange", &[Storage]),
     (Storage, "/miraft.v1.RaftPeer/Snapshot", &[Storage]),
     (Meta, "/miraft.v1.RaftPeer/Exchange", &[Meta]),
@@ -34,7 +36,7 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Meta, "/miraft.v1.Meta/Watch", &[Storage, Proxy]),
     (Meta, "/miraft.v1.MetaAdmin/GetState", &[Admin, Proxy]),
     (Meta, "/miraft.v1.MetaAdmin/GetHealth", &[Admin]),
-    (Meta, "/miraft.v1.MetaAdmin/Apply", &[Admin, Proxy]),
+    (Meta, "/miraft.v1.MetaAdmin/Apply", &[Admin, Proxy, Storage]),
     (Meta, "/miraft.v1.MetaAdmin/Members", &[Admin, Meta, Proxy]),
     (Meta, "/miraft.v1.MetaAdmin/AddLearner", &[Admin, Meta]),
     (Meta, "/miraft.v1.MetaAdmin/Promote", &[Admin, Meta]),
