@@ -31,7 +31,7 @@ static FREE: Semaphore = Semaphore::const_new(ROOM as usize);
 pub struct TestCluster {
     cluster: LocalCluster,
     dir: Option<TempDir>,
-    _room: SemaphorePermit<'static>,
+    _room: Option<SemaphorePermit<'static>>,
 }
 
 impl TestCluster {
@@ -49,7 +49,13 @@ impl TestCluster {
     /// run concurrently.
     pub async fn start_small(change: impl FnOnce(Config) -> Config) -> Self {
         let room = FREE.acquire().await.expect("nobody closes it");
-        Self::start_in(room, |config| change(Config { meta: 1, proxies: 1, ..config }), |_| ()).await
+        Self::start_in(Some(room), |config| change(Config { meta: 1, proxies: 1, ..config }), |_| ()).await
+    }
+
+    /// Starts a second small cluster for the test that owns this one. It waits for no room, because two tests
+    /// that each need two clusters would otherwise wait for each other.
+    pub async fn start_beside(&self, change: impl FnOnce(Config) -> Config) -> Self {
+        Self::start_in(None, |config| change(Config { meta: 1, proxies: 1, ..config }), |_| ()).await
     }
 
     /// Starts a cluster configured by `change`, and calls `prepare` after launching it but before waiting for
@@ -59,16 +65,16 @@ impl TestCluster {
         prepare: impl FnOnce(&LocalCluster),
     ) -> Self {
         let room = FREE.acquire_many(ROOM).await.expect("nobody closes it");
-        Self::start_in(room, change, prepare).await
+        Self::start_in(Some(room), change, prepare).await
     }
 
     async fn start_in(
-        room: SemaphorePermit<'static>,
+        room: Option<SemaphorePermit<'static>>,
         change: impl FnOnce(Config) -> Config,
         prepare: impl FnOnce(&LocalCluster),
     ) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
-        let mode = Mode::processes().expect("the servers are built");
+        let mode = Mode::Processes { binaries: crate::binary("miraft").with_file_name("") };
         let config = Config { mode, ..Config::on_free_ports(dir.path().join("cluster")) };
         let config = Config { start_timeout: Duration::from_secs(60), ..change(config) };
         let kept = dir.path().to_owned();

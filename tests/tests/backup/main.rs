@@ -1,0 +1,6 @@
+//! Backups and restores of real clusters, through `miraft backup`.
+
+// Until all modules have arrived.
+#![allow(dead_code)]
+
+mod support;
