@@ -5,6 +5,7 @@
 //! and 2 for an invalid command line.
 
 mod admin;
+mod backup;
 mod certs;
 mod cluster;
 mod credentials;
@@ -12,6 +13,7 @@ mod dev;
 mod import;
 mod manual;
 mod paint;
+mod progress;
 mod recover;
 mod server;
 mod table;
@@ -48,6 +50,9 @@ enum Command {
     Status(cluster::status::Args),
     /// Short for `cluster doctor`.
     Doctor(cluster::doctor::Args),
+    /// Make, list, check and restore backups, and set their schedule.
+    #[command(subcommand)]
+    Backup(backup::Command),
     /// Inspect the data directories of stopped nodes, and recover from them after a majority is permanently
     /// lost.
     Recover(recover::Args),
@@ -137,6 +142,7 @@ fn run(cli: Cli) -> anyhow::Result<Outcome> {
         Command::Cluster(command) => process::block_on(cluster::run(command))?,
         Command::Status(args) => process::block_on(cluster::run(cluster::Command::Status(args)))?,
         Command::Doctor(args) => process::block_on(cluster::run(cluster::Command::Doctor(args)))?,
+        Command::Backup(command) => backup::run(command),
         Command::Recover(args) => recover::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Certs(args) => certs::run(&args).map(|()| Outcome::Fine),

@@ -7,7 +7,6 @@ mod metaraft;
 pub(crate) mod names;
 mod namespaces;
 mod nodes;
-mod progress;
 mod replicas;
 mod roles;
 #[cfg(test)]
@@ -113,12 +112,16 @@ impl Overview {
     }
 }
 
-fn admin(target: &Target) -> anyhow::Result<Admin> {
+pub(crate) fn admin(target: &Target) -> anyhow::Result<Admin> {
     Ok(Admin::new(target.env()?, target.meta_addresses()?, target.timeout()))
 }
 
 /// Prints a report to stdout: as JSON with `--json`, or else as text.
-fn print(target: &Target, report: &impl Serialize, text: impl FnOnce(Paint) -> String) -> anyhow::Result<()> {
+pub(crate) fn print(
+    target: &Target,
+    report: &impl Serialize,
+    text: impl FnOnce(Paint) -> String,
+) -> anyhow::Result<()> {
     match target.json {
         true => println!("{}", serde_json::to_string_pretty(report)?),
         false => print!("{}", text(Paint::of_stdout())),

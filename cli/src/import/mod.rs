@@ -13,13 +13,11 @@ mod survey;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    time::Duration,
 };
 
 use anyhow::{Context as _, ensure};
 use daemon::{env::Env, tls::Connector};
 use datatypes::rdb::file::Key;
-use indicatif::{ProgressBar, ProgressStyle};
 use local_cluster::{Listener, Manifest};
 
 use self::{
@@ -167,17 +165,6 @@ fn write(
     }
     destination.flush()?;
     Ok(expired)
-}
-
-/// Returns a progress bar over `bytes` bytes, which is drawn only if standard error is a terminal.
-fn progress_bar(activity: &'static str, bytes: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template(
-        "{msg} [{bar:30}] {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left",
-    );
-    let bar = ProgressBar::new(bytes).with_message(activity).with_finish(indicatif::ProgressFinish::AndClear);
-    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar.enable_steady_tick(Duration::from_millis(200));
-    bar
 }
 
 /// Formats a key or a name from a file for a message: escaped, and cut after 60 bytes.

@@ -15,10 +15,10 @@ use datatypes::rdb::{
     RdbError,
     file::{FileError, HEADER_BYTES, Item, Key, Reader},
 };
-use indicatif::ProgressBar;
 use resp::{Decoded, Decoder, request::BULK_BYTES_MAX};
 
-use super::{files, printable, progress_bar};
+use super::{files, printable};
+use crate::progress::Transfer;
 
 /// The least number of bytes that one read from a file asks for.
 const READ_BYTES_MIN: usize = 1 << 20;
@@ -73,7 +73,7 @@ impl Source {
         activity: &'static str,
         mut visit: impl FnMut(Record) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let bar = progress_bar(activity, self.files.iter().map(|(.., len)| len).sum());
+        let bar = Transfer::new(activity, self.files.iter().map(|(.., len)| len).sum());
         for (number, (path, file, len)) in (1..).zip(&self.files) {
             let mut file = file;
             file.rewind()?;
@@ -94,7 +94,7 @@ struct Buffer<'a> {
     start: usize,
     /// The position of that byte in the file.
     offset: u64,
-    bar: &'a ProgressBar,
+    bar: &'a Transfer,
 }
 
 impl Buffer<'_> {
@@ -118,7 +118,7 @@ impl Buffer<'_> {
         );
         let wanted = self.bytes.len().max(READ_BYTES_MIN).min(BULK_BYTES_MAX - self.bytes.len());
         let read = self.file.by_ref().take(wanted as u64).read_to_end(&mut self.bytes)?;
-        self.bar.inc(read as u64);
+        self.bar.add(read as u64);
         Ok(read > 0)
     }
 }

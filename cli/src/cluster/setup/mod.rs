@@ -16,8 +16,9 @@ use tokio::time::{Instant, sleep};
 use topology::{Change, ClusterState, Command, SlotSet};
 
 use self::plan::{Desired, Problem, plan};
-use super::{Outcome, Overview, Target, names, progress::Progress, status::Summary};
+use super::{Outcome, Overview, Target, names, status::Summary};
 use crate::admin::{Admin, AdminError, Snapshot};
+use crate::progress::Progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of consecutive refusals by meta before setup gives up. A few are normal when a change

@@ -9,7 +9,8 @@ use topology::{ClusterState, Command as Change, GroupId, StoreId};
 use super::{Cluster, Report};
 use crate::{
     admin::{AdminError, Health},
-    cluster::{names, progress::Progress, replicas},
+    cluster::{names, replicas},
+    progress::Progress,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
