@@ -5,6 +5,7 @@
 //! - `engine` wraps RocksDB.
 //! - `data_service` receives commands from proxies; `events` handles their pub/sub, and `export` their
 //!   requests for an RDB file.
+//! - `backup` writes copies and log tails to the archive.
 
 mod backup;
 mod contents;

@@ -1,6 +1,9 @@
 //! Prometheus metrics of a storage node, read from the replicas at each scrape.
 
-use std::{path::PathBuf, sync::atomic::Ordering};
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+};
 
 use prometheus_client::{
     collector::Collector,
@@ -10,15 +13,43 @@ use prometheus_client::{
 };
 
 use crate::{
+    backup::Backups,
     group::Replica,
     node::{Replicas, disk},
 };
 
-pub fn registry(replicas: Replicas, peers: raft_rocks::Registry, data_dir: PathBuf) -> Registry {
+pub fn registry(
+    replicas: Replicas,
+    peers: raft_rocks::Registry,
+    data_dir: PathBuf,
+    backups: Arc<Backups>,
+) -> Registry {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Groups(replicas)));
     registry.register_collector(Box::new(Machine { peers, data_dir }));
+    registry.register_collector(Box::new(Archiving(backups)));
     registry
+}
+
+/// The collector of the metrics of backups.
+struct Archiving(Arc<Backups>);
+
+impl std::fmt::Debug for Archiving {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Archiving")
+    }
+}
+
+impl Collector for Archiving {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let (name, help) = ("miraft_backup_failures", "Moments and copies that this node failed to archive");
+        let failures = ConstCounter::new(self.0.failures.load(Ordering::Relaxed));
+        failures.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
+        let name = "miraft_backup_restorable_timestamp_seconds";
+        let help = "Time up to which the archive can be restored; 0 unless this node follows a backup policy";
+        let restorable = ConstGauge::new(self.0.status.lock().restorable_ms as f64 / 1e3);
+        restorable.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
+    }
 }
 
 /// The collector of the metrics of the node's disk and clock.

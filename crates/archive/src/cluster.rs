@@ -76,9 +76,12 @@ impl Archive {
             Some((id.parse().ok()?, previous))
         };
         let moments = self.store.list(&self.path(MOMENTS))?.into_keys().filter_map(link).collect();
-        let copies =
-            self.store.list(&self.path(COPIES))?.into_keys().filter_map(|id| id.parse().ok()).collect();
-        Ok(Catalog { moments, copies })
+        Ok(Catalog { moments, copies: self.copies()? })
+    }
+
+    /// Lists the copies alone, which are far fewer than the moments.
+    pub fn copies(&self) -> Result<BTreeSet<MomentId>, Error> {
+        Ok(self.store.list(&self.path(COPIES))?.into_keys().filter_map(|id| id.parse().ok()).collect())
     }
 
     /// Stores a piece of data of the moment `id` under the name `file`.

@@ -1,3 +1,110 @@
-//! Backups.
+//! The writing side of backups (ADR 40).
+//!
+//! - `coordinator` runs on the node that leads the group with the lowest id, and decides when to do what.
+//! - `chain` records one moment after another, and `copy` a copy of all groups.
+//! - `upload` is a group leader's part: it writes a tail or a copy to the archive when the coordinator asks.
+//! - `service` answers the calls to and from the coordinator that are not part of a moment.
+//!
+//! All work that reads data or waits for the archive runs on threads of its own.
 
+mod chain;
+mod coordinator;
+mod copy;
+mod service;
 pub(crate) mod tail;
+mod target;
+mod upload;
+
+use std::sync::{Arc, atomic::AtomicU64};
+
+use parking_lot::Mutex;
+use proto::v1::{BackupStatus, LeaderHint};
+use tokio::sync::watch;
+use topology::ClusterState;
+
+use self::target::Target;
+pub use self::{
+    coordinator::coordinate,
+    service::BackupService,
+    upload::{Upload, place_of},
+};
+use crate::{group::ArchivedIndexes, options::Options};
+
+/// The newest cluster state and leader hints from meta.
+#[derive(Clone, Default)]
+struct ClusterView {
+    state: Arc<ClusterState>,
+    leaders: Vec<LeaderHint>,
+}
+
+/// The state of backups on one node.
+pub struct Backups {
+    /// The configured archive.
+    target: Option<Arc<Target>>,
+    view: watch::Sender<ClusterView>,
+    pub archived: Arc<ArchivedIndexes>,
+    pub status: Mutex<BackupStatus>,
+    /// The number of moments and copies that have failed while this node was the coordinator.
+    pub failures: AtomicU64,
+}
+
+impl Backups {
+    pub fn new(options: &Options) -> Self {
+        let (target, archived) = (Target::of(options).map(Arc::new), Arc::<ArchivedIndexes>::default());
+        // Until meta has told the policy, the log may be needed.
+        archived.set_needed(target.is_some());
+        Self { target, view: Default::default(), archived, status: Mutex::default(), failures: 0.into() }
+    }
+
+    pub fn set_state(&self, state: &ClusterState) {
+        self.archived.set_needed(state.backups.policy.is_some_and(|policy| policy.log_s > 0));
+        self.view.send_modify(|view| view.state = Arc::new(state.clone()));
+    }
+
+    pub fn set_leaders(&self, leaders: &[LeaderHint]) {
+        self.view.send_modify(|view| view.leaders = leaders.to_vec());
+    }
+
+    fn state(&self) -> Arc<ClusterState> {
+        self.view.borrow().state.clone()
+    }
+
+    /// Returns the configured archive, or else a sentence for the operator.
+    fn target(&self) -> Result<Arc<Target>, Failure> {
+        let missing =
+            "a storage node that leads a group has no `archive`; set that option on all storage nodes";
+        self.target.clone().ok_or_else(|| Failure::Lasting(missing.to_owned()))
+    }
+}
+
+/// The reason why a moment or a copy was not recorded. Its text names the cause and the next step.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    /// A node or a connection has failed, so another attempt may succeed.
+    #[error("{0}")]
+    Passing(String),
+    /// The archive or the configuration needs the operator.
+    #[error("{0}")]
+    Lasting(String),
+}
+
+impl From<moment::Error> for Failure {
+    fn from(error: moment::Error) -> Self {
+        match error {
+            moment::Error::Refused(_) | moment::Error::Outdated(_) => Self::Lasting(error.to_string()),
+            _ => Self::Passing(error.to_string()),
+        }
+    }
+}
+
+impl From<archive::Error> for Failure {
+    fn from(error: archive::Error) -> Self {
+        Self::Lasting(match error {
+            archive::Error::Missing(name) => format!(
+                "the object {name} was written but is not in the archive; give all storage nodes the same \
+                 `archive`, and share a directory between their machines"
+            ),
+            _ => error.to_string(),
+        })
+    }
+}

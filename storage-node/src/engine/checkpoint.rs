@@ -32,7 +32,7 @@ impl Checkpoint {
     }
 
     /// Returns an iterator over all keys, which has no position yet.
-    pub(super) fn pairs(&self) -> StoredPairs<'_> {
+    pub fn pairs(&self) -> StoredPairs<'_> {
         self.db.raw_iterator()
     }
 

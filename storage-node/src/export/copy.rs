@@ -1,5 +1,7 @@
 //! Reads the frozen state of one group for an export. Everything here blocks its thread.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use commands::wire;
 use datatypes::{
@@ -21,7 +23,7 @@ use crate::{
 
 /// The state of a group at the moment of an export, and the stream that it is sent to.
 pub struct FrozenGroup {
-    pub checkpoint: Checkpoint,
+    pub checkpoint: Arc<Checkpoint>,
     pub applied: Applied,
     /// The group time of the moment, in milliseconds.
     pub time_ms: u64,

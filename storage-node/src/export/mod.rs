@@ -1,7 +1,7 @@
-//! The export service: freezes the groups that this node leads when a proxy asks for it, and sends their keys
-//! as pieces of an RDB file. `export.proto` describes the steps, and ADR 39 the reasons.
+//! The export service: freezes the groups that this node leads for a moment, and then sends their keys as
+//! pieces of an RDB file, or has them written to the archive. `export.proto` describes the steps, and ADR 39 the reasons.
 //!
-//! A node serves one export at a time. Until the release, every wait for the proxy has a time limit. After it,
+//! A node serves one file at a time. Until the release, every wait for the proxy has a time limit. After it,
 //! only a checkpoint is kept, for as long as the proxy keeps the stream open and answers HTTP/2 pings.
 
 mod copy;
@@ -11,20 +11,24 @@ use std::{
     time::Duration,
 };
 
+use daemon::{security::Caller, tls::Role};
 use futures::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
 use proto::{
     OwnCluster,
     v1::{
-        ExportHeld, ExportReply, ExportRequest, ExportSignal, SlotRanges, export_reply::Answer,
-        export_request::Step, export_server::Export,
+        ExportHeld, ExportPurpose, ExportReply, ExportRequest, ExportSignal, SlotRanges,
+        export_reply::Answer, export_request::Step, export_server::Export,
     },
 };
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::copy::FrozenGroup;
-use crate::node::Replicas;
+use crate::{
+    backup::{Backups, Upload, place_of},
+    node::Replicas,
+};
 
 /// The longest time that a step before the release may take. The group cannot flush meanwhile.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,20 +37,21 @@ const HOLD_MAX: Duration = Duration::from_secs(1);
 /// The number of replies that may wait to be sent. The copy pauses while they do.
 const REPLIES_MAX: usize = 4;
 
-type Replies = mpsc::Sender<Result<ExportReply, Status>>;
+pub type Replies = mpsc::Sender<Result<ExportReply, Status>>;
 
-/// The gRPC service through which proxies export this node's groups.
+/// The gRPC service through which proxies and the backup coordinator export this node's groups.
 #[derive(Clone)]
 pub struct ExportService {
     replicas: Replicas,
     cluster: OwnCluster,
+    backups: Arc<Backups>,
     /// The id of the running export. Each of its streams holds a strong reference.
     running: Arc<Mutex<Weak<u64>>>,
 }
 
 impl ExportService {
-    pub fn new(replicas: Replicas, cluster: OwnCluster) -> Self {
-        Self { replicas, cluster, running: Arc::default() }
+    pub fn new(replicas: Replicas, cluster: OwnCluster, backups: Arc<Backups>) -> Self {
+        Self { replicas, cluster, backups, running: Arc::default() }
     }
 
     /// Counts a stream towards `export` while the result lives. Fails if another export is running.
@@ -59,14 +64,25 @@ impl ExportService {
 
     async fn serve(&self, call: &mut Call) -> Result<(), Status> {
         let Step::Open(open) = in_time(call.next()).await?? else { return Err(out_of_order()) };
+        let purpose = open.purpose();
+        match purpose {
+            ExportPurpose::ForFile => call.caller.require(&[Role::Proxy], "export a file")?,
+            ExportPurpose::ForCopy | ExportPurpose::ForTail => {
+                call.caller.require(&[Role::Storage], "make a backup")?
+            }
+        }
         let replica = self.replicas.get(open.group);
         let leader_hint = replica.as_ref().map_or(0, |replica| replica.leader_hint());
         let Some(replica) = replica.filter(|replica| replica.is_serving()) else {
             return call.send(Answer::NotLeader(leader_hint)).await;
         };
-        let _running = self.admit(open.export)?;
-        let prepared = in_time(replica.prepare_freeze()).await?;
+        let _running = (purpose == ExportPurpose::ForFile).then(|| self.admit(open.export)).transpose()?;
+        let prepared = match purpose {
+            ExportPurpose::ForFile | ExportPurpose::ForCopy => in_time(replica.prepare_freeze()).await?,
+            ExportPurpose::ForTail => Some(replica.prepare_hold()),
+        };
         let prepared = prepared.ok_or_else(|| Status::aborted("its leader cannot write to its disk"))?;
+        let source = Arc::downgrade(&replica);
         drop(replica);
         call.send(Answer::Opened(ExportSignal {})).await?;
 
@@ -76,7 +92,8 @@ impl ExportService {
         let (applied, time_ms) = (held.applied.clone(), held.time_ms);
         let bounds = applied.slots.ranges().iter().flat_map(|&(first, last)| [first, last].map(u32::from));
         let slots = Some(SlotRanges { bounds: bounds.collect() });
-        call.send(Answer::Held(ExportHeld { slots, time_ms, ..ExportHeld::default() })).await?;
+        let (place, keys) = (applied.log_id.map(place_of).unwrap_or_default(), applied.key_counts.sum());
+        call.send(Answer::Held(ExportHeld { slots, time_ms, place: Some(place), keys })).await?;
 
         let Step::Release(_) = in_time(call.next()).await?? else { return Err(out_of_order()) };
         let released = in_time(held.release()).await?;
@@ -86,11 +103,39 @@ impl ExportService {
         let checkpoint = released.checkpoint().await;
         let checkpoint =
             checkpoint.map_err(|error| Status::internal(format!("cannot freeze it: {error}")))?;
-        let group = Arc::new(FrozenGroup { checkpoint, applied, time_ms, replies: call.replies.clone() });
-        let copied = call.copy(&group).await;
+        let checkpoint = checkpoint.map(Arc::new);
+        let upload =
+            Upload { backups: self.backups.clone(), group: open.group, replies: call.replies.clone() };
+        let answer = async |step| match (step, checkpoint.clone()) {
+            (Step::ArchiveTail(request), _) if purpose != ExportPurpose::ForFile => {
+                let log = source.upgrade().map(|replica| replica.log());
+                let log = log.ok_or_else(|| Status::aborted("its leader has stopped"))?;
+                upload.clone().tail(request, log, place).await
+            }
+            (Step::ArchiveCopy(request), Some(checkpoint)) if purpose == ExportPurpose::ForCopy => {
+                upload.clone().copy(request, checkpoint).await
+            }
+            (step, Some(checkpoint)) if purpose == ExportPurpose::ForFile => {
+                let (applied, replies) = (applied.clone(), upload.replies.clone());
+                let group = FrozenGroup { checkpoint, applied, time_ms, replies };
+                spawn_blocking(move || group.answer(&step))
+                    .await
+                    .map_err(|e| Status::internal(e.to_string()))?
+            }
+            _ => Err(out_of_order()),
+        };
+        let ended = loop {
+            let answered = async {
+                let answer = answer(call.next().await?).await?;
+                call.send(answer).await
+            };
+            if let Err(status) = answered.await {
+                break Err(status);
+            }
+        };
         // Deleting the checkpoint's files may take long.
-        let _ = spawn_blocking(move || drop(group)).await;
-        copied
+        let _ = spawn_blocking(move || drop(checkpoint)).await;
+        ended
     }
 }
 
@@ -103,8 +148,9 @@ impl Export for ExportService {
         request: Request<Streaming<ExportRequest>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
         self.cluster.admit(&request)?;
+        let caller = Caller::of(&request);
         let (replies, mut queue) = mpsc::channel(REPLIES_MAX);
-        let (service, mut call) = (self.clone(), Call { requests: request.into_inner(), replies });
+        let (service, mut call) = (self.clone(), Call { caller, requests: request.into_inner(), replies });
         tokio::spawn(async move {
             if let Err(status) = service.serve(&mut call).await {
                 let _ = call.replies.send(Err(status)).await;
@@ -116,6 +162,7 @@ impl Export for ExportService {
 
 /// Both directions of one stream.
 struct Call {
+    caller: Caller,
     requests: Streaming<ExportRequest>,
     replies: Replies,
 }
@@ -128,15 +175,6 @@ impl Call {
     async fn send(&mut self, answer: Answer) -> Result<(), Status> {
         self.replies.send(Ok(ExportReply { answer: Some(answer) })).await.map_err(|_| ended())
     }
-
-    /// Answers requests for the frozen state, off the node's thread, until the stream ends or fails.
-    async fn copy(&mut self, group: &Arc<FrozenGroup>) -> Result<(), Status> {
-        loop {
-            let (step, group) = (self.next().await?, group.clone());
-            let answer = spawn_blocking(move || group.answer(&step)).await;
-            self.send(answer.map_err(|error| Status::internal(error.to_string()))??).await?;
-        }
-    }
 }
 
 async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, Status> {
@@ -148,5 +186,5 @@ fn out_of_order() -> Status {
 }
 
 fn ended() -> Status {
-    Status::cancelled("the proxy has ended the export")
+    Status::cancelled("the caller has ended the export")
 }

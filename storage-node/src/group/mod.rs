@@ -31,7 +31,7 @@ pub use assignment::{
 };
 pub use machine::Blocking;
 pub use queues::{Incoming, ReplyQueue};
-pub use replica::{CutOff, Replica, ReplicaConfig};
+pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig};
 pub use shared::{CommitDelay, Shared};
 #[cfg(test)]
 pub use store::effects::EffectsBuilder;

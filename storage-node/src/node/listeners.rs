@@ -10,13 +10,17 @@ use daemon::{
     http::{self, Readiness},
     local::LocalNode,
 };
-use proto::v1::{data_server::DataServer, events_server::EventsServer, export_server::ExportServer};
+use proto::v1::{
+    backup_server::BackupServer, data_server::DataServer, events_server::EventsServer,
+    export_server::ExportServer,
+};
 use raft_rocks::PeerService;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{Addresses, setup::NodeState};
 use crate::{
+    backup::BackupService,
     data_service::{DataService, LocalService},
     events::EventsService,
     export::ExportService,
@@ -52,6 +56,7 @@ impl Listeners {
                     state.replicas.clone(),
                     state.registry.clone(),
                     options.data_dir.clone(),
+                    state.backups.clone(),
                 );
                 let bound = http::start(env, addr, registry, readiness.clone(), end.clone()).await;
                 Some(bound.map_err(|error| bind_error("http_listen", addr, &error))?)
@@ -72,7 +77,7 @@ impl Listeners {
 }
 
 async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: CancellationToken) {
-    let NodeState { replicas, registry, events } = state;
+    let NodeState { replicas, registry, events, backups } = state;
     let cluster = registry.cluster().clone();
     let router = grpc::server()
         .add_service(
@@ -80,7 +85,12 @@ async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: Can
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX),
         )
-        .add_service(ExportServer::new(ExportService::new(replicas.clone(), cluster.clone())))
+        .add_service(ExportServer::new(ExportService::new(
+            replicas.clone(),
+            cluster.clone(),
+            backups.clone(),
+        )))
+        .add_service(BackupServer::new(BackupService { backups, cluster: cluster.clone() }))
         .add_service(
             EventsServer::new(EventsService::new(replicas, events, cluster))
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)

@@ -29,6 +29,7 @@ use raft_rocks::{HeartbeatWatchdog, LogStore};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    backup,
     events::watch_leadership,
     faults::Faults,
     group::{Blocking, ReplicaConfig},
@@ -137,8 +138,11 @@ async fn run_node(
         // This token stops the background tasks when the node's main loop returns.
         let background = serving.child_token();
         let watchdog = spawn_background_tasks(&config, &state.replicas, &background)?;
+        let (meta, backups) = (admission.meta.clone(), state.backups.clone());
+        let coordinator = backup::coordinate(env.clone(), meta, backups.clone(), state.replicas.clone());
+        tokio::spawn(background.clone().run_until_cancelled_owned(coordinator));
         let store = admitted.data_dir.identity().store_id;
-        let node = Node::new(config, state.replicas.clone(), store, readiness.clone());
+        let node = Node::new(config, state.replicas.clone(), store, readiness.clone(), backups);
         let rejected = node.run(&admission, admitted, &stop).await?;
         background.cancel();
         drop(watchdog);

@@ -62,6 +62,10 @@ impl Reconciler {
         }
     }
 
+    pub fn state(&self) -> &ClusterState {
+        &self.state
+    }
+
     /// Returns the version of the cluster state that this node has applied.
     pub fn version(&self) -> u64 {
         self.state.version.0

@@ -23,7 +23,10 @@ use super::{
     reconcile::{Reconciler, remove_retired},
     report::Reporter,
 };
-use crate::group::{Replica, ReplicaConfig, Shared};
+use crate::{
+    backup::Backups,
+    group::{Replica, ReplicaConfig, Shared},
+};
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum time to wait for the log and the databases to close after meta has rejected the data
@@ -35,11 +38,18 @@ const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Node {
     reporter: Reporter,
     readiness: Readiness,
+    backups: Arc<Backups>,
 }
 
 impl Node {
-    pub fn new(config: ReplicaConfig, replicas: Replicas, store: u64, readiness: Readiness) -> Self {
-        Self { reporter: Reporter { config, replicas, store }, readiness }
+    pub fn new(
+        config: ReplicaConfig,
+        replicas: Replicas,
+        store: u64,
+        readiness: Readiness,
+        backups: Arc<Backups>,
+    ) -> Self {
+        Self { reporter: Reporter { config, replicas, store }, readiness, backups }
     }
 
     /// Runs the node until `stop` is cancelled or meta rejects the data directory, and returns the directory
@@ -109,7 +119,11 @@ impl Node {
                     let Some(update) = update else { return Ok(true) };
                     last_update = Instant::now();
                     reconciler.take_update(&update).await;
+                    if !update.leaders.is_empty() {
+                        self.backups.set_leaders(&update.leaders);
+                    }
                     if !update.state.is_empty() {
+                        self.backups.set_state(reconciler.state());
                         // Refresh the replica reports first, so that they are at least as new as the
                         // acknowledged version.
                         self.reporter.update(&heartbeat);

@@ -13,6 +13,7 @@ use super::{
     data_dir::{GROUPS, LOG},
 };
 use crate::{
+    backup::Backups,
     engine::Engine,
     events::Hub,
     group::{Budget, CommitDelay, ReplicaConfig},
@@ -25,6 +26,7 @@ pub struct NodeState {
     pub replicas: Replicas,
     pub registry: Registry,
     pub events: Arc<Hub>,
+    pub backups: Arc<Backups>,
 }
 
 impl NodeState {
@@ -32,7 +34,12 @@ impl NodeState {
         let clock = env.clock.clone();
         let health = NodeHealth::new(Arc::new(move || clock.now_ms()));
         let registry = Registry::spooling_in(&options.data_dir).with_health(health);
-        Self { replicas: Replicas::default(), registry, events: Arc::default() }
+        Self {
+            replicas: Replicas::default(),
+            registry,
+            events: Arc::default(),
+            backups: Arc::new(Backups::new(options)),
+        }
     }
 
     /// Opens the storage engine and returns the configuration that all replicas on `log` share.
@@ -66,6 +73,7 @@ impl NodeState {
             report: Arc::default(),
             events: self.events.clone(),
             commit_delay: Arc::new(CommitDelay::new(Instant::now())),
+            archived: self.backups.archived.clone(),
             faults: switches.faults,
         })
     }

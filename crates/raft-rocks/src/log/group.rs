@@ -18,6 +18,9 @@ use super::{
 };
 use crate::types::{Entry, IOFlushed, LogId, TypeConfig, Vote};
 
+/// The most entries that [`GroupLog::read_some`] looks up while it keeps the group from appending.
+const READ_ENTRIES_MAX: u64 = 256;
+
 /// The Raft log of one group, which is also its log reader. Clones are cheap and refer to the same log.
 #[derive(Clone)]
 pub struct GroupLog {
@@ -35,6 +38,21 @@ impl GroupLog {
     pub fn has_history(&self) -> bool {
         let state = self.group.state.lock();
         state.vote.is_some() || state.last().is_some()
+    }
+
+    /// Returns the id of the entry at `index`, if the log has that entry or has been purged exactly up to it.
+    pub fn id_at(&self, index: u64) -> Option<LogId> {
+        let entry = self.read(index, index.saturating_add(1), 0).ok()?.pop();
+        entry.map(|entry| entry.log_id).or(self.group.state.lock().purged).filter(|id| id.index == index)
+    }
+
+    /// Reads the first entries in `start..end` that are not purged, up to a bounded size. May block on the disk.
+    pub fn read_some(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.read(
+            start,
+            end.min(start.saturating_add(READ_ENTRIES_MAX)),
+            self.store.shared.options.read_bytes_max,
+        )
     }
 
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use raft_rocks::{LogStore, Peers, Raft};
 use tokio_util::sync::CancellationToken;
 
-use super::ReplicaConfig;
+use super::{ArchivedIndexes, ReplicaConfig};
 use crate::group::{machine::StateMachine, shared::DiskSpace};
 
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
@@ -24,18 +24,21 @@ pub(super) struct Checkpoints {
     group: u64,
     log_bytes: u64,
     disk_space: Arc<DiskSpace>,
+    archived: Arc<ArchivedIndexes>,
 }
 
 impl Checkpoints {
     pub fn new(config: &ReplicaConfig, group: u64, machine: StateMachine, raft: Raft<StateMachine>) -> Self {
         let (log, peers, disk_space) = (config.log.clone(), config.peers.clone(), config.disk_space.clone());
-        Self { machine, raft, log, peers, group, log_bytes: config.options.checkpoint_log_bytes, disk_space }
+        let (log_bytes, archived) = (config.options.checkpoint_log_bytes, config.archived.clone());
+        Self { machine, raft, log, peers, group, log_bytes, disk_space, archived }
     }
 
     pub async fn run(self, stop: CancellationToken) {
         // Count the bytes written, not the bytes retained: entries kept for lagging followers are no reason
         // for a checkpoint.
         let mut covered = 0;
+        let mut is_snapshot_due = false;
         let mut tick = tokio::time::interval(CHECKPOINT_TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -47,10 +50,10 @@ impl Checkpoints {
             let too_old = self.too_old();
             let is_due = written.saturating_sub(covered) >= self.log_bytes
                 || too_old.is_some_and(|index| index > self.machine.durable_index());
-            if !is_due && too_old.is_none() {
+            if !is_due && too_old.is_none() && !is_snapshot_due {
                 continue;
             }
-            match self.purge(is_due, too_old).await {
+            match self.purge(is_due, too_old, &mut is_snapshot_due).await {
                 Ok(()) if is_due => covered = written,
                 Ok(()) => {}
                 Err(error) => tracing::error!(group = self.group, %error, "checkpoint failed"),
@@ -69,10 +72,15 @@ impl Checkpoints {
         self.log.last_before(self.group, kept)
     }
 
-    /// Lets Raft purge the durable entries, except those that it keeps for followers; entries up to
-    /// `too_old` are purged regardless. Entries that become durable in this call are purged at the next
-    /// tick.
-    async fn purge(&self, with_checkpoint: bool, too_old: Option<u64>) -> anyhow::Result<()> {
+    /// Lets Raft purge the durable entries, except those that it keeps for followers, once the archive has them;
+    /// entries up to `too_old` are purged regardless. Entries that become durable in this call are purged at the
+    /// next tick.
+    async fn purge(
+        &self,
+        with_checkpoint: bool,
+        too_old: Option<u64>,
+        is_snapshot_due: &mut bool,
+    ) -> anyhow::Result<()> {
         // Purge before triggering a snapshot, because a snapshot resets the purge limit to
         // `log_keep_entries`.
         if let Some(index) = too_old {
@@ -82,8 +90,13 @@ impl Checkpoints {
             self.machine.checkpoint().await?;
         }
         let known = raft_rocks::metrics(&self.raft).snapshot.map_or(0, |last| last.index);
-        if with_checkpoint || too_old.is_some_and(|index| index > known) {
+        *is_snapshot_due |= with_checkpoint || too_old.is_some_and(|index| index > known);
+        let is_archived = |index| self.archived.covers(self.group, index);
+        // If even the entries that are too old are not archived, the archive gets a gap.
+        let may_purge = is_archived(self.machine.durable_index()) || !too_old.is_none_or(is_archived);
+        if *is_snapshot_due && may_purge {
             self.raft.trigger().snapshot().await?;
+            *is_snapshot_due = false;
         }
         Ok(())
     }

@@ -24,7 +24,8 @@ use crate::{
 /// A leader that can freeze its state without waiting for a flush. Its flushes are blocked meanwhile.
 pub struct Prepared {
     shared: Arc<Shared>,
-    permit: FlushPermit,
+    /// The right to freeze the state; `None` if only the place in the log is wanted.
+    permit: Option<FlushPermit>,
 }
 
 /// A leader that has frozen its state and commits nothing.
@@ -33,16 +34,21 @@ pub struct Held {
     /// The group time of the frozen state, in milliseconds.
     pub time_ms: u64,
     release: oneshot::Sender<oneshot::Sender<()>>,
-    keep: oneshot::Sender<FreezeResult>,
+    keep: Option<oneshot::Sender<FreezeResult>>,
 }
 
 /// A frozen state whose leader has led and held until the release.
-pub struct Released(oneshot::Receiver<io::Result<Checkpoint>>);
+pub struct Released(Option<oneshot::Receiver<io::Result<Checkpoint>>>);
 
 impl Replica {
     /// Waits for a running flush and blocks further ones. Returns `None` if the last flush has failed.
     pub async fn prepare_freeze(&self) -> Option<Prepared> {
-        Some(Prepared { shared: self.shared.clone(), permit: self.machine.flush_permit().await? })
+        Some(Prepared { shared: self.shared.clone(), permit: Some(self.machine.flush_permit().await?) })
+    }
+
+    /// Prepares a hold that only finds the moment's place in the log, and freezes nothing.
+    pub fn prepare_hold(&self) -> Prepared {
+        Prepared { shared: self.shared.clone(), permit: None }
     }
 }
 
@@ -54,7 +60,10 @@ impl Prepared {
         let ((held, is_held), (release, released)) = (oneshot::channel(), oneshot::channel());
         self.shared.holds.put(HoldRequest { until, held, release: released });
         let time_ms = timeout_at(until, is_held).await.ok()?.ok()?;
-        let (applied, keep) = self.permit.freeze();
+        let (applied, keep) = match self.permit.map(FlushPermit::freeze) {
+            Some((applied, keep)) => (applied, Some(keep)),
+            None => (self.shared.state.lock().applied.clone(), None),
+        };
         Some(Held { applied, time_ms, release, keep })
     }
 }
@@ -65,14 +74,16 @@ impl Held {
         let ((confirm, confirmed), (result, checkpoint)) = (oneshot::channel(), oneshot::channel());
         self.release.send(confirm).ok()?;
         confirmed.await.ok()?;
-        self.keep.send(result).ok()?;
-        Some(Released(checkpoint))
+        let Some(keep) = self.keep else { return Some(Released(None)) };
+        keep.send(result).ok()?;
+        Some(Released(Some(checkpoint)))
     }
 }
 
 impl Released {
-    /// Waits until the frozen state is on the disk, and returns it.
-    pub async fn checkpoint(self) -> io::Result<Checkpoint> {
-        self.0.await.map_err(io::Error::other)?
+    /// Waits until the frozen state is on the disk, and returns it, unless nothing was frozen.
+    pub async fn checkpoint(self) -> io::Result<Option<Checkpoint>> {
+        let Some(checkpoint) = self.0 else { return Ok(None) };
+        checkpoint.await.map_err(io::Error::other)?.map(Some)
     }
 }

@@ -1,5 +1,6 @@
 //! The life cycle of one replica: starting it, querying its status and stopping it.
 
+mod archived;
 mod checkpoints;
 mod cut_off;
 mod freeze;
@@ -11,12 +12,12 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use daemon::env::Env;
-use raft_rocks::{LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
+use raft_rocks::{GroupLog, LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use self::checkpoints::Checkpoints;
-pub use self::cut_off::CutOff;
+pub use self::{archived::ArchivedIndexes, cut_off::CutOff};
 use super::{
     assignment::{Desired, MetaLink},
     evaluator::Evaluator,
@@ -58,6 +59,7 @@ pub struct ReplicaConfig {
     pub report: Arc<Notify>,
     pub events: Arc<Hub>,
     pub commit_delay: Arc<CommitDelay>,
+    pub archived: Arc<ArchivedIndexes>,
     pub faults: Faults,
 }
 
@@ -194,6 +196,10 @@ impl Replica {
     /// Returns the bytes of the log that the group still needs.
     pub fn log_bytes(&self) -> u64 {
         self.log.group_bytes(self.shared.group)
+    }
+
+    pub fn log(&self) -> GroupLog {
+        self.log.group(self.shared.group)
     }
 
     pub fn shared(&self) -> &Arc<Shared> {

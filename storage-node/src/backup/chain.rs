@@ -1,0 +1,191 @@
+//! Records moments in the archive, each linked to the one before it by the tails of all groups.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use archive::{Area, Catalog, GroupPart, MomentId, MomentRecord, Object, Place, Settings};
+use daemon::env::Env;
+use futures::future::try_join_all;
+use moment::{GroupStream, Groups, Moment};
+use proto::v1::{
+    ArchiveRequest, ArchivedObject, ExportPurpose, LogPlace, export_reply::Answer, export_request::Step,
+};
+
+use super::{Backups, Failure, target::Target};
+
+/// The longest time that a leader may need for one object of a tail. A leader that is stuck then cannot stop
+/// all later moments.
+const OBJECT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time, in milliseconds, by which a moment may be ahead of this node's clock. A later one is from a wrong
+/// clock, and is not continued.
+pub const AHEAD_MAX_MS: u64 = 60_000;
+
+/// A moment whose streams are still open, so that its groups can be archived.
+pub struct Taken {
+    pub id: MomentId,
+    pub cluster_id: String,
+    pub settings: Settings,
+    pub moment: Moment,
+}
+
+impl Taken {
+    pub async fn take(env: &Env, backups: &Backups, purpose: ExportPurpose) -> Result<Self, Failure> {
+        let groups = || {
+            let view = backups.view.borrow();
+            Groups::new(&view.state, &view.leaders)
+        };
+        let moment = Moment::take(env, groups, purpose).await?;
+        let id = MomentId { time_ms: moment.time_ms, nonce: env.entropy.next_u64() as u32 };
+        tracing::debug!(%id, held_us = moment.held.as_micros(), "took a moment");
+        let state = backups.state();
+        let (users, namespaces) = (state.users.clone(), state.namespaces.clone());
+        let settings = Settings { users, namespaces, notifications: state.notifications };
+        Ok(Self { id, cluster_id: state.cluster_id.clone(), settings, moment })
+    }
+
+    /// Returns each group's part of the moment, still without objects.
+    pub fn parts(&self) -> BTreeMap<u64, GroupPart> {
+        let parts = self.moment.groups.iter().zip(&self.moment.holds).map(|(stream, held)| {
+            let LogPlace { term, index } = held.place.unwrap_or_default();
+            (
+                stream.group().0,
+                GroupPart { place: Place { term, index }, keys: held.keys, objects: Vec::new() },
+            )
+        });
+        parts.collect()
+    }
+
+    pub fn request(&self, target: &Target) -> ArchiveRequest {
+        ArchiveRequest { moment: self.id.to_string(), after: None, encrypted: !target.recipients.is_empty() }
+    }
+}
+
+pub fn object_of(ArchivedObject { name, bytes, plain_bytes, sha256, .. }: ArchivedObject) -> Object {
+    Object { name, bytes, plain_bytes, sha256 }
+}
+
+/// The coordinator's knowledge of the archive.
+pub struct Chain {
+    pub catalog: Catalog,
+    /// The moment at which the next tails begin. `None` before the first copy and after a gap.
+    pub last: Option<MomentRecord>,
+    /// The settings of `last`, if this coordinator has written them.
+    settings: Option<Settings>,
+}
+
+impl Chain {
+    /// Returns the chain as the archive has it now. Lists all moments only if `known` is not its end any more.
+    pub async fn load(
+        known: Option<Self>,
+        target: &Arc<Target>,
+        cluster_id: &str,
+        now_ms: u64,
+    ) -> Result<Self, Failure> {
+        let load = move |archive: &archive::Archive, _: &Target| {
+            if let Some(mut chain) = known
+                && chain.last.as_ref().is_none_or(|last| archive.moment(last.id, last.previous).is_ok())
+            {
+                chain.catalog.copies = archive.copies()?;
+                return Ok(chain);
+            }
+            let catalog = archive.catalog()?;
+            let newest = catalog.moments.iter().rfind(|(id, _)| id.time_ms <= now_ms + AHEAD_MAX_MS);
+            let last = match newest.map(|(&id, &previous)| archive.moment(id, previous)).transpose() {
+                Err(archive::Error::Missing(_) | archive::Error::Damaged(_)) => None,
+                last => last?,
+            };
+            Ok(Self { catalog, last, settings: None })
+        };
+        target.run(cluster_id, load).await
+    }
+
+    /// Returns true if the last moment can be restored.
+    pub fn is_whole(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| self.catalog.route(last.id).is_some())
+    }
+
+    /// Returns true if nothing has changed between the last moment and `taken`.
+    pub fn ends_at(&self, taken: &Taken) -> bool {
+        let places =
+            |parts: &BTreeMap<u64, GroupPart>| Vec::from_iter(parts.iter().map(|(&g, part)| (g, part.place)));
+        self.settings.as_ref() == Some(&taken.settings)
+            && self.last.as_ref().is_some_and(|last| places(&last.groups) == places(&taken.parts()))
+    }
+
+    /// Has the tails up to `taken` archived, and records the moment. If a log does not reach back to the last
+    /// moment, the chain ends there, and only a moment that `gets_copy` begins a new one.
+    pub async fn extend(
+        &mut self,
+        target: &Arc<Target>,
+        taken: &mut Taken,
+        gets_copy: bool,
+    ) -> Result<(), Failure> {
+        let mut record = MomentRecord { id: taken.id, previous: None, groups: taken.parts(), settings: None };
+        if let Some(last) = self.last.as_ref().filter(|last| last.groups.keys().eq(record.groups.keys())) {
+            match archive_tails(target, taken, last).await? {
+                Some(tails) => {
+                    record
+                        .groups
+                        .values_mut()
+                        .zip(tails.into_values())
+                        .for_each(|(part, tail)| part.objects = tail);
+                    record.previous = Some(last.id);
+                }
+                None => {
+                    tracing::warn!(after = %last.id, "the archive has a gap, which a new copy will close")
+                }
+            }
+        }
+        if record.previous.is_none() && !gets_copy {
+            self.last = None;
+            return Ok(());
+        }
+        let has_changed = record.previous.is_none() || self.settings.as_ref() != Some(&taken.settings);
+        let settings = has_changed.then(|| taken.settings.clone());
+        let write = move |archive: &archive::Archive, target: &Target| {
+            let put = |settings| archive.put_settings((Area::Tail, record.id), &settings, &target.recipients);
+            record.settings = settings.map(put).transpose()?;
+            archive.put_moment(&record)?;
+            Ok(record)
+        };
+        let record = target.run(&taken.cluster_id, write).await?;
+        self.catalog.moments.insert(record.id, record.previous);
+        (self.last, self.settings) = (Some(record), Some(taken.settings.clone()));
+        Ok(())
+    }
+}
+
+/// Returns the objects of each group's tail, or `None` if a log has been purged. Deletes what was written unless
+/// all tails are whole.
+async fn archive_tails(
+    target: &Arc<Target>,
+    taken: &mut Taken,
+    last: &MomentRecord,
+) -> Result<Option<BTreeMap<u64, Vec<Object>>>, Failure> {
+    let request = taken.request(target);
+    let tails = taken.moment.groups.iter_mut().map(|stream| {
+        let Place { term, index } = last.groups[&stream.group().0].place;
+        archive_tail(stream, ArchiveRequest { after: Some(LogPlace { term, index }), ..request.clone() })
+    });
+    let tails = try_join_all(tails).await.map(|tails| tails.into_iter().collect());
+    if !matches!(tails, Ok(Some(_))) {
+        let of = (Area::Tail, taken.id);
+        let _ = target.run(&taken.cluster_id, move |archive, _| Ok(archive.discard(of)?)).await;
+    }
+    tails
+}
+
+async fn archive_tail(
+    stream: &mut GroupStream,
+    request: ArchiveRequest,
+) -> Result<Option<(u64, Vec<Object>)>, Failure> {
+    stream.send(Step::ArchiveTail(request));
+    let mut objects = Vec::new();
+    loop {
+        match stream.answer_within(OBJECT_TIMEOUT).await? {
+            Answer::Archived(object) => objects.push(object_of(object)),
+            Answer::Copied(_) => return Ok(Some((stream.group().0, objects))),
+            Answer::Purged(_) => return Ok(None),
+            _ => return Err(stream.unexpected().into()),
+        }
+    }
+}
