@@ -123,6 +123,10 @@ fn connect(kind: &Kind) -> object_store::Result<Arc<dyn ObjectStore>> {
         Kind::Directory(path) => Ok(Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true))),
         Kind::S3 { bucket, prefix, endpoint, region } => {
             // The HTTP client takes the default provider. An error means that there already is one.
+            #[allow(
+                deprecated,
+                reason = "ring has no post-quantum key exchange, but needs only a C compiler"
+            )]
             let _ = rustls::crypto::ring::default_provider().install_default();
             let retry =
                 RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_FOR, ..RetryConfig::default() };
