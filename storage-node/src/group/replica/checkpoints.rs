@@ -48,7 +48,8 @@ impl Checkpoints {
             }
             let written = self.log.group_written_bytes(self.group);
             let too_old = self.too_old();
-            let is_due = written.saturating_sub(covered) >= self.log_bytes
+            // While the last checkpoint waits for the archive, a newer one would only keep ahead of it.
+            let is_due = !is_snapshot_due && written.saturating_sub(covered) >= self.log_bytes
                 || too_old.is_some_and(|index| index > self.machine.durable_index());
             if !is_due && too_old.is_none() && !is_snapshot_due {
                 continue;
