@@ -1,6 +1,9 @@
 //! The configuration options of a storage node.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use archive::{Location, Recipients};
 use daemon::meta_client;
@@ -141,8 +144,13 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
     if !["none", "lz4", "zstd"].contains(&options.compression.as_str()) {
         problems.push(("compression", "must be none, lz4 or zstd".to_owned()));
     }
-    if let Some(Err(problem)) = (!options.archive.is_empty()).then(|| options.archive.parse::<Location>()) {
-        problems.push(("archive", problem.to_owned()));
+    match (!options.archive.is_empty()).then(|| options.archive.parse::<Location>()) {
+        Some(Err(problem)) => problems.push(("archive", problem.to_owned())),
+        // Other nodes and the command line would find a relative path elsewhere.
+        Some(Ok(location)) if location.directory().is_some_and(Path::is_relative) => {
+            problems.push(("archive", "must be an absolute path or s3://bucket/prefix".to_owned()));
+        }
+        _ => {}
     }
     if let Err(problem) = Recipients::parse(&options.archive_recipients) {
         problems.push(("archive_recipients", problem.to_owned()));

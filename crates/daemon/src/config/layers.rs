@@ -12,6 +12,9 @@ use super::{
     text,
 };
 
+/// The signs that a line may contain a secret by mistake: a secret key for backups, or a URL with credentials.
+const SECRET_SIGNS: [&str; 2] = ["AGE-SECRET-KEY-", "://"];
+
 /// The option values collected so far, by key. A later layer overwrites an earlier one.
 #[derive(Debug, Default)]
 pub(super) struct Settings(pub BTreeMap<&'static str, Setting>);
@@ -77,6 +80,11 @@ fn toml_text(
             if let Some(secret) = fields.iter().find(|field| field.is_secret() && shown.contains(field.name))
             {
                 shown = format!("in the line of `{}`: {}", secret.name, error.message());
+            } else if let Some(span) =
+                error.span().filter(|_| SECRET_SIGNS.iter().any(|sign| shown.contains(sign)))
+            {
+                shown =
+                    format!("in line {}: {}", text[..span.start].matches('\n').count() + 1, error.message());
             }
             let syntax = || Problem::Syntax { path: path.to_owned(), text: shown };
             return problems.push(foreign.unwrap_or_else(syntax));

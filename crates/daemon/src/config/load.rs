@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{
-    field::{Field, Options},
+    field::{Field, Kind, Options},
     flags,
     layers::{self, Part, Setting, Settings},
     problem::{ConfigError, Problem},
@@ -149,10 +149,15 @@ fn read<T: DeserializeOwned>(document: &Map<String, Value>) -> Result<T, serde_j
 }
 
 fn wrong_value(field: &Field, setting: &Setting, error: &serde_json::Error) -> Problem {
+    // Serde would quote the text, which may be a secret key in the place of a list of public ones.
+    let found = match field.kind() == Kind::List && setting.value.is_string() {
+        true => "text without [ ] around it".to_owned(),
+        false => error.to_string(),
+    };
     Problem::WrongValue {
         origin: setting.origin.clone(),
         key: field.name.to_owned(),
-        found: error.to_string(),
+        found,
         fix: format!("give it a value of type {}", field.kind().name()),
     }
 }
