@@ -193,6 +193,7 @@ pub enum ProxyCommand {
     Hello,
     /// The HELP subcommand of any command is answered by [`crate::introspect::help`].
     Help,
+    LastSave,
     LatencyDoctor,
     LatencyGraph,
     LatencyHistogram,
@@ -235,6 +236,8 @@ pub enum AsyncCommand {
     MemoryStats,
     /// The variant for all pub/sub commands, such as PUBLISH, SUBSCRIBE and PUBSUB.
     PubSub,
+    /// The variant for BGSAVE and SAVE.
+    Save,
     /// The variant for SCRIPT LOAD, SCRIPT EXISTS and SCRIPT FLUSH.
     Script,
     /// The variant for WAIT and WAITAOF.

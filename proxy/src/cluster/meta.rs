@@ -62,10 +62,13 @@ impl MetaAccess {
         into_replies(self.apply(&Command::Libraries { libraries }).await?).map(drop)
     }
 
-    /// Applies an idempotent command that sets a cluster-wide value. Returns once the value has taken effect.
-    pub async fn set(&self, command: &Command) -> Result<(), Reply> {
+    /// Applies an idempotent command that sets a cluster-wide value. Returns the version that contains the value,
+    /// once it has taken effect.
+    pub async fn set(&self, command: &Command) -> Result<Version, Reply> {
         let request = request_of(command, |_| self.fresh_operation())?;
-        into_replies(self.send(&request).await?).map(drop)
+        let answer = self.send(&request).await?;
+        let version = Version(answer.version);
+        into_replies(answer).map(|_| version)
     }
 
     async fn apply(&self, command: &Command) -> Result<ApplyResponse, Reply> {

@@ -36,8 +36,8 @@ use daemon::{
 use resp::{Reply, number::parse_i64};
 use tokio::time::{Instant, timeout_at};
 use topology::{
-    Change, Classes, ClusterState, Command, LibraryChange, Proxy, ProxyId, Slot, SlotMark, UsersChange,
-    Version, slot_of, view::View,
+    BackupRequest, Backups, Change, Classes, ClusterState, Command, LibraryChange, Proxy, ProxyId, Slot,
+    SlotMark, UsersChange, Version, slot_of, view::View,
 };
 
 pub use self::{
@@ -173,7 +173,22 @@ impl Cluster {
 
     /// Sets the enabled classes of keyspace notifications for the whole cluster.
     pub async fn set_notifications(&self, classes: Classes) -> Result<(), Reply> {
-        self.meta.set(&Command::SetNotifications { classes }).await
+        self.meta.set(&Command::SetNotifications { classes }).await.map(drop)
+    }
+
+    /// Returns the state of backups from the newest known cluster state, or `None` if there is no archive.
+    pub fn backups(&self) -> Option<Backups> {
+        let routes = self.topologies.newest().routes;
+        Some(&routes.state.backups).filter(|backups| !backups.archive.is_empty()).cloned()
+    }
+
+    /// Asks for a copy of the cluster, and returns the id of the request once every proxy knows of it.
+    pub async fn request_backup(&self) -> Result<u64, Reply> {
+        let (id, time_ms) = (self.env.entropy.next_u64(), self.env.clock.now_ms());
+        let request = BackupRequest { id, name: String::new(), time_ms };
+        let version = self.meta.set(&Command::RequestBackup(request)).await?;
+        // Meta does not wait for a proxy whose lease has ended.
+        self.reached(version, Instant::now() + LEASE_WAIT).await.map(|()| id)
     }
 
     /// Resolves `host:port` to a proxy and returns the CLUSTER MEET change for it.

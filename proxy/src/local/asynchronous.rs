@@ -12,7 +12,7 @@ use super::{
     info::{self, InfoContext},
     pubsub,
     replication::{self, ReplicationPoller},
-    script,
+    save, script,
 };
 use crate::{
     clients::ListenerKind,
@@ -36,6 +36,7 @@ pub fn run(ctx: &mut ClientContext, command: AsyncCommand, args: &[&[u8]], call:
         A::Info => info::run(ctx, args, call),
         A::MemoryStats => info::memory_stats(ctx, call),
         A::PubSub => pubsub::run(ctx, args, call),
+        A::Save => save::run(ctx, args, call),
         A::Script => script::run(ctx, args, call),
         A::Wait => replication::run(ctx, args, call),
     }
@@ -83,6 +84,7 @@ impl AsyncContext {
             Some(A::Info) => self.info.info(args).await,
             Some(A::MemoryStats) => self.info.memory_stats().await,
             Some(A::PubSub) => self.pubsub.execute(spec.id, args).await,
+            Some(A::Save) => save::run_in_transaction(&self.worker, args).await,
             Some(A::Script) => script::run_in_transaction(&self.worker, caller, spec.id, args).await,
             Some(A::Wait) => self.replicas.poll_once(spec.id, args).await,
         }

@@ -14,6 +14,7 @@ mod logs;
 mod migrate;
 mod pubsub;
 mod replication;
+mod save;
 mod script;
 mod standalone;
 mod sync;
@@ -80,9 +81,8 @@ fn immediate(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], spe
     use ProxyCommand as P;
     let table = Args::new(args);
     match command {
-        P::Standalone => {
-            standalone::run(args, spec, ctx.session.listener, ctx.worker.shared.env.clock.now_ms())
-        }
+        P::Standalone => standalone::run(args, spec, ctx.session.listener),
+        P::LastSave => Ok(save::last_save(&ctx.worker)),
         P::Auth => connection::auth(ctx, args),
         P::Hello => connection::hello(ctx, args),
         P::Role => Ok(connection::role(ctx).reply()),

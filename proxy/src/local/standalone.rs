@@ -1,4 +1,4 @@
-//! Commands that administer a standalone Redis (SAVE, REPLICAOF, MODULE, SHUTDOWN and others). Here they do
+//! Commands that administer a standalone Redis (REPLICAOF, MODULE, SHUTDOWN and others). Here they do
 //! nothing or are refused.
 
 use commands::{Id, Spec};
@@ -7,18 +7,8 @@ use resp::Reply;
 use super::{Outcome, connection::REDIS_VERSION, integer, is, syntax_error};
 use crate::clients::ListenerKind;
 
-const SAVING: Reply = Reply::Simple("Background saving started");
-
-pub fn run(args: &[&[u8]], spec: &Spec, listener: ListenerKind, now_ms: u64) -> Outcome {
+pub fn run(args: &[&[u8]], spec: &Spec, listener: ListenerKind) -> Outcome {
     match spec.id {
-        // Every acknowledged write is already durable, so the last save is always now.
-        Id::Lastsave => Ok(Reply::Int((now_ms / 1000) as i64)),
-        Id::Save => Ok(Reply::OK),
-        Id::Bgsave => match args {
-            [] => Ok(SAVING),
-            [word] if is(word, "SCHEDULE") => Ok(SAVING),
-            _ => Err(syntax_error()),
-        },
         Id::Bgrewriteaof => Ok(Reply::Simple("Background append only file rewriting started")),
         Id::Lolwut => lolwut(args),
         Id::Pfselftest => match commands::hyperloglog_self_test() {
@@ -83,7 +73,7 @@ mod tests {
 
     fn reply_on(listener: ListenerKind, command: &str) -> Reply {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        run(&words[1..], lookup(words[0]).unwrap(), listener, 5_999).unwrap_or_else(|error| error)
+        run(&words[1..], lookup(words[0]).unwrap(), listener).unwrap_or_else(|error| error)
     }
 
     #[test]
@@ -92,14 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn save_commands_succeed_at_once() {
-        assert_eq!(reply_to("LASTSAVE"), Reply::Int(5));
-        assert_eq!(reply_to("SAVE"), Reply::OK);
-        assert_eq!(reply_to("BGSAVE"), SAVING);
-        assert_eq!(reply_to("BGSAVE schedule"), SAVING);
-        for wrong in ["BGSAVE NOW", "BGSAVE SCHEDULE SCHEDULE"] {
-            assert_eq!(reply_to(wrong), syntax_error(), "{wrong}");
-        }
+    fn a_rewrite_of_the_log_succeeds_at_once() {
         assert_eq!(reply_to("BGREWRITEAOF"), Reply::Simple("Background append only file rewriting started"));
     }
 

@@ -88,7 +88,16 @@ async fn a_backup_is_waited_for() {
     let cluster = cluster::shared().await;
     let mut client = cluster.connect().await;
     let before = client.run("LASTSAVE").await.unwrap().int().unwrap();
-    assert_eq!(client.run("BGSAVE").await.unwrap().to_string(), "Background saving started");
+    for (command, reply) in [
+        ("SAVE", "OK"),
+        ("BGSAVE", "Background saving started"),
+        ("BGSAVE schedule", "Background saving started"),
+    ] {
+        assert_eq!(client.run(command).await.unwrap().to_string(), reply);
+    }
+    for wrong in ["BGSAVE NOW", "BGSAVE SCHEDULE SCHEDULE"] {
+        assert!(client.run(wrong).await.unwrap().to_string().contains("ERR syntax error"), "{wrong}");
+    }
     wait::until("the last save is newer", Duration::from_secs(10), || async {
         let mut client = cluster.connect().await;
         let under_way = info_field(&mut client, "INFO persistence", "rdb_bgsave_in_progress").await?;

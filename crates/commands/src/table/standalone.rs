@@ -1,15 +1,16 @@
 //! The table rows of commands that apply only to a standalone Redis: persistence, replication and modules.
 //!
 //! The cluster persists and replicates every write on its own, so the proxy refuses these commands with
-//! Redis's error texts or replies without doing anything. SYNC, PSYNC and REPLCONF serve `redis-cli --rdb`.
+//! Redis's error texts or replies without doing anything. SYNC, PSYNC and REPLCONF serve `redis-cli --rdb`,
+//! and BGSAVE, SAVE and LASTSAVE stand for backups.
 
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;
 use crate::flags::flag::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, READONLY, STALE,
 };
-use crate::spec::{at_least, container, exactly, local};
-use crate::{Id, NonTransactionalCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local, local_async};
+use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, Spec};
 
 const STANDALONE_ADMIN: u32 = NO_ASYNC_LOADING | ADMIN | NOSCRIPT;
 
@@ -18,9 +19,9 @@ pub static ROWS: &[Spec] =
         local(Id::Bgrewriteaof, "bgrewriteaof", exactly(1), ProxyCommand::Standalone)
             .flags(STANDALONE_ADMIN)
             .doc(Group::Server, "1.0.0", "O(1)", "Does nothing: there is no append-only file."),
-        local(Id::Bgsave, "bgsave", at_least(1), ProxyCommand::Standalone)
+        local_async(Id::Bgsave, "bgsave", at_least(1), AsyncCommand::Save)
             .flags(STANDALONE_ADMIN)
-            .doc(Group::Server, "1.0.0", "O(1)", "Does nothing: every write is saved before it is answered.")
+            .doc(Group::Server, "1.0.0", "O(1)", "Starts a backup of the cluster, if it has an archive.")
             .args(&[word("schedule", "SCHEDULE").optional().since("3.2.2")]),
         local(Id::Failover, "failover", at_least(1), ProxyCommand::Standalone)
             .flags(ADMIN | NOSCRIPT | STALE)
@@ -32,7 +33,7 @@ pub static ROWS: &[Spec] =
                 word("abort", "ABORT").optional(),
                 integer("milliseconds").token("TIMEOUT").optional(),
             ]),
-        local(Id::Lastsave, "lastsave", exactly(1), ProxyCommand::Standalone)
+        local(Id::Lastsave, "lastsave", exactly(1), ProxyCommand::LastSave)
             .flags(LOADING | STALE | FAST)
             .acl(category::ADMIN | category::DANGEROUS)
             .tips(&["nondeterministic_output"])
@@ -40,7 +41,7 @@ pub static ROWS: &[Spec] =
                 Group::Server,
                 "1.0.0",
                 "O(1)",
-                "Answers the present time: every write is saved before it is answered.",
+                "Answers the time of the last backup, or without an archive the present time.",
             ),
         local(Id::Lolwut, "lolwut", at_least(1), ProxyCommand::Standalone)
             .flags(READONLY | FAST)
@@ -105,11 +106,11 @@ pub static ROWS: &[Spec] =
             .flags(NOSCRIPT | LOADING | STALE | FAST)
             .acl(category::ADMIN | category::DANGEROUS)
             .doc(Group::Server, "2.8.12", "O(1)", "Answers the part that this node has in replication."),
-        local(Id::Save, "save", exactly(1), ProxyCommand::Standalone).flags(STANDALONE_ADMIN | NO_MULTI).doc(
+        local_async(Id::Save, "save", exactly(1), AsyncCommand::Save).flags(STANDALONE_ADMIN | NO_MULTI).doc(
             Group::Server,
             "1.0.0",
             "O(1)",
-            "Does nothing: every write is saved before it is answered.",
+            "Makes a backup of the cluster, if it has an archive.",
         ),
         local(Id::Shutdown, "shutdown", at_least(1), ProxyCommand::Standalone)
             .flags(ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY)

@@ -163,7 +163,7 @@ impl InfoContext {
             "server" => process::server(self),
             "clients" => traffic::clients(shared),
             "memory" => process::memory(shared, group_stats),
-            "persistence" => persistence::persistence(shared),
+            "persistence" => persistence::persistence(&self.worker),
             "stats" => traffic::stats(shared, group_stats),
             "replication" => self.replication(),
             "cpu" => process::cpu(),
