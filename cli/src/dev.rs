@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
+use archive::{Location, Recipients};
 use clap::ValueEnum;
 use daemon::{
     logging,
@@ -18,6 +19,9 @@ use local_cluster::{Bootstrap, Config, LocalCluster, Mode, Progress, Role};
 
 /// The interval for checking whether a node of the local cluster has died.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest wait for the backup coordinator to announce the archive, and the interval for checking.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
+const ARCHIVE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -60,6 +64,12 @@ pub struct Args {
     /// Durability of acknowledged writes.
     #[arg(long, value_enum, default_value_t = DurabilityArg::Fsync)]
     durability: DurabilityArg,
+    /// Place for backups: a directory, which is created, or s3://bucket/prefix.
+    #[arg(long, value_name = "DIR|URL")]
+    archive: Option<String>,
+    /// Public keys for which backups are encrypted, separated by commas.
+    #[arg(long, value_name = "KEYS", value_delimiter = ',', requires = "archive")]
+    archive_recipients: Vec<String>,
     /// Log filter: `info`, `debug`, `info,meta=debug`.
     #[arg(long, default_value = logging::DEFAULT_FILTER)]
     log_level: String,
@@ -130,6 +140,14 @@ fn config(args: &Args) -> anyhow::Result<Config> {
             .option(Role::Proxy, "tls_auth_clients", "optional");
     }
     config = config.option(Role::Storage, "durability", durability);
+    if let Some(place) = &args.archive {
+        Recipients::parse(&args.archive_recipients)
+            .map_err(|problem| anyhow!("--archive-recipients {problem}"))?;
+        config = config.option(Role::Storage, "archive", prepare_archive(place)?);
+    }
+    if !args.archive_recipients.is_empty() {
+        config = config.option(Role::Storage, "archive_recipients", args.archive_recipients.join(","));
+    }
     for role in Role::ALL {
         config = config.option(role, "log_level", &args.log_level);
     }
@@ -137,6 +155,32 @@ fn config(args: &Args) -> anyhow::Result<Config> {
         Some(groups) => config.option(Role::Meta, "groups", groups),
         None => config,
     })
+}
+
+/// Returns the `archive` option for a place. A directory is created and made absolute, so that commands find it
+/// from anywhere.
+fn prepare_archive(place: &str) -> anyhow::Result<String> {
+    let location: Location = place.parse().map_err(|problem| anyhow!("--archive {problem}"))?;
+    let Some(dir) = location.directory() else { return Ok(location.to_string()) };
+    let created = std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+    Ok(created
+        .with_context(|| format!("cannot create the directory {}", dir.display()))?
+        .display()
+        .to_string())
+}
+
+/// Waits until the cluster state names the archive, because BGSAVE does nothing before.
+async fn await_archive(cluster: &LocalCluster) {
+    let named = async {
+        while !cluster.state().await.is_ok_and(|state| !state.backups.archive.is_empty()) {
+            tokio::time::sleep(ARCHIVE_POLL_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(ARCHIVE_WAIT, named).await.is_err() {
+        eprintln!(
+            "warning: the cluster does not use its archive yet; `miraft backup policy` shows when it does"
+        );
+    }
 }
 
 /// Sets up this process's log file, to which nodes that run as threads write.
@@ -154,6 +198,9 @@ async fn serve(cluster: &mut LocalCluster, args: &Args) -> anyhow::Result<()> {
     display.finish();
     for warning in ready? {
         eprintln!("warning: {warning}");
+    }
+    if args.archive.is_some() {
+        await_archive(cluster).await;
     }
     cluster.write_manifest().await.context("cannot write cluster.json")?;
     announce(cluster, args)?;

@@ -8,6 +8,7 @@ mod admin;
 mod backup;
 mod certs;
 mod cluster;
+mod confirm;
 mod credentials;
 mod dev;
 mod import;

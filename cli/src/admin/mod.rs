@@ -1,4 +1,5 @@
-//! The CLI's client of meta's admin API. Protobuf messages and gRPC statuses do not leave this module.
+//! The CLI's client of meta's admin API and of the backup coordinator. Protobuf messages and gRPC statuses do not
+//! leave this module.
 
 mod types;
 
@@ -9,22 +10,23 @@ use daemon::{
     grpc,
     meta_client::{self, LEADER_METADATA, MetaClient},
 };
+use proto::OwnCluster;
 use proto::v1::{
-    AddLearnerRequest, ApplyRequest, GetHealthRequest, GetStateRequest, MembersRequest, PromoteRequest,
-    RemoveRequest, meta_admin_client::MetaAdminClient,
+    AddLearnerRequest, ApplyRequest, BackupStatusRequest, GetHealthRequest, GetStateRequest, MembersRequest,
+    PromoteRequest, RemoveRequest, backup_client::BackupClient, meta_admin_client::MetaAdminClient,
 };
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use topology::{ClusterState, Command, GroupId, StoreId};
 
 #[cfg(test)]
 pub(crate) use types::ProxyHealth;
 pub(crate) use types::{
-    BehindFormat, ChangeReply, Health, Member, Members, MetaNodeReply, Process, ReplicaReport, StoreHealth,
-    best_view,
+    BehindFormat, ChangeReply, Coordinator, Health, Member, Members, MetaNodeReply, Process, ReplicaReport,
+    StoreHealth, best_view,
 };
 
 /// The timeout for querying a single meta node directly. A healthy node replies much sooner.
@@ -102,6 +104,17 @@ impl Admin {
             Err(AdminError::Unimplemented(_)) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the report of the backup coordinator, or `None` if no storage node answers in that role.
+    pub async fn coordinator(&self, snapshot: &Snapshot) -> Option<Coordinator> {
+        let Snapshot { state, leaders } = snapshot;
+        let (lowest, _) = state.groups.iter().find(|(_, group)| !group.slots.is_empty())?;
+        let store = state.stores.get(leaders.get(lowest)?)?;
+        let mut client = BackupClient::new(grpc::channel(&self.env, &store.rpc_addr).ok()?);
+        let request = OwnCluster::of(&state.cluster_id).signed(Request::new(BackupStatusRequest {}));
+        let status = timeout(NODE_TIMEOUT, client.status(request)).await.ok()?.ok()?.into_inner();
+        status.coordinates.then(|| status.into())
     }
 
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<Members, AdminError> {

@@ -100,6 +100,37 @@ pub(crate) fn best_view(metas: &[MetaNodeReply]) -> Option<&Members> {
     best.map(|(_, members)| members)
 }
 
+/// The backup coordinator's report of its work.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Coordinator {
+    pub copy: Option<RunningCopy>,
+    /// The time up to which every write can be restored, in Unix milliseconds; 0 if it is not known.
+    pub restorable_ms: u64,
+    /// The reason why the last moment was not recorded; empty if it was.
+    pub error: String,
+}
+
+/// The progress of a copy: the bytes that are in the archive, and the keys in them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RunningCopy {
+    pub request: u64,
+    pub bytes: u64,
+    pub keys: u64,
+    pub keys_total: u64,
+}
+
+impl From<v1::BackupStatus> for Coordinator {
+    fn from(status: v1::BackupStatus) -> Self {
+        let copy = status.copy.map(|copy| RunningCopy {
+            request: copy.request,
+            bytes: copy.bytes,
+            keys: copy.keys,
+            keys_total: copy.keys_total,
+        });
+        Self { copy, restorable_ms: status.restorable_ms, error: status.error }
+    }
+}
+
 /// The health of all storage nodes and proxies, as meta's leader knows it from their heartbeats.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Health {

@@ -3,24 +3,43 @@
 //! Calls to an archive block and must not be made inside a runtime. The commands are therefore plain functions,
 //! which start a runtime only for their calls to the cluster.
 
+mod delete;
 mod keygen;
+mod list;
+mod now;
+mod policy;
 mod source;
 mod time;
 
+use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use daemon::process;
-use topology::ClusterState;
+use topology::{ClusterState, FORMAT_WITH_BACKUPS};
 
-use crate::{Outcome, cluster, target::Target};
+use crate::{Outcome, admin::AdminError, cluster, target::Target};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Make a copy of the whole cluster in its archive, and wait until it is complete.
+    Now(now::Args),
+    /// List the copies, and the times that can be restored.
+    #[command(visible_alias = "ls")]
+    List(list::Args),
+    /// Show or change how often backups are made, and for how long they are kept.
+    Policy(policy::Args),
+    /// Delete a copy from the archive.
+    #[command(visible_alias = "rm")]
+    Delete(delete::Args),
     /// Make a key pair for encrypted backups: write the secret key to a file, and print the public key.
     Keygen(keygen::Args),
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<Outcome> {
     match command {
+        Command::Now(args) => now::run(&args),
+        Command::List(args) => list::run(&args),
+        Command::Policy(args) => policy::run(&args),
+        Command::Delete(args) => delete::run(&args),
         Command::Keygen(args) => keygen::run(&args),
     }
 }
@@ -28,4 +47,26 @@ pub(crate) fn run(command: Command) -> anyhow::Result<Outcome> {
 /// Reads the cluster state from meta.
 fn cluster_state(target: &Target) -> anyhow::Result<ClusterState> {
     process::block_on(async { Ok(cluster::admin(target)?.snapshot().await?.state) })?
+}
+
+/// Fails unless the cluster can make backups.
+fn check_archive(state: &ClusterState) -> anyhow::Result<()> {
+    ensure!(
+        state.format >= FORMAT_WITH_BACKUPS,
+        "the cluster keeps an older data format, which has no backups; upgrade the processes that `miraft doctor` \
+         names"
+    );
+    ensure!(
+        !state.backups.archive.is_empty(),
+        "the cluster has no archive; set the option `archive` on all storage nodes"
+    );
+    Ok(())
+}
+
+/// Removes the prefix that a refusal by meta has for Redis clients.
+fn refusal(error: AdminError) -> anyhow::Error {
+    match error {
+        AdminError::Refused(text) if text.starts_with("ERR ") => anyhow!("{}", &text["ERR ".len()..]),
+        error => error.into(),
+    }
 }

@@ -1,5 +1,7 @@
 //! Finds the backups that a command is about: the archive, the cluster in it, and the moment.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, anyhow, bail};
 use archive::{Archive, Catalog, CopyRecord, Error, Location, MomentId, Store};
 use chrono::Local;
@@ -96,16 +98,16 @@ pub(super) fn store_of(state: &ClusterState) -> anyhow::Result<Store> {
     }
 }
 
-/// Reads the record of each copy, oldest first. A record that is damaged or too new gives its error, and one that
+/// Reads the record of each copy. A record that is damaged or too new gives its error, and one that
 /// was deleted meanwhile is left out.
 pub(super) fn copies(
     archive: &Archive,
     catalog: &Catalog,
-) -> Result<Vec<(MomentId, Result<CopyRecord, Error>)>, Error> {
-    let mut copies = Vec::new();
+) -> Result<BTreeMap<MomentId, Result<CopyRecord, Error>>, Error> {
+    let mut copies = BTreeMap::new();
     for &id in &catalog.copies {
         match archive.copy(id) {
-            read @ (Ok(_) | Err(Error::Damaged(_) | Error::TooNew(_))) => copies.push((id, read)),
+            read @ (Ok(_) | Err(Error::Damaged(_) | Error::TooNew(_))) => _ = copies.insert(id, read),
             Err(Error::Missing(_)) => {}
             Err(error) => return Err(error),
         }
@@ -115,7 +117,7 @@ pub(super) fn copies(
 
 /// Returns the newest copy with this name.
 pub(super) fn named(archive: &Archive, catalog: &Catalog, name: &str) -> Result<Option<MomentId>, Error> {
-    let mut records = copies(archive, catalog)?.into_iter().filter_map(|(_, record)| record.ok());
+    let mut records = copies(archive, catalog)?.into_values().filter_map(Result::ok);
     Ok(records.rfind(|copy| !name.is_empty() && copy.name == name).map(|copy| copy.id))
 }
 

@@ -84,22 +84,6 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
-/// Formats milliseconds since the Unix epoch as `2026-03-01 14:05:09 UTC`.
-pub(crate) fn time(ms: u64) -> String {
-    const DAY_S: u64 = 86_400;
-    let (seconds, days) = (ms / 1000 % DAY_S, ms / 1000 / DAY_S);
-    // Civil-from-days algorithm: years start in March so that a leap day comes last, and an era is 400 years.
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = (400 * era + year + month / 10, (month + 2) % 12 + 1);
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
-}
-
 /// Formats a byte count with a binary unit, such as `1.5 GiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -133,17 +117,6 @@ mod tests {
         assert_eq!(list(&["a", "b", "c"]), "a, b and c");
         assert_eq!(groups(&[GroupId(1)]), "group 1");
         assert_eq!(groups(&[1, 5].map(GroupId)), "groups 1 and 5");
-    }
-
-    #[test]
-    fn times_are_dates() {
-        assert_eq!(time(0), "1970-01-01 00:00:00 UTC");
-        assert_eq!(time(951_827_696_000), "2000-02-29 12:34:56 UTC");
-        assert_eq!(time(951_868_800_999), "2000-03-01 00:00:00 UTC");
-        assert_eq!(time(1_767_225_599_000), "2025-12-31 23:59:59 UTC");
-        assert_eq!(time(1_767_225_600_000), "2026-01-01 00:00:00 UTC");
-        // Even an absurd timestamp must not cause a panic.
-        assert!(time(u64::MAX).ends_with(" UTC"));
     }
 
     #[test]

@@ -8,7 +8,6 @@ mod copies;
 
 use std::{
     collections::BTreeSet,
-    io::{IsTerminal as _, Write as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -131,7 +130,7 @@ async fn serving(args: &Args, found: &Found) -> anyhow::Result<BTreeSet<Part>> {
     let (denial, replies) = tokio::join!(admin.denial(), admin.query_each());
     // A meta node that refuses this command is not lost, and its groups may well be working.
     if let Some((address, reason)) = denial {
-        anyhow::bail!("cannot ask the meta node at {address} which groups still work: {reason}");
+        bail!("cannot ask the meta node at {address} which groups still work: {reason}");
     }
     let has_leader = replies.iter().any(|node| node.answer.as_ref().is_ok_and(|m| m.leader.is_some()));
     let snapshot = if has_leader { admin.settled().await.ok() } else { None };
@@ -161,17 +160,7 @@ fn confirm(chosen: &[(Part, &StoredCopy)], yes: bool) -> anyhow::Result<bool> {
     eprintln!(
         "Writes that only other copies hold will be lost permanently, and those copies are never used again."
     );
-    if yes {
-        return Ok(true);
-    }
-    if !std::io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation without a terminal: add --yes to proceed");
-    }
-    eprint!("Proceed? [y/N] ");
-    std::io::stderr().flush()?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+    crate::confirm::confirmed(yes)
 }
 
 impl Part {
@@ -292,7 +281,7 @@ impl PartReport {
                 Cell::of(copy.dir.display()),
                 Cell::of(copy.term),
                 Cell::of(copy.last_index),
-                Cell::of(copy.time_ms.map(names::time).unwrap_or_default()),
+                Cell::of(copy.time_ms.map(archive::format_time).unwrap_or_default()),
                 Cell::of(copy.keys.map(|keys| keys.to_string()).unwrap_or_default()),
                 best,
             ]);

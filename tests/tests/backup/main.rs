@@ -3,4 +3,5 @@
 // Until all modules have arrived.
 #![allow(dead_code)]
 
+mod control;
 mod support;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use daemon::tls::Connector;
+use daemon::{env::Env, tls::Connector};
 use tokio::task::JoinHandle;
 use topology::{ClusterState, ProxyId, StoreId};
 
@@ -11,7 +11,7 @@ use super::{
     probe::{self, ProbeResult},
 };
 use crate::{
-    admin::{Admin, Health, Members, MetaNodeReply, Snapshot, best_view},
+    admin::{Admin, Coordinator, Health, Members, MetaNodeReply, Snapshot, best_view},
     cluster::names,
     target::Target,
 };
@@ -29,6 +29,10 @@ pub(crate) struct Collected {
     pub stores: BTreeMap<StoreId, Result<(), String>>,
     /// The addresses of the meta and storage nodes that serve callers without a certificate or secret.
     pub open: Vec<String>,
+    /// The report of the backup coordinator; `None` without a backup policy, or if it does not reply.
+    pub coordinator: Option<Coordinator>,
+    /// The time on this machine, in Unix milliseconds.
+    pub now_ms: u64,
 }
 
 /// The result of probing one announced proxy address.
@@ -52,7 +56,9 @@ impl Collected {
         let snapshot = snapshot.ok();
         let addresses = announced(snapshot.as_ref(), target);
         let nodes = node_addresses(&metas, snapshot.as_ref());
-        let (open, probes, stores) = tokio::join!(
+        let with_policy = snapshot.as_ref().filter(|snapshot| snapshot.state.backups.policy.is_some());
+        let (coordinator, open, probes, stores) = tokio::join!(
+            async { admin.coordinator(with_policy?).await },
             admin.open_among(&nodes),
             probe_all(addresses, password, target.connector()),
             reach_all(snapshot.as_ref().map(|snapshot| &snapshot.state))
@@ -61,7 +67,16 @@ impl Collected {
             Some(_) => admin.health().await.ok().flatten(),
             None => None,
         };
-        Self { metas, snapshot, health, probes, stores, open }
+        Self {
+            metas,
+            snapshot,
+            health,
+            probes,
+            stores,
+            open,
+            coordinator,
+            now_ms: Env::real().clock.now_ms(),
+        }
     }
 
     pub fn snapshot(&self) -> Result<&Snapshot, Unknown> {

@@ -3,6 +3,7 @@
 
 mod access;
 mod announce;
+mod backups;
 mod format;
 mod groups;
 mod machines;
@@ -57,6 +58,7 @@ const CHECKS: &[Check] = &[
     check("announced-distinct", "no address is announced twice", announce::distinct),
     check("announced-sensible", "announced addresses can be reached from elsewhere", announce::sensible),
     check("cluster-nodes", "CLUSTER NODES is the same everywhere", view::agrees),
+    check("backups", "no backup has failed or is overdue", backups::current),
     check("access", "no node is open to strangers on the network", access::closed),
 ];
 
