@@ -64,6 +64,23 @@ groups:
           summary: "The clock of {{ $labels.instance }} is off by {{ $value }} s, so the node does not lead"
           action: "Repair the time synchronisation of that machine"
 
+      - alert: MiraftBackupsFail
+        expr: sum by (job) (rate(miraft_backup_failures_total[10m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backups keep failing"
+          action: "`miraft doctor` names the cause"
+
+      - alert: MiraftBackupsBehind
+        # Raise the 900 above the policy's `--moment-every`, or with `--log 0` above its `--copy-every`.
+        expr: time() - (max by (job) (miraft_backup_restorable_timestamp_seconds) > 0) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The writes of the last {{ $value | humanizeDuration }} cannot be restored from a backup"
+          action: "`miraft doctor` names the cause; `miraft backup now` shows the progress of a running copy"
+
       - alert: MiraftNotReady
         expr: miraft_ready == 0
         for: 10m

@@ -119,6 +119,7 @@ async fn logged(cluster: &TestCluster, text: &str) -> Vec<String> {
     .await
 }
 
+// covers: O6
 #[tokio::test]
 async fn clients_follow_the_topology_over_tls() {
     let certificates = Certificates::new();

@@ -121,22 +121,25 @@ impl Drop for Running {
     }
 }
 
+// covers: O6
 #[tokio::test]
 async fn each_role_may_make_only_its_own_calls() {
     use tls::Role::{Admin, Meta, Proxy, Storage};
     let cluster = cluster_with_tls().await;
     let (meta, storage) = (&cluster.meta_addresses()[0], &cluster.addresses(Role::Storage, Listener::Rpc)[0]);
-    let cases: [(&str, &str, &[tls::Role]); 12] = [
+    let cases: [(&str, &str, &[tls::Role]); 14] = [
         (storage, "Data/Stream", &[Proxy]),
         (storage, "Events/Stream", &[Proxy]),
-        (storage, "Export/Stream", &[Proxy]),
+        (storage, "Export/Stream", &[Proxy, Storage]),
+        (storage, "Backup/Archived", &[Storage]),
+        (storage, "Backup/Status", &[Admin]),
         (storage, "RaftPeer/Exchange", &[Storage]),
         (storage, "RaftPeer/Snapshot", &[Storage]),
         (storage, "Unknown/Method", &[]),
         (meta, "RaftPeer/Exchange", &[Meta]),
         (meta, "Meta/RegisterStorage", &[Storage]),
         (meta, "Meta/RegisterProxy", &[Proxy]),
-        (meta, "MetaAdmin/Apply", &[Proxy, Admin]),
+        (meta, "MetaAdmin/Apply", &[Proxy, Storage, Admin]),
         (meta, "MetaAdmin/AddLearner", &[Meta, Admin]),
         (meta, "MetaAdmin/Remove", &[Admin]),
     ];

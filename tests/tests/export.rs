@@ -157,6 +157,7 @@ fn assert_same(found: &[String], expected: &[String]) {
     assert_eq!(found.len(), expected.len());
 }
 
+// covers: R7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_type_arrives_in_redis_and_in_another_cluster() {
     let source = TestCluster::start_small(three_groups).await;
@@ -257,6 +258,7 @@ async fn assert_instants(cluster: &TestCluster, count: usize) {
     }
 }
 
+// covers: R7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_export_under_load_is_one_instant() {
     for reads in ["lease", "quorum"] {

@@ -63,6 +63,7 @@ fn assert_refused(outcome: Result<String, String>, fragments: &[&str]) {
     assert!(fragments.iter().all(|fragment| message.contains(fragment)), "{fragments:?} in {message}");
 }
 
+// covers: D8
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rdb_files_of_old_and_new_servers_are_imported() {
     let cluster = start().await;
@@ -122,6 +123,7 @@ async fn bad_input_and_existing_keys_stop_an_import_before_it_writes() {
     play(client, &format!("AUTH secret => OK\nGET other => mine{COMMON}")).await;
 }
 
+// covers: D8
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_append_only_directory_gives_the_state_after_its_last_command() {
     let options = ["--appendonly", "yes", "--appendfsync", "always", "--enable-debug-command", "yes"];
