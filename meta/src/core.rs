@@ -39,7 +39,7 @@ pub(crate) struct Core {
     pub env: Env,
     pub consensus: Consensus,
     pub states: States,
-    /// The cluster state as sent to storage nodes, without proxies and users.
+    /// The cluster state as sent to storage nodes, without proxies, and with users only for backups.
     pub store_states: States,
     pub libraries: LibraryWatch,
     /// The leader's record of heartbeats and leases. The lock is held briefly and never across an await.

@@ -65,8 +65,8 @@ pub(crate) type LibraryWatch = watch::Receiver<Arc<Libraries>>;
 /// The watch channels on which meta's state machine publishes its state.
 pub(crate) struct Watches {
     pub states: States,
-    /// The cluster state for storage nodes: without proxies and users, and updated only when the remaining
-    /// parts change.
+    /// The cluster state for storage nodes: without proxies, with users only for backups, and updated only when
+    /// the remaining parts change.
     pub store_states: States,
     pub rosters: Rosters,
     pub libraries: LibraryWatch,
@@ -232,6 +232,9 @@ fn for_stores(state: &ClusterState) -> ClusterState {
         groups: state.groups.clone(),
         namespaces: state.namespaces.clone(),
         notifications: state.notifications,
+        backups: state.backups.clone(),
+        // Only the backup coordinator needs the users, which contain the hashes of passwords.
+        users: if state.backups.archive.is_empty() { Default::default() } else { state.users.clone() },
         ..ClusterState::default()
     }
 }
