@@ -21,7 +21,7 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Also list every moment that can be restored.
+    /// List every moment that can be restored, too.
     #[arg(long)]
     moments: bool,
     #[command(flatten)]
