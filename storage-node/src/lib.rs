@@ -19,7 +19,9 @@ mod metrics;
 mod node;
 mod options;
 mod proxy_stream;
+pub mod rebuild;
 pub mod recover;
+mod restore_service;
 
 pub use contents::{GroupContents, contents};
 pub use faults::Faults;

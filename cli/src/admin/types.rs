@@ -1,6 +1,6 @@
 //! Meta's reports about its own members and the nodes' health, converted from protobuf to the CLI's types.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1;
 use topology::{GroupId, ProxyId, ReplicaId, StoreId};
@@ -182,6 +182,8 @@ pub(crate) struct ReplicaReport {
     pub failed: bool,
     /// True if the replica has no data of its group yet.
     pub blank: bool,
+    /// True if a restore has begun to fill the group and has not ended.
+    pub loading: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -222,6 +224,16 @@ impl Health {
         let Some(leader) = self.leader_of(group) else { return false };
         let works = |voter: &&ReplicaId| self.of_group(group).any(|r| r.replica == **voter && !r.failed);
         2 * leader.voters.iter().filter(works).count() > leader.voters.len()
+    }
+
+    /// Returns the groups whose leaders report an unfinished restore, in ascending order.
+    pub fn loading(&self) -> Vec<GroupId> {
+        let groups: BTreeSet<_> =
+            self.stores.values().flat_map(|it| &it.replicas).map(|it| it.group).collect();
+        groups
+            .into_iter()
+            .filter(|&group| self.leader_of(group).is_some_and(|leader| leader.loading))
+            .collect()
     }
 
     /// Returns true if meta's leader has heard from every node, or has led long enough to have heard from all
@@ -287,6 +299,7 @@ impl From<v1::ReplicaReport> for ReplicaReport {
             keys: report.keys,
             failed: report.failed,
             blank: report.blank,
+            loading: report.loading,
         }
     }
 }

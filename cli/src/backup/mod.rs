@@ -3,13 +3,17 @@
 //! Calls to an archive block and must not be made inside a runtime. The commands are therefore plain functions,
 //! which start a runtime only for their calls to the cluster.
 
+mod damage;
 mod delete;
 mod keygen;
 mod list;
 mod now;
 mod policy;
+mod reading;
+mod restore;
 mod source;
 mod time;
+mod verify;
 
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
@@ -30,6 +34,10 @@ pub(crate) enum Command {
     /// Delete a copy from the archive.
     #[command(visible_alias = "rm")]
     Delete(delete::Args),
+    /// Check that the backups are complete, and with --read that they can be restored.
+    Verify(verify::Args),
+    /// Fill an empty cluster from a backup. Safe to run again after any failure.
+    Restore(restore::Args),
     /// Make a key pair for encrypted backups: write the secret key to a file, and print the public key.
     Keygen(keygen::Args),
 }
@@ -40,6 +48,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::List(args) => list::run(&args),
         Command::Policy(args) => policy::run(&args),
         Command::Delete(args) => delete::run(&args),
+        Command::Verify(args) => verify::run(&args),
+        Command::Restore(args) => restore::run(&args),
         Command::Keygen(args) => keygen::run(&args),
     }
 }

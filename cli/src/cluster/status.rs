@@ -94,6 +94,8 @@ pub(crate) struct Groups {
     pub led: usize,
     /// The number of groups that have all their replicas on storage nodes that are up.
     pub complete: usize,
+    /// The number of groups that refuse clients because a restore has not finished.
+    pub loading: usize,
     pub replication: u32,
 }
 
@@ -113,7 +115,8 @@ impl Summary {
         let state = &seen.snapshot.state;
         let slots = slots(seen);
         let proxies = proxies(state);
-        let whole = slots.served == SlotSet::all().len() && proxies.realms == 1;
+        let groups = groups(seen);
+        let whole = slots.served == SlotSet::all().len() && proxies.realms == 1 && groups.loading == 0;
         Self {
             cluster_id: state.cluster_id.clone(),
             version: state.version.0,
@@ -121,7 +124,7 @@ impl Summary {
             slots,
             meta: meta(seen),
             storage: storage(seen),
-            groups: groups(seen),
+            groups,
             proxies,
             leads: leads(&seen.snapshot),
             moving: [],
@@ -179,6 +182,7 @@ fn groups(seen: &Overview) -> Groups {
         total: state.groups.len(),
         led: state.groups.keys().filter(|id| seen.is_served(**id)).count(),
         complete: state.groups.values().filter(complete).count(),
+        loading: seen.health.as_ref().map_or(0, |health| health.loading().len()),
         replication: state.replication,
     }
 }
@@ -276,6 +280,7 @@ impl Summary {
                 format!("{} unassigned", names::count(self.slots.unassigned, "slot")),
             ),
             (unserved > 0, format!("the keys of {} cannot be reached", names::count(unserved, "slot"))),
+            (self.groups.loading > 0, "a restore has not finished".to_owned()),
             (self.proxies.realms == 0, "no proxy is live".to_owned()),
             (self.proxies.realms > 1, "proxies do not know each other".to_owned()),
         ];

@@ -78,6 +78,8 @@ pub enum CommandError {
     TooMuchAtOnce,
     /// The disk of the group's leader is nearly full.
     DiskFull,
+    /// A restore has begun to fill the group and has not ended.
+    Loading,
     FrequencyNotTracked,
     GetKeysUnknown,
     GetKeysNone,
@@ -297,6 +299,7 @@ impl CommandError {
             Self::DiskFull => {
                 "MISCONF The disk of the leader of this key's group is nearly full: writes that need room are refused"
             }
+            Self::Loading => "LOADING The cluster is restoring a backup",
             Self::FrequencyNotTracked => {
                 "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
                  switching between policies at runtime LRU and LFU data will take some time to adjust."

@@ -27,6 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 use self::copy::FrozenGroup;
 use crate::{
     backup::{Backups, Upload, place_of},
+    group::Replica,
     node::Replicas,
 };
 
@@ -76,6 +77,7 @@ impl ExportService {
         let Some(replica) = replica.filter(|replica| replica.is_serving()) else {
             return call.send(Answer::NotLeader(leader_hint)).await;
         };
+        check_not_loading(&replica)?;
         let _running = (purpose == ExportPurpose::ForFile).then(|| self.admit(open.export)).transpose()?;
         let prepared = match purpose {
             ExportPurpose::ForFile | ExportPurpose::ForCopy => in_time(replica.prepare_freeze()).await?,
@@ -89,6 +91,8 @@ impl ExportService {
         let Step::HoldMs(limit_ms) = in_time(call.next()).await?? else { return Err(out_of_order()) };
         let held = prepared.hold(Duration::from_millis(limit_ms.into()).min(HOLD_MAX)).await;
         let held = held.ok_or_else(|| Status::aborted("its leader did not commit its writes in time"))?;
+        // A restore may have begun since the stream was opened.
+        source.upgrade().map_or(Ok(()), |replica| check_not_loading(&replica))?;
         let (applied, time_ms) = (held.applied.clone(), held.time_ms);
         let bounds = applied.slots.ranges().iter().flat_map(|&(first, last)| [first, last].map(u32::from));
         let slots = Some(SlotRanges { bounds: bounds.collect() });
@@ -179,6 +183,12 @@ impl Call {
 
 async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, Status> {
     timeout(STEP_TIMEOUT, step).await.map_err(|_| Status::aborted("a step took too long"))
+}
+
+/// Refuses a group that a restore is filling, because its keys are incomplete.
+fn check_not_loading(replica: &Replica) -> Result<(), Status> {
+    let refusal = "the cluster is restoring a backup; try again when `miraft backup restore` has finished";
+    if replica.is_loading() { Err(Status::failed_precondition(refusal)) } else { Ok(()) }
 }
 
 fn out_of_order() -> Status {

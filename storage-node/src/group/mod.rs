@@ -8,6 +8,7 @@
 //! - `observers`: clients that watch keys, are blocked on them, or cache them.
 //! - `view`: the transaction of one command, over the state and the leader's uncommitted writes.
 //! - `assignment`: the slots, namespace rules and libraries that meta assigns.
+//! - `intake`: the writes by which a restore fills the group.
 //! - `shared`: the state, settings and handles that the tasks of a replica share.
 //! - `machine`: the state machine that Raft drives.
 //! - `execution`: the commands of one batch, including transactions and scripts.
@@ -17,6 +18,7 @@
 mod assignment;
 mod evaluator;
 mod execution;
+pub mod intake;
 mod machine;
 mod observers;
 mod queues;
@@ -29,6 +31,7 @@ pub use assignment::{
     AssignedLibraries, Desired, libraries as stored_libraries,
     libraries::applied_version as libraries_version,
 };
+pub use execution::scripts::stored_scripts;
 pub use machine::Blocking;
 pub use queues::{Incoming, ReplyQueue};
 pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig};

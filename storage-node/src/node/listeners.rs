@@ -12,7 +12,7 @@ use daemon::{
 };
 use proto::v1::{
     backup_server::BackupServer, data_server::DataServer, events_server::EventsServer,
-    export_server::ExportServer,
+    export_server::ExportServer, restore_server::RestoreServer,
 };
 use raft_rocks::PeerService;
 use tokio::task::JoinHandle;
@@ -25,6 +25,7 @@ use crate::{
     events::EventsService,
     export::ExportService,
     options::Options,
+    restore_service::RestoreService,
 };
 
 /// The listeners of a running node.
@@ -91,6 +92,10 @@ async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: Can
             backups.clone(),
         )))
         .add_service(BackupServer::new(BackupService { backups, cluster: cluster.clone() }))
+        .add_service(
+            RestoreServer::new(RestoreService { replicas: replicas.clone(), cluster: cluster.clone() })
+                .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX),
+        )
         .add_service(
             EventsServer::new(EventsService::new(replicas, events, cluster))
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)

@@ -45,6 +45,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let shared = replica.shared();
     // Ask the log, because the Raft metrics of a replica that has just started are still empty.
     let has_formed = log.has_formed(shared.group);
+    let loading = replica.is_loading();
     let state = shared.state.lock();
     let membership = metrics.membership_config.membership();
     let leads = replica.is_serving();
@@ -62,6 +63,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         keys: state.applied.key_counts.sum(),
         slots_version: state.applied.slots_version,
         libraries_version: group::libraries_version(&state),
+        loading,
         failed: replica.has_failed(),
         namespaces_version: if leads { namespaces.version.0 } else { 0 },
         namespaces_in_use: namespaces.in_use.into_iter().collect(),

@@ -4,4 +4,5 @@
 #![allow(dead_code)]
 
 mod control;
+mod restore;
 mod support;

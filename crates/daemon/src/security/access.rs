@@ -27,6 +27,7 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Storage, "/miraft.v1.Export/Stream", &[Proxy, Storage]),
     (Storage, "/miraft.v1.Backup/Archived", &[Storage]),
     (Storage, "/miraft.v1.Backup/Status", &[Admin]),
+    (Storage, "/miraft.v1.Restore/Step", &[Admin]),
     (Storage, "/miraft.v1.RaftPeer/Exchange", &[Storage]),
     (Storage, "/miraft.v1.RaftPeer/Snapshot", &[Storage]),
     (Meta, "/miraft.v1.RaftPeer/Exchange", &[Meta]),

@@ -13,7 +13,7 @@ use crate::group::{
 };
 
 /// The size of the pending entry, in bytes, at which the evaluator stops adding batches to it.
-const ENTRY_BYTES_MAX: usize = 4 << 20;
+pub(super) const ENTRY_BYTES_MAX: usize = 4 << 20;
 
 impl Evaluator {
     /// Returns true if the evaluator is ready to take new batches from the inbox.

@@ -56,7 +56,7 @@ impl Evaluator {
     pub(super) fn expire(&mut self, state: &GroupState) {
         self.expiry.overdue = None;
         let (entry_seq, now_ms) = (self.pending.entry_seq(), self.time.now_ms());
-        if self.expiry.quiet_for_ms(&self.pending, now_ms).is_some() {
+        if self.executor.is_loading || self.expiry.quiet_for_ms(&self.pending, now_ms).is_some() {
             return;
         }
         let before = self.pending.writes();

@@ -8,6 +8,7 @@ use super::{Evaluator, Role, time::GroupTime};
 use crate::{
     group::{
         execution::Served,
+        intake,
         machine::{self, StateMachine, leader_hint},
         queues::refused,
         shared::Shared,
@@ -63,6 +64,9 @@ impl Evaluator {
         let shared = self.shared.clone();
         let state = shared.state.lock();
         if state.applied.log_id.is_some_and(|id| id.committed_leader_id() == leader) {
+            // After a failed read, the next tick tries again.
+            let Ok(is_loading) = intake::is_loading(&state) else { return };
+            self.executor.is_loading = is_loading;
             tracing::info!(group = shared.group, term = leader.term, "this replica now leads its group");
             self.role = Role::Serving(*leader);
             self.log_format = state.applied.format;

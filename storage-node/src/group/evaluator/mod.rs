@@ -21,6 +21,7 @@ mod idle_sessions;
 mod leadership;
 mod notifications;
 mod proposals;
+mod restore;
 mod suspended;
 #[cfg(test)]
 mod tests;
@@ -40,6 +41,7 @@ use self::{
     hold::Hold,
     idle_sessions::IdleSessions,
     proposals::{Outcome, Proposals},
+    restore::HeldAnswer,
     suspended::{Suspended, yield_between_slices},
     time::GroupTime,
 };
@@ -82,6 +84,8 @@ pub struct Evaluator {
     proposals: Proposals,
     /// The hold of an export, during which the pending entry is not proposed.
     hold: Option<Hold>,
+    /// The answers to steps of a restore that wait for their entries, oldest first.
+    held_answers: VecDeque<HeldAnswer>,
     observers: Observers,
     assignment: Assignment,
     expiry: ExpirySchedule,
@@ -101,6 +105,7 @@ impl Evaluator {
             pending: Pending::default(),
             proposals: Proposals::default(),
             hold: None,
+            held_answers: VecDeque::new(),
             observers: Observers::new(shared.node.entropy.next_u64()),
             assignment: Assignment::default(),
             expiry: ExpirySchedule::default(),
@@ -151,6 +156,7 @@ impl Evaluator {
                     ticks_slowly = interval > TICK;
                     tick.as_mut().reset(Instant::now() + interval);
                 }
+                step = self.shared.restore_steps.next(), if self.takes_steps() => self.take_step(step).await,
             }
             self.work().await;
             if ticks_slowly && self.tick_interval() <= TICK {
@@ -168,6 +174,7 @@ impl Evaluator {
     /// Evaluates the waiting batches and proposes the pending entry.
     async fn work(&mut self) {
         self.answer_hold();
+        self.answer_steps();
         if self.suspended.is_some() {
             self.resume().await;
         }

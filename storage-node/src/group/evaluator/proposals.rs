@@ -99,6 +99,11 @@ impl Proposals {
         self.in_flight.len() > 1
     }
 
+    /// Returns true if the entry `entry_seq` is settled.
+    pub fn is_settled(&self, entry_seq: EntrySeq) -> bool {
+        entry_seq <= self.settled
+    }
+
     /// Counts the commands of a write batch towards the pending entry.
     pub fn count_commands(&mut self, commands: u64) {
         self.commands += commands;

@@ -56,6 +56,7 @@ impl Evaluator {
     fn release_stuck(&mut self) {
         self.observers.blocked.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
         self.proposals.refuse_held(0);
+        self.held_answers.clear();
         self.backlog.extend(self.shared.inbox.take());
         self.refuse_backlog(0, 0);
     }

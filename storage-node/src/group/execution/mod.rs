@@ -13,7 +13,7 @@ mod transaction;
 use std::{sync::Arc, time::Duration};
 
 use commands::{
-    Args, CommandError, Cx, GroupCommand, Handler, Id, Spec,
+    Args, CommandError, Cx, GroupCommand, Handler, Id, ScriptCommand, Spec,
     error::NamespaceError,
     namespace::Task,
     wire::{self, Mode, WireCommand},
@@ -93,12 +93,14 @@ pub struct Executor {
     random: Random,
     /// The blocked commands that were served and whose replies the evaluator has not taken yet.
     served: Vec<Served>,
+    /// True while a restore fills the group, so that commands on its data are refused.
+    pub is_loading: bool,
 }
 
 impl Executor {
     pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
         let random = Random::new(shared.node.entropy.next_u64());
-        Self { shared, raft, scripts: Scripts::default(), random, served: Vec::new() }
+        Self { shared, raft, scripts: Scripts::default(), random, served: Vec::new(), is_loading: false }
     }
 
     /// Prepares one time slice of a batch, at the group time `time_ms`.
@@ -127,6 +129,7 @@ impl Executor {
             pending,
             observers,
             time_ms,
+            is_loading: self.is_loading,
             routing: Routing::new(assignment, &desired, &incoming.batch),
             limits: commands::limits::from_numbers(&incoming.batch.limits),
             disk: DiskLimit(shared.node.disk_space.bytes()),
@@ -158,6 +161,7 @@ pub struct Execution<'a> {
     observers: &'a mut Observers,
     /// The group time, in milliseconds, that all commands of this slice see.
     time_ms: u64,
+    is_loading: bool,
     routing: Routing<'a>,
     /// The size limits of the compact encodings of collections.
     limits: EncodingLimits,
@@ -177,6 +181,9 @@ impl Execution<'_> {
         };
         if command.db >= DATABASES {
             return Step::Done((Err(CommandError::DatabaseOutOfRange), 0));
+        }
+        if self.is_loading && !works_while_loading(spec) {
+            return Step::Done((Err(CommandError::Loading), 0));
         }
         if self.routing.violates_namespaces(spec, command) {
             return Step::Done((Err(NamespaceError::Changing.into()), 0));
@@ -265,6 +272,16 @@ impl Execution<'_> {
         let mut view = self.pending.view(self.state);
         let result = task.run(&mut view, &cx);
         view.finish(result)
+    }
+}
+
+/// Returns true if the command neither reads keys nor changes the replicated state.
+fn works_while_loading(spec: &Spec) -> bool {
+    use ScriptCommand::{Call, Eval, EvalSha, Flush, Store};
+    match spec.group_command() {
+        Some(GroupCommand::Stats | GroupCommand::Replication | GroupCommand::StopWaiting) => true,
+        Some(GroupCommand::Script(what)) => !matches!(what, Eval | EvalSha | Call | Store | Flush),
+        Some(GroupCommand::Watch | GroupCommand::Transaction | GroupCommand::Spread) | None => false,
     }
 }
 

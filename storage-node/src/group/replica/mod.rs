@@ -12,8 +12,12 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use daemon::env::Env;
+use proto::v1::RestoreRequest;
 use raft_rocks::{GroupLog, LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use self::checkpoints::Checkpoints;
@@ -21,8 +25,9 @@ pub use self::{archived::ArchivedIndexes, cut_off::CutOff};
 use super::{
     assignment::{Desired, MetaLink},
     evaluator::Evaluator,
+    intake,
     machine::{self, Blocking, StateMachine},
-    queues::Incoming,
+    queues::{Incoming, StepAnswer},
     shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared},
     store::{memory::Budget, state::GroupState},
 };
@@ -129,6 +134,17 @@ impl Replica {
 
     pub fn submit(&self, incoming: Incoming) {
         self.shared.inbox.push(incoming);
+    }
+
+    /// Queues a step of a restore. The channel closes unanswered if this replica does not lead until the step is
+    /// committed.
+    pub fn submit_step(&self, request: RestoreRequest) -> oneshot::Receiver<StepAnswer> {
+        self.shared.restore_steps.push(request)
+    }
+
+    /// Returns true if the applied state says that a restore is filling the group.
+    pub fn is_loading(&self) -> bool {
+        intake::is_loading(&self.shared.state.lock()).unwrap_or(false)
     }
 
     pub fn set_desired(&self, desired: Desired) {

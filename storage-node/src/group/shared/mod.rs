@@ -20,7 +20,7 @@ pub use self::{
 use self::{hold::HoldRequests, status::Status};
 use super::{
     assignment::MetaLink,
-    queues::Inbox,
+    queues::{Inbox, RestoreSteps},
     store::{memory::Share, state::GroupState},
 };
 use crate::events::Hub;
@@ -57,6 +57,7 @@ pub struct Shared {
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
+    pub(super) restore_steps: RestoreSteps,
     pub(super) holds: HoldRequests,
     pub(super) settings: Settings,
     pub(super) node: NodeServices,
@@ -81,6 +82,7 @@ impl Shared {
             stats,
             applied,
             inbox,
+            restore_steps: RestoreSteps::default(),
             holds,
             settings,
             node,

@@ -9,6 +9,7 @@ mod groups;
 mod machines;
 mod meta;
 mod proxies;
+mod restore;
 #[cfg(test)]
 mod sample;
 mod slots;
@@ -44,6 +45,7 @@ const CHECKS: &[Check] = &[
     check("groups-led", "every group has a leader with a majority", groups::led),
     check("groups-replicas", "every group has its replicas", groups::replicas),
     check("groups-stores", "no replica is lost", groups::stores),
+    check("restore", "no restore is unfinished", restore::finished),
     check("storage-heard", "every storage node is up and reachable", stores::up),
     check("storage-addresses", "every storage node has its own address", stores::addresses),
     check("storage-waiting", "every storage node has its own data directory", stores::waiting),
@@ -83,7 +85,7 @@ mod tests {
         let unknown = findings.iter().filter(|finding| finding.severity == Severity::Unknown);
         assert_eq!(
             unknown.map(|finding| finding.check).collect::<Vec<_>>(),
-            ["format", "disks", "clocks", "proxies-current"]
+            ["format", "restore", "disks", "clocks", "proxies-current"]
         );
         assert!(findings.iter().all(|finding| finding.severity <= Severity::Unknown));
     }

@@ -19,7 +19,7 @@ async fn a_write_during_a_hold_waits_for_the_release_and_is_not_in_the_copy() {
     assert_eq!(leader.replica.shared().state.lock().applied.index(), held.applied.index());
     let released = held.release().await.unwrap();
     assert!(text(reply(&waiting).await).contains('1'));
-    let copy = released.checkpoint().await.unwrap();
+    let copy = released.checkpoint().await.unwrap().unwrap();
     let has = |name: &[u8]| copy.get(&key::head(0, name)).unwrap().is_some();
     assert_eq!((has(b"before"), has(b"during")), (true, false));
 }

@@ -2,6 +2,7 @@
 
 mod databases;
 mod hold;
+mod restore;
 mod time;
 
 use std::{

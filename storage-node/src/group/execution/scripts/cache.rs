@@ -99,6 +99,16 @@ pub fn script(view: &mut dyn Kv, digest: &[u8]) -> Result<Option<Bytes>, StoreEr
     Ok(stored.filter(|stored| stored.len() >= NUMBER_BYTES).map(|stored| stored.slice(NUMBER_BYTES..)))
 }
 
+/// Returns the source code of all stored scripts.
+pub fn all(view: &mut dyn Kv) -> Result<Vec<Bytes>, StoreError> {
+    let mut bodies = Vec::new();
+    view.scan(&body_key(b""), &[PREFIX[0], PREFIX[1], ORDER], &mut |_, stored| {
+        bodies.extend(stored.get(NUMBER_BYTES..).map(Bytes::copy_from_slice));
+        ControlFlow::Continue(())
+    })?;
+    Ok(bodies)
+}
+
 /// Returns the number of stored scripts.
 pub fn count(view: &mut dyn Kv) -> Result<u64, StoreError> {
     totals(view).map(|totals| totals.scripts)

@@ -20,12 +20,13 @@ use commands::{
     replication::Progress,
     wire::{self, FLAG_TRY, Mode, WireCommand},
 };
+use datatypes::{KvMut, StoreError};
 use proto::v1::{Aside, Publication};
 use resp::Reply;
 use scripting::{LogLevel, ScriptContext, ScriptError, TableHost, sha1_hex};
 use topology::Namespaces;
 
-pub use self::cache::count as stored_count;
+pub use self::cache::{all as stored_scripts, count as stored_count};
 use self::{
     authorization::{Restrictions, ScriptUser},
     deadline::Deadline,
@@ -33,7 +34,7 @@ use self::{
     request::ScriptRequest,
     side_effects::SideEffects,
 };
-use super::{Execution, Interrupted, Outcome, Step};
+use super::{Execution, Executor, Interrupted, Outcome, Step};
 use crate::{
     events::{Hub, Kind},
     group::view::{self, Scope, View},
@@ -65,6 +66,15 @@ impl Scripts {
     /// Returns the reply to FUNCTION STATS while a script is running.
     pub fn stats(&self, running: &Paused) -> Reply {
         functions::stats(running.shown(), self.libraries.last().engines())
+    }
+}
+
+impl Executor {
+    /// Stores scripts from a backup, as SCRIPT LOAD does but without compiling them.
+    pub fn store_scripts(&mut self, view: &mut dyn KvMut, bodies: &[Bytes]) -> Result<(), StoreError> {
+        // The known digests are forgotten, because the caller may roll back, and storing may evict other scripts.
+        let mut digests = std::mem::take(&mut self.scripts.digests);
+        bodies.iter().try_for_each(|body| digests.store(view, &sha1_hex(body), body))
     }
 }
 

@@ -1,0 +1,72 @@
+//! The flags and the setup of the commands that read the data of a backup: secret keys, scratch space and Ctrl-C.
+
+use std::{fs, future::pending, io, ops::ControlFlow, path::PathBuf, sync::mpsc, thread};
+
+use anyhow::{anyhow, bail};
+use archive::Identities;
+use daemon::{
+    env::Env,
+    process::{self, CancellationToken},
+};
+use storage_node::rebuild::{self, Plan, Rebuilt, Scratch};
+
+use crate::progress::Transfer;
+
+/// The flags for reading the data of a backup.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct Reading {
+    /// File with the secret key of an encrypted backup, as `miraft backup keygen` writes it.
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+    /// Directory with room for the data of one group, which is decrypted there [default: $TMPDIR, else /tmp].
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
+}
+
+impl Reading {
+    pub fn identities(&self) -> anyhow::Result<Identities> {
+        let Some(path) = &self.identity else { return Ok(Identities::default()) };
+        if path.to_string_lossy().contains("AGE-SECRET-KEY-") {
+            bail!("--identity takes the name of a file, not the secret key itself; put the key into a file");
+        }
+        let file = path.display();
+        let text = fs::read(path).map_err(|error| {
+            anyhow!("cannot read {file} ({error}); name the file with the secret key with --identity")
+        })?;
+        Identities::parse(&String::from_utf8_lossy(&text)).map_err(|problem| anyhow!("{file} {problem}"))
+    }
+
+    /// Creates a new directory in the scratch space.
+    pub fn scratch(&self) -> Result<Scratch, rebuild::Error> {
+        let parent = self.scratch.clone().unwrap_or_else(std::env::temp_dir);
+        Scratch::new(&parent, Env::real().entropy.next_u64())
+    }
+
+    /// Rebuilds one group in the scratch space, unless `stop` is cancelled first.
+    pub fn rebuild(
+        &self,
+        plan: &Plan,
+        group: u64,
+        transfer: &Transfer,
+        stop: &CancellationToken,
+    ) -> Result<Rebuilt, rebuild::Error> {
+        Rebuilt::new(plan, group, self.scratch()?, |bytes| {
+            transfer.add(bytes);
+            if stop.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })
+    }
+}
+
+/// Returns a token that Ctrl-C or SIGTERM cancels, so that the command can delete its scratch space. A second
+/// signal ends the process at once.
+pub(super) fn stop_on_signals() -> io::Result<CancellationToken> {
+    let (stop, (started, has_started)) = (CancellationToken::new(), mpsc::channel());
+    let token = stop.clone();
+    thread::spawn(move || {
+        process::block_on(async {
+            let _ = started.send(process::stop_on_signals(token));
+            pending::<()>().await
+        })
+    });
+    has_started.recv().map_err(io::Error::other)?.map(|()| stop)
+}

@@ -1,0 +1,269 @@
+//! One group at one moment: builds its database from a copy and tails, and reads it.
+
+use std::{collections::HashSet, io, ops::ControlFlow};
+
+use archive::{GroupPart, Object, Place};
+use bytes::Bytes;
+use commands::wire::{put_bytes, take_bytes};
+use datatypes::{Kv, StoreError, key, kv::Visit};
+use raft_rocks::{LogId, committed_leader_id};
+use scripting::Library;
+use topology::{LibraryRecord, Namespaces, SlotSet};
+
+use super::{Error, Piece, Plan, Scratch, Stage};
+use crate::{
+    backup::tail::take_entry,
+    engine::{Engine, EngineError, StoredPairs},
+    group::{
+        GroupState,
+        intake::{Kind, Pair},
+        stored_libraries, stored_scripts,
+    },
+};
+
+const CACHE_BYTES: usize = 32 << 20;
+const MEMTABLE_BYTES: usize = 32 << 20;
+/// The bytes of applied changes that are collected before they are written to RocksDB.
+const DELTA_BYTES: usize = 32 << 20;
+/// The bytes and the number of pairs at which a page ends. A leader evaluates a page without a pause.
+const PAGE_BYTES: usize = 1 << 20;
+const PAGE_PAIRS: usize = 8192;
+
+/// The state of one group at a moment. Dropping it deletes its scratch directory.
+pub struct Rebuilt {
+    state: GroupState,
+    group: u64,
+    piece: Piece,
+    /// The directory of the database. It is the last field, so that the database is closed first.
+    scratch: Scratch,
+}
+
+/// Consecutive head records and parts, encoded for the `load` step of a restore.
+#[derive(Default)]
+pub struct Page {
+    pub pairs: Vec<u8>,
+    /// The number of head records among the pairs.
+    pub keys: u64,
+    /// The key at which the next page begins; `None` after the last page.
+    pub next: Option<Vec<u8>>,
+}
+
+impl Rebuilt {
+    /// Rebuilds a group of `plan`. Calls `progress` with the plain bytes of each object that it has used, and stops
+    /// if that breaks.
+    pub fn new(
+        plan: &Plan,
+        group: u64,
+        scratch: Scratch,
+        mut progress: impl FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<Self, Error> {
+        let mut advance =
+            |object: &Object| progress(object.plain_bytes).continue_value().ok_or(Error::Stopped);
+        let (copy, tails) = plan.stages.split_first().expect("a plan begins with a copy");
+        let failure = |cause| scratch.failure(cause);
+        let engine =
+            Engine::new(scratch.dir().to_owned(), CACHE_BYTES, MEMTABLE_BYTES, "lz4").map_err(failure)?;
+        let mut builder = engine.open(group).and_then(|db| db.next_generation(&engine)).map_err(failure)?;
+        plan.fetch(&objects_of([copy], group), |_, object, pages| {
+            builder.add_page(pages.into()).map_err(failure)?;
+            advance(object)
+        })?;
+        let state = GroupState::open(builder.finish().map_err(failure)?);
+        let state = state.map_err(|error| Error::Inconsistent {
+            piece: copy.piece,
+            group,
+            what: error.to_string(),
+        })?;
+
+        let mut rebuilt = Self { state, group, piece: copy.piece, scratch };
+        let mut unchecked = plan.stages.iter().peekable();
+        plan.fetch(&objects_of(tails, group), |piece, object, tail| {
+            while let Some(complete) = unchecked.next_if(|stage| stage.piece != piece) {
+                rebuilt.check_at(complete)?;
+            }
+            rebuilt.piece = piece;
+            rebuilt.apply(tail.into())?;
+            advance(object)
+        })?;
+        unchecked.try_for_each(|complete| rebuilt.check_at(complete))?;
+        rebuilt.flush()?;
+        Ok(rebuilt)
+    }
+
+    fn apply(&mut self, mut tail: Bytes) -> Result<(), Error> {
+        while !tail.is_empty() {
+            let entry =
+                take_entry(&mut tail).ok_or_else(|| self.inconsistent("a tail ends within an entry"))?;
+            let applied = self.state.applied.index();
+            if entry.index != applied + 1 {
+                return Err(self.inconsistent(format!("entry {} follows entry {applied}", entry.index)));
+            }
+            let log_id = LogId::new(committed_leader_id(entry.term, 0), entry.index);
+            if entry.effects.is_empty() {
+                self.state.apply_blank(log_id, None);
+            } else {
+                self.state.apply(log_id, &entry.effects).map_err(|error| self.inconsistent(error))?;
+            }
+            if self.state.wants_flush(DELTA_BYTES) {
+                self.flush()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), Error> {
+        self.state.start_flush().run().map_err(|error| self.unreadable(error))?;
+        self.state.finish_flush();
+        Ok(())
+    }
+
+    /// Checks that the state is the one that the record of `stage` describes.
+    fn check_at(&mut self, stage: &Stage) -> Result<(), Error> {
+        self.piece = stage.piece;
+        let (applied, GroupPart { place, keys, .. }) = (&self.state.applied, &stage.groups[&self.group]);
+        let term = applied.log_id.map_or(0, |id| id.committed_leader_id().term);
+        let (index, counted) = (applied.index(), applied.key_counts.sum());
+        if (Place { term, index }, counted) == (*place, *keys) {
+            return Ok(());
+        }
+        Err(self.inconsistent(format!(
+            "it ends at entry {index} of term {term} with {counted} keys, not at entry {} of term {} with {keys}",
+            place.index, place.term
+        )))
+    }
+
+    /// Checks that every pair is well formed, that every part has its head record, and that the number of head
+    /// records is the group's number of keys.
+    pub fn check_structure(&self) -> Result<(), Error> {
+        let (mut heads, mut place, mut collections) = (0, None, HashSet::new());
+        let all = key::all_slots();
+        let mut pairs = self.state.db().range(&all.from, &all.to);
+        while let Some((stored, value)) = pairs.item() {
+            let pair = Pair::parse(stored, &Bytes::copy_from_slice(value));
+            let Pair { slot, db, kind } = pair.map_err(|what| self.inconsistent(format!("it has {what}")))?;
+            // Within a slot and database, the head records come before the parts.
+            if place.replace((slot, db)) != Some((slot, db)) {
+                collections.clear();
+            }
+            match kind {
+                Kind::Head(record) => {
+                    heads += 1;
+                    collections.extend(record.collection_id());
+                }
+                Kind::Part(id) if collections.contains(&id) => {}
+                Kind::Part(_) => return Err(self.inconsistent("it has a part without a head record")),
+            }
+            pairs.next();
+        }
+        pairs.status().map_err(|error| self.unreadable(error))?;
+        self.check_count(heads)
+    }
+
+    /// Checks that `heads`, the number of head records that were found in all slots, is the group's number of keys.
+    pub fn check_count(&self, heads: u64) -> Result<(), Error> {
+        match self.state.applied.key_counts.sum() {
+            counted if counted == heads => Ok(()),
+            counted => Err(self.inconsistent(format!("it has {heads} keys, but counts {counted}"))),
+        }
+    }
+
+    /// Returns the pairs of `slots`, beginning at the key `from`, which is empty for the first page.
+    pub fn page(&self, slots: &SlotSet, from: &[u8]) -> Result<Page, Error> {
+        let (mut page, mut taken) = (Page::default(), 0);
+        for &(first, last) in slots.ranges() {
+            let range = key::slots(first, last + 1);
+            if from >= &range.to[..] {
+                continue;
+            }
+            let mut pairs = self.state.db().range(from.max(&range.from[..]), &range.to);
+            while let Some((stored, value)) = pairs.item() {
+                if taken == PAGE_PAIRS
+                    || taken > 0 && page.pairs.len() + stored.len() + value.len() > PAGE_BYTES
+                {
+                    return Ok(Page { next: Some(stored.to_vec()), ..page });
+                }
+                put_bytes(&mut page.pairs, stored);
+                put_bytes(&mut page.pairs, value);
+                page.keys += u64::from(key::parse_head(stored).is_some());
+                taken += 1;
+                pairs.next();
+            }
+            pairs.status().map_err(|error| self.unreadable(error))?;
+        }
+        Ok(page)
+    }
+
+    /// Returns the namespace rules that were in force in the group.
+    pub fn namespaces(&self) -> &Namespaces {
+        &self.state.applied.namespaces
+    }
+
+    /// Returns the source code of the scripts in the group's script cache.
+    pub fn scripts(mut self: &Self) -> Result<Vec<Bytes>, Error> {
+        stored_scripts(&mut self).map_err(|error| self.inconsistent(error))
+    }
+
+    /// Returns the group's function libraries, with their version.
+    pub fn libraries(mut self: &Self) -> Result<(u64, Vec<LibraryRecord>), Error> {
+        let version = stored_libraries::version(&mut self).map_err(|error| self.inconsistent(error))?;
+        let encoded = stored_libraries::encoded(&mut self).map_err(|error| self.inconsistent(error))?;
+        let (mut rest, mut records) = (&encoded[..], Vec::new());
+        while !rest.is_empty() {
+            let read = take_bytes(&mut rest).and_then(|stored| Ok((stored, Library::decode(stored)?)));
+            let (stored, library) =
+                read.map_err(|_| self.inconsistent("a function library is unreadable"))?;
+            let text = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
+            let functions = library.functions.iter().map(|function| text(&function.name)).collect();
+            records.push(LibraryRecord { name: text(&library.name), functions, stored: stored.to_vec() });
+        }
+        Ok((version, records))
+    }
+
+    fn inconsistent(&self, what: impl ToString) -> Error {
+        Error::Inconsistent { piece: self.piece, group: self.group, what: what.to_string() }
+    }
+
+    fn unreadable(&self, error: EngineError) -> Error {
+        self.scratch.failure(io::Error::other(error))
+    }
+}
+
+fn objects_of<'a>(stages: impl IntoIterator<Item = &'a Stage>, group: u64) -> Vec<(Piece, &'a Object)> {
+    let of_stage =
+        |stage: &'a Stage| stage.groups[&group].objects.iter().map(move |object| (stage.piece, object));
+    stages.into_iter().flat_map(of_stage).collect()
+}
+
+impl Kv for &Rebuilt {
+    fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.state.db().get(key).map_err(|error| StoreError::Engine(error.into()))
+    }
+
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        visit_all(self.state.db().range(from, to), StoredPairs::next, visit)
+    }
+
+    fn scan_back(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        visit_all(self.state.db().range_back(from, to), StoredPairs::prev, visit)
+    }
+
+    fn key_count(&self, db: u8) -> u64 {
+        self.state.applied.key_counts.of(db)
+    }
+
+    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
+        self.state.key_counts(db)
+    }
+}
+
+/// Visits the pairs from the iterator's position on, and moves it with `advance`.
+fn visit_all<'a>(
+    mut pairs: StoredPairs<'a>,
+    advance: fn(&mut StoredPairs<'a>),
+    visit: &mut Visit<'_>,
+) -> Result<(), StoreError> {
+    while pairs.item().is_some_and(|(key, value)| visit(key, value).is_continue()) {
+        advance(&mut pairs);
+    }
+    pairs.status().map_err(|error| StoreError::Engine(error.into()))
+}
