@@ -18,13 +18,15 @@ COPY deploy/container /usr/local/bin
 RUN groupadd --gid 10001 miraft \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/miraft \
         --shell /usr/sbin/nologin miraft \
-    # A new named volume takes its owner from this directory.
-    && install -d -o miraft -g miraft -m 0750 /var/lib/miraft \
+    # A new named volume takes its owner from its directory.
+    && install -d -o miraft -g miraft -m 0750 /var/lib/miraft /backups \
     # The program picks its role from the name under which it is started.
     && for part in meta storage proxy; do ln -s miraft "/usr/local/bin/miraft-$part"; done \
     # Make the files readable regardless of the checkout's umask.
     && chmod -R a+rX /etc/miraft /usr/local/bin
 WORKDIR /var/lib/miraft
+# The root file system is read-only, and `miraft backup` needs scratch space for a whole group.
+ENV TMPDIR=/var/lib/miraft
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=5 CMD ["miraft-health"]
 CMD ["miraft", "--help"]
 

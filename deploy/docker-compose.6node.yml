@@ -128,6 +128,7 @@ services:
       - "${MIRAFT_PUBLISH_ADDRESS:-127.0.0.1}:${MIRAFT_PLAIN_PORT_6:-6485}:${MIRAFT_PLAIN_PORT_INSIDE:-6379}"
 
 volumes:
+  archive:
   meta-1:
   meta-2:
   meta-3:

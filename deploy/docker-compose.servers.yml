@@ -49,6 +49,7 @@ services:
       - "127.0.0.1:${MIRAFT_ADMIN_PORT_3:-8303}:8082"
 
 volumes:
+  archive:
   server-1:
   server-2:
   server-3:

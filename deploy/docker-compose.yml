@@ -124,6 +124,7 @@ services:
       - "${MIRAFT_PUBLISH_ADDRESS:-127.0.0.1}:${MIRAFT_PLAIN_PORT_3:-6482}:${MIRAFT_PLAIN_PORT_INSIDE:-6379}"
 
 volumes:
+  archive:
   meta-1:
   meta-2:
   meta-3:

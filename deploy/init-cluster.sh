@@ -20,11 +20,12 @@ done
 create() {
     case "$with" in
         redis-cli)
-            local addresses
+            local addresses tls
+            mapfile -t tls < <(tls_arguments)
             mapfile -t addresses < <(announced)
             # Pass the password in the environment, because other users of this machine can read arguments.
             [ -z "${MIRAFT_PASSWORD:-}" ] || export REDISCLI_AUTH=$MIRAFT_PASSWORD
-            timeout "$(start_timeout_s)" redis-cli --cluster create "${addresses[@]}" \
+            timeout "$(start_timeout_s)" redis-cli "${tls[@]}" --cluster create "${addresses[@]}" \
                 --cluster-replicas 1 --cluster-yes </dev/null ||
                 die "redis-cli could not make the cluster; --with miraft goes on, and needs no password"
             ;;

@@ -2,6 +2,7 @@
 # Functions shared by the scripts in this directory. Source this file; do not run it.
 
 deploy_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+certs_dir=$deploy_dir/certs
 layout=parts
 # Matches the lines of .env that remember_layout writes. Any other project name was set by the user.
 readonly REMEMBERED='^COMPOSE_(FILE=|PROFILES=|PROJECT_NAME=miraft(-servers|-6node)?$)'
@@ -36,6 +37,31 @@ check_settings() {
         [ "${!port:-}" != "${MIRAFT_PLAIN_PORT_INSIDE:-6379}" ] ||
             die "$port=${!port} is the plain listeners' port in the containers: set MIRAFT_PLAIN_PORT_INSIDE to another, such as 6378"
     done
+    [[ ${MIRAFT_TLS:-no} =~ ^(no|optional|yes)$ ]] || die "MIRAFT_TLS is no, optional or yes"
+    [[ ${MIRAFT_CLUSTER_SECRET:-} =~ ^(|.{16,})$ ]] ||
+        die "MIRAFT_CLUSTER_SECRET needs at least 16 characters: take the output of 'openssl rand -hex 32'"
+    case "${MIRAFT_ARCHIVE:-}" in
+        '' | /backups) ;;
+        s3://*) [[ -n ${MIRAFT_S3_ACCESS_KEY_ID:-} && -n ${MIRAFT_S3_SECRET_ACCESS_KEY:-} ]] ||
+            die "an archive in S3 needs MIRAFT_S3_ACCESS_KEY_ID and MIRAFT_S3_SECRET_ACCESS_KEY" ;;
+        *) die "MIRAFT_ARCHIVE is /backups or s3://…; name a directory of this machine in MIRAFT_ARCHIVE_VOLUME" ;;
+    esac
+}
+
+uses_tls() { [ "${MIRAFT_TLS:-no}" != no ]; }
+
+# Prints the arguments with which redis-cli reaches the proxies over TLS, one per line; nothing without TLS.
+tls_arguments() {
+    ! uses_tls ||
+        printf '%s\n' --tls --cacert "$certs_dir/ca.crt" --cert "$certs_dir/client.crt" --key "$certs_dir/client.key"
+}
+
+# remember_setting NAME VALUE: sets a variable now, and in .env for later runs.
+remember_setting() {
+    local others
+    export "$1=$2"
+    others=$(grep -v "^$1=" "$deploy_dir/.env" 2>/dev/null) || true
+    printf '%s\n' ${others:+"$others"} "$1=$2" >"$deploy_dir/.env"
 }
 
 # use_layout LAYOUT [PROJECT]: selects a layout. Each layout has its own compose project, to keep their containers
@@ -167,11 +193,16 @@ all_ready() {
     [ -n "$(cluster_status)" ]
 }
 
+# Prints the container in which the CLI asks for the cluster's status. With TLS, a proxy's certificate may not ask.
+cli_container() {
+    if uses_tls && [ "$layout" != servers ]; then container_of meta-1; else container_of "${proxies}1"; fi
+}
+
 # Prints the output of `miraft status`, or nothing if meta does not reply.
-cluster_status() { docker exec "$(container_of "${proxies}1")" miraft-health cluster 2>/dev/null || true; }
+cluster_status() { docker exec "$(cli_container)" miraft-health cluster 2>/dev/null || true; }
 
 # Succeeds if every assigned slot is served. Unassigned slots are assumed to be intentional.
-cluster_serves() { docker exec "$(container_of "${proxies}1")" miraft-health cluster >/dev/null 2>&1; }
+cluster_serves() { docker exec "$(cli_container)" miraft-health cluster >/dev/null 2>&1; }
 
 # Succeeds if no slot is assigned, which means that the cluster has not been created yet.
 is_unmade() { [[ $(cluster_status) == *' 0 of 16384 assigned'* ]]; }

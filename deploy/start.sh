@@ -6,6 +6,7 @@
 #   start.sh --6node          3 meta nodes, 3 storage nodes, 6 proxies; then run init-cluster.sh
 #   start.sh                  the existing or most recent cluster; --parts the first time
 #
+#   --tls                     require TLS from clients and between the processes, from now on (see certs.sh)
 #   --build                   build the image even if there is one
 #   --prebuilt DIR            build the image from the program in DIR
 #
@@ -18,6 +19,7 @@ wanted='' build=false from=()
 while [ $# -gt 0 ]; do
     case "$1" in
         --servers | --parts | --6node) wanted=${1#--} && shift ;;
+        --tls) remember_setting MIRAFT_TLS yes && shift ;;
         --build) build=true && shift ;;
         --prebuilt) build=true from=(--prebuilt "${2:?a directory}") && shift 2 ;;
         --help | -h) sed -n '2,/^set/{/^set/!s/^# \{0,1\}//p}' "$0" && exit ;;
@@ -43,6 +45,7 @@ image=${MIRAFT_IMAGE:-miraft:latest}
 if $build || ! docker image inspect "$image" >/dev/null 2>&1; then
     "$deploy_dir/build-image.sh" --tag "$image" "${from[@]}"
 fi
+! uses_tls || "$deploy_dir/certs.sh"
 compose up -d --remove-orphans
 remember_layout
 wait_until "$(start_timeout_s)" "every process is ready" all_ready || explain_failure
@@ -60,4 +63,5 @@ if ! is_whole; then
     say "some slots have no owner, or proxies do not know each other; to mend that: $mend"
 fi
 mapfile -t addresses < <(announced)
-say "ready: redis-cli -c -h ${addresses[0]%:*} -p ${addresses[0]##*:}"
+mapfile -t tls < <(tls_arguments)
+say "ready: redis-cli -c -h ${addresses[0]%:*} -p ${addresses[0]##*:}" "${tls[@]}"

@@ -2,25 +2,25 @@
 # Stops a cluster in containers and removes the containers. The data stays, in named volumes.
 #
 #   stop.sh [--servers | --parts | --6node]     without a layout: the existing cluster
-#   --purge                                     remove the data as well
+#   --purge                                     remove the data as well, but no backups
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 read_settings
 # Include the optional storage nodes, in case they were started.
 export MIRAFT_NODES=6
 
-wanted='' purge=()
+wanted='' purge=false
 while [ $# -gt 0 ]; do
     case "$1" in
         --servers | --parts | --6node) wanted=${1#--} && shift ;;
-        --purge) purge=(--volumes) && shift ;;
+        --purge) purge=true && shift ;;
         --help | -h) sed -n '2,/^set/{/^set/!s/^# \{0,1\}//p}' "$0" && exit ;;
         *) die "unknown option $1 (--help)" ;;
     esac
 done
 need_engine
 find_layout "$wanted"
-if ! exists && [ ${#purge[@]} = 0 ]; then
+if ! exists && ! $purge; then
     say "there is no cluster to stop; the data of the last one stays (--purge removes it)"
     exit
 fi
@@ -32,4 +32,20 @@ if [ "$layout" != servers ]; then
         compose stop $(services "$kind-")
     done
 fi
-compose down --remove-orphans "${purge[@]}"
+compose down --remove-orphans
+$purge || exit 0
+
+# is_empty VOLUME: fails if the volume has any file, or if there is no image to look with.
+is_empty() {
+    local files
+    files=$(docker run --rm --pull never --network none --volume "$1:/backups:ro" "${MIRAFT_IMAGE:-miraft:latest}" \
+        ls -A /backups 2>/dev/null) && [ -z "$files" ]
+}
+
+for volume in $(docker volume ls --quiet --filter "label=com.docker.compose.project=$project"); do
+    if [[ $volume == *_archive ]] && ! is_empty "$volume"; then
+        say "the volume with the backups stays; to remove it: docker volume rm $volume"
+    else
+        docker volume rm "$volume" >/dev/null
+    fi
+done

@@ -22,6 +22,8 @@ exists || die "there is no cluster to upgrade; to start one: $deploy_dir/start.s
 docker image inspect "${MIRAFT_IMAGE:-miraft:latest}" >/dev/null 2>&1 ||
     die "there is no image ${MIRAFT_IMAGE:-miraft:latest}: build-image.sh, or docker pull"
 
+! uses_tls || "$deploy_dir/certs.sh"
+
 stands() { all_ready && cluster_serves; }
 wait_until "$(start_timeout_s)" "the cluster serves before anything is replaced" stands
 

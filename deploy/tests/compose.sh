@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings the compose layouts up for real and breaks them: health, clients outside and inside, kill -9 of a process of
-# each kind, stop, start, find the data, upgrade under load, remove everything.
+# each kind, stop, start, find the data, upgrade under load, turn on TLS and the secret, back up, remove everything.
 #
 #   compose.sh [--prebuilt DIR] [servers] [parts] [6node]     all layouts unless named
 #
@@ -73,9 +73,12 @@ take_free_port() {
     done
 }
 
-# Overrides every setting that a local .env could contain (some at the end of this file), so that none affects the test.
+# Overrides every setting (some at the end of this file), so that none of the caller's affects the test.
 set_environment() {
     local number name
+    rm -f "$deploy_dir/.env"
+    unset MIRAFT_TLS "${!MIRAFT_CLUSTER_SECRET@}" "${!MIRAFT_ARCHIVE@}" "${!MIRAFT_S3_@}"
+    tls=()
     for number in 1 2 3 4 5 6; do
         for name in PORT PLAIN_PORT ADMIN_PORT; do
             take_free_port
@@ -110,7 +113,7 @@ clean_up() {
 redis() {
     local port_of="MIRAFT_PORT_$1"
     shift
-    timeout 15 redis-cli -c -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}" "$@"
+    timeout 15 redis-cli "${tls[@]}" -c -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}" "$@"
 }
 
 # inside HOST PORT COMMAND: sends an inline command from a container in the network and prints the reply.
@@ -140,7 +143,7 @@ expect_keys() {
         number=$((number + 1))
         expect "value:$number" "$value" "$1:$number"
     done < <(seq -f "GET $1:%g" "$2" |
-        timeout 60 redis-cli -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}")
+        timeout 60 redis-cli "${tls[@]}" -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}")
     expect "$2" "$number" "keys found"
 }
 
@@ -233,9 +236,10 @@ check_crashes() {
     read_all 1
 }
 
+# check_stop_and_start [--tls]
 check_stop_and_start() {
     local since codes
-    step "stop, start again"
+    step "stop, start again $*"
     since=$(date +%s)
     # Without a layout, the script must find the existing cluster.
     run stop.sh
@@ -243,9 +247,48 @@ check_stop_and_start() {
     codes=$(docker events --since "$since" --until "$(($(date +%s) + 1))" --filter event=die \
         --filter "$ours" --format '{{.Actor.Attributes.exitCode}}')
     expect "$(services | wc -l)" "$(grep -cx 0 <<<"$codes")" "processes that ended with status 0"
-    start
+    start "$@"
+    read_settings
+    mapfile -t tls < <(tls_arguments)
     read_all 1
     write 10 2
+}
+
+# Checks that a cluster with TLS serves no client and no CLI without it.
+check_tls_is_required() {
+    local said
+    step "TLS is required"
+    said=$(timeout 15 redis-cli -h "$MIRAFT_ANNOUNCE_HOST" -p "$MIRAFT_PORT_1" PING 2>&1) || true
+    [[ $said == *'requires TLS'* ]] || die "a client without TLS gets: $said"
+    said=$(docker exec "$(container_of "$inner")" env -u MIRAFT_TLS_CERT_FILE -u MIRAFT_TLS_KEY_FILE \
+        -u MIRAFT_TLS_CA_CERT_FILE miraft status --meta 127.0.0.1:7300 2>&1) || true
+    [[ $said == *'accepts only TLS'* ]] || die "the CLI without a certificate gets: $said"
+    expect '' "$(find "$certs_dir/mounted" -name ca.key)" "the authority's key in a container"
+}
+
+check_secret_is_required() {
+    local said
+    step "the secret is required"
+    said=$(docker exec --env MIRAFT_CLUSTER_SECRET= "$(container_of "$inner")" \
+        miraft status --meta 127.0.0.1:7300 2>&1) || true
+    [[ $said == *"requires the cluster's secret"* ]] || die "the CLI without the secret gets: $said"
+}
+
+# backup ARGUMENT…: runs `miraft backup` in a container, as docs/deploy.md says.
+backup() {
+    local said
+    said=$(docker exec "$(container_of "$inner")" miraft backup "$@" --meta 127.0.0.1:7300 2>&1) ||
+        die "backup $*: $said"
+}
+
+# Checks that all containers see the archive, and that it outlives a purge.
+check_backup_and_purge() {
+    step "back up"
+    backup now
+    backup verify --read
+    run stop.sh "${flags[@]}" --purge
+    expect "${COMPOSE_PROJECT_NAME}_archive" "$(docker volume ls -q --filter "$ours")" "volumes left"
+    docker volume rm "${COMPOSE_PROJECT_NAME}_archive" >/dev/null
 }
 
 check_upgrade() {
@@ -263,8 +306,12 @@ LABEL generation=next" | docker build --tag "$old-next" - >/dev/null 2>&1
 
 # Checks that an additional server can join, as the chart's later pods do.
 check_joining() {
+    local secured
     step "a fourth server joins"
+    mapfile -t secured < <(docker exec "$(container_of "$inner")" env |
+        grep -E '^MIRAFT_(SERVER_)?(TLS_|CLUSTER_SECRET)' | sed 's/^/--env=/')
     fourth=$(docker run --detach --network "${COMPOSE_PROJECT_NAME}_default" --network-alias server-4 \
+        "${secured[@]}" --volume "$certs_dir/mounted/server:/etc/miraft-tls:ro" \
         --env MIRAFT_SERVER_JOIN=server-1,server-2,server-3 --env MIRAFT_SERVER_ADVERTISE=server-4 \
         --env MIRAFT_PROXY_PROTECTED_MODE=false "$MIRAFT_IMAGE" miraft server --config /etc/miraft/server.toml)
     wait_until 60 "the fourth server is ready" docker exec "$fourth" miraft-health 2>/dev/null ||
@@ -288,7 +335,7 @@ run() {
         { tail -n 60 "$scratch/$1.log" >&2 && die "$1 failed"; }
 }
 
-start() { run start.sh "${flags[@]}"; }
+start() { run start.sh "${flags[@]}" "$@"; }
 
 begin() {
     step "layout $1"
@@ -314,6 +361,8 @@ check_advice() {
     refuse "start.sh --servers" upgrade.sh
     refuse "start.sh --6node" init-cluster.sh
     MIRAFT_PORT_1=6379 refuse "set MIRAFT_PLAIN_PORT_INSIDE" start.sh
+    MIRAFT_CLUSTER_SECRET=short refuse "at least 16 characters" start.sh
+    MIRAFT_ARCHIVE=/mnt/backups refuse MIRAFT_ARCHIVE_VOLUME start.sh
 }
 
 # Checks that plain `docker compose` in the scripts' directory refers to the cluster started last.
@@ -322,8 +371,8 @@ check_plain_compose() {
     mkdir "$scratch/deploy"
     cp "$deploy_dir"/*.yml "$scratch/deploy/"
     echo MIRAFT_PASSWORD=kept >"$scratch/deploy/.env"
+    local deploy_dir=$scratch/deploy
     (
-        deploy_dir=$scratch/deploy
         unset COMPOSE_PROJECT_NAME
         for last in 6node servers; do use_layout "$last" && remember_layout; done
         expect "MIRAFT_PASSWORD=kept COMPOSE_FILE=docker-compose.servers.yml COMPOSE_PROJECT_NAME=miraft-servers" \
@@ -343,8 +392,11 @@ test_servers() {
     start
     check_clients
     while_writing check_crashes server-1
-    check_stop_and_start
-    check_upgrade
+    # The first round of securing a running cluster.
+    export MIRAFT_CLUSTER_SECRET=secret-of-this-test
+    MIRAFT_TLS=optional MIRAFT_CLUSTER_SECRET_REQUIRED=false check_upgrade
+    check_stop_and_start --tls
+    check_tls_is_required
     check_joining
     check_purge
     layout_running=
@@ -394,7 +446,9 @@ test_6node() {
     step "an open door is refused ($MIRAFT_ANNOUNCE_HOST)"
     ! "$deploy_dir/start.sh" --6node >/dev/null 2>&1 || die "start.sh published without a password"
     export MIRAFT_PASSWORD=pass-of-this-test REDISCLI_AUTH=pass-of-this-test
+    export MIRAFT_CLUSTER_SECRET=secret-of-this-test MIRAFT_ARCHIVE=/backups
     start
+    check_secret_is_required
     check_init redis-cli
     step "proxies made anew"
     for number in 1 2 3 4 5 6; do expect OK "$(redis "$number" CLUSTER RESET)" "CLUSTER RESET"; done
@@ -409,15 +463,20 @@ test_6node() {
     check_crashes storage-1 meta-1 proxy-1
     # Manual changes to the running cluster must not prevent a restart.
     expect OK "$(redis 3 CLUSTER DELSLOTS 16383)" "DELSLOTS"
-    MIRAFT_PASSWORD=another check_stop_and_start
+    MIRAFT_PASSWORD=another check_stop_and_start --tls
     grep -q 'some slots have no owner' "$scratch/start.sh.log" || die "start.sh does not tell that a slot is missing"
-    check_purge
+    check_backup_and_purge
     unset REDISCLI_AUTH
     layout_running=
 }
 
 need
 scratch=$(mktemp -d)
+# The scripts write settings and certificates beside themselves, so a copy of them is tested.
+mkdir "$scratch/copy"
+tar --directory "$deploy_dir/.." --create --exclude deploy/certs --exclude deploy/.env deploy |
+    tar --directory "$scratch/copy" --extract
+deploy_dir=$scratch/copy/deploy certs_dir=$scratch/copy/deploy/certs
 export COMPOSE_PROJECT_NAME=miraft-test-$$ MIRAFT_IMAGE=miraft-test:$$ MIRAFT_NODES=3
 ours=label=com.docker.compose.project=$COMPOSE_PROJECT_NAME
 trap clean_up EXIT

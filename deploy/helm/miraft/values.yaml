@@ -81,11 +81,19 @@ auth:
   password: ""               # empty: generated at the first installation and kept
   existingSecret: ""         # your own Secret, with the key `password`
 
-# Mutual TLS between the pods (docs/operating/security.md). Give either `issuerRef` or `existingSecret`.
+# Mutual TLS between the pods (docs/operating/security.md). Give one of the three sources of certificates.
 tls:
   cluster: "no"              # "yes"; for a running release, first "optional" and then "yes"
+  generate: false            # true: the chart makes an authority and keeps it; not with `helm template`
   issuerRef: {}              # a cert-manager issuer for this release alone, for instance {name: miraft-ca, kind: Issuer}
   existingSecret: ""         # a Secret with the files of `miraft certs`, except ca.key
+
+# The place for backups. Give either `url` or `existingClaim`; without both there are no backups.
+archive:
+  url: ""                    # s3://bucket/prefix, optionally with ?endpoint=URL&region=NAME
+  existingSecret: ""         # for `url`: a Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+  existingClaim: ""          # a ReadWriteMany volume claim
+  recipients: []             # the public keys (age1…) for which backups are encrypted
 
 service:
   type: ClusterIP

@@ -235,6 +235,11 @@ volumeClaimTemplates:
 {{- get (dict "optional" "optional" "yes" "yes" "true" "yes") (toString (.Values.tls | default dict).cluster) -}}
 {{- end }}
 
+{{- /* "true" if the pods use TLS with the chart's own authority, or else nothing. */ -}}
+{{- define "miraft.tlsGenerated" -}}
+{{- if and (include "miraft.tlsMode" .) .Values.tls.generate }}true{{ end -}}
+{{- end }}
+
 {{- /* The names of the certificates in a pod. A pod with a meta node also gets the CLI's, since it controls the cluster anyway. */ -}}
 {{- define "miraft.certificates" -}}
 {{ .part }}{{ if has .part (list "meta" "server") }} admin{{ end }}
@@ -258,9 +263,42 @@ volumeClaimTemplates:
 {{- end }}
 {{- end }}
 
+{{- /* The init container that issues a pod's certificates, because Helm cannot put roles into one. The process itself
+never sees the authority's key. */ -}}
+{{- define "miraft.tlsIssuer" -}}
+{{- if include "miraft.tlsGenerated" .root }}
+initContainers:
+  - name: certificates
+    image: {{ include "miraft.image" .root }}
+    imagePullPolicy: {{ .root.Values.image.pullPolicy }}
+    command:
+      - bash
+      - -ec
+      - |
+        cd /etc/miraft-tls
+        cp -f /etc/miraft-authority/ca.crt .
+        ln -sf /etc/miraft-authority/ca.key .
+        for name in {{ include "miraft.certificates" . }}; do miraft certs "$name" --dir . --days 3650 --renew; done
+        rm ca.key
+    securityContext:
+      allowPrivilegeEscalation: false
+      readOnlyRootFilesystem: true
+      capabilities: {drop: [ALL]}
+    resources: {{- toYaml .values.resources | nindent 6 }}
+    volumeMounts:
+      - {name: authority, mountPath: /etc/miraft-authority, readOnly: true}
+      - {name: tls, mountPath: /etc/miraft-tls}
+{{- end }}
+{{- end }}
+
 {{- /* The volume with only the pod's own certificates. Kubernetes updates it when a Secret changes. */ -}}
 {{- define "miraft.tlsVolume" -}}
-{{- if include "miraft.tlsMode" .root }}
+{{- if include "miraft.tlsGenerated" .root }}
+- name: tls
+  emptyDir: {medium: Memory, sizeLimit: 1Mi}
+- name: authority
+  secret: {secretName: {{ include "miraft.name" .root }}-authority, defaultMode: 288} # 0440
+{{- else if include "miraft.tlsMode" .root }}
 {{- $existing := .root.Values.tls.existingSecret }}
 - name: tls
   projected:
@@ -277,5 +315,36 @@ volumeClaimTemplates:
             - {key: ca.crt, path: ca.crt}
             {{- end }}
       {{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* The variables for the archive. A meta node's pod gets its credentials too, for `miraft backup`. */ -}}
+{{- define "miraft.archiveEnvironment" -}}
+{{- $archive := .root.Values.archive | default dict }}
+{{- if and $archive.url $archive.existingClaim }}{{ fail "give only one of archive.url and archive.existingClaim" }}{{ end }}
+{{- if and (or $archive.url $archive.existingClaim) (ne .part "meta") }}
+- {name: MIRAFT_STORAGE_ARCHIVE, value: {{ $archive.url | default "/backups" | quote }} }
+{{- with $archive.recipients }}
+- {name: MIRAFT_STORAGE_ARCHIVE_RECIPIENTS, value: {{ join "," . | quote }} }
+{{- end }}
+{{- end }}
+{{- if $archive.existingSecret }}
+{{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+- name: {{ . }}
+  valueFrom: {secretKeyRef: {name: {{ $archive.existingSecret }}, key: {{ . }} } }
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "miraft.archiveMount" -}}
+{{- if (.root.Values.archive | default dict).existingClaim }}
+- {name: archive, mountPath: /backups}
+{{- end }}
+{{- end }}
+
+{{- define "miraft.archiveVolume" -}}
+{{- with (.root.Values.archive | default dict).existingClaim }}
+- name: archive
+  persistentVolumeClaim: {claimName: {{ . }} }
 {{- end }}
 {{- end }}

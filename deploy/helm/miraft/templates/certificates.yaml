@@ -1,5 +1,5 @@
-{{- if and (include "miraft.tlsMode" .) (not .Values.tls.existingSecret) }}
-{{- $issuer := required "tls.cluster needs tls.issuerRef or tls.existingSecret" (.Values.tls.issuerRef | default nil) }}
+{{- if and (include "miraft.tlsMode" .) (not .Values.tls.existingSecret) (not .Values.tls.generate) }}
+{{- $issuer := required "tls.cluster needs tls.generate, tls.issuerRef or tls.existingSecret" (.Values.tls.issuerRef | default nil) }}
 {{- $name := include "miraft.name" . }}
 {{- range $part := append (splitList " " (include "miraft.parts" .)) "admin" }}
 {{- $about := dict "root" $ "part" $part }}

@@ -19,6 +19,7 @@ spec:
     metadata: {{- include "miraft.podMetadata" $part | nindent 6 }}
     spec:
       {{- include "miraft.pod" $part | nindent 6 }}
+      {{- include "miraft.tlsIssuer" $part | trim | nindent 6 }}
       containers:
         - name: meta
           {{- include "miraft.container" $part | nindent 10 }}
@@ -36,13 +37,16 @@ spec:
               value: {{ include "miraft.metaPeers" . }}
             {{- include "miraft.metaEnvironment" (dict "root" . "nodes" .Values.storage.replicas) | nindent 12 }}
             {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
+            {{- include "miraft.archiveEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}
             - {name: data, mountPath: /var/lib/miraft}
             {{- include "miraft.tlsMount" $part | trim | nindent 12 }}
+            {{- include "miraft.archiveMount" $part | trim | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "miraft.name" . }}-config}
         {{- include "miraft.tlsVolume" $part | trim | nindent 8 }}
+        {{- include "miraft.archiveVolume" $part | trim | nindent 8 }}
   {{- include "miraft.claim" .Values.meta | nindent 2 }}
 {{- end }}

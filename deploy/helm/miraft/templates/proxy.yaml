@@ -17,6 +17,7 @@ spec:
     metadata: {{- include "miraft.podMetadata" $part | nindent 6 }}
     spec:
       {{- include "miraft.pod" $part | nindent 6 }}
+      {{- include "miraft.tlsIssuer" $part | trim | nindent 6 }}
       containers:
         - name: proxy
           {{- include "miraft.container" $part | nindent 10 }}

@@ -17,6 +17,7 @@ spec:
     metadata: {{- include "miraft.podMetadata" $part | nindent 6 }}
     spec:
       {{- include "miraft.pod" $part | nindent 6 }}
+      {{- include "miraft.tlsIssuer" $part | trim | nindent 6 }}
       containers:
         - name: storage
           {{- include "miraft.container" $part | nindent 10 }}
@@ -32,13 +33,16 @@ spec:
               value: {{ include "miraft.metaAddresses" . }}
             {{- include "miraft.options" (dict "part" "storage" "options" .Values.storage.options) | nindent 12 }}
             {{- include "miraft.tlsEnvironment" $part | trim | nindent 12 }}
+            {{- include "miraft.archiveEnvironment" $part | trim | nindent 12 }}
           volumeMounts:
             - {name: config, mountPath: /etc/miraft, readOnly: true}
             - {name: data, mountPath: /var/lib/miraft}
             {{- include "miraft.tlsMount" $part | trim | nindent 12 }}
+            {{- include "miraft.archiveMount" $part | trim | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "miraft.name" . }}-config}
         {{- include "miraft.tlsVolume" $part | trim | nindent 8 }}
+        {{- include "miraft.archiveVolume" $part | trim | nindent 8 }}
   {{- include "miraft.claim" .Values.storage | nindent 2 }}
 {{- end }}
