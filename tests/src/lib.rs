@@ -1,6 +1,7 @@
 //! Shared helpers for the tests that run a complete cluster.
 //!
 //! - [`clock`]: shifted wall clocks for child processes.
+//! - [`disk`]: small file systems that fill up, fail and lose power.
 //! - [`formats`]: data directories written by earlier builds.
 //! - [`history`]: recorded client operations and the linearizability check.
 //! - [`hosts`]: simulated hosts that each run `miraft server`.
@@ -9,7 +10,7 @@
 //! - [`load`]: clients that keep sending commands during faults.
 //! - [`resp`]: a minimal Redis client that shares no code with the product.
 //! - [`real_redis`]: a real redis-server for comparisons.
-//! - [`relay`]: a slow network link between two processes.
+//! - [`relay`]: a slow or broken network link between two processes.
 //! - [`sim`]: the complete cluster in one deterministic process.
 //! - [`cluster`]: a cluster in a temporary directory.
 //! - [`python`]: the Python interpreter that the tests use.
@@ -17,6 +18,7 @@
 
 pub mod clock;
 pub mod cluster;
+pub mod disk;
 pub mod formats;
 pub mod history;
 pub mod hosts;

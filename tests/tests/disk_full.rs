@@ -1,15 +1,11 @@
 //! Tests full and failing disks, using file systems of a few megabytes.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use std::time::Duration;
 
 use local_cluster::{Config, MemberId, Role};
 use miraft_tests::{
     cluster::TestCluster,
+    disk::Disk,
     keys::Keys,
     resp::{Connection, Value},
     wait,
@@ -22,97 +18,10 @@ const VALUE_BYTES: usize = 256 << 10;
 const WRITES_MAX: usize = 2 * (DISK_BYTES as usize / VALUE_BYTES);
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A small file system that stays mounted until it is dropped.
-struct Disk {
-    place: PathBuf,
-    /// The temporary directory that contains the mount point `place`.
-    dir: tempfile::TempDir,
-}
-
-impl Disk {
-    /// Mounts an in-memory file system. Returns `None` if mounting is not permitted.
-    fn in_memory() -> Option<Self> {
-        let (disk, size) = (Self::unmounted(), format!("size={DISK_BYTES}"));
-        prepare(&["mount", "-t", "tmpfs", "-o", &size, "miraft-test", &disk.text()])?;
-        Some(disk)
-    }
-
-    /// Mounts a file-backed file system that turns read-only at the first error, like a failing disk. Returns
-    /// `None` if that is not possible on this machine.
-    fn in_file() -> Option<Self> {
-        let disk = Self::unmounted();
-        let image = disk.dir.path().join("image");
-        fs::File::create(&image).unwrap().set_len(DISK_BYTES).unwrap();
-        prepare(&["mkfs.ext4", "-q", &image.display().to_string()])?;
-        disk.mount_file()?;
-        Some(disk)
-    }
-
-    fn unmounted() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let place = dir.path().join("disk");
-        fs::create_dir(&place).unwrap();
-        Self { place, dir }
-    }
-
-    fn mount_file(&self) -> Option<()> {
-        let image = self.dir.path().join("image").display().to_string();
-        prepare(&["mount", "-o", "loop,errors=remount-ro", &image, &self.text()])
-    }
-
-    fn text(&self) -> String {
-        self.place.display().to_string()
-    }
-
-    /// Resizes an in-memory file system.
-    fn resize(&self, bytes: u64) {
-        prepare(&["mount", "-o", &format!("remount,size={bytes}"), &self.text()]).unwrap();
-    }
-
-    fn used_bytes(&self) -> u64 {
-        let output = Command::new("df").args(["-B1", "--output=used"]).arg(&self.place).output().unwrap();
-        String::from_utf8(output.stdout).unwrap().lines().last().unwrap().trim().parse().unwrap()
-    }
-
-    /// Triggers a failure of a file-backed file system.
-    fn fail(&self) {
-        let device = Command::new("findmnt").args(["-no", "SOURCE"]).arg(&self.place).output().unwrap();
-        let device = String::from_utf8(device.stdout).unwrap();
-        let name = Path::new(device.trim()).file_name().unwrap();
-        fs::write(Path::new("/sys/fs/ext4").join(name).join("trigger_fs_error"), "a test").unwrap();
-    }
-
-    /// Remounts a failed file-backed file system, which must not be in use.
-    fn repair(&self) {
-        prepare(&["umount", &self.text()]).unwrap();
-        self.mount_file().unwrap();
-    }
-}
-
-/// Runs a command that needs privileges or special tools. Returns `None` if it fails.
-fn prepare(command: &[&str]) -> Option<()> {
-    let reason = match Command::new(command[0]).args(&command[1..]).output() {
-        Ok(output) if output.status.success() => return Some(()),
-        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        Err(error) => error.to_string(),
-    };
-    eprintln!("skipped: no small file system can be mounted here: {}: {reason}", command[0]);
-    None
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // Ignore errors, because the file system may not be mounted.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.place).output();
-    }
-}
-
 /// Configures the storage nodes to use these disks, with file sizes small enough to fit.
 fn on(disks: &[Disk], config: Config) -> Config {
     for (number, disk) in (1..).zip(disks) {
-        let place = config.dir.join(MemberId::storage(number).to_string());
-        fs::create_dir_all(&config.dir).unwrap();
-        std::os::unix::fs::symlink(&disk.place, place).unwrap();
+        disk.give_to(MemberId::storage(number), &config);
     }
     config
         .option(Role::Storage, "disk_reserve_bytes", RESERVE_BYTES)
@@ -159,7 +68,7 @@ async fn assert_readable(connection: &mut Connection, count: usize) {
 /// A cluster whose disks are all full refuses writes but still serves reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_disks_refuse_writes_and_serve_reads() {
-    let disks: Vec<Disk> = (0..3).map_while(|_| Disk::in_memory()).collect();
+    let disks: Vec<Disk> = (0..3).map_while(|_| Disk::in_memory(DISK_BYTES)).collect();
     if disks.len() < 3 {
         return;
     }
@@ -222,7 +131,7 @@ async fn assert_led_by_others(cluster: &TestCluster, unfit: MemberId, keys: &mut
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_full_lets_another_lead() {
-    let disks: Vec<Disk> = (0..3).map_while(|_| Disk::in_memory()).collect();
+    let disks: Vec<Disk> = (0..3).map_while(|_| Disk::in_memory(DISK_BYTES)).collect();
     if disks.len() < 3 {
         return;
     }
@@ -240,7 +149,7 @@ async fn a_leader_whose_disk_is_full_lets_another_lead() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_read_only_lets_another_lead() {
-    let disks: Vec<Disk> = (0..3).map_while(|_| Disk::in_file()).collect();
+    let disks: Vec<Disk> = (0..3).map_while(|_| Disk::in_file(DISK_BYTES)).collect();
     if disks.len() < 3 {
         return;
     }

@@ -1,8 +1,10 @@
 //! Backups and restores of real clusters, through `miraft backup`.
 
-// Until all modules have arrived.
-#![allow(dead_code)]
-
 mod control;
+mod faults;
+mod moments;
+mod power_cuts;
 mod restore;
+mod s3;
 mod support;
+mod writers;
