@@ -45,29 +45,55 @@ commands() {
     echo 'SET "in database 3" yes'
 }
 
-# keep NAME SIZE SIGNAL GROUPS
-keep() {
-    local directory="$work/$1"
+# start NAME SIZE GROUPS FLAG…: starts a cluster, and sets `directory`, `pid` and `port`.
+start() {
+    directory="$work/$1"
     # Empty the output first, or the wait below could see the "ready" line of the previous cluster.
     : >"$work/said"
     "$programs/miraft" dev --dir "$directory" --port 0 --plain-port 0 --meta "$2" --nodes "$2" --proxies "$2" \
-        --groups "$4" >"$work/said" &
-    local pid=$! port
+        --groups "$3" "${@:4}" >"$work/said" &
+    pid=$!
     until grep -q '^ready' "$work/said"; do kill -0 "$pid" && sleep 0.1; done
     port=$(sed -n 's/.*-p \([0-9]*\) (plain).*/\1/p' "$work/said")
     if [ "$2" = 3 ]; then
         "$programs/miraft" cluster namespaces add 'users*' --dir "$directory"
         redis-cli -p "$port" HSET users alice 1 bob 2 carol 3
     fi
+}
+
+fill() {
     if commands | redis-cli -p "$port" | grep -E '^(\(error\)|ERR|WRONG)'; then exit 1; fi
+}
+
+# keep NAME SIZE SIGNAL GROUPS
+keep() {
+    start "$1" "$2" "$4"
+    fill
     kill "-$3" "$pid"
     wait "$pid" || [ "$3" = KILL ]
     rm -rf "$directory"/{logs,lock,cluster.json}
     tar -C "$work" -cJf "$archives/$1.tar.xz" "$1"
 }
 
+# Keeps an encrypted backup archive with its key. The namespace of three.json is in its copy, and the other data
+# in its tails.
+keep_backup() {
+    mkdir "$work/backup"
+    local recipient
+    recipient=$("$programs/miraft" backup keygen "$work/backup/key" | grep -o 'age1[a-z0-9]\{50,\}' | head -n 1)
+    start backed-up 3 3 --archive "$work/backup/archive" --archive-recipients "$recipient"
+    "$programs/miraft" backup policy --moment-every 1s --dir "$directory"
+    until compgen -G "$work/backup/archive/*/copies/*" >/dev/null; do sleep 0.1; done
+    fill
+    sleep 3
+    kill "$pid"
+    wait "$pid"
+    tar -C "$work" -cJf "$archives/backup.tar.xz" backup
+}
+
 keep one 1 TERM 1
 keep one-killed 1 KILL 1
 keep three 3 TERM 3
 keep three-killed 3 KILL 3
+keep_backup
 ls -l "$archives"

@@ -4,7 +4,7 @@
 //! `tests/formats/<commit>` contains archives of `miraft dev` directories, created by `make.sh` with the
 //! programs of that commit. `one` has one meta node, storage node and proxy. `three` has three of each, three
 //! groups and the namespace `users*`. The processes of the archives named `killed` were stopped by SIGKILL.
-//! `one.json` and `three.json` list reads with their expected replies.
+//! `backup` is a backup archive of a cluster like `three`. `one.json` and `three.json` list reads with their expected replies.
 
 use std::{
     fs,
@@ -32,8 +32,8 @@ struct Row {
     reply: serde_json::Value,
 }
 
-/// Returns the names of all archives, such as `0c22d61/three`.
-fn archives() -> Vec<String> {
+/// Returns the names of all archives, such as `0c22d61/three`: either those of backups, or those of clusters.
+fn archives(of_backups: bool) -> Vec<String> {
     let names = |dir: &Path| {
         let entries = fs::read_dir(dir).into_iter().flatten();
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect::<Vec<_>>()
@@ -43,6 +43,8 @@ fn archives() -> Vec<String> {
         let files = names(&stored(&commit)).into_iter();
         archives.extend(files.filter_map(|file| Some(format!("{commit}/{}", file.strip_suffix(".tar.xz")?))));
     }
+    archives.retain(|name| name.ends_with("/backup") == of_backups);
+    assert!(!archives.is_empty());
     archives.sort_unstable();
     archives
 }
@@ -102,7 +104,7 @@ async fn sizes(cluster: &TestCluster) -> (i64, i64) {
 /// restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stored_clusters_open_and_serve_everything() {
-    for archive in archives() {
+    for archive in archives(false) {
         eprintln!("{archive}");
         let (rows, size) = if archive.contains("three") { ("three.json", 3) } else { ("one.json", 1) };
         let mut cluster = opened(&archive, size).await;
@@ -119,6 +121,17 @@ async fn stored_clusters_open_and_serve_everything() {
         members.iter().for_each(|&id| cluster.restart(id).unwrap());
         cluster.wait_ready(|_| ()).await.unwrap();
         assert_as_it_was(&cluster, rows).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stored_backups_restore_everything() {
+    for archive in archives(true) {
+        let (backup, cluster) = (tempfile::tempdir().unwrap(), TestCluster::start().await);
+        unpack(&archive, backup.path());
+        let at = backup.path().display();
+        cluster.miraft(&format!("backup restore --archive {at}/archive --identity {at}/key")).unwrap();
+        assert_as_it_was(&cluster, "three.json").await;
     }
 }
 
