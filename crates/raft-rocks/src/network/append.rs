@@ -24,6 +24,7 @@ use super::{
     codec::{self, Append, AppendResult},
     lag_limit::LagLimit,
     mux::{Disconnected, Mux, Reply},
+    standby::Pace,
 };
 use crate::types::{LogId, TypeConfig};
 
@@ -88,6 +89,7 @@ pub(super) struct AppendStream<'a, S> {
     /// The open stream to the peer, which the network client keeps between calls.
     slot: &'a mut Option<OpenStream>,
     lag_limit: &'a LagLimit,
+    pace: Pace,
     input: Option<S>,
     /// The size in bytes of each unanswered request, oldest first.
     unanswered: VecDeque<usize>,
@@ -115,7 +117,13 @@ enum Phase {
 }
 
 impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
-    pub fn new(target: Target, slot: &'a mut Option<OpenStream>, lag_limit: &'a LagLimit, input: S) -> Self {
+    pub fn new(
+        target: Target,
+        slot: &'a mut Option<OpenStream>,
+        lag_limit: &'a LagLimit,
+        pace: Pace,
+        input: S,
+    ) -> Self {
         let ack_filter = AckFilter::new(target.mux.slack);
         // A stream that is dropped with pending replies is not reused (see `Drop`), because those replies
         // would be mistaken for replies to new requests.
@@ -123,6 +131,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
             target,
             slot,
             lag_limit,
+            pace,
             input: Some(input),
             unanswered: VecDeque::new(),
             unanswered_bytes: 0,
@@ -136,9 +145,12 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         }
     }
 
-    fn send(&mut self, request: &Append) -> Result<(), Disconnected> {
-        let payload = codec::put_append(request);
+    fn send(&mut self, mut request: Append) -> Result<(), Disconnected> {
+        let committed = request.leader_commit;
+        self.delay_commit(&mut request);
+        let payload = codec::put_append(&request);
         let size = payload.len();
+        self.pace.sent(&Append { leader_commit: committed, ..request }, size);
         match self.slot {
             Some(open) => self.target.mux.send(self.target.item(open.id, RaftKind::Append, payload))?,
             None => {
@@ -177,8 +189,14 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Disconnected> {
         while self.unanswered.len() < WINDOW && self.unanswered_bytes < WINDOW_BYTES {
             let Some(input) = &mut self.input else { break };
+            if self.pace.poll_turn(cx).is_pending() {
+                break;
+            }
             let request = match input.poll_next_unpin(cx) {
-                Poll::Pending => break,
+                Poll::Pending => {
+                    self.pace.idle();
+                    break;
+                }
                 Poll::Ready(None) => {
                     self.input = None;
                     break;
@@ -213,18 +231,19 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     }
 
     /// Sends a request. If the stream is idle and its connection has broken, opens a new stream for it.
-    fn send_or_reopen(&mut self, mut request: Append) -> Result<(), Disconnected> {
+    fn send_or_reopen(&mut self, request: Append) -> Result<(), Disconnected> {
         if self.unanswered.is_empty() && self.slot.as_ref().is_some_and(|open| open.replies.is_closed()) {
             *self.slot = None;
         }
         self.phase = Phase::Sending;
-        self.delay_commit(&mut request);
-        self.send(&request)
+        self.send(request)
     }
 
     fn delay_commit(&mut self, request: &mut Append) {
         let now = Instant::now();
-        if now < self.next_commit_at && !request.entries.is_empty() {
+        // An announcement follows only if the request has an entry that is not committed yet.
+        let is_open = request.entries.last().is_some_and(|last| Some(last.log_id) > request.leader_commit);
+        if now < self.next_commit_at && is_open {
             request.leader_commit = self.sent_commit;
         } else {
             self.sent_commit = request.leader_commit;
@@ -245,6 +264,10 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
                     Ok(Ok(Some(last))) if self.lag_limit.is_behind(last.index) => Err(RPCError::Network(
                         NetworkError::from_string("the follower lags behind the purged log"),
                     )),
+                    Ok(Ok(last)) => {
+                        self.pace.acknowledged(last);
+                        Ok(Ok(last))
+                    }
                     result => result.map_err(unreachable),
                 }
             }

@@ -36,6 +36,7 @@ mod registry;
 mod server;
 mod snapshot;
 mod spool;
+mod standby;
 mod vote_gate;
 
 pub use handle::{RaftHandle, raft_handle};

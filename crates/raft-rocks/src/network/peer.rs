@@ -22,6 +22,7 @@ use super::{
     lag_limit::LagLimit,
     mux::{ConnectionKind, Disconnected, Peers, Reply},
     snapshot,
+    standby::{Followers, Pace},
 };
 use crate::types::{Member, NodeId, Snapshot, SnapshotData, TypeConfig, Vote};
 
@@ -36,12 +37,13 @@ pub struct GroupNetwork {
     peers: Peers,
     group: u64,
     lag_limit: Arc<LagLimit>,
+    followers: Arc<Followers>,
 }
 
 impl GroupNetwork {
     pub(super) fn new(peers: Peers, group: u64) -> Self {
         let lag_limit = peers.lag_limit(group);
-        Self { peers, group, lag_limit }
+        Self { peers, group, lag_limit, followers: Arc::default() }
     }
 
     fn client(&self, replica: NodeId, node: &Member, appends: ConnectionKind) -> PeerNetwork {
@@ -51,6 +53,7 @@ impl GroupNetwork {
             calls: target(ConnectionKind::Control),
             stream: None,
             lag_limit: Arc::default(),
+            followers: Arc::default(),
             sends_snapshots: false,
         }
     }
@@ -60,7 +63,8 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     type Network = PeerNetwork;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
-        PeerNetwork { lag_limit: self.lag_limit.clone(), ..self.client(target, node, ConnectionKind::Bulk) }
+        let (lag_limit, followers) = (self.lag_limit.clone(), self.followers.clone());
+        PeerNetwork { lag_limit, followers, ..self.client(target, node, ConnectionKind::Bulk) }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
@@ -80,6 +84,8 @@ pub struct PeerNetwork {
     stream: Option<OpenStream>,
     /// The group's limit on follower lag if this client replicates entries. Other clients have no limit.
     lag_limit: Arc<LagLimit>,
+    /// The group's choice of a standby if this client replicates entries. Other clients never become one.
+    followers: Arc<Followers>,
     /// True for a snapshot client, which backs off longer because each attempt copies and sends the entire
     /// state.
     sends_snapshots: bool,
@@ -95,6 +101,11 @@ impl Drop for PendingCall<'_> {
 }
 
 impl PeerNetwork {
+    fn append_stream<S: Stream<Item = Append> + Unpin>(&mut self, input: S) -> AppendStream<'_, S> {
+        let pace = Pace::new(self.followers.clone());
+        AppendStream::new(self.appends.clone(), &mut self.stream, &self.lag_limit, pace, input)
+    }
+
     async fn call(&self, kind: RaftKind, payload: Bytes, option: &RPCOption) -> Result<Reply, RpcError> {
         let item = self.calls.item(0, kind, payload);
         let (stream, reply) = self.calls.mux.call(item).map_err(unreachable)?;
@@ -146,7 +157,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         use futures::StreamExt;
         let input = futures::stream::iter([request]);
-        let mut results = AppendStream::new(self.appends.clone(), &mut self.stream, &self.lag_limit, input);
+        let mut results = self.append_stream(input);
         match results.next().await {
             Some(result) => result.map(AppendEntriesResponse::from),
             None => Err(unreachable(Disconnected)),
@@ -161,7 +172,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     where
         S: Stream<Item = Append> + Send + Unpin + 'static,
     {
-        let results = AppendStream::new(self.appends.clone(), &mut self.stream, &self.lag_limit, input);
+        let results = self.append_stream(input);
         Box::pin(std::future::ready(Ok(Box::pin(results) as BoxStream<'s, _>)))
     }
 
