@@ -17,7 +17,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    group::{Incoming, ReplyQueue},
+    group::{Incoming, ReplyQueue, Thread},
     node::Replicas,
     proxy_stream::{ProxyStream, StreamHandler},
 };
@@ -43,7 +43,8 @@ impl Data for DataService {
         request: Request<Streaming<DataRequest>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
         let caller = self.cluster.admit(&request)?;
-        Ok(Response::new(ProxyStream::new(caller, request.into_inner(), DataHandler::new(&self.replicas))))
+        let handler = DataHandler::new(&self.replicas, Thread::Node);
+        Ok(Response::new(ProxyStream::new(caller, request.into_inner(), handler)))
     }
 }
 
@@ -59,7 +60,8 @@ impl LocalData for LocalService {
     fn open(&self, caller: &Request<()>) -> Result<Box<dyn DataStream>, Status> {
         let caller = self.cluster.admit(caller)?;
         let stopped = Box::pin(self.stopped.clone().cancelled_owned());
-        Ok(Box::new(LocalStream { caller, handler: DataHandler::new(&self.replicas), stopped }))
+        let handler = DataHandler::new(&self.replicas, Thread::Proxy);
+        Ok(Box::new(LocalStream { caller, handler, stopped }))
     }
 }
 
@@ -86,11 +88,12 @@ impl DataStream for LocalStream {
 pub struct DataHandler {
     replicas: Replicas,
     queue: Arc<ReplyQueue>,
+    thread: Thread,
 }
 
 impl DataHandler {
-    fn new(replicas: &Replicas) -> Self {
-        Self { replicas: replicas.clone(), queue: Arc::default() }
+    fn new(replicas: &Replicas, thread: Thread) -> Self {
+        Self { replicas: replicas.clone(), queue: Arc::default(), thread }
     }
 }
 
@@ -101,9 +104,12 @@ impl StreamHandler for DataHandler {
     fn handle(&mut self, message: DataRequest) {
         for batch in message.batches {
             let incoming = Incoming::new(batch, self.queue.clone());
-            match self.replicas.get(incoming.batch.group) {
-                Some(replica) => replica.submit(incoming),
-                None => incoming.refuse(Refusal::UnknownGroup, 0, 0),
+            let Some(replica) = self.replicas.get(incoming.batch.group) else {
+                incoming.refuse(Refusal::UnknownGroup, 0, 0);
+                continue;
+            };
+            if let Some(declined) = replica.shared().read_directly(incoming, self.thread) {
+                replica.submit(declined);
             }
         }
     }

@@ -14,14 +14,14 @@ mod tests;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     thread,
 };
 
 use bytes::Bytes;
 use daemon::files;
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, ReadOptions, WriteOptions,
+    BlockBasedOptions, Cache, DB, DBCompressionType, ReadOptions, ReadTier, WriteOptions,
     perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats},
 };
 pub use rocksdb::{DBRawIterator as StoredPairs, Error as EngineError, WriteBatch};
@@ -237,6 +237,20 @@ pub struct GroupDb {
 impl GroupDb {
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, rocksdb::Error> {
         Ok(self.db.get_pinned_opt(key, &self.read_options)?.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    /// Looks up a key in the memtables and the block cache. Returns `None` if they cannot answer, or if the
+    /// value is longer than `bytes_max`.
+    pub fn get_cached(&self, key: &[u8], bytes_max: usize) -> Option<Option<Bytes>> {
+        static WITHOUT_DISK: LazyLock<ReadOptions> = LazyLock::new(|| {
+            let mut options = ReadOptions::default();
+            options.set_read_tier(ReadTier::BlockCache);
+            options
+        });
+        match self.db.get_pinned_opt(key, &WITHOUT_DISK).ok()? {
+            Some(value) if value.len() > bytes_max => None,
+            value => Some(value.map(|value| Bytes::copy_from_slice(&value))),
+        }
     }
 
     /// Writes a batch to the memtable. The batch is durable after the next [`flush`](Self::flush).

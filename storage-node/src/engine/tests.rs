@@ -1,4 +1,4 @@
-//! Tests that data installed from a snapshot is stored with the same compression and filters as other data.
+//! Tests the compression and filters of data installed from a snapshot, and lookups that avoid the disk.
 
 use commands::wire::put_bytes;
 
@@ -30,4 +30,22 @@ fn snapshot_data_is_compressed_and_has_filters() {
     let before = excluded();
     assert!((1..KEYS).step_by(2).all(|key| db.get(&key.to_be_bytes()).unwrap().is_none()));
     assert!(excluded() - before > u64::from(KEYS / 2) * 9 / 10, "filters spare most lookups");
+}
+
+#[test]
+fn a_cached_lookup_tells_a_missing_key_from_one_on_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Engine::new(dir.path().to_owned(), 8 << 20, 1 << 20, "lz4").unwrap().open(1).unwrap();
+    let mut batch = WriteBatch::default();
+    batch.put(b"k", VALUE);
+    db.write(batch).unwrap();
+    let found = Some(Some(Bytes::from_static(&VALUE)));
+    assert_eq!(db.get_cached(b"k", VALUE.len()), found);
+    assert_eq!(db.get_cached(b"k", VALUE.len() - 1), None);
+    assert_eq!(db.get_cached(b"missing", VALUE.len()), Some(None));
+
+    db.flush().unwrap();
+    assert_eq!(db.get_cached(b"k", VALUE.len()), None);
+    db.get(b"k").unwrap();
+    assert_eq!(db.get_cached(b"k", VALUE.len()), found, "its block is cached now");
 }

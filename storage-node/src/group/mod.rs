@@ -35,7 +35,7 @@ pub use execution::scripts::stored_scripts;
 pub use machine::Blocking;
 pub use queues::{Incoming, ReplyQueue};
 pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig};
-pub use shared::{CommitDelay, Shared};
+pub use shared::{CommitDelay, Shared, Thread};
 #[cfg(test)]
 pub use store::effects::EffectsBuilder;
 pub use store::{

@@ -19,6 +19,7 @@
 //! - A store is dialled at its current address, not at the one in the membership: see
 //!   [`Peers::set_addresses`].
 //! - Every frame carries its sender's clock and whether its disk is full: see [`NodeHealth`].
+//! - At most one follower of a group gets its entries late, in batches: see `standby`.
 //! - A broken or timed-out exchange has an unknown outcome: the request may have arrived.
 
 mod ack_filter;

@@ -84,6 +84,12 @@ impl MetaLink {
         self.changed.notified()
     }
 
+    /// Waits like [`changed`](Self::changed), and leaves the change to the next caller of that method.
+    pub async fn pending(&self) {
+        self.changed.notified().await;
+        self.changed.notify_one();
+    }
+
     /// Wakes the evaluator, once it has done its other work, to continue the search for conflicts.
     pub(super) fn schedule_search(&self) {
         self.changed.notify_one();

@@ -15,6 +15,7 @@
 mod admission;
 mod adoption;
 mod batches;
+mod direct;
 mod expiry;
 mod hold;
 mod idle_sessions;
@@ -37,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     admission::SessionSeqs,
+    direct::Lender,
     expiry::ExpirySchedule,
     hold::Hold,
     idle_sessions::IdleSessions,
@@ -123,7 +125,21 @@ impl Evaluator {
         let mut ticks_slowly = false;
         self.follow_leadership();
         let _guard = ExitGuard { shared: self.shared.clone(), stop: stop.clone() };
+        let lender = Lender::of(&self.shared);
         loop {
+            if self.is_idle() {
+                // These waits consume nothing: the branches below handle what has ended them.
+                let mut server = server.clone();
+                let other_work = async {
+                    tokio::select! {
+                        biased;
+                        () = stop.cancelled() => {}
+                        _ = server.changed() => {}
+                        () = &mut tick => {}
+                    }
+                };
+                self = lender.lend(self, other_work).await;
+            }
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,

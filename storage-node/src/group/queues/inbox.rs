@@ -87,9 +87,13 @@ impl Inbox {
 
     /// Waits until the queue contains a batch.
     pub async fn ready(&self) {
-        while self.queue.lock().batches.is_empty() {
+        while self.is_empty() {
             self.ready.notified().await;
         }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.queue.lock().batches.is_empty()
     }
 
     pub fn take(&self) -> Vec<Incoming> {

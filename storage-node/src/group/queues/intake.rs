@@ -41,6 +41,13 @@ impl RestoreSteps {
         answered
     }
 
+    /// Waits until a step is queued, and leaves it to [`next`](Self::next).
+    pub async fn pending(&self) {
+        while self.waiting.lock().is_empty() {
+            self.arrived.notified().await;
+        }
+    }
+
     /// Waits for the next step.
     pub async fn next(&self) -> RestoreStep {
         loop {

@@ -31,6 +31,12 @@ impl HoldRequests {
         self.arrived.notify_one();
     }
 
+    /// Waits until a request has arrived, and leaves it to [`next`](Self::next).
+    pub async fn pending(&self) {
+        self.arrived.notified().await;
+        self.arrived.notify_one();
+    }
+
     /// Waits for the next request.
     pub async fn next(&self) -> HoldRequest {
         loop {

@@ -7,7 +7,7 @@ mod hold;
 mod settings;
 mod status;
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::sync::{Arc, OnceLock, Weak, atomic::AtomicU64};
 
 use daemon::env::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ pub use self::{
 use self::{hold::HoldRequests, status::Status};
 use super::{
     assignment::MetaLink,
-    queues::{Inbox, RestoreSteps},
+    queues::{Inbox, Incoming, RestoreSteps},
     store::{memory::Share, state::GroupState},
 };
 use crate::events::Hub;
@@ -45,12 +45,27 @@ pub struct NodeServices {
     pub commit_delay: Arc<CommitDelay>,
 }
 
+/// The thread on which a batch arrives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Thread {
+    /// The storage node's own thread, which also runs the evaluator.
+    Node,
+    /// A worker of a proxy in this process, which must not wait for this node's disk.
+    Proxy,
+}
+
+/// An idle evaluator, on which other tasks may execute short reads.
+pub(super) trait DirectReads: Send + Sync {
+    /// Executes and answers a batch on the calling thread, or returns it if it has to go to the inbox.
+    fn read(&self, incoming: Incoming, thread: Thread) -> Option<Incoming>;
+}
+
 /// The state, settings and handles that the tasks of one replica share.
 pub struct Shared {
     pub group: u64,
     pub replica: u64,
     /// The replicated state. The lock is held while a batch is evaluated or an entry is applied, never across
-    /// an await. In practice one thread uses it; the lock exists because Raft's tasks must be `Send`.
+    /// an await. Besides the node's thread, only direct reads take it.
     pub state: Mutex<GroupState>,
     pub meta: MetaLink,
     pub stats: GroupStats,
@@ -58,6 +73,7 @@ pub struct Shared {
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
     pub(super) restore_steps: RestoreSteps,
+    pub(super) direct_reads: OnceLock<Weak<dyn DirectReads>>,
     pub(super) holds: HoldRequests,
     pub(super) settings: Settings,
     pub(super) node: NodeServices,
@@ -83,6 +99,7 @@ impl Shared {
             applied,
             inbox,
             restore_steps: RestoreSteps::default(),
+            direct_reads: OnceLock::new(),
             holds,
             settings,
             node,
@@ -100,6 +117,14 @@ impl Shared {
         }
         if was_serving != is_serving {
             self.meta.request_report();
+        }
+    }
+
+    /// Executes and answers a short read on the calling thread if the evaluator is idle. Returns any other batch.
+    pub fn read_directly(&self, incoming: Incoming, thread: Thread) -> Option<Incoming> {
+        match self.direct_reads.get().and_then(Weak::upgrade) {
+            Some(evaluator) => evaluator.read(incoming, thread),
+            None => Some(incoming),
         }
     }
 

@@ -166,13 +166,25 @@ impl GroupState {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.get_unflushed(key).map_or_else(|| self.db.get(key), Ok)
+    }
+
+    /// Looks up a key like [`get`](Self::get). Returns `None` if that needs the disk or the value is long.
+    pub fn get_from_memory(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        const BYTES_MAX: usize = 16 << 10;
+        let found = self.get_unflushed(key).or_else(|| self.db.get_cached(key, BYTES_MAX));
+        found.filter(|value| value.as_ref().is_none_or(|value| value.len() <= BYTES_MAX))
+    }
+
+    /// Looks up a key in the changes that are not in RocksDB yet. Returns `None` if they do not affect it.
+    fn get_unflushed(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if let Found::Here(value, ()) = self.delta.get(key) {
-            return Ok(value);
+            return Some(value);
         }
-        if let Some(Found::Here(value, ())) = self.frozen.layer().map(|layer| layer.get(key)) {
-            return Ok(value);
+        match self.frozen.layer()?.get(key) {
+            Found::Here(value, ()) => Some(value),
+            Found::Below => None,
         }
-        self.db.get(key)
     }
 
     /// Visits the keys in `from <= key < to` in order, with the changes of `upper` on top. If a forward scan

@@ -294,6 +294,9 @@ impl<'a> View<'a> {
         if self.overfull {
             return self.fail_overfull();
         }
+        if self.overlay.settings.memory_only {
+            return self.fail_slow();
+        }
         if !self.overlay.layer.is_empty() {
             // Any uncommitted write may lie in the range, so the scan depends on the latest entry.
             self.depend_on(self.overlay.latest);
@@ -319,6 +322,12 @@ impl<'a> View<'a> {
     fn fail_overfull<T>(&mut self) -> Result<T, StoreError> {
         self.overfull = true;
         Err(StoreError::LimitExceeded)
+    }
+
+    /// Fails a read that [`ViewSettings::memory_only`] forbids.
+    fn fail_slow<T>(&mut self) -> Result<T, StoreError> {
+        self.depend_on(self.entry_seq);
+        self.fail_overfull()
     }
 
     fn unreadable(&self, error: EngineError) -> StoreError {
@@ -380,6 +389,10 @@ impl Kv for View<'_> {
                 self.depend_on(tag.entry_seq);
                 (value, Some(tag.position))
             }
+            Found::Below if self.overlay.settings.memory_only => match self.state.get_from_memory(key) {
+                Some(value) => (value, None),
+                None => return self.fail_slow(),
+            },
             Found::Below => (self.state.get(key).map_err(|error| self.unreadable(error))?, None),
         };
         if let Some(value) = value.as_ref().filter(|value| value.len() >= PATCHED_MIN) {
@@ -397,6 +410,9 @@ impl Kv for View<'_> {
     }
 
     fn expect_scans(&mut self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
+        if self.overlay.settings.memory_only {
+            return self.fail_slow();
+        }
         self.state.expect_scans(from, to).map_err(|error| self.unreadable(error))
     }
 

@@ -39,6 +39,9 @@ pub struct ViewSettings {
     pub entry_bytes: usize,
     /// True if the current command does not update the idle time of its keys.
     pub no_touch: bool,
+    /// True if a read fails unless it is of one short value that is in memory. The command then counts as
+    /// depending on the pending entry.
+    pub memory_only: bool,
 }
 
 /// The numbers of key lookups that found a key and that found none, for INFO.

@@ -146,6 +146,11 @@ impl Pending {
         self.overlay.lookups
     }
 
+    /// Takes back the lookups of commands that will be executed again.
+    pub fn restore_lookups(&mut self, lookups: Lookups) {
+        self.overlay.lookups = lookups;
+    }
+
     /// Resets the idle times of all keys.
     pub fn reset_access_times(&mut self) {
         self.overlay.access_times = AccessTimes::default();

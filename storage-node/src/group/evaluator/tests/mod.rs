@@ -1,6 +1,7 @@
 //! Tests that send batches to a group with a single replica and check the replies.
 
 mod databases;
+mod direct;
 mod hold;
 mod restore;
 mod time;

@@ -1,0 +1,148 @@
+//! Direct reads: the task that receives a short read executes it, instead of waking the evaluator's task and being
+//! woken by it. For a proxy in this process, that saves two hand-overs between threads (ADR 41).
+//!
+//! An idle evaluator lends itself to such callers, and takes itself back when it has work. A direct read therefore
+//! runs the same code on the same state as any other. Invariants:
+//!
+//! - A direct read never overtakes a batch in the inbox, and needs the lease.
+//! - It never waits for a quorum or a log entry, and on a proxy's thread not for the disk. A batch that would have
+//!   to wait is declined without a trace, and goes to the inbox.
+//! - It leaves the evaluator idle, or else is declined, so the evaluator's task misses no work.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Weak},
+};
+
+use commands::{Handler, flags::flag, wire};
+use parking_lot::Mutex;
+use proto::v1::Batch;
+
+use super::Evaluator;
+use crate::{
+    group::{
+        execution::Executed,
+        observers::Notifications,
+        queues::Incoming,
+        shared::{DirectReads, Shared, Thread},
+    },
+    options::Reads,
+};
+
+/// The most commands in a direct read. Larger batches share the cost of waking the node's thread, and gain from
+/// using a second core.
+const COMMANDS_MAX: usize = 4;
+/// The most bytes of commands in a direct read, which limits the keys of a command like MGET.
+const BYTES_MAX: usize = 1 << 10;
+
+/// The place in which an idle evaluator waits. It is empty while the evaluator's task has the evaluator.
+#[derive(Default)]
+pub(super) struct Lender(Mutex<Option<Evaluator>>);
+
+impl Lender {
+    /// Creates the lender of a replica. Direct reads end when it is dropped.
+    pub fn of(shared: &Shared) -> Arc<Self> {
+        let lender = Arc::<Self>::default();
+        shared.direct_reads.get_or_init(|| Arc::downgrade(&lender) as Weak<dyn DirectReads>);
+        lender
+    }
+
+    /// Lends an idle evaluator until one of its queues has work, or until `other_work` resolves. Every event that
+    /// an idle evaluator handles must end this wait, or it is delayed until the next tick.
+    ///
+    /// # Panics
+    /// If a direct read has panicked, so that the node restarts the replica.
+    pub async fn lend(&self, evaluator: Evaluator, other_work: impl Future<Output = ()>) -> Evaluator {
+        let shared = evaluator.shared.clone();
+        *self.0.lock() = Some(evaluator);
+        tokio::select! {
+            biased;
+            () = shared.inbox.ready() => {}
+            () = shared.holds.pending() => {}
+            () = shared.meta.pending() => {}
+            () = shared.restore_steps.pending() => {}
+            () = other_work => {}
+        }
+        self.0.lock().take().expect("no direct read has panicked")
+    }
+}
+
+impl DirectReads for Lender {
+    fn read(&self, incoming: Incoming, thread: Thread) -> Option<Incoming> {
+        if !is_short_read(&incoming.batch) {
+            return Some(incoming);
+        }
+        let Some(mut lent) = self.0.try_lock() else { return Some(incoming) };
+        let Some(evaluator) = lent.as_mut() else { return Some(incoming) };
+        // A panic must end the replica, as it would in the evaluator's task, and not the caller's task.
+        match catch_unwind(AssertUnwindSafe(|| evaluator.execute_directly(&incoming, thread))) {
+            Ok(Some(executed)) => {
+                evaluator.answer_directly(incoming, executed);
+                None
+            }
+            Ok(None) => Some(incoming),
+            Err(_) => {
+                *lent = None;
+                Some(incoming)
+            }
+        }
+    }
+}
+
+/// Returns true if the batch has only a few reads that take constant time, of clients without tracking.
+fn is_short_read(batch: &Batch) -> bool {
+    let is_short = |command: wire::WireCommand<'_>| {
+        let Some(spec) = commands::by_id(command.id) else { return false };
+        spec.flags.has(flag::FAST)
+            && matches!(spec.handler(), Some(Handler::Read(_)))
+            && command.flags & wire::FLAG_TRACKED == 0
+    };
+    let mut commands = wire::commands(&batch.commands);
+    batch.seq == 0
+        && batch.commands.len() <= BYTES_MAX
+        && commands.by_ref().take(COMMANDS_MAX).all(|command| command.is_ok_and(is_short))
+        && commands.next().is_none()
+}
+
+impl Evaluator {
+    /// Returns true if this replica serves, and has no batch, no uncommitted write and no hold.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_serving()
+            && self.backlog.is_empty()
+            && self.suspended.is_none()
+            && self.pending.is_empty()
+            && self.proposals.is_empty()
+            && self.hold.is_none()
+    }
+
+    /// Executes a read batch. Returns `None` if it has to go to the inbox instead.
+    fn execute_directly(&mut self, incoming: &Incoming, thread: Thread) -> Option<Executed> {
+        let shared = self.shared.clone();
+        if shared.settings.reads != Reads::Lease || !shared.inbox.is_empty() || incoming.sink.is_backlogged()
+        {
+            return None;
+        }
+        // Read the clock before checking the lease, as for any other batch.
+        self.advance_time();
+        if !self.is_idle() || !self.holds_lease() {
+            return None;
+        }
+        let state = shared.state.try_lock()?;
+        let lookups = self.pending.lookups();
+        self.pending.settings().memory_only = thread == Thread::Proxy;
+        let executed = self.execution(&state, incoming).run();
+        self.pending.settings().memory_only = false;
+        if matches!(executed, Executed::Done { seen: 0, more: false, .. }) {
+            return Some(executed);
+        }
+        self.pending.restore_lookups(lookups);
+        *self.pending.notifications() = Notifications::default();
+        None
+    }
+
+    fn answer_directly(&mut self, incoming: Incoming, executed: Executed) {
+        let shared = self.shared.clone();
+        self.finish_batch(&shared.state.lock(), incoming, executed);
+        self.send_read_notifications();
+    }
+}

@@ -1,0 +1,88 @@
+//! Tests the reads that a proxy in the same process executes on its own thread.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use commands::{Id, wire::FLAG_TRACKED};
+use proto::v1::Batch;
+
+use super::{Command, Leader, TIMEOUT, encoded, reply, text, until};
+use crate::group::{Incoming, ReplyQueue, Thread};
+
+const GET: Command<'static> = (Id::Get, 0, &["k"]);
+
+impl Leader {
+    /// Tries a direct read, and returns the first reply unless the read is declined.
+    fn read_directly(&self, commands: &[Command<'_>]) -> Option<String> {
+        let replies = Arc::<ReplyQueue>::default();
+        let batch = Batch { group: 1, commands: encoded(commands).into(), ..Batch::default() };
+        let declined =
+            self.replica.shared().read_directly(Incoming::new(batch, replies.clone()), Thread::Proxy);
+        let reply = replies.take().pop();
+        assert_ne!(declined.is_some(), reply.is_some(), "a batch is either answered at once or returned");
+        reply.map(text)
+    }
+
+    /// Waits until the evaluator is lent, which lasts until the test yields again.
+    async fn lent(&self) {
+        until(|| self.read_directly(&[(Id::Exists, 0, &["probe"])]).is_some()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_direct_read_sees_acknowledged_writes_and_overtakes_no_batch() {
+    let leader = Leader::start().await;
+    leader.write(1, Id::Set, &["k", "1"]).await;
+    leader.lent().await;
+    assert_eq!(leader.read_directly(&[GET]).unwrap(), "$1\r\n1\r\n");
+    let write = leader.send(2, 1, &[(Id::Set, 0, &["k", "2"])]);
+    // The write passes through the inbox, the pending entry and the log.
+    until(|| leader.read_directly(&[GET]).inspect(|value| assert_eq!(value, "$1\r\n2\r\n")).is_some()).await;
+    assert_eq!(text(reply(&write).await), "+OK\r\n");
+}
+
+#[tokio::test]
+async fn reads_that_may_take_long_or_leave_state_are_declined() {
+    let leader = Leader::start().await;
+    leader.write(1, Id::Set, &["long", &"x".repeat(1 << 20)]).await;
+    leader.lent().await;
+    let declined: [&[Command<'_>]; 5] = [
+        &[GET, (Id::Get, 0, &["long"])],
+        &[(Id::Keys, 0, &["*"])],
+        &[(Id::Incr, 0, &["k"])],
+        &[(Id::Get, FLAG_TRACKED, &["k"])],
+        &[GET; 5],
+    ];
+    for commands in declined {
+        assert_eq!(leader.read_directly(commands), None, "{commands:?}");
+    }
+    assert!(leader.read(Id::Get, &["long"]).await.len() > 1 << 20);
+}
+
+#[tokio::test]
+async fn an_expired_key_is_left_to_the_log() {
+    let leader = Leader::start().await;
+    leader.write(1, Id::Set, &["k", "1", "PX", "1000"]).await;
+    leader.lent().await;
+    leader.clock.0.fetch_add(2000, Ordering::Relaxed);
+    assert_eq!(leader.read_directly(&[GET]), None);
+    assert_eq!(leader.read(Id::Get, &["k"]).await, "$-1\r\n");
+}
+
+#[tokio::test]
+async fn a_lent_evaluator_still_holds_and_stops() {
+    let leader = Leader::start().await;
+    let prepared = leader.replica.prepare_freeze().await.unwrap();
+    leader.lent().await;
+    assert!(prepared.hold(TIMEOUT).await.unwrap().release().await.is_some());
+    leader.lent().await;
+    leader.replica.stop(false).await.unwrap();
+    assert_eq!(leader.read_directly(&[GET]), None);
+}
+
+#[tokio::test]
+async fn a_leader_without_its_lease_declines() {
+    let leader = Leader::start().await;
+    leader.lent().await;
+    leader.lose_quorum().await;
+    assert_eq!(leader.read_directly(&[GET]), None);
+}
