@@ -9,6 +9,7 @@ mod keygen;
 mod list;
 mod now;
 mod policy;
+mod rdb;
 mod reading;
 mod restore;
 mod source;
@@ -38,6 +39,8 @@ pub(crate) enum Command {
     Verify(verify::Args),
     /// Fill an empty cluster from a backup. Safe to run again after any failure.
     Restore(restore::Args),
+    /// Write a backup as an RDB file, which Redis and Valkey load.
+    Rdb(rdb::Args),
     /// Make a key pair for encrypted backups: write the secret key to a file, and print the public key.
     Keygen(keygen::Args),
 }
@@ -50,6 +53,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Delete(args) => delete::run(&args),
         Command::Verify(args) => verify::run(&args),
         Command::Restore(args) => restore::run(&args),
+        Command::Rdb(args) => rdb::run(&args),
         Command::Keygen(args) => keygen::run(&args),
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Reading {
     /// File with the secret key of an encrypted backup, as `miraft backup keygen` writes it.
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
-    /// Directory with room for the data of one group, which is decrypted there [default: $TMPDIR, else /tmp].
+    /// Directory in which groups are decrypted and rebuilt [default: $TMPDIR, else /tmp].
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
 }

@@ -193,6 +193,10 @@ impl Rebuilt {
         Ok(page)
     }
 
+    pub(super) fn slots(&self) -> &SlotSet {
+        &self.state.applied.slots
+    }
+
     /// Returns the namespace rules that were in force in the group.
     pub fn namespaces(&self) -> &Namespaces {
         &self.state.applied.namespaces

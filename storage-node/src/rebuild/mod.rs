@@ -1,4 +1,4 @@
-//! Rebuilds the groups of a backup in a scratch directory, for `miraft backup restore` and `verify` (ADR 40).
+//! Rebuilds the groups of a backup in a scratch directory, for `miraft backup restore`, `verify` and `rdb` (ADR 40).
 //!
 //! A group's copy becomes a database as a snapshot does, and its tails are applied as a replica applies its log.
 //! At the copy and at every later moment, the place in the log and the number of keys must be those of the record.
@@ -7,6 +7,7 @@
 mod ahead;
 mod group;
 mod plan;
+mod rdb;
 mod scratch;
 
 use std::{io, path::PathBuf};
@@ -17,6 +18,7 @@ pub use self::{
     ahead::fetch_ahead,
     group::{Page, Rebuilt},
     plan::{Piece, Plan, Stage},
+    rdb::write_rdb,
     scratch::Scratch,
 };
 
@@ -28,10 +30,14 @@ pub enum Error {
     Archive(Piece, archive::Error),
     #[error("the backup of group {group} at the moment {} is inconsistent ({what})", piece.moment())]
     Inconsistent { piece: Piece, group: u64, what: String },
-    #[error("cannot use the scratch directory {} ({cause}); name one with room for a group with --scratch", dir.display())]
+    #[error("cannot use the scratch directory {} ({cause}); name one with enough room with --scratch", dir.display())]
     Scratch { dir: PathBuf, cause: io::Error },
     #[error("no copy leads to the moment {0}")]
     NoRoute(MomentId),
+    #[error("RDB version {0} cannot store hash fields that expire; use --rdb-version 12, or 80 for Valkey")]
+    FieldExpiry(u8),
+    #[error("a key of the backup cannot be read ({0}); check it with `miraft backup verify --read`")]
+    Encoding(datatypes::StoreError),
     #[error("interrupted")]
     Stopped,
 }

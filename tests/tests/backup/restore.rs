@@ -1,4 +1,4 @@
-//! Tests `miraft backup restore` and `verify`: what comes back, what is refused, and unfinished restores.
+//! Tests `miraft backup restore`, `verify` and `rdb`: what comes back, what is refused, and unfinished restores.
 
 use std::{
     fs,
@@ -9,6 +9,7 @@ use daemon::{env::Env, grpc};
 use local_cluster::{MemberId, Role};
 use miraft_tests::{
     cluster::TestCluster,
+    miraft,
     resp::{Connection, play, run},
     wait::{until, until_true},
 };
@@ -100,7 +101,7 @@ fn assert_says(output: &str, parts: &[&str]) {
 }
 
 #[tokio::test]
-async fn everything_comes_back_in_fewer_and_in_more_groups() {
+async fn everything_comes_back_in_fewer_groups_in_more_groups_and_as_a_file() {
     let archive = tempdir().unwrap();
     let setup = Setup::directory(&archive);
     let source = setup.clone().groups(3).start().await;
@@ -162,6 +163,20 @@ async fn everything_comes_back_in_fewer_and_in_more_groups() {
         without_json(&mut client).await;
         assert_same_contents(&target, &source).await;
     }
+
+    let files = tempdir().unwrap();
+    let file = files.path().join("out.rdb").display().to_string();
+    let words = format!("rdb --archive {} --at {moment} {file}", archive.path().display());
+    assert_says(&backup_alone(&format!("{words} --rdb-version 10")).await.failed(), &["fields that expire"]);
+    assert_eq!(fs::read_dir(&files).unwrap().count(), 0);
+    assert_says(&backup_alone(&words).await.ok(), &["RDB version 12"]);
+    assert_says(&backup_alone(&words).await.failed(), &["exists"]);
+    let target = Setup::without_archive().start_beside(&source).await;
+    miraft(["import", &file, "--to", &target.plain()]).unwrap();
+    let mut client = target.connect().await;
+    play(&mut client, "HLEN wide => 200\nDEL wide => 1\nFCALL answer 0 => 42\nSELECT 9 => OK").await;
+    without_json(&mut client).await;
+    assert_same_contents(&target, &source).await;
 }
 
 #[tokio::test]
@@ -288,7 +303,7 @@ async fn an_unfinished_restore_keeps_the_cluster_closed_until_it_is_repeated_or_
     assert_says(&run(&mut client, "EXEC").await, &["LOADING"]);
     assert_says(&run(&mut client, "INFO keyspace").await, &["db0:keys="]);
     let mut exporter = target.connect().await;
-    play(&mut exporter, "REPLCONF rdb-only 1 => OK").await;
+    play(&mut exporter, "REPLCONF capa eof => OK\nREPLCONF rdb-only 1 => OK").await;
     assert_says(&run(&mut exporter, "SYNC").await, &["restoring a backup"]);
     assert_says(&backup(&target, "now").await.failed(), &["restoring a backup"]);
     assert_says(&target.miraft("status").unwrap_err(), &["a restore has not finished"]);
@@ -315,27 +330,32 @@ async fn an_unfinished_restore_keeps_the_cluster_closed_until_it_is_repeated_or_
 }
 
 #[tokio::test]
-async fn a_killed_restore_is_run_again() {
+async fn a_killed_or_interrupted_restore_is_run_again_and_leaves_no_scratch_space() {
     let (archive, scratch) = (tempdir().unwrap(), tempdir().unwrap());
     let source = source_with_copy(&archive).await;
     let target = Setup::directory(&archive).start_beside(&source).await;
-    let (mut client, words) =
-        (target.connect().await, format!("restore --scratch {}", scratch.path().display()));
-    let is_in_use = || {
-        fs::read_dir(&scratch)
-            .unwrap()
-            .flatten()
-            .any(|dir| fs::read_dir(dir.path()).is_ok_and(|mut it| it.next().is_some()))
-    };
-    until_true("the command is killed before its end", TIMEOUT, async || {
-        let mut restore = Running::start(Some(&target), &words);
-        while !is_in_use() && !restore.has_ended() {
-            run(&mut client, "PING").await;
-        }
-        drop(restore);
-        run(&mut client, "FLUSHALL").await.contains("LOADING")
-    })
-    .await;
+    let mut client = target.connect().await;
+    let words = format!("restore --scratch {}", scratch.path().display());
+    let has_files = |dir: &Path| fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());
+    let is_in_use = || fs::read_dir(&scratch).unwrap().flatten().any(|dir| has_files(&dir.path()));
+    for kills in [false, true] {
+        until_true("the command is stopped before its end", TIMEOUT, async || {
+            let mut restore = Running::start(Some(&target), &words);
+            while !is_in_use() && !restore.has_ended() {
+                run(&mut client, "PING").await;
+            }
+            if kills {
+                drop(restore);
+            } else {
+                restore.interrupt();
+                let ran = restore.end().await;
+                assert!(ran.is_ok() || ran.stderr.contains("interrupted"), "{ran:?}");
+                assert!(!has_files(scratch.path()));
+            }
+            run(&mut client, "FLUSHALL").await.contains("LOADING")
+        })
+        .await;
+    }
     backup(&target, &words).await.ok();
     assert_same_contents(&target, &source).await;
     assert!(!is_in_use(), "the scratch space of the killed command is deleted");

@@ -173,6 +173,13 @@ impl Running {
         self.child.try_wait().unwrap().is_some()
     }
 
+    /// Sends the signal of Ctrl-C, unless the command has ended.
+    pub fn interrupt(&mut self) {
+        if !self.has_ended() {
+            Command::new("kill").args(["-INT", &self.child.id().to_string()]).status().unwrap();
+        }
+    }
+
     /// Waits for the end of the command.
     pub async fn end(mut self) -> Ran {
         let ended = async || if self.has_ended() { Ok(()) } else { Err(self.output(1)) };

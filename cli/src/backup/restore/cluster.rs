@@ -97,6 +97,13 @@ impl Cluster {
         })
     }
 
+    /// Connects to a cluster that has answered before, and so waits for meta if it is restarting.
+    pub async fn reconnect(target: &Target) -> anyhow::Result<Self> {
+        let admin = crate::cluster::admin(target)?;
+        patiently(async || admin.snapshot().await).await?;
+        Self::connect(target).await
+    }
+
     /// Returns the current cluster state.
     pub async fn state(&self) -> Result<ClusterState, AdminError> {
         Ok(patiently(async || self.admin.snapshot().await).await?.state)

@@ -121,7 +121,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
     let (origin, keys, kept_users) = match partly_open(&groups) {
         Some((attempt, origin)) => {
             ensure!(args.at.is_none() || choose()?.0 == origin, "{}", only_finishing(&origin));
-            process::block_on(async { finish(&Cluster::connect(&args.target).await?, attempt).await })??;
+            process::block_on(async { finish(&Cluster::reconnect(&args.target).await?, attempt).await })??;
             (origin, groups.iter().map(|group| group.keys).sum(), Vec::new())
         }
         None => {
@@ -169,7 +169,7 @@ async fn restore(
     stop: &CancellationToken,
     is_loading: &mut bool,
 ) -> anyhow::Result<Vec<String>> {
-    let (cluster, plan) = (Cluster::connect(&args.target).await?, Arc::new(plan));
+    let (cluster, plan) = (Cluster::reconnect(&args.target).await?, Arc::new(plan));
     settings::check_namespaces(&cluster.state().await?.namespaces, &plan.settings.namespaces)?;
     let attempt = Env::real().entropy.next_u64().max(1);
     begin(&cluster, attempt, origin, is_loading).await?;
