@@ -26,7 +26,7 @@ const LISTED_MAX: usize = 100;
 pub(crate) struct Args {
     /// Time, moment id or name of the backup to check [default: all].
     at: Option<String>,
-    /// Read all data too, and rebuild every group as a restore does.
+    /// Check all data as well: rebuild every group as a restore does.
     #[arg(long)]
     read: bool,
     #[command(flatten)]

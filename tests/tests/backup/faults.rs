@@ -96,6 +96,7 @@ async fn assert_restorable(cluster: &TestCluster, setup: &Setup) {
     assert_same_contents(&target, cluster).await;
 }
 
+// covers: R7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_moment_is_an_instant_and_the_chain_survives_failovers() {
     let archive = tempfile::tempdir().unwrap();
@@ -132,6 +133,7 @@ async fn every_moment_is_an_instant_and_the_chain_survives_failovers() {
     }
 }
 
+// covers: R7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_archive_in_s3_catches_up_after_a_cut_and_after_503() {
     let s3 = S3::start().await;

@@ -100,6 +100,7 @@ fn assert_says(output: &str, parts: &[&str]) {
     assert!(parts.iter().all(|part| output.contains(part)), "{parts:?} in {output}");
 }
 
+// covers: R7
 #[tokio::test]
 async fn everything_comes_back_in_fewer_groups_in_more_groups_and_as_a_file() {
     let archive = tempdir().unwrap();
@@ -179,6 +180,7 @@ async fn everything_comes_back_in_fewer_groups_in_more_groups_and_as_a_file() {
     assert_same_contents(&target, &source).await;
 }
 
+// covers: R7
 #[tokio::test]
 async fn the_moments_around_a_flushall_are_restored_and_verified() {
     let (archive, scratch) = (tempdir().unwrap(), tempdir().unwrap());

@@ -30,7 +30,7 @@ struct Record {
     failures: Vec<String>,
 }
 
-/// For each writer, the number of its writes up to some time.
+/// The number of writes of each writer up to some time.
 pub type Progress = [usize; WRITERS];
 
 pub struct Writers {
