@@ -16,12 +16,24 @@ mod source;
 mod time;
 mod verify;
 
+use std::time::Duration;
+
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use daemon::process;
+use tokio::time::{Instant, sleep};
 use topology::{ClusterState, FORMAT_WITH_BACKUPS};
 
-use crate::{Outcome, admin::AdminError, cluster, target::Target};
+use crate::{
+    Outcome,
+    admin::{Admin, AdminError, Snapshot},
+    cluster,
+    target::Target,
+};
+
+/// The time in which the coordinator of a cluster that has just started reports its archive.
+const ARCHIVE_REPORTED_WITHIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -60,7 +72,19 @@ pub(crate) fn run(command: Command) -> anyhow::Result<Outcome> {
 
 /// Reads the cluster state from meta.
 fn cluster_state(target: &Target) -> anyhow::Result<ClusterState> {
-    process::block_on(async { Ok(cluster::admin(target)?.snapshot().await?.state) })?
+    process::block_on(async { Ok(snapshot_with_archive(&cluster::admin(target)?).await?.state) })?
+}
+
+/// Reads the cluster state, and waits a little if it names no archive yet.
+async fn snapshot_with_archive(admin: &Admin) -> anyhow::Result<Snapshot> {
+    let deadline = Instant::now() + ARCHIVE_REPORTED_WITHIN;
+    loop {
+        let snapshot = admin.snapshot().await?;
+        if !snapshot.state.backups.archive.is_empty() || Instant::now() >= deadline {
+            return Ok(snapshot);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Fails unless the cluster can make backups.

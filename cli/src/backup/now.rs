@@ -16,7 +16,7 @@ use tokio::{
 };
 use topology::{BackupRequest, ClusterState, Command, CopySummary, Refused};
 
-use super::{check_archive, refusal, source, time};
+use super::{check_archive, refusal, snapshot_with_archive, source, time};
 use crate::{
     Outcome,
     admin::{Admin, AdminError, Snapshot},
@@ -97,7 +97,7 @@ impl Waiter {
 
     /// Returns the complete copy, or `None` with `no_wait`.
     async fn run(&mut self, no_wait: bool) -> anyhow::Result<Option<CopySummary>> {
-        let mut snapshot = self.admin.snapshot().await?;
+        let mut snapshot = snapshot_with_archive(&self.admin).await?;
         loop {
             let backups = &snapshot.state.backups;
             if let Some(end) = backups.last.as_ref().filter(|end| end.request == self.request.id) {

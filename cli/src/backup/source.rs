@@ -51,8 +51,8 @@ impl Source {
 
     /// Opens the backups to restore into the cluster `own`: those of the cluster that `--from` names, or else of
     /// the only other cluster in the archive, or else its own.
-    pub fn open_for_restore(&self, own: &ClusterState) -> anyhow::Result<Archive> {
-        let store = self.archive.as_deref().map_or_else(|| store_of(own), store_at)?;
+    pub fn open_for_restore(&self, target: &Target, own: &ClusterState) -> anyhow::Result<Archive> {
+        let store = self.archive.as_deref().map_or_else(|| store_of(&cluster_state(target)?), store_at)?;
         let mut clusters = store.clusters()?;
         if self.from.is_none() && clusters.len() > 1 {
             clusters.retain(|id| *id != own.cluster_id);

@@ -113,7 +113,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
         anyhow::Ok((cluster.state().await?, cluster.inspect().await?))
     })??;
     let choose = || {
-        let archive = args.source.open_for_restore(&state)?;
+        let archive = args.source.open_for_restore(&args.target, &state)?;
         let catalog = archive.catalog()?;
         let moment = source::resolve(&archive, &catalog, args.at.as_deref())?;
         anyhow::Ok((Origin { from: archive.cluster_id().to_owned(), moment }, archive, catalog))
