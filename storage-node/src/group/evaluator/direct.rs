@@ -51,7 +51,7 @@ impl Lender {
     /// an idle evaluator handles must end this wait, or it is delayed until the next tick.
     ///
     /// # Panics
-    /// If a direct read has panicked, so that the node restarts the replica.
+    /// Panics after a direct read has panicked, so that the node restarts the replica.
     pub async fn lend(&self, evaluator: Evaluator, other_work: impl Future<Output = ()>) -> Evaluator {
         let shared = evaluator.shared.clone();
         *self.0.lock() = Some(evaluator);
