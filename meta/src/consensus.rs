@@ -119,6 +119,7 @@ impl Consensus {
             addr: member.addr.clone(),
             voter: voters.contains(id),
             matched_index: matched(id).unwrap_or(0),
+            ..MetaMember::default()
         });
         MembersResponse {
             members: members.collect(),
@@ -129,6 +130,7 @@ impl Consensus {
             format: FORMAT,
             own_id: self.id,
             peers: self.peers.clone(),
+            ..MembersResponse::default()
         }
     }
 

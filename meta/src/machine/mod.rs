@@ -6,7 +6,7 @@
 //! - the log is purged only up to a durable checkpoint, and a restart replays the entries after it;
 //! - an entry that cannot be decoded stops the node, because skipping it would let replicas diverge.
 
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod document;
 mod roster;
 
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use topology::{ClusterState, Libraries};
 
 use crate::proposal::Proposal;
-use document::Document;
+pub(crate) use document::Document;
 pub(crate) use roster::{Roster, Rosters};
 
 /// The maximum size of a received snapshot, in bytes. The state of the largest cluster takes a few MiB.
