@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Refusal};
+use proto::v1::{EventAnswer, EventItem, EventQuestion, EventTold, LeaderHint, Refusal, Turn};
 use topology::{GroupId, Slot, StoreId, slot_of};
 
 use super::{
@@ -135,8 +135,9 @@ impl<W> Lanes<W> {
     }
 
     /// Queues a message for the leader of its channel. The result appears later in the effects.
-    pub fn publish(&mut self, now_ms: u64, topic: Topic, payload: Bytes, waiter: W) {
-        self.route(now_ms, Pending::new(Item::new(topic, Action::Publish(payload), Some(waiter))));
+    pub fn publish(&mut self, now_ms: u64, topic: Topic, payload: Bytes, turn: Option<Turn>, waiter: W) {
+        let item = Item { turn, ..Item::new(topic, Action::Publish(payload), Some(waiter)) };
+        self.route(now_ms, Pending::new(item));
     }
 
     /// Queues a query for the leader of the group that serves `slot`. The answer appears later in the

@@ -40,7 +40,7 @@ use bytes::Bytes;
 use commands::glob;
 use daemon::env::Env;
 use parking_lot::{Mutex, MutexGuard};
-use proto::v1::{Event, EventChanged, EventReply, event};
+use proto::v1::{Event, EventChanged, EventReply, Turn, event};
 use tokio::sync::{Notify, oneshot};
 use topology::{GroupId, StoreId};
 
@@ -207,15 +207,26 @@ impl Hub {
     /// Publishes a client's message. The result is put into its worker's mailbox under `number`.
     pub fn publish(&self, now_ms: u64, topic: Topic, payload: Bytes, (mailbox, number): (Arc<Mailbox>, u64)) {
         let mut state = self.state.lock();
-        state.lanes.publish(now_ms, topic, payload, Waiter::Mailbox(mailbox, number));
+        state.lanes.publish(now_ms, topic, payload, None, Waiter::Mailbox(mailbox, number));
         self.apply_effects(state, now_ms);
     }
 
     /// Publishes a message. The returned receiver resolves to the number of clients that it was sent to.
     pub fn publish_once(&self, now_ms: u64, topic: Topic, payload: Bytes) -> oneshot::Receiver<Outcome> {
+        self.publish_in_turn(now_ms, topic, payload, None)
+    }
+
+    /// Publishes a message like [`Self::publish_once`]. Its leader delivers it after the messages before `turn`.
+    pub fn publish_in_turn(
+        &self,
+        now_ms: u64,
+        topic: Topic,
+        payload: Bytes,
+        turn: Option<Turn>,
+    ) -> oneshot::Receiver<Outcome> {
         let (done, outcome) = oneshot::channel();
         let mut state = self.state.lock();
-        state.lanes.publish(now_ms, topic, payload, Waiter::Once(done));
+        state.lanes.publish(now_ms, topic, payload, turn, Waiter::Once(done));
         self.apply_effects(state, now_ms);
         outcome
     }

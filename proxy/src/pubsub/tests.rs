@@ -193,7 +193,7 @@ impl World {
         let (done, outcome) = oneshot::channel();
         let mut state = self.hub.state.lock();
         let topic = Topic::new(Kind::Channel, channel.as_bytes());
-        state.lanes.publish(self.now_ms, topic, Bytes::from(text.to_owned()), Waiter::Once(done));
+        state.lanes.publish(self.now_ms, topic, Bytes::from(text.to_owned()), None, Waiter::Once(done));
         self.hub.apply_effects(state, self.now_ms);
         outcome
     }
