@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The hosts of one test, numbered from 1. Dropping this value kills all their processes.
 pub struct Hosts {
-    /// The address prefix `127.a.b.`, chosen at random for this test.
+    /// The address prefix, usually `127.a.b.` with numbers chosen at random for this test.
     network: String,
     /// The number of founding hosts, whose addresses every host gets in its `join` option.
     first: u8,
@@ -30,8 +30,13 @@ pub struct Hosts {
 impl Hosts {
     /// Prepares a cluster with `first` founding hosts, without starting them.
     pub fn new(first: u8) -> Self {
+        Self::at(&network(), first)
+    }
+
+    /// Prepares a cluster like [`Self::new`], whose addresses are `prefix` and the number of the host.
+    pub fn at(prefix: &str, first: u8) -> Self {
         Self {
-            network: network(),
+            network: prefix.to_owned(),
             first,
             dir: tempfile::tempdir().unwrap(),
             running: Vec::new(),
@@ -73,9 +78,14 @@ impl Hosts {
         }
     }
 
-    /// Starts `miraft server` on `host`. The listeners bind to the host's own address, because all hosts
-    /// share one machine.
+    /// Starts `miraft server` on `host`.
     pub fn start(&mut self, host: u8) {
+        self.spawn(host, self.server(host));
+    }
+
+    /// Returns the command that runs `miraft server` on `host`. The listeners bind to the host's own address,
+    /// because all hosts share one machine.
+    pub fn server(&self, host: u8) -> Command {
         let own = self.address(host);
         let mut command = Command::new(binary("miraft"));
         command.args(["server", "--join", &self.join(), "--advertise", &own, "--data-dir"]);
@@ -84,7 +94,7 @@ impl Hosts {
         command.env("MIRAFT_STORAGE_LISTEN", format!("{own}:7400"));
         command.env("MIRAFT_PROXY_LISTEN", format!("{own}:6379"));
         command.env("MIRAFT_PROXY_PLAIN_LISTEN", format!("{own}:6380"));
-        self.spawn(host, command);
+        command
     }
 
     /// Starts `command` as a process of `host`, with its output appended to the host's log.
@@ -100,6 +110,23 @@ impl Hosts {
             child.kill().unwrap();
             child.wait().unwrap();
         }
+    }
+
+    /// Sends the signal with this name, such as `STOP`, to all processes of the host.
+    pub fn signal(&self, host: u8, name: &str) {
+        for (_, child) in self.running.iter().filter(|(of, _)| *of == host) {
+            let sent = Command::new("kill").args([format!("-{name}"), child.id().to_string()]).status();
+            assert!(sent.unwrap().success());
+        }
+    }
+
+    /// Waits until the host's process has ended by itself, and returns its exit status.
+    pub async fn ended(&mut self, host: u8) -> Option<i32> {
+        let (_, child) = self.running.iter_mut().find(|(of, _)| *of == host).unwrap();
+        let status =
+            wait::until("it ends", TIMEOUT, async || child.try_wait().unwrap().ok_or("it runs")).await;
+        self.running.retain(|(of, _)| *of != host);
+        status.code()
     }
 
     /// Sends SIGTERM to all processes of the host and waits until they exit successfully.
