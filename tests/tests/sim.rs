@@ -45,6 +45,12 @@ fn seeds_are_fine_and_repeat_themselves() {
     assert!(answered > 1_000 * SEEDS as usize, "only {answered} operations had an answer");
 }
 
+#[test]
+fn clocks_that_are_wrong_one_after_another_expire_no_lock_early() {
+    let verdicts = run(&Suite { repeats: 1, ..suite(6, &["--menu", "clocks"]) });
+    assert!(verdicts.iter().all(Verdict::is_fine), "{verdicts:#?}");
+}
+
 /// Returns true if the run produced incorrect data. A run that merely gets stuck does not count.
 fn shows_wrong_data(verdict: &Verdict) -> bool {
     let Verdict::Violation(report) = verdict else { return false };

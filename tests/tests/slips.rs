@@ -43,6 +43,8 @@ enum Scenario {
     Address(Moved),
     /// The clock of a storage node is ahead by the given number of seconds.
     Clock(Whose, i64),
+    /// The clocks of all storage nodes are ahead by the given number of seconds, one after another.
+    ClocksInTurn(i64),
 }
 
 /// The content that a storage node finds in place of its data directory.
@@ -144,6 +146,7 @@ static SCENARIOS: [Scenario; 35] = {
         Clock(Leader, -HOUR_S),
         Clock(Follower, HOUR_S),
         Clock(Follower, -HOUR_S),
+        ClocksInTurn(50),
     ]
 };
 
@@ -207,6 +210,7 @@ impl Site {
             }
             Scenario::Address(moved) => self.address(moved).await,
             Scenario::Clock(whose, ahead_s) => self.clock(whose, ahead_s).await,
+            Scenario::ClocksInTurn(ahead_s) => self.clocks_in_turn(ahead_s).await,
         }
         self.write().await;
         self.keys.assert_there(&self.cluster.plain()).await;
@@ -489,6 +493,24 @@ impl Site {
         self.assert_mortal(&mortal).await;
         mortal.push(self.set_mortal("again").await);
         self.assert_mortal(&mortal).await;
+    }
+
+    /// Sets each storage node's clock ahead for a while, the leader's last, and checks all the time that a lock
+    /// with a shorter life is still held.
+    async fn clocks_in_turn(&mut self, ahead_s: i64) {
+        let leader = self.cluster.a_leader().await;
+        let mut nodes = STORAGE;
+        nodes.sort_by_key(|node| *node == leader);
+        assert_eq!(self.ask(&format!("SET lock mine EX {}", ahead_s - 5)).await, "OK");
+        for node in nodes {
+            let clock = &self.clocks[node.number as usize - 1];
+            clock.set_ahead(ahead_s);
+            let begun = Instant::now();
+            while begun.elapsed() < Duration::from_secs(1) {
+                assert_eq!(self.ask("SET lock yours NX GET").await, "mine", "the clock of {node} is ahead");
+            }
+            clock.set_ahead(0);
+        }
     }
 
     /// Writes a key with a TTL. Returns the key and its expected expiry time, in seconds since the epoch.

@@ -36,6 +36,11 @@ const COUNTERS: usize = 3;
 /// The TTL of the keys written with SET, in seconds: longer than a run, but shorter than the largest clock
 /// error. A key that expires early thus shows up as a lost write.
 const LIFE_S: &str = "3600";
+/// The TTL of a lock, in ms. A lock is checked for [`LOCK_HELD_MS`], and the difference exceeds the largest jump
+/// that a majority of clocks can make together.
+const LOCK_LIFE_MS: &str = "45000";
+const LOCK_HELD_MS: u64 = 2_000;
+const LOCK_POLL: Duration = Duration::from_millis(100);
 /// The number of keys written before the faults begin, enough to reach every group.
 const PROBES: usize = 16;
 
@@ -180,6 +185,28 @@ pub async fn storm(id: u32, shared: Rc<Shared>) -> turmoil::Result {
         let well = client.ask(&key, operation).await;
         let pause = if well { Duration::from_millis(rng.range(0, 12)) } else { PAUSE_AFTER_ERROR };
         sleep(pause).await;
+    }
+    Ok(())
+}
+
+/// Runs a client that takes one lock after another while faults are injected, and fails if one expires early.
+pub async fn locker(id: u32, shared: Rc<Shared>) -> turmoil::Result {
+    let mut client = Client::new(id, shared.clone());
+    while shared.phase.get() < Phase::Healed {
+        sleep(LOCK_POLL).await;
+        let taken_ms = elapsed_ms();
+        let key = format!("lock:{taken_ms}");
+        let mut is_held =
+            matches!(client.call(&["SET", &key, "1", "PX", LOCK_LIFE_MS]).await, Ok(Value::Status(_)));
+        while is_held {
+            sleep(LOCK_POLL).await;
+            let reply = client.call(&["EXISTS", &key]).await;
+            let age_ms = elapsed_ms() - taken_ms;
+            is_held = age_ms < LOCK_HELD_MS;
+            if is_held && matches!(reply, Ok(Value::Int(0))) {
+                return Err(format!("{key} expired early, after {age_ms} of {LOCK_LIFE_MS} ms").into());
+            }
+        }
     }
     Ok(())
 }

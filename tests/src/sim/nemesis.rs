@@ -4,8 +4,8 @@
 //! partitions. Crashes and clock jumps can happen in addition.
 //!
 //! Only one disk per run is ever lost or rolled back, so a majority always has every acknowledged write. Only
-//! one clock at a time is wrong by hours, and only in a process that has heard from its peers and keeps
-//! running, so a majority always knows the time.
+//! one clock at a time is wrong by more than [`JUMP_MS`], and only in a process that has heard from its peers
+//! and keeps running, so a majority always knows the time.
 
 use std::{net::SocketAddr, rc::Rc, time::Duration};
 
@@ -34,6 +34,8 @@ pub enum Menu {
     /// Restarts a storage node from an older copy of its disk while a majority needs it, which tests that
     /// such a copy does not vote.
     OldDisks,
+    /// Sets the clocks of the storage nodes wrong by the same amount, one after another, between crashes.
+    Clocks,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +49,7 @@ enum Fault {
     Slow,
     ClockJump,
     WrongTime,
+    WrongTimeInTurn,
     Stall,
     LostDisk,
     OldDisk,
@@ -57,15 +60,17 @@ impl Menu {
     fn faults(self) -> &'static [Fault] {
         use Fault::*;
         match self {
+            #[rustfmt::skip]
             Menu::Mixed => &[
                 Crash, Crash, Crash, PowerLoss, CutOneWay, CutOneWay, CutReplies, Split, Split, Hold, Slow,
-                ClockJump, WrongTime, Stall, LostDisk, OldDisk, DiskSwap,
+                ClockJump, WrongTime, WrongTimeInTurn, Stall, LostDisk, OldDisk, DiskSwap,
             ],
             Menu::Partitions => &[Split, Split, Split, CutOneWay, Crash],
             Menu::PowerLoss => &[PowerLoss, Crash],
             Menu::BrokenStreams => &[CutReplies, CutReplies, CutReplies, Crash],
             Menu::Stalls => &[Stall],
             Menu::OldDisks => &[OldDisk],
+            Menu::Clocks => &[WrongTimeInTurn, WrongTimeInTurn, WrongTimeInTurn, WrongTimeInTurn, Crash],
         }
     }
 }
@@ -81,6 +86,12 @@ const NEXT_LINK_MS: (u64, u64) = (10, 50);
 const JUMP_MS: i64 = 20_000;
 /// The range of the offset of a badly wrong clock, in hours.
 const WRONG_HOURS: (u64, u64) = (2, 12);
+/// The range of the offset that clocks get one after another: more than the life of a client's lock.
+const IN_TURN_MS: (u64, u64) = (50_000, 120_000);
+/// The range of the time for which each of these clocks is wrong.
+const TURN_MS: (u64, u64) = (100, 3_000);
+/// The range of the time between two of these errors.
+const BETWEEN_TURNS_MS: (u64, u64) = (0, 500);
 const HOUR_MS: i64 = 3_600_000;
 /// The time after a restart within which a leader is elected and has heard from all its peers.
 const ACQUAINTED_MS: u64 = 3_000;
@@ -104,8 +115,15 @@ enum Network {
     Slow,
     /// A stall, with the remaining link changes and their times.
     Stalled(Vec<(u64, Change, Pair)>),
-    /// A process's clock is wrong by hours, while the network is healthy.
-    WrongTime(Rc<Process>),
+    /// Clocks are wrong one at a time, while the network is healthy. Holds the remaining changes.
+    WrongTime(Vec<ClockChange>),
+}
+
+/// A scheduled change of a process's clock.
+struct ClockChange {
+    at_ms: u64,
+    process: Rc<Process>,
+    skew_ms: i64,
 }
 
 /// A change to the link between two hosts during a stall.
@@ -172,8 +190,13 @@ impl Nemesis {
     }
 
     fn end_due(&mut self, now_ms: u64, sim: &mut Sim<'_>) {
-        if let Some((_, Network::Stalled(changes))) = &mut self.network {
-            change_due(changes, now_ms, sim);
+        match &mut self.network {
+            Some((_, Network::Stalled(changes))) => change_due(changes, now_ms, sim),
+            Some((_, Network::WrongTime(changes))) => {
+                let due = changes.partition_point(|change| change.at_ms <= now_ms);
+                changes.drain(..due).for_each(|change| change.process.skew.set(change.skew_ms));
+            }
+            _ => {}
         }
         if self.network.as_ref().is_some_and(|(until, _)| *until <= now_ms)
             && let Some((_, network)) = self.network.take()
@@ -205,6 +228,7 @@ impl Nemesis {
             Fault::Slow => Some(self.slow(now_ms, sim)),
             Fault::Stall => Some(self.stall(now_ms, cluster)),
             Fault::WrongTime => self.wrong_time(now_ms, cluster),
+            Fault::WrongTimeInTurn => self.wrong_time_in_turn(now_ms, cluster),
         };
         if let Some(what) = done {
             self.note(now_ms, &what);
@@ -230,7 +254,9 @@ impl Nemesis {
         let of_role: Vec<&Rc<Process>> = cluster.of(role).collect();
         let victim = (*self.rng.pick(&of_role)).clone();
         let would_forget_the_time = match &self.network {
-            Some((_, Network::WrongTime(wrong))) => wrong.name == victim.name || !self.down.is_empty(),
+            Some((_, Network::WrongTime(changes))) => {
+                changes.iter().any(|change| change.process.name == victim.name) || !self.down.is_empty()
+            }
             _ => false,
         };
         if self.is_down(&victim) || would_forget_the_time {
@@ -267,7 +293,7 @@ impl Nemesis {
     }
 
     /// Returns the storage nodes, starting with the one whose disk may be lost. Returns `None` if a process
-    /// is down, a clock is wrong by hours or a rollback is pending.
+    /// is down, a clock is far off or a rollback is pending.
     fn stores(&mut self, cluster: &Cluster) -> Option<[Rc<Process>; 3]> {
         if !self.down.is_empty() || self.has_wrong_time() || self.rollback.is_some() {
             return None;
@@ -445,20 +471,42 @@ impl Nemesis {
         format!("{store} stalled until {at_ms}, {proxy} not told who leads")
     }
 
-    /// Sets one process's clock wrong by hours, provided that all processes have run long enough to learn
-    /// each other's time.
+    /// Returns true if all processes have run long enough to learn each other's time.
+    fn all_know_the_time(&self, now_ms: u64) -> bool {
+        self.down.is_empty() && self.rollback.is_none() && now_ms >= self.restarted_ms + ACQUAINTED_MS
+    }
+
+    /// Sets one process's clock wrong by hours.
     fn wrong_time(&mut self, now_ms: u64, cluster: &Cluster) -> Option<String> {
-        if !self.down.is_empty() || self.rollback.is_some() || now_ms < self.restarted_ms + ACQUAINTED_MS {
+        if !self.all_know_the_time(now_ms) {
             return None;
         }
-        let victim = self.rng.pick(&cluster.processes).clone();
+        let victim = self.rng.pick(&cluster.processes);
         let hours = self.rng.range(WRONG_HOURS.0, WRONG_HOURS.1) as i64;
         let hours = if self.rng.one_in(2) { hours } else { -hours };
-        victim.skew.set(hours * HOUR_MS);
         let until = self.network_until(now_ms);
-        let what = format!("clock of {} off by {hours} hours until {until}", victim.name);
-        self.network = Some((until, Network::WrongTime(victim)));
-        Some(what)
+        let changes = clock_error(victim, hours * HOUR_MS, now_ms, until);
+        self.network = Some((until, Network::WrongTime(changes.into())));
+        Some(format!("clock of {} off by {hours} hours until {until}", victim.name))
+    }
+
+    /// Sets the clocks of all storage nodes wrong by the same amount, each after the previous one is right again.
+    fn wrong_time_in_turn(&mut self, now_ms: u64, cluster: &Cluster) -> Option<String> {
+        if !self.all_know_the_time(now_ms) {
+            return None;
+        }
+        let mut stores: Vec<&Rc<Process>> = cluster.of(Role::Store).collect();
+        let ms = self.rng.range(IN_TURN_MS.0, IN_TURN_MS.1) as i64;
+        let ms = if self.rng.one_in(4) { -ms } else { ms };
+        let (mut changes, mut until) = (Vec::new(), now_ms);
+        while !stores.is_empty() {
+            let store = stores.swap_remove(self.rng.below(stores.len()));
+            let from = until + self.rng.range(BETWEEN_TURNS_MS.0, BETWEEN_TURNS_MS.1);
+            until = from + self.rng.range(TURN_MS.0, TURN_MS.1);
+            changes.extend(clock_error(store, ms, from, until));
+        }
+        self.network = Some((until, Network::WrongTime(changes)));
+        Some(format!("clocks of the storage nodes off by {ms} ms in turn until {until}"))
     }
 
     fn clock_jump(&mut self, cluster: &Cluster) -> String {
@@ -475,10 +523,18 @@ fn repair(network: Network, sim: &mut Sim<'_>) {
         Network::CutOneWay((from, to)) => sim.repair_oneway(from.as_str(), to.as_str()),
         Network::Held((a, b)) => sim.release(a.as_str(), b.as_str()),
         Network::Slow => sim.set_max_message_latency(LATENCY_MAX),
-        // The last scheduled link change has already ended the stall.
-        Network::Stalled(_) => {}
-        Network::WrongTime(process) => process.skew.set(0),
+        // The last scheduled change has already ended the fault.
+        Network::Stalled(_) | Network::WrongTime(_) => {}
     }
+}
+
+/// Returns the changes that set the clock of `process` wrong by `skew_ms` at `from_ms`, and right at `until_ms`.
+fn clock_error(process: &Rc<Process>, skew_ms: i64, from_ms: u64, until_ms: u64) -> [ClockChange; 2] {
+    [(from_ms, skew_ms), (until_ms, 0)].map(|(at_ms, skew_ms)| ClockChange {
+        at_ms,
+        process: process.clone(),
+        skew_ms,
+    })
 }
 
 fn links(one: &str, others: &[String]) -> Vec<Pair> {

@@ -126,6 +126,7 @@ impl World<'_> {
         for id in 1..=CLIENTS {
             sim.client(format!("client-{id}"), client::storm(id, shared.clone()));
         }
+        sim.client(format!("client-{}", CLIENTS + 1), client::locker(CLIENTS + 1, shared.clone()));
         let nemesis = Nemesis::new(plan.seed, plan.menu, trace);
         Self { storm_ms: plan.storm_ms, sim, cluster, nemesis, shared }
     }

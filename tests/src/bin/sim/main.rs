@@ -117,6 +117,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "broken-streams" => Menu::BrokenStreams,
             "stalls" => Menu::Stalls,
             "old-disks" => Menu::OldDisks,
+            "clocks" => Menu::Clocks,
             other => bail!("no menu is called {other}"),
         };
     }
