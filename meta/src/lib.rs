@@ -32,6 +32,7 @@ mod metrics;
 mod options;
 mod peers;
 mod proposal;
+mod reachability;
 pub mod recover;
 mod server;
 mod service;

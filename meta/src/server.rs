@@ -34,6 +34,7 @@ use crate::{
     membership::MembershipChanger,
     metrics,
     options::{Bootstrap, Options},
+    reachability,
     service::Service,
     tracker::Tracker,
 };
@@ -109,6 +110,7 @@ async fn run_node(
 
     let registry = Registry::spooling_in(&options.data_dir);
     let peers = Peers::new(Arc::new(grpc::dialer(&env, Role::Meta)), registry.cluster().clone());
+    let peers = peers.with_health(registry.health().clone());
     let stored_history_id = HistoryId::parse(&identity.history_id);
     let about = (unnumbered_peers, stored_history_id);
     let (consensus, watches) = start_raft(&options, &env, &peers, about, log_disk).await?;
@@ -148,6 +150,8 @@ async fn run_node(
     let leader_loop = tokio::spawn(LeaderLoop::new(core.clone(), options.policy()).run(tasks.clone()));
     tokio::spawn(membership.finish_interrupted_changes(tasks.clone()));
     tokio::spawn(formats::poll_formats(core.clone(), tasks.clone()));
+    let reachability = reachability::watch(core.clone(), registry.health().clone());
+    tokio::spawn(tasks.clone().run_until_cancelled_owned(reachability));
     tokio::spawn(history::learn(core.clone(), registry, options.data_dir.clone(), tasks.clone()));
     tokio::select! {
         biased;

@@ -11,6 +11,9 @@ pub use raft_rocks::Durability;
 use raft_rocks::RaftTimings;
 use serde::{Deserialize, Serialize};
 
+/// The default of `election_max_ms`. It exceeds the lease and slack of a leader of version 0.1, which are 524 ms.
+const ELECTION_MAX_MS: u64 = 550;
+
 /// The way in which a leader checks that it still leads before it answers a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -49,10 +52,10 @@ daemon::server_options! {
         pub heartbeat_ms: u64 = 200,
         /// Shortest election timeout, ms.
         pub election_min_ms: u64 = 400,
-        /// Longest election timeout, ms; also the time for which a restarted replica refuses to vote. Leases
-        /// depend on it, so use the same value on all storage nodes, and change it node by node in steps of
-        /// at most a quarter.
-        pub election_max_ms: u64 = 700,
+        /// Longest election timeout, ms. An election starts when the leader has been silent for this time plus a
+        /// random election timeout, or for this time alone if its connection has closed. Leases depend on it, so
+        /// use the same value on all storage nodes, and change it node by node in steps of at most a quarter.
+        pub election_max_ms: u64 = ELECTION_MAX_MS,
         /// Size of the RocksDB block cache that all groups share, bytes.
         pub block_cache_bytes: usize = 256 << 20,
         /// Memory in which all groups together buffer changes before writing them to RocksDB, bytes. The most
@@ -94,18 +97,25 @@ daemon::server_options! {
 }
 
 impl Options {
+    /// Returns the longest election timeout. A configuration that only raises `election_min_ms` past the default
+    /// gets the default of version 0.1, with which it was valid.
+    fn election_max_ms(&self) -> u64 {
+        let is_outgrown = self.election_max_ms == ELECTION_MAX_MS && self.election_min_ms >= ELECTION_MAX_MS;
+        if is_outgrown { 700 } else { self.election_max_ms }
+    }
+
     /// Returns the length of a leader's read lease, counted from sending a request that a quorum has
     /// acknowledged. Followers elect no other leader for `election_max_ms`; the difference covers clock drift
     /// and [`Self::slack`].
     pub(crate) fn lease(&self) -> Duration {
-        Duration::from_millis(self.election_max_ms * 2 / 3)
+        Duration::from_millis(self.election_max_ms() * 2 / 3)
     }
 
     /// Returns the time by which a follower's acknowledgement may be dated too late; see
     /// [`raft_rocks::Peers::with_slack`].
     pub(crate) fn slack(&self) -> Duration {
         match self.reads {
-            Reads::Lease => Duration::from_millis(self.election_max_ms / 12),
+            Reads::Lease => Duration::from_millis(self.election_max_ms() / 12),
             Reads::Quorum => Duration::ZERO,
         }
     }
@@ -114,7 +124,7 @@ impl Options {
         RaftTimings {
             heartbeat: Duration::from_millis(self.heartbeat_ms),
             election_min: Duration::from_millis(self.election_min_ms),
-            election_max: Duration::from_millis(self.election_max_ms),
+            election_max: Duration::from_millis(self.election_max_ms()),
             log_keep_entries: self.log_keep_entries,
         }
     }
@@ -138,7 +148,7 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
     if options.election_min_ms < 2 * options.heartbeat_ms {
         problems.push(("election_min_ms", "must be at least twice heartbeat_ms".to_owned()));
     }
-    if options.election_max_ms <= options.election_min_ms {
+    if options.election_max_ms() <= options.election_min_ms {
         problems.push(("election_max_ms", "must be greater than election_min_ms".to_owned()));
     }
     if !["none", "lz4", "zstd"].contains(&options.compression.as_str()) {

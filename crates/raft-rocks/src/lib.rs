@@ -5,6 +5,7 @@
 //! invariants. The crate does not interpret entries and opens no sockets itself.
 
 pub mod config;
+mod early_election;
 pub mod log;
 pub mod network;
 mod only_voter;
@@ -14,6 +15,7 @@ mod transfer;
 pub mod types;
 
 pub use config::{RaftTimings, elect_after, raft_config};
+pub use early_election::elect_early;
 pub use log::{
     AdaptiveExecutor, Durability, GroupLog, InlineExecutor, LogExecutor, LogOptions, LogStore, LogUsage,
     SimDisk,
@@ -28,5 +30,5 @@ pub use openraft::{
 };
 pub use purge::purge_log;
 pub use status::{answering, follows, holds_lease, leader_member, leads_as, metrics};
-pub use transfer::transfer_leadership;
+pub use transfer::{has_majority_without_leader, transfer_leadership};
 pub use types::*;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use openraft::storage::RaftStateMachine;
+use openraft::{errors::RaftError, raft::VoteRequest, storage::RaftStateMachine};
 
 use crate::{
     status::{answering, metrics},
-    types::{Member, Raft, RaftMetrics, TypeConfig},
+    types::{Member, Raft, RaftMetrics, TypeConfig, Vote},
 };
 
 /// The maximum number of entries by which the next leader may lag. It must receive them before it can be
@@ -17,7 +17,7 @@ const LAG_MAX: u64 = 1_000;
 /// Transfers leadership to another voter for which `may_lead` returns true.
 ///
 /// Returns at once unless this replica leads and a suitable voter has replied within `fresh`. Otherwise
-/// returns when another replica leads, or after `timeout`. Once the transfer starts, this replica proposes
+/// returns when another replica leads, or after `timeout` as a follower. Once the transfer starts, this replica proposes
 /// nothing and has no lease, because followers vote for the next leader even if they have just heard from
 /// this one. `leaving` is called before any other replica is notified.
 pub async fn transfer_leadership<SM: RaftStateMachine<TypeConfig>>(
@@ -33,9 +33,38 @@ pub async fn transfer_leadership<SM: RaftStateMachine<TypeConfig>>(
     leaving();
     if raft.trigger().transfer_leader(to).await.is_ok() {
         let another = |metrics: &RaftMetrics| metrics.current_leader.is_some_and(|id| id != metrics.id);
-        // If the transfer times out, a normal election chooses the next leader.
-        let _ = raft.wait(Some(timeout)).metrics(another, "another leads").await;
+        if raft.wait(Some(timeout)).metrics(another, "another leads").await.is_err()
+            && let Err(error) = step_down(raft, now.current_term).await
+        {
+            tracing::debug!(%error, "cannot step down: the replica has stopped");
+        }
     }
+}
+
+/// Makes the leader of `term` a follower, and changes nothing if the replica has seen a later term.
+///
+/// openraft never ends a failed transfer. Its leader would neither lead nor stand again, although it may be the
+/// only replica with a log that can win. It is therefore asked to vote for replica 0, which does not exist and
+/// ranks below every real candidate of the next term.
+async fn step_down<SM: RaftStateMachine<TypeConfig>>(
+    raft: &Raft<SM>,
+    term: u64,
+) -> Result<(), RaftError<TypeConfig>> {
+    let last_log_id = raft.with_raft_state(|state| state.log_ids.last().cloned()).await?;
+    raft.vote(VoteRequest { vote: Vote::new(term + 1, 0), last_log_id, leadership_transfer: true }).await?;
+    Ok(())
+}
+
+/// Returns true if the voters that have replied to this leader within `fresh` are a majority without it. A leader
+/// that accepts no connections is of no use as a follower, so it must not transfer leadership otherwise.
+pub fn has_majority_without_leader<SM: RaftStateMachine<TypeConfig>>(
+    raft: &Raft<SM>,
+    fresh: Duration,
+) -> bool {
+    let metrics = metrics(raft);
+    let others: Vec<u64> = answering(&metrics, fresh).filter(|id| *id != metrics.id).collect();
+    let mut configs = metrics.membership_config.membership().get_joint_config().iter();
+    configs.all(|voters| 2 * others.iter().filter(|id| voters.contains(id)).count() > voters.len())
 }
 
 /// Returns the recently reachable voter with the longest log among those for which `may_lead` returns true.

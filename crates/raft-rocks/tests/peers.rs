@@ -5,7 +5,7 @@ mod common;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use common::cluster::{Cluster, Gate, Node, WAIT, small_log, until};
+use common::cluster::{Cluster, GROUP, Gate, Node, WAIT, small_log, timings, until};
 use raft_rocks::*;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -137,4 +137,64 @@ async fn a_leader_that_lost_its_vote_has_no_lease() {
     assert!(!holds_lease(raft, &leader, DAY), "another may lead at any time");
     cluster.leader_other_than(old).await;
     assert!(!holds_lease(raft, &leader, DAY));
+}
+
+#[tokio::test]
+async fn a_leader_whose_transfer_fails_stands_again() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.write("first").await;
+    cluster.converge(1).await;
+    let old = cluster.leader().await;
+    let [behind, successor] = [old % 3 + 1, (old + 1) % 3 + 1];
+    cluster.node(behind).kill();
+    cluster.write("second").await;
+    cluster.node(successor).kill();
+    let raft = cluster.nodes[old as usize - 1].raft();
+    let is_successor = |member: &Member| member.store == successor;
+    transfer_leadership(raft, DAY, Duration::from_millis(100), || (), is_successor).await;
+    until("the end of its leadership", || leads_as(raft).is_none().then_some(())).await;
+    // Only the old leader has a log that can win.
+    cluster.node(behind).start().await;
+    cluster.write("third").await;
+    cluster.converge(3).await;
+}
+
+#[tokio::test]
+async fn a_leader_learns_that_it_is_unreachable_and_if_the_others_can_do_without_it() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.write("first").await;
+    cluster.converge(1).await;
+    let old = cluster.leader().await;
+    let (leader, follower) = (&cluster.nodes[old as usize - 1], &cluster.nodes[old as usize % 3]);
+    until("the report", || {
+        follower.health().report_unreachable(old);
+        leader.health().is_unreachable(old).then_some(())
+    })
+    .await;
+    assert!(has_majority_without_leader(leader.raft(), DAY));
+    cluster.node(old % 3 + 1).kill();
+    let raft = cluster.nodes[old as usize - 1].raft();
+    let is_needed = || !has_majority_without_leader(raft, Duration::from_millis(500));
+    until("the loss of a follower", || is_needed().then_some(())).await;
+}
+
+/// Tests the early election by itself: openraft's own elections are off.
+#[tokio::test]
+async fn a_closed_connection_starts_an_election_once_the_lease_has_ended() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.write("first").await;
+    cluster.converge(1).await;
+    let old = cluster.leader().await;
+    for node in cluster.nodes.iter().filter(|node| node.id != old) {
+        node.raft().runtime_config().elect(false);
+        node.spawn(elect_early(node.raft().clone(), node.registry().clone(), GROUP));
+    }
+    let written = tokio::time::Instant::now();
+    cluster.write("second").await;
+    cluster.converge(2).await;
+    cluster.node(old).kill();
+    cluster.leader_other_than(old).await;
+    assert!(written.elapsed() >= timings().election_max, "the old leader could still hold its lease");
+    cluster.write("third").await;
+    cluster.converge(3).await;
 }

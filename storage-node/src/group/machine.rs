@@ -338,9 +338,14 @@ impl FlushPermit {
     }
 }
 
-/// Returns the store id of the group's leader, or 0 if it is unknown.
-pub fn leader_hint(raft: &Raft<StateMachine>) -> u64 {
-    raft_rocks::leader_member(raft).map_or(0, |member| member.store)
+/// Returns the store id of the group's leader, or 0 if it is unknown or has fallen silent. A proxy that cannot
+/// connect to a leader named here knows that the fault is in its own link.
+pub fn leader_hint(shared: &Shared, raft: &Raft<StateMachine>) -> u64 {
+    let is_alive = |store: &u64| {
+        shared.node.health.has_heard(*store, shared.settings.leader_silence)
+            || raft_rocks::leads_as(raft).is_some()
+    };
+    raft_rocks::leader_member(raft).map(|member| member.store).filter(is_alive).unwrap_or(0)
 }
 
 /// Returns true if this replica, elected as `leader`, holds a lease, so that no other replica can be leader

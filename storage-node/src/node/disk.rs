@@ -1,12 +1,11 @@
-//! Monitors the node's disk and clock. Refuses writes when free disk space is low, and transfers leadership
-//! to other nodes when the disk is full, too slow or unreadable, or when the clock is wrong.
+//! Monitors the node's disk. Refuses writes when free space is low, and transfers leadership to other nodes when
+//! the disk is full, too slow or unreadable.
 
 use std::{ffi::CString, io, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time::Duration};
 
-use raft_rocks::{Member, NodeHealth};
 use tokio::time::Instant;
 
-use super::Replicas;
+use super::{Replicas, hand_over::Fitness};
 use crate::group::{Replica, ReplicaConfig};
 
 const WATCH: Duration = Duration::from_millis(100);
@@ -18,9 +17,6 @@ const LITTLE_ROOM_BYTES: u64 = 512 << 20;
 /// The free bytes that a full disk needs before it stops counting as full. The margin keeps leadership from
 /// moving back and forth.
 const ROOM_AGAIN_BYTES: u64 = 64 << 20;
-/// The time that a node with a full disk or wrong clock waits before each attempt to transfer leadership. By
-/// then all nodes know each other's disk state.
-const HAND_OVER_AFTER: Duration = Duration::from_secs(2);
 
 /// The number of unsynced log bytes above which the disk counts as lagging. A leader's log can lag because
 /// its followers commit entries without it.
@@ -36,22 +32,16 @@ pub struct Space {
     pub total: u64,
 }
 
-/// Checks free space, log lag, disk errors and the clock in an endless loop, and reacts to them. Runs
+/// Checks free space, log lag, disk errors and [`Fitness`] in an endless loop, and reacts to them. Runs
 /// independently of meta, and often enough that the disk reserve cannot be used up between two checks.
 pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
-    let (mut kept_up_at, mut fit_at, mut is_full) = (Instant::now(), Instant::now(), false);
+    let (mut kept_up_at, mut is_full) = (Instant::now(), false);
+    let mut fitness = Fitness::new(config.registry.health().clone());
     loop {
         let room = watch(&config, &replicas);
         is_full = is_still_full(is_full, room);
         config.registry.health().set_disk_full(is_full);
-        match unfit(is_full, config.registry.health()) {
-            None => fit_at = Instant::now(),
-            Some(reason) if fit_at.elapsed() >= HAND_OVER_AFTER => {
-                fit_at = Instant::now();
-                hand_over_to_fitter(&replicas, reason, config.registry.health());
-            }
-            Some(_) => {}
-        }
+        fitness.check(&replicas, is_full);
         if config.log.unsynced_bytes() < BEHIND_MAX {
             kept_up_at = Instant::now();
         } else if kept_up_at.elapsed() >= BEHIND_FOR {
@@ -78,33 +68,6 @@ fn hand_over_unreadable(replicas: &Replicas) {
 
 fn is_still_full(was_full: bool, room: u64) -> bool {
     room == 0 || was_full && room < ROOM_AGAIN_BYTES
-}
-
-/// The reason why this node should transfer leadership to another node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Unfit {
-    Full,
-    WrongTime,
-}
-
-fn unfit(is_full: bool, health: &NodeHealth) -> Option<Unfit> {
-    let has_wrong_time = || health.clock_correction_ms() != 0;
-    if is_full { Some(Unfit::Full) } else { has_wrong_time().then_some(Unfit::WrongTime) }
-}
-
-/// Transfers leadership of all groups to nodes that do not have the same problem, so that they do not
-/// transfer it back.
-fn hand_over_to_fitter(replicas: &Replicas, reason: Unfit, health: &NodeHealth) {
-    for replica in replicas.all().into_iter().filter(|replica| replica.is_serving()) {
-        let health = health.clone();
-        tokio::spawn(async move {
-            let is_fitter = |member: &Member| {
-                health.has_room(member.store)
-                    && (reason == Unfit::Full || health.has_right_time(member.store))
-            };
-            replica.hand_over_if(is_fitter).await;
-        });
-    }
 }
 
 fn hand_over(replica: Arc<Replica>) {

@@ -12,6 +12,7 @@ mod admission;
 mod balance;
 mod data_dir;
 pub(crate) mod disk;
+mod hand_over;
 mod identity;
 mod listeners;
 mod reconcile;

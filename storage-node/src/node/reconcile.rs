@@ -159,7 +159,7 @@ impl Reconciler {
     /// Transfers leadership of one group to another node if that node leads too few groups.
     fn balance(&self) {
         let health = self.config.registry.health();
-        let may_lead = |store: StoreId| health.has_room(store.0) && health.has_right_time(store.0);
+        let may_lead = |store: StoreId| health.is_fit(store.0);
         let Some((group, store)) = next_transfer(&self.state, &self.leaders, self.store, may_lead) else {
             return;
         };

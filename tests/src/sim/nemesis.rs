@@ -87,7 +87,7 @@ const JUMP_MS: i64 = 20_000;
 /// The range of the offset of a badly wrong clock, in hours.
 const WRONG_HOURS: (u64, u64) = (2, 12);
 /// The range of the offset that clocks get one after another: more than the life of a client's lock.
-const IN_TURN_MS: (u64, u64) = (50_000, 120_000);
+const IN_TURN_MS: (u64, u64) = (48_000, 70_000);
 /// The range of the time for which each of these clocks is wrong.
 const TURN_MS: (u64, u64) = (100, 3_000);
 /// The range of the time between two of these errors.

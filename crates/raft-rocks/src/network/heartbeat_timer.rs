@@ -11,7 +11,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::{
+    sync::Notify,
+    time::{MissedTickBehavior, interval, timeout},
+};
 
 use super::registry::{LocalReplica, Registry};
 
@@ -20,14 +23,15 @@ use super::registry::{LocalReplica, Registry};
 const SILENT_TICKS_MAX: u32 = 2;
 
 /// Counts the heartbeat intervals since a replica last heard from a leader.
-pub(super) struct LeaderContact {
+pub(crate) struct LeaderContact {
     silent_ticks: AtomicU32,
+    disconnected: Notify,
 }
 
 impl Default for LeaderContact {
     /// Creates the counter of a replica that has not heard from a leader yet.
     fn default() -> Self {
-        Self { silent_ticks: AtomicU32::new(SILENT_TICKS_MAX) }
+        Self { silent_ticks: AtomicU32::new(SILENT_TICKS_MAX), disconnected: Notify::new() }
     }
 }
 
@@ -35,6 +39,16 @@ impl LeaderContact {
     /// Resets the counter, after the replica has accepted a leader's request and made it durable.
     pub fn record(&self) {
         self.silent_ticks.store(0, Ordering::Relaxed);
+    }
+
+    /// Reports that a connection has closed on which a leader sent requests to the replica.
+    pub fn disconnect(&self) {
+        self.disconnected.notify_one();
+    }
+
+    /// Waits for the next report of [`Self::disconnect`].
+    pub async fn disconnected(&self) {
+        self.disconnected.notified().await;
     }
 
     /// Counts one more heartbeat interval, and returns true if the replica has heard from a leader recently.

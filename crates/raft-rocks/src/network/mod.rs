@@ -18,12 +18,13 @@
 //! - A replica whose directory may be an older copy neither votes nor leads: see [`Registry::withhold_votes`].
 //! - A store is dialled at its current address, not at the one in the membership: see
 //!   [`Peers::set_addresses`].
-//! - Every frame carries its sender's clock and whether its disk is full: see [`NodeHealth`].
+//! - Every frame carries its sender's clock, disk state and reports of unreachable leaders: see [`NodeHealth`].
 //! - At most one follower of a group gets its entries late, in batches: see `standby`.
 //! - A broken or timed-out exchange has an unknown outcome: the request may have arrived.
 
 mod ack_filter;
 mod append;
+mod clocks;
 mod codec;
 mod handle;
 mod heartbeat_timer;
@@ -40,11 +41,12 @@ mod spool;
 mod standby;
 mod vote_gate;
 
+pub use clocks::CLOCK_SKEW_MAX_MS;
 pub use handle::{RaftHandle, raft_handle};
 pub use heartbeat_timer::run_heartbeat_timer;
 pub use heartbeat_watchdog::HeartbeatWatchdog;
 pub use mux::{Dial, Peers};
-pub use node_health::{CLOCK_SKEW_MAX_MS, NodeHealth};
+pub use node_health::NodeHealth;
 pub use peer::{GroupNetwork, PeerNetwork};
 pub use registry::Registry;
 pub use server::PeerService;

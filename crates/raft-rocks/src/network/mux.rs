@@ -196,7 +196,7 @@ impl Mux {
     }
 
     fn dispatch(&self, frame: RaftFrame) -> Result<(), UnexpectedKind> {
-        self.health.record(self.member.store, frame.clock_ms, frame.disk_full);
+        self.health.record(self.member.store, &frame);
         let mut state = self.state.lock();
         let State::Open(connection) = &mut *state else { return Ok(()) };
         for RaftItem { stream, kind, payload, .. } in frame.items {

@@ -1,95 +1,52 @@
-//! The health data that nodes attach to every Raft frame: their wall clock, and whether their disk is full.
-//!
-//! A peer's clock is stored as an offset from this node's monotonic clock, so it stays valid when the local
-//! wall clock is set. Offsets are kept for a long time: after a node dies, its clock decides which of the two
-//! remaining clocks is wrong.
-//!
-//! Where the clocks have no majority, as when only two nodes know each other, a node whose own clock has
-//! jumped keeps the time on which the majority last agreed.
-//!
-//! A delayed frame makes the sender's clock seem behind, but a frame is never early. The largest offset of
-//! the last minute is therefore used. A delay does not make the reported times run backwards, so if they do
-//! by more than a minute, the peer's clock was set back and its earlier offsets are dropped.
+//! The health data that nodes attach to every Raft frame: their view of time (see `clocks`), whether their disk
+//! is full, and which leaders their callers cannot reach. Leaders use it to choose a successor.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use proto::v1::{RaftFrame, RaftItem};
 use tokio::time::Instant;
 
-/// The difference in milliseconds from which two clocks count as disagreeing.
-pub const CLOCK_SKEW_MAX_MS: i64 = 2_000;
+use super::clocks::{ClockReport, Clocks};
+
 /// The exclusive upper bound of plausible clock values, in milliseconds since the Unix epoch (after the year
 /// 10000).
 const CLOCK_MS_END: u64 = 1 << 48;
-/// The length in milliseconds of one window of clock samples; the last two windows count. A report of a full
-/// disk expires after two windows.
-const FRESH_MS: i64 = 30_000;
-/// The time in milliseconds for which the clock offset of a silent node is still used.
-const REMEMBERED_MS: i64 = 24 * 3_600_000;
+/// The time in milliseconds for which a peer's last frame is remembered.
+const FRAME_KEPT_MS: i64 = 60_000;
+/// The time in milliseconds for which a report that a leader is unreachable is passed on and acted upon.
+const REPORT_FRESH_MS: i64 = 600;
+/// The time in milliseconds after such a report for which the node is not asked to lead.
+const SHUNNED_MS: i64 = 60_000;
+/// The maximum number of unreachable nodes that are remembered.
+const UNREACHABLE_MAX: usize = 64;
 
-/// The wall clocks and disk states of this node and its peers, exchanged in Raft frames. Clones are cheap and
-/// share the same state.
+/// The health of this node and its peers, exchanged in Raft frames. Clones are cheap and share the same state.
 #[derive(Clone)]
 pub struct NodeHealth(Arc<Inner>);
 
 struct Inner {
     clock: Arc<dyn Fn() -> u64 + Send + Sync>,
-    disk_full: AtomicBool,
     begin: Instant,
-    /// The latest clock and disk state of each peer, by store id.
-    seen: Mutex<BTreeMap<u64, PeerHealth>>,
-    /// The offset of the wall clock from the monotonic clock when a majority last agreed with the wall clock.
-    agreed: Mutex<Option<i64>>,
+    /// The lock is shared with the watchdog's thread and with direct reads.
+    known: Mutex<Known>,
 }
 
-/// The clock offset and disk state of one peer. Times are in milliseconds on this node's monotonic clock.
-#[derive(Clone, Copy)]
-struct PeerHealth {
+/// The health data. Maps are keyed by store id, and times are in milliseconds on this node's monotonic clock.
+#[derive(Default)]
+struct Known {
+    clocks: Clocks,
+    disk_full: bool,
+    last_frames: BTreeMap<u64, LastFrame>,
+    /// The time of the last report, made to this node, that a leader is unreachable.
+    reported_here: BTreeMap<u64, i64>,
+    /// The time of the last such report that a peer passed on. These are not passed on again.
+    reported_elsewhere: BTreeMap<u64, i64>,
+}
+
+struct LastFrame {
     at: i64,
     disk_full: bool,
-    /// The largest offset of the peer's clock from the local monotonic clock in the window that began at
-    /// `since`.
-    ahead: i64,
-    since: i64,
-    /// The largest offset of the peer's clock in the previous window.
-    ahead_before: i64,
-    /// The wall-clock time in the peer's last frame, in milliseconds since the Unix epoch.
-    reported_ms: i64,
-}
-
-impl PeerHealth {
-    fn new(at: i64, ahead: i64, disk_full: bool) -> Self {
-        Self { at, disk_full, ahead, since: at, ahead_before: ahead, reported_ms: at + ahead }
-    }
-
-    fn update(&mut self, at: i64, ahead: i64, disk_full: bool) {
-        match at - self.since {
-            _ if at + ahead < self.reported_ms - 2 * FRESH_MS => *self = Self::new(at, ahead, disk_full),
-            ..FRESH_MS => {
-                self.ahead = self.ahead.max(ahead);
-                (self.at, self.disk_full, self.reported_ms) = (at, disk_full, at + ahead);
-            }
-            age if age < 2 * FRESH_MS => {
-                *self = Self { ahead_before: self.ahead, ..Self::new(at, ahead, disk_full) };
-            }
-            _ => *self = Self::new(at, ahead, disk_full),
-        }
-    }
-
-    fn ahead(&self) -> i64 {
-        self.ahead.max(self.ahead_before)
-    }
-
-    fn has_room(&self, now: i64) -> bool {
-        !self.disk_full || now - self.at > 2 * FRESH_MS
-    }
 }
 
 impl Default for NodeHealth {
@@ -104,196 +61,174 @@ impl NodeHealth {
     /// Creates the health data of a node. `clock` returns its wall clock in milliseconds since the Unix
     /// epoch.
     pub fn new(clock: Arc<dyn Fn() -> u64 + Send + Sync>) -> Self {
-        let (begin, disk_full) = (Instant::now(), AtomicBool::new(false));
-        Self(Arc::new(Inner { clock, disk_full, begin, seen: Mutex::default(), agreed: Mutex::default() }))
+        Self(Arc::new(Inner { clock, begin: Instant::now(), known: Mutex::default() }))
     }
 
     /// Sets whether this node reports its disk as full to its peers.
     pub fn set_disk_full(&self, full: bool) {
-        self.0.disk_full.store(full, Ordering::Relaxed);
-    }
-
-    /// Returns the milliseconds to add to this node's clock so that it agrees with the majority of the known
-    /// nodes, including itself. Returns 0 unless a majority differs from it by at least [`CLOCK_SKEW_MAX_MS`]
-    /// in the same direction, or it has jumped by that much and more peers agree with its earlier time.
-    pub fn clock_correction_ms(&self) -> i64 {
-        let Some((now, own)) = self.own_clock() else { return 0 };
-        let seen = self.0.seen.lock();
-        let known = seen.values().filter(|seen| now - seen.at < REMEMBERED_MS);
-        let others = known.map(|seen| seen.ahead() - own);
-        let agreeing =
-            |ahead: i64| others.clone().filter(|other| (other - ahead).abs() < CLOCK_SKEW_MAX_MS).count();
-        let mut agreed = self.0.agreed.lock();
-        if 2 * agreeing(0) >= others.clone().count().max(1) {
-            *agreed = Some(own);
-            return 0;
-        }
-        let jump_back = agreed.map_or(0, |agreed| agreed - own);
-        match correction(others.clone()) {
-            0 if jump_back.abs() >= CLOCK_SKEW_MAX_MS && agreeing(jump_back) > agreeing(0) => jump_back,
-            by_majority => by_majority,
-        }
-    }
-
-    /// Returns true unless the clock of `store` is known to disagree with the majority.
-    pub fn has_right_time(&self, store: u64) -> bool {
-        let Some((_, own)) = self.own_clock() else { return true };
-        let right = own + self.clock_correction_ms();
-        let seen = self.0.seen.lock();
-        seen.get(&store).is_none_or(|seen| (seen.ahead() - right).abs() < CLOCK_SKEW_MAX_MS)
+        self.0.known.lock().disk_full = full;
     }
 
     /// Returns true unless `store` has recently reported that its disk is full.
     pub fn has_room(&self, store: u64) -> bool {
-        let now = self.monotonic_ms();
-        let seen = self.0.seen.lock();
-        seen.get(&store).is_none_or(|seen| seen.has_room(now))
+        let (now, known) = (self.monotonic_ms(), self.0.known.lock());
+        known.last_frames.get(&store).is_none_or(|last| !last.disk_full || now - last.at > FRAME_KEPT_MS)
+    }
+
+    /// Returns true if a frame of `store` has arrived within the duration `within`.
+    pub fn has_heard(&self, store: u64, within: Duration) -> bool {
+        let (now, known) = (self.monotonic_ms(), self.0.known.lock());
+        known.last_frames.get(&store).is_some_and(|last| now - last.at <= within.as_millis() as i64)
+    }
+
+    /// Returns the milliseconds to add to this node's clock to get the time on which the nodes agree. Returns 0
+    /// if they differ by less than [`CLOCK_SKEW_MAX_MS`](super::CLOCK_SKEW_MAX_MS).
+    pub fn clock_correction_ms(&self) -> i64 {
+        self.correction_of((self.0.clock)())
+    }
+
+    /// Returns the time on which the nodes agree, in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> u64 {
+        // The clock is read only once, because it may jump between two readings.
+        let clock_ms = (self.0.clock)();
+        clock_ms.saturating_add_signed(self.correction_of(clock_ms))
+    }
+
+    /// Returns true unless the clock of `store` is known to disagree with the majority.
+    pub fn has_right_time(&self, store: u64) -> bool {
+        let right_ms = self.now_ms();
+        right_ms == 0 || self.0.known.lock().clocks.shows(store, right_ms as i64 - self.monotonic_ms())
+    }
+
+    /// Records that a caller cannot connect to `store`, which leads. The next frames tell that leader.
+    pub fn report_unreachable(&self, store: u64) {
+        note(&mut self.0.known.lock().reported_here, store, self.monotonic_ms());
+    }
+
+    /// Returns true if a peer has just passed on that callers cannot connect to `store`.
+    pub fn is_unreachable(&self, store: u64) -> bool {
+        let (now, known) = (self.monotonic_ms(), self.0.known.lock());
+        known.reported_elsewhere.get(&store).is_some_and(|at| now - at <= REPORT_FRESH_MS)
+    }
+
+    /// Returns true unless callers could not connect to `store` within the last minute.
+    pub fn was_reachable(&self, store: u64) -> bool {
+        let (now, known) = (self.monotonic_ms(), self.0.known.lock());
+        let last = known.reported_here.get(&store).max(known.reported_elsewhere.get(&store));
+        last.is_none_or(|at| now - at > SHUNNED_MS)
+    }
+
+    /// Returns true if nothing that is known of `store` would make it give up a leadership.
+    pub fn is_fit(&self, store: u64) -> bool {
+        self.has_room(store) && self.has_right_time(store) && self.was_reachable(store)
     }
 
     fn monotonic_ms(&self) -> i64 {
         self.0.begin.elapsed().as_millis() as i64
     }
 
-    /// Returns the monotonic time and the wall clock's offset from it, in milliseconds. Returns `None` if the
-    /// node has no clock.
-    fn own_clock(&self) -> Option<(i64, i64)> {
-        let own = (self.0.clock)();
+    fn correction_of(&self, clock_ms: u64) -> i64 {
         let now = self.monotonic_ms();
-        (own > 0).then(|| (now, own as i64 - now))
+        offset(clock_ms, now).map_or(0, |own| self.0.known.lock().clocks.correction(own, now))
     }
 
-    /// Builds an outgoing frame from `items` and this node's current clock and disk state.
+    /// Builds an outgoing frame from `items` and this node's current health.
     pub(super) fn frame(&self, items: Vec<RaftItem>) -> RaftFrame {
-        let disk_full = self.0.disk_full.load(Ordering::Relaxed);
-        RaftFrame { items, clock_ms: (self.0.clock)(), disk_full }
+        let (clock_ms, now) = ((self.0.clock)(), self.monotonic_ms());
+        let mut known = self.0.known.lock();
+        let report = offset(clock_ms, now).map(|own| known.clocks.report(own, now));
+        let fresh = known.reported_here.iter().filter(|(_, at)| now - **at <= REPORT_FRESH_MS);
+        RaftFrame {
+            items,
+            clock_ms,
+            agreed_ms: report.and_then(|report| report.agreed).map_or(0, |agreed| (now + agreed) as u64),
+            clocks_heard: report.map_or(0, |report| report.clocks_heard),
+            disk_full: known.disk_full,
+            unreachable: fresh.map(|(store, _)| *store).collect(),
+        }
     }
 
-    /// Records the clock and disk state from a frame of `store`. Ignores implausible clocks, such as the 0 of
-    /// earlier builds.
-    pub(super) fn record(&self, store: u64, clock_ms: u64, disk_full: bool) {
-        if !(1..CLOCK_MS_END).contains(&clock_ms) {
-            return;
+    /// Records the health data in a frame of `store`.
+    pub(super) fn record(&self, store: u64, frame: &RaftFrame) {
+        let (now, mut known) = (self.monotonic_ms(), self.0.known.lock());
+        if known.last_frames.insert(store, LastFrame { at: now, disk_full: frame.disk_full }).is_none() {
+            known.last_frames.retain(|_, last| now - last.at <= FRAME_KEPT_MS);
         }
-        let now = self.monotonic_ms();
-        let ahead = clock_ms as i64 - now;
-        let mut seen = self.0.seen.lock();
-        if let Some(known) = seen.get_mut(&store) {
-            return known.update(now, ahead, disk_full);
+        if let Some(clock) = offset(frame.clock_ms, now) {
+            let report =
+                ClockReport { clock, agreed: offset(frame.agreed_ms, now), clocks_heard: frame.clocks_heard };
+            known.clocks.record(store, report, now);
         }
-        seen.retain(|_, seen| now - seen.at < REMEMBERED_MS);
-        seen.insert(store, PeerHealth::new(now, ahead, disk_full));
+        for unreachable in frame.unreachable.iter().take(UNREACHABLE_MAX) {
+            note(&mut known.reported_elsewhere, *unreachable, now);
+        }
     }
 }
 
-/// Returns the smallest correction that makes this node's clock agree with a majority, given the offset of
-/// each other clock from it.
-fn correction(others: impl Iterator<Item = i64> + Clone) -> i64 {
-    let majority = others.clone().count().div_ceil(2) + 1;
-    let ahead = others.clone().filter(|ahead| *ahead >= CLOCK_SKEW_MAX_MS).count() >= majority;
-    let behind = others.clone().filter(|ahead| *ahead <= -CLOCK_SKEW_MAX_MS).count() >= majority;
-    if !ahead && !behind {
-        return 0;
+/// Returns the offset of a wall clock from the monotonic time `now`. Returns `None` for an implausible clock,
+/// such as the 0 of meta nodes and earlier builds.
+fn offset(clock_ms: u64, now: i64) -> Option<i64> {
+    (1..CLOCK_MS_END).contains(&clock_ms).then(|| clock_ms as i64 - now)
+}
+
+/// Records in `reports` that `store` is unreachable at the time `now`, unless too many others are.
+fn note(reports: &mut BTreeMap<u64, i64>, store: u64, now: i64) {
+    reports.retain(|other, at| *other != store && now - *at <= SHUNNED_MS);
+    if reports.len() < UNREACHABLE_MAX {
+        reports.insert(store, now);
     }
-    let mut others: Vec<i64> = others.collect();
-    others.sort_unstable();
-    if ahead { others[others.len() - majority] } else { others[majority - 1] }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicI64;
+    use tokio::time::advance;
 
     use super::*;
 
-    const HOUR: i64 = 3_600_000;
-
-    #[test]
-    fn a_clock_is_corrected_where_a_majority_says_otherwise() {
-        for (others, expected) in [
-            (&[] as &[i64], 0),
-            (&[HOUR], 0),
-            (&[HOUR, HOUR + 5], HOUR),
-            (&[-HOUR, -HOUR - 5], -HOUR),
-            (&[HOUR, 0], 0),
-            (&[HOUR, -HOUR], 0),
-            (&[1_999, 1_999], 0),
-            (&[-2_001, -2_000], -2_000),
-            (&[HOUR, HOUR, 0], 0),
-            (&[HOUR, 2 * HOUR, 3 * HOUR], HOUR),
-            (&[HOUR, HOUR, HOUR, 0], HOUR),
-            (&[HOUR, HOUR, 0, 0], 0),
-        ] {
-            assert_eq!(correction(others.iter().copied()), expected, "{others:?}");
-        }
-    }
-
-    /// Returns, in hours, the correction after all clocks agreed and then jumped by the given hours.
-    fn hours_corrected(own: i64, peers: &[i64]) -> i64 {
-        const START: i64 = 1_000 * HOUR;
-        let clock = Arc::new(AtomicI64::new(START));
-        let read = clock.clone();
-        let health = NodeHealth::new(Arc::new(move || read.load(Ordering::Relaxed) as u64));
-        (0..peers.len() as u64).for_each(|store| health.record(store, START as u64, false));
-        assert_eq!(health.clock_correction_ms(), 0);
-        clock.store(START + own * HOUR, Ordering::Relaxed);
-        (0..)
-            .zip(peers)
-            .for_each(|(store, hours)| health.record(store, (START + hours * HOUR) as u64, false));
-        health.clock_correction_ms() / HOUR
+    fn pass(from: (&NodeHealth, u64), to: &NodeHealth) {
+        to.record(from.1, &from.0.frame(Vec::new()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_a_majority_the_clock_that_jumped_is_the_wrong_one() {
-        assert_eq!(hours_corrected(8, &[0]), -8);
-        assert_eq!(hours_corrected(-8, &[0]), 8);
-        assert_eq!(hours_corrected(8, &[0, 12]), -8);
-        assert_eq!(hours_corrected(0, &[8]), 0, "the peer's clock has jumped");
-        assert_eq!(hours_corrected(8, &[8]), 0, "both clocks were set");
-        assert_eq!(hours_corrected(8, &[]), 0, "a single node follows its clock");
+    async fn a_disk_is_full_while_its_node_says_so() {
+        let (peer, health) = (NodeHealth::default(), NodeHealth::default());
+        for full in [true, false, true] {
+            peer.set_disk_full(full);
+            pass((&peer, 2), &health);
+            advance(Duration::from_secs(30)).await;
+            assert_eq!(health.has_room(2), !full);
+        }
+        advance(Duration::from_secs(300)).await;
+        assert!(health.has_room(2), "nobody knows any more");
     }
 
-    #[test]
-    fn late_frames_do_not_set_a_clock_back_but_a_minute_of_them_does() {
-        let mut seen = PeerHealth::new(0, HOUR, false);
-        seen.update(10_000, HOUR - 5_000, false);
-        assert_eq!(seen.ahead(), HOUR);
-        seen.update(20_000, 2 * HOUR, false);
-        assert_eq!(seen.ahead(), 2 * HOUR, "set ahead");
-        seen.update(FRESH_MS, 2 * HOUR - 50_000, false);
-        assert_eq!(seen.ahead(), 2 * HOUR);
-        seen.update(2 * FRESH_MS, 2 * HOUR - 50_000, false);
-        assert_eq!(seen.ahead(), 2 * HOUR - 50_000, "set back");
-        seen.update(9 * FRESH_MS, 2 * HOUR - 90_000, false);
-        assert_eq!(seen.ahead(), 2 * HOUR - 90_000, "nothing was heard in between");
-    }
-
-    #[test]
-    fn a_clock_that_was_far_ahead_counts_as_corrected_from_its_next_frame() {
-        let mut seen = PeerHealth::new(0, HOUR, false);
-        seen.update(1_000, 0, false);
-        assert_eq!(seen.ahead(), 0);
-    }
-
-    #[test]
-    fn a_disk_is_full_while_its_node_says_so() {
-        let mut seen = PeerHealth::new(0, HOUR, true);
-        assert!(!seen.has_room(FRESH_MS));
-        seen.update(1, HOUR, false);
-        assert!(seen.has_room(1));
-        seen.update(2, HOUR, true);
-        assert!(!seen.has_room(2));
-        assert!(seen.has_room(10 * FRESH_MS), "nobody knows any more");
+    #[tokio::test(start_paused = true)]
+    async fn a_report_reaches_the_leader_once_and_is_remembered_for_a_minute() {
+        let (follower, leader) = (NodeHealth::default(), NodeHealth::default());
+        follower.report_unreachable(1);
+        pass((&follower, 2), &leader);
+        assert!(leader.is_unreachable(1) && !leader.is_unreachable(2));
+        assert!(leader.frame(Vec::new()).unreachable.is_empty(), "reports do not go in circles");
+        advance(Duration::from_secs(1)).await;
+        pass((&follower, 2), &leader);
+        assert!(!leader.is_unreachable(1));
+        assert!(!follower.is_fit(1) && !leader.is_fit(1) && leader.is_fit(2));
+        advance(Duration::from_secs(60)).await;
+        assert!(follower.is_fit(1) && leader.is_fit(1));
     }
 
     #[test]
     fn implausible_peer_clocks_are_ignored() {
         let health = NodeHealth::new(Arc::new(|| 1));
+        let record = |store, clock_ms| {
+            health.record(store, &RaftFrame { clock_ms, agreed_ms: u64::MAX, ..RaftFrame::default() });
+        };
         for (store, clock) in [(1, u64::MAX), (2, CLOCK_MS_END), (3, 0)] {
-            health.record(store, clock, false);
+            record(store, clock);
         }
         assert_eq!(health.clock_correction_ms(), 0);
-        health.record(4, CLOCK_MS_END - 1, false);
-        health.record(5, CLOCK_MS_END - 1, false);
+        record(4, CLOCK_MS_END - 1);
+        record(5, CLOCK_MS_END - 1);
         assert!(health.clock_correction_ms() > 0);
         assert!(health.has_right_time(4) && health.has_right_time(1));
     }

@@ -156,6 +156,10 @@ impl Registry {
         self.inner.groups.read().get(&group).cloned()
     }
 
+    pub(crate) fn leader_contact(&self, group: u64) -> Option<Arc<LeaderContact>> {
+        self.hosted(group).map(|hosted| hosted.leader_contact)
+    }
+
     /// Returns all local replicas, ordered by group id.
     pub(super) fn all(&self) -> Vec<LocalReplica> {
         self.inner.groups.read().values().cloned().collect()

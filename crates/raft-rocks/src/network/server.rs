@@ -2,7 +2,7 @@
 //! their replies.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     future::Future,
     pin::Pin,
     sync::{Arc, OnceLock},
@@ -113,13 +113,16 @@ impl Connection {
             }
         }
         self.outbox.close();
+        let groups: BTreeSet<u64> = self.streams.values().map(|queue| queue.group).collect();
+        for contact in groups.into_iter().filter_map(|group| self.registry.leader_contact(group)) {
+            contact.disconnect();
+        }
     }
 
-    fn frame(&mut self, frame: RaftFrame) -> Result<(), Malformed> {
-        let RaftFrame { items, clock_ms, disk_full } = frame;
-        items.into_iter().try_for_each(|item| self.item(item))?;
+    fn frame(&mut self, mut frame: RaftFrame) -> Result<(), Malformed> {
+        frame.items.drain(..).try_for_each(|item| self.item(item))?;
         if let Some(store) = self.peer {
-            self.registry.health().record(store, clock_ms, disk_full);
+            self.registry.health().record(store, &frame);
         }
         Ok(())
     }

@@ -57,7 +57,7 @@ impl Evaluator {
     async fn drain_backlog(&mut self) {
         if !self.is_serving() {
             let version = self.shared.state.lock().applied.slots_version;
-            return self.refuse_backlog(leader_hint(&self.raft), version);
+            return self.refuse_backlog(leader_hint(&self.shared, &self.raft), version);
         }
         // Read the clock before confirming leadership, so that anything a newer leader does happens after
         // this time.

@@ -28,7 +28,7 @@ impl Evaluator {
     /// the outcome of their writes by retrying under the same session.
     pub(super) fn step_down(&mut self) {
         let refusal = Refusal::UnknownOutcome;
-        let hint = leader_hint(&self.raft);
+        let hint = leader_hint(&self.shared, &self.raft);
         self.drop_suspended(hint);
         self.proposals.refuse_held(hint);
         self.refuse_backlog(hint, 0);

@@ -53,8 +53,7 @@ impl Evaluator {
     /// Advances group time from the clock. Called only between two evaluations.
     pub(super) fn advance_time(&mut self) {
         let (shared, now) = (&self.shared, Instant::now());
-        let clock_ms =
-            shared.node.clock.now_ms().saturating_add_signed(shared.node.health.clock_correction_ms());
+        let clock_ms = shared.node.health.now_ms();
         let ahead_ms = self.time.advance(clock_ms, now) - clock_ms;
         if ahead_ms > AHEAD_MAX_MS && self.format() >= FORMAT_SETTING_TIME {
             tracing::warn!(

@@ -12,6 +12,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use daemon::env::Env;
+use futures::FutureExt as _;
 use proto::v1::RestoreRequest;
 use raft_rocks::{GroupLog, LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
 use tokio::{
@@ -72,7 +73,6 @@ impl ReplicaConfig {
     /// Returns the node's services for a new replica, which takes a share of the memory budget.
     fn node_services(&self) -> NodeServices {
         NodeServices {
-            clock: self.env.clock.clone(),
             entropy: self.env.entropy.clone(),
             health: self.registry.health().clone(),
             disk_space: self.disk_space.clone(),
@@ -119,6 +119,8 @@ impl Replica {
         config.registry.insert(group, replica, raft_handle(raft.clone()), refuse_votes_until);
         let quiet = if voted_before { quiet } else { Duration::ZERO };
         let elections = raft_rocks::elect_after(raft.clone(), config.registry.clone(), group, quiet);
+        let early = raft_rocks::elect_early(raft.clone(), config.registry.clone(), group);
+        let elections = elections.then(|()| early);
         tokio::spawn(stop.clone().run_until_cancelled_owned(elections));
         tokio::spawn(Evaluator::new(shared.clone(), raft.clone()).run(stop.clone()));
         let checkpoints = Checkpoints::new(config, group, machine.clone(), raft.clone());
@@ -180,7 +182,29 @@ impl Replica {
 
     /// Returns the store id of the group's leader, or 0 if it is unknown.
     pub fn leader_hint(&self) -> u64 {
-        machine::leader_hint(&self.raft)
+        machine::leader_hint(&self.shared, &self.raft)
+    }
+
+    /// Passes on to the group's leader that a proxy cannot connect to it. Does nothing unless `store` leads and this
+    /// replica hears from it.
+    pub fn report_unreachable(&self, store: u64) {
+        if store != 0 && store == self.leader_hint() {
+            self.registry.health().report_unreachable(store);
+        }
+    }
+
+    /// Returns true if this replica leads, proxies cannot connect to its node, and the other replicas could go on
+    /// without it.
+    pub fn leads_unreachably(&self) -> bool {
+        self.is_serving()
+            && self.registry.health().is_unreachable(self.leader_hint())
+            && raft_rocks::has_majority_without_leader(&self.raft, self.shared.settings.lease)
+    }
+
+    /// Returns true if this replica is the leader and has not begun to transfer its leadership.
+    pub fn keeps_leading(&self) -> bool {
+        let leader = raft_rocks::leads_as(&self.raft);
+        self.is_serving() && leader.is_some_and(|leader| !self.shared.status.has_handed_over(leader.term))
     }
 
     /// Returns true if the group serves the slot according to its applied log.

@@ -9,7 +9,7 @@ mod status;
 
 use std::sync::{Arc, OnceLock, Weak, atomic::AtomicU64};
 
-use daemon::env::{Clock, Entropy};
+use daemon::env::Entropy;
 use parking_lot::Mutex;
 use raft_rocks::NodeHealth;
 use tokio::sync::Notify;
@@ -33,9 +33,8 @@ pub struct GroupStats {
 
 /// The services of the storage node that a replica uses.
 pub struct NodeServices {
-    pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
-    /// The clock and disk status that other nodes have reported.
+    /// The agreed time, and the disk status that other nodes have reported.
     pub health: NodeHealth,
     pub disk_space: Arc<DiskSpace>,
     /// This group's share of the memory for changes that are not in RocksDB yet.

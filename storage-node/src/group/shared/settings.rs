@@ -16,6 +16,8 @@ pub struct Settings {
     /// The time after a quorum's acknowledgement during which the leader answers reads without asking the
     /// quorum again.
     pub lease: Duration,
+    /// The time without a frame from the leader's node after which a follower no longer names it to proxies.
+    pub leader_silence: Duration,
     /// The time without a batch after which a session is dropped.
     pub session_idle: Duration,
     /// The longest time that a script may run.
@@ -31,6 +33,7 @@ impl Settings {
             reads: options.reads,
             durable: options.durability == Durability::Fsync,
             lease: options.lease(),
+            leader_silence: 3 * options.timings().heartbeat,
             session_idle: Duration::from_secs(options.session_idle_s),
             script_limit: Duration::from_millis(options.script_limit_ms),
             command_bytes: match options.command_memory_bytes {

@@ -1,0 +1,81 @@
+//! Transfers leadership away from this node when its disk is full, its clock is wrong, or proxies cannot connect
+//! to it. A successor never has the same problem or a worse one, so leadership does not go back and forth.
+
+use std::time::Duration;
+
+use raft_rocks::{Member, NodeHealth};
+use tokio::time::Instant;
+
+use super::Replicas;
+use crate::group::Replica;
+
+/// The shortest time between two searches for a successor.
+const INTERVAL: Duration = Duration::from_millis(50);
+/// The time for which the clock must be wrong. Its leaders use the agreed time meanwhile, so there is no hurry.
+const WRONG_TIME_FOR: Duration = Duration::from_secs(2);
+
+/// The reason why a leader should transfer its leadership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Unfit {
+    Full,
+    Unreachable,
+    WrongTime,
+}
+
+impl Unfit {
+    fn allows(self, successor: &Member, health: &NodeHealth) -> bool {
+        match self {
+            Self::Full | Self::Unreachable => {
+                health.has_room(successor.store) && health.was_reachable(successor.store)
+            }
+            Self::WrongTime => health.is_fit(successor.store),
+        }
+    }
+}
+
+/// The periodic check whether this node is fit to lead.
+pub struct Fitness {
+    health: NodeHealth,
+    checked_at: Instant,
+    right_time_at: Instant,
+}
+
+impl Fitness {
+    pub fn new(health: NodeHealth) -> Self {
+        Self { health, checked_at: Instant::now(), right_time_at: Instant::now() }
+    }
+
+    /// Starts the transfer of each leadership for which another node is fitter.
+    pub fn check(&mut self, replicas: &Replicas, is_full: bool) {
+        if self.checked_at.elapsed() < INTERVAL {
+            return;
+        }
+        self.checked_at = Instant::now();
+        if self.health.clock_correction_ms() == 0 {
+            self.right_time_at = self.checked_at;
+        }
+        for replica in replicas.all().into_iter().filter(|replica| replica.keeps_leading()) {
+            let Some(reason) = self.unfit(&replica, is_full) else { continue };
+            let health = self.health.clone();
+            tokio::spawn(async move {
+                replica.hand_over_if(|member| reason.allows(member, &health)).await;
+                if reason == Unfit::Unreachable && !replica.keeps_leading() {
+                    tracing::warn!(
+                        group = replica.shared().group,
+                        "gave up leading, because proxies cannot connect to this node: check the firewall and `advertise`"
+                    );
+                }
+            });
+        }
+    }
+
+    fn unfit(&self, replica: &Replica, is_full: bool) -> Option<Unfit> {
+        if is_full {
+            Some(Unfit::Full)
+        } else if replica.leads_unreachably() {
+            Some(Unfit::Unreachable)
+        } else {
+            (self.right_time_at.elapsed() >= WRONG_TIME_FOR).then_some(Unfit::WrongTime)
+        }
+    }
+}
