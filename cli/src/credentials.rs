@@ -30,6 +30,16 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
+    /// Returns these credentials with the secret of a configuration file, unless a flag gives one.
+    #[allow(dead_code)]
+    pub fn or_secret(&self, secret: Option<String>, file: Option<PathBuf>) -> Self {
+        let is_given = self.cluster_secret.as_ref().is_some_and(|text| !text.is_empty());
+        match is_given || self.cluster_secret_file.is_some() {
+            true => self.clone(),
+            false => Self { cluster_secret: secret, cluster_secret_file: file, ..self.clone() },
+        }
+    }
+
     /// Returns the certificate that the flags name, or else `found`.
     pub fn files(&self, found: Option<Files>) -> Option<Files> {
         let named = self.tls_cert_file.clone().zip(self.tls_key_file.clone());

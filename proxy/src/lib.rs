@@ -29,6 +29,7 @@
 //! - `forward`: forwards a client's command to the groups of its keys.
 //! - `local`: the commands that the proxy executes itself.
 //! - `command`: admits a request and dispatches it to `forward` or `local`.
+//! - `inspection`: finds what would stop the start, for `--check-config`.
 //! - `server`: starts and stops the process, and accepts clients.
 
 mod authorization;
@@ -40,6 +41,7 @@ mod command;
 mod connection;
 mod export;
 mod forward;
+mod inspection;
 mod local;
 mod options;
 mod pubsub;

@@ -1,6 +1,9 @@
 //! The configuration options of a proxy process.
 
-use daemon::{meta_client, tls::ClientAuth};
+use daemon::{
+    meta_client,
+    tls::{ClientAuth, Files},
+};
 use serde::{Deserialize, Serialize};
 
 /// The policy for a cluster client that sends a command to a proxy that is not the announced master of the
@@ -39,7 +42,7 @@ pub enum UserField {
 
 daemon::server_options! {
     /// Configuration of `miraft-proxy`.
-    pub struct Options("miraft-proxy", "proxy", check = check) {
+    pub struct Options("miraft-proxy", "proxy", check = check, inspect = Options::find_obstacles) {
         /// host:port of the cluster listener, on which this proxy acts as a Redis Cluster node. Port 0 picks
         /// a free port.
         pub listen: String = "127.0.0.1:6379".to_owned(),
@@ -72,8 +75,8 @@ daemon::server_options! {
         pub http_listen: Option<String> = None,
         /// Number of threads that serve clients.
         pub workers: usize = 1,
-        /// Password of the default user, until the cluster stores its own users. Empty: no password is
-        /// required.
+        /// Password of the default user. It applies if the cluster has no password yet, and never replaces one.
+        /// Empty: none is set.
         pub requirepass: String = String::new(),
         /// Path of an ACL file in Redis's format. It provides the cluster's first users; ACL LOAD reads it
         /// and ACL SAVE writes it. If unset, both commands are refused.
@@ -111,16 +114,27 @@ impl Options {
     pub fn serves_tls(&self) -> bool {
         self.tls_listen.is_some() || [self.cluster_listener_tls, self.plain_listener_tls] != [PortTls::No; 2]
     }
+
+    /// Returns the address of each listener by its key; `None` if it is off.
+    pub fn listeners(&self) -> [(&'static str, Option<&str>); 4] {
+        [
+            ("listen", Some(&self.listen)),
+            ("plain_listen", self.plain_listen.as_deref()),
+            ("tls_listen", self.tls_listen.as_deref()),
+            ("http_listen", self.http_listen.as_deref()),
+        ]
+    }
+
+    /// Returns the certificate for clients, or `None` if no port accepts TLS or the options lack it.
+    pub(crate) fn client_files(&self) -> Option<Files> {
+        let (cert, key) = (self.tls_cert_file.clone()?, self.tls_key_file.clone()?);
+        self.serves_tls().then(|| Files { cert, key, ca: self.tls_ca_cert_file.clone() })
+    }
 }
 
 fn check(options: &Options) -> Vec<(&'static str, String)> {
     let mut problems = meta_client::problems_of(&options.meta);
-    problems.extend(meta_client::listen_problems(&[
-        ("listen", Some(&options.listen)),
-        ("plain_listen", options.plain_listen.as_deref()),
-        ("tls_listen", options.tls_listen.as_deref()),
-        ("http_listen", options.http_listen.as_deref()),
-    ]));
+    problems.extend(meta_client::listen_problems(&options.listeners()));
     problems.extend(options.security().problems());
     problems.extend(client_tls_problems(options));
     if options.workers == 0 {

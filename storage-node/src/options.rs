@@ -6,7 +6,7 @@ use std::{
 };
 
 use archive::{Location, Recipients};
-use daemon::meta_client;
+use daemon::{config::Inspection, meta_client, tls::Role};
 pub use raft_rocks::Durability;
 use raft_rocks::RaftTimings;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub enum Reads {
 
 daemon::server_options! {
     /// Configuration of `miraft-storage`.
-    pub struct Options("miraft-storage", "storage", check = check) {
+    pub struct Options("miraft-storage", "storage", check = check, inspect = inspect) {
         /// Directory for the Raft log and the data of all groups. A missing directory is created when the
         /// node joins.
         pub data_dir: PathBuf = PathBuf::from("miraft-storage"),
@@ -93,6 +93,9 @@ daemon::server_options! {
         pub archive_recipients: Vec<String> = Vec::new(),
         /// Most data that this node reads for a backup's copy, bytes per second; 0 means no limit.
         pub archive_rate: u64 = 32 << 20,
+        /// Time for which a copy repeats a request that S3 fails or does not answer, milliseconds. The copy
+        /// then begins again, and fails after three attempts.
+        pub archive_retry_ms: u64 = 600_000,
     }
 }
 
@@ -127,6 +130,25 @@ impl Options {
             election_max: Duration::from_millis(self.election_max_ms()),
             log_keep_entries: self.log_keep_entries,
         }
+    }
+}
+
+/// Reports what would stop the start of a storage node, and an archive directory that it could not use.
+fn inspect(options: &Options, inspection: &mut Inspection) {
+    options.security().inspect(Role::Storage, inspection);
+    options.security().inspect_listener(&options.listen, inspection);
+    inspection.directory("data_dir", &options.data_dir);
+    inspection
+        .listeners(&[("listen", Some(&options.listen)), ("http_listen", options.http_listen.as_deref())]);
+    inspection.advertised(&options.listen, &options.advertise);
+    // A node starts without its archive, and must not wait for a network file system that hangs.
+    let archive = options.archive.parse::<Location>().ok().filter(|_| inspection.is_check());
+    match archive.as_ref().and_then(Location::directory) {
+        Some(dir) if dir.exists() => inspection.directory("archive", dir),
+        Some(dir) => {
+            inspection.report("archive", format!("{} does not exist: mount or create it", dir.display()))
+        }
+        None => {}
     }
 }
 

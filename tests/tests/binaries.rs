@@ -1,6 +1,9 @@
 //! Tests the command lines of the three servers, and the error messages of the servers and `miraft` for user
 //! mistakes.
 
+#[path = "binaries/inspection.rs"]
+mod inspection;
+
 use std::{
     io::{BufRead as _, BufReader},
     net::TcpListener,

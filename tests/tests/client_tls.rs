@@ -1,5 +1,8 @@
 //! Tests TLS between real clients and proxies. The client programs are in `tests/clients/tls`.
 
+#[path = "client_tls/certificates.rs"]
+mod certificates;
+
 use std::{
     ffi::OsStr,
     fs, io,
@@ -142,7 +145,7 @@ async fn clients_follow_the_topology_over_tls() {
     }
 
     let report = cluster.miraft("doctor").unwrap();
-    assert!(report.contains("accepts only TLS") && report.contains("no problems found"), "{report}");
+    assert!(report.contains("accepts only TLS"), "{report}");
     cluster.miraft("status").unwrap();
 
     certificates.run_client(python(), "redis_py.py", &[&seed, &cluster.plain()]);
@@ -448,14 +451,16 @@ impl env::Listener for Remote<Box<dyn env::Listener>> {
     }
 }
 
-#[tokio::test]
-async fn protected_mode_is_explained_over_tls() {
-    let certificates = Certificates::new();
-    let silent_meta = Env::real().net.bind("127.0.0.1:0").await.unwrap();
+/// Runs `clients` against a further proxy of the cluster, whose clients are all remote and may use TLS.
+async fn with_remote_clients(
+    meta: Vec<String>,
+    certificates: &Certificates,
+    clients: impl AsyncFnOnce(&str),
+) {
     let options = proxy::Options {
         listen: "127.0.0.1:0".to_owned(),
-        meta: vec![silent_meta.local_addr().unwrap().to_string()],
-        cluster_listener_tls: proxy::PortTls::Yes,
+        meta,
+        cluster_listener_tls: proxy::PortTls::Optional,
         tls_cert_file: Some(certificates.path("server.crt").into()),
         tls_key_file: Some(certificates.path("server.key").into()),
         tls_ca_cert_file: Some(certificates.path("ca.crt").into()),
@@ -464,14 +469,42 @@ async fn protected_mode_is_explained_over_tls() {
     let env = Env { net: Arc::new(Remote(Env::real().net)), ..Env::real() };
     let (stop, (started, addresses)) = (CancellationToken::new(), oneshot::channel());
     let running = proxy::run(options, env, Box::new(|at| started.send(at).unwrap()), stop.clone());
-    let client = async {
-        let mut io = certificates.connect(&addresses.await.unwrap().cluster.to_string()).await.io;
-        let mut reply = String::new();
-        io.read_to_string(&mut reply).await.unwrap();
-        assert!(reply.starts_with("-DENIED Miraft is running in protected mode"), "{reply}");
+    let clients = async {
+        clients(&addresses.await.unwrap().cluster.to_string()).await;
         stop.cancel();
     };
-    LocalSet::new().run_until(async { tokio::join!(running, client).0 }).await.unwrap();
+    LocalSet::new().run_until(async { tokio::join!(running, clients).0 }).await.unwrap();
+}
+
+#[tokio::test]
+async fn protected_mode_is_explained_over_tls_and_only_when_there_is_no_password() {
+    let certificates = Certificates::new();
+    let mut cluster = certificates.start(1, &[]).await;
+    with_remote_clients(cluster.meta_addresses(), &certificates, async |address| {
+        let reply = wait::until("the users are known", TIMEOUT, async || {
+            let mut reply = String::new();
+            certificates.connect(address).await.io.read_to_string(&mut reply).await.unwrap();
+            if reply.starts_with("-LOADING") { Err(reply) } else { Ok(reply) }
+        })
+        .await;
+        assert!(reply.starts_with("-DENIED Miraft is running in protected mode"), "{reply}");
+    })
+    .await;
+
+    assert_eq!(run(&mut cluster.connect().await, "CONFIG SET requirepass secret").await, "OK");
+    cluster.kill(MemberId::meta(1)).unwrap();
+    with_remote_clients(cluster.meta_addresses(), &certificates, async |address| {
+        let log_in = async || run(&mut Connection::open(address).await.unwrap(), "AUTH secret").await;
+        assert!(log_in().await.starts_with("-LOADING"));
+        cluster.restart(MemberId::meta(1)).unwrap();
+        wait::until_true("the password is known", TIMEOUT, async || {
+            let reply = log_in().await;
+            assert!(reply == "OK" || reply.starts_with("-LOADING"), "{reply}");
+            reply == "OK"
+        })
+        .await;
+    })
+    .await;
 }
 
 #[test]

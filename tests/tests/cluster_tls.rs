@@ -1,6 +1,9 @@
 //! Tests of TLS and the shared secret between Miraft's own processes, with real processes: roles, bad
 //! certificates, their replacement, and the introduction into a running cluster.
 
+#[path = "cluster_tls/oversights.rs"]
+mod oversights;
+
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,

@@ -42,7 +42,13 @@ fn shipped_configuration_files_are_valid() {
         let process = file.file_stem().unwrap().to_str().unwrap().to_owned();
         let mut server = Command::new(binary("miraft"));
         server.args([process.as_str(), "--check-config", "--config"]).arg(&file);
-        let output = server.env_clear().output().unwrap();
+        // A deployment gives the address and the volume.
+        let variable = |key: &str| format!("MIRAFT_{}_{key}", process.to_uppercase());
+        server.env_clear();
+        if process != "proxy" {
+            server.env(variable("ADVERTISE"), "198.51.100.1:7300").env(variable("DATA_DIR"), "data");
+        }
+        let output = server.output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         checked.insert(process);
     }

@@ -1,7 +1,7 @@
 //! Parses the hosts in `join`, and finds out which of them is this machine.
 
 use std::{
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket},
     time::Duration,
 };
 
@@ -45,6 +45,11 @@ impl Host {
 
     fn of(name: &str) -> Self {
         Self { name: name.to_owned(), meta_port: META_PORT }
+    }
+
+    /// Returns true if no other machine can reach this host under its name.
+    pub fn is_loopback(&self) -> bool {
+        self.name == "localhost" || self.name.parse().is_ok_and(|address: IpAddr| address.is_loopback())
     }
 
     pub fn meta_address(&self) -> String {
@@ -94,9 +99,35 @@ pub(super) async fn own(hosts: &[Host], advertise: &str) -> Host {
     }
 }
 
-/// Returns true if `address` belongs to this machine, which is tested by binding to it.
+/// Returns a name that [`own`] would wait for, because it does not resolve and no other host is this machine.
+pub(super) fn awaited(hosts: &[Host]) -> Option<&str> {
+    let mut unknown = None;
+    for host in hosts {
+        let addresses = host.meta_address().to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
+        if addresses.iter().any(|address| is_own(address.ip())) {
+            return None;
+        }
+        unknown = unknown.or(addresses.is_empty().then_some(host.name.as_str()));
+    }
+    unknown
+}
+
+/// Returns true if an interface of this machine has `address`. Binding to it proves nothing, because
+/// `ip_nonlocal_bind` allows every address.
 fn is_own(address: IpAddr) -> bool {
-    !address.is_unspecified() && UdpSocket::bind((address, 0)).is_ok()
+    let address = address.to_canonical();
+    match if_addrs::get_if_addrs() {
+        _ if address.is_loopback() => true,
+        Ok(interfaces) => interfaces.iter().any(|interface| interface.ip() == address),
+        // A sandbox may forbid the list. The route to an address of this machine begins at that address, or at
+        // the first one of its interface; in IPv4, no route begins at a foreign address.
+        Err(_) if address.is_ipv6() => source_towards((address, META_PORT).into()) == Some(address),
+        Err(_) => {
+            let routed =
+                UdpSocket::bind((address, 0)).and_then(|socket| socket.connect((address, META_PORT)));
+            !address.is_unspecified() && routed.is_ok()
+        }
+    }
 }
 
 /// Returns the local address that this machine would use to reach `target`. No packet is sent.

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use daemon::config::Inspection;
 use local_cluster::Role;
 
-use super::hosts::Host;
+use super::hosts::{self, Host};
 
 /// The maximum number of hosts that run a meta node.
 const META_HOSTS_MAX: usize = 5;
@@ -12,18 +13,19 @@ const META_HOSTS_MAX: usize = 5;
 daemon::server_options! {
     /// The options of `miraft server`. The tables `[meta]`, `[storage]` and `[proxy]` in its file take the
     /// options of the separate programs.
-    pub struct Options("miraft server", "server", check = problems) {
-        /// Names or addresses of the cluster's hosts, the same list on every host; add `:PORT` if meta nodes
-        /// do not use 7300. The first one, three or five hosts run a meta node. A host that is not in the
-        /// list joins their cluster. Empty: a single host, for local clients only.
+    pub struct Options("miraft server", "server", check = problems, inspect = inspect) {
+        /// Names or addresses of the cluster's first hosts, the same list on every host; add `:PORT` if meta
+        /// nodes do not use 7300. A host that is not in the list joins their cluster. Meta has three voters as
+        /// soon as there are three hosts, or five if the list has five. Empty: a single host, for local clients
+        /// only.
         pub join: Vec<String> = Vec::new(),
         /// Directory for all data of this host.
         pub data_dir: PathBuf = "miraft-server".into(),
         /// Name or address at which other hosts reach this one, as written in `join`; empty: detected
         /// automatically.
         pub advertise: String = String::new(),
-        /// Roles to run on this host: any of `meta`, `storage` and `proxy`. Empty: `storage` and `proxy`,
-        /// plus `meta` on the first hosts of `join`.
+        /// Roles to run on this host: any of `meta`, `storage` and `proxy`. Empty: all three, with a meta
+        /// node only while the cluster needs it.
         pub roles: Vec<Role> = Vec::new(),
     }
 }
@@ -40,6 +42,18 @@ impl Options {
         // Round the number of hosts down to an odd number.
         hosts.truncate(hosts.len().min(META_HOSTS_MAX).saturating_sub(1) | 1);
         hosts
+    }
+}
+
+/// Reports what would stop the start before any role is loaded.
+fn inspect(options: &Options, inspection: &mut Inspection) {
+    inspection.directory("data_dir", &options.data_dir);
+    if inspection.is_check()
+        && options.advertise.is_empty()
+        && let Some(name) = hosts::awaited(&options.hosts())
+    {
+        inspection
+            .report("join", format!("cannot resolve {name}: correct it, or name this host with `advertise`"));
     }
 }
 

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use daemon::{
-    config::{self, ConfigError, load_table},
+    config::{self, Action, ConfigError, Origin, Problem, load_table},
     logging,
 };
 use local_cluster::Role;
@@ -46,13 +46,15 @@ impl Roles {
             true => role != Role::Meta || is_meta_host,
             false => options.roles.contains(&role),
         };
-        ensure!(
-            runs(Role::Meta) || !is_meta_host,
-            "{} must run a meta node, as one of the first {} hosts: add `meta` to `roles`, or list this \
-             host after them in `join`",
-            own.name,
-            meta_hosts.len()
-        );
+        if is_meta_host && !runs(Role::Meta) {
+            let fix = format!(
+                "{} must run a meta node, as one of the first {} hosts: add `meta` to `roles`, or list this \
+                 host after them in `join`",
+                own.name,
+                meta_hosts.len()
+            );
+            refuse(vec![problem("meta", "roles", fix)])?;
+        }
         let meta_addresses: Vec<String> = meta_hosts.iter().map(Host::meta_address).collect();
         let listen = |port| match (is_alone, own.name.contains(':')) {
             (true, _) => format!("127.0.0.1:{port}"),
@@ -60,10 +62,12 @@ impl Roles {
             (false, true) => format!("[::]:{port}"),
         };
 
+        let inner = |port| if own.is_loopback() && !is_alone { own.address(port) } else { listen(port) };
+
         let meta = runs(Role::Meta).then(|| meta::Options {
             id: 0,
             data_dir: options.data_dir.join("meta"),
-            listen: listen(own.meta_port),
+            listen: inner(own.meta_port),
             advertise: own.meta_address(),
             peers: meta_addresses.clone(),
             expected_nodes: options.join.len().clamp(1, REPLICAS) as u32,
@@ -71,7 +75,7 @@ impl Roles {
         });
         let storage = runs(Role::Storage).then(|| storage_node::Options {
             data_dir: options.data_dir.join("storage"),
-            listen: listen(STORAGE_PORT),
+            listen: inner(STORAGE_PORT),
             meta: meta_addresses.clone(),
             ..storage_node::Options::default().with_security(options.security())
         });
@@ -87,7 +91,64 @@ impl Roles {
         let (meta, storage, proxy) =
             (load(meta, file, variables)?, load(storage, file, variables)?, load(proxy, file, variables)?);
         let storage = storage.map(|storage| reachable(storage, own)).transpose()?;
-        Ok(Self { meta, storage, proxy, meta_addresses })
+        let roles = Self { meta, storage, proxy, meta_addresses };
+        refuse(roles.missed_meta().filter(|_| is_alone).into_iter().collect())?;
+        Ok(roles)
+    }
+
+    /// Fails if a file, directory or port of any role would stop the start. Nothing is changed.
+    pub fn inspect(&self, action: Action) -> Result<(), ConfigError> {
+        let mut problems = Vec::new();
+        add_obstacles(self.meta.as_ref(), action, &mut problems);
+        add_obstacles(self.storage.as_ref(), action, &mut problems);
+        add_obstacles(self.proxy.as_ref(), action, &mut problems);
+        let listeners = self.listeners();
+        for (at, &(role, key, address)) in listeners.iter().enumerate().filter(|_| action != Action::Dump) {
+            let mut earlier = listeners[..at].iter().filter(|other| other.0 != role);
+            if let Some((other_role, other_key, _)) = earlier.find(|other| config::overlap(address, other.2))
+            {
+                let fix = format!(
+                    "`{address}` is also the port of [{other_role}] `{other_key}`: choose another port"
+                );
+                problems.push(problem(role, key, fix));
+            }
+        }
+        refuse(problems)
+    }
+
+    /// Returns true if the meta or storage node obeys anyone on the network.
+    pub fn is_open(&self) -> bool {
+        self.meta.as_ref().is_some_and(|meta| meta.security().is_open_at(&meta.listen))
+            || self.storage.as_ref().is_some_and(|storage| storage.security().is_open_at(&storage.listen))
+    }
+
+    /// Returns the role, key and address of every listener.
+    fn listeners(&self) -> Vec<(&'static str, &'static str, &str)> {
+        let meta = self.meta.as_ref().map(|meta| ("meta", &meta.listen, &meta.http_listen));
+        let storage = self.storage.as_ref().map(|storage| ("storage", &storage.listen, &storage.http_listen));
+        let of_nodes = meta.into_iter().chain(storage).flat_map(|(role, rpc, http)| {
+            [(role, "listen", Some(rpc.as_str())), (role, "http_listen", http.as_deref())]
+        });
+        let of_proxy =
+            self.proxy.iter().flat_map(proxy::Options::listeners).map(|(key, at)| ("proxy", key, at));
+        of_nodes.chain(of_proxy).filter_map(|(role, key, address)| Some((role, key, address?))).collect()
+    }
+
+    /// Returns a problem if another role looks for the only meta node on a port on which that does not listen.
+    fn missed_meta(&self) -> Option<Problem> {
+        let port = |address: &str| address.rsplit(':').next().unwrap_or_default().to_owned();
+        let listens = port(&self.meta.as_ref()?.listen);
+        let mut lists = self
+            .storage
+            .iter()
+            .map(|storage| &storage.meta)
+            .chain(self.proxy.iter().map(|proxy| &proxy.meta));
+        let sought = lists.find(|list| **list == self.meta_addresses)?.first()?;
+        let fix = format!(
+            "has port {listens}, but the other parts look for meta at {sought}: write \
+             `join = [\"127.0.0.1:{listens}\"]` above the tables instead"
+        );
+        (port(sought) != listens).then(|| problem("meta", "listen", fix))
     }
 
     /// Renders the effective options of each role as a TOML table.
@@ -98,6 +159,27 @@ impl Roles {
             self.proxy.as_ref().map(|options| table(options, logging)),
         ];
         tables.into_iter().flatten().collect()
+    }
+}
+
+fn problem(role: &'static str, key: &str, fix: String) -> Problem {
+    Problem::Invalid { origin: Origin::Role(role), key: key.to_owned(), fix }
+}
+
+fn refuse(problems: Vec<Problem>) -> Result<(), ConfigError> {
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(ConfigError { program: <Options as config::Options>::PROGRAM, problems }),
+    }
+}
+
+/// Adds the obstacles of one role, except those that another role has too, as with a shared file.
+fn add_obstacles<T: config::Options>(options: Option<&T>, action: Action, problems: &mut Vec<Problem>) {
+    for (key, fix) in options.into_iter().flat_map(|options| config::inspect(options, action)) {
+        if !problems.iter().any(|known| matches!(known, Problem::Invalid { fix: known, .. } if *known == fix))
+        {
+            problems.push(problem(T::SECTION, key, fix));
+        }
     }
 }
 
@@ -173,6 +255,12 @@ mod tests {
         let meta = alone.meta.unwrap();
         assert_eq!((meta.listen.as_str(), meta.expected_nodes), ("127.0.0.1:7300", 1));
         assert_eq!(alone.proxy.unwrap().listen, "127.0.0.1:6379");
+    }
+
+    #[test]
+    fn a_cluster_on_loopback_opens_no_inner_port() {
+        assert_eq!(roles(&["127.0.0.1"], "127.0.0.1", &[]).unwrap().meta.unwrap().listen, "127.0.0.1:7300");
+        assert_eq!(roles(&["a"], "a", &[]).unwrap().meta.unwrap().listen, "0.0.0.0:7300");
     }
 
     #[test]

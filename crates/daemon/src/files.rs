@@ -1,9 +1,9 @@
-//! Atomic and durable replacement of files.
+//! Atomic and durable replacement of files, and the creation of directories for data.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
+    fs::{self, DirBuilder, File, OpenOptions, Permissions},
+    io::{self, ErrorKind, Write as _},
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::Path,
 };
 
@@ -22,14 +22,38 @@ pub fn replace(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
     File::open(directory_of(path))?.sync_all()
 }
 
+/// Creates a directory and its missing parents so that only their owner can enter them. An existing directory
+/// keeps its permissions, except that an empty one is closed to users outside of its group.
+pub fn create_private_dir(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    if fs::read_dir(dir)?.flatten().all(|entry| entry.file_name() == "lost+found") {
+        let mode = fs::metadata(dir)?.permissions().mode();
+        // Only the owner may do this, and a mounted volume often belongs to another user.
+        let _ = fs::set_permissions(dir, Permissions::from_mode(mode & !0o007));
+    }
+    Ok(())
+}
+
+/// Fails if the process may not create files in `dir`, or in its nearest parent that exists. The check uses an
+/// unnamed temporary file and leaves nothing behind.
+pub fn check_writable(dir: &Path) -> io::Result<()> {
+    let parent = dir.ancestors().find(|parent| parent.is_dir()).unwrap_or(Path::new("."));
+    match File::options().write(true).custom_flags(libc::O_TMPFILE).open(parent) {
+        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {
+            Err(error)
+        }
+        Err(error) if parent.starts_with("/proc") || parent.starts_with("/sys") => Err(error),
+        // Other errors are ignored, because not every file system supports `O_TMPFILE`.
+        _ => Ok(()),
+    }
+}
+
 fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]

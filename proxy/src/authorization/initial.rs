@@ -1,48 +1,124 @@
 //! Reads ACL users from the proxy's configuration and proposes them to meta as the cluster's initial users.
-//! They apply until users are changed for the first time.
+//!
+//! Once the cluster has users, they win. The exception is a configured password, which a starting proxy gives to a
+//! default user that needs none. Every other difference is logged.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use acl::{Channels, DEFAULT, User};
-use anyhow::Context as _;
+use anyhow::anyhow;
 use bytes::Bytes;
 use tokio::time::sleep;
+use topology::Users;
 
 use super::{UserEdit, UserEditor};
-use crate::{cluster::Cluster, worker::Shared};
+use crate::{
+    cluster::Cluster,
+    users::{
+        ConfiguredPassword::{Differs, Pending, Settled},
+        UserTable,
+    },
+    worker::Shared,
+};
 
 /// The delay before the initial users are proposed to meta again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns the users defined by `aclfile` and `requirepass` (an empty password is ignored). If both define
-/// the default user, the file wins.
+/// Returns the users defined by `aclfile` and `requirepass` (an empty password is ignored). The password applies
+/// unless the file closes the default user itself.
 pub fn initial_users(file: Option<&str>, password: &[u8]) -> anyhow::Result<BTreeMap<Bytes, User>> {
     let mut users = BTreeMap::new();
-    if !password.is_empty() {
-        let mut default = User::unrestricted();
-        default.set_requirepass(password);
-        users.insert(Bytes::from_static(DEFAULT), default);
-    }
     if let Some(path) = file {
-        let content = std::fs::read(path).with_context(|| format!("aclfile: {path}"))?;
+        let content = std::fs::read(path).map_err(|error| {
+            anyhow!("aclfile: cannot read {path} ({error}): check the path and the file's permissions")
+        })?;
         let read = acl::file::parse(path, &content, Channels::None);
-        let read = read.map_err(|errors| anyhow::anyhow!("aclfile: {}", String::from_utf8_lossy(&errors)))?;
+        let read = read.map_err(|errors| anyhow!("aclfile: {}", String::from_utf8_lossy(&errors)))?;
         users.extend(read.into_iter().map(|(name, user)| (Bytes::from(name), user)));
+    }
+    if !password.is_empty() {
+        let default = users.entry(Bytes::from_static(DEFAULT)).or_insert_with(User::unrestricted);
+        if default.is_open() {
+            default.set_requirepass(password);
+        } else if !default.accepts_password(password) {
+            tracing::warn!(
+                "`requirepass` has no effect, because `aclfile` defines the default user: remove one"
+            );
+        }
     }
     Ok(users)
 }
 
-/// Stores the configured users in the cluster state unless that already has users. Retries until meta
-/// replies.
+/// Stores the configured users in the cluster state unless that already has users, and the configured password
+/// unless it has a password. Retries until meta replies.
 pub async fn store_initial_users(shared: Arc<Shared>, cluster: Cluster) {
-    let editor = UserEditor::new(shared, cluster, None);
-    loop {
-        let stored = editor.change(|table| Ok(((table.revision == 0).then(UserEdit::default), ()))).await;
-        match stored {
-            Ok(()) => return,
-            // Expected until the cluster is set up and meta is reachable.
-            Err(reply) => tracing::debug!(?reply, "cannot store the initial ACL users in meta yet; retrying"),
-        }
+    let editor = UserEditor::new(shared.clone(), cluster, None);
+    let edit = |table: &UserTable| {
+        let is_due = table.revision == 0 || *shared.users.configured_password.lock() == Pending;
+        // The table already has a pending password.
+        let users = [(table.default().name.clone(), Some(table.default().user.clone()))].into();
+        Ok((is_due.then_some(UserEdit { users, replace_all: false }), ()))
+    };
+    // A failure is expected until the cluster is set up and meta is reachable.
+    while let Err(reply) = editor.change(edit).await {
+        tracing::debug!(?reply, "cannot store the initial ACL users in meta yet; retrying");
         sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Compares new users from meta with the configuration, and returns the users to enforce. They include a
+/// password that is not stored yet, so that this proxy is never open meanwhile.
+pub(super) fn reconcile<'a>(shared: &Shared, users: &'a Users) -> Cow<'a, Users> {
+    let is_first = shared.users.table().revision == 0;
+    if is_first && shared.settings.acl_file.is_some() {
+        warn_of_other_users(shared, users);
+    }
+    let (name, hashes) = (acl::latin1(DEFAULT), shared.users.configured_passwords());
+    let stored =
+        users.by_name.get(&name).and_then(|user| User::from_stored(&acl::unlatin1(&user.rules)?).ok());
+    let Some(mut default) = stored.filter(|_| !hashes.is_empty()) else {
+        *shared.users.configured_password.lock() = Settled;
+        return Cow::Borrowed(users);
+    };
+    let mut fate = shared.users.configured_password.lock();
+    match *fate {
+        Pending if default.is_open() => {
+            if is_first {
+                tracing::warn!("the cluster's default user needs no password: giving it the configured one");
+            }
+            for hash in hashes {
+                let added = default.apply(format!("#{hash}").as_bytes(), Channels::None);
+                added.expect("a user's own hash is valid");
+            }
+            let mut closed = users.clone();
+            closed.by_name.entry(name).and_modify(|user| user.rules = acl::latin1(&default.stored()));
+            return Cow::Owned(closed);
+        }
+        _ if default.passwords().any(|hash| hashes.contains(&hash)) => *fate = Settled,
+        // A password that is changed while this proxy runs is no oversight.
+        Settled if !default.is_open() => {}
+        Differs => {}
+        Pending | Settled => {
+            *fate = Differs;
+            tracing::error!(
+                "the password in this proxy's configuration is NOT in force, because the cluster has another \
+                 or none: correct the configuration, or set it with CONFIG SET requirepass"
+            );
+        }
+    }
+    Cow::Borrowed(users)
+}
+
+fn warn_of_other_users(shared: &Shared, users: &Users) {
+    let differs = |(name, user): &(&Bytes, &User)| {
+        users.by_name.get(&acl::latin1(name)).is_none_or(|known| known.rules != acl::latin1(&user.stored()))
+    };
+    let count = shared.users.configured().filter(differs).count();
+    if count > 0 {
+        tracing::warn!(
+            users = count,
+            "`aclfile` differs from the cluster's users, which stay in force: apply it with ACL LOAD, or \
+             overwrite it with ACL SAVE"
+        );
     }
 }

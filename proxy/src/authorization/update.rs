@@ -12,7 +12,7 @@ use crate::{clients::ClientInfo, pubsub::Kind, users::Account, worker::Shared};
 /// lost the permission for one of their channels.
 pub fn update(shared: &Shared, users: &topology::Users) {
     if users.revision > shared.users.table().revision {
-        replace(shared, users);
+        replace(shared, &super::initial::reconcile(shared, users));
     }
     // Set last, so that a reader that sees the flag also finds the excluded connections closed.
     shared.users.mark_known();

@@ -4,10 +4,10 @@
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 use daemon::env::{Accepted, BoxIo, Listener};
-use tokio::{io::AsyncWriteExt, task::spawn_local, time::timeout};
+use tokio::{io::AsyncWriteExt, sync::Semaphore, task::spawn_local, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::tls::ClientTls;
+use super::tls::{ClientTls, USERS_UNKNOWN, await_users, say_farewell};
 use crate::{
     clients::{ClientInfo, ListenerKind},
     command,
@@ -20,6 +20,9 @@ use crate::{
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The timeout for writing the error to a rejected client.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The maximum number of clients of one listener that wait for the verdict of protected mode, or to read it.
+const STRANGERS_MAX: usize = 1024;
 
 const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
 const PROTECTED: &str = "-DENIED Miraft is running in protected mode because protected mode is enabled and no \
@@ -45,13 +48,20 @@ pub async fn accept(
     stop: CancellationToken,
 ) {
     listener.set_keepalive(worker.shared.settings.keepalive_s.clone());
+    let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = stop.cancelled() => return,
         };
         match accepted {
-            Ok(accepted) => admit(&worker, accepted, port.clone()),
+            Ok(accepted) => {
+                worker.recorder.increment(|c| &c.connections);
+                match is_stranger(&worker, &accepted) {
+                    true => hold(&worker, accepted, port.clone(), &strangers),
+                    false => admit(&worker, accepted, port.clone()),
+                }
+            }
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -60,16 +70,39 @@ pub async fn accept(
     }
 }
 
-fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, port: Port) {
-    worker.recorder.increment(|c| &c.connections);
+/// Returns true if protected mode excludes the client, according to the users that this proxy has now.
+fn is_stranger(worker: &Worker, accepted: &Accepted) -> bool {
     let shared = &worker.shared;
-    let settings = &shared.settings;
-    let is_exposed = settings.number(Number::ProtectedMode) != 0 && shared.users.are_open();
-    if is_exposed && !peer.ip().to_canonical().is_loopback() {
+    let is_exposed = shared.settings.number(Number::ProtectedMode) != 0 && shared.users.are_open();
+    is_exposed && !accepted.peer.ip().to_canonical().is_loopback()
+}
+
+/// Rejects a stranger once the users are up to date, unless the cluster then turns out to have a password.
+fn hold(worker: &Rc<Worker>, accepted: Accepted, port: Port, strangers: &Arc<Semaphore>) {
+    let verdict = |worker: &Worker| {
         worker.recorder.increment(|c| &c.rejected_connections);
-        return reject(io, port, PROTECTED);
-    }
-    let Some(id) = shared.clients.admit(settings.limit(Number::MaxClients)) else {
+        if worker.shared.users.are_known() { PROTECTED } else { USERS_UNKNOWN }
+    };
+    let Ok(permit) = strangers.clone().try_acquire_owned() else {
+        return reject(accepted.io, port, verdict(worker));
+    };
+    let worker = worker.clone();
+    spawn_local(async move {
+        await_users(&worker).await;
+        if !is_stranger(&worker, &accepted) {
+            return admit(&worker, accepted, port);
+        }
+        match &port.tls {
+            Some(tls) => tls.reject(accepted.io, verdict(&worker)).await,
+            None => say_farewell(accepted.io, verdict(&worker)).await,
+        }
+        drop(permit);
+    });
+}
+
+fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, port: Port) {
+    let shared = &worker.shared;
+    let Some(id) = shared.clients.admit(shared.settings.limit(Number::MaxClients)) else {
         worker.recorder.increment(|c| &c.rejected_connections);
         return reject(io, port, TOO_MANY);
     };

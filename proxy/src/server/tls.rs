@@ -6,9 +6,10 @@
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
+use anyhow::Context as _;
 use daemon::{
     env::{BoxIo, Env},
-    tls::{self, ClientAuth, Credentials, Files, Greeting, HandshakeError, Secured},
+    tls::{self, ClientAuth, Credentials, Greeting, HandshakeError, Secured},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -31,7 +32,7 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 const FAREWELL_BYTES_MAX: u64 = 64 << 10;
 
 const PLAIN_TEXT: &str = "it speaks plain text on a port that requires TLS: connect with TLS";
-const USERS_UNKNOWN: &str = "-LOADING Miraft has not heard from its meta service yet\r\n";
+pub(super) const USERS_UNKNOWN: &str = "-LOADING Miraft has not heard from its meta service yet\r\n";
 
 /// The certificate that the proxy shows to clients, shared by all workers.
 pub struct ClientTls {
@@ -45,12 +46,9 @@ impl ClientTls {
         if !options.serves_tls() {
             return Ok(None);
         }
-        let (Some(cert), Some(key)) = (options.tls_cert_file.clone(), options.tls_key_file.clone()) else {
-            anyhow::bail!("TLS needs `tls_cert_file` and `tls_key_file`");
-        };
-        let files = Files { cert, key, ca: options.tls_ca_cert_file.clone() };
+        let files = options.client_files().context("TLS needs `tls_cert_file` and `tls_key_file`")?;
         let credentials = Credentials::load(files, env.clock.clone())?;
-        credentials.watch();
+        env.security.watch(&credentials);
         Ok(Some(Arc::new(Self { credentials, rejections: Semaphore::new(REJECTIONS_MAX) })))
     }
 
@@ -104,7 +102,8 @@ impl ClientTls {
         let auth = *shared.settings.tls.auth.lock();
         let Secured { io, peer } = self.credentials.accept(io, auth).await?;
         let by_name = *shared.settings.tls.user_field.lock() == UserField::CommonName;
-        let user = peer.filter(|_| by_name).and_then(|peer| peer.common_name);
+        // The names in the certificates of nodes and operators are not those of users.
+        let user = peer.filter(|peer| by_name && peer.roles.is_empty()).and_then(|peer| peer.common_name);
         if user.is_some() && !await_users(worker).await {
             say_farewell(io, USERS_UNKNOWN).await;
             return Ok(None);
@@ -126,7 +125,7 @@ impl ClientTls {
 }
 
 /// Waits for up-to-date users, as AUTH does. Returns false if meta has never sent any.
-async fn await_users(worker: &Worker) -> bool {
+pub(super) async fn await_users(worker: &Worker) -> bool {
     let Worker { cluster, shared, .. } = worker;
     if !(cluster.is_leased() && shared.users.are_known()) {
         // If meta is unreachable, the last known users apply.
@@ -136,7 +135,7 @@ async fn await_users(worker: &Worker) -> bool {
 }
 
 /// Sends the error `line` and closes the connection.
-async fn say_farewell(mut io: BoxIo, line: &str) {
+pub(super) async fn say_farewell(mut io: BoxIo, line: &str) {
     let farewell = async {
         io.write_all(line.as_bytes()).await?;
         io.shutdown().await?;

@@ -22,12 +22,12 @@ pub mod tests;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
-use acl::User;
+use acl::{DEFAULT, User};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -39,6 +39,17 @@ pub use self::{
     table::{Account, UserTable},
 };
 
+/// The fate of the default user's password in this proxy's configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConfiguredPassword {
+    /// The cluster has shown no password since this proxy started, so this one applies and is to be stored.
+    Pending,
+    /// The configuration has no password, or the cluster has had it since this proxy started.
+    Settled,
+    /// The cluster has another password, or has lost its password while this proxy ran.
+    Differs,
+}
+
 /// The current ACL users, the ACL log and the denial counters, shared by all workers.
 pub struct UserStore {
     table: ArcSwap<UserTable>,
@@ -48,6 +59,9 @@ pub struct UserStore {
     changes: watch::Sender<u64>,
     /// True once the first users from meta are installed (see [`Self::are_known`]).
     is_known: AtomicBool,
+    /// The users of this proxy's configuration.
+    configured: OnceLock<BTreeMap<Bytes, User>>,
+    pub configured_password: Mutex<ConfiguredPassword>,
     pub log: Mutex<AclLog>,
     pub denied: Denied,
 }
@@ -59,6 +73,8 @@ impl Default for UserStore {
             generation: AtomicU64::new(0),
             changes: watch::channel(0).0,
             is_known: AtomicBool::new(false),
+            configured: OnceLock::new(),
+            configured_password: Mutex::new(ConfiguredPassword::Settled),
             log: Mutex::default(),
             denied: Denied::default(),
         }
@@ -68,7 +84,22 @@ impl Default for UserStore {
 impl UserStore {
     /// Installs the users of the proxy's configuration as the initial user table.
     pub fn install_initial(&self, users: BTreeMap<Bytes, User>) {
+        self.configured.get_or_init(|| users.clone());
+        if !self.configured_passwords().is_empty() {
+            *self.configured_password.lock() = ConfiguredPassword::Pending;
+        }
         self.install(UserTable::initial(users));
+    }
+
+    /// Returns the users of this proxy's configuration.
+    pub fn configured(&self) -> impl Iterator<Item = (&Bytes, &User)> {
+        self.configured.get().into_iter().flatten()
+    }
+
+    /// Returns the hashes of the default user's passwords in this proxy's configuration.
+    pub fn configured_passwords(&self) -> Vec<String> {
+        let default = self.configured.get().and_then(|users| users.get(DEFAULT));
+        default.into_iter().flat_map(User::passwords).collect()
     }
 
     pub fn table(&self) -> Arc<UserTable> {

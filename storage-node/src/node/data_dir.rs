@@ -11,17 +11,12 @@
 //! disk that is not mounted yet.
 
 use std::{
-    fs,
-    io::{
-        self,
-        ErrorKind::{PermissionDenied, ReadOnlyFilesystem},
-    },
-    os::unix::fs::OpenOptionsExt as _,
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, anyhow, ensure};
-use daemon::env::Entropy;
+use daemon::{env::Entropy, files};
 use raft_rocks::log::RealDisk;
 
 use super::identity::{self, Identity};
@@ -74,10 +69,10 @@ impl Uninitialized {
 
     pub fn initialize(self, identity: Identity) -> anyhow::Result<DataDir> {
         let Self { dir, lock } = self;
+        files::create_private_dir(&dir).map_err(|error| unusable(&dir, &error))?;
         let lock = match lock {
             Some(lock) => lock,
             None => {
-                fs::create_dir_all(&dir).map_err(|error| unusable(&dir, &error))?;
                 lock_directory(&dir)?.with_context(|| format!("data_dir {} has vanished", dir.display()))?
             }
         };
@@ -209,16 +204,9 @@ fn move_aside(dir: &Path, names: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Fails if the process may not create files at this path, so that a node that cannot store data does not
-/// join. The check uses an unnamed temporary file and leaves nothing behind.
+/// join.
 fn check_writable(dir: &Path) -> anyhow::Result<()> {
-    let parent = dir.ancestors().find(|parent| parent.is_dir()).unwrap_or(dir);
-    match fs::File::options().write(true).custom_flags(libc::O_TMPFILE).open(parent) {
-        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem) => {
-            Err(unusable(dir, &error))
-        }
-        // Other errors are ignored, because not every file system supports `O_TMPFILE`.
-        _ => Ok(()),
-    }
+    files::check_writable(dir).map_err(|error| unusable(dir, &error))
 }
 
 /// Locks the directory itself against other processes, without writing to it. Returns `None` if it does not

@@ -3,6 +3,8 @@
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
+use super::Inspection;
+
 /// A configuration struct declared with [`options!`](crate::options).
 pub trait Options: Default + Clone + PartialEq + Serialize + DeserializeOwned {
     /// The name of the program's binary.
@@ -15,6 +17,9 @@ pub trait Options: Default + Clone + PartialEq + Serialize + DeserializeOwned {
     fn check(&self) -> Vec<(&'static str, String)> {
         Vec::new()
     }
+
+    /// Looks at the files and addresses that the options name, once they have passed [`check`](Self::check).
+    fn inspect(&self, _inspection: &mut Inspection) {}
 }
 
 /// The description of one configuration option.
@@ -62,7 +67,7 @@ impl Field {
 
     /// Returns true if the option's value must never be shown.
     pub(super) fn is_secret(&self) -> bool {
-        self.rust_type.contains("Secret")
+        self.rust_type.contains("Secret") || self.name == "requirepass"
     }
 
     pub fn kind(&self) -> Kind {

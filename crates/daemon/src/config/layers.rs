@@ -12,8 +12,9 @@ use super::{
     text,
 };
 
-/// The signs that a line may contain a secret by mistake: a secret key for backups, or a URL with credentials.
-const SECRET_SIGNS: [&str; 2] = ["AGE-SECRET-KEY-", "://"];
+/// The signs that a line may contain a secret: a secret key for backups, a URL with credentials, or a password,
+/// also under a wrong name or in the table of another role.
+const SECRET_SIGNS: [&str; 5] = ["AGE-SECRET-KEY-", "://", "pass", "secret", "auth"];
 
 /// The option values collected so far, by key. A later layer overwrites an earlier one.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::{
     field::{Field, Kind, Options},
-    flags,
+    flags, inspect,
     layers::{self, Part, Setting, Settings},
     problem::{ConfigError, Problem},
 };
@@ -91,19 +91,22 @@ pub fn load_matched<T: Options>(
     let logging = assemble(&logging::Options::default(), &settings, &mut problems);
     problems.extend(validate(&options, &settings));
     problems.extend(validate(&logging, &settings));
-    if !problems.is_empty() {
-        return Err(ConfigError { program: T::PROGRAM, problems });
-    }
     let action = match (matches.get_flag(flags::CHECK), matches.get_flag(flags::DUMP)) {
         (_, true) => Action::Dump,
         (true, false) => Action::Check,
         (false, false) => Action::Run,
     };
-    Ok(Loaded { action, file, options, logging })
+    if problems.is_empty() {
+        problems = with_origins(inspect(&options, action), &settings);
+    }
+    match problems.is_empty() {
+        true => Ok(Loaded { action, file, options, logging }),
+        false => Err(ConfigError { program: T::PROGRAM, problems }),
+    }
 }
 
 /// Loads the options of one role of a process with several roles: `given`, overridden by the role's table in
-/// `file` (such as `[meta]`) and by the role's environment variables.
+/// `file` (such as `[meta]`) and by the role's environment variables. The caller must [`inspect`] them.
 pub fn load_table<T: Options>(
     given: &T,
     file: Option<&Path>,
@@ -124,8 +127,12 @@ pub fn load_table<T: Options>(
 
 /// Runs the options' own validation and returns its findings, each with the origin of the value.
 fn validate(options: &impl Options, settings: &Settings) -> Vec<Problem> {
-    let found = options.check().into_iter();
+    with_origins(options.check(), settings)
+}
+
+fn with_origins(found: Vec<(&'static str, String)>, settings: &Settings) -> Vec<Problem> {
     found
+        .into_iter()
         .map(|(key, fix)| Problem::Invalid { origin: settings.origin(key), key: key.to_owned(), fix })
         .collect()
 }
@@ -152,6 +159,7 @@ fn wrong_value(field: &Field, setting: &Setting, error: &serde_json::Error) -> P
     // Serde would quote the text, which may be a secret key in the place of a list of public ones.
     let found = match field.kind() == Kind::List && setting.value.is_string() {
         true => "text without [ ] around it".to_owned(),
+        false if field.is_secret() && !setting.value.is_string() => "a secret must be in quotes".to_owned(),
         false => error.to_string(),
     };
     Problem::WrongValue {

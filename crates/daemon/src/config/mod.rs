@@ -5,11 +5,13 @@
 //! A later layer overrides an earlier one: defaults, TOML file, environment, flags.
 //!
 //! Invariants: an unknown key or variable is an error; every problem of every layer is reported at
-//! once; the only inputs are those that the caller passes in ([`Sources`]).
+//! once; the only inputs are those that the caller passes in ([`Sources`]), and what the options name
+//! ([`Inspection`]).
 
 mod field;
 mod flags;
 mod foreign;
+mod inspection;
 mod layers;
 mod load;
 mod problem;
@@ -18,6 +20,7 @@ mod text;
 
 pub use field::{Field, Kind, Options};
 pub use flags::command;
+pub use inspection::{Inspection, inspect, overlap};
 pub use load::{Action, LoadError, Loaded, Sources, load, load_matched, load_table};
 pub use problem::{ConfigError, Origin, Problem};
 pub use render::{dump, reference};
@@ -43,7 +46,8 @@ pub use render::{dump, reference};
 ///
 /// The two strings are the program's name and its section: the section names the environment
 /// variables (`MIRAFT_KETTLE_DEADLINE_MS`). A trailing `check = path` names a
-/// `fn(&Options) -> Vec<(&'static str, String)>` that reports keys whose values do not fit together.
+/// `fn(&Options) -> Vec<(&'static str, String)>` that reports keys whose values do not fit together. A further
+/// `inspect = path` names a `fn(&Options, &mut Inspection)` that looks at the files and addresses in them.
 ///
 /// Field types: integers, floats, `bool`, `String`, `PathBuf`, enums that serialise as a string,
 /// and `Vec` or `Option` of these.
@@ -51,7 +55,7 @@ pub use render::{dump, reference};
 macro_rules! options {
     (
         $(#[$meta:meta])*
-        $vis:vis struct $name:ident($program:literal, $section:literal $(, check = $check:path)?) {
+        $vis:vis struct $name:ident($program:literal, $section:literal $(, check = $check:path $(, inspect = $inspect:path)?)?) {
             $( $(#[doc = $doc:literal])+ $fvis:vis $field:ident : $ty:ty = $default:expr ),+ $(,)?
         }
     ) => {
@@ -78,7 +82,10 @@ macro_rules! options {
                     doc: concat!($($doc, "\n"),+),
                 }, )+
             ];
-            $( fn check(&self) -> Vec<(&'static str, String)> { $check(self) } )?
+            $(
+                fn check(&self) -> Vec<(&'static str, String)> { $check(self) }
+                $( fn inspect(&self, inspection: &mut $crate::config::Inspection) { $inspect(self, inspection) } )?
+            )?
         }
     };
 }

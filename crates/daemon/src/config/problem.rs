@@ -6,9 +6,14 @@ use std::{fmt, path::PathBuf};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     Default,
-    File { path: PathBuf, line: usize },
+    File {
+        path: PathBuf,
+        line: usize,
+    },
     Variable(String),
     Flag(String),
+    /// The options of one role of a process with several, wherever they come from.
+    Role(&'static str),
 }
 
 impl fmt::Display for Origin {
@@ -18,6 +23,7 @@ impl fmt::Display for Origin {
             Origin::File { path, line } => write!(f, "{}:{line}", path.display()),
             Origin::Variable(name) => write!(f, "environment variable {name}"),
             Origin::Flag(name) => write!(f, "flag --{name}"),
+            Origin::Role(name) => write!(f, "[{name}]"),
         }
     }
 }

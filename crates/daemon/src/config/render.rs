@@ -22,7 +22,9 @@ fn dump_field(field: &Field, values: &Map<String, Value>) -> String {
     let comment = field.doc.lines().map(|line| format!("#{line}\n")).collect::<String>();
     match &values[field.name] {
         Value::Null => format!("{comment}# {} =\n", field.name),
-        _ if field.is_secret() => format!("{comment}# {} is set, and not shown\n", field.name),
+        value if field.is_secret() && value != "" => {
+            format!("{comment}# {} is set, and not shown\n", field.name)
+        }
         value => format!("{comment}{} = {}\n", field.name, toml_text(value)),
     }
 }

@@ -3,14 +3,14 @@
 //! | | |
 //! |---|---|
 //! | `GET /healthz` | 200 while the process runs |
-//! | `GET /readyz` | 200 once it can do its work, 503 before and while it stops |
+//! | `GET /readyz` | 200 once it can do its work, 503 before, while it stops, and while its certificate is expired |
 //! | `GET /metrics` | Prometheus (OpenMetrics text) |
 //! | `GET /log-level`, `PUT /log-level` | the log filter: read, change (body: the new filter; from the same machine) |
 
 mod process_metrics;
 
 use std::{
-    io,
+    fmt, io,
     net::SocketAddr,
     sync::{
         Arc,
@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     env::{Accepted, BoxIo, Env},
     logging,
-    tls::{self, ClientAuth, Credentials, Greeting},
+    tls::{self, ClientAuth, Credentials, Expiry, Greeting},
 };
 
 /// A shared flag that says whether the process is ready to serve (`/readyz`). It is initially false.
@@ -54,10 +54,39 @@ impl Readiness {
 }
 
 /// The state that the HTTP handlers report: readiness and metrics.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 struct Shown {
-    readiness: Readiness,
+    condition: Condition,
     registry: Arc<Registry>,
+}
+
+/// The inputs of `/readyz`: the server's own verdict, and the certificates in its environment.
+#[derive(Clone)]
+struct Condition {
+    readiness: Readiness,
+    env: Env,
+}
+
+impl Condition {
+    /// Returns the reply that says why the process is not ready, or `None` if it is.
+    fn obstacle(&self) -> Option<String> {
+        let now_s = self.env.clock.now_ms() / 1000;
+        let expiries = self.env.security.expiries();
+        match expiries.iter().find(|expiry| !expiry.is_authority && now_s > expiry.not_after_s) {
+            Some(Expiry { file, not_after_s, .. }) => Some(format!(
+                "not ready: the certificate in {} expired at {}: replace it\n",
+                file.display(),
+                tls::date(*not_after_s)
+            )),
+            None => (!self.readiness.get()).then(|| "not ready\n".to_owned()),
+        }
+    }
+}
+
+impl fmt::Debug for Condition {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.readiness.fmt(formatter)
+    }
 }
 
 /// Starts the HTTP server on `addr` (host:port) in a background task that runs until `stop`, and returns the
@@ -69,10 +98,11 @@ pub async fn start(
     readiness: Readiness,
     stop: CancellationToken,
 ) -> io::Result<SocketAddr> {
-    process_metrics::register(&mut registry, readiness.clone(), env.clock.now_ms());
+    let condition = Condition { readiness, env: env.clone() };
+    process_metrics::register(&mut registry, condition.clone(), env.clock.now_ms());
     let listener = env.net.bind(addr).await?;
     let bound = listener.local_addr()?;
-    let app = router(Shown { readiness, registry: Arc::new(registry) });
+    let app = router(Shown { condition, registry: Arc::new(registry) });
     let app = app.into_make_service_with_connect_info::<Peer>();
     let certificate = env.security.http();
     let connections = tls::handshakes(listener, move |accepted| secure(certificate.clone(), accepted));
@@ -94,10 +124,10 @@ fn router(shown: Shown) -> Router {
         .with_state(shown)
 }
 
-async fn readyz(State(shown): State<Shown>) -> (StatusCode, &'static str) {
-    match shown.readiness.get() {
-        true => (StatusCode::OK, "ready\n"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),
+async fn readyz(State(shown): State<Shown>) -> (StatusCode, String) {
+    match shown.condition.obstacle() {
+        None => (StatusCode::OK, "ready\n".to_owned()),
+        Some(obstacle) => (StatusCode::SERVICE_UNAVAILABLE, obstacle),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Process metrics (CPU time, resident memory, open files), read from `/proc/self` at each scrape.
+//! Process metrics (CPU time, resident memory, open files), read from `/proc/self` at each scrape, and the
+//! expiry of certificates.
 
 use std::fmt::Error;
 
@@ -9,17 +10,18 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use super::Readiness;
+use super::Condition;
+use crate::tls::Expiry;
 
 /// Adds the metrics of a process that started at `started_ms`, in Unix milliseconds.
-pub(super) fn register(registry: &mut Registry, readiness: Readiness, started_ms: u64) {
+pub(super) fn register(registry: &mut Registry, condition: Condition, started_ms: u64) {
     registry
-        .register_collector(Box::new(Process { readiness, started_s: (started_ms / 1000).cast_signed() }));
+        .register_collector(Box::new(Process { condition, started_s: (started_ms / 1000).cast_signed() }));
 }
 
 #[derive(Debug)]
 struct Process {
-    readiness: Readiness,
+    condition: Condition,
     started_s: i64,
 }
 
@@ -28,8 +30,9 @@ impl Collector for Process {
         let help = "Always 1; the label is the version of the program";
         let mut build = encoder.encode_descriptor("miraft_build_info", help, None, MetricType::Gauge)?;
         ConstGauge::new(1i64).encode(build.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?)?;
-        let ready = Some(self.readiness.get().into());
+        let ready = Some(self.condition.obstacle().is_none().into());
         gauge(&mut encoder, "miraft_ready", "1 while /readyz returns 200", None, ready)?;
+        expiries(&mut encoder, &self.condition.env.security.expiries())?;
         let started = Some(self.started_s);
         gauge(&mut encoder, "process_start_time", "Unix time of the start", Some(&Unit::Seconds), started)?;
         if let Some(seconds) = cpu_seconds() {
@@ -42,6 +45,22 @@ impl Collector for Process {
         gauge(&mut encoder, "process_resident_memory", "Resident set", Some(&Unit::Bytes), resident_bytes())?;
         gauge(&mut encoder, "process_open_fds", "Open file descriptors", None, open_fds())
     }
+}
+
+fn expiries(encoder: &mut DescriptorEncoder<'_>, expiries: &[Expiry]) -> Result<(), Error> {
+    if expiries.is_empty() {
+        return Ok(());
+    }
+    let help = "Unix time at which a certificate, or the first authority in a file, expires";
+    let name = "miraft_certificate_expiry_timestamp";
+    let mut family = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
+    for expiry in expiries {
+        let file = expiry.file.display().to_string();
+        let kind = if expiry.is_authority { "authority" } else { "certificate" };
+        let labels = [("file", file.as_str()), ("kind", kind)];
+        ConstGauge::new(expiry.not_after_s.cast_signed()).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
 }
 
 fn gauge(

@@ -38,11 +38,13 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Meta, "/miraft.v1.MetaAdmin/GetState", &[Admin, Proxy]),
     (Meta, "/miraft.v1.MetaAdmin/GetHealth", &[Admin]),
     (Meta, "/miraft.v1.MetaAdmin/Apply", &[Admin, Proxy, Storage]),
-    (Meta, "/miraft.v1.MetaAdmin/Members", &[Admin, Meta, Proxy]),
+    (Meta, "/miraft.v1.MetaAdmin/Members", &[Admin, Meta, Proxy, Storage]),
     (Meta, "/miraft.v1.MetaAdmin/AddLearner", &[Admin, Meta]),
     (Meta, "/miraft.v1.MetaAdmin/Promote", &[Admin, Meta]),
     (Meta, "/miraft.v1.MetaAdmin/ChangeAddress", &[Admin, Meta]),
     (Meta, "/miraft.v1.MetaAdmin/Remove", &[Admin]),
+    (Meta, "/miraft.v1.Seats/Offer", &[Meta]),
+    (Meta, "/miraft.v1.Seats/Spares", &[Admin]),
     (Meta, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &[Admin]),
 ];
 
@@ -151,7 +153,13 @@ mod tests {
 
     #[test]
     fn a_method_without_a_row_is_refused_to_every_role() {
-        let holder = Peer { common_name: None, roles: Role::ALL.into(), not_before_s: 0, not_after_s: 0 };
+        let holder = Peer {
+            common_name: None,
+            hosts: Vec::new(),
+            roles: Role::ALL.into(),
+            not_before_s: 0,
+            not_after_s: 0,
+        };
         let caller = Caller::Certified { holder: Arc::new(holder), server: Storage };
         assert!(caller.may_call("/miraft.v1.Data/Stream").is_ok());
         assert!(caller.may_call("/miraft.v1.Data/New").is_err());

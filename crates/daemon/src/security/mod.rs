@@ -9,12 +9,7 @@ mod access;
 mod options;
 mod secret;
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, Once},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 pub use access::{Caller, Gate};
 pub use options::{Options, TlsMode};
@@ -25,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::{
     env::{Accepted, BoxIo, Env},
-    tls::{self, ClientAuth, Credentials, Greeting, HandshakeError, Role},
+    tls::{self, ClientAuth, Credentials, Expiry, Greeting, HandshakeError, Role},
 };
 
 /// The minimum interval between log messages about failed handshakes, because a refused peer keeps retrying.
@@ -34,11 +29,15 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const NEEDS_TLS: &str = "this node accepts only TLS: give the caller a certificate (tls_cert_file, tls_key_file \
     and tls_ca_cert_file, and for a server also tls_cluster)";
 const NEEDS_SECRET: &str =
-    "this node requires the cluster's secret: give the caller cluster_secret or cluster_secret_file";
+    "this node requires the cluster's secret: give the caller --cluster-secret-file, or cluster_secret";
 
 /// The means by which a process authenticates itself and its peers. The default has none and trusts everyone.
 #[derive(Debug, Clone, Default)]
-pub struct Security(Option<Arc<Inner>>);
+pub struct Security {
+    inner: Option<Arc<Inner>>,
+    /// Every certificate in use. The mutex lets a listener add its own after the environment was cloned.
+    certificates: Arc<Mutex<Vec<Credentials>>>,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -95,38 +94,49 @@ impl Env {
         let (tls, http) = (options.cluster_files(), options.http_files());
         let tls = tls.map(|files| Credentials::load_for(role, files, self.clock.clone())).transpose()?;
         let http = http.map(|files| Credentials::load(files, self.clock.clone())).transpose()?;
-        tls.iter().chain(&http).for_each(Credentials::watch);
+        let mut security = Security::default();
+        tls.iter().chain(&http).for_each(|credentials| security.watch(credentials));
         let tls = tls.map(|own| Means { own, is_required: options.tls_cluster == TlsMode::Yes });
         let secret = options.secret()?.map(|own| Means { own, is_required: options.cluster_secret_required });
         let has_any = tls.is_some() || secret.is_some() || http.is_some();
-        let inner = has_any.then(|| Arc::new(Inner { role, tls, secret, http, log_at: Default::default() }));
-        Ok(Self { security: Security(inner), ..self })
+        security.inner =
+            has_any.then(|| Arc::new(Inner { role, tls, secret, http, log_at: Default::default() }));
+        Ok(Self { security, ..self })
     }
 }
 
 impl Security {
-    /// Logs a warning, once in a process, if anyone on the network may use the gRPC listener at `bound`.
+    /// Follows the changes of a certificate's files, and includes it in [`expiries`](Self::expiries).
+    pub fn watch(&self, credentials: &Credentials) {
+        credentials.watch();
+        self.certificates.lock().push(credentials.clone());
+    }
+
+    /// Returns the expiries of all certificates and authorities in use, one for each file and kind.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        let mut all: Vec<Expiry> = self.certificates.lock().iter().flat_map(Credentials::expiries).collect();
+        all.sort();
+        all.dedup_by(|later, first| later.file == first.file && later.is_authority == first.is_authority);
+        all
+    }
+
+    /// Logs an error if anyone on the network may use the gRPC listener at `bound`. A mere warning could be
+    /// filtered out.
     pub(crate) fn warn_if_open(&self, bound: SocketAddr) {
-        static WARNED: Once = Once::new();
-        let is_closed = self.0.as_ref().is_some_and(|own| is_required(&own.tls) || is_required(&own.secret));
+        let is_closed =
+            self.inner.as_ref().is_some_and(|own| is_required(&own.tls) || is_required(&own.secret));
         if !is_closed && !bound.ip().to_canonical().is_loopback() {
-            WARNED.call_once(|| {
-                tracing::warn!(
-                    "anyone who reaches port {} can read and change all data: require tls_cluster or \
-                     cluster_secret (docs/operating/security.md)",
-                    bound.port()
-                );
-            });
+            tracing::error!("{}", open_warning(&format!("port {}", bound.port())));
         }
     }
 
     pub(crate) fn http(&self) -> Option<Credentials> {
-        self.0.as_ref()?.http.clone()
+        self.inner.as_ref()?.http.clone()
     }
 
     /// Connects to the node at `addr`, which must have `role`, and authenticates both sides.
     pub(crate) async fn dial(&self, env: &Env, addr: &str, role: Role) -> io::Result<BoxIo> {
-        let Some(own) = &self.0 else { return env.net.dial(addr).await };
+        let Some(own) = &self.inner else { return env.net.dial(addr).await };
         let (mut tls, mut secret) = (own.tls.as_ref(), own.secret.as_ref());
         loop {
             let mut io = env.net.dial(addr).await?;
@@ -158,7 +168,7 @@ impl Security {
     /// Authenticates an accepted connection. Returns `None` if its handshake failed. A caller that attempts no
     /// required handshake is returned as refused, so that gRPC can tell it why.
     pub(crate) async fn accept(&self, env: &Env, accepted: Accepted) -> Option<(BoxIo, Caller)> {
-        let Some(own) = &self.0 else { return Some((accepted.io, Caller::Trusted)) };
+        let Some(own) = &self.inner else { return Some((accepted.io, Caller::Trusted)) };
         let peer = accepted.peer.to_string();
         let authenticated = own.accept(env, accepted.io).await;
         authenticated.inspect_err(|failure| own.log(Direction::Incoming, &peer, failure)).ok()
@@ -205,6 +215,14 @@ impl Inner {
             Direction::Incoming => tracing::warn!("refused a connection from {peer}, because {failure}"),
         }
     }
+}
+
+/// Returns the warning that `ports` obey anyone.
+pub fn open_warning(ports: &str) -> String {
+    format!(
+        "UNPROTECTED: anyone who reaches {ports} can read and change all data, without any password: require \
+         cluster_secret or tls_cluster (docs/operating/security.md)"
+    )
 }
 
 fn is_required<T>(means: &Option<Means<T>>) -> bool {

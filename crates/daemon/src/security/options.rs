@@ -1,12 +1,16 @@
 //! The options for TLS and the cluster's secret, which every server has.
 
-use std::path::PathBuf;
+use std::{net::SocketAddr, path::PathBuf};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 
 use super::Secret;
-use crate::tls::Files;
+use crate::{
+    config::Inspection,
+    env::Env,
+    tls::{Credentials, Files, Role},
+};
 
 /// The use of TLS between Miraft's processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +55,9 @@ macro_rules! server_options {
             /// Refuse processes that do not know the secret, if one is set. Turn this off while the secret is
             /// introduced or changed.
             cluster_secret_required: bool = true,
+            /// Let a meta or storage node listen beyond loopback with neither a secret nor `tls_cluster`, so that
+            /// anyone who reaches it can read and change all data. If false, it refuses to start.
+            allow_open_ports: bool = true,
         }
     };
     (
@@ -116,6 +123,41 @@ impl Options {
         rules.into_iter().filter(|rule| rule.0).map(|(_, key, advice)| (key, advice.to_owned())).collect()
     }
 
+    /// Loads the certificates and the secret as the start of a process with `role` will, and reports what fails.
+    pub fn inspect(&self, role: Role, inspection: &mut Inspection) {
+        let clock = Env::real().clock;
+        if let Some(files) = self.cluster_files() {
+            inspection.certificate("tls_cluster", Credentials::load_for(role, files, clock.clone()));
+        }
+        if let Some(files) = self.http_files() {
+            inspection.certificate("tls_http", Credentials::load(files, clock));
+        }
+        if let Err(error) = self.secret() {
+            inspection.report("cluster_secret_file", error);
+        }
+    }
+
+    /// Reports a gRPC listener on `listen` that `allow_open_ports` forbids.
+    pub fn inspect_listener(&self, listen: &str, inspection: &mut Inspection) {
+        let has_none = self.tls_cluster == TlsMode::No && !self.has_secret();
+        if has_none && !self.allow_open_ports && self.is_open_at(listen) {
+            let advice = "is needed, because anyone on the network could read and change all data: give every \
+                machine the same output of `openssl rand -hex 32`, or use `tls_cluster`";
+            inspection.report("cluster_secret", advice);
+        }
+    }
+
+    /// Returns true if a gRPC listener on `listen` would obey anyone on the network.
+    pub fn is_open_at(&self, listen: &str) -> bool {
+        let is_loopback = listen.parse().is_ok_and(|at: SocketAddr| at.ip().to_canonical().is_loopback());
+        let is_closed = self.tls_cluster == TlsMode::Yes || self.has_secret() && self.cluster_secret_required;
+        !(is_closed || is_loopback || listen.starts_with("localhost:"))
+    }
+
+    fn has_secret(&self) -> bool {
+        self.cluster_secret.is_some() || self.cluster_secret_file.is_some()
+    }
+
     /// Returns the certificate for connections between processes, or `None` if they do not use TLS.
     pub(super) fn cluster_files(&self) -> Option<Files> {
         let [cert, key, ca] = self.cluster_paths();
@@ -143,8 +185,9 @@ impl Options {
     /// Returns the cluster's secret, reading its file if one is named.
     pub(super) fn secret(&self) -> anyhow::Result<Option<Secret>> {
         let Some(path) = &self.cluster_secret_file else { return Ok(self.cluster_secret.clone()) };
-        let text = std::fs::read_to_string(path)
-            .with_context(|| format!("cannot read {}; check cluster_secret_file", path.display()))?;
+        let text = std::fs::read_to_string(path).map_err(|error| {
+            anyhow!("cannot read {} ({error}): check the path and the file's permissions", path.display())
+        })?;
         Secret::new(&text).map(Some).map_err(|problem| anyhow!("{}: {problem}", path.display()))
     }
 }

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The server proves second, so a stranger who connects gets nothing to test guesses against. The handshake
-//! does not protect the bytes that follow it; TLS does.
+//! names no address, and does not protect the bytes that follow it (ADR 37).
 
 use std::{fmt, io};
 

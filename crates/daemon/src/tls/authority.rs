@@ -15,9 +15,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, SanType,
 };
+use x509_cert::{Certificate, der::Decode as _};
 
 use super::{
-    Files, LoadError, Role,
+    Files, LoadError, Peer, Role,
     pem::{self, Pem},
 };
 use crate::files;
@@ -37,6 +38,10 @@ pub enum IssueError {
     Exists(PathBuf),
     #[error("{0} was not made by `miraft certs`: issue certificates with the tool that made it")]
     Foreign(PathBuf),
+    #[error(
+        "{0} is damaged, so its hosts and roles are unknown: delete it, and give them with --hosts and --roles"
+    )]
+    Damaged(PathBuf),
     #[error("`{0}` cannot name a certificate: use letters, digits, `.`, `_` and `-`, and not `ca`")]
     BadName(String),
     #[error("cannot write {0} ({1}): check the directory's permissions and free space")]
@@ -89,6 +94,8 @@ impl Subject {
 pub struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
+    /// The end of the authority's validity, in seconds since the Unix epoch.
+    pub not_after_s: u64,
 }
 
 impl Authority {
@@ -110,7 +117,11 @@ impl Authority {
         let params = authority_params(&format!("{AUTHORITY_NAME} {suffix}"), now_s)?;
         create_file(&key_file, KEY_MODE, &key.serialize_pem())?;
         create_file(&cert_file, files::DEFAULT_MODE, &params.self_signed(&key)?.pem())?;
-        Ok(Self { dir: dir.to_owned(), issuer: Issuer::new(params, key) })
+        Ok(Self {
+            dir: dir.to_owned(),
+            issuer: Issuer::new(params, key),
+            not_after_s: now_s + AUTHORITY_DAYS * DAY_S,
+        })
     }
 
     /// Opens the authority that [`create`](Self::create) made in `dir`.
@@ -120,7 +131,8 @@ impl Authority {
         let name = own.common_name.filter(|name| name.starts_with(AUTHORITY_NAME));
         let key = str::from_utf8(&key.bytes).ok().and_then(|text| KeyPair::from_pem(text).ok());
         let (name, key) = name.zip(key).ok_or(IssueError::Foreign(cert.path))?;
-        Ok(Self { dir: dir.to_owned(), issuer: Issuer::new(authority_params(&name, own.not_before_s)?, key) })
+        let issuer = Issuer::new(authority_params(&name, own.not_before_s)?, key);
+        Ok(Self { dir: dir.to_owned(), issuer, not_after_s: own.not_after_s })
     }
 
     /// Opens the authority in `dir`, or creates one if there is none.
@@ -135,6 +147,35 @@ impl Authority {
     pub fn files(dir: &Path, name: &str) -> Files {
         let file = |extension| dir.join(format!("{name}.{extension}"));
         Files { cert: file("crt"), key: file("key"), ca: Some(dir.join(Self::CERT_FILE)) }
+    }
+
+    /// Returns the sorted names of the certificates in `dir` that [`issue`](Self::issue) wrote with the authority
+    /// there. Copies under other names are left out.
+    pub fn issued(dir: &Path) -> Result<Vec<String>, IssueError> {
+        let first = |file: &Path| Certificate::from_der(&Pem::read(file).ok()?.certificates().ok()?[0]).ok();
+        let authority = first(&dir.join(Self::CERT_FILE));
+        let name_of = |file: PathBuf| {
+            let name = file.file_name()?.to_str()?.strip_suffix(".crt")?;
+            let (certificate, authority) = (first(&file)?, authority.as_ref()?.tbs_certificate());
+            let claims = certificate.tbs_certificate();
+            let holder = String::from(claims.subject().common_name().ok()??);
+            let has_key = Self::files(dir, name).key.exists();
+            (claims.issuer() == authority.subject() && holder == name && has_key).then_some(holder)
+        };
+        let entries = fs::read_dir(dir).map_err(|error| LoadError::Unreadable(dir.to_owned(), error))?;
+        let mut names: Vec<String> = entries.flatten().filter_map(|entry| name_of(entry.path())).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Returns the holder of the certificate `name`, valid or not, or `None` if there is no such file.
+    pub fn holder(&self, name: &str) -> Result<Option<Peer>, IssueError> {
+        let file = Self::files(&self.dir, name).cert;
+        if !file.exists() {
+            return Ok(None);
+        }
+        let holder = Pem::read(&file)?.certificates().ok().and_then(|chain| Peer::of(&chain[0]));
+        holder.map(Some).ok_or(IssueError::Damaged(file))
     }
 
     /// Writes a new key and certificate as `NAME.key` and `NAME.crt`, in place of any earlier ones.

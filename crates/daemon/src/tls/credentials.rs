@@ -14,19 +14,20 @@ use parking_lot::Mutex;
 use rustls::{
     CertificateError, ClientConfig, RootCertStore, ServerConfig,
     pki_types::{ServerName, UnixTime},
-    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    HandshakeError, LoadError, Peer, Role, Secured,
+    Expiry, HandshakeError, LoadError, Peer, Role, Secured,
     connector::{self, AnyHost},
-    date,
+    date, expiry,
     handshake::in_time,
     pem::{self, Pem},
     provider,
+    verifier::RedisClients,
 };
 use crate::env::{BoxIo, Clock};
 
@@ -82,6 +83,7 @@ struct Loaded {
     files: Files,
     contents: Contents,
     own: Peer,
+    expiries: Vec<Expiry>,
     anonymous: TlsAcceptor,
     /// The configurations that verify peers; `None` without a CA file.
     verifying: Option<Verifying>,
@@ -117,6 +119,11 @@ impl Credentials {
     /// Returns the holder of the current certificate.
     pub fn own(&self) -> Peer {
         self.current().own.clone()
+    }
+
+    /// Returns the expiries of the current certificate and authorities.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.current().expiries.clone()
     }
 
     /// Switches to other files. After an error, the old certificate stays in use.
@@ -239,10 +246,21 @@ impl Loaded {
             return Err(LoadError::WrongRole { cert: files.cert, has: own.roles_text(), needs });
         }
         let acceptor = |verifier| acceptor(&key, verifier, role.is_some());
+        let trusted = contents.ca.as_ref().map(Pem::certificates).transpose()?.unwrap_or_default();
+        let expiries = expiry::of((&files.cert, &key.cert), files.ca.as_deref().map(|ca| (ca, &*trusted)));
         let mut verifying = None;
         if let Some(ca) = &contents.ca {
             let roots = ca.authorities()?;
-            let required = client_verifier(&roots, ClientAuth::Yes);
+            let trusted: Arc<[_]> = trusted.into();
+            let verifier = |auth| -> Arc<dyn ClientCertVerifier> {
+                let usual = client_verifier(&roots, auth);
+                if role.is_some() {
+                    usual
+                } else {
+                    Arc::new(RedisClients { usual, trusted: trusted.clone() })
+                }
+            };
+            let required = verifier(ClientAuth::Yes);
             let any_host = AnyHost(roots.clone());
             if let Some(role) = role {
                 check_own(&key, role, &*required, &any_host, now_s).map_err(|error| match error {
@@ -253,13 +271,13 @@ impl Loaded {
                 })?;
             }
             verifying = Some(Verifying {
-                optional: acceptor(client_verifier(&roots, ClientAuth::Optional)),
+                optional: acceptor(verifier(ClientAuth::Optional)),
                 required: acceptor(required),
                 client: any_host.client_config(key.clone()),
             });
         }
         let anonymous = acceptor(WebPkiClientVerifier::no_client_auth());
-        Ok(Self { files, contents, own, anonymous, verifying })
+        Ok(Self { files, contents, own, expiries, anonymous, verifying })
     }
 }
 
@@ -287,11 +305,17 @@ fn client_verifier(roots: &Arc<RootCertStore>, auth: ClientAuth) -> Arc<dyn Clie
 }
 
 fn acceptor(key: &Arc<CertifiedKey>, verifier: Arc<dyn ClientCertVerifier>, is_grpc: bool) -> TlsAcceptor {
+    let verifies_clients = verifier.offer_client_auth();
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports TLS 1.2 and 1.3")
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
+    if verifies_clients {
+        // A resumed session skips the check of the certificate, and so would outlive it.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     if is_grpc {
         config.alpn_protocols = vec![HTTP2.to_vec()];
     }

@@ -56,6 +56,8 @@ pub enum HandshakeError {
     OwnExpired(u64),
     #[error("the peer's certificate is from an unknown authority: give both sides the same CA file")]
     ForeignAuthority,
+    #[error("the peer's certificate is not for this use: issue one that allows clientAuth and serverAuth")]
+    WrongPurpose,
     #[error("the peer's certificate is for another host: connect by a name that the certificate lists")]
     WrongHost,
     #[error("the peer's certificate has {has}, not the role {needs}: check the address and its certificate")]
@@ -87,6 +89,7 @@ impl From<io::Error> for HandshakeError {
                 Invalid::NotValidYetContext { not_before, .. } => Self::NotYetValid(not_before.as_secs()),
                 Invalid::UnknownIssuer | Invalid::BadSignature => Self::ForeignAuthority,
                 Invalid::NotValidForName | Invalid::NotValidForNameContext { .. } => Self::WrongHost,
+                Invalid::InvalidPurpose | Invalid::InvalidPurposeContext { .. } => Self::WrongPurpose,
                 other => Self::Protocol(other.into()),
             },
             Ok(Error::AlertReceived(

@@ -7,15 +7,18 @@
 mod authority;
 mod connector;
 mod credentials;
+mod expiry;
 mod handshake;
 mod peer;
 mod pem;
 #[cfg(test)]
 mod tests;
+mod verifier;
 
 pub use authority::{Authority, IssueError, Subject};
 pub use connector::Connector;
 pub use credentials::{ClientAuth, Credentials, Files};
+pub use expiry::Expiry;
 pub use handshake::{
     FIRST_BYTE, Greeting, HANDSHAKE_TIMEOUT, HandshakeError, Secured, greeting, greeting_without_timeout,
     handshakes,

@@ -1,6 +1,6 @@
-//! The facts that Miraft reads from a certificate: its common name, its roles and its period of validity.
+//! The facts that Miraft reads from a certificate: its common name, hosts, roles and its period of validity.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{fmt, net::IpAddr, str::FromStr, time::Duration};
 
 use x509_cert::{
     Certificate,
@@ -56,6 +56,8 @@ impl FromStr for Role {
 pub struct Peer {
     /// The first common name (CN) of the certificate's subject.
     pub common_name: Option<String>,
+    /// The DNS names and IP addresses among the subject alternative names.
+    pub hosts: Vec<String>,
     pub roles: Vec<Role>,
     /// The start of the certificate's validity, in seconds since the Unix epoch.
     pub not_before_s: u64,
@@ -76,6 +78,7 @@ impl Peer {
         };
         Some(Self {
             common_name: signed.subject().common_name().ok().flatten().map(String::from),
+            hosts: names.iter().filter_map(host).collect(),
             roles: Role::ALL.into_iter().filter(is_named).collect(),
             not_before_s: signed.validity().not_before.to_unix_duration().as_secs(),
             not_after_s: signed.validity().not_after.to_unix_duration().as_secs(),
@@ -90,6 +93,18 @@ impl Peer {
             [name] => format!("the role {name}"),
             _ => format!("the roles {}", names.join(", ")),
         }
+    }
+}
+
+fn host(name: &GeneralName) -> Option<String> {
+    match name {
+        GeneralName::DnsName(name) => Some(name.as_str().to_owned()),
+        GeneralName::IpAddress(octets) => {
+            let short = <[u8; 4]>::try_from(octets.as_bytes()).map(IpAddr::from);
+            let address = short.or_else(|_| <[u8; 16]>::try_from(octets.as_bytes()).map(IpAddr::from));
+            Some(address.ok()?.to_string())
+        }
+        _ => None,
     }
 }
 

@@ -12,6 +12,10 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     sign::CertifiedKey,
 };
+use x509_cert::{
+    Certificate,
+    der::{Decode as _, Encode as _},
+};
 
 use super::{Peer, Role, date, provider};
 
@@ -37,7 +41,7 @@ pub enum LoadError {
         "the key in {0} is not supported: use ECDSA P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits"
     )]
     UnsupportedKey(PathBuf),
-    #[error("the certificate in {0} is not valid X.509 version 3: issue it again with a subjectAltName")]
+    #[error("the certificate in {0} is not valid X.509: issue it again")]
     Malformed(PathBuf),
     #[error("the key in {key} does not match the certificate in {cert}: give the key that it was issued for")]
     KeyMismatch { cert: PathBuf, key: PathBuf },
@@ -68,6 +72,13 @@ pub enum LoadError {
 pub(super) struct Pem {
     pub path: PathBuf,
     pub bytes: Vec<u8>,
+}
+
+impl LoadError {
+    /// Returns true if the same files may load later, when the clock is right.
+    pub fn may_pass(&self) -> bool {
+        matches!(self, Self::NotYetValid(..))
+    }
 }
 
 impl Pem {
@@ -113,13 +124,17 @@ impl Pem {
 /// certificate.
 pub(super) fn identity(cert: &Pem, key: &Pem) -> Result<(Arc<CertifiedKey>, Peer), LoadError> {
     let chain = cert.certificates()?;
-    let holder = Peer::of(&chain[0]).ok_or_else(|| LoadError::Malformed(cert.path.clone()))?;
-    match CertifiedKey::from_der(chain, key.key()?, &provider()) {
-        Ok(certified) => Ok((Arc::new(certified), holder)),
-        Err(rustls::Error::InconsistentKeys(_)) => {
-            Err(LoadError::KeyMismatch { cert: cert.path.clone(), key: key.path.clone() })
-        }
-        Err(rustls::Error::InvalidCertificate(_)) => Err(LoadError::Malformed(cert.path.clone())),
-        Err(_) => Err(LoadError::UnsupportedKey(key.path.clone())),
+    let parsed = Peer::of(&chain[0]).zip(public_key(&chain[0]));
+    let (holder, certified) = parsed.ok_or_else(|| LoadError::Malformed(cert.path.clone()))?;
+    let signer = provider().key_provider.load_private_key(key.key()?);
+    let signer = signer.map_err(|_| LoadError::UnsupportedKey(key.path.clone()))?;
+    // The same comparison in rustls refuses certificates of version 1.
+    if signer.public_key().is_some_and(|own| *own != *certified) {
+        return Err(LoadError::KeyMismatch { cert: cert.path.clone(), key: key.path.clone() });
     }
+    Ok((Arc::new(CertifiedKey::new(chain, signer)), holder))
+}
+
+fn public_key(certificate: &[u8]) -> Option<Vec<u8>> {
+    Certificate::from_der(certificate).ok()?.tbs_certificate().subject_public_key_info().to_der().ok()
 }

@@ -1,6 +1,6 @@
 //! Tests of loading, replacing and handshakes, with certificates from [`Authority`] and from `openssl`.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command, sync::Arc};
 
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -130,6 +130,34 @@ fn openssl_can_issue_roles_with_every_form_of_key() {
         let loaded =
             Credentials::load_for(Role::Meta, Authority::files(dir.path(), "own"), Env::real().clock);
         assert_eq!(loaded.unwrap().own().roles, [Role::Storage, Role::Meta], "{generate}");
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_of_version_1_is_worthless_without_its_key() {
+    let (dir, authority) = authority();
+    let (server, other) = (load(&issue(&authority, "server", &[])).unwrap(), issue(&authority, "other", &[]));
+    issue(&authority, "bare", &[]);
+    openssl(dir.path(), "req -new -key bare.key -subj /CN=bare -out bare.csr");
+    openssl(dir.path(), "x509 -req -in bare.csr -CA ca.crt -CAkey ca.key -out bare.crt");
+    let read = |files: &Files| {
+        pem::identity(&pem::Pem::read(&files.cert).unwrap(), &pem::Pem::read(&files.key).unwrap()).unwrap().0
+    };
+    let (bare, other) = (read(&Authority::files(dir.path(), "bare")), read(&other));
+    let roots = pem::Pem::read(&server.files().ca.unwrap()).unwrap().authorities().unwrap();
+    for version in rustls::ALL_VERSIONS {
+        for (holder, is_taken) in [(&bare, true), (&other, false)] {
+            let shown = rustls::sign::CertifiedKey::new(bare.cert.clone(), holder.key.clone());
+            let config = rustls::ClientConfig::builder_with_provider(provider())
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_root_certificates(roots.clone())
+                .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(shown)));
+            let (near, far) = pipe();
+            let connecting = connector::connect(config.into(), "localhost".try_into().unwrap(), near);
+            let (accepted, _connected) = tokio::join!(server.accept(far, ClientAuth::Yes), connecting);
+            assert_eq!(accepted.is_ok(), is_taken, "{version:?}");
+        }
     }
 }
 

@@ -1,0 +1,33 @@
+//! Looks at the files and addresses that a proxy's options name, with the code that its start uses.
+
+use std::path::Path;
+
+use daemon::{
+    config::Inspection,
+    env::Env,
+    tls::{Credentials, Role},
+};
+
+use crate::{authorization, options::Options, settings::Settings};
+
+impl Options {
+    /// Reports what would stop the start of a proxy.
+    pub(crate) fn find_obstacles(&self, inspection: &mut Inspection) {
+        self.security().inspect(Role::Proxy, inspection);
+        if let Some(files) = self.client_files() {
+            inspection.certificate("tls_cert_file", Credentials::load(files, Env::real().clock));
+        }
+        if let Err(error) = authorization::initial_users(self.aclfile.as_deref(), b"") {
+            inspection.report("aclfile", format!("{error:#}").trim_start_matches("aclfile: "));
+        }
+        let settings = Settings::new(self);
+        // The file is usually in a data directory, whose own faults are reported with its option.
+        if let (Some(file), Some(path)) = (&settings.file, &self.settings_file)
+            && Path::new(path).exists()
+            && let Err(error) = file.load(&settings)
+        {
+            inspection.report("settings_file", format!("{path}: {error}; correct or delete that file"));
+        }
+        inspection.listeners(&self.listeners());
+    }
+}
