@@ -141,10 +141,29 @@ async fn a_leader_whose_disk_is_full_lets_another_lead() {
     let leader = cluster.a_leader().await;
     let disk = &disks[leader.number as usize - 1];
     disk.resize(disk.used_bytes() + (1 << 20));
+    // No write fails while the leader notices its full disk and hands over.
+    let mut connection = cluster.connect().await;
+    wait::until_true("another node leads", TIMEOUT, async || {
+        assert_eq!(connection.run("SET meanwhile 1").await.unwrap().to_string(), "OK");
+        cluster.a_leader().await != leader
+    })
+    .await;
     assert_led_by_others(&cluster, leader, &mut keys).await;
     assert_eq!(cluster.take_dead(), Vec::new(), "it only follows");
     disk.resize(DISK_BYTES);
     cluster.wait_replicated(TIMEOUT).await;
+
+    // A leader that has some space left also hands over, once a write does not fit.
+    let leader = cluster.a_leader().await;
+    let disk = &disks[leader.number as usize - 1];
+    disk.resize(disk.used_bytes() + RESERVE_BYTES + (4 << 20));
+    let large = value(0).repeat(12);
+    wait::until_true("another node leads", TIMEOUT, async || {
+        let reply = connection.call([&b"SET"[..], b"large", &large]).await.unwrap();
+        assert_eq!(reply.to_string(), "OK");
+        cluster.a_leader().await != leader
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

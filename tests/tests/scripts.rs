@@ -3,6 +3,10 @@
 
 #[path = "scripts/long.rs"]
 mod long;
+#[path = "scripts/order.rs"]
+mod order;
+#[path = "scripts/refusals.rs"]
+mod refusals;
 
 use std::time::Duration;
 

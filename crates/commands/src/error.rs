@@ -76,6 +76,8 @@ pub enum CommandError {
     Specific(&'static str),
     /// The command's writes or reply would not fit into one log entry or one message.
     TooMuchAtOnce,
+    /// The databases of SWAPDB hold too much data to be swapped in one log entry.
+    TooMuchToSwap,
     /// The disk of the group's leader is nearly full.
     DiskFull,
     /// A restore has begun to fill the group and has not ended.
@@ -219,6 +221,23 @@ impl From<CommandError> for Reply {
 }
 
 impl CommandError {
+    /// Returns true if the error comes from the server's state or from a limit that Redis does not have. No
+    /// program expects it between two of its writes, so it rolls back the enclosing script or transaction.
+    pub fn is_refusal(&self) -> bool {
+        use JsonError::{TooDeep, TooLarge, TooMuchMemory, TooMuchWork};
+        matches!(
+            self,
+            Self::DiskFull
+                | Self::Loading
+                | Self::Store(_)
+                | Self::TooMuchAtOnce
+                | Self::TooMuchToSwap
+                | Self::Payload(RdbError::TooLarge)
+                | Self::Json(TooDeep | TooLarge | TooMuchMemory | TooMuchWork)
+                | Self::Namespace(NamespaceError::Changing)
+        )
+    }
+
     /// Returns the text of the error reply, without the leading `-` and without line breaks.
     pub fn text(&self) -> Cow<'static, [u8]> {
         let text: &'static str = match self {
@@ -296,6 +315,7 @@ impl CommandError {
             Self::TooMuchAtOnce | Self::Payload(RdbError::TooLarge) => {
                 "ERR too much would be written, answered or held in memory at once"
             }
+            Self::TooMuchToSwap => "ERR the databases hold too much to be swapped",
             Self::DiskFull => {
                 "MISCONF The disk of the leader of this key's group is nearly full: writes that need room are refused"
             }

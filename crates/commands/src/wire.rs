@@ -198,6 +198,14 @@ pub fn decode_redirect(reply: &[u8]) -> Option<Slot> {
     Slot::new(u16::from_le_bytes([low, high]))
 }
 
+/// The third argument of a PUBLISH in a transaction if it stands for SPUBLISH. The channel of SPUBLISH would be
+/// routed like a key, but may belong to any group.
+///
+/// The transaction's group replies to such a PUBLISH with the number of receivers if it delivers the message
+/// itself. Otherwise the proxy must publish the message, and the reply is an array of the two numbers of its
+/// turn, a null if it has no turn, or an error from a node that is too old.
+pub const SHARD_CHANNEL: &[u8] = b"shard";
+
 /// Appends an unsigned LEB128 number.
 #[inline]
 pub fn put_varint(out: &mut Vec<u8>, value: usize) {

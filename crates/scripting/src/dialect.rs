@@ -2,6 +2,9 @@
 //!
 //! Variable names, which Lua 5.1 includes and Luau does not report, are left out.
 
+/// The message of the error that the VM raises at its memory limit.
+pub const NO_MEMORY: &str = "not enough memory";
+
 /// Returns the Lua 5.1 form of a Luau error `message`, or `None` if it needs no change. A `source:line: `
 /// prefix is kept, but one inside the prelude is replaced by `here`. `name` is the failed function's name, or
 /// empty.
@@ -30,7 +33,7 @@ pub fn message(error: &mlua::Error) -> String {
             let first = text.split("\nstack traceback:").next().unwrap_or(text);
             translate(first, "", "").unwrap_or_else(|| first.to_owned())
         }
-        mlua::Error::MemoryError(_) => "not enough memory".to_owned(),
+        mlua::Error::MemoryError(_) => NO_MEMORY.to_owned(),
         mlua::Error::CallbackError { cause, .. } | mlua::Error::WithContext { cause, .. } => message(cause),
         other => other.to_string(),
     }

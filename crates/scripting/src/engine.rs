@@ -191,7 +191,7 @@ impl Engine {
         let ran = self.scripts.resume(&mut run.coroutine, host).transpose();
         let Some(ran) = ran else { return Ok(None) };
         self.scripts.clear_arguments()?;
-        let reply = reply(&self.scripts, ran?, &run.name, self.limits.reply_bytes_max);
+        let reply = reply(&self.scripts, host, ran?, &run.name, self.limits.reply_bytes_max);
         self.reclaim_script_memory();
         reply.map(Some)
     }
@@ -200,7 +200,7 @@ impl Engine {
         let bytes_max = self.limits.reply_bytes_max;
         let vm = self.function_vm()?;
         let Some(ran) = vm.resume(&mut run.coroutine, host)? else { return Ok(None) };
-        let reply = reply(vm, ran, &run.name, bytes_max);
+        let reply = reply(vm, host, ran, &run.name, bytes_max);
         self.reclaim_function_memory();
         reply.map(Some)
     }
@@ -375,20 +375,30 @@ fn settings(flags: Option<ScriptFlags>, request: &Request<'_>) -> Result<CallSet
     Ok(CallSettings { read_only: reads, cross_slot: flags.has(ScriptFlags::ALLOW_CROSS_SLOT) })
 }
 
-fn reply(vm: &Vm, ran: RunResult, name: &str, bytes_max: usize) -> Result<Reply, ScriptError> {
+/// Ends a run and returns its reply, or the error for which its effects must be rolled back.
+fn reply(
+    vm: &Vm,
+    host: &dyn Host,
+    ran: RunResult,
+    name: &str,
+    bytes_max: usize,
+) -> Result<Reply, ScriptError> {
     let (stopped, result) = vm.finish(bytes_max, ran);
+    let place = result.as_ref().err().and_then(place);
     if let Some(why) = stopped {
-        let place = result.err().as_ref().and_then(place);
         return Err(ScriptError::Stopped(Stopped { why, name: name.to_owned(), place }));
     }
-    Ok(result.unwrap_or_else(|failure| {
-        let mut line = failure_text(&failure);
-        if let Some(place) = place(&failure) {
+    let located = |mut line: Vec<u8>| {
+        if let Some(place) = &place {
             line.extend_from_slice(format!(" script: {name}, on {place}.").as_bytes());
         }
         flatten(&mut line);
-        Reply::Error(line.into())
-    }))
+        line
+    };
+    if let Some(refusal) = vm.take_refusal().filter(|_| host.has_effects()) {
+        return Err(ScriptError::Refused(located(refusal)));
+    }
+    Ok(result.unwrap_or_else(|failure| Reply::Error(located(failure_text(&failure)).into())))
 }
 
 /// Returns the text of a Lua error value as a Redis error, beginning with the error code.

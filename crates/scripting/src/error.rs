@@ -31,6 +31,8 @@ pub enum ScriptError {
     /// The script does not declare `no-writes` but was called by a read-only command.
     MayWrite,
     Stopped(Stopped),
+    /// The script has effects, but the server refused one of its steps; holds the text of the error reply.
+    Refused(Vec<u8>),
     /// The Lua VM itself failed, for example by running out of memory.
     Vm(String),
 }
@@ -87,6 +89,7 @@ impl ScriptError {
                 return quoting("ERR Error compiling script (new function): ", message);
             }
             Self::Stopped(stopped) => return quoting("ERR ", stopped.text().as_bytes()),
+            Self::Refused(text) => return quoting("", text),
             Self::Vm(message) => return quoting("ERR ", message.as_bytes()),
             Self::NoScript => "NOSCRIPT No matching script. Please use EVAL.",
             Self::NoFunction => "ERR Function not found",

@@ -1,6 +1,6 @@
 //! The interfaces through which a script calls the server.
 
-use commands::Spec;
+use commands::{CommandError, Spec};
 use resp::{Protocol, Reply};
 
 /// The server that executes a running script's commands.
@@ -8,6 +8,16 @@ pub trait Host {
     /// Executes a command and returns its reply. A refused or failed command returns [`Reply::Error`] and has
     /// no effects; the effects of earlier commands stay.
     fn call(&mut self, argv: &[&[u8]], call: Call) -> Reply;
+
+    /// Takes the error text of the last call if it was a [refusal](CommandError::is_refusal).
+    fn take_refusal(&mut self) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// Returns true if the run has written or published, so that it would be left half done by a refusal.
+    fn has_effects(&self) -> bool {
+        false
+    }
 
     /// Returns whether the script's user may run the command, or `None` if there is no such command.
     fn may_call(&mut self, argv: &[&[u8]]) -> Option<bool>;
@@ -20,6 +30,12 @@ pub trait Rights {
     /// Checks that the user may run the command, or returns the error text; `args` exclude the command's
     /// name.
     fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>>;
+
+    /// Checks that the server can execute the command now, whoever the user is.
+    fn check_available(&self, spec: &Spec) -> Result<(), CommandError> {
+        let _ = spec;
+        Ok(())
+    }
 
     /// Reports that the script called a command that `check` denied, so that it can be logged.
     fn refused(&self, spec: &Spec, args: &[&[u8]]) {

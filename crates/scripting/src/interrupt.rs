@@ -58,6 +58,8 @@ pub struct Interrupter {
     wants_suspend: Cell<bool>,
     /// True until the script passes its first suspension point in this slice.
     skips_next_point: Cell<bool>,
+    /// The error text of the run's first refusal. It is kept here because the script may catch the error.
+    refusal: Cell<Option<Vec<u8>>>,
 }
 
 impl Default for Interrupter {
@@ -69,6 +71,7 @@ impl Default for Interrupter {
             phase: Cell::new(Phase::Running),
             wants_suspend: Cell::new(false),
             skips_next_point: Cell::new(true),
+            refusal: Cell::new(None),
         }
     }
 }
@@ -79,7 +82,17 @@ impl Interrupter {
         self.steps.set(0);
         self.steps_max.set(steps_max);
         self.phase.set(Phase::Running);
+        self.refusal.set(None);
         self.begin_slice();
+    }
+
+    /// Records that the server has refused a step of the script with the error `text`.
+    pub fn note_refusal(&self, text: impl Into<Vec<u8>>) {
+        self.refusal.set(self.refusal.take().or_else(|| Some(text.into())));
+    }
+
+    pub fn take_refusal(&self) -> Option<Vec<u8>> {
+        self.refusal.take()
     }
 
     /// Ends the run, and returns the reason if it was stopped.

@@ -15,7 +15,8 @@
 //! [`Request`].
 //!
 //! Invariants: a run that returns `Ok` keeps its effects, even with an error reply; one that returns `Err`
-//! must leave none. No state outlives a run: globals are read-only, and settings are reset. [`Limits`] bounds
+//! must leave none. A run that has effects and meets a *refusal* (a full disk, a limit on memory or size)
+//! returns `Err`, even if the script catches the error. No state outlives a run: globals are read-only, and settings are reset. [`Limits`] bounds
 //! memory, steps and reply size, and nesting is bounded too.
 
 mod api;

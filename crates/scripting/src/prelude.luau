@@ -234,6 +234,7 @@ end
 
 local function check_sets(text, pattern)
 	if cost(text, pattern) > SET_COST_MAX and find(pattern, "[", 1, true) then
+		bridge.note_refusal("ERR pattern too complex")
 		error("pattern too complex", 3)
 	end
 end
@@ -395,6 +396,10 @@ local function is_suspended_by_vm(co, done, ...)
 end
 
 local function unmarked(done, ...)
+	if not done then
+		-- Every caught error passes through `explain`, which notes a lack of memory.
+		explain((...))
+	end
 	if done and select("#", ...) > 0 and rawequal((...), MARK) then
 		return done, select(2, ...)
 	end

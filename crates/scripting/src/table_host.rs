@@ -20,6 +20,8 @@ use crate::host::{Call, Host, LogLevel, Rights};
 /// thousands of times.
 const ARGUMENTS_BYTES_MAX: usize = 1 << 30;
 
+const TOO_MANY_MESSAGES: &str = "ERR Script attempted to publish too much";
+
 /// A callback for MONITOR that receives the database and arguments of each command before it is executed.
 pub type Monitor<'a> = dyn FnMut(u8, &[&[u8]]) + 'a;
 
@@ -56,25 +58,35 @@ pub struct TableHost<'a> {
     /// The offset that TIME adds to the moment at which the script started.
     time_offset: Duration,
     call_stats: CallStats,
+    has_effects: bool,
+    /// The error text of the last call, if it was a refusal.
+    refusal: Option<Vec<u8>>,
 }
 
 /// A callback that publishes a message: (is a shard channel, channel, payload). It returns the known number
 /// of receivers, or `None` if it refuses the message.
 pub type Publish<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Option<u64> + 'a;
 
-/// The part of a script's host state that must survive between two time slices: the command context and the
-/// script's slot.
+/// The part of a script's host state that must survive between two time slices.
 #[derive(Debug, Clone, Copy)]
 pub struct ScriptContext {
     cx: Cx,
     slot: Option<Slot>,
     elsewhere: Option<Slot>,
+    /// True if the script has written or published, or is a part of a transaction.
+    has_effects: bool,
 }
 
 impl ScriptContext {
     /// Creates the state of a new script; `slot` is the slot of its declared keys, if any.
     pub fn new(cx: Cx, slot: Option<Slot>) -> Self {
-        Self { cx: Cx { in_script: true, ..cx }, slot, elsewhere: None }
+        Self { cx: Cx { in_script: true, ..cx }, slot, elsewhere: None, has_effects: false }
+    }
+
+    /// Sets whether the script is a part of a transaction. Every refusal then fails the script, because the
+    /// transaction's other commands may write.
+    pub fn in_transaction(self, is_part: bool) -> Self {
+        Self { has_effects: self.has_effects || is_part, ..self }
     }
 
     /// Returns the slot of the script's first key if it declared no keys and another group serves that slot.
@@ -83,9 +95,9 @@ impl ScriptContext {
     }
 }
 
-/// The reason why a script's command is refused.
+/// A mistake of the script for which its command is not executed. Earlier writes stay, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Refusal {
+enum Rejection {
     Unknown,
     Arity,
     NotAllowed,
@@ -94,25 +106,23 @@ enum Refusal {
     NotHere,
     OtherSlot,
     Namespace,
-    TooManyMessages,
 }
 
-impl From<Refusal> for Reply {
-    fn from(refusal: Refusal) -> Self {
-        let text = match refusal {
-            Refusal::Unknown => "ERR Unknown Redis command called from script",
-            Refusal::Arity => "ERR Wrong number of args calling Redis command from script",
-            Refusal::NotAllowed => "ERR This Redis command is not allowed from script",
-            Refusal::ReadOnly => "ERR Write commands are not allowed from read-only scripts.",
-            Refusal::CrossSlot(name) => {
+impl From<Rejection> for Reply {
+    fn from(rejection: Rejection) -> Self {
+        let text = match rejection {
+            Rejection::Unknown => "ERR Unknown Redis command called from script",
+            Rejection::Arity => "ERR Wrong number of args calling Redis command from script",
+            Rejection::NotAllowed => "ERR This Redis command is not allowed from script",
+            Rejection::ReadOnly => "ERR Write commands are not allowed from read-only scripts.",
+            Rejection::CrossSlot(name) => {
                 return Reply::error(format!(
                     "ERR Command '{name}' in script attempted to access keys that don't hash to the same slot"
                 ));
             }
-            Refusal::NotHere => "ERR Script attempted to access a non local key in a cluster node",
-            Refusal::Namespace => "ERR Script attempted to access a namespace",
-            Refusal::TooManyMessages => "ERR Script attempted to publish too much",
-            Refusal::OtherSlot => "ERR Script attempted to access keys that do not hash to the same slot",
+            Rejection::NotHere => "ERR Script attempted to access a non local key in a cluster node",
+            Rejection::Namespace => "ERR Script attempted to access a namespace",
+            Rejection::OtherSlot => "ERR Script attempted to access keys that do not hash to the same slot",
         };
         Reply::Error(bytes::Bytes::from_static(text.as_bytes()))
     }
@@ -134,7 +144,7 @@ impl<'a> TableHost<'a> {
     /// Creates a host for the next time slice of a script, from the state that the previous slice left.
     pub fn resuming(
         kv: &'a mut dyn TransactionView,
-        ScriptContext { cx, slot, elsewhere }: ScriptContext,
+        ScriptContext { cx, slot, elsewhere, has_effects }: ScriptContext,
         serves: &'a dyn Fn(Slot) -> bool,
         log: &'a mut dyn FnMut(LogLevel, &[u8]),
     ) -> Self {
@@ -155,12 +165,19 @@ impl<'a> TableHost<'a> {
             progress: None,
             time_offset: Duration::ZERO,
             call_stats: CallStats::default(),
+            has_effects,
+            refusal: None,
         }
     }
 
     /// Returns the script's current state, to be passed to the host of its next time slice.
     pub fn context(&self) -> ScriptContext {
-        ScriptContext { cx: self.cx, slot: self.slot, elsewhere: self.elsewhere }
+        ScriptContext {
+            cx: self.cx,
+            slot: self.slot,
+            elsewhere: self.elsewhere,
+            has_effects: self.has_effects,
+        }
     }
 
     /// Consumes the host, and returns the statistics of the commands that the script called.
@@ -223,18 +240,26 @@ impl<'a> TableHost<'a> {
         self
     }
 
+    /// Returns the reply for a command's error, and remembers the error if it is a refusal.
+    fn fail(&mut self, error: CommandError) -> Reply {
+        if error.is_refusal() {
+            self.refusal = Some(error.text().into_owned());
+        }
+        error.into()
+    }
+
     fn check_rights(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         let Some(rights) = self.rights else { return Ok(()) };
         rights.check(spec, args).map_err(|text| Reply::Error(text.into()))
     }
 
-    fn check_slots(&mut self, spec: &Spec, args: &[&[u8]], cross_slot: bool) -> Result<(), Refusal> {
+    fn check_slots(&mut self, spec: &Spec, args: &[&[u8]], cross_slot: bool) -> Result<(), Rejection> {
         let slot = spec.slot(args);
         if slot.is_err() && !self.any_slots {
-            return Err(Refusal::CrossSlot(spec.full_name));
+            return Err(Rejection::CrossSlot(spec.full_name));
         }
         if spec.key_positions(args).any(|at| (self.is_namespace)(args[at])) {
-            return Err(Refusal::Namespace);
+            return Err(Rejection::Namespace);
         }
         match slot {
             Ok(slot) => slot.map_or(Ok(()), |slot| self.check_slot(slot, cross_slot)),
@@ -244,16 +269,16 @@ impl<'a> TableHost<'a> {
         }
     }
 
-    fn check_slot(&mut self, slot: Slot, cross_slot: bool) -> Result<(), Refusal> {
+    fn check_slot(&mut self, slot: Slot, cross_slot: bool) -> Result<(), Rejection> {
         if !(self.serves)(slot) {
             if self.slot.is_none() {
                 self.elsewhere.get_or_insert(slot);
             }
-            return Err(Refusal::NotHere);
+            return Err(Rejection::NotHere);
         }
         let first = *self.slot.get_or_insert(slot);
         if !cross_slot && !self.any_slots && first != slot {
-            return Err(Refusal::OtherSlot);
+            return Err(Rejection::OtherSlot);
         }
         Ok(())
     }
@@ -262,25 +287,28 @@ impl<'a> TableHost<'a> {
     fn admit(&mut self, spec: &'static Spec, argv: &[&[u8]], call: Call) -> Result<(), Reply> {
         let args = &argv[1..];
         if spec.flags.has(flag::NOSCRIPT) {
-            return Err(Refusal::NotAllowed.into());
+            return Err(Rejection::NotAllowed.into());
         }
         if let Err(refusal) = self.check_rights(spec, args) {
             self.rights.iter().for_each(|rights| rights.refused(spec, args));
             return Err(refusal);
         }
+        if let Some(Err(error)) = self.rights.map(|rights| rights.check_available(spec)) {
+            return Err(self.fail(error));
+        }
         let writes = spec.is_write() || spec.flags.has(flag::WRITE);
         let publishes = matches!(spec.id, Id::Publish | Id::Spublish);
         if call.read_only && (writes || publishes) {
-            return Err(Refusal::ReadOnly.into());
+            return Err(Rejection::ReadOnly.into());
         }
         if self.is_full && writes && spec.flags.has(flag::DENYOOM) {
-            return Err(CommandError::DiskFull.into());
+            return Err(self.fail(CommandError::DiskFull));
         }
         if !spec.completes_pairs(args.len()) {
             return Err(CommandError::WrongArity(spec.full_name).into());
         }
         if args.iter().map(|arg| arg.len()).sum::<usize>() > ARGUMENTS_BYTES_MAX {
-            return Err(CommandError::TooMuchAtOnce.into());
+            return Err(self.fail(CommandError::TooMuchAtOnce));
         }
         // PUBLISH and SPUBLISH skip the slot check, because messages are routed to their channel's group
         // later.
@@ -321,17 +349,18 @@ impl<'a> TableHost<'a> {
         match result {
             _ if self.kv.is_overfull() => {
                 self.kv.roll_back();
-                CommandError::TooMuchAtOnce.into()
+                self.fail(CommandError::TooMuchAtOnce)
             }
             Ok(reply) => {
                 self.kv.release();
+                self.has_effects |= matches!(handler, Handler::Write(_));
                 reply
             }
             Err(error) => {
                 self.kv.roll_back();
                 match error {
                     CommandError::WouldBlock(null) => null.into(),
-                    error => error.into(),
+                    error => self.fail(error),
                 }
             }
         }
@@ -355,7 +384,7 @@ impl<'a> TableHost<'a> {
             Id::Wait => self.wait(args),
             Id::Publish => self.publish(false, args),
             Id::Spublish => self.publish(true, args),
-            _ => Refusal::NotAllowed.into(),
+            _ => Rejection::NotAllowed.into(),
         }
     }
 
@@ -374,19 +403,19 @@ impl<'a> TableHost<'a> {
 
     /// Executes WAIT for a script: returns the current number of replicas without blocking.
     fn wait(&self, args: &[&[u8]]) -> Reply {
-        let Some(progress) = self.progress else { return Refusal::NotAllowed.into() };
+        let Some(progress) = self.progress else { return Rejection::NotAllowed.into() };
         WaitRequest::wait(&Args::new(args), self.cx.now_ms)
             .map_or_else(Reply::from, |wait| wait.reply(&[progress()]))
     }
 
     fn publish(&mut self, to_shard: bool, args: &[&[u8]]) -> Reply {
-        match &mut self.publish {
-            Some(publish) => match publish(to_shard, args[0], args[1]) {
-                Some(receivers) => Reply::Int(receivers as i64),
-                None => Refusal::TooManyMessages.into(),
-            },
-            None => Refusal::NotAllowed.into(),
-        }
+        let Some(publish) = &mut self.publish else { return Rejection::NotAllowed.into() };
+        let Some(receivers) = publish(to_shard, args[0], args[1]) else {
+            self.refusal = Some(TOO_MANY_MESSAGES.into());
+            return Reply::error(TOO_MANY_MESSAGES);
+        };
+        self.has_effects = true;
+        Reply::Int(receivers as i64)
     }
 
     /// Executes SELECT for a script. It lasts until the script ends and does not affect the client.
@@ -434,6 +463,14 @@ impl Host for TableHost<'_> {
         }
     }
 
+    fn take_refusal(&mut self) -> Option<Vec<u8>> {
+        self.refusal.take()
+    }
+
+    fn has_effects(&self) -> bool {
+        self.has_effects
+    }
+
     fn may_call(&mut self, argv: &[&[u8]]) -> Option<bool> {
         let spec = named(argv)?;
         Some(self.check_rights(spec, &argv[1..]).is_ok())
@@ -445,9 +482,9 @@ impl Host for TableHost<'_> {
 }
 
 /// Looks a command up in the command table and checks its arity.
-fn find(argv: &[&[u8]]) -> Result<&'static Spec, Refusal> {
-    let spec = named(argv).ok_or(Refusal::Unknown)?;
-    if spec.accepts(argv.len()) { Ok(spec) } else { Err(Refusal::Arity) }
+fn find(argv: &[&[u8]]) -> Result<&'static Spec, Rejection> {
+    let spec = named(argv).ok_or(Rejection::Unknown)?;
+    if spec.accepts(argv.len()) { Ok(spec) } else { Err(Rejection::Arity) }
 }
 
 fn next_seed(seed: u64) -> u64 {

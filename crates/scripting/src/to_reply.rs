@@ -38,8 +38,11 @@ impl<'a> Builder<'a> {
 
     /// Converts `value` to a reply, or to an error reply if it is too large.
     pub fn build(mut self, value: &Value) -> Reply {
-        let refused = |_| Reply::error("ERR the reply of the script is too large");
-        self.value(value).unwrap_or_else(refused)
+        const TOO_LARGE: &str = "ERR the reply of the script is too large";
+        self.value(value).unwrap_or_else(|TooLarge| {
+            self.interrupter.note_refusal(TOO_LARGE);
+            Reply::error(TOO_LARGE)
+        })
     }
 
     fn value(&mut self, value: &Value) -> Built {

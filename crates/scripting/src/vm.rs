@@ -258,6 +258,10 @@ impl Vm {
         let mut results = results.into_iter();
         let done = matches!(results.next(), Some(Value::Boolean(true)));
         let value = results.next().unwrap_or(Value::Nil);
+        if !done && !value.is_table() {
+            // The prelude's error handler returns a table, unless it has run out of memory or stack itself.
+            self.state.interrupter.note_refusal(format!("ERR {}", dialect::NO_MEMORY));
+        }
         Ok(if done { Ok(value) } else { Err(value) })
     }
 
@@ -299,6 +303,11 @@ impl Vm {
         (self.state.interrupter.end(), reply)
     }
 
+    /// Takes the error text of the last run's first refusal.
+    pub fn take_refusal(&self) -> Option<Vec<u8>> {
+        self.state.interrupter.take_refusal()
+    }
+
     pub fn used_bytes(&self) -> usize {
         self.lua.used_memory()
     }
@@ -338,7 +347,14 @@ struct Builder<'a> {
 impl<'a> Builder<'a> {
     fn new(lua: &'a Lua, state: &'a Rc<RunState>) -> Result<Self> {
         let bridge = lua.create_table()?;
-        bridge.raw_set("explain", lua.create_function(explain)?)?;
+        let shared = Rc::clone(state);
+        bridge.raw_set("explain", lua.create_function(move |lua, failed| explain(lua, &shared, failed))?)?;
+        let shared = Rc::clone(state);
+        let note_refusal = move |_: &Lua, text: String| {
+            shared.interrupter.note_refusal(text);
+            Ok(())
+        };
+        bridge.raw_set("note_refusal", lua.create_function(note_refusal)?)?;
         let shared = Rc::clone(state);
         bridge.raw_set("new_json", lua.create_function(move |lua, ()| api::new_json(lua, &shared))?)?;
         bridge.raw_set("find_plain", api::find_plain(lua)?)?;
@@ -470,8 +486,9 @@ fn compile_function(lua: &Lua, state: &Rc<RunState>, environment: Option<&Table>
 type Failed = (Value, Option<mlua::String>, Option<mlua::String>);
 
 /// Converts an error value to what a script should see: a message in Lua 5.1's wording. Other values are
-/// unchanged.
-fn explain(lua: &Lua, (failure, here, name): Failed) -> Result<Value> {
+/// unchanged. A lack of memory is noted as a refusal.
+fn explain(lua: &Lua, state: &RunState, (failure, here, name): Failed) -> Result<Value> {
+    note_lack_of_memory(state, &failure);
     let known = |text: Option<mlua::String>| text.map(|text| text.to_string_lossy()).unwrap_or_default();
     let (here, name) = (known(here), known(name));
     let words = match &failure {
@@ -482,6 +499,18 @@ fn explain(lua: &Lua, (failure, here, name): Failed) -> Result<Value> {
     match words {
         Some(words) => lua.create_string(words).map(Value::String),
         None => Ok(failure),
+    }
+}
+
+/// Notes a refusal if `failure` is the error of the VM's memory limit.
+fn note_lack_of_memory(state: &RunState, failure: &Value) {
+    let lacks_memory = match failure {
+        Value::Error(error) => dialect::message(error) == dialect::NO_MEMORY,
+        Value::String(text) => *text.as_bytes() == *dialect::NO_MEMORY.as_bytes(),
+        _ => false,
+    };
+    if lacks_memory {
+        state.interrupter.note_refusal(format!("ERR {}", dialect::NO_MEMORY));
     }
 }
 

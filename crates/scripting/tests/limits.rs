@@ -321,3 +321,27 @@ fn resp3_types_go_out_as_they_are() {
     assert_eq!(show(&local.eval(script, &["0"])), "[\"v\", \"table\"]");
     assert_eq!(show(&local.eval("return #redis.call('hgetall', 'h')", &["0"])), ":2");
 }
+
+#[test]
+fn a_script_that_meets_a_limit_leaves_nothing_even_if_it_catches_the_error() {
+    let limits = Limits { memory_bytes: 4 << 20, reply_bytes_max: 1000, ..Limits::default() };
+    let doubled = "local t = string.rep('x', 1000) for i = 1, 14 do t = {t, t} end";
+    let many = "local t, s = {}, string.rep('x', 1000000) for i = 1, 7900 do t[i] = s end";
+    for (code, error) in [
+        ("local t = {} for i = 1, 1e9 do t[i] = {i} end", "not enough memory"),
+        ("pcall(function() local t = {} for i = 1, 1e9 do t[i] = {i} end end)", "not enough memory"),
+        ("xpcall(function() string.rep('x', 1e9) end, tostring)", "not enough memory"),
+        ("coroutine.resume(coroutine.create(string.rep), 'x', 1e9)", "not enough memory"),
+        ("return string.rep('x', 1001)", "the reply of the script is too large"),
+        (&format!("{doubled} pcall(cjson.encode, t)"), "the result of cjson.encode is too large"),
+        (&format!("{doubled} pcall(cmsgpack.pack, t)"), "the result of pack is too large"),
+        (&format!("{many} redis.pcall('rpush', 'l', unpack(t))"), "too much would be written"),
+        ("pcall(string.match, ('b'):rep(1e5), '[' .. ('a'):rep(1e5) .. ']')", "pattern too complex"),
+    ] {
+        let mut local = MemoryServer::with(limits);
+        let reply = show(&local.eval(&format!("redis.call('set', 'k', 1) {code}"), &["0"]));
+        assert!(reply.starts_with(&format!("-ERR {error}")), "{code}: {reply}");
+        assert_eq!(local.run(&[b"GET", b"k"]), Reply::Null, "{code}");
+        assert_eq!(show(&local.eval("return redis.call('incr', 'k')", &["0"])), ":1", "{code}");
+    }
+}

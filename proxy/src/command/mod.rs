@@ -35,6 +35,9 @@ pub fn execute(ctx: &mut ClientContext, argv: &[&[u8]], started_us: u64) -> Exec
     if let Some(until_ms) = admission::paused_until(ctx, spec, args, no_writes) {
         return Execution::Paused { until_ms };
     }
+    if let Some(execution) = forward::await_topology(ctx, spec, args) {
+        return execution;
+    }
     ctx.last_command = Some(spec);
     if ctx.session.transaction.is_none() || !local::queue(ctx, spec, args) {
         dispatch(ctx, argv, Call { spec, started_us, in_capitals: argv[0][0].is_ascii_uppercase() });

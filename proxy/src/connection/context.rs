@@ -10,7 +10,7 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use commands::{GroupCommand, Kind, Spec, flags::flag, wire};
+use commands::{GroupCommand, Id, Kind, Spec, flags::flag, wire};
 use resp::{Protocol, Reply};
 
 use super::{ClientSession, Connection, Continuation};
@@ -138,7 +138,10 @@ impl ClientContext {
         self.progress.set(Progress::Reserved { token });
         // BCAST invalidations arrive on a different stream than replies, so they must be held until this
         // reply is there.
-        if self.session.tracking.as_ref().is_some_and(|options| options.broadcast) {
+        let broadcasts = self.session.tracking.as_ref().is_some_and(|options| options.broadcast);
+        // The same goes for the messages that a subscriber's own script or transaction publishes.
+        let may_publish = || matches!(call.spec.kind, Kind::Group { .. }) || call.spec.id == Id::Exec;
+        if broadcasts || self.session.subscriber.is_some() && may_publish() {
             self.conn.hold_messages(token);
         }
         token

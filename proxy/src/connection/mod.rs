@@ -42,7 +42,7 @@ use tokio::sync::Notify;
 pub use self::{
     context::ClientContext,
     driver::{Execution, Transport, serve},
-    session::{ClientSession, ReplyMode, SyncOptions},
+    session::{ClientSession, ReplyMode, SyncOptions, TopologyWait},
     transaction::{Queued, Transaction, copied_bytes},
     watched_keys::WatchedKeys,
 };
@@ -224,6 +224,17 @@ impl Connection {
         self.spawn(async move {
             let no_writes = fetch.await;
             me.background.replace(Background::ScriptFlag { no_writes });
+            me.wake();
+        });
+    }
+
+    /// Executes no command of the client, not even the paused one, until `event` has happened.
+    pub fn pause_for(&self, event: impl Future<Output = ()> + 'static) {
+        let Some(me) = self.me.upgrade() else { return };
+        self.background.replace(Background::Running);
+        self.spawn(async move {
+            event.await;
+            me.background.replace(Background::Idle);
             me.wake();
         });
     }

@@ -25,6 +25,16 @@ pub enum ReplyMode {
     Skip,
 }
 
+/// The progress of a client's wait for the proxy's first topology.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TopologyWait {
+    NotBegun,
+    /// A command has waited. If the topology is still unknown, its deadline has passed.
+    Begun,
+    /// The topology is known.
+    Over,
+}
+
 /// The options that REPLCONF has set for a following SYNC.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SyncOptions {
@@ -60,6 +70,7 @@ pub struct ClientSession {
     /// The writer id that identifies the client's own changes under CLIENT TRACKING NOLOOP; otherwise 0.
     pub writer: u64,
     pub sync: SyncOptions,
+    pub topology_wait: TopologyWait,
     /// True if no further command is read and the connection closes once its replies are written.
     pub closing: bool,
 }
@@ -81,6 +92,7 @@ impl ClientSession {
             tracking: None,
             writer: 0,
             sync: SyncOptions::default(),
+            topology_wait: TopologyWait::NotBegun,
             closing: false,
         }
     }

@@ -65,8 +65,8 @@ pub enum Queued {
         args: Vec<Bytes>,
     },
     Topology(&'static Spec, TopologyRequest),
-    /// A command whose reply is already known: CLIENT CACHING, or a whole-database command that affects no
-    /// group.
+    /// A command whose reply is already known: CLIENT CACHING, a whole-database command that affects no
+    /// group, or a message that has been published.
     Answered(&'static Spec, Reply),
     /// A command whose permission the user lost between queueing and EXEC, with its error reply.
     Denied(Reply),

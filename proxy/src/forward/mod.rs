@@ -5,6 +5,7 @@
 
 pub mod blocking;
 mod broadcast;
+mod first_topology;
 pub mod namespaces;
 pub mod redirect;
 mod script;
@@ -18,6 +19,7 @@ use topology::{Slot, slot_of};
 
 pub use self::{
     broadcast::{READ_ONLY, broadcast, forward_scan, reply_without_groups},
+    first_topology::await_topology,
     script::forward_group_command,
 };
 use crate::{
@@ -129,5 +131,6 @@ fn fan_out(
     ctx.hold_invalidations(token);
     let to: Rc<dyn ReplyTarget> = ctx.conn.clone();
     let seed = if merge == Merge::RandomKey { ctx.worker.shared.env.entropy.next_u64() } else { 0 };
-    Gather::new(to, token, merge, ctx.session.protocol, parts, seed).sinks(ctx.conn.info.id)
+    Gather::new(to, token, merge, ctx.session.protocol, parts, seed, call.spec.is_write())
+        .sinks(ctx.conn.info.id)
 }

@@ -28,6 +28,7 @@ pub struct Gather {
     parts: RefCell<Vec<Part>>,
     /// A random number that picks which group's key RANDOMKEY returns.
     seed: u64,
+    writes: bool,
 }
 
 #[derive(Default)]
@@ -47,11 +48,12 @@ impl Gather {
         protocol: Protocol,
         parts: impl IntoIterator<Item = Positions>,
         seed: u64,
+        writes: bool,
     ) -> Rc<Self> {
         let parts: Vec<Part> =
             parts.into_iter().map(|positions| Part { positions, ..Part::default() }).collect();
         let missing = Cell::new(parts.len());
-        Rc::new(Self { to, token, merge, protocol, missing, parts: RefCell::new(parts), seed })
+        Rc::new(Self { to, token, merge, protocol, missing, parts: RefCell::new(parts), seed, writes })
     }
 
     /// Returns the sink of each part, in order, for commands of the client `origin`.
@@ -61,12 +63,20 @@ impl Gather {
     }
 
     fn merged(&self) -> Result<Bytes, RouteError> {
-        let mut parts = self.parts.borrow_mut();
-        if let Some(error) = parts.iter_mut().find_map(|p| p.error.take()) {
-            return Err(error);
-        }
-        if let Some(error) = parts.iter().find(|p| p.reply.starts_with(b"-")) {
-            return Ok(error.reply.clone());
+        let parts = self.parts.borrow();
+        let is_error = |part: &&Part| part.reply.starts_with(b"-");
+        let errors = || parts.iter().filter_map(|part| part.error.clone());
+        let unknown = errors().find(|error| *error == RouteError::Unknown);
+        let failure = unknown.or_else(|| errors().next()).map(Err);
+        if let Some(failure) = failure.or_else(|| parts.iter().find(is_error).map(|p| Ok(p.reply.clone()))) {
+            let has_written = self.writes && parts.iter().any(|p| p.error.is_none() && !is_error(&p));
+            return match failure {
+                Ok(reply) if has_written => Ok(encoded_error(&partly_executed(reply[1..].trim_ascii_end()))),
+                Err(error) if has_written => {
+                    Ok(encoded_error(&partly_executed(error.to_string().as_bytes())))
+                }
+                failure => failure,
+            };
         }
         Ok(match self.merge {
             Merge::AllOk => parts.first().map_or(Bytes::from_static(b"+OK\r\n"), |p| p.reply.clone()),
@@ -105,6 +115,16 @@ impl ReplyTarget for Gather {
     fn flush(self: Rc<Self>) {
         self.to.clone().flush();
     }
+}
+
+/// Returns the error text of a write that some groups have executed while another failed with `cause`. That
+/// error alone would tell the client that nothing was executed.
+pub fn partly_executed(cause: &[u8]) -> Bytes {
+    [b"UNKNOWN Some groups executed their part of the command, but another replied: ", cause].concat().into()
+}
+
+fn encoded_error(text: &[u8]) -> Bytes {
+    [b"-", text, b"\r\n"].concat().into()
 }
 
 /// Returns the empty result of a merge, for a command that has no group to go to.
@@ -198,7 +218,7 @@ mod tests {
     fn merged(merge: Merge, parts: &[(&[u32], &str)]) -> Result<String, RouteError> {
         let client = Rc::new(Client::default());
         let positions = parts.iter().map(|(at, _)| at.iter().copied().collect());
-        let gather = Gather::new(client.clone(), 7, merge, Protocol::Resp2, positions, 1);
+        let gather = Gather::new(client.clone(), 7, merge, Protocol::Resp2, positions, 1, false);
         for (at, (_, reply)) in parts.iter().enumerate().rev() {
             let is_last = gather.reply(at as u64, Ok(Bytes::copy_from_slice(reply.as_bytes())));
             assert_eq!(is_last, at == 0);
@@ -234,10 +254,30 @@ mod tests {
     }
 
     #[test]
+    fn a_write_fails_as_not_executed_only_if_no_part_was() {
+        let (done, full) = (Ok(Bytes::from("+OK\r\n")), Ok(Bytes::from("-MISCONF full\r\n")));
+        let (late, unknown) = (Err(RouteError::Timeout), Err(RouteError::Unknown));
+        for (parts, expected) in [
+            ([&done, &full], Ok(encoded_error(&partly_executed(b"MISCONF full")))),
+            ([&late, &done], Ok(encoded_error(&partly_executed(RouteError::Timeout.to_string().as_bytes())))),
+            ([&late, &unknown], unknown.clone()),
+            ([&full, &late], late.clone()),
+            ([&full, &full], full.clone()),
+        ] {
+            let (client, positions) = (Rc::new(Client::default()), vec![Positions::new(); 2]);
+            let gather = Gather::new(client.clone(), 1, Merge::AllOk, Protocol::Resp2, positions, 0, true);
+            for (token, part) in (0..).zip(parts) {
+                gather.reply(token, part.clone());
+            }
+            assert_eq!(client.0.borrow()[0].1, expected);
+        }
+    }
+
+    #[test]
     fn a_part_without_a_reply_fails_the_whole() {
         let client = Rc::new(Client::default());
         let gather =
-            Gather::new(client.clone(), 1, Merge::Sum, Protocol::Resp2, vec![Positions::new(); 2], 0);
+            Gather::new(client.clone(), 1, Merge::Sum, Protocol::Resp2, vec![Positions::new(); 2], 0, false);
         assert!(!gather.reply(0, Ok(Bytes::from_static(b":1\r\n"))));
         assert!(gather.reply(1, Err(RouteError::Timeout)));
         assert_eq!(client.0.borrow()[0].1, Err(RouteError::Timeout));

@@ -175,7 +175,7 @@ pub async fn broadcast_merged(
         return Ok(encode_reply(&empty_reply(merge, caller.protocol), caller.protocol));
     }
     let positions = parts.iter().map(|_| Positions::new());
-    let gather = Gather::new(to, 0, merge, caller.protocol, positions, 0);
+    let gather = Gather::new(to, 0, merge, caller.protocol, positions, 0, spec.is_write());
     for (part, sink) in parts.iter().zip(gather.sinks(caller.origin)) {
         backend.submit(caller.outgoing(Target::Group(part.group), spec, &part.args(args)), sink);
     }

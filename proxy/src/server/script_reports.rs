@@ -25,11 +25,11 @@ pub struct ScriptReports {
 }
 
 impl ScriptReports {
-    fn publish(&self, Publication { shard, channel, payload }: Publication) {
+    fn publish(&self, Publication { shard, channel, payload, turn }: Publication) {
         let kind = if shard { Kind::Shard } else { Kind::Channel };
         let topic = Topic::new(kind, &channel);
         // The script already has its receiver count, so the result is not needed.
-        drop(self.shared.pubsub.publish_once(self.shared.now_ms(), topic, payload));
+        drop(self.shared.pubsub.publish_in_turn(self.shared.now_ms(), topic, payload, turn));
     }
 
     fn show(&self, calls: &[ShownCall]) {

@@ -98,6 +98,8 @@ pub struct Settings {
     initial: Vec<(&'static str, Bytes)>,
     /// The maximum number of commands in flight per client.
     pub pipeline_depth: usize,
+    /// The longest time that a command waits for its group, in milliseconds.
+    pub deadline_ms: u64,
     /// The policy for redirecting cluster clients with MOVED.
     pub moved: Moved,
     /// The file that CONFIG REWRITE writes; `None` if none is configured.
@@ -120,6 +122,7 @@ impl Settings {
             hostname: Bytes::copy_from_slice(options.announce_hostname.as_bytes()),
             initial: Vec::new(),
             pipeline_depth: options.pipeline_depth,
+            deadline_ms: options.deadline_ms,
             moved: options.moved,
             file: options.settings_file.as_deref().map(SettingsFile::new),
             acl_file: options.aclfile.clone(),

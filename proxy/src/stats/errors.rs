@@ -6,6 +6,10 @@ use parking_lot::Mutex;
 
 /// The maximum number of distinct error codes to count, because scripts can invent any number of them.
 const CODES_MAX: usize = 128;
+/// The error codes of Miraft itself. They are counted even beyond [`CODES_MAX`], because alerts depend on them.
+const OWN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT DENIED ERR EXECABORT INVALIDOBJ IOERR LOADING \
+    MISCONF MOVED NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT NOTBUSY OVERLOADED READONLY TRYAGAIN UNBLOCKED UNKNOWN \
+    WRONGPASS WRONGTYPE";
 /// The maximum length of an error code in bytes; an error with a longer first word counts as ERR.
 const CODE_BYTES_MAX: usize = 32;
 /// The code under which errors without a valid code are counted.
@@ -35,7 +39,7 @@ impl Errors {
         counts.total += number;
         if let Some(count) = counts.by_code.get_mut(&*code) {
             *count += number;
-        } else if counts.by_code.len() < CODES_MAX {
+        } else if counts.by_code.len() < CODES_MAX || OWN_CODES.split(' ').any(|own| own == code) {
             counts.by_code.insert(code.into_owned(), number);
         }
     }
@@ -91,5 +95,14 @@ mod tests {
         let texts: Vec<String> = (0..CODES_MAX + 10).map(|n| format!("C{n} x")).collect();
         let counts = counted(&texts.iter().map(String::as_str).collect::<Vec<_>>());
         assert_eq!((counts.total as usize, counts.by_code.len()), (CODES_MAX + 10, CODES_MAX));
+    }
+
+    #[test]
+    fn invented_codes_leave_room_for_those_of_miraft() {
+        let own = ["CLUSTERDOWN", "UNKNOWN", "MISCONF", "OVERLOADED", "ERR"];
+        let codes = (0..CODES_MAX).map(|n| format!("C{n}")).chain(own.map(String::from));
+        let texts: Vec<String> = codes.map(|code| code + " x").collect();
+        let counts = counted(&texts.iter().map(String::as_str).collect::<Vec<_>>());
+        assert_eq!(own.map(|code| counts.by_code.get(code).copied()), [Some(1); 5]);
     }
 }

@@ -7,6 +7,7 @@
 //! - A group's subscriptions exist only while the local replica leads. When it stops leading they are dropped
 //!   and their streams are notified, so that proxies subscribe at the next leader.
 //! - Events reach a stream in the order in which they took effect.
+//! - The messages of scripts and transactions are delivered in their turns.
 //! - A stream whose proxy does not read its events is closed; it never delays another stream.
 
 mod changed_keys;
@@ -14,6 +15,7 @@ mod keyspace;
 mod outbox;
 mod service;
 mod subscriptions;
+mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,8 +27,11 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use proto::v1::{Event, EventChanged, EventMessage, EventQuestion, EventTold, event, event_question::About};
-use tokio::sync::Notify;
+use proto::v1::{
+    Event, EventChanged, EventMessage, EventQuestion, EventTold, Publication, Turn, event,
+    event_question::About,
+};
+use tokio::{sync::Notify, time::Instant};
 
 pub use changed_keys::ChangedKeys;
 pub use keyspace::KeyspaceEvent;
@@ -34,12 +39,20 @@ use outbox::Outbox;
 pub use service::{EventsService, watch_leadership};
 use subscriptions::Subscriptions;
 pub use subscriptions::{Full, Kind};
+use turns::{Deliver, Turns};
 
-/// The id of the proxy that published a message, and the id that this proxy gave the message.
+/// The id of the proxy that published a message and the id that this proxy gave it, or else the message's turn.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Origin {
     pub publisher: u64,
     pub id: u64,
+}
+
+/// An event or message that a leader publishes once the entry of its command is committed.
+pub enum Announcement {
+    Event(KeyspaceEvent),
+    /// A message from a script or transaction, for a channel of the leader's own group.
+    Message(Turn, Box<Publication>),
 }
 
 #[derive(Default)]
@@ -55,7 +68,9 @@ struct State {
 pub struct Hub {
     /// The subscriptions and streams. The lock is held briefly and never across an await.
     state: Mutex<State>,
-    /// Wakes the task that watches leadership when the first subscription is added.
+    /// The messages that wait for their turns. This lock is taken before that of `state`.
+    turns: Mutex<Turns>,
+    /// Wakes the task that watches leadership when the first subscription is added, or a message has to wait.
     in_use: Notify,
     /// True while any stream subscribes to a key prefix (broadcast client tracking).
     broadcasts: AtomicBool,
@@ -118,6 +133,28 @@ impl Hub {
         recipients.receivers
     }
 
+    /// Sends a message to all subscribers of its channel after the messages before its turn.
+    fn publish_in_turn(&self, group: u64, turn: Turn, message: Publication) {
+        if self.with_turns(|turns, now, deliver| turns.accept(group, turn, message, now, deliver)) {
+            self.in_use.notify_one();
+        }
+    }
+
+    /// Runs `work` on the waiting messages. Returns true if any still wait afterwards.
+    fn with_turns(&self, work: impl FnOnce(&mut Turns, Instant, &mut Deliver<'_>)) -> bool {
+        let mut turns = self.turns.lock();
+        work(&mut turns, Instant::now(), &mut |group, turn, message| {
+            let origin = Origin { publisher: turn.sequence, id: turn.number };
+            self.publish(group, Kind::of_channel(message.shard), message.channel, message.payload, origin);
+        });
+        turns.has_waiting()
+    }
+
+    /// Notes that this node has begun to lead a group, whose subscribers are about to arrive.
+    pub fn open(&self, group: u64) {
+        self.turns.lock().open(group, Instant::now());
+    }
+
     /// Counts the clients that would receive a message on `channel`, from this node's subscriptions only. The
     /// leader of every group knows all patterns, but only the leader of a channel's slot knows that channel's
     /// subscribers.
@@ -141,13 +178,19 @@ impl Hub {
         })
     }
 
-    /// Publishes keyspace notifications for keys of `group` to their subscribers.
-    pub fn announce(&self, group: u64, events: &[KeyspaceEvent]) {
-        if !self.state.lock().subscriptions.has_group(group) {
-            return;
-        }
-        for (channel, payload) in events.iter().flat_map(KeyspaceEvent::messages) {
-            self.publish(group, Kind::Channel, channel, payload, Origin::default());
+    /// Publishes the keyspace notifications and messages of `group` to their subscribers.
+    pub fn announce(&self, group: u64, announcements: Vec<Announcement>) {
+        let has_subscribers = self.state.lock().subscriptions.has_group(group);
+        for announcement in announcements {
+            match announcement {
+                Announcement::Message(turn, message) => self.publish_in_turn(group, turn, *message),
+                Announcement::Event(event) if has_subscribers => {
+                    for (channel, payload) in event.messages() {
+                        self.publish(group, Kind::Channel, channel, payload, Origin::default());
+                    }
+                }
+                Announcement::Event(_) => {}
+            }
         }
     }
 

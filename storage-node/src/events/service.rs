@@ -10,14 +10,14 @@ use std::{
 use proto::{
     OwnCluster,
     v1::{
-        EventAnswer, EventItem, EventReply, EventRequest, EventTold, Refusal, TopicKind, event,
+        EventAnswer, EventItem, EventReply, EventRequest, EventTold, Publication, Refusal, TopicKind, event,
         event_item::Action, event_question::About, events_server::Events,
     },
 };
 use tonic::{Request, Response, Status, Streaming};
 use topology::notifications;
 
-use super::{Hub, Kind, Origin, outbox::Outbox};
+use super::{Hub, Kind, Origin, outbox::Outbox, turns::Turns};
 use crate::{
     node::Replicas,
     proxy_stream::{ProxyStream, StreamHandler},
@@ -138,8 +138,21 @@ impl EventsHandler {
                 subscribed.map(|()| Accepted::default()).map_err(|_full| Refusal::Overloaded.into())
             }
             Some(Action::Payload(payload)) => {
-                let origin = Origin { publisher, id: item.id };
-                let receivers = self.hub.publish(group, kind, item.name, payload, origin);
+                let receivers = match item.turn {
+                    None => {
+                        self.hub.publish(group, kind, item.name, payload, Origin { publisher, id: item.id })
+                    }
+                    Some(turn) => {
+                        let receivers = self.hub.receivers(group, kind, &item.name);
+                        let (shard, channel) = (kind == Kind::Shard, item.name);
+                        self.hub.publish_in_turn(
+                            group,
+                            turn,
+                            Publication { shard, channel, payload, turn: None },
+                        );
+                        receivers
+                    }
+                };
                 Ok(Accepted { receivers, told: None })
             }
             Some(Action::Question(question)) => {
@@ -181,15 +194,17 @@ impl Drop for EventsHandler {
 }
 
 /// Drops the subscriptions of groups whose local leader has lost its lease. Runs forever. Without this, a
-/// partitioned leader would keep subscribers whose messages are published at the new leader.
+/// partitioned leader would keep subscribers whose messages are published at the new leader. Also delivers
+/// the messages that have waited long enough for their turns.
 pub async fn watch_leadership(hub: Arc<Hub>, replicas: Replicas) {
     loop {
         hub.in_use.notified().await;
         let mut without_lease_before: Vec<u64> = Vec::new();
         loop {
             tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
+            let has_waiting = hub.with_turns(Turns::tick);
             let groups = hub.groups();
-            if groups.is_empty() {
+            if groups.is_empty() && !has_waiting {
                 break;
             }
             let leads = |group: &u64| replicas.get(*group).is_some_and(|replica| replica.leads_alone());

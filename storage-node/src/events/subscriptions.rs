@@ -32,6 +32,11 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// Returns the kind of a channel of SPUBLISH (`is_shard`) or PUBLISH.
+    pub fn of_channel(is_shard: bool) -> Self {
+        if is_shard { Self::Shard } else { Self::Channel }
+    }
+
     pub fn from_proto(kind: TopicKind) -> Self {
         match kind {
             TopicKind::Channel => Self::Channel,

@@ -39,7 +39,7 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
     let mut fitness = Fitness::new(config.registry.health().clone());
     loop {
         let room = watch(&config, &replicas);
-        is_full = is_still_full(is_full, room);
+        is_full = is_still_full(is_full, room) || config.disk_space.is_short();
         config.registry.health().set_disk_full(is_full);
         fitness.check(&replicas, is_full);
         if config.log.unsynced_bytes() < BEHIND_MAX {

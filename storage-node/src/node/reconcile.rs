@@ -115,6 +115,8 @@ impl Reconciler {
     }
 
     fn assign(&self) {
+        let groups =
+            Arc::new(self.state.groups.iter().map(|(id, group)| (id.0, group.slots.clone())).collect());
         for (id, group) in &self.state.groups {
             let Some(replica) = self.replicas.get(id.0) else { continue };
             // Skip the group if this fails: a recovered replica could otherwise mistake cut-off replicas for
@@ -131,6 +133,7 @@ impl Reconciler {
                 version: self.state.version.0,
                 format: self.state.format,
                 slots: group.slots.clone(),
+                groups: Arc::clone(&groups),
                 members,
                 replication: self.state.replication as usize,
                 cut_off,

@@ -52,6 +52,9 @@ fn call(lua: &Lua, state: &RunState, host: &mut dyn Host, settings: Settings, ar
     let protocol = state.protocol.get();
     let Settings { read_only, cross_slot } = settings;
     let reply = with_argv(args, |argv| host.call(argv, Call { protocol, read_only, cross_slot }))?;
+    if let Some(text) = host.take_refusal() {
+        state.interrupter.note_refusal(text);
+    }
     match reply {
         Reply::Error(text) => Err(Failure::Reply(text.to_vec())),
         Reply::Raw(bytes) if bytes.starts_with(b"-") => {

@@ -102,7 +102,11 @@ pub fn settle(lua: &Lua, outcome: Outcome) -> Result<MultiValue> {
 /// buffers, and one string may be copied into them thousands of times.
 pub fn check_growth(state: &RunState, bytes: usize) -> std::result::Result<(), Failure> {
     state.interrupter.step()?;
-    if bytes > state.json.bytes_max.get() { fail("the result of pack is too large") } else { Ok(()) }
+    if bytes > state.json.bytes_max.get() {
+        state.interrupter.note_refusal("ERR the result of pack is too large");
+        return fail("the result of pack is too large");
+    }
+    Ok(())
 }
 
 /// Builds Redis's Lua libraries: a table that maps each global name to a table of native functions.

@@ -15,10 +15,11 @@ use tokio::time::{Instant, sleep};
 use topology::{GroupId, Namespaces, Slot, namespace::shards, slot_of};
 
 use crate::{
-    backend_api::{ReplyFuture, RouteError, Submit, Target},
+    backend_api::{ReplyFuture, Submit, Target},
     connection::ClientContext,
     requests::{
         args::{borrow_args, copy_args},
+        gather::partly_executed,
         internal::{Caller, Request, malformed_reply, send_request},
     },
     worker::Call,
@@ -34,21 +35,31 @@ pub fn run(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Ca
     }
     let requests: Vec<_> = match call.spec.key_positions(args).count() {
         // With several keys, each key is executed as a separate command.
-        2.. => args.iter().map(|key| KeyRequest::new(ctx, rules, &[key], call.spec, join)).collect(),
-        _ => vec![KeyRequest::new(ctx, rules, args, call.spec, join)],
+        2.. => args.iter().map(|key| KeyRequest::new(ctx, rules, &[key], call.spec)).collect(),
+        _ => vec![KeyRequest::new(ctx, rules, args, call.spec)],
     };
     let token = ctx.reply_async(call, async move {
-        let mut replies = Vec::with_capacity(requests.len());
+        let mut by_key = Vec::with_capacity(requests.len());
         for pending in requests {
-            match pending.finish().await {
-                Ok(reply) => replies.push(reply),
-                Err(error) => return error.into(),
-            }
+            by_key.push(pending.finish().await);
         }
+        if let Some(error) = failure(by_key.iter().flatten(), call.spec.is_write()) {
+            return error;
+        }
+        let mut replies: Vec<Reply> = by_key.into_iter().map(|replies| join_replies(join, replies)).collect();
         // A single key's reply is returned as it is; the counts of several keys are summed.
         if replies.len() == 1 { replies.remove(0) } else { join_replies(Join::Sum, replies) }
     });
     ctx.hold_invalidations(token);
+}
+
+/// Returns the command's error if any of its parts has failed.
+fn failure<'a>(mut replies: impl Iterator<Item = &'a Reply> + Clone, writes: bool) -> Option<Reply> {
+    let errors =
+        replies.clone().filter_map(|reply| if let Reply::Error(text) = reply { Some(text) } else { None });
+    let error = errors.min_by_key(|text| !text.starts_with(b"UNKNOWN "))?;
+    let has_written = writes && replies.any(|reply| !matches!(reply, Reply::Error(_)));
+    Some(Reply::Error(if has_written { partly_executed(error) } else { error.clone() }))
 }
 
 /// A command on one key whose requests to the groups are in flight.
@@ -57,16 +68,15 @@ struct KeyRequest {
     caller: Caller,
     spec: &'static Spec,
     args: Vec<Bytes>,
-    join: Join,
     in_flight: Vec<(Vec<Slot>, ReplyFuture)>,
 }
 
 impl KeyRequest {
     /// Sends the command immediately, so that it stays in order with the client's earlier commands.
-    fn new(ctx: &ClientContext, rules: &Namespaces, args: &[&[u8]], spec: &'static Spec, join: Join) -> Self {
+    fn new(ctx: &ClientContext, rules: &Namespaces, args: &[&[u8]], spec: &'static Spec) -> Self {
         let backend = ctx.worker.backend.clone();
         let args = copy_args(args);
-        let mut pending = Self { backend, caller: ctx.caller(), spec, args, join, in_flight: Vec::new() };
+        let mut pending = Self { backend, caller: ctx.caller(), spec, args, in_flight: Vec::new() };
         let name = spec.key_positions(&borrow_args(&pending.args)).next().map(|at| pending.args[at].clone());
         let name = name.unwrap_or_default();
         match rules.phase_of(&name) {
@@ -102,13 +112,20 @@ impl KeyRequest {
         }
     }
 
-    async fn finish(mut self) -> Result<Reply, RouteError> {
+    /// Returns the reply or the error of each part.
+    async fn finish(mut self) -> Vec<Reply> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut replies = Vec::new();
         loop {
             let mut left = Vec::new();
             for (slots, answer) in std::mem::take(&mut self.in_flight) {
-                let bytes = answer.await?;
+                let bytes = match answer.await {
+                    Ok(bytes) => bytes,
+                    Err(error) => {
+                        replies.push(error.into());
+                        continue;
+                    }
+                };
                 if !slots.is_empty() && bytes.starts_with(b"-TRYAGAIN") {
                     left.extend(slots);
                     continue;
@@ -117,10 +134,11 @@ impl KeyRequest {
                 replies.push(reply.map_or_else(malformed_reply, |(reply, _)| reply));
             }
             if left.is_empty() {
-                return Ok(join_replies(self.join, replies));
+                return replies;
             }
             if Instant::now() >= deadline {
-                return Ok(CommandError::from(NamespaceError::Changing).into());
+                replies.push(CommandError::from(NamespaceError::Changing).into());
+                return replies;
             }
             sleep(RETRY_DELAY).await;
             left.sort_unstable();

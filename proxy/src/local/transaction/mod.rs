@@ -3,6 +3,7 @@
 //! Topology changes go to meta in one step, and cannot share a transaction with other commands.
 
 mod exec;
+mod messages;
 mod queue;
 mod run;
 

@@ -6,6 +6,7 @@ use commands::{CommandError, Id, wire};
 use resp::Reply;
 use topology::GroupId;
 
+use super::messages;
 use crate::{
     backend_api::Target,
     connection::{ClientContext, Queued, Transaction},
@@ -28,8 +29,10 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
     let (has_async, has_messages) = (transaction.has_async(), transaction.has_messages());
     let caller = Caller { db: 0, ..ctx.caller() };
     let spec = Id::Transaction.spec();
+    let with_messages = target.and_then(|_| messages::with_messages(&transaction));
+    let shared = with_messages.is_some().then(|| ctx.worker.shared.clone());
     let commands = Bytes::from(transaction.commands);
-    let args = vec![Bytes::from(watched), commands.clone()];
+    let args = vec![Bytes::from(watched), with_messages.unwrap_or_else(|| commands.clone())];
     let worker = ctx.worker.clone();
     let needed = target.and_then(|target| missing_scripts(ctx, target, transaction.digests));
     if transaction.writes {
@@ -54,7 +57,7 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
             send_request(&*worker.backend, &request, flags).await
         }
     });
-    let queued = transaction.queued;
+    let mut queued = transaction.queued;
     let context = has_async.then(|| AsyncContext::of(ctx, has_messages));
     let work = async move {
         let bytes = match answer {
@@ -66,6 +69,10 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
             // A reply that is not an array means that a watched key changed or the whole transaction failed.
             Ok(Some(bytes)) => resp::items(&bytes).ok_or(Reply::Raw(bytes)),
             Err(error) => Err(error.into()),
+        };
+        let replies = match (replies, shared) {
+            (Ok(replies), Some(shared)) => Ok(messages::settle(&shared, &mut queued, replies).await),
+            (replies, _) => replies,
         };
         let mut async_replies = Vec::new();
         if let (Ok(_), Some(context)) = (&replies, context) {

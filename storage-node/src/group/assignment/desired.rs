@@ -18,6 +18,8 @@ pub struct Desired {
     /// The format number in which the cluster writes logs and state.
     pub format: u32,
     pub slots: SlotSet,
+    /// The ids and slots of all groups of the cluster.
+    pub groups: Arc<Vec<(u64, SlotSet)>>,
     /// The group's replicas, in meta's order. Empty if the node of any replica is unknown.
     pub members: Vec<(NodeId, Member)>,
     /// The number of replicas that the group should have once there are enough nodes.

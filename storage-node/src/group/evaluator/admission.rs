@@ -1,11 +1,14 @@
 //! Admission of batches: each write batch of a session is executed exactly once, in sequence order.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
-use proto::v1::{BatchReply, Refusal};
+use proto::v1::{Batch, BatchReply, Refusal};
 
 use super::Evaluator;
-use crate::group::{queues::Incoming, store::state::GroupState};
+use crate::group::{execution::disk_bytes, queues::Incoming, store::state::GroupState};
+
+/// The longest time that writes wait for a leader with a full disk to hand over, before they fail.
+const HAND_OVER_WAIT: Duration = Duration::from_secs(4);
 
 /// The last evaluated sequence number of each session that is ahead of the replicated session table.
 #[derive(Default)]
@@ -52,7 +55,9 @@ impl Evaluator {
         let committed = state.sessions.get(session);
         let last_committed = committed.map_or(0, |s| s.last_seq);
         let last = self.session_seqs.get(session).unwrap_or(0).max(last_committed);
-        if seq == last + 1 {
+        if seq == last + 1 && self.leaves_to_successor(&incoming.batch) {
+            incoming.refuse(Refusal::NotLeader, 0, 0);
+        } else if seq == last + 1 {
             self.session_seqs.set(session, seq);
             self.evaluate(state, incoming);
         } else if seq > last {
@@ -73,5 +78,21 @@ impl Evaluator {
         } else if !self.proposals.attach_retry(&incoming) {
             incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0);
         }
+    }
+
+    /// Returns true if a write batch may not fit on this node's disk, and a replica with room is about to take
+    /// over. The proxy then resends the batch, so its clients see a slow reply instead of an error.
+    fn leaves_to_successor(&self, batch: &Batch) -> bool {
+        let node = &self.shared.node;
+        let needed = disk_bytes(self.pending.len() + batch.commands.len());
+        if node.disk_space.bytes() > needed || node.disk_space.note_shortage(needed) >= HAND_OVER_WAIT {
+            return false;
+        }
+        let metrics = raft_rocks::metrics(&self.raft);
+        let members = metrics.membership_config.membership();
+        raft_rocks::answering(&metrics, self.shared.settings.lease).any(|id| {
+            let has_room = members.get_node(&id).is_some_and(|member| node.health.has_room(member.store));
+            id != metrics.id && has_room && members.voter_ids().any(|voter| voter == id)
+        })
     }
 }

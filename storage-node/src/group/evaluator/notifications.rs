@@ -1,4 +1,4 @@
-//! Sends keyspace events and invalidations of client caches, in the right order with the replies.
+//! Sends keyspace events, messages and invalidations of client caches, in the right order with the replies.
 
 use std::mem::take;
 
@@ -14,7 +14,7 @@ impl Evaluator {
         let (group, hub) = (self.shared.group, &self.shared.node.events);
         let Notifications { events, invalidations, changed } = entry.written.notifications;
         if !events.is_empty() {
-            hub.announce(group, &events);
+            hub.announce(group, events);
         }
         if !changed.is_empty() {
             hub.announce_changes(group, &changed);
@@ -38,7 +38,7 @@ impl Evaluator {
             return;
         }
         if !events.is_empty() {
-            self.shared.node.events.announce(self.shared.group, &take(events));
+            self.shared.node.events.announce(self.shared.group, take(events));
         }
         send_invalidations(self.shared.group, take(invalidations));
     }

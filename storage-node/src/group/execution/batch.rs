@@ -134,8 +134,10 @@ impl Execution<'_> {
             self.side_effects.denied[denied..].iter_mut().for_each(|call| call.command = done.commands);
             let (reply, seen) = match step {
                 Step::Done(outcome) => outcome,
+                Step::Aborted(reply, seen) => (Ok(reply), seen),
                 Step::Interrupted(saved) => return self.suspend(done, Some((before, *saved))),
             };
+            self.publish_script_messages();
             self.tracking.end_command();
             done.commands += 1;
             done.seen = done.seen.max(seen);

@@ -11,6 +11,11 @@ const AMPLE_DISK_BYTES: u64 = 4 << 30;
 /// part of the disk is reserved for this.
 const RESERVED_BYTES: u64 = if cfg!(test) { 64 << 10 } else { 32 << 20 };
 
+/// Returns the disk space, in bytes, that an entry needs. It is written twice: to the log, and later to RocksDB.
+pub fn disk_bytes(entry_bytes: usize) -> u64 {
+    2 * entry_bytes as u64
+}
+
 /// The free disk space, in bytes, when the current time slice of a batch began.
 #[derive(Clone, Copy)]
 pub struct DiskLimit(pub u64);
@@ -25,8 +30,7 @@ impl DiskLimit {
         self.0 == 0
     }
 
-    /// Returns the size, in bytes, of the largest entry that fits on the disk, or 0 for no limit. An entry is
-    /// written twice: to the log, and later to RocksDB.
+    /// Returns the size, in bytes, of the largest entry that fits on the disk, or 0 for no limit.
     pub fn entry_bytes(self) -> usize {
         if self.is_tight() { (self.0 / 2).max(RESERVED_BYTES) as usize } else { 0 }
     }
@@ -36,7 +40,7 @@ impl DiskLimit {
     pub fn refuses(self, spec: &Spec, command: &WireCommand<'_>, pending: &Pending) -> bool {
         self.is_tight() && spec.is_write() && spec.flags.has(flag::DENYOOM) && {
             let bytes = pending.len() + command.args.iter().map(|arg| arg.len()).sum::<usize>();
-            self.0 <= 2 * bytes as u64
+            self.0 <= disk_bytes(bytes)
         }
     }
 }

@@ -4,6 +4,7 @@ mod batch;
 mod blocking;
 mod disk_limit;
 mod info;
+mod messages;
 mod replication;
 mod routing;
 pub mod scripts;
@@ -22,16 +23,17 @@ use datatypes::{
     EncodingLimits, Random,
     database::{self, DATABASES},
 };
-use proto::v1::Aside;
+use proto::v1::{Aside, Publication};
 use raft_rocks::Raft;
 use resp::{Protocol, Reply};
 
 pub use self::{
     batch::{Executed, SuspendedBatch},
     blocking::Served,
+    disk_limit::disk_bytes,
 };
 use self::{
-    disk_limit::DiskLimit, routing::Routing, scripts::Scripts, tracking::TrackingState,
+    disk_limit::DiskLimit, messages::Sequences, routing::Routing, scripts::Scripts, tracking::TrackingState,
     transaction::TransactionProgress,
 };
 use super::{
@@ -49,6 +51,8 @@ type Outcome = (Result<Reply, CommandError>, EntrySeq);
 /// The result of running one command for at most one time slice.
 enum Step {
     Done(Outcome),
+    /// A script or transaction was stopped or refused, and is rolled back. Holds its error reply.
+    Aborted(Reply, EntrySeq),
     Interrupted(Box<Interrupted>),
 }
 
@@ -89,6 +93,7 @@ pub struct Executor {
     shared: Arc<Shared>,
     raft: Raft<StateMachine>,
     scripts: Scripts,
+    sequences: Sequences,
     /// The source of each command's random seed.
     random: Random,
     /// The blocked commands that were served and whose replies the evaluator has not taken yet.
@@ -100,7 +105,8 @@ pub struct Executor {
 impl Executor {
     pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
         let random = Random::new(shared.node.entropy.next_u64());
-        Self { shared, raft, scripts: Scripts::default(), random, served: Vec::new(), is_loading: false }
+        let (scripts, sequences) = Default::default();
+        Self { shared, raft, scripts, sequences, random, served: Vec::new(), is_loading: false }
     }
 
     /// Prepares one time slice of a batch, at the group time `time_ms`.
@@ -122,6 +128,7 @@ impl Executor {
             shared,
             raft: &self.raft,
             scripts: &mut self.scripts,
+            sequences: &mut self.sequences,
             random: &mut self.random,
             served: &mut self.served,
             incoming,
@@ -135,6 +142,7 @@ impl Executor {
             disk: DiskLimit(shared.node.disk_space.bytes()),
             tracking: TrackingState::new(shared.node.events.broadcasts()),
             side_effects: Aside::default(),
+            messages: Vec::new(),
         }
     }
 
@@ -153,6 +161,7 @@ pub struct Execution<'a> {
     shared: &'a Shared,
     raft: &'a Raft<StateMachine>,
     scripts: &'a mut Scripts,
+    sequences: &'a mut Sequences,
     random: &'a mut Random,
     served: &'a mut Vec<Served>,
     incoming: &'a Incoming,
@@ -167,8 +176,10 @@ pub struct Execution<'a> {
     limits: EncodingLimits,
     disk: DiskLimit,
     tracking: TrackingState,
-    /// The side effects of this batch's scripts: published messages, statistics and ACL denials.
+    /// The side effects of this batch's scripts: messages for other groups, statistics and ACL denials.
     side_effects: Aside,
+    /// The messages of the script that has just ended.
+    messages: Vec<Publication>,
 }
 
 impl Execution<'_> {
@@ -214,7 +225,7 @@ impl Execution<'_> {
             (Interrupted::Transaction(progress, script), [_, commands]) => {
                 self.run_queued(commands, progress, script)
             }
-            (Interrupted::Transaction(..), _) => Step::Done((Err(CommandError::Syntax), 0)),
+            (Interrupted::Transaction(..), _) => self.abort_transaction(CommandError::Syntax.into(), 0),
         }
     }
 

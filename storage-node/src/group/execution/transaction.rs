@@ -1,22 +1,25 @@
 //! WATCH and MULTI … EXEC. The proxy queues the commands of a transaction and sends them as one command.
 
 use commands::{
-    CommandError, GroupCommand, Spec,
+    CommandError, GroupCommand, Id, Spec,
     error::NamespaceError,
     wire::{self, WireCommand},
 };
 use datatypes::{Reader, key};
+use proto::v1::Publication;
 use resp::Reply;
 use tokio::time::Instant;
 
-use super::{Execution, Interrupted, Outcome, SLICE, Step, reply_of, scripts};
+use super::{Execution, Interrupted, Outcome, SLICE, Step, messages::message, reply_of, scripts};
 use crate::group::EntrySeq;
 
-/// The replies of the commands of a transaction that have been executed so far.
+/// The replies and messages of the commands of a transaction that have been executed so far.
 #[derive(Default)]
 pub struct TransactionProgress {
     replies: Vec<Reply>,
     latest: EntrySeq,
+    /// The messages, each with the index of its reply if it is from a PUBLISH and not from a script.
+    messages: Vec<(Publication, Option<usize>)>,
 }
 
 impl Execution<'_> {
@@ -37,7 +40,8 @@ impl Execution<'_> {
     }
 
     /// Executes MULTI … EXEC: no other command runs in between, and all effects go into one entry. As in
-    /// Redis, a command that fails gets an error reply and the other commands still run.
+    /// Redis, a command that fails gets an error reply and the other commands still run. But a
+    /// [refusal](CommandError::is_refusal) or a stopped script rolls the whole transaction back.
     pub(super) fn transact(&mut self, command: &WireCommand<'_>) -> Step {
         let [watched, commands] = &*command.args else { return Step::Done((Err(CommandError::Syntax), 0)) };
         for watched in wire::watched(watched) {
@@ -76,6 +80,7 @@ impl Execution<'_> {
                 return Step::Done((Err(CommandError::SeveralGroups(spec.full_name)), 0));
             }
         }
+        self.pending.begin_transaction(self.state);
         self.run_queued(commands, TransactionProgress::default(), None)
     }
 
@@ -96,13 +101,23 @@ impl Execution<'_> {
             let what = commands::by_id(command.id).and_then(Spec::group_command);
             let step = match (paused.take(), what) {
                 (Some(script), _) => self.resume_script(&command, script),
+                (None, None) if command.id == Id::Publish as u16 => {
+                    self.queue_message(&command, &mut progress)
+                }
                 (None, Some(GroupCommand::Script(_)) | None) => self.run_one(0, &command),
                 (None, Some(_)) => Step::Done((Err(CommandError::Syntax), 0)),
             };
             match step {
+                Step::Done((Err(error), seen)) if error.is_refusal() => {
+                    return self.abort_transaction(error.into(), progress.latest.max(seen));
+                }
+                Step::Aborted(reply, seen) => {
+                    return self.abort_transaction(reply, progress.latest.max(seen));
+                }
                 Step::Done((result, seen)) => {
                     progress.latest = progress.latest.max(seen);
                     progress.replies.push(reply_of(result));
+                    progress.messages.extend(self.messages.drain(..).map(|message| (message, None)));
                 }
                 Step::Interrupted(inner) => {
                     let script = inner.into_script();
@@ -110,7 +125,37 @@ impl Execution<'_> {
                 }
             }
         }
-        Step::Done((Ok(Reply::Array(progress.replies)), progress.latest))
+        self.commit_transaction(progress)
+    }
+
+    /// Keeps the message of a PUBLISH until the transaction ends, and reserves space for its reply.
+    fn queue_message(&mut self, command: &WireCommand<'_>, progress: &mut TransactionProgress) -> Step {
+        let [channel, payload, rest @ ..] = &*command.args else {
+            return Step::Done((Err(CommandError::Syntax), 0));
+        };
+        let is_shard = rest == [wire::SHARD_CHANNEL];
+        progress.messages.push((message(is_shard, channel, payload), Some(progress.replies.len())));
+        let longest_reply = Reply::Array(vec![Reply::Int(0); 2]);
+        Step::Done(self.pending.view(self.state).finish(Ok(longest_reply)))
+    }
+
+    fn commit_transaction(&mut self, progress: TransactionProgress) -> Step {
+        let TransactionProgress { mut replies, latest, messages } = progress;
+        self.pending.end_transaction(self.state).commit();
+        for (message, reply) in messages {
+            match reply {
+                Some(at) => replies[at] = self.publish_for_transaction(message),
+                None => self.publish_for_script(message),
+            }
+        }
+        Step::Done((Ok(Reply::Array(replies)), latest))
+    }
+
+    /// Rolls back all commands of the transaction, and makes `error` its reply.
+    pub(super) fn abort_transaction(&mut self, error: Reply, seen: EntrySeq) -> Step {
+        self.pending.end_transaction(self.state).discard();
+        self.scripts.forget_stored();
+        Step::Aborted(error, seen)
     }
 
     /// Returns whether a key exists, and the latest unsettled entry that the answer depends on.

@@ -13,7 +13,7 @@ pub use self::{
     tracking::{Invalidation, Tracking, send_invalidations, send_lost_invalidations},
     watches::Watches,
 };
-use crate::events::{ChangedKeys, KeyspaceEvent};
+use crate::events::{Announcement, ChangedKeys};
 
 /// The number of ticks without a lease after which another replica may be leading. A single tick is not
 /// enough, because the lease can lapse briefly on a busy machine.
@@ -34,8 +34,8 @@ pub struct Changes {
 /// The notifications that are held with a log entry and sent once that entry is settled.
 #[derive(Default)]
 pub struct Notifications {
-    /// The keyspace events to publish.
-    pub events: Vec<KeyspaceEvent>,
+    /// The keyspace events and messages to publish, in the order of their commands.
+    pub events: Vec<Announcement>,
     /// The invalidations for streams through which a changed key was read.
     pub invalidations: Vec<Invalidation>,
     /// The changed keys for clients that track by prefix. Collected only while such clients exist.

@@ -1,28 +1,88 @@
 //! The free disk space of a storage node, shared by all its groups.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// The time for which a disk counts as short of space after a write did not fit.
+const SHORT_FOR: Duration = Duration::from_secs(10);
 
 /// The number of bytes that may still be written to the disk. At 0, commands that need more space are
 /// refused.
-pub struct DiskSpace(AtomicU64);
+pub struct DiskSpace {
+    bytes: AtomicU64,
+    /// The latest shortage, which evaluators note and the node's disk guard reads.
+    shortage: Mutex<Option<Shortage>>,
+}
+
+/// A period in which writes did not fit on the disk.
+#[derive(Clone, Copy)]
+struct Shortage {
+    since: Instant,
+    /// The time of the last write that did not fit, and the bytes that it needed.
+    last: (Instant, u64),
+}
 
 impl Default for DiskSpace {
     fn default() -> Self {
-        Self(AtomicU64::new(u64::MAX))
+        Self { bytes: AtomicU64::new(u64::MAX), shortage: Mutex::default() }
     }
 }
 
 impl DiskSpace {
     /// Sets the free bytes. Returns true if the disk has just become full, or has just stopped being full.
     pub fn set(&self, bytes: u64) -> bool {
-        (self.0.swap(bytes, Relaxed) == 0) != (bytes == 0)
+        (self.bytes.swap(bytes, Relaxed) == 0) != (bytes == 0)
     }
 
     pub fn bytes(&self) -> u64 {
-        self.0.load(Relaxed)
+        self.bytes.load(Relaxed)
     }
 
     pub fn is_used_up(&self) -> bool {
         self.bytes() == 0
+    }
+
+    /// Records that a write needs more than the free bytes. Returns the time since the shortage began.
+    pub fn note_shortage(&self, needed_bytes: u64) -> Duration {
+        let now = Instant::now();
+        let since = self.current_shortage().map_or(now, |shortage| shortage.since);
+        *self.shortage.lock() = Some(Shortage { since, last: (now, needed_bytes) });
+        now - since
+    }
+
+    /// Returns true if a recent write did not fit and still would not, even if some bytes are free.
+    pub fn is_short(&self) -> bool {
+        self.current_shortage().is_some()
+    }
+
+    fn current_shortage(&self) -> Option<Shortage> {
+        let shortage = *self.shortage.lock();
+        shortage
+            .filter(|&Shortage { last: (at, needed), .. }| at.elapsed() < SHORT_FOR && self.bytes() <= needed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shortage_ends_with_enough_space_or_after_a_quiet_time() {
+        let (disk, second) = (DiskSpace::default(), Duration::from_secs(1));
+        disk.set(100);
+        assert!(!disk.is_short());
+        assert_eq!(disk.note_shortage(200), Duration::ZERO);
+        tokio::time::advance(second).await;
+        assert_eq!((disk.note_shortage(200), disk.is_short()), (second, true));
+        disk.set(201);
+        assert!(!disk.is_short());
+        assert_eq!(disk.note_shortage(300), Duration::ZERO);
+        tokio::time::advance(SHORT_FOR).await;
+        assert!(!disk.is_short());
     }
 }

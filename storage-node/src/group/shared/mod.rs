@@ -114,6 +114,9 @@ impl Shared {
         if was_serving && !is_serving {
             self.node.events.close(self.group);
         }
+        if !was_serving && is_serving {
+            self.node.events.open(self.group);
+        }
         if was_serving != is_serving {
             self.meta.request_report();
         }

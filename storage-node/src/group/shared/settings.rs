@@ -20,7 +20,7 @@ pub struct Settings {
     pub leader_silence: Duration,
     /// The time without a batch after which a session is dropped.
     pub session_idle: Duration,
-    /// The longest time that a script may run.
+    /// The most processor time that a script may use.
     pub script_limit: Duration,
     /// The most memory, in bytes, that one command may allocate.
     pub command_bytes: u64,

@@ -42,7 +42,10 @@ use super::{
         state::GroupState,
     },
 };
-use crate::{engine::EngineError, events::KeyspaceEvent};
+use crate::{
+    engine::EngineError,
+    events::{Announcement, KeyspaceEvent},
+};
 
 /// The smallest value, in bytes, that is logged as a patch. Shorter values are logged whole.
 const PATCHED_MIN: usize = 512;
@@ -78,8 +81,9 @@ pub struct View<'a> {
     overfull: bool,
 }
 
-/// The saved state of a view while its script is paused. Meanwhile no other command is evaluated, but entries
-/// in flight may settle, and the effects before the script's batch may be proposed.
+/// The saved state of a view while its script is paused, or while the commands of its transaction run. Meanwhile
+/// no other batch is evaluated, but entries in flight may settle, and the effects before the batch may be
+/// proposed.
 pub struct Paused {
     entry_seq: EntrySeq,
     seen: EntrySeq,
@@ -132,6 +136,9 @@ struct RollbackPoint {
     keys: usize,
     modified: usize,
     events: usize,
+    flushed: bool,
+    /// The bytes reserved for the batch's replies.
+    replies: usize,
 }
 
 impl RollbackPoint {
@@ -142,6 +149,8 @@ impl RollbackPoint {
             keys: written.keys.len(),
             modified: written.modified.len(),
             events: written.notifications.events.len(),
+            flushed: written.flushed,
+            replies: effects.reserved_bytes(),
         }
     }
 }
@@ -152,6 +161,22 @@ enum Undo {
     Point(Key, Option<(Value, Tag)>),
     /// A deleted range, with the overlay contents that the deletion removed.
     Range(Bytes, Bytes, Hidden<Tag>),
+}
+
+impl Undo {
+    /// Returns true if the record restores a write at or after the position `from`. A rollback to `from` undoes
+    /// that write too, and so does not need this record.
+    fn is_obsolete(&self, from: u64) -> bool {
+        matches!(self, Self::Point(_, Some((_, tag))) if tag.position >= from)
+    }
+}
+
+/// Adds `delta` to the change of the key count with the index `at`.
+fn add_count(counts: &mut CountChanges, at: usize, delta: i64) {
+    match counts.iter_mut().find(|(index, _)| *index == at) {
+        Some((_, sum)) => *sum += delta,
+        None => counts.push((at, delta)),
+    }
 }
 
 impl<'a> View<'a> {
@@ -243,13 +268,20 @@ impl<'a> View<'a> {
         Ok(reply)
     }
 
-    /// Keeps the command's writes. Returns the latest unsettled entry that the command read from or wrote to,
-    /// or 0.
-    pub fn commit(self) -> EntrySeq {
-        for &(at, delta) in &self.counts {
-            self.overlay.counts.add(self.state, at, delta, self.entry_seq);
+    /// Keeps the command's writes, unless its transaction is rolled back later. Returns the latest unsettled
+    /// entry that the command read from or wrote to, or 0.
+    pub fn commit(mut self) -> EntrySeq {
+        if let Some(transaction) = &mut self.overlay.transaction {
+            let from = self.effects.position_at(&transaction.start.effects);
+            self.effects.release(&self.start.effects, from);
+            transaction.undo.extend(self.undo.drain(..).filter(|undo| !undo.is_obsolete(from)));
+            self.counts.iter().for_each(|&(at, delta)| add_count(&mut transaction.counts, at, delta));
+        } else {
+            for &(at, delta) in &self.counts {
+                self.overlay.counts.add(self.state, at, delta, self.entry_seq);
+            }
+            self.effects.release(&self.start.effects, 0);
         }
-        self.effects.release(&self.start.effects, 0);
         let wrote = self.effects.mark() != self.start.effects;
         self.overlay.reuse(self.undo);
         if wrote { self.entry_seq } else { self.seen.get() }
@@ -282,6 +314,8 @@ impl<'a> View<'a> {
         self.written.keys.truncate(point.keys);
         self.written.modified.truncate(point.modified);
         self.written.notifications.events.truncate(point.events);
+        self.written.flushed = point.flushed;
+        self.effects.release_reply(self.effects.reserved_bytes().saturating_sub(point.replies));
     }
 
     fn scan_in(
@@ -355,14 +389,6 @@ impl<'a> View<'a> {
         patch.filter(|patch| patch.middle.len() <= value.len() / 2)
     }
 
-    fn count(&mut self, db: u8, delta: i64) {
-        let at = index_of(db);
-        match self.counts.iter_mut().find(|(index, _)| *index == at) {
-            Some((_, sum)) => *sum += delta,
-            None => self.counts.push((at, delta)),
-        }
-    }
-
     /// Writes a key into the overlay after its operation was added to the effects. `supersedes` is true if
     /// the operation does not depend on the old value, and so supersedes the previous operation on the key.
     fn set(&mut self, key: &[u8], value: Value, tag: Tag, supersedes: bool) {
@@ -419,7 +445,9 @@ impl Kv for View<'_> {
     fn key_count(&self, db: u8) -> u64 {
         let at = index_of(db);
         self.depend_on(self.overlay.counts.changed_by(at));
-        let change = self.counts.iter().find(|(index, _)| *index == at).map_or(0, |(_, delta)| *delta);
+        let earlier = self.overlay.transaction.iter().flat_map(|transaction| &transaction.counts);
+        let change =
+            earlier.chain(&self.counts).filter(|(index, _)| *index == at).map(|(_, delta)| delta).sum();
         self.overlay.counts.get(self.state, at).saturating_add_signed(change)
     }
 
@@ -479,14 +507,14 @@ impl KvMut for View<'_> {
     fn add_key_count(&mut self, slot: Slot, db: u8, delta: i64) {
         if delta != 0 {
             self.effects.count(slot, db, delta);
-            self.count(db, delta);
+            add_count(&mut self.counts, index_of(db), delta);
         }
     }
 
     fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64) {
         if removed > 0 {
             self.effects.clear_count(slots, db, removed);
-            self.count(db, -removed.cast_signed());
+            add_count(&mut self.counts, index_of(db), -removed.cast_signed());
         }
     }
 }
@@ -504,9 +532,7 @@ impl Savepoints for View<'_> {
         // back to the earlier write. Free that value and its undo record.
         let from = self.effects.position_at(&before.effects);
         self.effects.release(&kept.effects, from);
-        let is_obsolete =
-            |undo: &mut Undo| matches!(undo, Undo::Point(_, Some((_, tag))) if tag.position >= from);
-        self.undo.extract_if(kept.undo.., is_obsolete).for_each(drop);
+        self.undo.extract_if(kept.undo.., |undo| undo.is_obsolete(from)).for_each(drop);
     }
 
     fn roll_back(&mut self) {
@@ -525,7 +551,8 @@ impl Observer for View<'_> {
     fn notify(&mut self, db: u8, key: &[u8], event: Event) {
         let classes = self.overlay.settings.event_classes;
         if classes.announces() {
-            self.written.notifications.events.extend(KeyspaceEvent::new(classes, db, key, event));
+            let event = KeyspaceEvent::new(classes, db, key, event);
+            self.written.notifications.events.extend(event.map(Announcement::Event));
         }
     }
 

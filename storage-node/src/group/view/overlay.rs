@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use topology::Classes;
 
 use super::{
-    UNDO_KEPT_MAX, Undo, Written, access_times::AccessTimes, cursor_cache::CursorCache,
+    Paused, UNDO_KEPT_MAX, Undo, Written, access_times::AccessTimes, cursor_cache::CursorCache,
     deleted_ranges::DeletedRanges,
 };
 use crate::group::{
@@ -62,6 +62,8 @@ pub struct Overlay {
     pub settings: ViewSettings,
     /// An empty undo log whose allocation the next command reuses.
     pub(super) undo: Vec<Undo>,
+    /// The view of the MULTI … EXEC that is running. It takes over the undo log of each command that ends.
+    pub(super) transaction: Option<Paused>,
     /// The key ranges that are known to be empty in both the committed state and the overlay.
     pub deleted_ranges: DeletedRanges,
     pub cursors: CursorCache,

@@ -108,6 +108,23 @@ impl Pending {
         View::resume(paused, state, &mut self.overlay, &mut self.effects, &mut self.written)
     }
 
+    /// Begins a transaction: the commands that follow can be rolled back together.
+    pub fn begin_transaction(&mut self, state: &GroupState) {
+        debug_assert!(!self.is_in_transaction(), "transactions do not nest");
+        self.overlay.transaction = Some(self.view(state).pause());
+    }
+
+    pub fn is_in_transaction(&self) -> bool {
+        self.overlay.transaction.is_some()
+    }
+
+    /// Ends the transaction and returns a view with the writes of all its commands, to be committed or
+    /// discarded.
+    pub fn end_transaction<'a>(&'a mut self, state: &'a GroupState) -> View<'a> {
+        let transaction = self.overlay.transaction.take().expect("a transaction has begun");
+        self.resume_view(state, transaction)
+    }
+
     /// Returns the current sequence number of the pending entry.
     pub fn entry_seq(&self) -> EntrySeq {
         self.entry_seq
@@ -195,6 +212,7 @@ impl Pending {
 
     /// Encodes the effects before a batch as an entry of their own. The batch's effects stay pending.
     pub fn seal_before(&mut self, start: &BatchStart, header: &EntryHeader) -> SealedEntry {
+        self.overlay.transaction.iter_mut().for_each(|transaction| transaction.shift(&start.extent));
         let mut effects = self.effects.split(&start.extent.effects);
         let encoded = encode(&mut self.overlay, &mut effects, start.entry_seq, header);
         SealedEntry { entry_seq: start.entry_seq, encoded, written: self.written.split(&start.extent) }
@@ -203,6 +221,7 @@ impl Pending {
     /// Removes the writes of an entry from the overlay, because they are in the committed state now.
     pub fn settle(&mut self, entry_seq: EntrySeq, written: &Written) {
         self.overlay.settle(entry_seq, written);
+        self.overlay.transaction.iter_mut().for_each(|transaction| transaction.settle(entry_seq));
     }
 }
 

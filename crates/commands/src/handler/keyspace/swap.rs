@@ -11,8 +11,6 @@ use crate::{Args, CommandError, Cx, DATABASES};
 
 const INVALID_FIRST: CommandError = CommandError::Specific("ERR invalid first DB index");
 const INVALID_SECOND: CommandError = CommandError::Specific("ERR invalid second DB index");
-/// The error for databases that hold too much data to be swapped in one log entry.
-const TOO_LARGE: CommandError = CommandError::Specific("ERR the databases hold too much to be swapped");
 
 /// Executes `SWAPDB index1 index2` on the keys of this group.
 pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, _: &Cx) -> Outcome {
@@ -26,7 +24,7 @@ pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, _: &Cx) -> Outcome {
     if swap_databases(kv, first, second)? && swap_databases(kv, shards, other_shards)? {
         Ok(Reply::OK)
     } else {
-        Err(TOO_LARGE)
+        Err(CommandError::TooMuchToSwap)
     }
 }
 

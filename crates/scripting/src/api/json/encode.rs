@@ -89,6 +89,7 @@ impl Encoder<'_> {
     fn begin(&mut self, value: &Value) -> Done {
         self.interrupter.step()?;
         if self.out.len() > self.settings.bytes_max.get() {
+            self.interrupter.note_refusal("ERR the result of cjson.encode is too large");
             return refused(value, "the result is too large");
         }
         match value {

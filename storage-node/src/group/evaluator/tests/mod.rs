@@ -5,6 +5,7 @@ mod direct;
 mod hold;
 mod restore;
 mod time;
+mod transactions;
 
 use std::{
     collections::BTreeMap,

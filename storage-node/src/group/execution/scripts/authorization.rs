@@ -112,15 +112,16 @@ pub struct Restrictions<'a> {
 impl Rights for Restrictions<'_> {
     fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
         self.user.map_or(Ok(()), |user| user.check(spec, args))?;
-        if evades_search(self.namespaces, spec) {
-            return Err(CommandError::from(NamespaceError::Changing).text().into_owned());
-        }
         // Refuse the command, because the script would mistake this group's part of the database for all of
         // it.
         if spec.is_database_wide() && !self.scope.is_here() {
             return Err(CommandError::SeveralGroups(spec.full_name).text().into_owned());
         }
         Ok(())
+    }
+
+    fn check_available(&self, spec: &Spec) -> Result<(), CommandError> {
+        if evades_search(self.namespaces, spec) { Err(NamespaceError::Changing.into()) } else { Ok(()) }
     }
 
     fn refused(&self, spec: &Spec, args: &[&[u8]]) {

@@ -1,4 +1,8 @@
 //! Time limits of a script: when it must yield, and when it is aborted.
+//!
+//! A script yields by the monotonic clock, because other tasks wait in real time. It is aborted only by the
+//! processor time that it has used, so a busy machine or a paused process cannot stop a valid script. Reading
+//! that time is a system call, which a script that ends within its first slice never makes.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -7,42 +11,49 @@ use tokio::time::Instant;
 
 /// The time that a script runs before it yields to other tasks.
 const SLICE: Duration = Duration::from_millis(2);
-/// The longest time that a script may run without being able to yield, as in a Lua callback of `table.sort`.
-/// The node does nothing else meanwhile, and peers close connections that are silent for two seconds.
-const SLICE_MAX: Duration = Duration::from_millis(1500);
+/// The most processor time that a script may use without being able to yield, as in a Lua callback of
+/// `table.sort`. The node does nothing else meanwhile, and peers close connections that are silent for two seconds.
+const OVERDUE_MAX: Duration = Duration::from_millis(1500);
 /// The number of deadline checks after the end of a slice before a script that cannot yield is aborted. Time
-/// alone is not enough, because the process may not have been scheduled.
+/// alone is not enough, because one long command may have used it.
 const OVERDUE_CHECKS_MIN: u32 = 64;
 
-/// Enforces the time limits of one script, by the monotonic clock.
+/// Enforces the time limits of one script.
 pub struct Deadline {
+    /// The most processor time that the script may use.
     limit: Duration,
     begun: Instant,
     /// The time at which the current slice began.
     slice_begun: Cell<Instant>,
     checked_at: Cell<Instant>,
-    /// The number of deadline checks since the current slice should have ended.
-    overdue_checks: Cell<u32>,
+    /// The processor time that the script had used at the last reading.
+    used: Cell<Duration>,
+    /// The time of the last reading in the current slice, and the thread's processor time then.
+    reading: Cell<Option<(Instant, Duration)>>,
+    /// The value of `used` when the current slice should have ended, and the number of checks since.
+    overdue: Cell<Option<(Duration, u32)>>,
     killed: Cell<bool>,
 }
 
 impl Deadline {
     pub fn new(limit: Duration) -> Rc<Self> {
         let now = Instant::now();
-        Rc::new(Self {
-            limit,
-            begun: now,
-            slice_begun: Cell::new(now),
-            checked_at: Cell::new(now),
-            overdue_checks: Cell::new(0),
-            killed: Cell::new(false),
-        })
+        let (used, reading, overdue, killed) = Default::default();
+        let (slice_begun, checked_at) = (Cell::new(now), Cell::new(now));
+        Rc::new(Self { limit, begun: now, slice_begun, checked_at, used, reading, overdue, killed })
     }
 
-    /// Starts a new time slice.
+    /// Starts a further time slice.
     pub fn begin_slice(&self) {
-        self.slice_begun.set(Instant::now());
-        self.overdue_checks.set(0);
+        let now = Instant::now();
+        self.slice_begun.set(now);
+        self.overdue.set(None);
+        self.reading.set(Some((now, thread_time())));
+    }
+
+    /// Ends a time slice after which the script continues.
+    pub fn end_slice(&self) {
+        self.charge(Instant::now());
     }
 
     /// Makes the script abort at its next deadline check.
@@ -50,8 +61,27 @@ impl Deadline {
         self.killed.set(true);
     }
 
+    /// Returns the real time since the script began.
     pub fn ran(&self) -> Duration {
         self.begun.elapsed()
+    }
+
+    /// Adds the processor time since the last reading to the script's.
+    fn charge(&self, now: Instant) {
+        let time = thread_time();
+        if let Some((_, before)) = self.reading.replace(Some((now, time))) {
+            self.used.set(self.used.get() + time.saturating_sub(before));
+        }
+    }
+
+    /// Counts a check after the end of the slice. Returns true if the script has failed to yield for too long.
+    fn is_stuck(&self, now: Instant) -> bool {
+        if self.reading.get().is_none_or(|(at, _)| now - at >= SLICE) {
+            self.charge(now);
+        }
+        let (from, checks) = self.overdue.get().unwrap_or((self.used.get(), 0));
+        self.overdue.set(Some((from, checks.saturating_add(1))));
+        checks >= OVERDUE_CHECKS_MIN && self.used.get() - from >= OVERDUE_MAX
     }
 }
 
@@ -59,11 +89,8 @@ impl Supervisor for Deadline {
     fn keep_going(&self) -> bool {
         let now = Instant::now();
         self.checked_at.set(now);
-        let in_slice = now - self.slice_begun.get();
-        self.overdue_checks.set(self.overdue_checks.get() + u32::from(in_slice >= SLICE));
-        !self.killed.get()
-            && (in_slice < SLICE_MAX || self.overdue_checks.get() < OVERDUE_CHECKS_MIN)
-            && now - self.begun < self.limit
+        let is_stuck = self.slice_is_over() && self.is_stuck(now);
+        !is_stuck && !self.killed.get() && self.used.get() < self.limit
     }
 
     fn reason(&self) -> StopReason {
@@ -76,5 +103,42 @@ impl Supervisor for Deadline {
 
     fn seconds(&self) -> f64 {
         self.ran().as_secs_f64()
+    }
+}
+
+/// Returns the processor time that the calling thread has used.
+#[allow(unsafe_code)]
+fn thread_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: `time` is a timespec that is alive for the call.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The clock advances while the thread does not run, as in a process that is paused or waits for a core.
+    #[tokio::test(start_paused = true)]
+    async fn only_processor_time_stops_a_script() {
+        let limit = Duration::from_millis(200);
+        let deadline = Deadline::new(limit);
+        for _ in 0..2 * OVERDUE_CHECKS_MIN {
+            tokio::time::advance(Duration::from_secs(3600)).await;
+            assert!(deadline.keep_going() && deadline.slice_is_over());
+        }
+        deadline.end_slice();
+        let work = || {
+            let until = thread_time() + limit;
+            while thread_time() < until {}
+        };
+        work();
+        deadline.begin_slice();
+        assert!(deadline.keep_going(), "the work between two slices is that of others");
+        work();
+        deadline.end_slice();
+        deadline.begin_slice();
+        assert!(!deadline.keep_going());
     }
 }

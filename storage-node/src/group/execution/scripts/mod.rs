@@ -9,6 +9,7 @@ mod cache;
 mod deadline;
 mod engines;
 mod libraries;
+mod log;
 mod request;
 mod side_effects;
 
@@ -23,7 +24,7 @@ use commands::{
 use datatypes::{KvMut, StoreError};
 use proto::v1::{Aside, Publication};
 use resp::Reply;
-use scripting::{LogLevel, ScriptContext, ScriptError, TableHost, sha1_hex};
+use scripting::{ScriptContext, ScriptError, TableHost, sha1_hex};
 use topology::Namespaces;
 
 pub use self::cache::{all as stored_scripts, count as stored_count};
@@ -34,7 +35,7 @@ use self::{
     request::ScriptRequest,
     side_effects::SideEffects,
 };
-use super::{Execution, Executor, Interrupted, Outcome, Step};
+use super::{Execution, Executor, Interrupted, Step, messages::message};
 use crate::{
     events::{Hub, Kind},
     group::view::{self, Scope, View},
@@ -61,6 +62,11 @@ impl Scripts {
         let before = if self.begun.0 == now_ms { self.begun.1 + 1 } else { 0 };
         self.begun = (now_ms, before);
         Duration::from_micros(before.min(999))
+    }
+
+    /// Forgets which scripts are stored, after a rollback that may have removed some.
+    pub fn forget_stored(&mut self) {
+        self.digests = cache::StoredDigests::default();
     }
 
     /// Returns the reply to FUNCTION STATS while a script is running.
@@ -146,6 +152,7 @@ impl<'e> Execution<'e> {
             deadline,
             stores_script,
             any_slots: env.any_slots,
+            in_transaction: self.pending.is_in_transaction(),
         };
         let view = self.pending.view(self.state);
         let mut view = view.with_scope(env.scope);
@@ -159,6 +166,7 @@ impl<'e> Execution<'e> {
                     view,
                     &mut scripts.digests,
                     &mut self.side_effects,
+                    &mut self.messages,
                     reads.as_ref(),
                 );
                 self.track_reads(reads);
@@ -170,6 +178,7 @@ impl<'e> Execution<'e> {
         let outcome = match done {
             Ok(reply) => view.finish(Ok(reply)),
             // Roll back everything that the failed command wrote.
+            Err(failed) if failed.is_refusal() => return Step::Aborted(failed.into(), view.discard()),
             Err(failed) => (Ok(failed.into()), view.discard()),
         };
         if what == ScriptCommand::Store && outcome.0.is_err() {
@@ -191,14 +200,15 @@ impl<'e> Execution<'e> {
         let view = self.pending.resume_view(self.state, view).with_scope(env.scope);
         let Some(lua) = ticket.redeem() else {
             let lost = ScriptError::Vm("the script is lost".to_owned());
-            return Step::Done((Ok(lost.into()), view.discard()));
+            return Step::Aborted(lost.into(), view.discard());
         };
         lua.deadline.begin_slice();
         let words = Some(words);
         let active = ActiveScript { lua, context, stored, side_effects, words, is_function, time_offset };
         let reads = self.tracking.tracks_reads().then(Reads::default);
         let digests = &mut self.scripts.digests;
-        let step = active.run_slice(&env, view, digests, &mut self.side_effects, reads.as_ref());
+        let step =
+            active.run_slice(&env, view, digests, &mut self.side_effects, &mut self.messages, reads.as_ref());
         self.track_reads(reads);
         step
     }
@@ -294,17 +304,20 @@ struct ActiveScript {
 }
 
 impl ActiveScript {
-    /// Runs the script for one time slice, and then pauses it, commits it or rolls it back.
+    /// Runs the script for one time slice, and then pauses it, commits it or rolls it back. The messages of a
+    /// committed script are added to `messages`.
     fn run_slice(
         mut self,
         env: &Environment<'_>,
         mut view: View<'_>,
         digests: &mut cache::StoredDigests,
         batch: &mut Aside,
+        messages: &mut Vec<Publication>,
         reads: Option<&Reads>,
     ) -> Step {
         let Some(result) = self.run_lua(env, &mut view, reads) else {
             let Self { lua, context, stored, side_effects, words, is_function, time_offset } = self;
+            lua.deadline.end_slice();
             let (view, ticket) = (view.pause(), lua.park());
             let words = words.unwrap_or_else(|| env.words());
             let script =
@@ -318,19 +331,20 @@ impl ActiveScript {
             return Step::Done((Ok(Reply::Raw(answer)), view.discard()));
         }
         result.iter().for_each(|reply| self.side_effects.call_stats.exclude_reply(reply));
-        let succeeded = result.is_ok();
-        self.side_effects.report(batch, succeeded);
-        let outcome: Outcome = match result {
-            Ok(reply) => view.finish(Ok(reply)),
+        let published = self.side_effects.report(batch);
+        let step = match result {
+            Ok(reply) => Step::Done(view.finish(Ok(reply))),
             // Roll back everything that the failed script wrote.
-            Err(error) => (Ok(error.into()), view.discard()),
+            Err(error) => Step::Aborted(error.into(), view.discard()),
         };
-        if !succeeded || outcome.0.is_err() {
+        if matches!(step, Step::Done((Ok(_), _))) {
+            messages.extend(published);
+        } else {
             // The rolled-back writes may include the script's own body, so remove it from the cache of stored
             // digests.
             self.stored.iter().for_each(|digest| digests.forget(digest));
         }
-        Step::Done(outcome)
+        step
     }
 
     /// Runs Lua until the script ends, or returns `None` when its time slice is over.
@@ -340,18 +354,13 @@ impl ActiveScript {
         view: &mut View<'_>,
         reads: Option<&Reads>,
     ) -> Option<Result<Reply, ScriptError>> {
-        let mut log = |level: LogLevel, text: &[u8]| {
-            tracing::info!(?level, "{}", String::from_utf8_lossy(text));
-        };
+        let mut log = log::write;
         let is_namespace = |key: &[u8]| env.namespaces.of(key).is_some();
         let restrictions = Restrictions { namespaces: env.namespaces, user: env.user, scope: env.scope };
         let side_effects = RefCell::new(&mut self.side_effects);
         let mut publish = |shard: bool, channel: &[u8], payload: &[u8]| {
-            let copy = Bytes::copy_from_slice;
-            let message = Publication { shard, channel: copy(channel), payload: copy(payload) };
-            let kept = side_effects.borrow_mut().publish(message);
-            let kind = if shard { Kind::Shard } else { Kind::Channel };
-            kept.then(|| env.hub.receivers(env.group, kind, channel))
+            let kept = side_effects.borrow_mut().publish(message(shard, channel, payload));
+            kept.then(|| env.hub.receivers(env.group, Kind::of_channel(shard), channel))
         };
         let note_read = |key: &[u8]| {
             if let Some(reads) = reads {

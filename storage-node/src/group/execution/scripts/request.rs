@@ -27,6 +27,17 @@ pub(super) enum Failure {
     Command(CommandError),
 }
 
+impl Failure {
+    /// Returns true if the server is the cause, and not a mistake in the command.
+    pub(super) fn is_refusal(&self) -> bool {
+        match self {
+            Self::Script(error) => matches!(error, ScriptError::Vm(_)),
+            Self::Library(_) => false,
+            Self::Command(error) => error.is_refusal(),
+        }
+    }
+}
+
 impl From<ScriptError> for Failure {
     fn from(error: ScriptError) -> Self {
         Self::Script(error)
@@ -71,6 +82,7 @@ pub(super) struct ScriptRequest<'a> {
     pub stores_script: bool,
     /// True if the script may use keys from different slots of this group.
     pub any_slots: bool,
+    pub in_transaction: bool,
 }
 
 impl ScriptRequest<'_> {
@@ -199,7 +211,7 @@ impl ScriptRequest<'_> {
         &self,
         begin: impl FnOnce(&mut Engine) -> Result<scripting::Run, ScriptError>,
     ) -> Result<ActiveScript, Failure> {
-        let context = ScriptContext::new(self.cx, self.slot()?);
+        let context = ScriptContext::new(self.cx, self.slot()?).in_transaction(self.in_transaction);
         let mut engine = engines::take()?;
         let run = match begin(&mut engine) {
             Ok(run) => run,

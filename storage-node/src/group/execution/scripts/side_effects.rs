@@ -1,4 +1,4 @@
-//! The effects of a script other than writes, which the proxy receives with the batch's reply.
+//! The effects of a script other than writes: its messages, and what the proxy receives with the batch's reply.
 
 use bytes::Bytes;
 use proto::v1::{Aside, CalledCommand, CalledError, DeniedCall, Publication, ShownCall};
@@ -51,13 +51,9 @@ impl SideEffects {
         }
     }
 
-    /// Adds the side effects to the batch's reply. Published messages are added only if the script
-    /// `succeeded`.
-    pub fn report(self, batch: &mut Aside, succeeded: bool) {
+    /// Adds the side effects to the batch's reply, except for the messages, which it returns.
+    pub fn report(self, batch: &mut Aside) -> Vec<Publication> {
         let Self { published, call_stats: CallStats { commands, errors }, shown, denied, .. } = self;
-        if succeeded {
-            batch.published.extend(published);
-        }
         batch.called.extend(commands.into_iter().map(|called| CalledCommand {
             id: called.id as u32,
             calls: called.calls,
@@ -67,5 +63,6 @@ impl SideEffects {
         batch.errors.extend(errors.into_iter().map(|(code, count)| CalledError { code: code.into(), count }));
         batch.shown.extend(shown);
         batch.denied.extend(denied);
+        published
     }
 }

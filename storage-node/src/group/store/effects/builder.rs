@@ -96,6 +96,11 @@ impl EffectsBuilder {
         self.replies += bytes;
     }
 
+    /// Returns the bytes that are reserved for the current batch's replies.
+    pub fn reserved_bytes(&self) -> usize {
+        self.replies
+    }
+
     /// Releases reserved reply bytes, because the reply has been added to the entry or will not be stored.
     pub fn release_reply(&mut self, bytes: usize) {
         self.replies = self.replies.saturating_sub(bytes);

@@ -1,0 +1,63 @@
+//! Makes commands wait for the first topology of a proxy that has just started, if they cannot be planned without
+//! it. A command for one slot needs no plan, and waits in the backend's queue instead.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use commands::{AsyncCommand, Id, Kind, ProxyCommand, Spec};
+
+use crate::{
+    backend_api::RouteError,
+    connection::{ClientContext, Execution, TopologyWait},
+};
+
+/// Returns `None` if the command can run now. Otherwise pauses the client until the topology arrives or the
+/// deadline passes, or refuses the command if the client has waited in vain before.
+pub fn await_topology(ctx: &mut ClientContext, spec: &'static Spec, args: &[&[u8]]) -> Option<Execution> {
+    if ctx.session.topology_wait == TopologyWait::Over {
+        return None;
+    }
+    let mut is_known = !ctx.worker.backend.groups().is_empty();
+    ctx.worker.backend.with_announced(&mut |_| is_known = true);
+    if is_known {
+        ctx.session.topology_wait = TopologyWait::Over;
+    }
+    if is_known || !needs_plan(ctx, spec, args) {
+        return None;
+    }
+    if ctx.session.topology_wait == TopologyWait::Begun {
+        refuse(ctx, spec);
+        return Some(Execution::Done);
+    }
+    ctx.session.topology_wait = TopologyWait::Begun;
+    let mut topologies = ctx.worker.cluster.topologies();
+    let deadline = Duration::from_millis(ctx.worker.shared.settings.deadline_ms);
+    ctx.conn.pause_for(async move {
+        let arrival = async { while !topologies.newest().routes.is_known() && topologies.changed().await {} };
+        // The command's next attempt finds out whether the topology has arrived.
+        let _ = tokio::time::timeout(deadline, arrival).await;
+    });
+    Some(Execution::Paused { until_ms: 0 })
+}
+
+/// Fails the command with CLUSTERDOWN. If it is EXEC, its transaction is discarded.
+fn refuse(ctx: &mut ClientContext, spec: &'static Spec) {
+    ctx.session.transaction = None;
+    ctx.conn.info.queued.store(-1, Relaxed);
+    ctx.worker.recorder.commands().rejected(spec);
+    ctx.reply(&RouteError::NO_CLUSTER.into());
+    ctx.session.command_ended(None);
+}
+
+/// Returns true if the proxy must know the groups to choose where the command runs.
+fn needs_plan(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> bool {
+    use AsyncCommand::{Function, Script, Wait};
+    if let Some(transaction) = &ctx.session.transaction {
+        return spec.id == Id::Exec && (!transaction.commands.is_empty() || transaction.has_async());
+    }
+    match spec.kind {
+        Kind::Read(_) | Kind::Write(_) => spec.slot(args).is_err(),
+        Kind::Group { .. } | Kind::Broadcast { .. } => true,
+        Kind::Local(command) => matches!(command, ProxyCommand::Async(Function | Script | Wait)),
+        Kind::Container => false,
+    }
+}

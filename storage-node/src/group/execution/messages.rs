@@ -1,0 +1,74 @@
+//! Publishes the messages of scripts and transactions in the order of their commits (ADR 42).
+//!
+//! A message gets its [`Turn`] once its script or transaction can no longer be rolled back, so the numbers have no
+//! gaps. A message for a channel of this group then waits with the pending entry. Any other goes back to the proxy
+//! with the reply, and the leader of its channel restores the order.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proto::v1::{Publication, Turn};
+use resp::Reply;
+use topology::slot_of;
+
+use super::Execution;
+use crate::events::{Announcement, Kind};
+
+/// The turn of the last message for each group's channels, within one leadership.
+#[derive(Default)]
+pub struct Sequences(BTreeMap<u64, Turn>);
+
+/// Creates a message that has no turn yet.
+pub fn message(shard: bool, channel: &[u8], payload: &[u8]) -> Publication {
+    let copy = Bytes::copy_from_slice;
+    Publication { shard, channel: copy(channel), payload: copy(payload), turn: None }
+}
+
+impl Execution<'_> {
+    /// Publishes the messages of the script that has just ended.
+    pub(super) fn publish_script_messages(&mut self) {
+        for message in std::mem::take(&mut self.messages) {
+            self.publish_for_script(message);
+        }
+    }
+
+    pub(super) fn publish_for_script(&mut self, message: Publication) {
+        let for_proxy = self.publish(message);
+        self.side_effects.published.extend(for_proxy);
+    }
+
+    /// Publishes the message of a PUBLISH in a transaction, and returns the reply that
+    /// [`commands::wire::SHARD_CHANNEL`] describes.
+    pub(super) fn publish_for_transaction(&mut self, message: Publication) -> Reply {
+        let kind = Kind::of_channel(message.shard);
+        let receivers = self.shared.node.events.receivers(self.shared.group, kind, &message.channel);
+        match self.publish(message).map(|message| message.turn) {
+            None => Reply::Int(receivers.cast_signed()),
+            Some(None) => Reply::Null,
+            Some(Some(turn)) => {
+                Reply::Array([turn.sequence, turn.number].map(|n| Reply::Int(n.cast_signed())).into())
+            }
+        }
+    }
+
+    /// Gives a message its turn. Returns the message if its channel belongs to another group.
+    fn publish(&mut self, mut message: Publication) -> Option<Publication> {
+        let slot = slot_of(&message.channel);
+        if self.routing.slots().contains(slot) {
+            let turn = self.next_turn(self.shared.group);
+            self.pending.notifications().events.push(Announcement::Message(turn, Box::new(message)));
+            return None;
+        }
+        let desired = self.shared.meta.desired();
+        let owner = desired.groups.iter().find(|(_, slots)| slots.contains(slot));
+        message.turn = owner.map(|&(group, _)| self.next_turn(group));
+        Some(message)
+    }
+
+    fn next_turn(&mut self, group: u64) -> Turn {
+        let first = || Turn { sequence: self.random.next_u64().max(1), number: 0 };
+        let turn = self.sequences.0.entry(group).or_insert_with(first);
+        turn.number += 1;
+        *turn
+    }
+}
