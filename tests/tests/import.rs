@@ -3,6 +3,9 @@
 //! `tests/import` has RDB files of other versions of Redis and of Valkey, made by `make.sh` there. The
 //! append-only files are written during the test by the installed redis-server.
 
+#[path = "import/forms.rs"]
+mod forms;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -102,7 +105,8 @@ async fn bad_input_and_existing_keys_stop_an_import_before_it_writes() {
         (flipped, "checksum is wrong"),
         (whole[..whole.len() - 100].to_vec(), "cut off"),
         (Vec::new(), "is empty"),
-        (b"\x1f\x8b\x08 and so on".to_vec(), "unpack it"),
+        (b"\x1f\x8b\x08 and so on".to_vec(), "gzip data is cut off or damaged"),
+        (b"something else".to_vec(), "unpack it"),
         (b"REDIS0099".to_vec(), "RDB version 99"),
         ([&set[..], b"garbage\r\n", &set].concat(), "damaged after byte 27"),
         ([encode(["SELECT", "16"]), set.clone()].concat(), "database 16"),

@@ -165,6 +165,8 @@ impl Destination {
 
     fn select(&mut self, db: u64) -> anyhow::Result<()> {
         if db != self.db {
+            // A key of the batch that is refused must not be reported as a failure of SELECT.
+            self.flush()?;
             self.call(&[b"SELECT", db.to_string().as_bytes()]).with_context(|| {
                 format!("cannot select database {db}; name the plain listener of a proxy with --to")
             })?;

@@ -1,77 +1,116 @@
-//! Finds the files that a path on the command line stands for.
+//! Finds the data sets that the paths on the command line stand for.
 //!
-//! Since Redis 7 an append-only "file" is a directory. Its manifest has one line for each file:
-//! `file NAME seq N type T`, where T is `b` (the base), `i` (an increment) or `h` (history, no longer needed).
+//! A part of an append-only directory is never a data set of its own. It is accepted only if the whole directory is
+//! named too, as by `appendonlydir/*`, and that directory is then imported once.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 
-/// Returns the files to read for `path`, in order: the file itself, or the files that a manifest lists.
-pub(super) fn of(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    if is_manifest(path) {
-        return listed_in(path);
-    }
-    if !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
-    }
-    let entries = fs::read_dir(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let manifests: Vec<_> =
-        entries.flatten().map(|entry| entry.path()).filter(|path| is_manifest(path)).collect();
-    match &manifests[..] {
-        [manifest] => listed_in(manifest),
-        [] => bail!("{} has no .manifest file: name Redis's dump.rdb or its appendonlydir", path.display()),
-        _ => bail!("{} has several .manifest files: name the one to import", path.display()),
-    }
+use super::{
+    data_dir,
+    input::{self, STDIN},
+    manifest::{self, Manifest, PartName},
+};
+
+/// The files that hold the data of one server.
+pub(super) struct FileSet {
+    /// The single file, or the directory or manifest of several.
+    pub path: PathBuf,
+    /// The files, in the order in which they apply.
+    pub files: Vec<PathBuf>,
+    /// The sentence that says which files of a data directory were chosen, and why.
+    pub choice: Option<String>,
 }
 
-fn is_manifest(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "manifest")
-}
+impl FileSet {
+    /// Returns the set of one file, or of the files that a manifest lists.
+    pub fn of_file(path: &Path) -> anyhow::Result<Self> {
+        let files = match manifest::is_manifest(path) {
+            true => Manifest::read(path)?.files(path)?,
+            false => vec![path.to_owned()],
+        };
+        Ok(Self { path: path.to_owned(), files, choice: None })
+    }
 
-fn listed_in(manifest: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let text = fs::read_to_string(manifest).with_context(|| format!("cannot read {}", manifest.display()))?;
-    let names = names(&text).with_context(|| format!("{} is damaged; copy it again", manifest.display()))?;
-    Ok(names.iter().map(|name| manifest.with_file_name(name)).collect())
-}
-
-/// Returns the name of the base file, then the names of the increments.
-fn names(manifest: &str) -> anyhow::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for (number, line) in (1..).zip(manifest.trim_start_matches('\u{feff}').lines().map(str::trim)) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        // Redis quotes names as it quotes the arguments of an inline command.
-        let (line, mut decoder) = (format!("{line}\n"), resp::Decoder::default());
-        decoder.decode(line.as_bytes()).ok().with_context(|| format!("line {number} has an open quote"))?;
-        let words: Vec<_> = decoder.args(line.as_bytes()).map(String::from_utf8_lossy).collect();
-        let value = |key| words.as_chunks().0.iter().find(|[name, _]| name == key).map(|[_, value]| &**value);
-        match (value("file").filter(|name| !name.contains('/')), value("type")) {
-            (Some(name), Some("b")) => names.insert(0, name.to_owned()),
-            (Some(name), Some("i")) => names.push(name.to_owned()),
-            (Some(_), Some("h")) => {}
-            _ => bail!("line {number} is not `file NAME seq NUMBER type b|i|h`"),
+    /// Returns the set of an append-only directory, or `None` if `dir` has neither a manifest nor parts.
+    pub fn of_append_only_dir(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let entries = manifest::entries(dir)?;
+        match manifest::manifests(&entries)[..] {
+            [manifest] => Ok(Some(Self { path: dir.to_owned(), ..Self::of_file(manifest)? })),
+            [] if entries.iter().all(|path| PartName::of(path).is_none()) => Ok(None),
+            [] => bail!("{} has parts but no .manifest file; copy the whole directory again", dir.display()),
+            _ => bail!("{} has several .manifest files: name the one to import", dir.display()),
         }
     }
-    ensure!(!names.is_empty(), "it lists no file");
-    Ok(names)
+
+    /// Returns the files under names that are equal for every way to reach them.
+    fn identity(&self) -> Vec<PathBuf> {
+        self.files.iter().map(|file| canonical(file)).collect()
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::names;
-
-    #[test]
-    fn the_base_comes_first_and_history_is_left_out() {
-        let manifest = "# note\r\nfile a.1.incr seq 1 type h\r\nfile \"my a.2.incr\" seq 2 type i startoffset 7\r\n\
-                        file a.2.base seq 2 type b\r\n\r\nfile a.3.incr seq 3 type i";
-        assert_eq!(names(manifest).unwrap(), ["a.2.base", "my a.2.incr", "a.3.incr"]);
-        for wrong in ["", "file a", "file ../a seq 1 type b", "file \"a seq 1 type b"] {
-            assert!(names(wrong).is_err(), "{wrong}");
+/// Returns the data sets that `paths` name, each once and in the order of the paths.
+pub(super) fn sets(paths: &[PathBuf]) -> anyhow::Result<Vec<FileSet>> {
+    let paths: Vec<&Path> = paths
+        .iter()
+        .map(|path| if path.as_os_str() == "-" { Path::new(STDIN) } else { path.as_path() })
+        .collect();
+    let named: Vec<_> = paths.iter().map(|path| canonical(path)).collect();
+    let mut sets: Vec<FileSet> = Vec::new();
+    for path in paths {
+        let set = set_of(path, &named)?;
+        if sets.iter().all(|earlier| earlier.identity() != set.identity()) {
+            sets.push(set);
         }
     }
+    Ok(sets)
+}
+
+/// Returns the data set that `path` belongs to. `named` has the canonical form of all paths on the command line.
+fn set_of(path: &Path, named: &[PathBuf]) -> anyhow::Result<FileSet> {
+    let name = input::name(path);
+    if path != Path::new(STDIN) && path.metadata().with_context(|| format!("cannot read {name}"))?.is_dir() {
+        return FileSet::of_append_only_dir(path)?.map_or_else(|| data_dir::choose(path), Ok);
+    }
+    // A link or a redirection of standard input may lead to a part.
+    let forms = [path.to_owned(), canonical(path)];
+    let Some(manifest) = forms.iter().find_map(|form| owner(form)) else {
+        ensure!(
+            forms.iter().all(|form| PartName::of(form).is_none()),
+            "{name} is only a part of an appendonlydir, and no .manifest file is beside it; name the whole \
+             directory, or rename the file to import it alone"
+        );
+        return FileSet::of_file(path);
+    };
+    let (set, dir) = (FileSet::of_file(&manifest)?, manifest::parent(&manifest));
+    let is_named = |path: &Path| named.contains(&canonical(path));
+    ensure!(
+        is_named(&manifest) || is_named(dir) || set.files.iter().all(|file| is_named(file)),
+        "{name} is only a part of the data that {} lists; name the directory {} instead",
+        manifest::plain_name(&manifest),
+        dir.display()
+    );
+    Ok(set)
+}
+
+/// Returns the manifest beside `file` that lists it, or of whose directory it is a left-over.
+fn owner(file: &Path) -> Option<PathBuf> {
+    let entries = manifest::entries(manifest::parent(file)).ok()?;
+    let (manifests, name) = (manifest::manifests(&entries), manifest::plain_name(file));
+    let lists = |path: &Path| Manifest::read(path).is_ok_and(|manifest| manifest.lists(&name));
+    let is_left_over = name.contains(".base.") || name.contains(".incr.") || manifest::is_unfinished(file);
+    let shares_name = |path: &Path| {
+        let own = manifest::plain_name(path);
+        name.trim_start_matches("temp-").starts_with(own.trim_end_matches("manifest"))
+    };
+    let listing = manifests.iter().find(|path| lists(path));
+    listing
+        .or_else(|| manifests.iter().find(|path| is_left_over && shares_name(path)))
+        .map(|path| path.to_path_buf())
+}
+
+/// Resolves the links in a path. A pipe has no such form, and keeps its path.
+fn canonical(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }

@@ -4,8 +4,15 @@
 //! file are executed in this process ([`replay`]), so the cluster receives only RESTORE and FUNCTION LOAD, and
 //! an interrupted import can be repeated with `--replace`.
 
+mod data_dir;
 mod destination;
 mod files;
+mod foreign;
+#[cfg(test)]
+mod fuzz;
+mod input;
+mod manifest;
+mod overlap;
 mod replay;
 mod source;
 mod survey;
@@ -20,12 +27,7 @@ use daemon::{env::Env, tls::Connector};
 use datatypes::rdb::file::Key;
 use local_cluster::{Listener, Manifest};
 
-use self::{
-    destination::Destination,
-    replay::Replay,
-    source::{Record, Source},
-    survey::Survey,
-};
+use self::{destination::Destination, replay::Replay, source::Source, survey::Survey};
 use crate::{
     Outcome,
     target::{DEFAULT_DIR, parse_address},
@@ -36,7 +38,8 @@ const SERVER: &str = "127.0.0.1:6380";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// An RDB file, an append-only file, or an `appendonlydir`. For a Redis Cluster, one of each master.
+    /// An RDB or append-only file (plain or gzip), an `appendonlydir`, Redis's data directory, or `-` for
+    /// standard input. For a Redis Cluster, one of each master.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// The plain listener of a proxy, host:port [default: that of the cluster in --dir, else 127.0.0.1:6380].
@@ -72,6 +75,9 @@ pub(crate) struct Args {
     /// Leave out the unsupported types and commands with these names, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     skip: Vec<String>,
+    /// Directory in which the data from a pipe is kept until it is checked [default: $TMPDIR, else /tmp].
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
 }
 
 impl Args {
@@ -100,25 +106,14 @@ impl Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
-    let sources = args.paths.iter().map(|path| Source::open(path)).collect::<anyhow::Result<Vec<_>>>()?;
-    // A wrong address or password is reported before the files are read, which can take minutes.
-    if !args.check {
-        args.connect()?;
-    }
     let now_ms = Env::real().clock.now_ms();
-    let mut replays = Vec::new();
-    for source in &sources {
-        let survey = Survey::of(source).context("nothing was imported")?;
-        println!("{}: {survey}", source.path().display());
-        survey.check(&args.skip).context("nothing was imported")?;
-        replays.push(Replay::run(source, survey, now_ms).context("nothing was imported")?);
-    }
+    let sources = check(args, now_ms).context("nothing was imported")?;
     if args.check {
         println!("the files can be imported");
         return Ok(Outcome::Fine);
     }
     let mut destination = args.connect()?;
-    for db in replays.iter().flat_map(Replay::databases).collect::<BTreeSet<_>>() {
+    for db in sources.iter().flat_map(|(_, replay)| replay.databases()).collect::<BTreeSet<_>>() {
         let keys = destination.key_count(db)?;
         ensure!(
             keys == 0 || args.replace,
@@ -126,12 +121,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
              same, overwriting keys of the same names"
         );
     }
-    let libraries: BTreeMap<_, _> = replays.iter().flat_map(Replay::libraries).collect();
+    let libraries: BTreeMap<_, _> = sources.iter().flat_map(|(_, replay)| replay.libraries()).collect();
     for (name, code) in &libraries {
         destination.load_library(code).with_context(|| format!("cannot load the function library {name}"))?;
     }
     let library_count = libraries.len();
-    let expired = write(&sources, replays, &mut destination, now_ms).with_context(|| {
+    let expired = write(sources, &mut destination, now_ms).with_context(|| {
         format!("stopped after {} keys; remove the cause and repeat with --replace", destination.restored())
     })?;
     println!(
@@ -141,30 +136,54 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// Restores every key that has not expired at `now_ms`, and returns the number of those that have.
-fn write(
-    sources: &[Source],
-    replays: Vec<Replay>,
-    destination: &mut Destination,
-    now_ms: u64,
-) -> anyhow::Result<u64> {
-    let mut expired = 0;
-    let mut restore = |key: Key| {
-        if key.expiry_ms.is_some_and(|when_ms| when_ms <= now_ms) {
-            expired += 1;
-            return Ok(());
+/// Reads and checks all files, reports on each, and executes their commands in memory.
+fn check(args: &Args, now_ms: u64) -> anyhow::Result<Vec<(Source, Replay)>> {
+    let sets = files::sets(&args.paths)?;
+    // A wrong address or password is reported before the files are read, which can take minutes.
+    if !args.check {
+        args.connect()?;
+    }
+    let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
+    let mut sources = Vec::new();
+    for set in &sets {
+        if let Some(choice) = &set.choice {
+            println!("{choice}");
         }
-        destination.restore(key)
-    };
-    for (source, mut replay) in sources.iter().zip(replays) {
-        source.read("importing", |record| match record {
-            Record::Key(key) if !replay.holds(&key) => restore(key),
-            _ => Ok(()),
+        let source = Source::open(set, &scratch)?;
+        let survey = Survey::of(&source)?;
+        println!("{}: {survey}", source.name());
+        survey.check(&args.skip)?;
+        let replay = Replay::run(&source, survey, now_ms)?;
+        sources.push((source, replay));
+    }
+    if let Some(shared) = overlap::first(&mut sources, now_ms)? {
+        ensure!(
+            args.replace,
+            "{shared}; name only one copy of each server's data, or add --replace to let the later path win"
+        );
+        println!("{shared}; for such keys the later path wins");
+    }
+    Ok(sources)
+}
+
+/// Restores every key that has not expired at `now_ms`, and returns the number of those that have.
+fn write(sources: Vec<(Source, Replay)>, destination: &mut Destination, now_ms: u64) -> anyhow::Result<u64> {
+    let mut expired = 0;
+    for (source, mut replay) in sources {
+        replay.for_each_key(&source, "importing", |key| {
+            if has_expired(&key, now_ms) {
+                expired += 1;
+                return Ok(());
+            }
+            destination.restore(key)
         })?;
-        replay.for_each_key(&mut restore)?;
     }
     destination.flush()?;
     Ok(expired)
+}
+
+fn has_expired(key: &Key, now_ms: u64) -> bool {
+    key.expiry_ms.is_some_and(|when_ms| when_ms <= now_ms)
 }
 
 /// Formats a key or a name from a file for a message: escaped, and cut after 60 bytes.

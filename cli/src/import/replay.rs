@@ -4,7 +4,7 @@
 //! a key would expire in the middle of its history, so that a later PEXPIREAT finds nothing to extend and a later
 //! INCR creates a key that never expires. Redis turns expiry off while it loads; here commands run at time 0.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
@@ -65,7 +65,7 @@ impl Replay {
     }
 
     /// Returns true if the replay has the final state of this key of the RDB part.
-    pub fn holds(&self, key: &Key) -> bool {
+    fn holds(&self, key: &Key) -> bool {
         self.survey.is_used(&key.name)
     }
 
@@ -74,12 +74,27 @@ impl Replay {
         (0..DATABASES).filter(|db| self.survey.databases.contains(db) || self.kv.key_count(*db) > 0).collect()
     }
 
+    /// Returns the slots that the import may write to.
+    pub fn slots(&self) -> &HashSet<u16> {
+        &self.survey.slots
+    }
+
     pub fn libraries(&self) -> &BTreeMap<String, Bytes> {
         &self.libraries
     }
 
-    /// Calls `visit` for each key that the commands have left in memory.
-    pub fn for_each_key(&mut self, mut visit: impl FnMut(Key) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    /// Calls `visit` for each key in its final state: first those of `source` that no command uses, then those
+    /// that the commands have left in memory. A progress bar shows `activity`.
+    pub fn for_each_key(
+        &mut self,
+        source: &Source,
+        activity: &'static str,
+        mut visit: impl FnMut(Key) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        source.read(activity, |record| match record {
+            Record::Key(key) if !self.holds(&key) => visit(key),
+            _ => Ok(()),
+        })?;
         for db in 0..DATABASES {
             let mut cursor = Bytes::from("0");
             loop {

@@ -1,27 +1,34 @@
 //! Reads the records of one server's files: keys and libraries in RDB format, then the commands after them.
 //!
-//! The files stay open and are read only up to their length at the start, so every pass sees the same records,
-//! even if the server still appends to the files or replaces them.
+//! Every pass over a source sees the same records ([`input`]). No byte is left out without a remark, except the
+//! mark that ends a transfer from a server.
 
-use std::{
-    fs::File,
-    io::{Read as _, Seek as _, Take},
-    path::{Path, PathBuf},
-};
+use std::{cell::Cell, io::Read, path::Path};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use datatypes::rdb::{
     RdbError,
-    file::{FileError, HEADER_BYTES, Item, Key, Reader},
+    file::{FileError, HEADER_BYTES, Item, Key, Purpose, Reader},
 };
 use resp::{Decoded, Decoder, request::BULK_BYTES_MAX};
 
-use super::{files, printable};
+use super::{
+    files::FileSet,
+    foreign,
+    input::{self, Input},
+    printable,
+};
 use crate::progress::Transfer;
 
 /// The least number of bytes that one read from a file asks for.
 const READ_BYTES_MIN: usize = 1 << 20;
+/// The length of the random hexadecimal text with which a server ends a transfer. `redis-cli --rdb` cuts it off
+/// a file, but cannot take it back from a pipe.
+const END_MARK_BYTES: usize = 40;
+
+const INCOMPLETE: &str = "the last command or transaction is incomplete and is left out, as Redis would";
+const ONLY_BASE: &str = "this is only the base of an appendonlydir: the later writes are in that directory, so import it if you have it";
 
 /// One unit of data from the files.
 pub(super) enum Record {
@@ -38,33 +45,28 @@ pub(super) enum Record {
         db: u64,
         words: Vec<Bytes>,
     },
-    /// A command or transaction that the last file ends in the middle of. It was never acknowledged.
-    IncompleteCommand,
+    /// A sentence for the user about data that is left out or may be missing.
+    Remark(String),
 }
 
 /// The open files of one server.
 pub(super) struct Source {
-    path: PathBuf,
-    /// The path, handle and length in bytes of each file, in the order in which they apply.
-    files: Vec<(PathBuf, File, u64)>,
+    name: String,
+    /// The files, in the order in which they apply.
+    inputs: Vec<Input>,
+    has_manifest: bool,
 }
 
 impl Source {
-    pub fn open(path: &Path) -> anyhow::Result<Self> {
-        let mut files = Vec::new();
-        for path in files::of(path)? {
-            let metadata = path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
-            ensure!(metadata.is_file(), "{} is no regular file: save the data to one first", path.display());
-            let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
-            let len = file.metadata()?.len();
-            files.push((path, file, len));
-        }
-        ensure!(files.iter().any(|(.., len)| *len > 0), "{} is empty: save or copy it again", path.display());
-        Ok(Self { path: path.to_owned(), files })
+    /// Opens the files of `set`. The data of a pipe will be kept in the directory `scratch`.
+    pub fn open(set: &FileSet, scratch: &Path) -> anyhow::Result<Self> {
+        let inputs =
+            set.files.iter().map(|path| Input::open(path, scratch)).collect::<anyhow::Result<_>>()?;
+        Ok(Self { name: input::name(&set.path), inputs, has_manifest: set.files[0] != set.path })
     }
 
-    pub fn path(&self) -> &Path {
-        &self.path
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// Calls `visit` for each record in order, while a progress bar shows `activity`.
@@ -73,31 +75,60 @@ impl Source {
         activity: &'static str,
         mut visit: impl FnMut(Record) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let bar = Transfer::new(activity, self.files.iter().map(|(.., len)| len).sum());
-        for (number, (path, file, len)) in (1..).zip(&self.files) {
-            let mut file = file;
-            file.rewind()?;
-            let mut buffer =
-                Buffer { file: file.take(*len), bytes: Vec::new(), start: 0, offset: 0, bar: &bar };
-            read_file(&mut buffer, number == self.files.len(), &mut visit)
-                .with_context(|| path.display().to_string())?;
+        let total = || self.inputs.iter().map(Input::known_bytes).sum();
+        let (bar, done) = (Transfer::new(activity, total()), Cell::new(0));
+        let progress = |bytes| {
+            done.set(done.get() + bytes);
+            bar.set(done.get(), total());
+        };
+        let mut is_empty = true;
+        for (number, input) in (1..).zip(&self.inputs) {
+            let place = match self.has_manifest {
+                false => Place::Alone,
+                true if number < self.inputs.len() => Place::Earlier,
+                true => Place::Last,
+            };
+            let mut read = || {
+                let mut buffer = Buffer::new(input.content(&progress)?)?;
+                is_empty &= buffer.unconsumed().is_empty();
+                read_file(&mut buffer, place, &mut visit)
+            };
+            read().with_context(|| input.name().to_owned())?;
         }
+        ensure!(!is_empty, "{} is empty: save or copy it again", self.name);
         Ok(())
     }
 }
 
+/// Returns the time of the snapshot in an RDB file, in Unix seconds, if the file states it.
+pub(super) fn saved_s(input: &Input) -> Option<u64> {
+    let buffer = Buffer::new(input.content(&|_| {}).ok()?).ok()?;
+    let (header, mut rest) = buffer.unconsumed().split_first_chunk()?;
+    let mut reader = Reader::new(header).ok()?;
+    while let Ok(Some((Item::Metadata, consumed))) = reader.next_item(rest) {
+        rest = &rest[consumed..];
+    }
+    reader.origin().saved_s
+}
+
 /// The part of a file that has been read and not yet consumed.
 struct Buffer<'a> {
-    file: Take<&'a File>,
+    content: Box<dyn Read + 'a>,
     bytes: Vec<u8>,
     /// The index in `bytes` of the first unconsumed byte.
     start: usize,
-    /// The position of that byte in the file.
+    /// The position of that byte in the file's content.
     offset: u64,
-    bar: &'a Transfer,
 }
 
-impl Buffer<'_> {
+impl<'a> Buffer<'a> {
+    /// Reads the first bytes of `content`.
+    fn new(content: Box<dyn Read + 'a>) -> anyhow::Result<Self> {
+        let mut buffer = Self { content, bytes: Vec::new(), start: 0, offset: 0 };
+        buffer.fill()?;
+        Ok(buffer)
+    }
+
     fn unconsumed(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
@@ -117,32 +148,72 @@ impl Buffer<'_> {
             self.offset
         );
         let wanted = self.bytes.len().max(READ_BYTES_MIN).min(BULK_BYTES_MAX - self.bytes.len());
-        let read = self.file.by_ref().take(wanted as u64).read_to_end(&mut self.bytes)?;
-        self.bar.add(read as u64);
+        let read = self.content.by_ref().take(wanted as u64).read_to_end(&mut self.bytes)?;
         Ok(read > 0)
     }
 }
 
 type Visit<'a> = dyn FnMut(Record) -> anyhow::Result<()> + 'a;
 
-fn read_file(buffer: &mut Buffer<'_>, is_last: bool, visit: &mut Visit<'_>) -> anyhow::Result<()> {
-    buffer.fill()?;
+/// The place of a file among those of its server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// No manifest lists the file.
+    Alone,
+    Earlier,
+    Last,
+}
+
+fn read_file(buffer: &mut Buffer<'_>, place: Place, visit: &mut Visit<'_>) -> anyhow::Result<()> {
     if !matches!(buffer.unconsumed().first(), None | Some(b'*' | b'#')) {
-        read_rdb(buffer, visit)?;
+        let purpose = read_rdb(buffer, visit)?;
+        buffer.fill()?;
+        match (purpose, buffer.unconsumed()) {
+            (Purpose::Base, []) if place == Place::Alone => {
+                return visit(Record::Remark(ONLY_BASE.to_owned()));
+            }
+            (_, [] | [b'*', b'0'..=b'9', ..] | [b'#', b'T', b'S', ..]) => {}
+            (Purpose::Dump, _) => return skip_trailer(buffer, visit),
+            (Purpose::Base | Purpose::Preamble, _) => {}
+        }
     }
     if read_commands(buffer, visit)? {
         return Ok(());
     }
-    ensure!(is_last, "it ends in the middle of a command; copy it again");
-    visit(Record::IncompleteCommand)
+    ensure!(place != Place::Earlier, "it ends in the middle of a command; copy it again");
+    visit(Record::Remark(INCOMPLETE.to_owned()))
 }
 
-fn read_rdb(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Result<()> {
+/// Skips the bytes after a complete dump, as Redis does. Fails if they contain data, which would be lost.
+fn skip_trailer(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Result<()> {
+    /// The number of bytes that are searched twice, so that no sign of data is cut by the end of the buffer.
+    const OVERLAP_BYTES: usize = 8;
+    let (end, rest) = (buffer.offset, buffer.unconsumed());
+    if rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit) {
+        return Ok(());
+    }
+    loop {
+        let rest = buffer.unconsumed();
+        let has = |sign: &[u8]| rest.windows(sign.len()).any(|window| window == sign);
+        ensure!(
+            !has(b"REDIS00") && !has(b"VALKEY0"),
+            "another RDB file follows after byte {end}; name each file by itself instead of joining them"
+        );
+        ensure!(!has(b"\r\n$"), "it is damaged after byte {end}; copy it again, or try redis-check-aof");
+        buffer.consume(rest.len().saturating_sub(OVERLAP_BYTES));
+        if !buffer.fill()? {
+            let bytes = buffer.offset + buffer.unconsumed().len() as u64 - end;
+            return visit(Record::Remark(format!("{bytes} bytes after its end are ignored, as Redis would")));
+        }
+    }
+}
+
+fn read_rdb(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Result<Purpose> {
     let header = buffer.unconsumed().first_chunk().ok_or(FileError::Header);
-    let mut reader = header.and_then(Reader::new).map_err(|error| explain(&error, 0))?;
+    let mut reader = header.and_then(Reader::new).map_err(|error| explain(&error, buffer))?;
     buffer.consume(HEADER_BYTES);
     loop {
-        let next = reader.next_item(buffer.unconsumed()).map_err(|error| explain(&error, buffer.offset))?;
+        let next = reader.next_item(buffer.unconsumed()).map_err(|error| explain(&error, buffer))?;
         let Some((item, consumed)) = next else {
             ensure!(
                 buffer.fill()?,
@@ -157,17 +228,22 @@ fn read_rdb(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Result<()
             Item::Library(code) => visit(Record::Library(code))?,
             Item::Unsupported { kind, key } => visit(Record::Unsupported { kind, key })?,
             Item::Metadata => {}
-            Item::End => return Ok(()),
+            Item::End => return Ok(reader.origin().purpose),
         }
     }
 }
 
-/// Adds the next step to an error of the RDB item at `offset`.
-fn explain(error: &FileError, offset: u64) -> anyhow::Error {
+/// Adds the next step to an error of the RDB item at the front of `buffer`.
+fn explain(error: &FileError, buffer: &Buffer<'_>) -> anyhow::Error {
+    const FORK: &str =
+        "if Redis Enterprise or another fork wrote it, copy its keys into a Redis and save them there";
+    let offset = buffer.offset;
     match error {
-        FileError::Header => {
-            anyhow!("it is neither an RDB file nor an append-only file; if it is compressed, unpack it")
+        FileError::Header => anyhow!(foreign::explain(buffer.unconsumed())),
+        FileError::ForeignType(_) => {
+            anyhow!("{error}, at byte {offset}; {FORK}, or else copy the file again")
         }
+        FileError::Version(1000..) => anyhow!("{error}; {FORK}"),
         FileError::Version(_) => anyhow!("{error}; use a newer Miraft"),
         FileError::Checksum => anyhow!("{error}; save or copy it again"),
         FileError::SlotImport => anyhow!("{error}; let the migration end, and save again"),
@@ -199,7 +275,7 @@ fn read_commands(buffer: &mut Buffer<'_>, visit: &mut Visit<'_>) -> anyhow::Resu
                     format!("it selects the database {}; copy it again", printable(number))
                 })?;
             }
-            [name] if name.eq_ignore_ascii_case(b"multi") => transaction = Some(Vec::new()),
+            [name] if name.eq_ignore_ascii_case(b"multi") => transaction = transaction.or(Some(Vec::new())),
             [name] if name.eq_ignore_ascii_case(b"exec") => {
                 transaction.take().into_iter().flatten().try_for_each(&mut *visit)?
             }

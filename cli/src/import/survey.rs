@@ -8,6 +8,7 @@ use std::{
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use commands::{DATABASES, Id};
+use datatypes::slot_of;
 
 use super::{
     printable,
@@ -22,6 +23,8 @@ pub(super) struct Survey {
     pub commands: u64,
     /// The databases that have keys in the RDB part.
     pub databases: BTreeSet<u8>,
+    /// The slots of the keys that the RDB part has or that commands name.
+    pub slots: HashSet<u16>,
     /// The source code of the function libraries in the RDB part.
     pub libraries: Vec<Bytes>,
     /// The names of the keys that commands use, in any database.
@@ -30,7 +33,8 @@ pub(super) struct Survey {
     uses_all_keys: bool,
     /// The number of occurrences, and the first key or argument, of each unsupported type or command.
     unsupported: BTreeMap<String, (u64, Bytes)>,
-    has_incomplete_command: bool,
+    /// The sentences about data that is left out or may be missing.
+    remarks: Vec<String>,
 }
 
 impl Survey {
@@ -59,6 +63,7 @@ impl Survey {
         match record {
             Record::Key(key) => {
                 self.keys += 1;
+                self.slots.insert(slot_of(&key.name).number());
                 self.databases.insert(database(key.db)?);
             }
             Record::Library(code) => self.libraries.push(code),
@@ -68,7 +73,7 @@ impl Survey {
                 self.commands += 1;
                 self.add_command(&words);
             }
-            Record::IncompleteCommand => self.has_incomplete_command = true,
+            Record::Remark(remark) => self.remarks.push(remark),
         }
         Ok(())
     }
@@ -78,7 +83,10 @@ impl Survey {
         match replay::action(&argv) {
             Action::Execute(spec) => {
                 self.uses_all_keys |= spec.is_database_wide() || spec.id == Id::Sort;
-                self.used_keys.extend(spec.key_positions(&argv[1..]).map(|at| words[1 + at].clone()));
+                for key in spec.key_positions(&argv[1..]).map(|at| &words[1 + at]) {
+                    self.slots.insert(slot_of(key).number());
+                    self.used_keys.insert(key.clone());
+                }
             }
             Action::ChangeLibraries | Action::Ignore => {}
             Action::Unsupported => {
@@ -109,8 +117,8 @@ impl fmt::Display for Survey {
         if self.commands > 0 {
             write!(f, ", then {} commands", self.commands)?;
         }
-        if self.has_incomplete_command {
-            write!(f, "\n  the last command or transaction is incomplete and is left out, as Redis would")?;
+        for remark in &self.remarks {
+            write!(f, "\n  {remark}")?;
         }
         for (name, (count, example)) in &self.unsupported {
             write!(f, "\n  unsupported: {name}, {count} times, first at \"{}\"", printable(example))?;

@@ -1,5 +1,7 @@
 //! Tests of ACL rules, permission checks and the text forms of users.
 
+mod fuzz;
+
 use acl::{Channels, Denial, RuleError, SetError, User};
 use commands::resolve;
 use proptest::prelude::*;

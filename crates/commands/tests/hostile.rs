@@ -1,5 +1,9 @@
-//! Checks that random arguments never cause a panic or leave the store inconsistent.
+//! Checks that random arguments never cause a panic or leave the store inconsistent, and fuzzes the parsers
+//! that commands reach ([`fuzz`]).
 
+mod fuzz;
+#[path = "../../../tests/fuzzer/mod.rs"]
+mod fuzzer;
 #[path = "../../resp/tests/noise/mod.rs"]
 mod noise;
 mod support;

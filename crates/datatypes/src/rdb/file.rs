@@ -4,6 +4,7 @@
 //! file := ("REDIS" 4 digits | "VALKEY" 3 digits)  item*  FF  crc:u64le       no CRC before version 5; 0: unchecked
 //! item := FE db:length | FB length length | FA name:string value:string | F4 length length length
 //!       | F5 library:string | F7 module data | F2 hash template
+//!       | 6B idle:length | 79 slot:length                                     in files of Redis Enterprise
 //!       | (FC ms:i64le | FD s:i32le | F8 idle:length | F9 frequency:u8 | F1)*  type:u8  key:string  value
 //! ```
 //!
@@ -16,7 +17,10 @@ use super::payload::{Dialect, seal};
 use super::read::Input;
 use super::template::{self, Templates};
 use super::{RdbError, crc64, unsupported, value};
+use crate::number::parse_i64;
 
+const ENTERPRISE_IDLE_TIME: u8 = 107;
+const ENTERPRISE_SLOT: u8 = 121;
 const NO_EVICTION: u8 = 241;
 const HASH_TEMPLATE: u8 = 242;
 /// The opcode of a slot migration in progress (Valkey), or of metadata that a module attached to a key
@@ -76,8 +80,29 @@ pub enum FileError {
     Checksum,
     #[error("it was saved during a slot migration and has only part of the keys of those slots")]
     SlotImport,
+    #[error("it has an item of type {0}, which neither Redis nor Valkey writes")]
+    ForeignType(u8),
     #[error(transparent)]
     Value(#[from] RdbError),
+}
+
+/// The purpose for which a server wrote an RDB file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Purpose {
+    #[default]
+    Dump,
+    /// The start of an append-only file of Redis 4 to 6, in which commands follow.
+    Preamble,
+    /// The first file of an append-only directory.
+    Base,
+}
+
+/// The facts that an RDB file states about itself, before its first key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Origin {
+    pub purpose: Purpose,
+    /// The time of the file's snapshot, in Unix seconds.
+    pub saved_s: Option<u64>,
 }
 
 /// The state that the items of one RDB file share.
@@ -92,6 +117,7 @@ pub struct Reader {
     expiry_ms: Option<u64>,
     last_key: Bytes,
     templates: Templates,
+    origin: Origin,
 }
 
 impl Reader {
@@ -107,8 +133,13 @@ impl Reader {
         if Dialect::of(version) != Some(dialect) {
             return Err(FileError::Version(version));
         }
-        let (crc, templates) = (crc64::crc64(header), Templates::default());
-        Ok(Self { version, dialect, crc, db: 0, expiry_ms: None, last_key: Bytes::new(), templates })
+        let (crc, (last_key, templates, origin)) = (crc64::crc64(header), Default::default());
+        Ok(Self { version, dialect, crc, db: 0, expiry_ms: None, last_key, templates, origin })
+    }
+
+    /// Returns the facts that the items so far have stated about the file.
+    pub fn origin(&self) -> Origin {
+        self.origin
     }
 
     /// Decodes the item at the front of `bytes`, and returns it with its length in bytes. Returns `None` if
@@ -136,26 +167,33 @@ impl Reader {
             SELECT => self.db = input.length()?,
             EXPIRY_MS => self.expire_next_key(i64::from_le_bytes(input.array()?)),
             EXPIRY_S => self.expire_next_key(i64::from(i32::from_le_bytes(input.array()?)) * 1000),
-            AUXILIARY => {
-                let (name, _value) = (input.string()?, input.string()?);
-                // KeyDB writes the expiry times of single members after their key.
-                if *name == *b"keydb-subexpire-when" {
-                    return Ok(Item::Unsupported {
-                        kind: "member-expiry".into(),
-                        key: self.last_key.clone(),
-                    });
-                }
-            }
+            AUXILIARY => return Ok(self.auxiliary(&input.string()?, &input.string()?)),
             HASH_TEMPLATE if is_redis => self.templates.define(input)?,
             NO_EVICTION if is_redis => {}
             MODULE_DATA => drop(unsupported::skip_module(input)?),
             FREQUENCY => input.byte().map(drop)?,
-            IDLE_TIME => skip_lengths(input, 1)?,
+            IDLE_TIME | ENTERPRISE_IDLE_TIME | ENTERPRISE_SLOT => skip_lengths(input, 1)?,
             DATABASE_SIZES => skip_lengths(input, 2)?,
             SLOT_SIZES => skip_lengths(input, 3)?,
+            // Forks number their additions in the gap between the types and the opcodes of Redis.
+            kind @ 65..NO_EVICTION => return Err(FileError::ForeignType(kind)),
             kind => return Ok(self.key(kind, input)?),
         }
         Ok(Item::Metadata)
+    }
+
+    fn auxiliary(&mut self, name: &[u8], value: &[u8]) -> Item {
+        match (name, value) {
+            (b"ctime", _) => self.origin.saved_s = parse_i64(value).and_then(|time| time.try_into().ok()),
+            (b"aof-preamble", b"1") => self.origin.purpose = Purpose::Preamble,
+            (b"aof-base", b"1") => self.origin.purpose = Purpose::Base,
+            // KeyDB writes the expiry times of single members after their key.
+            (b"keydb-subexpire-when", _) => {
+                return Item::Unsupported { kind: "member-expiry".into(), key: self.last_key.clone() };
+            }
+            _ => {}
+        }
+        Item::Metadata
     }
 
     fn expire_next_key(&mut self, when_ms: i64) {
@@ -186,7 +224,7 @@ impl Reader {
         {
             self.templates.expand(input, kind, &mut payload)?;
         } else {
-            value::parse(kind, self.dialect, input)?;
+            value::parse(kind, self.dialect, input)?.check_distinct()?;
             payload.put_u8(kind);
             payload.put_slice(input.since(&start));
         }
@@ -287,9 +325,13 @@ mod tests {
             (b"VALKEY011", b"", FileError::Version(11)),
             (b"*1\r\n$4\r\nP", b"", FileError::Header),
             (b"VALKEY080", b"\xF3", FileError::SlotImport),
+            (b"REDIS0012", b"\x65", FileError::ForeignType(101)),
             (b"VALKEY081", b"\x17\x01k", RdbError::Unsupported("path-hash").into()),
             (b"REDIS0017", b"\x21\x01k", RdbError::Unsupported("roaring-bitmap").into()),
             (b"REDIS0015", b"\x20\x01k\x09", RdbError::Format.into()),
+            // A member, and a field of a template, occur twice.
+            (b"REDIS0011", b"\x02\x01k\x02\x01m\x01m", RdbError::Format.into()),
+            (b"REDIS0015", b"\xF2\x07\x02\x01f\x01f", RdbError::Format.into()),
         ] {
             assert_eq!(items(header, body), Err(error));
         }

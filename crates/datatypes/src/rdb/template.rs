@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::read::Input;
 use super::write::{put_length, put_string};
-use super::{RdbError, hash, listpack};
+use super::{RdbError, hash, listpack, value};
 use crate::collection::Element;
 use crate::number::parse_i64;
 
@@ -32,7 +32,9 @@ impl Templates {
     /// Decodes the definition of a template and remembers it.
     pub fn define(&mut self, input: &mut Input<'_>) -> Result<(), RdbError> {
         let (id, count) = (input.length()?, input.length()?);
-        self.0.insert(id, strings(input, count)?);
+        let names = strings(input, count)?;
+        value::distinct(&names)?;
+        self.0.insert(id, names);
         Ok(())
     }
 

@@ -41,6 +41,26 @@ pub enum Value<'a> {
     Stream(StreamValue),
 }
 
+impl Value<'_> {
+    /// Fails if a field or member occurs twice, as RESTORE does when it stores the value.
+    pub(super) fn check_distinct(&self) -> Result<(), RdbError> {
+        match self {
+            Self::Hash(fields) => distinct(fields.iter().map(|field| &field.name)),
+            Self::ExpiringHash(fields) => distinct(fields.iter().map(|field| &field.name)),
+            Self::Set(set) => distinct(&set.members),
+            Self::SortedSet(elements) => distinct(elements.iter().map(|element| &element.member)),
+            Self::String(_) | Self::Json(_) | Self::List(_) | Self::Stream(_) => Ok(()),
+        }
+    }
+}
+
+/// Fails if a name occurs twice.
+pub(super) fn distinct<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> Result<(), RdbError> {
+    let mut names: Vec<_> = names.into_iter().collect();
+    names.sort_unstable();
+    if names.is_sorted_by(|a, b| a < b) { Ok(()) } else { Err(RdbError::Format) }
+}
+
 /// Encodes a string or JSON record as a DUMP payload. Collections need their elements too, and are encoded by
 /// [`super::dump_hash`] and the other `dump_*` functions.
 pub fn dump(record: &Record) -> Result<Bytes, RdbError> {

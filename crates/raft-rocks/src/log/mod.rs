@@ -21,6 +21,8 @@
 
 pub mod disk;
 pub mod executor;
+#[cfg(test)]
+mod fuzz;
 mod group;
 mod index;
 mod queue;

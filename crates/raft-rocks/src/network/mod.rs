@@ -26,6 +26,8 @@ mod ack_filter;
 mod append;
 mod clocks;
 mod codec;
+#[cfg(test)]
+mod fuzz;
 mod handle;
 mod heartbeat_timer;
 mod heartbeat_watchdog;

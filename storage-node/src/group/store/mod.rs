@@ -5,6 +5,8 @@
 
 pub mod counts;
 pub mod effects;
+#[cfg(test)]
+mod fuzz;
 pub mod memory;
 pub mod patch;
 mod range_cache;
