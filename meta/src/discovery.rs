@@ -55,6 +55,11 @@ impl Discovery {
         Self { env, peers, own, configured, named, moved, refused }
     }
 
+    /// Returns true if `reply` lists another node than `own_id` at this node's address.
+    pub fn is_taken_in(&self, reply: &PeerReply, own_id: u64) -> bool {
+        reply.view.members.iter().any(|member| member.id != own_id && Some(&member.addr) == self.own.as_ref())
+    }
+
     /// Returns false if the membership `own`, as this node sees it, lists this node under an outdated
     /// address.
     pub fn is_listed(&self, own: &MembersResponse) -> bool {

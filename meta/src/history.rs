@@ -40,6 +40,11 @@ impl HistoryId {
         &self.cluster_id
     }
 
+    /// Returns true if the cluster's meta group has ever been recovered.
+    pub fn is_recovered(&self) -> bool {
+        self.recovered.is_some()
+    }
+
     /// Parses a history id from the text that [`Display`](fmt::Display) produces.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');

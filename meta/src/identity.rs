@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use daemon::files;
 use serde::{Deserialize, Serialize};
 
-const FILE: &str = "node.json";
+pub(crate) const FILE: &str = "node.json";
 
 /// The content of a meta node's identity file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,8 +14,8 @@ pub(crate) struct Identity {
     pub id: u64,
     /// The node's most recent host:port. Only set if the node picked its own id.
     pub address: String,
-    /// True once a node that picked its own id has become a voter. After that it never rejoins by itself;
-    /// operators decide.
+    /// True once a node that picked its own id has become a voter. After that it never asks to be added
+    /// under that id again.
     pub has_joined: bool,
     /// The [`HistoryId`](crate::history::HistoryId) of the node's group, as text. It is stored here because
     /// the log may not reveal it until a leader is elected.
@@ -43,7 +43,7 @@ impl Identity {
     /// Writes the identity file durably, creating the directory if necessary.
     pub fn save(&self, directory: &Path) -> anyhow::Result<()> {
         let file = directory.join(FILE);
-        std::fs::create_dir_all(directory)
+        files::create_private_dir(directory)
             .with_context(|| format!("cannot create the directory {}", directory.display()))?;
         files::replace(&file, files::DEFAULT_MODE, &serde_json::to_vec(self)?)
             .with_context(|| format!("cannot write {}", file.display()))

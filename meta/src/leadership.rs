@@ -35,6 +35,8 @@ pub(crate) struct LeaderLoop {
     core: Arc<Core>,
     states: States,
     policy: Policy,
+    /// The number of voters that meta must have before it creates the first groups.
+    voters_at_first: usize,
     /// The interval between two confirmations of leadership by a quorum.
     confirm_interval: Duration,
     periods: u64,
@@ -43,10 +45,10 @@ pub(crate) struct LeaderLoop {
 }
 
 impl LeaderLoop {
-    pub fn new(core: Arc<Core>, policy: Policy) -> Self {
+    pub fn new(core: Arc<Core>, policy: Policy, voters_at_first: usize) -> Self {
         let confirm_interval = confirm_interval(core.tracker.lock().lease());
         let states = core.states.clone();
-        Self { core, states, policy, confirm_interval, periods: 0, too_few: None }
+        Self { core, states, policy, voters_at_first, confirm_interval, periods: 0, too_few: None }
     }
 
     /// Runs the leader's loop whenever this node is elected, until `stop` is cancelled.
@@ -165,7 +167,16 @@ impl LeaderLoop {
             tracing::info!(there, expected = self.policy.expected_stores, "waits for storage nodes");
         }
         self.too_few = too_few;
-        next_step(&published.state, &seen, &self.policy)
+        let mut steps = next_step(&published.state, &seen, &self.policy);
+        if published.state.groups.is_empty() && !self.has_first_voters() {
+            steps.retain(|step| !matches!(step, Command::Bootstrap { .. }));
+        }
+        steps
+    }
+
+    fn has_first_voters(&self) -> bool {
+        let view = self.core.consensus.view();
+        self.voters_at_first <= 1 || view.voters.len() >= self.voters_at_first && !view.is_joint
     }
 }
 

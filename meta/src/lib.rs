@@ -16,6 +16,7 @@
 //!
 //! [`ClusterState`]: topology::ClusterState
 
+pub mod combined;
 mod consensus;
 mod core;
 mod formation;
@@ -34,6 +35,7 @@ mod peers;
 mod proposal;
 mod reachability;
 pub mod recover;
+mod seats;
 mod server;
 mod service;
 mod tracker;

@@ -12,7 +12,8 @@
 //! Members that were left out of a recovery could elect one another. A node with data therefore queries the
 //! other voters before it votes, until all have replied or a timeout has passed. If it learns of a newer
 //! [`HistoryId`](crate::history::HistoryId) than its own, it stops taking part and records that in its
-//! directory.
+//! directory. If a leader replies, the node also waits until it has caught up with that leader, because its
+//! directory may be an older copy that lacks entries and votes.
 
 use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 
@@ -25,6 +26,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     core::Core,
     discovery::{Discovery, Survey},
+    formation::Stale,
     identity,
 };
 
@@ -33,6 +35,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL_SHORT: Duration = Duration::from_millis(100);
 /// The longest time that a node with data waits for replies from the other voters before it starts to vote.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest time that a node with data waits to catch up with a running leader before it starts to vote.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The error that ends a node which has been voting although meta was recovered without it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Superseded(String);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MemberStatus {
@@ -65,6 +74,8 @@ pub(crate) struct StatusMonitor {
     discovery: Discovery,
     /// The node's data directory.
     directory: PathBuf,
+    /// True for the meta node of a server, which returns to meta without an operator.
+    is_in_server: bool,
     participation: Participation,
     started: Instant,
     missing: Reminder,
@@ -77,10 +88,11 @@ impl StatusMonitor {
         registry: Registry,
         discovery: Discovery,
         (directory, is_outdated): (PathBuf, bool),
+        is_in_server: bool,
     ) -> Self {
         let participation = if is_outdated { Participation::Excluded } else { Participation::Checking };
         let (started, missing) = (Instant::now(), Reminder::default());
-        Self { core, registry, discovery, directory, participation, started, missing }
+        Self { core, registry, discovery, directory, is_in_server, participation, started, missing }
     }
 
     /// Keeps `readiness` up to date. A node becomes ready once it leads or follows a leader, and stays ready,
@@ -108,6 +120,9 @@ impl StatusMonitor {
             MemberStatus::Waiting => tracing::info!(id, "waits for a meta group"),
             MemberStatus::CatchingUp => tracing::info!(id, "looks for the leader of meta"),
             MemberStatus::Member => tracing::info!(id, "is a member of meta"),
+            MemberStatus::Removed | MemberStatus::Outdated if self.is_in_server => {
+                tracing::info!(id, "is no longer a member of meta");
+            }
             MemberStatus::Removed => tracing::warn!(id, "this node was removed from meta: stop it for good"),
             MemberStatus::Outdated => tracing::warn!("{}", self.outdated_message()),
         }
@@ -158,13 +173,18 @@ impl StatusMonitor {
             return Ok(MemberStatus::CatchingUp);
         }
         let mut others = own.members.iter().filter(|member| member.voter && member.id != own.own_id);
-        if others.all(|member| survey.has(member.id)) || self.started.elapsed() >= VOTERS_TIMEOUT {
+        let applied = consensus.members().applied_index;
+        let is_behind =
+            survey.members().any(|reply| reply.is_from_leader() && reply.view.applied_index > applied);
+        let patience = if is_behind { CATCH_UP_TIMEOUT } else { VOTERS_TIMEOUT };
+        if !is_behind && others.all(|member| survey.has(member.id)) || self.started.elapsed() >= patience {
             self.start_voting();
         }
         self.discovery.report_own_address(consensus, &own, &survey).await;
         if is_member {
             return Ok(MemberStatus::Member);
         }
+        ensure!(!self.is_replaced(&survey, &own), Stale);
         if reports_removal(&survey, &own) {
             return Ok(MemberStatus::Removed);
         }
@@ -173,6 +193,18 @@ impl StatusMonitor {
             true => Ok(MemberStatus::Member),
             false => Ok(MemberStatus::CatchingUp),
         }
+    }
+
+    /// Returns true if this node picked its own id, and meta has given its place to a node that ran here with
+    /// another directory.
+    fn is_replaced(&self, survey: &Survey, own: &MembersResponse) -> bool {
+        let consensus = &self.core.consensus;
+        let Some(history_id) = consensus.history_id().filter(|_| !consensus.peers.is_empty()) else {
+            return false;
+        };
+        survey
+            .answers()
+            .any(|reply| reply.excludes(own, &history_id) && self.discovery.is_taken_in(reply, own.own_id))
     }
 
     fn start_voting(&mut self) {
@@ -197,7 +229,7 @@ impl StatusMonitor {
     fn mark_outdated(&mut self) -> anyhow::Result<()> {
         let before = std::mem::replace(&mut self.participation, Participation::Excluded);
         identity::change(&self.directory, |identity| identity.is_outdated = true)?;
-        ensure!(before != Participation::Voting, self.outdated_message());
+        ensure!(before != Participation::Voting, Superseded(self.outdated_message()));
         Ok(())
     }
 

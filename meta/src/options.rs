@@ -8,8 +8,10 @@ use std::{
 };
 
 use daemon::{
+    config::Inspection,
     grpc,
     meta_client::{dial_problem, listen_problems},
+    tls::Role,
 };
 use raft_rocks::{Durability, Member, RaftTimings};
 use serde::{Deserialize, Serialize};
@@ -27,7 +29,7 @@ pub enum Bootstrap {
 
 daemon::server_options! {
     /// Options of a meta node.
-    pub struct Options("miraft-meta", "meta", check = problems) {
+    pub struct Options("miraft-meta", "meta", check = problems, inspect = inspect) {
         /// Id of this node, which must be unique among the peers and never change. 0 makes the node pick one
         /// at its first start.
         pub id: u64 = 1,
@@ -137,6 +139,20 @@ fn parse_peer(text: &str) -> Option<(u64, Member)> {
     let (id, addr) = text.split_once('=')?;
     addr.rsplit_once(':')?.1.parse::<u16>().ok()?;
     Some(member(id.trim().parse().ok()?, addr.trim()))
+}
+
+/// Reports what would stop the start of a meta node.
+fn inspect(options: &Options, inspection: &mut Inspection) {
+    options.security().inspect(Role::Meta, inspection);
+    options.security().inspect_listener(&options.listen, inspection);
+    inspection.directory("data_dir", &options.data_dir);
+    inspection
+        .listeners(&[("listen", Some(&options.listen)), ("http_listen", options.http_listen.as_deref())]);
+    // A node with a configured id has its address in `peers`, or is given one when it is added.
+    let has_address = options.id != 0 && (options.join || !options.peers.is_empty());
+    if !has_address || !options.advertise.is_empty() {
+        inspection.advertised(&options.listen, &options.advertise);
+    }
 }
 
 fn problems(options: &Options) -> Vec<(&'static str, String)> {

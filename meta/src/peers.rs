@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tonic::{
     Request, Response,
     metadata::{AsciiMetadataValue, MetadataMap},
+    transport::Channel,
 };
 
 use crate::history::HistoryId;
@@ -37,6 +38,28 @@ pub(crate) struct PeerReply {
     pub process: Option<u64>,
 }
 
+impl PeerReply {
+    pub fn is_from_leader(&self) -> bool {
+        self.view.leader != 0 && self.view.leader == self.view.own_id
+    }
+
+    /// Returns true if the replying node counts the node `id` as a member.
+    pub fn lists(&self, id: u64) -> bool {
+        self.view.members.iter().any(|member| member.id == id)
+    }
+
+    /// Returns true if this is the reply of a leader whose group has no place for the node with the view `own`:
+    /// it was recovered without that node, or has committed its removal. A removal that is not committed may be
+    /// undone by the next leader, which may need the node's vote.
+    pub fn excludes(&self, own: &MembersResponse, own_history: &HistoryId) -> bool {
+        let (Some(history), view) = (&self.history_id, &self.view) else { return false };
+        let is_recent = view.term > own.term || view.last_index >= own.last_index;
+        let is_removed = is_recent && view.applied_index >= view.last_index && !self.lists(own.own_id);
+        self.is_from_leader()
+            && (own_history.is_superseded_by(history) || history == own_history && is_removed)
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QueryError {
     Silent,
@@ -47,9 +70,15 @@ pub(crate) enum QueryError {
 /// Queries the meta node at `addr` for its view of the group. `own` identifies the caller's cluster.
 pub(crate) async fn query(env: &Env, addr: &str, own: &OwnCluster) -> Result<PeerReply, QueryError> {
     let channel = grpc::meta_channel(env, addr).map_err(|_| QueryError::Silent)?;
-    let mut admin = MetaAdminClient::new(channel);
-    let request = own.signed(Request::new(MembersRequest {}));
-    match timeout(QUERY_TIMEOUT, admin.members(request)).await {
+    query_over(channel, own.signed(Request::new(MembersRequest {}))).await
+}
+
+/// Sends a members query over an existing channel.
+pub(crate) async fn query_over(
+    channel: Channel,
+    request: Request<MembersRequest>,
+) -> Result<PeerReply, QueryError> {
+    match timeout(QUERY_TIMEOUT, MetaAdminClient::new(channel).members(request)).await {
         Ok(Ok(response)) => {
             let (history_id, process) = (history_id_in(response.metadata()), process_in(response.metadata()));
             Ok(PeerReply { view: response.into_inner(), history_id, process })
@@ -100,7 +129,27 @@ pub(crate) async fn report_address(
 
 #[cfg(test)]
 mod tests {
+    use proto::v1::MetaMember;
+
     use super::*;
+
+    #[test]
+    fn only_a_leader_of_the_same_cluster_with_a_committed_removal_excludes_a_node() {
+        let own = MembersResponse { own_id: 3, term: 5, last_index: 100, ..MembersResponse::default() };
+        let excludes = |history: &str, change: fn(&mut MembersResponse)| {
+            let mut view = MembersResponse { own_id: 1, leader: 1, applied_index: 100, ..own.clone() };
+            change(&mut view);
+            let reply = PeerReply { view, history_id: HistoryId::parse(history), process: None };
+            reply.excludes(&own, &HistoryId::parse("c").unwrap())
+        };
+        assert!(excludes("c", |_| {}));
+        assert!(excludes("c-2-1-7", |view| (view.term, view.last_index) = (2, 8)));
+        assert!(!excludes("d", |_| {}) && !excludes("", |_| {}));
+        assert!(!excludes("c", |view| view.leader = 2));
+        assert!(!excludes("c", |view| view.last_index = 101));
+        assert!(!excludes("c", |view| view.last_index = 99));
+        assert!(!excludes("c", |view| view.members.push(MetaMember { id: 3, ..MetaMember::default() })));
+    }
 
     #[test]
     fn a_reply_carries_its_history_id_and_process_id() {

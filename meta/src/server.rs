@@ -12,7 +12,7 @@ use daemon::{
 use futures::future::LocalBoxFuture;
 use proto::{
     OwnCluster,
-    v1::{meta_admin_server::MetaAdminServer, meta_server::MetaServer},
+    v1::{meta_admin_server::MetaAdminServer, meta_server::MetaServer, seats_server::SeatsServer},
 };
 use raft_rocks::{
     AdaptiveExecutor, Durability, InlineExecutor, LogOptions, LogStore, PeerService, Peers, Raft,
@@ -22,10 +22,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, service::interceptor::InterceptedService};
 
 use crate::{
+    combined::{Contacts, Seat},
     consensus::{Consensus, META_GROUP},
     core::Core,
     discovery::Discovery,
-    formation::{self, Formation, Startup},
+    formation::{self, Formation, Stale, Startup},
     formats,
     history::{self, HistoryId, begins_recovery},
     leadership::LeaderLoop,
@@ -35,7 +36,8 @@ use crate::{
     metrics,
     options::{Bootstrap, Options},
     reachability,
-    service::Service,
+    seats::Seats,
+    service::{SeatsService, Service},
     tracker::Tracker,
 };
 
@@ -66,8 +68,21 @@ pub fn serve(
     env: Env,
     stop: CancellationToken,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    let started = |at: Addresses| tracing::info!(rpc = %at.rpc, http = ?at.http, "serves");
-    run(options, env, Box::new(started), stop)
+    run(options, env, Box::new(log_addresses), stop)
+}
+
+/// Runs the meta node of a `miraft server` like [`serve`].
+pub(crate) async fn serve_seat(
+    options: Options,
+    env: Env,
+    seat: Seat,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    run_node(options, env, None, Some(seat), Box::new(log_addresses), stop).await
+}
+
+fn log_addresses(at: Addresses) {
+    tracing::info!(rpc = %at.rpc, http = ?at.http, "serves");
 }
 
 /// Runs a meta node until `stop` is cancelled.
@@ -89,13 +104,14 @@ pub fn run_with(
     started: Started,
     stop: CancellationToken,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(run_node(options, env, log_disk, started, stop))
+    Box::pin(run_node(options, env, log_disk, None, started, stop))
 }
 
 async fn run_node(
     mut options: Options,
     env: Env,
     log_disk: Option<LogDisk>,
+    seat: Option<Seat>,
     started: Started,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -105,6 +121,7 @@ async fn run_node(
         env.net.bind(&options.listen).await.with_context(|| format!("listen: {}", options.listen))?;
     let rpc = listener.local_addr()?;
     let Startup { formation, identity, own_address } = Startup::prepare(&options, &env, rpc)?;
+    let formation = if seat.is_some() { Formation::Join } else { formation };
     let unnumbered_peers = options.unnumbered_peers();
     options.id = identity.id;
 
@@ -131,7 +148,7 @@ async fn run_node(
     core.consensus.register_with(&registry);
     let discovery = Discovery::new(env.clone(), peers, own_address, options.peer_addresses());
     let directory = (options.data_dir.clone(), identity.is_outdated);
-    let monitor = StatusMonitor::new(core.clone(), registry.clone(), discovery, directory);
+    let monitor = StatusMonitor::new(core.clone(), registry.clone(), discovery, directory, seat.is_some());
 
     // This token stops the background tasks on every return path. A clean shutdown transfers leadership
     // first.
@@ -142,23 +159,43 @@ async fn run_node(
     let shutdown = tasks.clone().cancelled_owned();
     let membership = MembershipChanger::new(core.clone());
     let service = Service::new(core.clone(), membership.clone());
-    let router = router(service, core.consensus.cluster.clone(), registry.clone())?;
+    let seats = seat.as_ref().map(|seat| (Seats::new(core.clone()), seat.server.contacts.clone()));
+    let router = router(service, core.consensus.cluster.clone(), registry.clone(), seats.clone())?;
     let mut serving = tokio::spawn(grpc::serve_in(env.clone(), listener, router, shutdown));
     started(Addresses { rpc, http });
 
     tokio::spawn(tasks.clone().run_until_cancelled_owned(timer));
-    let leader_loop = tokio::spawn(LeaderLoop::new(core.clone(), options.policy()).run(tasks.clone()));
+    let voters_at_first = if seat.is_some() { Seat::voters_at_first(&options) } else { 1 };
+    let leader_loop = LeaderLoop::new(core.clone(), options.policy(), voters_at_first);
+    let leader_loop = tokio::spawn(leader_loop.run(tasks.clone()));
+    if let Some((seats, _)) = seats {
+        tokio::spawn(tasks.clone().run_until_cancelled_owned(seats.fill(membership.clone(), rebuild_after)));
+    }
     tokio::spawn(membership.finish_interrupted_changes(tasks.clone()));
     tokio::spawn(formats::poll_formats(core.clone(), tasks.clone()));
     let reachability = reachability::watch(core.clone(), registry.health().clone());
     tokio::spawn(tasks.clone().run_until_cancelled_owned(reachability));
     tokio::spawn(history::learn(core.clone(), registry, options.data_dir.clone(), tasks.clone()));
-    tokio::select! {
+    let keep_seat = async {
+        match &seat {
+            Some(seat) => seat.keep(&core.consensus, &env, &options, identity).await,
+            None => std::future::pending().await,
+        }
+    };
+    let ended = tokio::select! {
         biased;
-        () = stop.cancelled() => {}
-        result = form_and_checkpoint(&core, &env, &options, formation) => result?,
-        observed = monitor.watch(&readiness) => match observed? {},
+        () = stop.cancelled() => Ok(()),
+        result = form_and_checkpoint(&core, &env, &options, formation) => result,
+        observed = monitor.watch(&readiness) => observed.map(|never| match never {}),
+        kept = keep_seat => kept.map(|never| match never {}),
         served = &mut serving => anyhow::bail!("the gRPC listener ended: {served:?}"),
+    };
+    if let Err(error) = ended {
+        if error.is::<Stale>() {
+            core.consensus.raft.shutdown().await?;
+            formation::set_aside(&options.data_dir)?;
+        }
+        return Err(error);
     }
     readiness.set(false);
     core.consensus.step_down().await;
@@ -207,7 +244,8 @@ async fn start_raft(
     log_disk: Option<LogDisk>,
 ) -> anyhow::Result<(Consensus, Watches)> {
     let directory = &options.data_dir;
-    std::fs::create_dir_all(directory).with_context(|| format!("data_dir: {}", directory.display()))?;
+    daemon::files::create_private_dir(directory)
+        .with_context(|| format!("data_dir: {}", directory.display()))?;
     let log_options = log_options(options.durability);
     let log = match log_disk {
         Some((disk, executor)) => LogStore::open_on(Arc::new(disk), log_options, executor)?,
@@ -241,17 +279,29 @@ async fn start_raft(
     Ok((consensus, watches))
 }
 
-fn router(service: Service, cluster: OwnCluster, registry: Registry) -> anyhow::Result<grpc::Router> {
+/// Builds the gRPC services. `seats` is given for the meta node of a server.
+fn router(
+    service: Service,
+    cluster: OwnCluster,
+    registry: Registry,
+    seats: Option<(Seats, Arc<Contacts>)>,
+) -> anyhow::Result<grpc::Router> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    let admit = move |request: Request<()>| cluster.admit(&request).map(|_| request);
+    let (seats, contacts) = seats.unzip();
+    let admit = move |request: Request<()>| {
+        contacts.iter().for_each(|contacts| contacts.hear(&request));
+        cluster.admit(&request).map(|_| request)
+    };
+    let seats = seats.map(|seats| SeatsServer::new(SeatsService { service: service.clone(), seats }));
     let meta = MetaServer::new(service.clone()).max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
     let admin = MetaAdminServer::new(service)
         .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(grpc::MESSAGE_BYTES_MAX);
     Ok(grpc::server()
         .add_service(InterceptedService::new(meta, admit.clone()))
+        .add_optional_service(seats.map(|seats| InterceptedService::new(seats, admit.clone())))
         .add_service(InterceptedService::new(admin, admit))
         .add_service(PeerService::server(registry))
         .add_service(reflection))

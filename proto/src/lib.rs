@@ -3,7 +3,7 @@
 
 mod own_cluster;
 
-pub use own_cluster::{Caller, OwnCluster, is_of_another_cluster};
+pub use own_cluster::{Caller, OwnCluster, cluster_named_by, is_of_another_cluster};
 
 #[allow(clippy::all, rust_2018_idioms, missing_docs)]
 pub mod v1 {

@@ -95,6 +95,11 @@ impl Interceptor for OwnCluster {
     }
 }
 
+/// Returns the id of the cluster that an incoming request names, if it names one.
+pub fn cluster_named_by<T>(request: &Request<T>) -> Option<&str> {
+    request.metadata().get(METADATA)?.to_str().ok()
+}
+
 /// Returns true if a call was refused because the called node belongs to another cluster.
 pub fn is_of_another_cluster(refusal: &Status) -> bool {
     refusal.metadata().get(METADATA).is_some()

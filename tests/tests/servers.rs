@@ -1,5 +1,14 @@
 //! Tests `miraft server`, which runs a meta node, a storage node and a proxy in one process on each host.
 
+#[path = "servers/directories.rs"]
+mod directories;
+#[path = "servers/growth.rs"]
+mod growth;
+#[path = "servers/retire.rs"]
+mod retire;
+#[path = "servers/support.rs"]
+mod support;
+
 use std::{process::Command, time::Duration};
 
 use miraft_tests::{
@@ -30,7 +39,7 @@ async fn three_hosts_become_a_cluster_that_a_fourth_joins_and_one_is_replaced() 
         run(&mut client, "CLUSTER NODES").await.matches(" connected ").count() == 4
     })
     .await;
-    assert!(!hosts.data_dir(4).join("meta").exists(), "only the first hosts run meta nodes");
+    assert!(!hosts.data_dir(4).join("meta").exists(), "a spare runs no meta node");
 
     // Replace a host and its disk with a new one that is started by the same command.
     hosts.kill(1);

@@ -103,7 +103,7 @@ enum Moved {
     Everybody,
 }
 
-static SCENARIOS: [Scenario; 35] = {
+static SCENARIOS: [Scenario; 36] = {
     use Found::*;
     use Moved::*;
     use Remedy::*;
@@ -614,12 +614,19 @@ async fn servers_are_what_they_were_once_their_directories_are_back() {
                 fs::rename(hosts.data_dir(host), hosts.data_dir(host).with_extension("aside")).unwrap();
                 hosts.start(host);
             }
-            hosts.wait_for_vote(missing[0]).await;
+            if missing.len() == 2 {
+                // Two hosts cannot tell whether the third has data, and wait for it.
+                let waits = format!("no answer from {}", hosts.meta(3));
+                wait::until_true("they wait", TIMEOUT, async || text(&hosts.log(1)).contains(&waits)).await;
+                assert!(missing.iter().all(|&host| !hosts.data_dir(host).exists()));
+            } else {
+                hosts.wait_for_vote(missing[0]).await;
+            }
             if missing.len() > 1 {
                 stopped.iter().filter(|host| !missing.contains(host)).for_each(|&host| hosts.start(host));
                 for &host in missing {
                     hosts.kill(host);
-                    fs::remove_dir_all(hosts.data_dir(host)).unwrap();
+                    let _it_may_be_missing = fs::remove_dir_all(hosts.data_dir(host));
                     fs::rename(hosts.data_dir(host).with_extension("aside"), hosts.data_dir(host)).unwrap();
                     hosts.start(host);
                 }

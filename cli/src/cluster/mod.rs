@@ -8,6 +8,7 @@ pub(crate) mod names;
 mod namespaces;
 mod nodes;
 mod replicas;
+mod retire;
 mod roles;
 #[cfg(test)]
 mod sample;
@@ -22,7 +23,7 @@ use topology::{GroupId, StoreId};
 
 use crate::{
     Outcome,
-    admin::{Admin, Health, Members, MetaNodeReply, Snapshot},
+    admin::{Admin, AdminError, Health, Members, MetaNodeReply, Snapshot},
     paint::Paint,
     target::Target,
 };
@@ -45,6 +46,9 @@ pub(crate) enum Command {
     Groups(Target),
     /// Show each slot range's master proxy and storage group, or rebalance the slots among the proxies.
     Slots(slots::Args),
+    /// Take a server out of the cluster: move its replicas and its vote in meta to others, and remove its proxy.
+    /// Safe to run again.
+    Retire(retire::Args),
     /// Replace, drain and remove storage nodes.
     #[command(subcommand)]
     Storage(storage::Command),
@@ -68,6 +72,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Nodes(target) => nodes::run(&target).await,
         Command::Groups(target) => groups::run(&target).await,
         Command::Slots(args) => slots::run(&args).await,
+        Command::Retire(args) => retire::run(args).await,
         Command::Storage(command) => storage::run(command).await,
         Command::Drain(args) => storage::run(storage::Command::Drain(args)).await,
         Command::Remove(args) => storage::run(storage::Command::Remove(args)).await,
@@ -89,7 +94,10 @@ pub(crate) struct Overview {
 
 impl Overview {
     async fn ask(target: &Target) -> anyhow::Result<Self> {
-        let admin = admin(target)?;
+        Ok(Self::of(&admin(target)?).await?)
+    }
+
+    async fn of(admin: &Admin) -> Result<Self, AdminError> {
         let snapshot = admin.settled().await?;
         let (health, metas) = (admin.health().await?, admin.query_each().await);
         Ok(Self { snapshot, health, members: admin.best_view(&metas)?, metas })

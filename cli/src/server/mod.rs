@@ -1,13 +1,17 @@
 //! `miraft server`: runs a meta node, a storage node and a proxy in one process. Several such hosts form a
 //! cluster.
 
+mod disks;
+mod false_start;
 mod hints;
 mod hosts;
+mod membership;
 mod options;
 mod ready;
+mod retirement;
 mod roles;
 
-use std::{future::Future, path::PathBuf, process::ExitCode, time::Duration};
+use std::{cell::Cell, future::Future, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context as _;
 use clap::ArgMatches;
@@ -17,13 +21,19 @@ use daemon::{
     process::{self, CancellationToken, block_on},
 };
 use local_cluster::Thread;
+use meta::combined;
 use tokio::{sync::oneshot, time::timeout};
 
+use disks::Directories;
+use false_start::FalseStart;
 pub(crate) use hints::of_flag;
 use hosts::Host;
+use membership::Membership;
 pub(crate) use options::Options;
+use retirement::Retirement;
 use roles::Roles;
 
+const META: &str = "meta node";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -31,6 +41,15 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 struct ConfigSources {
     file: Option<PathBuf>,
     variables: Vec<(String, String)>,
+}
+
+/// The reason why a server has ended without a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum End {
+    Stopped,
+    Retired,
+    /// The server has founded a cluster, and then heard from the one that it belongs to.
+    Contested,
 }
 
 pub(crate) fn main(matches: &ArgMatches) -> ExitCode {
@@ -42,7 +61,12 @@ pub(crate) fn main(matches: &ArgMatches) -> ExitCode {
     match loaded {
         Ok(loaded) if loaded.action != Action::Run => show(&loaded, &given),
         loaded => {
-            process::start(loaded.map_err(Into::into), |options, env, stop| serve(options, given, env, stop))
+            let end = &Cell::new(End::Stopped);
+            let status = process::start(loaded.map_err(Into::into), |options, env, stop| async move {
+                serve(options, given, env, stop).await.map(|ended| end.set(ended))
+            });
+            // Service managers do not restart a process after this status.
+            if end.get() == End::Retired { ExitCode::from(process::STATUS_BAD_CONFIG) } else { status }
         }
     }
 }
@@ -50,7 +74,8 @@ pub(crate) fn main(matches: &ArgMatches) -> ExitCode {
 /// Implements `--check-config` and `--dump-config`, including the roles' tables.
 fn show(loaded: &Loaded<Options>, given: &ConfigSources) -> ExitCode {
     let own = own_host(loaded);
-    match Roles::load(&loaded.options, &own, given.file.as_deref(), &given.variables) {
+    let roles = Roles::load(&loaded.options, &own, given.file.as_deref(), &given.variables);
+    match roles.and_then(|roles| Ok(roles.inspect(loaded.action).map(|()| roles)?)) {
         Err(error) => {
             eprintln!("{error:#}");
             return ExitCode::from(process::STATUS_BAD_CONFIG);
@@ -63,14 +88,11 @@ fn show(loaded: &Loaded<Options>, given: &ConfigSources) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Identifies this host for `--dump-config`. Falls back to the first host if names do not resolve, and for
-/// `--check-config`, which may run on any machine.
+/// Identifies this host for `--check-config` and `--dump-config`. Falls back to the first host if names do not
+/// resolve.
 fn own_host(loaded: &Loaded<Options>) -> Host {
     let options = &loaded.options;
     let any = options.meta_hosts().into_iter().next().unwrap_or_else(Host::local);
-    if loaded.action == Action::Check {
-        return any;
-    }
     let found =
         block_on(async { timeout(RESOLVE_TIMEOUT, hosts::own(&options.hosts(), &options.advertise)).await });
     found.ok().and_then(Result::ok).unwrap_or(any)
@@ -81,25 +103,49 @@ async fn serve(
     given: ConfigSources,
     env: Env,
     stop: CancellationToken,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<End> {
     let hosts = options.hosts();
     let own = tokio::select! {
         own = hosts::own(&hosts, &options.advertise) => own,
-        () = stop.cancelled() => return Ok(()),
+        () = stop.cancelled() => return Ok(End::Stopped),
     };
-    let roles = Roles::load(&options, &own, given.file.as_deref(), &given.variables)?;
-    std::fs::create_dir_all(&options.data_dir)
-        .with_context(|| format!("cannot create the directory {}", options.data_dir.display()))?;
+    let mut roles = Roles::load(&options, &own, given.file.as_deref(), &given.variables)?;
+    tokio::select! {
+        () = disks::wait_until_mounted(&options, &roles) => {}
+        () = stop.cancelled() => return Ok(End::Stopped),
+    }
+    let retirement = Retirement::of(&options, &roles);
+    if retirement.is_marked() {
+        retirement.log();
+        return Ok(End::Retired);
+    }
+    roles.inspect(Action::Run)?;
+    disks::warn_of_data_elsewhere(&options, &roles);
+    let secured = membership::secured(&env, &roles)?;
+    let membership = Membership::prepare(&mut roles, &options, &own, &given);
+    let contacts = membership.server.contacts.clone();
+    contacts.stored_cluster().into_iter().for_each(|id| env.local.set_cluster_id(id));
+    let (directories, false_start) = (Directories::open(&options, &roles), FalseStart::of(&options, &roles));
     let (started, is_started) = oneshot::channel();
     let announcing = ready::announce(&roles, &options, env.clone(), is_started);
-    let mut running = start(roles, &env, started)?;
+    let mut running = start(roles, membership.server.clone(), &env, started)?;
     let end = tokio::select! {
-        () = stop.cancelled() => Ok(()),
-        end = first_end(&mut running) => end,
+        // The directories come first, because their exchange may make the roles fail.
+        biased;
+        exchanged = directories.until_exchanged() => disks::start_anew_with(&exchanged),
+        mounted = membership.keep(secured) => disks::start_anew_with(&mounted),
+        () = stop.cancelled() => Ok(End::Stopped),
+        error = first_end(&mut running) => match retirement.mark_if_removed(&error) {
+            true => Ok(End::Retired),
+            false => Err(error),
+        },
+        () = contacts.until_contested() => Ok(End::Contested),
         never = announcing => match never {},
     };
-    if let Err(error) = &end {
-        tracing::error!("stopping: {error:#}");
+    match &end {
+        Ok(End::Stopped | End::Contested) => {}
+        Ok(End::Retired) => retirement.log(),
+        Err(error) => tracing::error!("stopping: {error:#}"),
     }
     // Stop the proxy first, so that its clients still get their pending replies.
     for (name, thread) in running.iter_mut().rev() {
@@ -108,16 +154,31 @@ async fn serve(
             tracing::error!("the {name} ended: {error:#}");
         }
     }
+    if matches!(end, Ok(End::Contested)) && !stop.is_cancelled() {
+        false_start.undo_if_unused().unwrap_or_else(|error| tracing::error!("{error:#}"));
+        disks::start_anew();
+    }
     end
 }
 
 type Running = Vec<(&'static str, Thread)>;
 
 /// Starts each role on its own thread. `started` is notified when the proxy is listening.
-fn start(roles: Roles, env: &Env, started: oneshot::Sender<()>) -> anyhow::Result<Running> {
+fn start(
+    roles: Roles,
+    server: combined::Server,
+    env: &Env,
+    started: oneshot::Sender<()>,
+) -> anyhow::Result<Running> {
     let mut running = Running::new();
-    if let Some(options) = roles.meta {
-        running.push(thread("meta node", options, env, meta::serve)?);
+    match roles.meta {
+        Some(options) if options.id == 0 => {
+            let env = env.clone();
+            let thread = Thread::start(META, move |stop| combined::run(&options, &server, &env, &stop));
+            running.push((META, thread.context("cannot start the meta node")?));
+        }
+        Some(options) => running.push(thread(META, options, env, meta::serve)?),
+        None => {}
     }
     if let Some(options) = roles.storage {
         running.push(thread("storage node", options, env, storage_node::serve)?);
@@ -152,12 +213,12 @@ where
 
 /// Waits until any role's thread ends and returns that as an error, because roles should run until they are
 /// stopped.
-async fn first_end(running: &mut Running) -> anyhow::Result<()> {
+async fn first_end(running: &mut Running) -> anyhow::Error {
     loop {
         for (name, thread) in running.iter_mut() {
             if let Some(end) = thread.ended() {
                 let error = end.err().unwrap_or_else(|| anyhow::anyhow!("it was not asked to stop"));
-                return Err(error.context(format!("the {name} ended")));
+                return error.context(format!("the {name} ended"));
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -42,6 +42,7 @@ pub(super) fn announce(
     let probed =
         in_plain_text.into_iter().find_map(|(address, tls)| address.clone().filter(|_| tls.is_empty()));
     let dir: PathBuf = options.data_dir.clone();
+    let is_open = roles.is_open();
     async move {
         if let (Some(cluster), Ok(())) = (cluster, started.await) {
             until_served(probed.as_deref(), &meta).await;
@@ -55,6 +56,9 @@ pub(super) fn announce(
                 plain.map(|plain| format!(" or {} (plain)", command(&plain, plain_tls))).unwrap_or_default();
             let cluster = command(&cluster, &format!(" -c{cluster_tls}"));
             println!("ready: {cluster} (cluster){plain}; data in {}; Ctrl-C stops it", dir.display());
+            if is_open {
+                eprintln!("{}", daemon::security::open_warning("the meta or storage port of this machine"));
+            }
         }
         pending().await
     }

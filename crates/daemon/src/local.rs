@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
 };
 
@@ -26,28 +26,42 @@ pub trait DataStream: Send {
 
 /// A registry of the storage nodes in this process, by advertised address. Clones share the registry.
 #[derive(Clone, Default)]
-pub struct LocalNodes(Arc<Mutex<HashMap<String, Arc<dyn LocalData>>>>);
+pub struct LocalNodes {
+    nodes: Arc<Mutex<HashMap<String, Arc<dyn LocalData>>>>,
+    cluster_id: Arc<OnceLock<String>>,
+}
 
 impl LocalNodes {
+    /// Records the cluster whose data this process has, so that its proxy joins no other. Only the first call
+    /// counts.
+    pub fn set_cluster_id(&self, id: String) {
+        self.cluster_id.get_or_init(|| id);
+    }
+
+    /// Returns the id of the cluster whose data this process has; empty if that is not known.
+    pub fn cluster_id(&self) -> &str {
+        self.cluster_id.get().map_or("", String::as_str)
+    }
+
     /// Registers a storage node under `address` until the returned guard is dropped.
     pub fn add(&self, address: &str, node: Arc<dyn LocalData>) -> LocalNode {
-        self.0.lock().insert(address.to_owned(), node);
-        LocalNode { nodes: self.clone(), address: address.to_owned() }
+        self.nodes.lock().insert(address.to_owned(), node);
+        LocalNode { registry: self.clone(), address: address.to_owned() }
     }
 
     pub fn get(&self, address: &str) -> Option<Arc<dyn LocalData>> {
-        self.0.lock().get(address).cloned()
+        self.nodes.lock().get(address).cloned()
     }
 }
 
 /// A guard that removes a storage node from [`LocalNodes`] when it is dropped.
 pub struct LocalNode {
-    nodes: LocalNodes,
+    registry: LocalNodes,
     address: String,
 }
 
 impl Drop for LocalNode {
     fn drop(&mut self) {
-        self.nodes.0.lock().remove(&self.address);
+        self.registry.nodes.lock().remove(&self.address);
     }
 }

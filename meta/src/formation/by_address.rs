@@ -24,6 +24,7 @@ use proto::v1::{AddLearnerRequest, PromoteRequest, RemoveRequest};
 use raft_rocks::Member;
 use tokio::time::{Instant, sleep};
 
+use super::Stale;
 use crate::{
     consensus::Consensus,
     identity::{self, Identity},
@@ -33,7 +34,9 @@ use crate::{
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that a majority waits for the remaining peers before it forms the group without them. A latecomer
 /// becomes a voter only later, and until then the group needs all of its founders.
-const LATECOMER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const LATECOMER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The lowest id that a node picks for itself.
+const PICKED_ID_MIN: u64 = 100_000_000;
 
 /// The bootstrap state of a meta node that picks its own id and finds its group through its peers' addresses.
 pub(crate) struct SelfNumberedNode {
@@ -67,7 +70,7 @@ impl SelfNumberedNode {
     /// Forms or joins meta's group. Returns once this node is a voter, or at once if it has been one before.
     pub async fn form_or_join(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<()> {
         if self.identity.has_joined {
-            return self.refuse_other_cluster(consensus, env).await;
+            return resume(consensus, env, &self.identity.address).await;
         }
         let (mut enough_since, mut reminder) = (None, Reminder::default());
         while !consensus.view().voters.contains(&self.identity.id) {
@@ -76,7 +79,7 @@ impl SelfNumberedNode {
             enough_since = if is_enough { enough_since.or_else(|| Some(Instant::now())) } else { None };
             let is_late = enough_since.is_some_and(|since| since.elapsed() >= LATECOMER_TIMEOUT);
             if let Some(group) = found.group() {
-                if let Err(error) = self.join(group, &found, consensus, env).await
+                if let Err(error) = join(&self.identity, group, |id| found.has(id), consensus, env).await
                     && reminder.is_due()
                 {
                     tracing::warn!("this node cannot join the meta group yet: {error:#}");
@@ -96,22 +99,6 @@ impl SelfNumberedNode {
             sleep(QUERY_INTERVAL).await;
         }
         identity::change(&self.directory, |identity| identity.has_joined = true)
-    }
-
-    /// Fails if this node is a single-node cluster while a configured peer belongs to another cluster, which
-    /// the operator probably meant it to join.
-    async fn refuse_other_cluster(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<()> {
-        if !consensus.is_only_voter() {
-            return Ok(());
-        }
-        for addr in consensus.peers.iter().filter(|addr| **addr != self.identity.address) {
-            ensure!(
-                peers::query(env, addr, &consensus.cluster).await.err() != Some(QueryError::Foreign),
-                "this node has a cluster of its own, and {addr} belongs to another one: to join that one, begin with an \
-                 empty `data_dir`"
-            );
-        }
-        Ok(())
     }
 
     async fn survey(&self, consensus: &Consensus, env: &Env) -> anyhow::Result<PeerSurvey> {
@@ -141,43 +128,65 @@ impl SelfNumberedNode {
         }
         Ok(found)
     }
+}
 
-    /// Takes the next step towards becoming a voter of an existing group: removes the member that this node
-    /// replaces, adds this node as a learner, or promotes it.
-    async fn join(
-        &self,
-        group: &PeerReply,
-        found: &PeerSurvey,
-        consensus: &Consensus,
-        env: &Env,
-    ) -> anyhow::Result<()> {
-        let members = &group.view.members;
-        // Also try the configured peers, because the group's addresses of its members may be outdated.
-        let addresses = members.iter().map(|member| &member.addr).chain(&consensus.peers).cloned().collect();
-        let meta = MetaClient::new(env.clone(), addresses).belonging_to(consensus.cluster.clone());
-        let id = self.identity.id;
-        let own = members.iter().find(|member| member.id == id);
-        match own.or_else(|| members.iter().find(|member| member.addr == self.identity.address)) {
-            // The member listed under this node's address answers elsewhere, and will report its new address
-            // itself.
-            Some(member) if member.id != id && found.has(member.id) => {}
-            Some(member) if member.id != id => {
-                tracing::info!(id = member.id, "replacing a meta node that lost its directory");
-                let request = RemoveRequest { ids: vec![member.id], keep_as_learners: false };
-                meta.admin(async |mut admin| admin.remove(request.clone()).await).await?;
-            }
-            Some(member) if member.voter => {}
-            Some(_) => {
-                let request = PromoteRequest { ids: vec![id] };
-                meta.admin(async |mut admin| admin.promote(request.clone()).await).await?;
-            }
-            None => {
-                let request = AddLearnerRequest { id, addr: self.identity.address.clone() };
-                meta.admin(async |mut admin| admin.add_learner(request.clone()).await).await?;
-            }
-        }
-        Ok(())
+/// Checks a node that has been a member before. Fails with [`Stale`] if it has lost its log, and with it its votes.
+/// Fails also if it has always been a cluster of its own while a configured peer belongs to another one, which
+/// the operator probably meant it to join.
+pub(crate) async fn resume(consensus: &Consensus, env: &Env, own: &str) -> anyhow::Result<()> {
+    let has_members =
+        consensus.raft.with_raft_state(|state| state.membership_state.effective().log_id().is_some());
+    ensure!(has_members.await?, Stale);
+    let is_recovered = consensus.history_id().is_some_and(|history_id| history_id.is_recovered());
+    if !consensus.is_only_voter() || consensus.member_ids().len() > 1 || is_recovered {
+        return Ok(());
     }
+    for addr in consensus.peers.iter().filter(|addr| *addr != own) {
+        ensure!(
+            peers::query(env, addr, &consensus.cluster).await.err() != Some(QueryError::Foreign),
+            "this node has a cluster of its own, and {addr} belongs to another one: to join that one, begin with an \
+             empty `data_dir`"
+        );
+    }
+    Ok(())
+}
+
+/// Takes the next step towards becoming a voter of an existing group: removes the member that this node
+/// replaces, adds this node as a learner, or promotes it. `answers` returns true for the ids of
+/// members that have replied.
+pub(crate) async fn join(
+    identity: &Identity,
+    group: &PeerReply,
+    answers: impl Fn(u64) -> bool,
+    consensus: &Consensus,
+    env: &Env,
+) -> anyhow::Result<()> {
+    let members = &group.view.members;
+    // Also try the configured peers, because the group's addresses of its members may be outdated.
+    let addresses = members.iter().map(|member| &member.addr).chain(&consensus.peers).cloned().collect();
+    let meta = MetaClient::new(env.clone(), addresses).belonging_to(consensus.cluster.clone());
+    let id = identity.id;
+    let own = members.iter().find(|member| member.id == id);
+    match own.or_else(|| members.iter().find(|member| member.addr == identity.address)) {
+        // The member listed under this node's address answers elsewhere, and will report its new address
+        // itself.
+        Some(member) if member.id != id && answers(member.id) => {}
+        Some(member) if member.id != id => {
+            tracing::info!(id = member.id, "replacing a meta node that lost its directory");
+            let request = RemoveRequest { ids: vec![member.id], keep_as_learners: false };
+            meta.admin(async |mut admin| admin.remove(request.clone()).await).await?;
+        }
+        Some(member) if member.voter => {}
+        Some(_) => {
+            let request = PromoteRequest { ids: vec![id] };
+            meta.admin(async |mut admin| admin.promote(request.clone()).await).await?;
+        }
+        None => {
+            let request = AddLearnerRequest { id, addr: identity.address.clone() };
+            meta.admin(async |mut admin| admin.add_learner(request.clone()).await).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The replies of all configured peers, including this node, to a query for their group.
@@ -211,8 +220,13 @@ impl PeerSurvey {
 }
 
 /// Returns a random node id of nine digits, which will not collide with ids that operators assign.
-fn new_id(entropy: &dyn Entropy) -> u64 {
-    100_000_000 + entropy.next_u64() % 900_000_000
+pub(crate) fn new_id(entropy: &dyn Entropy) -> u64 {
+    PICKED_ID_MIN + entropy.next_u64() % (9 * PICKED_ID_MIN)
+}
+
+/// Returns true if `id` is one that a node has picked for itself.
+pub(crate) fn is_self_numbered(id: u64) -> bool {
+    (PICKED_ID_MIN..10 * PICKED_ID_MIN).contains(&id)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 mod by_address;
 mod by_id;
+mod stale;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -12,11 +13,13 @@ use raft_rocks::Member;
 
 use crate::{consensus::Consensus, identity::Identity, options::Options};
 use by_address::SelfNumberedNode;
+pub(crate) use by_address::{LATECOMER_TIMEOUT, is_self_numbered, join, new_id, resume};
 pub(crate) use by_id::refuse_lost;
+pub(crate) use stale::{Stale, set_aside};
 
 /// The way in which a meta node becomes a member of a group.
 pub(crate) enum Formation {
-    /// The node waits until an operator adds it to a running group.
+    /// The node waits until it is added to a running group.
     Join,
     /// The node forms a group of these initial members, whose ids are configured.
     ById(BTreeMap<u64, Member>),

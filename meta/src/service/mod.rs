@@ -1,15 +1,18 @@
-//! The gRPC services of a meta node. `tonic::Status` is not used outside this module.
+//! The gRPC services of a meta node. Errors become a `tonic::Status` only here.
 
 mod admin;
 mod health;
 mod membership;
 mod registration;
+mod seats;
 mod watch_session;
 
 use std::sync::Arc;
 
 use daemon::meta_client::LEADER_METADATA;
 use tonic::Status;
+
+pub(crate) use seats::SeatsService;
 
 use crate::{
     consensus::ProposeError,
@@ -55,11 +58,16 @@ impl Service {
 /// is known.
 fn not_leader(core: &Core) -> Status {
     let leads_itself = core.consensus.leading_term().is_some();
-    let leader = core.consensus.leader_addr().filter(|_| !leads_itself);
-    match leader.and_then(|addr| addr.parse().ok()) {
-        Some(addr) => {
-            let mut status = Status::failed_precondition("this node does not lead meta");
-            status.metadata_mut().insert(LEADER_METADATA, addr);
+    redirect(core.consensus.leader_addr().filter(|_| !leads_itself))
+}
+
+/// Returns the error status that sends a caller on to the address of meta's `leader`, if one is known.
+pub(crate) fn redirect(leader: Option<String>) -> Status {
+    match leader.and_then(|addr| Some((addr.parse().ok()?, addr))) {
+        Some((value, addr)) => {
+            let mut status =
+                Status::failed_precondition(format!("this node does not lead meta: call {addr}"));
+            status.metadata_mut().insert(LEADER_METADATA, value);
             status
         }
         None => Status::unavailable("this node knows of no leader of meta"),

@@ -56,6 +56,35 @@ async fn nodes_form_a_group_in_any_order_and_rejoin_after_losing_their_directory
     assert_eq!(metas.state().await.cluster_id, before.cluster_id);
 }
 
+/// Tests a disk that is mounted one start late: the node that ran meanwhile has taken the directory's place.
+#[tokio::test]
+async fn a_node_with_a_stale_directory_gets_its_place_back_under_a_new_id() {
+    let mut metas = Metas::prepare(3, default_options);
+    (1..=3).for_each(|id| metas.start_unnumbered(id));
+    let mut used = three_voters(&metas).await;
+    eventually("it knows its cluster", async || metas.identity(3)?["lineage"].as_str().map(drop)).await;
+    let (place, aside) = (metas.data_dir(3), metas.data_dir(9));
+    let mut until_new_voter = async |metas: &Metas| {
+        let is_new = async || three_voters(metas).await.difference(&used).next().copied();
+        let new = eventually("a new node votes", is_new).await;
+        used.insert(new);
+    };
+    metas.kill(3);
+    std::fs::rename(&place, &aside).unwrap();
+    metas.start_unnumbered(3);
+    until_new_voter(&metas).await;
+
+    metas.kill(3);
+    std::fs::remove_dir_all(&place).unwrap();
+    std::fs::rename(&aside, &place).unwrap();
+    metas.start_unnumbered(3);
+    let why = metas.failure(3).await;
+    assert!(why.contains("start it again") && place.join("replaced/log").is_dir(), "{why}");
+    metas.start_unnumbered(3);
+    until_new_voter(&metas).await;
+    assert_eq!(three_voters(&metas).await, three_ids(&metas));
+}
+
 /// Returns the node ids stored in the three data directories.
 fn three_ids(metas: &Metas) -> BTreeSet<u64> {
     (1..=3).map(|number| metas.identity(number).unwrap()["id"].as_u64().unwrap()).collect()

@@ -76,6 +76,11 @@ impl Identity {
     }
 }
 
+/// Returns the id of the cluster that has accepted the data directory `dir`, if one has.
+pub fn cluster_of(dir: &Path) -> Option<String> {
+    Some(Identity::load(dir).ok()??.cluster_id).filter(|id| !id.is_empty())
+}
+
 /// Returns a random non-zero id of 53 bits, which JSON readers that use doubles represent exactly.
 fn random_id(entropy: &dyn Entropy) -> u64 {
     (entropy.next_u64() >> 11).max(1)

@@ -38,6 +38,7 @@ use crate::{
 };
 use admission::{Admission, Approval};
 pub(crate) use data_dir::{GROUPS, LOG, Stopped, group_dir};
+pub use identity::cluster_of;
 use listeners::Listeners;
 pub use replicas::Replicas;
 use running::Node;

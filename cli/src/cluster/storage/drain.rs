@@ -96,7 +96,12 @@ fn still_on(state: &ClusterState, store: StoreId) -> anyhow::Result<Vec<GroupId>
 
 /// Describes the groups left to move, and names the nodes that block them: meta moves a replica only while
 /// the group's other replicas are up.
-fn waiting_for(state: &ClusterState, health: Option<&Health>, store: StoreId, left: &[GroupId]) -> String {
+pub(in crate::cluster) fn waiting_for(
+    state: &ClusterState,
+    health: Option<&Health>,
+    store: StoreId,
+    left: &[GroupId],
+) -> String {
     let others = left.iter().flat_map(|id| &state.groups[id].replicas).map(|replica| replica.store);
     let mut silent: Vec<StoreId> = others
         .filter(|other| *other != store && health.is_some_and(|health| !health.is_up(*other)))

@@ -10,6 +10,8 @@ use clap::Subcommand;
 use serde::Serialize;
 use topology::{ClusterState, Command as Change, GroupId, StorageNode, StoreId};
 
+pub(super) use drain::waiting_for;
+
 use super::{Outcome, Target, names, replicas};
 use crate::{
     admin::{Admin, Health},
@@ -91,7 +93,7 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Drain(_) => drain::run(&cluster, store, target.json).await?,
         Command::Remove(args) => cluster.remove(store, args.lost).await?,
     };
-    super::print(target, &report, |paint| report.text(paint))?;
+    super::print(target, &report, |paint| outcome_text(&report.done, &report.next, paint))?;
     Ok(Outcome::Fine)
 }
 
@@ -107,11 +109,10 @@ struct Report {
     next: Vec<String>,
 }
 
-impl Report {
-    fn text(&self, paint: Paint) -> String {
-        let next = self.next.iter().map(|line| format!("{} {line}\n", paint.apply(Tone::Faint, "next:")));
-        format!("{}\n{}", self.done, next.collect::<String>())
-    }
+/// Formats the outcome of a command and the next steps as lines of text.
+pub(super) fn outcome_text(done: &str, next: &[String], paint: Paint) -> String {
+    let next = next.iter().map(|line| format!("{} {line}\n", paint.apply(Tone::Faint, "next:")));
+    format!("{done}\n{}", next.collect::<String>())
 }
 
 /// The cluster's state and health before the change, and the client for making it.

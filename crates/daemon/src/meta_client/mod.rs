@@ -118,7 +118,7 @@ impl MetaClient {
     pub fn new(env: Env, addrs: Vec<String>) -> Self {
         let next = if addrs.is_empty() { 0 } else { env.entropy.next_u64() as usize % addrs.len() };
         let tracker = Arc::new(Mutex::new(LeaderTracker::new(addrs, next)));
-        Self { env, cluster: OwnCluster::default(), tracker }
+        Self { cluster: OwnCluster::of(env.local.cluster_id()), env, tracker }
     }
 
     /// Sets the cluster id, for a process that may already know it before it registers.

@@ -1,0 +1,164 @@
+//! Guards a server against a data directory that is not the intended one: waits for a disk that `/etc/fstab`
+//! promises, points to data elsewhere, and starts the process anew when a disk is mounted under it.
+
+use std::{
+    fs::{self, File},
+    os::unix::{fs::MetadataExt as _, process::CommandExt as _},
+    path::{Path, PathBuf, absolute},
+    process::Command,
+    time::Duration,
+};
+
+use daemon::reminder::Reminder;
+use tokio::time::sleep;
+
+use super::{options::Options, roles::Roles};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The data directory of the package's service.
+const PACKAGE_DIR: &str = "/var/lib/miraft";
+
+/// Waits while the server has no data and one of its directories lies on a disk of `/etc/fstab` that is not
+/// mounted. If all hosts are in that state, nothing else shows that their cluster exists.
+pub(super) async fn wait_until_mounted(options: &Options, roles: &Roles) {
+    let mut reminder = Reminder::default();
+    while !has_data(roles) {
+        let [Ok(promised), Ok(mounted)] = ["/etc/fstab", "/proc/self/mounts"].map(fs::read_to_string) else {
+            return;
+        };
+        let missing = |dir: &PathBuf| missing_mount(&promised, &mounted, &resolved(dir));
+        let Some(disk) = directories(options, roles).iter().find_map(missing) else { return };
+        let reason = format!(
+            "waits because its data belongs on the disk at {}, which /etc/fstab lists but is not mounted: mount it, \
+             or correct `data_dir`",
+            disk.display()
+        );
+        if reminder.is_due_for(&reason) {
+            tracing::warn!("{reason}");
+        }
+        sleep(10 * POLL_INTERVAL).await;
+    }
+}
+
+/// Logs a warning if the server has no data, while a directory that servers use by default has some.
+pub(super) fn warn_of_data_elsewhere(options: &Options, roles: &Roles) {
+    let default = Options::default().data_dir;
+    let usual = [
+        Some(PathBuf::from(PACKAGE_DIR)),
+        std::env::home_dir().map(|home| home.join(&default)),
+        Some(default),
+    ];
+    let is_used = |dir: &PathBuf| storage_node::cluster_of(&dir.join("storage")).is_some();
+    if let Some(other) =
+        usual.into_iter().flatten().find(is_used).filter(|_| roles.storage.is_some() && !has_data(roles))
+    {
+        tracing::warn!(
+            "{} has no data, but {} has: if that is this server's, stop it and correct `data_dir`",
+            resolved(&options.data_dir).display(),
+            resolved(&other).display()
+        );
+    }
+}
+
+/// The directories of a server by path, each held open from the time it exists so that its inode number stays.
+pub(super) struct Directories(Vec<(PathBuf, Option<File>)>);
+
+impl Directories {
+    pub fn open(options: &Options, roles: &Roles) -> Self {
+        Self(
+            directories(options, roles)
+                .into_iter()
+                .map(|path| (path.clone(), File::open(path).ok()))
+                .collect(),
+        )
+    }
+
+    /// Waits until another directory is at one of the paths, and returns that path.
+    pub async fn until_exchanged(mut self) -> PathBuf {
+        let inode = |file: &File| file.metadata().map(|it| (it.dev(), it.ino())).ok();
+        loop {
+            for (path, held) in &mut self.0 {
+                let Ok(current) = File::open(&*path) else { continue };
+                if held.as_ref().and_then(inode).zip(inode(&current)).is_some_and(|(old, new)| old != new) {
+                    return path.clone();
+                }
+                *held = Some(current);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Starts anew with the directory that has just appeared. The roles are not stopped first, because they would write
+/// their state into it.
+pub(super) fn start_anew_with(directory: &Path) -> ! {
+    tracing::warn!("another directory has appeared at {}: starting anew with it", directory.display());
+    start_anew()
+}
+
+/// Replaces this process by a new start of the same command.
+pub(super) fn start_anew() -> ! {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let error =
+        std::env::current_exe().map(|program| Command::new(program).arg0(name).args(arguments).exec());
+    tracing::error!("cannot start anew ({}): start this server again", error.unwrap_or_else(|error| error));
+    std::process::exit(1)
+}
+
+fn directories(options: &Options, roles: &Roles) -> Vec<PathBuf> {
+    let of_roles =
+        [roles.storage.as_ref().map(|it| &it.data_dir), roles.meta.as_ref().map(|it| &it.data_dir)];
+    [&options.data_dir].into_iter().chain(of_roles.into_iter().flatten()).cloned().collect()
+}
+
+fn has_data(roles: &Roles) -> bool {
+    roles.storage.as_ref().is_some_and(|storage| storage_node::cluster_of(&storage.data_dir).is_some())
+        || roles.meta.as_ref().is_some_and(meta::combined::has_directory)
+}
+
+/// Returns the absolute path without the symbolic links in the part of it that exists.
+fn resolved(path: &Path) -> PathBuf {
+    let path = absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolve = |part: &Path| {
+        let mut real = part.canonicalize().ok()?;
+        real.extend(path.strip_prefix(part).ok()?);
+        Some(real)
+    };
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.clone())
+}
+
+/// Returns the mount point above `dir` that the table `promised` has and the table `mounted` lacks.
+fn missing_mount(promised: &str, mounted: &str, dir: &Path) -> Option<PathBuf> {
+    let points = |table: &str| -> Vec<PathBuf> {
+        let rows = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let points = rows.filter_map(|line| line.split_whitespace().nth(1));
+        points
+            .filter(|point| point.starts_with('/'))
+            .map(|point| point.replace("\\040", " ").into())
+            .collect()
+    };
+    let (promised, mounted) = (points(promised).into_iter().map(|point| resolved(&point)), points(mounted));
+    let innermost =
+        promised.filter(|point| dir.starts_with(point)).max().filter(|point| point != Path::new("/"))?;
+    let is_covered = mounted.iter().any(|point| dir.starts_with(point) && point.starts_with(&innermost));
+    (!is_covered).then_some(innermost)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_missing_if_it_is_promised_above_the_directory_and_not_mounted() {
+        let promised = "UUID=1 / ext4 defaults 0 1\n#UUID=2 /old xfs defaults\nUUID=3 none swap sw\n\
+                        UUID=4\t/big\\040disk/ xfs nofail 0 2\nUUID=5 /small xfs nofail 0 2\n";
+        let missing = |mounted: &str, dir: &str| missing_mount(promised, mounted, Path::new(dir));
+        assert_eq!(missing("a /small xfs rw", "/big disk/miraft"), Some("/big disk".into()));
+        assert_eq!(missing("a /big\\040disk xfs rw", "/big disk/miraft"), None);
+        assert_eq!(missing("a /small/miraft xfs rw", "/small/miraft/meta"), None);
+        for elsewhere in ["/old/miraft", "/smaller", "/nowhere"] {
+            assert_eq!(missing("", elsewhere), None, "{elsewhere}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The meta role of `miraft server`, whose membership needs no operator.
+//!
+//! ```text
+//!             added by the leader, founds the cluster, or finds its directory
+//!   standby ────────────────────────────────────────────────────────────────► meta node (seat)
+//!      ▲                                                                           │
+//!      └──────── the leader no longer lists it: its files are moved aside ◄────────┘
+//! ```
+//!
+//! Invariants:
+//! - a server gets a new id each time it stands by, so no vote is cast twice;
+//! - a meta directory is created only for a leader that has asked for the node, or for a new cluster;
+//! - a log is moved aside only on the word of a leader.
+//!
+//! The leader's side is [`seats`](crate::seats).
+
+mod contacts;
+mod offer;
+mod referral;
+mod seat;
+mod standby;
+
+use std::{path::Path, sync::Arc};
+
+use daemon::{env::Env, process::block_on};
+use tokio_util::sync::CancellationToken;
+
+pub use contacts::{Contacts, StoredCluster};
+pub use offer::spares;
+pub(crate) use seat::Seat;
+
+use crate::{
+    formation::Stale,
+    history::HistoryId,
+    identity::{self, Identity},
+    member_status::Superseded,
+    options::Options,
+    server::{self, LOG},
+};
+
+/// The facts about a `miraft server` that its meta role needs.
+#[derive(Clone)]
+pub struct Server {
+    pub contacts: Arc<Contacts>,
+    /// The host:port of the server's storage node, if it runs one.
+    pub storage_addr: Option<String>,
+    /// True if the configuration asks for a meta node on this host, by `join` or by `roles`.
+    pub is_required: bool,
+    /// True if the server has no `join`, so that no other host can belong to its cluster.
+    pub is_alone: bool,
+}
+
+/// The reason why a server runs a meta node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Entry {
+    /// The server has a meta directory.
+    Resume,
+    /// The server founds a new cluster.
+    Found,
+    /// The server joins an existing group with a new directory.
+    Join,
+}
+
+/// Runs the meta role of a server on the calling thread, until `stop` is cancelled. `options` must have the id 0.
+/// Each phase has its own runtime, whose end closes all connections of that phase.
+pub fn run(options: &Options, server: &Server, env: &Env, stop: &CancellationToken) -> anyhow::Result<()> {
+    loop {
+        let entry = match has_directory(options) {
+            true => Ok(Some(Entry::Resume)),
+            false => block_on(standby::run(options, server, env.clone(), stop))?,
+        };
+        let entry = match entry {
+            Ok(Some(entry)) => entry,
+            Ok(None) => return Ok(()),
+            Err(error) if server.is_required => return Err(error),
+            Err(error) => {
+                tracing::warn!(
+                    "this server cannot become a voter of meta until this is corrected: {error:#}"
+                );
+                return Ok(block_on(stop.cancelled())?);
+            }
+        };
+        let seat = Seat { server: server.clone(), entry };
+        match block_on(server::serve_seat(options.clone(), env.clone(), seat, stop.clone()))? {
+            Err(error) if error.is::<Stale>() || error.is::<Superseded>() => {}
+            ended => return ended,
+        }
+    }
+}
+
+/// Returns true if the meta node with these options has run before.
+pub fn has_directory(options: &Options) -> bool {
+    [identity::FILE, LOG].iter().any(|name| options.data_dir.join(name).exists())
+}
+
+/// Returns the id of the cluster to which a meta node's directory belongs, if it says so.
+pub fn cluster_of(data_dir: &Path) -> Option<String> {
+    let identity = Identity::load(data_dir).ok()??;
+    Some(HistoryId::parse(&identity.history_id)?.cluster_id().to_owned())
+}

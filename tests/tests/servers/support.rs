@@ -1,0 +1,93 @@
+//! Questions that the tests of servers ask about a cluster.
+
+use std::{collections::BTreeMap, fs, time::Duration};
+
+use miraft_tests::{
+    hosts::{Hosts, text},
+    miraft, wait,
+};
+use serde_json::Value;
+
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs `miraft` with these words and `--json` against the meta address of `host`.
+pub fn ask(hosts: &Hosts, host: u8, words: &str) -> Result<Value, String> {
+    let meta = hosts.meta(host);
+    let shown = miraft(words.split(' ').chain(["--json", "--meta", &meta]))?;
+    serde_json::from_str(&shown).map_err(|error| format!("{error}: {shown}"))
+}
+
+/// Returns the id that the meta directory of `host` has.
+pub fn stored_id(hosts: &Hosts, host: u8) -> Option<u64> {
+    let json = fs::read(hosts.data_dir(host).join("meta/node.json")).ok()?;
+    serde_json::from_slice::<Value>(&json).ok()?["id"].as_u64()
+}
+
+/// Waits until meta's members are exactly the nodes that run on the hosts `voters` and `learners`.
+pub async fn until_members(hosts: &Hosts, voters: &[u8], learners: &[u8]) {
+    wait::until("meta has these members", TIMEOUT, async || {
+        let all = voters.iter().chain(learners);
+        let wanted: BTreeMap<_, _> =
+            all.map(|host| (hosts.meta(*host), (stored_id(hosts, *host), voters.contains(host)))).collect();
+        let report = ask(hosts, voters[0], "cluster metaraft members")?;
+        let member = |it: &Value| {
+            let id = it["id"].to_string().trim_matches('"').parse().ok();
+            (it["addr"].as_str().unwrap().to_owned(), (id, it["voter"] == true))
+        };
+        let found: BTreeMap<_, _> = report["members"].as_array().unwrap().iter().map(member).collect();
+        if found == wanted { Ok(()) } else { Err(format!("{found:?}, not {wanted:?}\n{}", logs(hosts))) }
+    })
+    .await;
+    // This changes nothing, but is answered only after a change of voters has been committed in both steps.
+    let words = format!("cluster metaraft promote {}", stored_id(hosts, voters[0]).unwrap());
+    wait::until("the change is complete", TIMEOUT, async || ask(hosts, voters[0], &words)).await;
+}
+
+/// Waits until `miraft doctor` finds no fault.
+pub async fn until_healthy(hosts: &Hosts, host: u8) {
+    let healthy = async || ask(hosts, host, "doctor").map_err(|said| format!("{said}\n{}", logs(hosts)));
+    wait::until("the doctor is content", TIMEOUT, async || {
+        let report = healthy().await?;
+        if report["healthy"] == true { Ok(()) } else { Err(report.to_string()) }
+    })
+    .await;
+}
+
+/// Waits until meta commits a change, asked at `host`. `name` must be new each time.
+pub async fn until_meta_works(hosts: &Hosts, host: u8, name: &str) {
+    let words = format!("cluster namespaces add {name}");
+    let add = async || ask(hosts, host, &words).map_err(|said| format!("{said}\n{}", logs(hosts)));
+    wait::until("meta commits a change", TIMEOUT, add).await;
+}
+
+pub async fn until_logged(hosts: &Hosts, host: u8, words: &str) {
+    wait::until(words, TIMEOUT, async || {
+        let log = text(&hosts.log(host));
+        if log.contains(words) { Ok(()) } else { Err(log) }
+    })
+    .await;
+}
+
+/// Kills the host and moves its data directory out of sight, as if its disk were not mounted.
+pub fn unmount(hosts: &mut Hosts, host: u8) {
+    hosts.kill(host);
+    fs::rename(hosts.data_dir(host), hosts.data_dir(host).with_extension("disk")).unwrap();
+    fs::remove_file(hosts.log(host)).unwrap();
+}
+
+/// Puts the directory of [`unmount`] back, over whatever is there now.
+pub fn mount(hosts: &Hosts, host: u8) {
+    let place = hosts.data_dir(host);
+    let _there_may_be_none = fs::rename(&place, tempfile::tempdir_in(hosts.dir()).unwrap().keep());
+    fs::rename(place.with_extension("disk"), place).unwrap();
+}
+
+/// Returns the last lines of the log of each host.
+fn logs(hosts: &Hosts) -> String {
+    let tail = |host: u8| {
+        let log = text(&hosts.log(host));
+        let lines: Vec<&str> = log.lines().filter(|line| !line.contains("openraft")).collect();
+        format!("--- host {host}\n{}\n", lines[lines.len().saturating_sub(25)..].join("\n"))
+    };
+    (1..=5).map(tail).collect()
+}
