@@ -108,6 +108,7 @@ impl StreamHandler for DataHandler {
                 incoming.refuse(Refusal::UnknownGroup, 0, 0);
                 continue;
             };
+            replica.report_unreachable(incoming.batch.unreachable_leader);
             if let Some(declined) = replica.shared().read_directly(incoming, self.thread) {
                 replica.submit(declined);
             }

@@ -108,7 +108,12 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
 /// Returns the state of meta's group as its leader sees it, or as another node does if there is no leader.
 async fn current(admin: &Admin) -> anyhow::Result<Report> {
     let metas = admin.query_each().await;
-    let members = admin.best_view(&metas)?;
+    let mut members = admin.best_view(&metas)?;
+    // A node that has lost its quorum still names the last leader.
+    let answers = |address: &str| metas.iter().any(|node| node.address == address && node.answer.is_ok());
+    let answering: Vec<u64> = members.voters().filter(|at| answers(&at.address)).map(|at| at.id).collect();
+    let has_quorum = 2 * answering.len() > members.voters().count();
+    members.leader = members.leader.filter(|leader| has_quorum && answering.contains(leader));
     Ok(report(Overview { members, metas, ..Overview::default() }))
 }
 

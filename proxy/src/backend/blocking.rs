@@ -1,9 +1,9 @@
 //! Runs a blocking command (BLPOP and the like), which waits on the storage node until it is served.
 //!
 //! The command is sent alone, in a session of its own, with sequence number 1. The group's leader keeps it in
-//! memory and replies with the log entry of the write that serves it. If the leader changes, the stream
-//! breaks or the slot moves, the same batch is sent to the new leader, which replies from its session table
-//! if the command was already served.
+//! memory and replies with the log entry of the write that serves it. If the leader refuses it, another
+//! one answers a probe, the stream breaks or the slot moves, the same batch is sent to the new leader, which
+//! replies from its session table if the command was already served.
 //!
 //! To cancel the command, the proxy sends a no-op batch with the same session and sequence number. Whichever
 //! of the two batches is executed first wins, and the other gets the same reply. So an element is popped at
@@ -19,7 +19,10 @@ use std::{rc::Rc, time::Duration};
 use bytes::Bytes;
 use commands::{Id, wire};
 use proto::v1::Batch;
-use tokio::{task::spawn_local, time::sleep};
+use tokio::{
+    task::spawn_local,
+    time::{sleep, timeout},
+};
 use topology::{GroupId, Slot, StoreId};
 
 use super::{
@@ -45,7 +48,7 @@ enum Delivery {
     Unsent,
     /// The command was sent, so it must be cancelled at its group.
     Sent,
-    /// An attempt was lost with its stream, and may still be executed at any later time.
+    /// An attempt was lost with its stream or left at a silent store, and may still be executed at any later time.
     InDoubt,
 }
 
@@ -95,11 +98,11 @@ impl BlockingCommand {
     /// in the background: otherwise the command could pop an element that no client receives.
     async fn cancel_with_timeout(self) -> Result<BlockingOutcome, RouteError> {
         let error = if self.seq > 0 { RouteError::Unknown } else { RouteError::Timeout };
-        let timeout = cancel_timeout(self.driver.clone(), self.slot);
+        let time_is_up = cancel_timeout(self.driver.clone(), self.slot);
         let mut cancelling = Box::pin(self.cancel());
         tokio::select! {
             outcome = &mut cancelling => outcome,
-            () = timeout => {
+            () = time_is_up => {
                 spawn_local(cancelling);
                 Err(error)
             }
@@ -130,7 +133,15 @@ impl BlockingCommand {
                 if is_first {
                     self.delivery = Delivery::Sent;
                 }
-                let attempt = self.driver.send_once(store, self.batch(group, command.clone())).await;
+                let attempt = tokio::select! {
+                    biased;
+                    attempt = self.driver.send_once(store, self.batch(group, command.clone())) => attempt,
+                    // A leader that hangs or is cut off cannot report that it was replaced.
+                    leader = self.driver.other_leader(group, Some(store)) => {
+                        (self.delivery, self.target) = (Delivery::InDoubt, Some((group, leader)));
+                        continue;
+                    }
+                };
                 if attempt.is_err() {
                     self.delivery = Delivery::InDoubt;
                 }
@@ -157,8 +168,25 @@ impl BlockingCommand {
                     Outcome::Overloaded => {}
                 }
             }
-            sleep(self.backoff.next_delay()).await;
+            self.pause().await?;
         }
+    }
+
+    /// Waits before the next attempt, until the backoff delay ends or a leader answers a probe. Fails a command
+    /// that only reads if the proxy is cut off; one that writes may have been served, and waits for the outcome.
+    async fn pause(&mut self) -> Result<(), RouteError> {
+        let delay = self.backoff.next_delay();
+        let Some((group, _)) = self.target else {
+            sleep(delay).await;
+            return Ok(());
+        };
+        if self.seq == 0 && self.driver.router.borrow().is_cut_off(group) {
+            return Err(RouteError::CUT_OFF);
+        }
+        if let Ok(leader) = timeout(delay, self.driver.other_leader(group, None)).await {
+            self.target = Some((group, leader));
+        }
+        Ok(())
     }
 
     /// Returns the destination of the next attempt: the store that the last attempt or refusal chose, else

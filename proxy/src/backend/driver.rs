@@ -6,7 +6,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -30,6 +30,7 @@ use super::{
 use crate::{
     backend_api::{Sink, deliver},
     routing::{Topologies, Topology},
+    transport::Contact,
 };
 
 /// The interval at which a worker with no pending commands checks its timers.
@@ -78,8 +79,14 @@ pub(super) struct Driver {
     topologies: RefCell<Topologies>,
     /// The store that leads each group, as meta last reported.
     reported_leaders: RefCell<HashMap<GroupId, StoreId>>,
+    /// The store that last answered a probe as the leader of each group.
+    answering_leaders: RefCell<HashMap<GroupId, StoreId>>,
+    /// The signals on which one-shot batches wait for news of their group, by the store that they are at.
+    superseded: RefCell<BTreeMap<(GroupId, Option<StoreId>), Rc<Notify>>>,
     /// Notified after this worker has switched to a newer topology.
-    topology_changed: Notify,
+    pub topology_changed: Notify,
+    /// Notified when a stream has ended that had delivered messages.
+    pub stream_broke: Notify,
     /// Notified when the router's next timer may be due earlier than was last computed.
     timer_changed: Notify,
 }
@@ -99,7 +106,10 @@ impl Driver {
             spare_effects: RefCell::default(),
             topologies: RefCell::new(topologies.clone()),
             reported_leaders: RefCell::default(),
+            answering_leaders: RefCell::default(),
+            superseded: RefCell::default(),
             topology_changed: Notify::new(),
+            stream_broke: Notify::new(),
             timer_changed: Notify::new(),
         });
         spawn_local(driver.clone().run_timers());
@@ -172,8 +182,9 @@ impl Driver {
     /// Handles the end of the stream to `store`. `has_received` is true if the stream had delivered any
     /// message.
     pub fn disconnected(self: &Rc<Self>, store: StoreId, has_received: bool) {
-        if let Some(tracking) = self.hooks.tracking.as_ref().filter(|_| has_received) {
-            tracking.invalidations_lost();
+        if has_received {
+            self.invalidate_caches();
+            self.stream_broke.notify_waiters();
         }
         self.one_shots.borrow_mut().disconnected(store);
         self.router.borrow_mut().disconnected(self.clock.now_ms(), store);
@@ -221,6 +232,42 @@ impl Driver {
         let _guard = OneShotGuard { driver: self, id };
         self.node(store).wake();
         reply.await.unwrap_or(Err(Lost))
+    }
+
+    /// Waits until a store other than `store` answers a probe as the leader of `group`, and returns that store.
+    pub async fn other_leader(&self, group: GroupId, store: Option<StoreId>) -> StoreId {
+        let signal = self.superseded.borrow_mut().entry((group, store)).or_default().clone();
+        loop {
+            signal.notified().await;
+            let leader = self.answering_leaders.borrow().get(&group).copied();
+            if let Some(leader) = leader.filter(|&leader| Some(leader) != store) {
+                return leader;
+            }
+        }
+    }
+
+    /// Handles a change of the process's contact with `group`.
+    pub fn contact_changed(self: &Rc<Self>, group: GroupId, contact: &Contact) {
+        self.router.borrow_mut().contact_changed(self.clock.now_ms(), group, contact);
+        match contact {
+            Contact::Led { leader, .. } => {
+                let old = self.answering_leaders.borrow_mut().insert(group, *leader);
+                if old.is_some_and(|old| old != *leader) {
+                    self.invalidate_caches();
+                }
+                let signals = self.superseded.borrow();
+                let of_group = signals.range((group, None)..).take_while(|((of, _), _)| *of == group);
+                let elsewhere = of_group.filter(|((_, store), _)| *store != Some(*leader));
+                elsewhere.for_each(|(_, signal)| signal.notify_waiters());
+            }
+            Contact::Silent => {}
+            // TCP retransmits ever more rarely, so an old stream would stay stuck for seconds after the repair.
+            Contact::CutOff { unreachable } => {
+                let nodes = self.nodes.borrow();
+                unreachable.iter().filter_map(|store| nodes.get(store)).for_each(|node| node.give_up());
+            }
+        }
+        self.apply_effects(true);
     }
 
     /// Returns the connection to `store`, and spawns its task on first use.
@@ -291,7 +338,13 @@ impl Driver {
             let leader = StoreId(hint.store_id);
             has_changed |= leaders.insert(GroupId(hint.group), leader).is_some_and(|old| old != leader);
         }
-        if let Some(tracking) = self.hooks.tracking.as_ref().filter(|_| has_changed) {
+        if has_changed {
+            self.invalidate_caches();
+        }
+    }
+
+    fn invalidate_caches(&self) {
+        if let Some(tracking) = &self.hooks.tracking {
             tracking.invalidations_lost();
         }
     }

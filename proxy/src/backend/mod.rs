@@ -5,15 +5,16 @@
 //! connection ─ submit ─► router (pure) ─ collect ─► stream to each storage node
 //!      ▲                    │    ▲                          │
 //!      └── reply, flush ────┘    └──────── reply ───────────┘
-//! blocking and urgent commands ─► one-shot batches ─► the same streams
+//! blocking and urgent commands, probes ─► one-shot batches ─► the same streams
 //! ```
 //!
-//! Each worker thread has its own `Backend`; workers share only [`Topologies`].
+//! Each worker thread has its own `Backend`; workers share only [`Topologies`] and [`Contacts`].
 
 mod blocking;
 mod driver;
 mod node;
 mod one_shot;
+mod prober;
 mod router;
 #[cfg(test)]
 mod tests;
@@ -26,14 +27,15 @@ use daemon::env::Env;
 use tokio::time::Instant;
 use topology::{GroupId, Namespaces, Slot};
 
-pub use self::router::{GroupHealth, Limits};
+pub use self::router::Limits;
 use self::{blocking::BlockingCommand, driver::Driver, router::Recipient};
 use crate::{
     backend_api::{
         BlockingFuture, CancelFuture, ClientId, Outgoing, ReplyFuture, ScriptEvents, Sink, Submit,
         TrackingEvents,
     },
-    routing::{Announced, Routes, Topologies},
+    routing::{Announced, Topologies},
+    transport::Contacts,
 };
 
 impl Recipient for Sink {
@@ -76,14 +78,21 @@ impl Backend {
         }
     }
 
-    /// Returns which groups have been replying to this worker and which have not.
-    pub fn group_health(&self) -> GroupHealth {
-        self.driver.router.borrow().health(self.driver.clock.now_ms())
+    /// Probes the leaders of all groups, and keeps `contacts` up to date. One worker of the process runs this.
+    pub async fn probe(self, contacts: Contacts) {
+        prober::run(self.driver, contacts).await;
     }
 
-    /// Returns the routing table that this worker currently uses.
-    pub fn routes(&self) -> Arc<Routes> {
-        self.driver.router.borrow().routes().clone()
+    /// Sends commands to the leaders that `contacts` names, and refuses them while it says that the proxy is cut
+    /// off. Every worker runs this.
+    pub async fn follow(self, contacts: Contacts) {
+        contacts
+            .follow(|group, contact| {
+                // The contact may be about a group or a replica of a newer topology.
+                self.driver.catch_up();
+                self.driver.contact_changed(group, contact);
+            })
+            .await;
     }
 }
 

@@ -24,6 +24,8 @@ pub(super) struct Node {
     store: StoreId,
     /// Notified when there is data to send and no stream is open.
     wanted: Notify,
+    /// Notified when the stream that is open must be closed.
+    given_up: Notify,
     /// The handle to the sender of the stream that is open or being opened.
     signal: RefCell<Option<Arc<SendSignal>>>,
     /// True once the current stream has delivered a message.
@@ -35,6 +37,7 @@ impl Node {
         Rc::new(Self {
             store,
             wanted: Notify::new(),
+            given_up: Notify::new(),
             signal: RefCell::new(None),
             has_received: Cell::new(false),
         })
@@ -46,6 +49,11 @@ impl Node {
             Some(signal) => signal.wake(),
             None => self.wanted.notify_one(),
         }
+    }
+
+    /// Closes the stream, if one is open, because the storage node is unreachable.
+    pub fn give_up(&self) {
+        self.given_up.notify_waiters();
     }
 
     /// Opens a stream whenever batches are waiting for this storage node. Runs as long as the worker does.
@@ -62,6 +70,7 @@ impl Node {
             let error = tokio::select! {
                 Err(error) = self.run_stream(&driver, signal.clone(), address.as_deref()) => error,
                 () = driver.address_changed(self.store, &address) => StreamError::Moved,
+                () = self.given_up.notified() => StreamError::Unreachable,
             };
             self.signal.replace(None);
             signal.close();

@@ -1,5 +1,5 @@
 //! Tracks one-shot batches, which bypass the router: each is sent once and has no deadline. Blocking and
-//! urgent commands use them, and decide for themselves how to handle a refusal or a broken stream.
+//! urgent commands and probes use them, and decide for themselves how to handle a refusal or a broken stream.
 
 use std::collections::{BTreeMap, HashMap};
 

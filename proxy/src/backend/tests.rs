@@ -31,8 +31,9 @@ use crate::{
     clients::{ClientInfo, ListenerKind},
     cluster::health::{self, Health},
     options::Options,
-    routing::Topology,
+    routing::{Routes, Topology},
     server::script_reports,
+    transport::Contact,
     worker::Shared,
 };
 
@@ -274,15 +275,34 @@ async fn unresponsive_groups_are_detected_without_client_traffic() {
     let (address, _stop) = serve(router).await;
     let test = async {
         let (backend, changes) = backend(state([&address, &address]));
-        let health = Health::default();
+        let (health, contacts) = (Health::default(), Contacts::default());
         let mut news = health.changes();
-        spawn_local(health::watch(health, backend, Topologies::new(changes.subscribe())));
+        spawn_local(backend.probe(contacts.clone()));
+        spawn_local(health::watch(health, contacts, Topologies::new(changes.subscribe())));
         // A leader hint of 1 makes the store refuse every batch.
         for (leader, silent) in [(0, None), (1, Some(GroupId(1))), (0, None)] {
             store.leader.store(leader, SeqCst);
             let silent: BTreeSet<GroupId> = silent.into_iter().collect();
             news.wait_for(|known| known.as_deref() == Some(&silent)).await.expect("it is watched");
         }
+    };
+    LocalSet::new().run_until(test).await;
+}
+
+#[tokio::test]
+async fn a_leader_is_found_that_an_outdated_topology_does_not_list_as_a_replica() {
+    let (follower, leader) = (Store::default(), Store::default());
+    let serve_store = |store: &Store| serve(grpc::server().add_service(DataServer::new(store.clone())));
+    let ((first, _stop_first), (second, _stop_second)) =
+        (serve_store(&follower).await, serve_store(&leader).await);
+    follower.leader.store(2, SeqCst);
+    let mut state = state([&first, &second]);
+    state.groups.get_mut(&GroupId(1)).expect("it is there").replicas.truncate(1);
+    let test = async {
+        let ((backend, _topology), contacts) = (backend(state), Contacts::default());
+        spawn_local(backend.probe(contacts.clone()));
+        let is_found = |contact: &Contact| matches!(contact, Contact::Led { leader: StoreId(2), .. });
+        contacts.subscribe().wait_for(|all| all.values().any(is_found)).await.expect("it is watched");
     };
     LocalSet::new().run_until(test).await;
 }

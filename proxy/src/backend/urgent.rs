@@ -34,12 +34,20 @@ async fn send_until_answered(
     let mut target: Option<StoreId> = None;
     let mut backoff = Backoff::new(RETRY_DELAYS);
     loop {
+        if driver.router.borrow().is_cut_off(group) {
+            return Err(RouteError::CUT_OFF);
+        }
         let presumed = driver.router.borrow().target_of(group);
         if let Some(store) = target.or(presumed) {
             let topology_version = driver.router.borrow().routes().version.0;
             let batch =
                 Batch { group: group.0, topology_version, commands: command.clone(), ..Batch::default() };
-            match Outcome::of(driver.send_once(store, batch).await, store) {
+            let outcome = tokio::select! {
+                biased;
+                attempt = driver.send_once(store, batch) => Outcome::of(attempt, store),
+                leader = driver.other_leader(group, Some(store)) => Outcome::Redirected(leader),
+            };
+            match outcome {
                 Outcome::Done(replies) => return first_reply(&replies?),
                 Outcome::Redirected(leader) => {
                     target = Some(leader);

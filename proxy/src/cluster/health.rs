@@ -1,38 +1,13 @@
 //! Tracks which groups do not respond to this proxy, for CLUSTER INFO and `/readyz`.
-//!
-//! The first worker observes the replies to its clients' commands, and probes groups that have been idle with
-//! a read. A read is enough: a leader answers it only while a majority follows it, and then it can write,
-//! too.
 
-use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
-use commands::Id;
-use resp::Protocol;
-use tokio::{
-    sync::{Notify, watch},
-    task::spawn_local,
-    time::sleep,
-};
+use tokio::sync::watch;
 use topology::GroupId;
 
 use crate::{
-    backend::{Backend, GroupHealth},
-    backend_api::Submit as _,
-    clients::ListenerKind,
-    requests::internal::{Caller, send_to_group},
     routing::Topologies,
-};
-
-/// The time between two health checks, unless a reply or a new topology triggers one earlier.
-const INTERVAL: Duration = Duration::from_millis(500);
-/// The caller of probes, which belong to no client.
-const PROBE_CALLER: Caller = Caller {
-    origin: 0,
-    protocol: Protocol::Resp2,
-    db: 0,
-    flags: 0,
-    writer: 0,
-    listener: ListenerKind::Plain,
+    transport::{Contact, Contacts},
 };
 
 /// The set of groups that do not respond; `None` until every group has been probed once.
@@ -75,28 +50,18 @@ impl Health {
     }
 }
 
-/// Updates `health` from one worker's replies and probes, for as long as that worker runs.
-pub async fn watch(health: Health, backend: Backend, mut topologies: Topologies) {
-    let answered = Rc::new(Notify::new());
+/// Updates `health` from the process's contact with each group. Never returns.
+pub async fn watch(health: Health, contacts: Contacts, mut topologies: Topologies) {
+    let mut changes = contacts.subscribe();
     loop {
-        backend.catch_up();
-        let GroupHealth { unresponsive, unknown, to_probe } = backend.group_health();
-        let has_topology = backend.routes().is_known();
-        if health.silent().is_some() || has_topology && unknown == 0 {
-            health.set(unresponsive);
-        }
-        for group in to_probe {
-            let answer = send_to_group(&backend, PROBE_CALLER, group, Id::LibraryStats, Vec::new());
-            let answered = answered.clone();
-            spawn_local(async move {
-                if answer.await.is_ok() {
-                    answered.notify_one();
-                }
-            });
+        let (routes, contacts) = (topologies.newest().routes, changes.borrow_and_update().clone());
+        let is_probed = routes.is_known() && routes.serving().all(|group| contacts.contains_key(&group.id));
+        if is_probed || health.silent().is_some() {
+            let silent = contacts.iter().filter(|(_, contact)| !matches!(contact, Contact::Led { .. }));
+            health.set(silent.map(|(group, _)| *group).collect());
         }
         tokio::select! {
-            () = sleep(INTERVAL) => {}
-            () = answered.notified() => {}
+            _ = changes.changed() => {}
             true = topologies.changed() => {}
         }
     }

@@ -1,9 +1,17 @@
 //! CLUSTER METARAFT: lists and changes the members of the meta service's Raft group.
 
-use proto::v1::{AddLearnerRequest, MembersRequest, MembersResponse, PromoteRequest, RemoveRequest};
+use std::time::Duration;
+
+use proto::v1::{
+    AddLearnerRequest, GetStateRequest, MembersRequest, MembersResponse, PromoteRequest, RemoveRequest,
+};
 use resp::{Reply, number::parse_i64};
+use tokio::time::timeout;
 
 use super::meta::{MetaAccess, with_timeout};
+
+/// The time within which meta's leader must prove that it leads, or STATUS names none.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
@@ -73,9 +81,8 @@ fn address(arg: &[u8]) -> Result<String, Reply> {
 pub async fn run(action: Action, meta: &MetaAccess) -> Reply {
     let client = meta.client();
     let answer = match action {
-        Action::Members | Action::Status => {
-            with_timeout(client.admin(async |mut admin| admin.members(MembersRequest {}).await)).await
-        }
+        Action::Members => ask_members(meta).await,
+        Action::Status => ask_status(meta).await,
         Action::AddLearner { id, ref addr } => {
             let request = AddLearnerRequest { id, addr: addr.clone() };
             with_timeout(client.admin(|mut admin| {
@@ -104,6 +111,23 @@ pub async fn run(action: Action, meta: &MetaAccess) -> Reply {
         (Ok(answer), Action::Members) => members(&answer),
         (Ok(answer), Action::Status) => status(&answer),
         (Ok(_), _) => Reply::OK,
+    }
+}
+
+async fn ask_members(meta: &MetaAccess) -> Result<MembersResponse, Reply> {
+    with_timeout(meta.client().admin(async |mut admin| admin.members(MembersRequest {}).await)).await
+}
+
+/// Returns the leader's view of meta's group, or else any node's view without a leader. A node that has lost
+/// its quorum still names the last leader, so only a call that needs a quorum proves that there is one.
+async fn ask_status(meta: &MetaAccess) -> Result<MembersResponse, Reply> {
+    let of_leader = meta.client().admin(async |mut admin| {
+        admin.get_state(GetStateRequest {}).await?;
+        admin.members(MembersRequest {}).await
+    });
+    match timeout(LEADER_TIMEOUT, of_leader).await {
+        Ok(Ok(answer)) => Ok(answer),
+        _ => ask_members(meta).await.map(|answer| MembersResponse { leader: 0, ..answer }),
     }
 }
 

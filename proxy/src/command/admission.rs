@@ -8,6 +8,7 @@ use crate::{
     clients::{ListenerKind, pause::replicates},
     connection::ClientContext,
     requests::script_flags::ScriptRef,
+    routing::RouteError,
     settings::Number,
     worker::Worker,
 };
@@ -28,6 +29,10 @@ pub fn admit(ctx: &ClientContext, argv: &[&[u8]]) -> Result<&'static Spec, Reply
     }
     if ctx.session.monitor.is_some() {
         check_monitor_mode(spec)?;
+    }
+    // Clients and load balancers judge a server by PING. Commands on keys are refused where they are routed.
+    if spec.id == Id::Ping && ctx.session.transaction.is_none() && ctx.worker.shared.contacts.is_cut_off() {
+        return Err(RouteError::CUT_OFF.into());
     }
     match busy_error(ctx, spec, args) {
         Some(error) => Err(error.into()),

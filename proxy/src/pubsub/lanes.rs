@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     routing::{Relation, RouteError, RoutedGroup, Routes},
-    transport::{Pending, hinted_leader},
+    transport::{Contact, Pending, hinted_leader},
 };
 
 /// The maximum number of bytes queued in all lanes together. Beyond it, new messages and subscriptions are
@@ -56,6 +56,8 @@ pub struct Lanes<W> {
     routes: Arc<Routes>,
     leaders: BTreeMap<GroupId, LeaderHint>,
     lanes: BTreeMap<GroupId, Lane<W>>,
+    /// The last known contact with each group.
+    contacts: BTreeMap<GroupId, Contact>,
     /// The number of local subscribers of every topic that has any.
     topics: BTreeMap<Topic, u64>,
     last_id: u64,
@@ -73,6 +75,7 @@ impl<W> Lanes<W> {
             routes: Arc::new(Routes::empty()),
             leaders: BTreeMap::new(),
             lanes: BTreeMap::new(),
+            contacts: BTreeMap::new(),
             topics: BTreeMap::new(),
             last_id: 0,
             bytes: 0,
@@ -91,11 +94,20 @@ impl<W> Lanes<W> {
         std::mem::take(&mut self.effects)
     }
 
-    /// Checks that new subscriptions to `topics` can be queued: their slots are served and the lanes are not
-    /// full. Unsubscribing needs no such check, because there is at most one for each subscription.
+    /// Checks that new subscriptions to `topics` can be queued: their slots are served, the proxy is not cut off
+    /// and the lanes are not full. Unsubscribing needs no such check, because there is at most one for each
+    /// subscription.
     pub fn check_subscribable(&self, topics: &[Topic]) -> Result<(), RouteError> {
-        topics.iter().try_for_each(|topic| self.groups_of(topic).map(drop))?;
+        for topic in topics {
+            if self.groups_of(topic)?.into_iter().any(|group| self.is_cut_off(group)) {
+                return Err(RouteError::CUT_OFF);
+            }
+        }
         if self.is_full() { Err(RouteError::Overloaded) } else { Ok(()) }
+    }
+
+    fn is_cut_off(&self, group: GroupId) -> bool {
+        matches!(self.contacts.get(&group), Some(Contact::CutOff { .. }))
     }
 
     fn is_full(&self) -> bool {
@@ -118,7 +130,7 @@ impl<W> Lanes<W> {
     }
 
     /// Queues the new subscriber count of a topic for every leader that must know it. Calls `waiter` once for
-    /// each of these leaders, and returns their number.
+    /// each of these leaders that is within reach, and returns their number.
     pub fn set_subscribers(
         &mut self,
         now_ms: u64,
@@ -128,10 +140,14 @@ impl<W> Lanes<W> {
     ) -> usize {
         set_count(&mut self.topics, topic, count);
         let groups = self.groups_of(topic).unwrap_or_default();
-        for &group in &groups {
-            self.enqueue(now_ms, group, topic.clone(), Action::Subscribers(count), waiter());
+        let mut awaited = 0;
+        for group in groups {
+            let is_awaited = !self.is_cut_off(group);
+            awaited += usize::from(is_awaited);
+            let waiter = if is_awaited { waiter() } else { None };
+            self.enqueue(now_ms, group, topic.clone(), Action::Subscribers(count), waiter);
         }
-        groups.len()
+        awaited
     }
 
     /// Queues a message for the leader of its channel. The result appears later in the effects.
@@ -161,6 +177,7 @@ impl<W> Lanes<W> {
         let error = match group {
             _ if !self.routes.is_known() => RouteError::NO_CLUSTER,
             None => RouteError::SLOT_NOT_SERVED,
+            Some(group) if self.is_cut_off(group) => RouteError::CUT_OFF,
             Some(_) if self.is_full() => RouteError::Overloaded,
             Some(group) => return self.push(now_ms, group, message),
         };
@@ -178,7 +195,10 @@ impl<W> Lanes<W> {
         item.deadline_ms = now_ms + self.deadline_ms;
         if !self.lanes.contains_key(&group) {
             let Some(routed) = self.routes.group(group) else { return };
-            let leader = self.leaders.get(&group).map(|hint| StoreId(hint.store_id));
+            let leader = match self.contacts.get(&group) {
+                Some(Contact::Led { leader, .. }) => Some(*leader),
+                _ => self.leaders.get(&group).map(|hint| StoreId(hint.store_id)),
+            };
             self.lanes.insert(group, Lane::new(routed, leader));
         }
         let Some(lane) = self.lanes.get_mut(&group) else { return };
@@ -283,6 +303,22 @@ impl<W> Lanes<W> {
             if self.lanes.get(&group).is_some_and(is_new_leader) {
                 self.restart(now_ms, group, Retry::Redirect(Some(store)));
             }
+        }
+    }
+
+    /// Records the process's contact with `group`, and moves its lane to the leader that has answered a probe.
+    pub fn contact_changed(&mut self, now_ms: u64, group: GroupId, contact: &Contact) {
+        self.contacts.insert(group, contact.clone());
+        let (&Contact::Led { leader, .. }, Some(lane)) = (contact, self.lanes.get(&group)) else { return };
+        if !lane.leader.is_replica(leader) {
+            return;
+        }
+        if lane.leader.target() != Some(leader) {
+            self.restart(now_ms, group, Retry::Redirect(Some(leader)));
+        }
+        if let Some(lane) = self.lanes.get_mut(&group) {
+            lane.leader.switch_to(leader);
+            self.effects.wake.extend(lane.ready_target(now_ms));
         }
     }
 

@@ -58,7 +58,7 @@ use crate::{
     backend_api::ClientId,
     clients::{OutputLimits, Subscriber, SubscriptionCounts},
     routing::{RouteError, Topology},
-    transport::SendSignal,
+    transport::{Contact, SendSignal},
 };
 
 /// The process that a hub runs in, as far as the event streams and PUBSUB queries need it.
@@ -257,6 +257,13 @@ impl Hub {
         let mut state = self.state.lock();
         state.lanes.routes_changed(now_ms, topology.routes);
         state.lanes.leaders_reported(now_ms, &topology.leaders);
+        self.apply_effects(state, now_ms);
+    }
+
+    /// Handles a change of the process's contact with `group`.
+    fn contact_changed(&self, now_ms: u64, group: GroupId, contact: &Contact) {
+        let mut state = self.state.lock();
+        state.lanes.contact_changed(now_ms, group, contact);
         self.apply_effects(state, now_ms);
     }
 

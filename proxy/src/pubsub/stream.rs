@@ -11,14 +11,18 @@ use topology::StoreId;
 use super::Host;
 use crate::{
     routing::Topologies,
-    transport::{Linger, Requests, SendSignal, StreamError, receive_all},
+    transport::{Contacts, Linger, Requests, SendSignal, StreamError, receive_all},
 };
 
-/// Opens event streams, follows the topology and runs the hub's timers for the life of the process. Must run
-/// on a `LocalSet`.
-pub async fn run(host: Arc<impl Host>, mut topologies: Topologies) {
+/// Opens event streams, follows the topology and the leaders, and runs the hub's timers for the life of the
+/// process. Must run on a `LocalSet`.
+pub async fn run(host: Arc<impl Host>, mut topologies: Topologies, contacts: Contacts) {
     let hub = host.hub();
     hub.switch_topology(host.now_ms(), topologies.newest());
+    let follower = host.clone();
+    spawn_local(contacts.follow(move |group, contact| {
+        follower.hub().contact_changed(follower.now_ms(), group, contact);
+    }));
     loop {
         for (store, signal) in hub.take_streams_to_open() {
             spawn_local(run_stream(host.clone(), store, signal));

@@ -404,6 +404,33 @@ fn a_message_that_may_have_been_delivered_fails_as_unknown() {
 }
 
 #[test]
+fn subscriptions_leave_a_silent_leader_for_the_one_that_answers() {
+    let mut world = World::new(1);
+    let one = subscriber(1);
+    world.subscribe(&one, Kind::Channel, &["a"]);
+    world.run();
+    world.hub.contact_changed(world.now_ms, GroupId(1), &Contact::Led { leader: StoreId(2), round: 1 });
+    exchange(&world.hub, world.now_ms, 2, &mut world.nodes[1]);
+    assert_eq!(world.nodes[1].subscribers(1, TopicKind::Channel, "a"), 1);
+}
+
+#[test]
+fn a_proxy_that_is_cut_off_refuses_messages_and_subscriptions() {
+    let mut world = World::new(1);
+    let (one, topics) = (subscriber(1), [Topic::new(Kind::Channel, b"a")]);
+    world.subscribe(&one, Kind::Channel, &["a"]);
+    world.run();
+    world.hub.contact_changed(world.now_ms, GroupId(1), &Contact::CutOff { unreachable: Vec::new() });
+    assert_eq!(world.publish("a", "text").try_recv(), Ok(Err(RouteError::CUT_OFF)));
+    assert_eq!(world.hub.subscribe(world.now_ms, &subscriber(2), &topics).err(), Some(RouteError::CUT_OFF));
+    assert_eq!(world.hub.unsubscribe(world.now_ms, &one, &topics).1.try_recv(), Ok(Ok(())));
+    world.hub.contact_changed(world.now_ms, GroupId(1), &Contact::Led { leader: StoreId(1), round: 1 });
+    let mut published = world.publish("a", "text");
+    world.run();
+    assert_eq!(published.try_recv(), Ok(Ok(0)));
+}
+
+#[test]
 fn topics_and_messages_follow_their_slots() {
     let mut world = World::new(1);
     let one = subscriber(1);

@@ -26,6 +26,10 @@ pub enum RouteError {
 impl RouteError {
     /// The error for when no group serves any slot, or no topology is known yet.
     pub const NO_CLUSTER: Self = Self::ClusterDown("The cluster is down");
+    /// The error of a proxy that has had no leader within reach for seconds.
+    pub const CUT_OFF: Self = Self::ClusterDown(
+        "This proxy cannot reach the leader of a group: use another proxy, or try again later",
+    );
     /// The error for a slot that no group serves.
     pub const SLOT_NOT_SERVED: Self = Self::ClusterDown("Hash slot not served");
 }

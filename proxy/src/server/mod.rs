@@ -136,7 +136,8 @@ async fn run_until_stopped(
         let cluster = Cluster::new(env.clone(), topologies, health, &identity, meta.clone());
         spawn_local(authorization::store_initial_users(shared.clone(), cluster));
     }
-    spawn_local(pubsub::run(shared.clone(), topologies.clone()));
+    spawn_local(health::watch(shared.health.clone(), shared.contacts.clone(), topologies.clone()));
+    spawn_local(pubsub::run(shared.clone(), topologies.clone(), shared.contacts.clone()));
 
     let setup = WorkerSetup {
         shared: shared.clone(),
@@ -203,8 +204,9 @@ impl WorkerSetup {
         let (env, topologies, health) =
             (self.shared.env.clone(), self.topologies.clone(), self.shared.health.clone());
         if number == 0 {
-            spawn_local(health::watch(health.clone(), backend.clone(), topologies.clone()));
+            spawn_local(backend.clone().probe(self.shared.contacts.clone()));
         }
+        spawn_local(backend.clone().follow(self.shared.contacts.clone()));
         let cluster = Cluster::new(env, topologies, health, &self.identity, self.meta.clone());
         let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), cluster, number);
         let congested = worker.clone();

@@ -30,6 +30,8 @@ pub enum StreamError {
     Closed,
     #[error("the store's address has changed")]
     Moved,
+    #[error("the store accepts no connections")]
+    Unreachable,
 }
 
 impl From<Status> for StreamError {

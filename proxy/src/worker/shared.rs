@@ -15,6 +15,7 @@ use crate::{
     settings::Settings,
     stats::{Statistics, Uptime},
     tracking::Tracking,
+    transport::Contacts,
     users::UserStore,
 };
 
@@ -33,6 +34,8 @@ pub struct Shared {
     pub busy_scripts: BusyScripts,
     /// The set of groups that do not respond.
     pub health: Health,
+    /// The contact with the leader of each group.
+    pub contacts: Contacts,
     /// The recent slot migrations that clients of this proxy have requested.
     pub migrations: Mutex<MigrationHistory>,
 }
@@ -57,6 +60,7 @@ impl Shared {
             tracking,
             busy_scripts: BusyScripts::default(),
             health: Health::default(),
+            contacts: Contacts::default(),
             migrations: Mutex::default(),
         }
     }

@@ -33,6 +33,17 @@ impl<S: Recipient> BatchRouter<S> {
         self.queued_bytes -= freed;
     }
 
+    /// Fails the commands of queue `at` that have certainly changed nothing. A batch that may have written
+    /// keeps its deadline, because its clients learn the outcome if the leader comes back in time.
+    pub(super) fn expire_unexecuted(&mut self, now_ms: u64, at: usize) {
+        let queue = &mut self.queues[at];
+        queue.backlog.edit_batches(|batch| make_due(batch, now_ms));
+        for batch in queue.unanswered.iter_mut().filter(|batch| batch.seq == 0 || !batch.may_be_executed()) {
+            make_due(&mut batch.commands, now_ms);
+        }
+        self.expire(now_ms, at);
+    }
+
     /// Fails the commands that are waiting for the first topology and whose clients have been closed in the
     /// meantime.
     pub fn expire_closed(&mut self, now_ms: u64, is_closed: impl Fn(ClientId) -> bool) {
@@ -44,6 +55,12 @@ impl<S: Recipient> BatchRouter<S> {
         });
         self.expire(now_ms, UNROUTED);
     }
+}
+
+/// Moves the deadline of all these commands to now.
+fn make_due<S, B>(commands: &mut Commands<S, B>, now_ms: u64) {
+    commands.entries.iter_mut().for_each(|entry| entry.deadline_ms = now_ms);
+    commands.deadline_min_ms = now_ms;
 }
 
 /// Fails the expired commands of one unanswered batch. Returns the weight freed, in bytes.

@@ -14,10 +14,11 @@
 //! reads are not recorded in the session table. And a request that arrives after its stream broke may be
 //! executed between two of the empty batches that withdraw it and its neighbours.
 
+mod activity;
 mod backlog;
 mod batch;
+mod contact;
 mod deadlines;
-mod health;
 mod limits;
 mod placement;
 mod queue;
@@ -32,12 +33,12 @@ use commands::Random;
 use proto::v1::{Aside, Batch, DeniedCall, LeaderHint};
 use topology::{GroupId, Slot, StoreId};
 
+pub use self::limits::Limits;
 use self::{
     batch::{Entry, Payload},
     placement::Barrier,
     queue::{MessageBuilder, Queue},
 };
-pub use self::{health::GroupHealth, limits::Limits};
 use crate::{
     backend_api::{ClientId, Outgoing},
     routing::{RouteError, Routes},
@@ -189,10 +190,11 @@ impl<S: Recipient> BatchRouter<S> {
 
     /// Appends a command to the queue that `place` chooses, or fails it.
     fn dispatch(&mut self, now_ms: u64, entry: Entry<S>, payload: &Payload<'_>) {
-        match self.place(entry.target, payload) {
+        let reachable =
+            |at: usize| if self.queues[at].is_cut_off { Err(RouteError::CUT_OFF) } else { Ok(at) };
+        match self.place(entry.target, payload).and_then(reachable) {
             Ok(at) => {
                 let queue = &mut self.queues[at];
-                queue.activity.submitted(now_ms);
                 self.queued_bytes += queue.backlog.push(entry, payload, self.limits.batch_bytes_max);
                 self.effects.wake.extend(queue.take_wake(now_ms, &self.limits));
             }

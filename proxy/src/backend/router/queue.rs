@@ -16,9 +16,9 @@ use topology::{GroupId, SlotSet, StoreId, Version};
 use self::recovery::DRAIN_MS;
 use super::{
     BatchId, Limits, Recipient, Seq, SessionId,
+    activity::Activity,
     backlog::{Backlog, BatchKind},
     batch::{Attempt, ClosedBatch, Withdrawal},
-    health::Activity,
 };
 use crate::{
     routing::Routes,
@@ -108,6 +108,8 @@ pub(super) struct Queue<S> {
     pub backlog: Backlog<S>,
     pub unanswered: Window<ClosedBatch<S>>,
     pub activity: Activity,
+    /// True while new commands are refused, because no leader is within reach.
+    pub is_cut_off: bool,
     session: WriteSession,
     leader: LeaderTracker,
     /// The Raft term of the newest leader that meta has reported.
@@ -129,6 +131,7 @@ impl<S: Recipient> Queue<S> {
             backlog: Backlog::new(),
             unanswered: Window::default(),
             activity: Activity::default(),
+            is_cut_off: false,
             session: WriteSession::new(session),
             leader: LeaderTracker::new(RETRY_DELAYS),
             leader_term: 0,

@@ -17,7 +17,7 @@ use crate::{
 /// The time in milliseconds that a queue waits, after a refusal, for the replies to its other batches in
 /// flight. Then they count as lost.
 pub(super) const DRAIN_MS: u64 = 500;
-/// A leader that replied within this many milliseconds is kept even if meta names another one.
+/// A leader that replied within this many milliseconds is kept even if meta or a probe names another one.
 const KEEP_LEADER_MS: u64 = 300;
 /// The number of consecutive failed attempts after which an OUT_OF_ORDER refusal of the oldest batch makes
 /// the router start a new session.
@@ -94,16 +94,34 @@ impl<S: Recipient> Queue<S> {
     /// Switches to the leader that meta reports, and treats the attempts in flight at the old one as lost.
     /// The report is ignored as outdated if the current target has just replied.
     pub fn leader_reported(&mut self, now_ms: u64, leader: StoreId, term: u64) {
+        if term > self.leader_term && self.may_follow(now_ms, leader) {
+            self.leader_term = term;
+            if self.target() != Some(leader) {
+                self.follow(leader);
+            }
+        }
+    }
+
+    /// Switches to the leader that has just answered a probe, like [`Self::leader_reported`], and ends the
+    /// backoff delay.
+    pub fn leader_answered(&mut self, now_ms: u64, leader: StoreId) {
+        if self.target() == Some(leader) {
+            self.leader.switch_to(leader);
+        } else if self.may_follow(now_ms, leader) {
+            self.follow(leader);
+        }
+    }
+
+    /// Returns true if `leader` holds a replica, and the current target is not busy answering.
+    fn may_follow(&self, now_ms: u64, leader: StoreId) -> bool {
         let is_alive =
             self.unanswered.in_flight() > 0 && self.activity.replied_within(now_ms, KEEP_LEADER_MS);
-        if term <= self.leader_term || !self.leader.is_replica(leader) || is_alive {
-            return;
-        }
-        self.leader_term = term;
-        if self.target() != Some(leader) {
-            self.leader.switch_to(leader);
-            self.abandon_all();
-        }
+        self.leader.is_replica(leader) && !is_alive
+    }
+
+    fn follow(&mut self, leader: StoreId) {
+        self.leader.switch_to(leader);
+        self.abandon_all();
     }
 
     /// Stops sending to a group that has left the topology, and treats the attempts in flight as lost.

@@ -2,6 +2,7 @@
 //! failures.
 
 mod chaos;
+mod contact;
 mod scripted;
 
 use std::sync::Arc;

@@ -5,17 +5,17 @@ use proto::v1::{Batch, BatchReply, LeaderHint, Refusal};
 use topology::slot_of;
 
 use super::*;
-use crate::backend::router::{GroupHealth, batch::ClosedCommands, health::SCRIPT_GRACE_MS};
+use crate::backend::router::{activity::SCRIPT_GRACE_MS, batch::ClosedCommands};
 
-const A: StoreId = StoreId(1);
-const B: StoreId = StoreId(2);
+pub(super) const A: StoreId = StoreId(1);
+pub(super) const B: StoreId = StoreId(2);
 
-fn tag(number: u64) -> Tag {
+pub(super) fn tag(number: u64) -> Tag {
     Tag { origin: 1, number }
 }
 
 /// Returns a router for one group that serves slots 0 and 1 and has replicas on stores 1, 2 and 3.
-fn router() -> BatchRouter<Tag> {
+pub(super) fn router() -> BatchRouter<Tag> {
     with_limits(Limits { deadline_ms: 1000, ..Limits::default() })
 }
 
@@ -25,7 +25,7 @@ fn with_limits(limits: Limits) -> BatchRouter<Tag> {
     router
 }
 
-fn ok(batch: &Batch) -> BatchReply {
+pub(super) fn ok(batch: &Batch) -> BatchReply {
     let replies = replies_to(&batch.commands, |_| b"+OK\r\n".to_vec());
     BatchReply { id: batch.id, replies, ..BatchReply::default() }
 }
@@ -35,7 +35,7 @@ fn refusal(batch: &Batch, refusal: Refusal) -> BatchReply {
 }
 
 /// Submits a write, and returns the batch in which it is sent to store A.
-fn sent(router: &mut BatchRouter<Tag>, now_ms: u64, number: u64) -> Batch {
+pub(super) fn sent(router: &mut BatchRouter<Tag>, now_ms: u64, number: u64) -> Batch {
     submit(router, now_ms, 0, tag(number), true);
     assert!(effects(router).replies.is_empty());
     let mut batches = router.collect(now_ms, A);
@@ -86,49 +86,6 @@ fn a_script_report_is_valid_for_the_grace_period() {
     assert!(!router.runs_script(0, slot));
     router.script_running(5, GroupId(7));
     assert!(router.runs_script(SCRIPT_GRACE_MS, slot) && !router.runs_script(5 + SCRIPT_GRACE_MS, slot));
-}
-
-#[test]
-fn a_group_is_unresponsive_from_a_timeout_until_its_next_reply() {
-    let mut router = router();
-    let group = GroupId(7);
-    let ask = |router: &mut BatchRouter<Tag>, now_ms| {
-        submit(router, now_ms, 0, tag(now_ms), false);
-        let target = router.target_of(group).expect("it has replicas");
-        router.collect(now_ms, target)
-    };
-    assert_eq!(router.health(0), GroupHealth { unknown: 1, to_probe: vec![group], ..GroupHealth::default() });
-    let asked = ask(&mut router, 0);
-    assert_eq!(
-        router.health(1),
-        GroupHealth { unknown: 1, ..GroupHealth::default() },
-        "a command is pending, so no probe is needed"
-    );
-    router.reply(2, ok(&asked[0]));
-    assert_eq!(router.health(3), GroupHealth::default());
-    assert_eq!(
-        router.health(2000),
-        GroupHealth { to_probe: vec![group], ..GroupHealth::default() },
-        "no recent reply"
-    );
-
-    ask(&mut router, 3000);
-    assert_eq!(router.health(4999), GroupHealth::default());
-    assert_eq!(router.health(5000), GroupHealth { unresponsive: [group].into(), ..GroupHealth::default() });
-    // The client's command times out, so no command is pending any more.
-    router.disconnected(5000, A);
-    router.tick(5000);
-    assert_eq!(
-        router.health(5000),
-        GroupHealth { unresponsive: [group].into(), to_probe: vec![group], unknown: 0 }
-    );
-    let asked = ask(&mut router, 6000);
-    router.reply(6001, ok(&asked[0]));
-    assert_eq!(router.health(6002), GroupHealth::default());
-
-    ask(&mut router, 7000);
-    router.script_running(8000, group);
-    assert_eq!(router.health(9000), GroupHealth::default(), "the group runs a script");
 }
 
 #[test]
