@@ -64,6 +64,16 @@ impl Disk {
         prepare(&["mount", "-o", &format!("remount,size={bytes}"), &self.text()]).unwrap();
     }
 
+    /// Shrinks an in-memory file system that is in use until only `bytes` are free.
+    pub fn leave(&self, bytes: u64) {
+        // The kernel refuses a size below what is used, which may have grown since it was measured.
+        let shrink = || {
+            let size = format!("remount,size={}", self.used_bytes() + bytes);
+            Command::new("mount").args(["-o", &size, &self.text()]).output().unwrap().status.success()
+        };
+        assert!((0..100).any(|_| shrink()), "the file system cannot be shrunk");
+    }
+
     pub fn used_bytes(&self) -> u64 {
         let output = Command::new("df").args(["-B1", "--output=used"]).arg(&self.place).output().unwrap();
         String::from_utf8(output.stdout).unwrap().lines().last().unwrap().trim().parse().unwrap()

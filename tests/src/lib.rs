@@ -8,6 +8,7 @@
 //! - [`joiner`]: a meta node that waits to be added.
 //! - [`keys`]: keys that must survive faults.
 //! - [`load`]: clients that keep sending commands during faults.
+//! - [`network`]: hosts in network namespaces, with links that drop packets.
 //! - [`resp`]: a minimal Redis client that shares no code with the product.
 //! - [`real_redis`]: a real redis-server for comparisons.
 //! - [`relay`]: a slow or broken network link between two processes.
@@ -25,6 +26,7 @@ pub mod hosts;
 pub mod joiner;
 pub mod keys;
 pub mod load;
+pub mod network;
 pub mod python;
 pub mod real_redis;
 pub mod relay;

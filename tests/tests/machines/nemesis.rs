@@ -1,0 +1,107 @@
+//! The faults of one machine, and their random choice.
+
+use std::time::Duration;
+
+use miraft_tests::{network::PREFIX, sim::rng::Rng};
+use tokio::time::sleep;
+
+use crate::machines::{DISK_BYTES, Machines, RESERVE_BYTES, others};
+
+/// The shortest and the longest duration of a fault, in milliseconds. The longer ones cut a proxy off.
+const DURATION_MS: (u64, u64) = (1500, 5500);
+/// The error of a wrong clock, in seconds. It exceeds the time to live of every key.
+const CLOCK_ERROR_S: i64 = 3 * 86_400;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    Kill,
+    Pause,
+    /// The machine exchanges no packets with the others.
+    Isolation,
+    /// Packets are dropped in one direction only, from or to one machine or both.
+    OneWay,
+    /// The disk has less room than the reserve, or none at all.
+    FullDisk,
+    /// The machine's clock is wrong, and after its correction that of another machine.
+    WrongClocks,
+}
+
+/// Returns every kind of fault once, in random order.
+pub fn shuffled(rng: &mut Rng) -> Vec<Fault> {
+    use Fault::*;
+    let mut faults = vec![Kill, Pause, Isolation, OneWay, FullDisk, WrongClocks];
+    (1..faults.len()).for_each(|last| faults.swap(last, rng.below(last + 1)));
+    faults
+}
+
+/// Returns the machine for the next fault, which is mostly the leader.
+pub async fn victim(machines: &Machines, rng: &mut Rng) -> u8 {
+    let leader = machines.leader().await;
+    if rng.one_in(4) { *rng.pick(&others(leader)) } else { leader }
+}
+
+/// Injects a fault on `host`, ends it after a while, and waits until the cluster is whole again.
+pub async fn inflict(machines: &mut Machines, fault: Fault, host: u8, rng: &mut Rng) {
+    // The sleeps are the durations of faults, not waits for a condition.
+    let duration = Duration::from_millis(rng.range(DURATION_MS.0, DURATION_MS.1));
+    let other = *rng.pick(&others(host));
+    eprintln!("{fault:?} on machine {host} for {duration:?}");
+    match fault {
+        Fault::Kill => {
+            machines.hosts.kill(host);
+            sleep(duration).await;
+            machines.boot(host);
+        }
+        Fault::Pause => {
+            machines.hosts.signal(host, "STOP");
+            sleep(duration).await;
+            machines.hosts.signal(host, "CONT");
+        }
+        Fault::Isolation => {
+            machines.network.isolate(host);
+            sleep(duration).await;
+            machines.network.repair(host);
+        }
+        Fault::OneWay => {
+            let (from, to) = (format!("ip saddr {PREFIX}{other}"), format!("ip daddr {PREFIX}{other}"));
+            let ports = "tcp dport { 7300, 7400 }";
+            let choices: [(&[&str], &[&str]); 6] = [
+                (&[""], &[]),
+                (&[], &[""]),
+                (&[&from], &[]),
+                (&[], &[&to]),
+                (&[ports], &[]),
+                (&[], &[ports]),
+            ];
+            let (incoming, outgoing) = *rng.pick(&choices);
+            eprintln!("  drops incoming {incoming:?} and outgoing {outgoing:?}");
+            machines.network.drop_packets(host, incoming, outgoing);
+            sleep(duration).await;
+            machines.network.repair(host);
+        }
+        Fault::FullDisk => {
+            let room = *rng.pick(&[RESERVE_BYTES * 3 / 4, RESERVE_BYTES * 3 / 4, 0]);
+            eprintln!("  leaves {room} bytes");
+            machines.disk(host).leave(room);
+            sleep(duration).await;
+            machines.disk(host).resize(DISK_BYTES);
+            // A server may stop on a disk without any room. Its supervisor would start it again.
+            if room == 0 {
+                machines.hosts.kill(host);
+                machines.boot(host);
+            }
+        }
+        Fault::WrongClocks => {
+            let error_s = if rng.one_in(4) { -CLOCK_ERROR_S } else { CLOCK_ERROR_S };
+            eprintln!("  by {error_s} s, then on machine {other}");
+            for host in [host, other] {
+                machines.clock(host).set_ahead(error_s);
+                sleep(duration / 2).await;
+                machines.clock(host).set_ahead(0);
+                // The others must hear of the correction first, or two clocks are wrong at once for them.
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+    }
+    machines.wait_until_whole().await;
+}

@@ -1,0 +1,120 @@
+//! Sends transactions over several keys through all machines while one machine after another fails.
+//!
+//! A run prints its seed. `MIRAFT_STORM_SEED` repeats that run's faults and each client's transactions, but not
+//! their timing. `MIRAFT_SLOW_TESTS=1` runs fifteen rounds of faults instead of one.
+
+use std::path::PathBuf;
+
+use daemon::{env::Env, process};
+use futures::future::join_all;
+use miraft_tests::{sim::rng::Rng, wait};
+use storage_node::{Faults, TestSwitches};
+
+use crate::{
+    machines::{ALL, Machines, PLANTED_DIR, STORAGE_HTTP_PORT, Setup, TIMEOUT, address, connect, others},
+    model::{self, Outcome},
+    nemesis,
+    workload::{Workload, read_back},
+};
+
+const CLIENTS_PER_HOST: u8 = 2;
+/// The number of transactions that must be acknowledged before each fault and after the last one.
+const FLOWING: usize = 100;
+
+fn seed() -> u64 {
+    let given = std::env::var("MIRAFT_STORM_SEED").ok().map(|seed| seed.parse().expect("a number"));
+    let seed = given.unwrap_or_else(|| Env::real().entropy.next_u64());
+    eprintln!("MIRAFT_STORM_SEED={seed}");
+    seed
+}
+
+/// Runs the workload while `disturb` runs, and checks its history.
+async fn storm(seed: u64, disturb: impl AsyncFnOnce(&Workload)) -> Result<(), String> {
+    let workload = Workload::default();
+    Workload::prepare(&mut connect(1).await.unwrap()).await;
+    let clients = (0..3 * CLIENTS_PER_HOST)
+        .map(|client| workload.client(client % 3 + 1, client, Rng::new(seed, &format!("client {client}"))));
+    let faults = async {
+        flowing(&workload).await;
+        disturb(&workload).await;
+        workload.is_over.set(true);
+    };
+    tokio::join!(join_all(clients), join_all(ALL.map(|host| workload.worker(host))), faults);
+
+    let stored =
+        wait::until("the data is read", TIMEOUT, async || read_back(&mut connect(1).await?).await).await;
+    let records = workload.records.borrow();
+    let count = |outcome: Outcome| records.iter().filter(|record| record.outcome == outcome).count();
+    let (refused, unknown) = (count(Outcome::Refused), count(Outcome::Unknown));
+    eprintln!("{} transactions acknowledged, {refused} without effect, {unknown} unknown", workload.done());
+    model::check(&records, &stored)
+}
+
+async fn flowing(workload: &Workload) {
+    let goal = workload.done() + FLOWING;
+    wait::until_true("transactions are acknowledged", TIMEOUT, async || workload.done() >= goal).await;
+}
+
+// covers: R1, R2
+#[tokio::test]
+async fn transactions_survive_the_faults_of_one_machine_after_another() {
+    let Some(mut machines) = Machines::start(Setup { has_disks: true, ..Setup::default() }).await else {
+        return;
+    };
+    let (seed, rounds) = (seed(), if std::env::var_os("MIRAFT_SLOW_TESTS").is_some() { 15 } else { 1 });
+    let mut rng = Rng::new(seed, "faults");
+    let checked = storm(seed, async |workload| {
+        for _ in 0..rounds {
+            for fault in nemesis::shuffled(&mut rng) {
+                let host = nemesis::victim(&machines, &mut rng).await;
+                nemesis::inflict(&mut machines, fault, host, &mut rng).await;
+                flowing(workload).await;
+            }
+        }
+    })
+    .await;
+    if let Err(violation) = checked {
+        panic!("{}\nseed {seed}: {violation}", machines.hosts.logs());
+    }
+}
+
+/// A leader that replies before its entry is committed loses those writes when it is cut off.
+#[tokio::test]
+async fn a_planted_bug_is_found() {
+    let Some(machines) = Machines::start(Setup { has_planted_bug: true, ..Setup::default() }).await else {
+        return;
+    };
+    let checked = storm(seed(), async |workload| {
+        let leader = machines.leader().await;
+        // The fault must last until there is a new leader, however slow this machine is.
+        machines.network.isolate(leader);
+        machines.leader_among(&others(leader)).await;
+        machines.network.repair(leader);
+        machines.wait_until_whole().await;
+        flowing(workload).await;
+    })
+    .await;
+    let violation = checked.unwrap_err();
+    let kinds = ["acknowledged but lost", "wrong reply", "read a state that never was"];
+    assert!(kinds.iter().any(|kind| violation.starts_with(kind)), "{violation}");
+}
+
+/// Runs the storage node of a machine with a planted bug. No program of the product can switch a bug on, so this
+/// test program starts itself as that node.
+#[test]
+#[ignore = "a process of `a_planted_bug_is_found`"]
+fn planted_storage_node() {
+    let Some(dir) = std::env::var_os(PLANTED_DIR).map(PathBuf::from) else { return };
+    let host = dir.file_name().unwrap().to_str().unwrap().parse().unwrap();
+    let options = storage_node::Options {
+        data_dir: dir.join("storage"),
+        listen: address(host, 7400),
+        meta: ALL.map(|host| address(host, 7300)).into(),
+        http_listen: Some(address(host, STORAGE_HTTP_PORT)),
+        ..storage_node::Options::default()
+    };
+    let switches =
+        TestSwitches { faults: Faults { early_reply: true, ..Faults::default() }, ..TestSwitches::default() };
+    let node = storage_node::run_with(options, Env::real(), switches, Box::new(drop), Default::default());
+    process::block_on(node).unwrap().unwrap();
+}
