@@ -3,7 +3,7 @@
 //! - [`Decoder`] decodes a client's requests in place in the connection's read buffer.
 //! - [`encode`] encodes replies.
 //! - [`items`] splits an encoded array into its encoded items.
-//! - [`parse`] decodes replies, for tests and for the proxy where it inspects them.
+//! - [`parse`] decodes replies with `redis-protocol`, for tests and for the proxy where it inspects them.
 //!
 //! Invariants: no allocation is sized by a count or length from the input, and no input causes a panic.
 

@@ -1,112 +1,128 @@
-//! Decodes replies, for tests and for the proxy where it inspects them.
+//! Decodes replies with the `redis-protocol` crate, for tests and for the proxy where it inspects them.
 //!
-//! Texts may contain any bytes, and maps and sets keep their order. Attributes and streamed replies, which no command
-//! of Miraft sends, are deliberately not decoded.
+//! Texts may contain any bytes. A RESP3 map or set loses its order, and is refused if a key or member is an aggregate.
 
 use bytes::Bytes;
 use memchr::memmem;
+use redis_protocol::{
+    resp2::{decode as resp2, types::RangeFrame as Frame2},
+    resp3::{
+        decode::complete as resp3,
+        types::{RangeFrame as Frame3, VerbatimStringFormat},
+    },
+};
 
 use crate::{Protocol, Reply, number::parse_i64};
 
-/// The maximum nesting depth of a reply, which bounds the recursion. It is above that of a script's reply.
+/// The maximum nesting depth of a reply. It is above that of a script's reply.
 const DEPTH_MAX: usize = 300;
 
 /// The error for bytes that are not a valid reply in the given protocol version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("malformed reply")]
-pub struct ParseError;
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    #[error("malformed reply: {0}")]
+    Malformed(#[from] redis_protocol::error::RedisProtocolError),
+    #[error("a reply of a kind that servers do not send")]
+    Unexpected,
+}
 
 /// Decodes the first reply in `bytes` and returns it with its encoded length, or `None` if the reply is
 /// incomplete.
 pub fn parse(bytes: &Bytes, protocol: Protocol) -> Result<Option<(Reply, usize)>, ParseError> {
-    let mut parser = Parser { rest: bytes.clone(), protocol };
-    match parser.reply(0) {
-        Ok(reply) => Ok(Some((reply, bytes.len() - parser.rest.len()))),
-        Err(Stop::Incomplete) => Ok(None),
-        Err(Stop::Malformed) => Err(ParseError),
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    check_depth(bytes)?;
+    // The library's frames of ranges are used because its other frames refuse an error text that is not UTF-8.
+    match protocol {
+        Protocol::Resp2 => {
+            let Some((frame, size)) = resp2::decode_range(bytes)? else { return Ok(None) };
+            let is_null_array = bytes.starts_with(b"*-1");
+            let reply = if is_null_array { Reply::NullArray } else { from_resp2(frame, bytes) };
+            Ok(Some((reply, size)))
+        }
+        Protocol::Resp3 => {
+            let Some((frame, size)) = resp3::decode_range(bytes)? else { return Ok(None) };
+            Ok(Some((from_resp3(frame, bytes)?, size)))
+        }
     }
 }
 
-/// The reason why there is no reply.
-enum Stop {
-    Incomplete,
-    Malformed,
-}
-
-struct Parser {
-    rest: Bytes,
-    protocol: Protocol,
-}
-
-impl Parser {
-    fn reply(&mut self, depth: usize) -> Result<Reply, Stop> {
-        let kind = *self.rest.first().ok_or(Stop::Incomplete)?;
-        if depth > DEPTH_MAX || (self.protocol == Protocol::Resp2 && !b"+-:$*".contains(&kind)) {
-            return Err(Stop::Malformed);
+/// Fails if the first reply in `rest` nests deeper than [`DEPTH_MAX`], because the library recurses without a limit.
+/// Also fails for attributes and streams, which nest in other ways.
+fn check_depth(mut rest: &[u8]) -> Result<(), ParseError> {
+    // The number of items that each open aggregate still lacks.
+    let mut open = vec![1u64];
+    while let Some(left) = open.last_mut() {
+        if *left == 0 {
+            open.pop();
+            continue;
         }
-        let end = memmem::find(&self.rest[1..], b"\r\n").ok_or(Stop::Incomplete)?;
-        let line = self.text(1 + end)?.slice(1..);
-        Ok(match (kind, &line[..]) {
-            (b'*', b"-1") if depth == 0 => Reply::NullArray,
-            (b'*' | b'$', b"-1") | (b'_', b"") => Reply::Null,
-            (b'*', _) => Reply::Array(self.items(count(&line)?, depth)?),
-            (b'~', _) => Reply::Set(self.items(count(&line)?, depth)?),
-            (b'>', _) => Reply::Push(self.items(count(&line)?, depth)?),
-            (b'%', _) => {
-                let mut items = self.items(count(&line)?.saturating_mul(2), depth)?.into_iter();
-                Reply::Map(std::iter::from_fn(|| items.next().zip(items.next())).collect())
+        *left -= 1;
+        let Some(end) = memmem::find(rest, b"\r\n") else { break };
+        let (kind, number) = (rest[0], rest.get(1..end).and_then(parse_i64));
+        rest = &rest[end + 2..];
+        match (kind, number) {
+            (b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(', _) | (b'$' | b'*', Some(-1)) => {}
+            (b'$' | b'=' | b'!', Some(len @ 0..)) => rest = rest.get(len as usize + 2..).unwrap_or_default(),
+            (b'*' | b'~' | b'>' | b'%', Some(count @ 0..)) if open.len() <= DEPTH_MAX => {
+                open.push(count.cast_unsigned() << u8::from(kind == b'%'));
             }
-            _ => self.scalar(kind, line)?,
-        })
-    }
-
-    fn items(&mut self, count: usize, depth: usize) -> Result<Vec<Reply>, Stop> {
-        let mut items = Vec::new();
-        for _ in 0..count {
-            items.push(self.reply(depth + 1)?);
+            _ => return Err(ParseError::Unexpected),
         }
-        Ok(items)
     }
+    Ok(())
+}
 
-    /// Decodes a reply that contains no other, after the rest of its first `line`.
-    fn scalar(&mut self, kind: u8, line: Bytes) -> Result<Reply, Stop> {
-        let reply = match kind {
-            b'+' => Some(Reply::Status(line)),
-            b'-' => Some(Reply::Error(line)),
-            b'(' => Some(Reply::BigNumber(line)),
-            b':' => parse_i64(&line).map(Reply::Int),
-            b',' => str::from_utf8(&line).ok().and_then(|text| text.parse().ok()).map(Reply::Double),
-            b'#' if line == "t" || line == "f" => Some(Reply::Bool(line == "t")),
-            b'$' => Some(Reply::Bulk(self.text(count(&line)?)?)),
-            b'!' => Some(Reply::Error(self.text(count(&line)?)?)),
-            b'=' => {
-                let text = self.text(count(&line)?)?;
-                let format = text.first_chunk().filter(|_| text.get(3) == Some(&b':'));
-                format.map(|format| Reply::Verbatim(*format, text.slice(4..)))
-            }
-            _ => None,
-        };
-        reply.ok_or(Stop::Malformed)
-    }
-
-    /// Takes `len` bytes and the line end after them.
-    fn text(&mut self, len: usize) -> Result<Bytes, Stop> {
-        match self.rest.get(len..).and_then(<[u8]>::first_chunk) {
-            Some(b"\r\n") => Ok(self.rest.split_to(len + 2).slice(..len)),
-            Some(_) => Err(Stop::Malformed),
-            None => Err(Stop::Incomplete),
-        }
+fn from_resp2(frame: Frame2, bytes: &Bytes) -> Reply {
+    let text = |(start, end): (usize, usize)| bytes.slice(start..end);
+    match frame {
+        Frame2::SimpleString(range) => Reply::Status(text(range)),
+        Frame2::Error(range) => Reply::Error(text(range)),
+        Frame2::Integer(value) => Reply::Int(value),
+        Frame2::BulkString(range) => Reply::Bulk(text(range)),
+        Frame2::Array(items) => Reply::Array(items.into_iter().map(|item| from_resp2(item, bytes)).collect()),
+        Frame2::Null => Reply::Null,
     }
 }
 
-fn count(line: &[u8]) -> Result<usize, Stop> {
-    parse_i64(line).and_then(|count| count.try_into().ok()).ok_or(Stop::Malformed)
+fn from_resp3(frame: Frame3, bytes: &Bytes) -> Result<Reply, ParseError> {
+    let text = |(start, end): (usize, usize)| bytes.slice(start..end);
+    Ok(match frame {
+        Frame3::BlobString { data, .. } => Reply::Bulk(text(data)),
+        Frame3::BlobError { data, .. } | Frame3::SimpleError { data, .. } => Reply::Error(text(data)),
+        Frame3::SimpleString { data, .. } => Reply::Status(text(data)),
+        Frame3::Boolean { data, .. } => Reply::Bool(data),
+        Frame3::Null => Reply::Null,
+        Frame3::Number { data, .. } => Reply::Int(data),
+        Frame3::Double { data, .. } => Reply::Double(data),
+        Frame3::BigNumber { data, .. } => Reply::BigNumber(text(data)),
+        Frame3::VerbatimString { data, format, .. } => Reply::Verbatim(
+            match format {
+                VerbatimStringFormat::Text => *b"txt",
+                VerbatimStringFormat::Markdown => *b"mkd",
+            },
+            text(data),
+        ),
+        Frame3::Array { data, .. } => Reply::Array(all_resp3(data, bytes)?),
+        Frame3::Push { data, .. } => Reply::Push(all_resp3(data, bytes)?),
+        Frame3::Set { data, .. } => Reply::Set(all_resp3(data, bytes)?),
+        Frame3::Map { data, .. } => Reply::Map(
+            data.into_iter()
+                .map(|(k, v)| Ok((from_resp3(k, bytes)?, from_resp3(v, bytes)?)))
+                .collect::<Result<_, ParseError>>()?,
+        ),
+        Frame3::Hello { .. } | Frame3::ChunkedString(_) => return Err(ParseError::Unexpected),
+    })
+}
+
+fn all_resp3(frames: impl IntoIterator<Item = Frame3>, bytes: &Bytes) -> Result<Vec<Reply>, ParseError> {
+    frames.into_iter().map(|frame| from_resp3(frame, bytes)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use redis_protocol::{resp2, resp3};
 
     use super::*;
     use crate::encode;
@@ -132,20 +148,14 @@ mod tests {
             let (parsed, size) = parse(&bytes, protocol).unwrap().unwrap();
             prop_assert_eq!(size, bytes.len());
             prop_assert_eq!(parsed, reply);
-            // An independent decoder must find the same end of the reply.
-            let other = match protocol {
-                Protocol::Resp2 => resp2::decode::decode_bytes(&bytes).unwrap().map(|(_, size)| size),
-                Protocol::Resp3 => resp3::decode::complete::decode_bytes(&bytes).unwrap().map(|(_, size)| size),
-            };
-            prop_assert_eq!(other, Some(size));
             prop_assert!(parse(&bytes.slice(..bytes.len() - 1), protocol).unwrap().is_none());
         }
     }
 
     #[test]
     fn deep_nesting_is_refused() {
-        let nested = |depth| parse(&("*1\r\n".repeat(depth) + ":1\r\n").into(), Protocol::Resp2).map(drop);
-        assert_eq!((nested(DEPTH_MAX), nested(1_000_000)), (Ok(()), Err(ParseError)));
+        let nested = |depth| parse(&("*1\r\n".repeat(depth) + ":1\r\n").into(), Protocol::Resp2).is_ok();
+        assert_eq!((nested(DEPTH_MAX), nested(1_000_000)), (true, false));
     }
 
     #[test]
@@ -158,7 +168,6 @@ mod tests {
             (b"%1\r\n+a\r\n:1\r\n", Reply::Map(vec![(Reply::Status("a".into()), Reply::Int(1))])),
             (b">1\r\n:1\r\n", Reply::Push(vec![Reply::Int(1)])),
             (b"-ERR no key \xff\r\n", Reply::Error(b"ERR no key \xff"[..].into())),
-            (b"~1\r\n*0\r\n", Reply::Set(vec![Reply::Array(vec![])])),
         ] {
             let bytes = Bytes::copy_from_slice(bytes);
             assert_eq!(parse(&bytes, Protocol::Resp3).unwrap().unwrap().0, expected);
