@@ -17,6 +17,7 @@ mod paint;
 mod progress;
 mod recover;
 mod server;
+mod server_file;
 mod table;
 mod target;
 
@@ -34,7 +35,7 @@ use daemon::{
 
 /// Miraft: a Redis-compatible store that keeps every key on several machines.
 #[derive(Debug, Parser)]
-#[command(name = "miraft", version)]
+#[command(name = "miraft", version = daemon::build::version())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use daemon::{
     env::Env,
     meta_client,
@@ -15,7 +15,10 @@ use daemon::{
 };
 use local_cluster::{Listener, Manifest, Role};
 
-use crate::credentials::Credentials;
+use crate::{
+    credentials::Credentials,
+    server_file::{self, ServerFile},
+};
 
 /// The address of the meta node of a `miraft server` on this machine.
 const SERVER: &str = "127.0.0.1:7300";
@@ -26,11 +29,15 @@ pub(crate) const DEFAULT_DIR: &str = "miraft-data";
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Target {
-    /// Meta nodes to contact, as comma-separated host:port [default: those of the cluster in --dir, else the
-    /// one on this machine].
+    /// Meta nodes to contact, as comma-separated host:port [default: those of --config or --dir, else the one on
+    /// this machine, else those of its miraft.toml].
     #[arg(long, value_delimiter = ',', value_parser = parse_address)]
     pub meta: Vec<String>,
-    /// Directory of a running `miraft dev`.
+    /// Configuration file of a server, for the cluster's addresses, secret and password [default: ./miraft.toml or
+    /// /etc/miraft/miraft.toml].
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Directory of a running `miraft dev`, or `data_dir` of a `miraft server`.
     #[arg(long, default_value = DEFAULT_DIR)]
     pub dir: PathBuf,
     /// Timeout for requests to meta, in seconds.
@@ -49,9 +56,25 @@ impl Target {
     }
 
     /// Returns the environment for calls to meta, with the certificate and secret from the flags, or else with
-    /// the certificate of the cluster in `--dir`.
+    /// the certificate of the cluster in `--dir` and the secret of the server's file.
     pub fn env(&self) -> anyhow::Result<Env> {
-        self.credentials.env(self.found_certificate())
+        self.server_file().credentials(&self.credentials).env(self.found_certificate())
+    }
+
+    /// Returns the path of the server's file that describes the cluster. This machine's own counts only if no flag
+    /// names a cluster.
+    fn server_path(&self) -> Option<PathBuf> {
+        let is_open = self.meta.is_empty() && self.manifest().is_none();
+        let found = || match self.dir == Path::new(DEFAULT_DIR) {
+            true => ServerFile::usual(),
+            false => Some(self.dir.join(server_file::NAME)).filter(|file| file.exists()),
+        };
+        self.config.clone().or_else(|| is_open.then(found)?)
+    }
+
+    /// Returns the keys of the server's file; none if there is no such file, or if this user may not read it.
+    pub fn server_file(&self) -> ServerFile {
+        self.server_path().and_then(|path| ServerFile::read(&path).ok()).unwrap_or_default()
     }
 
     /// Returns a TLS client for proxies with the certificate of [`Self::env`], if there is a usable one.
@@ -64,29 +87,44 @@ impl Target {
         Some(Authority::files(&self.manifest()?.certificates?, tls::Role::Admin.name()))
     }
 
-    /// Returns at least one meta address: from `--meta`, from the manifest in `--dir`, or that of a local
-    /// `miraft server`.
+    /// Returns at least one meta address: from `--meta`, `--config` or `--dir`, or else from the `miraft server`
+    /// of this machine.
     pub fn meta_addresses(&self) -> anyhow::Result<Vec<String>> {
         if !self.meta.is_empty() {
             return Ok(self.meta.clone());
         }
         let dir = self.dir.display();
-        // Fall back to a local `miraft server` only if no directory was named explicitly.
-        let may_be_server = self.dir == Path::new(DEFAULT_DIR);
+        if let Some(file) = &self.config {
+            let addresses = ServerFile::read(file)?.meta_addresses();
+            return Ok(if addresses.is_empty() { vec![SERVER.to_owned()] } else { addresses });
+        }
         let manifest = match Manifest::read(&self.dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && may_be_server && listens(SERVER) => {
-                return Ok(vec![SERVER.to_owned()]);
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(
-                "no cluster runs in {dir}: start one with `miraft dev`, or name the meta nodes of another, such as \
-                 --meta 127.0.0.1:7300"
-            ),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return self.addresses_of_server(),
             read => read
                 .with_context(|| format!("cannot read cluster.json in {dir}; name meta nodes with --meta"))?,
         };
         let addresses = addresses(&manifest, Role::Meta, Listener::Rpc);
         ensure!(!addresses.is_empty(), "cluster.json in {dir} names no meta node");
         Ok(addresses)
+    }
+
+    /// Returns the meta addresses that the server in `--dir` knows, or without that flag a server of this machine.
+    fn addresses_of_server(&self) -> anyhow::Result<Vec<String>> {
+        let dirs = match self.dir == Path::new(DEFAULT_DIR) {
+            true if listens(SERVER) => return Ok(vec![SERVER.to_owned()]),
+            true => server_file::USUAL_DIRS.map(Path::new).to_vec(),
+            false => vec![self.dir.as_path()],
+        };
+        let configured = self.server_path().map(|path| ServerFile::read(&path)).transpose()?;
+        let configured = configured.iter().map(ServerFile::meta_addresses);
+        let mut found = configured.chain(dirs.into_iter().map(server_file::remembered));
+        found.find(|addresses| !addresses.is_empty()).with_context(|| {
+            format!(
+                "no cluster runs in {}, and no miraft.toml names one: name its meta nodes, such as --meta \
+                 10.0.0.1:7300, or a server's file with --config, or start a cluster with `miraft dev`",
+                self.dir.display()
+            )
+        })
     }
 
     /// Returns the number of nodes with `role` in the cluster in `--dir`, or `None` if `--meta` is given or
@@ -103,7 +141,7 @@ impl Target {
     }
 
     fn manifest(&self) -> Option<Manifest> {
-        self.meta.is_empty().then(|| Manifest::read(&self.dir).ok()).flatten()
+        (self.meta.is_empty() && self.config.is_none()).then(|| Manifest::read(&self.dir).ok()).flatten()
     }
 }
 

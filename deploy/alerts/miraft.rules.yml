@@ -81,6 +81,21 @@ groups:
           summary: "The writes of the last {{ $value | humanizeDuration }} cannot be restored from a backup"
           action: "`miraft doctor` names the cause; `miraft backup now` shows the progress of a running copy"
 
+      - alert: MiraftCertificateExpires
+        expr: miraft_certificate_expiry_timestamp_seconds - time() > 0 < 30 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.kind }} in {{ $labels.file }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          action: "Replace the file, for example with `miraft certs --renew`: see docs/operating/security.md"
+
+      - alert: MiraftCertificateExpired
+        expr: miraft_certificate_expiry_timestamp_seconds - time() <= 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.kind }} in {{ $labels.file }} of {{ $labels.instance }} has expired: new connections are refused"
+          action: "Replace the file, for example with `miraft certs --renew`: see docs/operating/security.md"
+
       - alert: MiraftNotReady
         expr: miraft_ready == 0
         for: 10m
@@ -94,7 +109,7 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "Meta has no leader: traffic goes on, but no process can take the place of another"
+          summary: "Meta has no leader: no process can take the place of another"
           action: "Start the meta nodes. If most of them are lost for good: `miraft recover`"
 
       - alert: MiraftMetaNodeMissing
@@ -104,6 +119,14 @@ groups:
         annotations:
           summary: "{{ $value }} meta nodes with a vote are there, and some are missing"
           action: "`miraft cluster metaraft members` lists them; start or replace the one that is away"
+
+      - alert: MiraftMetaTooSmall
+        expr: max by (job) (miraft_meta_voters) < 3 and on (job) max by (job) (sum by (job, group) (miraft_storage_group_voter)) >= 3
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The groups survive the loss of a machine, but meta, with {{ $value }} voters, does not"
+          action: "`miraft doctor` says how to add voters"
 
       - alert: MiraftProcessDown
         expr: up{job=~".*miraft.*"} == 0

@@ -34,6 +34,7 @@ WELL = {
     "miraft_storage_clock_skew_seconds": {"a": "0x60"},
     "miraft_backup_failures_total": {"a": "2x60", "b": "0x60"},
     "miraft_backup_restorable_timestamp_seconds": {"a": "0+60x60", "b": "0x60"},
+    "miraft_certificate_expiry_timestamp_seconds": {"a": "2678400x60"},
     "miraft_meta_leads": {"a": "0x60", "b": "1x60", "c": "0x60"},
     "miraft_meta_is_voter": {"a": "1x60", "b": "1x60", "c": "1x60"},
     "miraft_meta_voters": {"a": "3x60", "b": "3x60", "c": "3x60"},
@@ -55,9 +56,12 @@ REASONS = {
     "MiraftClockWrong": {"miraft_storage_clock_skew_seconds": {"a": "-3600x60"}},
     "MiraftBackupsFail": {"miraft_backup_failures_total": {"a": "0+6x60"}},
     "MiraftBackupsBehind": {"miraft_backup_restorable_timestamp_seconds": {"a": "60x60"}},
+    "MiraftCertificateExpires": {"miraft_certificate_expiry_timestamp_seconds": {"a": "2505600x60"}},
+    "MiraftCertificateExpired": {"miraft_certificate_expiry_timestamp_seconds": {"a": "60x60"}},
     "MiraftNotReady": {"miraft_ready": {"c": "0x60"}},
     "MiraftMetaWithoutLeader": {"miraft_meta_leads": {"b": "0x60"}},
     "MiraftMetaNodeMissing": {"miraft_meta_is_voter": {"c": "_x60"}},
+    "MiraftMetaTooSmall": {"miraft_meta_voters": {"a": "1x60", "b": "1x60", "c": "1x60"}},
     "MiraftProcessDown": {"up": {"c": "0x60"}},
 }
 

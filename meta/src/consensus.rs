@@ -114,12 +114,14 @@ impl Consensus {
             None if *id == self.id => Some(applied),
             None => None,
         };
+        let answering: Vec<u64> =
+            raft_rocks::answering(&metrics, self.silence_max).chain([self.id]).collect();
         let members = membership.nodes().map(|(id, member)| MetaMember {
             id: *id,
             addr: member.addr.clone(),
             voter: voters.contains(id),
             matched_index: matched(id).unwrap_or(0),
-            ..MetaMember::default()
+            unreached: self.leads(&metrics) && !answering.contains(id),
         });
         MembersResponse {
             members: members.collect(),

@@ -6,5 +6,6 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    daemon::build::set_commit(daemon::commit!());
     daemon::process::main(meta::serve)
 }

@@ -1,23 +1,33 @@
-//! Offline recovery of meta: describes the data directory of a stopped node, and makes that node the only
-//! member after the majority is permanently lost.
+//! Offline recovery of meta: describes the data directory of a stopped node, makes that node the only
+//! member after the majority is permanently lost, and writes a new directory if no usable one is left (ADR 45).
 //!
 //! The ids of the former members are never used again. If such a member is started again, it learns that meta
 //! was recovered without it ([`member_status`](crate::member_status)).
 
-use std::{collections::BTreeMap, fs, future::Future, io, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fs,
+    future::Future,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use anyhow::{Context as _, ensure};
 use daemon::{env::Env, grpc, process};
 use proto::OwnCluster;
 use raft_rocks::{
-    AdaptiveExecutor, Durability, LogStore, Peers, Raft, RaftStateMachine as _, SimDisk, log::Disk as _,
+    AdaptiveExecutor, Durability, GroupLog, LogId, LogStore, Member, Membership, Peers, Raft,
+    RaftStateMachine as _, SimDisk, StoredMembership, committed_leader_id,
+    log::{Disk as _, RealDisk},
 };
+use topology::{ClusterState, Libraries};
 
 use crate::{
     consensus::META_GROUP,
     history::HistoryId,
     identity::{self, Identity},
-    machine::MetaMachine,
+    machine::{Document, MetaMachine, checkpoint},
     options::Options,
     server::{CHECKPOINT, LOG, log_options},
 };
@@ -37,6 +47,16 @@ pub struct StoredMeta {
     pub applied_index: u64,
     /// The host:port of each voting member, by node id.
     pub voters: BTreeMap<u64, String>,
+    /// The node's own host:port; `None` if its log does not list it as a member.
+    pub address: Option<String>,
+    pub content: Content,
+}
+
+/// The data that meta keeps. For a stored node it is that after the last log entry, which a recovery commits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Content {
+    pub state: ClusterState,
+    pub libraries: Libraries,
 }
 
 /// Describes the data directory of a stopped meta node without changing it.
@@ -53,9 +73,51 @@ pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredMeta> {
 /// Makes the stopped node with this data directory the only member of meta's group.
 pub fn make_only_member(data_dir: &Path) -> anyhow::Result<()> {
     let id = identity_of(data_dir)?.id;
-    block_on_new_thread(|| write(data_dir, id))?;
+    block_on_new_thread(async || write(data_dir, id).await.map(drop))?;
     // An earlier recovery from another node may have marked this directory as outdated.
     identity::change(data_dir, |identity| identity.is_outdated = false)
+}
+
+/// Makes `data_dir` the directory of a new meta group that holds `content`, with the node `id` at `address` as its
+/// only member. An existing directory is renamed, never deleted; returns its new path.
+pub fn create(
+    data_dir: &Path,
+    (id, address): (u64, &str),
+    content: Content,
+) -> anyhow::Result<Option<PathBuf>> {
+    let log = data_dir.join(LOG);
+    let _stopped = log.is_dir().then(|| RealDisk::open(&log)).transpose().context("stop its meta node")?;
+    // A history with a higher term supersedes the others. The lost ones are unknown, but terms that count elections
+    // stay below the Unix time, and so do those of earlier calls.
+    let term = Env::real().clock.now_ms() / 1000;
+    // Write beside the directory, so that a crash leaves no half of one.
+    let new = data_dir.with_added_extension("new");
+    if new.exists() {
+        fs::remove_dir_all(&new)?;
+    }
+    let identity = Identity { id, address: address.to_owned(), has_joined: true, ..Identity::default() };
+    identity.save(&new)?;
+
+    let (cluster_id, first) =
+        (content.state.cluster_id.clone(), LogId::new(committed_leader_id(term, id), 1));
+    let member = BTreeMap::from([(id, Member { store: id, addr: address.to_owned() })]);
+    let mut document = Document::default();
+    document
+        .apply_membership(StoredMembership::new(Some(first), Membership::new(vec![[id].into()], member)?));
+    (document.applied, document.state, document.libraries) = (Some(first), content.state, content.libraries);
+    checkpoint::store(&new.join(CHECKPOINT), document.state.format, &serde_json::to_vec(&document)?)?;
+    let recovered = block_on_new_thread(async || Ok(write(&new, id).await?.id_at(first.index + 1)))?;
+    let history_id = HistoryId::new(&cluster_id, recovered).context("the cluster has no id")?;
+    identity::change(&new, |identity| identity.history_id = history_id.to_string())?;
+
+    let aside = data_dir.exists().then(|| data_dir.with_added_extension(format!("replaced-{term}")));
+    if let Some(aside) = &aside {
+        fs::rename(data_dir, aside)
+            .context("cannot move it aside: name another directory with --new-meta")?;
+    }
+    fs::rename(&new, data_dir)?;
+    fs::File::open(data_dir.join(".."))?.sync_all()?;
+    Ok(aside)
 }
 
 fn identity_of(data_dir: &Path) -> anyhow::Result<Identity> {
@@ -84,6 +146,7 @@ fn block_on_new_thread<T: Send, F: Future<Output = anyhow::Result<T>>>(
 async fn read(data_dir: &Path, id: u64) -> anyhow::Result<StoredMeta> {
     let disk = copy(&data_dir.join(LOG)).context("cannot read the log")?;
     let log = LogStore::open_on(Arc::new(disk), log_options(Durability::Os), AdaptiveExecutor)?;
+    let content = replay(data_dir, &log.group(META_GROUP)).await?;
     let (machine, watches) = MetaMachine::open(data_dir.join(CHECKPOINT), OwnCluster::default())?;
     let config = raft_rocks::raft_config(Options::default().timings());
     let network =
@@ -95,7 +158,7 @@ async fn read(data_dir: &Path, id: u64) -> anyhow::Result<StoredMeta> {
     raft.shutdown().await?;
 
     let membership = metrics.membership_config.membership();
-    let address = |id: u64| membership.get_node(&id).map(|member| member.addr.clone()).unwrap_or_default();
+    let address = |id: u64| membership.get_node(&id).map(|member| member.addr.clone());
     let published = watches.states.borrow().clone();
     Ok(StoredMeta {
         id,
@@ -104,8 +167,24 @@ async fn read(data_dir: &Path, id: u64) -> anyhow::Result<StoredMeta> {
         term: last.map_or(0, |last| last.leader_id.term),
         last_index: last.map_or(0, |last| last.index),
         applied_index: metrics.last_applied.map_or(0, |applied| applied.index),
-        voters: membership.voter_ids().map(|id| (id, address(id))).collect(),
+        voters: membership.voter_ids().map(|id| (id, address(id).unwrap_or_default())).collect(),
+        address: address(id),
+        content,
     })
+}
+
+/// Applies the whole log to the checkpoint, in memory.
+async fn replay(data_dir: &Path, log: &GroupLog) -> anyhow::Result<Content> {
+    let (mut machine, watches) = MetaMachine::open(data_dir.join(CHECKPOINT), OwnCluster::default())?;
+    loop {
+        let next = machine.applied_state().await?.0.map_or(0, |applied| applied.index + 1);
+        let entries = log.read_some(next, u64::MAX)?;
+        if entries.is_empty() {
+            let state = watches.states.borrow().state.clone();
+            return Ok(Content { state, libraries: Libraries::clone(&watches.libraries.borrow()) });
+        }
+        machine.apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await?;
+    }
 }
 
 /// Copies the files of a log to an in-memory disk, because opening a log modifies it.
@@ -124,10 +203,11 @@ fn copy(log: &Path) -> io::Result<SimDisk> {
     Ok(disk)
 }
 
-async fn write(data_dir: &Path, id: u64) -> anyhow::Result<()> {
+/// Appends the entry that makes node `id` the only member, and returns the log.
+async fn write(data_dir: &Path, id: u64) -> anyhow::Result<GroupLog> {
     let log = LogStore::open(data_dir.join(LOG), log_options(Durability::Fsync), AdaptiveExecutor)?;
     let (mut machine, _) = MetaMachine::open(data_dir.join(CHECKPOINT), OwnCluster::default())?;
     let applied = machine.applied_state().await?;
     raft_rocks::make_only_voter(log.group(META_GROUP), id, applied).await?;
-    Ok(())
+    Ok(log.group(META_GROUP))
 }

@@ -12,13 +12,14 @@ use anyhow::{Context, bail};
 use daemon::{env::Env, grpc, process};
 use parking_lot::Mutex;
 use raft_rocks::{
-    AdaptiveExecutor, GroupLog, LogOptions, LogStore, Peers, Raft,
+    AdaptiveExecutor, LogOptions, LogStore, Peers, Raft,
     log::{Disk, RealDisk},
 };
+use topology::{LibraryRecord, Namespaces, SlotSet};
 
 use crate::{
     engine::Engine,
-    group::{Applied, CutOff, GroupState, stored_applied},
+    group::{Applied, CutOff, GroupState, stored_applied, stored_libraries},
     node::{GROUPS, LOG, Stopped, group_dir},
     options::Options,
 };
@@ -54,6 +55,23 @@ pub struct StoredGroup {
     pub keys: u64,
     /// The ids of the voting replicas, each with the host:port that its node had when the replica joined.
     pub voters: BTreeMap<u64, String>,
+    /// The store id and host:port of each member, by replica id, including those that uncommitted entries remove.
+    pub members: BTreeMap<u64, (u64, String)>,
+    pub assigned: Assigned,
+}
+
+/// The parts of meta's state that a group keeps, as of its last log entry, which a recovery commits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Assigned {
+    pub slots: SlotSet,
+    /// The version of the cluster state that `slots` and the members come from.
+    pub slots_version: u64,
+    pub namespaces: Namespaces,
+    pub namespaces_version: u64,
+    pub libraries: Vec<LibraryRecord>,
+    pub libraries_version: u64,
+    /// The newest format of any entry.
+    pub format: u32,
 }
 
 /// Describes the data directory of a stopped node without changing it.
@@ -68,7 +86,7 @@ pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredNode> {
         let mut groups = Vec::new();
         for group in engine.groups()? {
             if let Some(replica) = engine.replica_of(group)? {
-                let described = describe_group(&engine, log.group(group), group, replica).await;
+                let described = describe_group(&engine, &log, group, replica).await;
                 groups.push(described.with_context(|| format!("group {group}"))?);
             }
         }
@@ -87,7 +105,7 @@ pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredNode> {
 /// log.
 async fn describe_group(
     engine: &Engine,
-    log: GroupLog,
+    log: &LogStore,
     group: u64,
     replica: u64,
 ) -> anyhow::Result<StoredGroup> {
@@ -97,14 +115,18 @@ async fn describe_group(
         Arc::new(grpc::dialer(&Env::real(), daemon::tls::Role::Storage)),
         proto::OwnCluster::default(),
     );
-    let raft = Raft::new(replica, config, peers.network(group), log, Replay(state.clone())).await?;
+    let raft =
+        Raft::new(replica, config, peers.network(group), log.group(group), Replay(state.clone())).await?;
     let stored = raft.with_raft_state(|raft| {
         (raft.log_ids.last().copied(), raft.membership_state.effective().membership().clone())
     });
     let (last, members) = stored.await?;
     raft.shutdown().await?;
 
-    let applied = &state.lock().applied;
+    let applied = state.lock().applied.clone();
+    Replay(state.clone()).apply_rest(&log.group(group))?;
+    let assigned = assigned(&state.lock())?;
+    let nodes = applied.membership.membership().nodes().chain(members.nodes());
     let last = last.max(applied.log_id);
     let voter = |id| Some((id, members.get_node(&id)?.addr.clone()));
     Ok(StoredGroup {
@@ -116,6 +138,22 @@ async fn describe_group(
         time_ms: applied.time_ms,
         keys: applied.key_counts.sum(),
         voters: members.voter_ids().filter_map(voter).collect(),
+        members: nodes.map(|(id, node)| (*id, (node.store, node.addr.clone()))).collect(),
+        assigned,
+    })
+}
+
+fn assigned(state: &GroupState) -> anyhow::Result<Assigned> {
+    let Applied { slots, slots_version, namespaces, namespaces_version, format, .. } = state.applied.clone();
+    let (libraries_version, libraries) = stored_libraries::records(state)?;
+    Ok(Assigned {
+        slots,
+        slots_version,
+        namespaces,
+        namespaces_version,
+        libraries,
+        libraries_version,
+        format,
     })
 }
 
@@ -140,6 +178,12 @@ pub fn make_only_member(data_dir: &Path, group: u64) -> anyhow::Result<()> {
     })
     .with_context(|| format!("cannot recover group {group} from {}", data_dir.display()))?;
     Ok(())
+}
+
+/// Marks the replica of `group` in a stopped node's data directory as deleted. The node removes it when it starts.
+pub fn discard(data_dir: &Path, group: u64) -> anyhow::Result<()> {
+    let _stopped = Stopped::find(data_dir)?;
+    Ok(engine(data_dir)?.retire(group)?)
 }
 
 fn engine(data_dir: &Path) -> io::Result<Engine> {

@@ -1,5 +1,8 @@
 //! Tests the `miraft cluster` commands against real clusters: tables, setup, doctor and meta membership.
 
+#[path = "cli/doctor.rs"]
+mod doctor;
+
 use std::{
     path::Path,
     process::{Command, Output},

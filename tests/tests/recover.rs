@@ -1,6 +1,9 @@
 //! Tests `miraft recover`, which restores a cluster from the surviving copies after the permanent loss of a
 //! majority.
 
+#[path = "recover/rebuilt.rs"]
+mod rebuilt;
+
 use std::{ffi::OsStr, fs, path::PathBuf, time::Duration};
 
 use local_cluster::{Config, MemberId, Role};

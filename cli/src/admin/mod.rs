@@ -25,8 +25,8 @@ use topology::{ClusterState, Command, GroupId, StoreId};
 #[cfg(test)]
 pub(crate) use types::ProxyHealth;
 pub(crate) use types::{
-    BehindFormat, ChangeReply, Coordinator, Health, Member, Members, MetaNodeReply, Process, ReplicaReport,
-    StoreHealth, best_view,
+    BehindFormat, ChangeReply, Coordinator, Health, Member, Members, MetaNodeReply, Process, ProcessInfo,
+    ReplicaReport, StoreHealth, best_view,
 };
 
 /// The timeout for querying a single meta node directly. A healthy node replies much sooner.
@@ -36,6 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that meta waits for a change to take effect. After it, the change is retried with the same
 /// operation id.
 const APPLY_TIMEOUT_MS: u32 = 2_500;
+
+/// The gRPC metadata key under which a meta node sends its history id.
+const HISTORY_ID_KEY: &str = "miraft-lineage";
 
 /// The reason why a request to meta failed.
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +109,11 @@ impl Admin {
         }
     }
 
+    /// Returns the build and the certificates of this command.
+    pub fn own_process(&self) -> ProcessInfo {
+        daemon::build::process_info(&self.env).into()
+    }
+
     /// Returns the report of the backup coordinator, or `None` if no storage node answers in that role.
     pub async fn coordinator(&self, snapshot: &Snapshot) -> Option<Coordinator> {
         let Snapshot { state, leaders } = snapshot;
@@ -162,7 +170,7 @@ impl Admin {
     }
 
     /// Queries each meta node directly: the configured ones, and those that the replies name as members or as
-    /// peers of a group that has not formed yet.
+    /// peers of a group that has not formed yet. A reply from a member's address counts only if that member sent it.
     pub async fn query_each(&self) -> Vec<MetaNodeReply> {
         let mut asked: Vec<MetaNodeReply> = Vec::new();
         let mut next = self.addresses.clone();
@@ -175,6 +183,7 @@ impl Admin {
             next.sort_unstable();
             next.dedup();
         }
+        types::refuse_impostors(&mut asked);
         asked
     }
 
@@ -318,7 +327,11 @@ async fn query_node(env: Env, address: String, time_limit: Duration) -> MetaNode
         let channel = grpc::meta_channel(&env, &address).map_err(|error| error.to_string())?;
         let asked = timeout(time_limit, MetaAdminClient::new(channel).members(MembersRequest {})).await;
         match asked {
-            Ok(Ok(members)) => Ok(Members::from(members.into_inner())),
+            Ok(Ok(members)) => {
+                let history_id = members.metadata().get(HISTORY_ID_KEY).and_then(|id| id.to_str().ok());
+                let history_id = history_id.unwrap_or_default().to_owned();
+                Ok(Members { history_id, ..members.into_inner().into() })
+            }
             Ok(Err(status)) if status.code() == Code::Unimplemented => Err("not a meta node".to_owned()),
             Ok(Err(status)) => Err(grpc::cause_of(&status)),
             Err(_) => Err(format!("no answer within {} ms", time_limit.as_millis())),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use daemon::tls::Expiry;
 use proto::v1;
 use topology::{GroupId, ProxyId, ReplicaId, StoreId};
 
@@ -38,6 +39,11 @@ pub(crate) struct Members {
     /// The addresses of the initial peers with which the replying node forms the group; empty if not
     /// reported.
     pub peers: Vec<String>,
+    /// The id of the node that replied; 0 if it does not report one.
+    pub own_id: u64,
+    /// The id of the replying node's cluster, followed by that of meta's last recovery; empty if not reported.
+    pub history_id: String,
+    pub process: Option<ProcessInfo>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,6 +53,27 @@ pub(crate) struct Member {
     pub voter: bool,
     /// The highest log index known to be replicated on this member; 0 if the replying node does not know it.
     pub matched_index: u64,
+    /// True if the replying node leads, and this member has not answered it for seconds.
+    pub unreached: bool,
+}
+
+/// The build of a process, and the certificates that it uses. Versions before 0.2.0 do not report them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ProcessInfo {
+    pub version: String,
+    pub commit: String,
+    pub certificates: Vec<Expiry>,
+}
+
+impl From<v1::ProcessInfo> for ProcessInfo {
+    fn from(process: v1::ProcessInfo) -> Self {
+        let certificates = process.certificates.into_iter().map(|it| Expiry {
+            file: it.file.into(),
+            is_authority: it.is_authority,
+            not_after_s: it.not_after_s,
+        });
+        Self { version: process.version, commit: process.commit, certificates: certificates.collect() }
+    }
 }
 
 impl Members {
@@ -60,9 +87,35 @@ impl Members {
         self.members.iter().map(|member| &member.address).chain(peers)
     }
 
-    /// Returns true if this view names the member at `address` as the leader.
-    pub fn are_led_from(&self, address: &str) -> bool {
-        self.members.iter().any(|member| self.leader == Some(member.id) && member.address == address)
+    /// Returns true if this view, which came from `address`, is that of the leader.
+    fn are_led_from(&self, address: &str) -> bool {
+        match self.own_id {
+            0 => {
+                self.members.iter().any(|member| self.leader == Some(member.id) && member.address == address)
+            }
+            own => self.leader == Some(own),
+        }
+    }
+
+    /// Returns true if the node that replied is a member of this cluster's meta.
+    pub fn are_of_cluster(&self, cluster_id: &str) -> bool {
+        self.are_from_member() && self.history_id.split('-').next() == Some(cluster_id)
+    }
+
+    /// Returns true if a member replied, and not a server without a meta node that repeats what it has heard.
+    fn are_from_member(&self) -> bool {
+        self.members.iter().any(|member| member.id == self.own_id)
+    }
+
+    /// Returns the reason why `reply` does not come from `member` of this view, if it does not.
+    fn impostor(&self, member: &Member, reply: &Self) -> Option<&'static str> {
+        let are_known = !self.history_id.is_empty() && !reply.history_id.is_empty();
+        if reply.members.is_empty() && member.voter || ![0, member.id].contains(&reply.own_id) {
+            Some("a process without its data directory answers in its place")
+        } else {
+            (are_known && self.history_id != reply.history_id)
+                .then_some("a node of another cluster, or from before a recovery, answers in its place")
+        }
     }
 
     /// Returns the number of log entries that `member` lags behind, or `None` unless the view is a leader's.
@@ -80,6 +133,7 @@ impl From<v1::MembersResponse> for Members {
             address: member.addr,
             voter: member.voter,
             matched_index: member.matched_index,
+            unreached: member.unreached,
         };
         Self {
             members: answer.members.into_iter().map(member).collect(),
@@ -88,16 +142,32 @@ impl From<v1::MembersResponse> for Members {
             last_index: answer.last_index,
             applied_index: answer.applied_index,
             peers: answer.peers,
+            own_id: answer.own_id,
+            history_id: String::new(),
+            process: answer.process.map(Into::into),
         }
     }
 }
 
-/// Returns the most authoritative view of meta's membership: a leader's if there is one, and then that of the
-/// highest term.
+/// Returns the most authoritative view of meta's membership: a leader's if there is one, then that of the
+/// highest term, and then a member's own.
 pub(crate) fn best_view(metas: &[MetaNodeReply]) -> Option<&Members> {
     let views = metas.iter().filter_map(|node| Some((node, node.answer.as_ref().ok()?)));
-    let best = views.max_by_key(|(node, members)| (members.are_led_from(&node.address), members.term));
+    let best = views
+        .max_by_key(|(node, view)| (view.are_led_from(&node.address), view.term, view.are_from_member()));
     best.map(|(_, members)| members)
+}
+
+/// Turns each reply from a member's address into an error if another node sent it, because that node has no vote.
+pub(super) fn refuse_impostors(metas: &mut [MetaNodeReply]) {
+    let Some(best) = best_view(metas).cloned() else { return };
+    for node in metas {
+        let member = best.members.iter().find(|member| member.address == node.address);
+        let replied = member.zip(node.answer.as_ref().ok());
+        if let Some(reason) = replied.and_then(|(member, reply)| best.impostor(member, reply)) {
+            node.answer = Err(reason.to_owned());
+        }
+    }
 }
 
 /// The backup coordinator's report of its work.
@@ -166,6 +236,7 @@ pub(crate) struct StoreHealth {
     /// The size of the node's disk in bytes; 0 if it does not report one.
     pub disk_total_bytes: u64,
     pub replicas: Vec<ReplicaReport>,
+    pub process: Option<ProcessInfo>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -178,6 +249,8 @@ pub(crate) struct ReplicaReport {
     pub applied_index: u64,
     /// The group's voters. Only the group's leader reports them.
     pub voters: Vec<ReplicaId>,
+    /// The members that have not answered for seconds. Only the group's leader reports them.
+    pub unreached: Vec<ReplicaId>,
     pub keys: u64,
     pub failed: bool,
     /// True if the replica has no data of its group yet.
@@ -192,6 +265,7 @@ pub(crate) struct ProxyHealth {
     pub heard_ms_ago: Option<u64>,
     pub clock_skew_ms: i64,
     pub acked_version: u64,
+    pub process: Option<ProcessInfo>,
 }
 
 impl StoreHealth {
@@ -224,6 +298,15 @@ impl Health {
         let Some(leader) = self.leader_of(group) else { return false };
         let works = |voter: &&ReplicaId| self.of_group(group).any(|r| r.replica == **voter && !r.failed);
         2 * leader.voters.iter().filter(works).count() > leader.voters.len()
+    }
+
+    /// Returns the replicas that still lack entries which their leaders had applied at the time of `earlier`.
+    pub fn behind(&self, earlier: &Self) -> BTreeSet<ReplicaId> {
+        let reports = self.stores.values().filter(|store| store.is_up()).flat_map(|store| &store.replicas);
+        let is_behind = |report: &&ReplicaReport| {
+            earlier.leader_of(report.group).is_some_and(|leader| report.applied_index < leader.applied_index)
+        };
+        reports.filter(is_behind).map(|report| report.replica).collect()
     }
 
     /// Returns the groups whose leaders report an unfinished restore, in ascending order.
@@ -282,6 +365,7 @@ impl From<v1::StoreHealth> for StoreHealth {
             disk_free_bytes: store.disk_free_bytes,
             disk_total_bytes: store.disk_total_bytes,
             replicas: store.replicas.into_iter().map(ReplicaReport::from).collect(),
+            process: store.process.map(Into::into),
         }
     }
 }
@@ -296,6 +380,7 @@ impl From<v1::ReplicaReport> for ReplicaReport {
             last_index: report.last_index,
             applied_index: report.applied_index,
             voters: report.voters.into_iter().map(ReplicaId).collect(),
+            unreached: report.unreached.into_iter().map(ReplicaId).collect(),
             keys: report.keys,
             failed: report.failed,
             blank: report.blank,
@@ -311,6 +396,7 @@ impl From<v1::ProxyHealth> for ProxyHealth {
             heard_ms_ago: proxy.heard_ms_ago,
             clock_skew_ms: proxy.clock_skew_ms,
             acked_version: proxy.acked_version,
+            process: proxy.process.map(Into::into),
         }
     }
 }
@@ -329,6 +415,25 @@ mod tests {
         assert_eq!(leader.lag(&leader.members[1]), Some(20));
         let follower = Members { members: vec![member(1, 90), member(2, 0)], ..Members::default() };
         assert_eq!(follower.lag(&follower.members[1]), None);
+    }
+
+    #[test]
+    fn only_the_member_itself_counts_at_its_address() {
+        let at = |id: u64| Member { address: format!("h{id}:1"), ..member(id, 0) };
+        let view = |own_id, history_id: &str| Members {
+            members: (1..=5).map(at).collect(),
+            leader: Some(1),
+            own_id,
+            history_id: history_id.to_owned(),
+            ..Members::default()
+        };
+        let empty = Members { own_id: 5, ..Members::default() };
+        let replies = [view(1, "c"), view(0, ""), view(9, "c"), view(4, "d"), empty].into_iter().zip(1..);
+        let mut metas: Vec<_> =
+            replies.map(|(view, id)| MetaNodeReply { address: at(id).address, answer: Ok(view) }).collect();
+        refuse_impostors(&mut metas);
+        let counted: Vec<bool> = metas.iter().map(|node| node.answer.is_ok()).collect();
+        assert_eq!(counted, [true, true, false, false, false]);
     }
 
     fn heard(replicas: Vec<ReplicaReport>) -> StoreHealth {

@@ -7,7 +7,7 @@ use topology::{
 
 use super::Overview;
 use crate::admin::{
-    Health, Member, Members, MetaNodeReply, ProxyHealth, ReplicaReport, Snapshot, StoreHealth,
+    Health, Member, Members, MetaNodeReply, ProcessInfo, ProxyHealth, ReplicaReport, Snapshot, StoreHealth,
 };
 
 const NODES: u64 = 3;
@@ -62,8 +62,19 @@ fn meta_address(id: u64) -> String {
 }
 
 fn members() -> Members {
-    let member = |id| Member { id, address: meta_address(id), voter: true, matched_index: 10_000 };
-    Members { members: (1..=NODES).map(member).collect(), leader: Some(1), term: 2, ..Members::default() }
+    let member =
+        |id| Member { id, address: meta_address(id), voter: true, matched_index: 10_000, unreached: false };
+    Members {
+        members: (1..=NODES).map(member).collect(),
+        leader: Some(1),
+        term: 2,
+        process: process(),
+        ..Members::default()
+    }
+}
+
+fn process() -> Option<ProcessInfo> {
+    Some(ProcessInfo { version: "0.2.0".to_owned(), commit: "abc1234".to_owned(), certificates: Vec::new() })
 }
 
 fn store(id: u64) -> StorageNode {
@@ -119,6 +130,7 @@ fn health(state: &ClusterState) -> Health {
             connected: true,
             heard_ms_ago: Some(100),
             acked_version: state.version.0,
+            process: process(),
             ..ProxyHealth::default()
         };
         (id.clone(), health)
@@ -138,6 +150,7 @@ fn store_health(replicas: Vec<ReplicaReport>) -> StoreHealth {
         disk_free_bytes: 60 << 30,
         disk_total_bytes: 100 << 30,
         replicas,
+        process: process(),
         ..StoreHealth::default()
     }
 }

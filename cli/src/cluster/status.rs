@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use topology::{ClusterState, Group, Replica, SlotSet};
 
-use super::{Outcome, Overview, Target, names, nodes::MetaNode, roles};
+use super::{Outcome, Overview, Target, doctor::processes, names, nodes::MetaNode, roles};
 use crate::{
     admin::{Health, Snapshot},
     paint::{Paint, Tone},
@@ -24,6 +24,15 @@ pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     Ok(report.summary.outcome())
 }
 
+/// The build of one process. It is null if the process is down, or if it or meta's leader is older than 0.2.0.
+#[derive(Debug, Serialize)]
+struct Process {
+    role: &'static str,
+    name: String,
+    version: Option<String>,
+    commit: Option<String>,
+}
+
 /// The cluster's status, as `--json` prints it. `state` is meta's complete `topology::ClusterState`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report<'a> {
@@ -31,6 +40,7 @@ pub(crate) struct Report<'a> {
     pub meta: Vec<MetaNode>,
     /// The store id of each group's leader, by group id.
     leaders: BTreeMap<String, String>,
+    processes: Vec<Process>,
     state: &'a ClusterState,
 }
 
@@ -213,7 +223,15 @@ fn leads(snapshot: &Snapshot) -> BTreeMap<String, usize> {
 impl<'a> Report<'a> {
     pub fn of(seen: &'a Overview) -> Self {
         let leaders = seen.snapshot.leaders.iter();
+        let processes = processes::all(&seen.metas, Some(&seen.snapshot.state), seen.health.as_ref());
+        let processes = processes.into_iter().map(|process| Process {
+            role: process.role,
+            name: process.name,
+            version: process.info.map(|info| info.version.clone()),
+            commit: process.info.map(|info| info.commit.clone()),
+        });
         Self {
+            processes: processes.collect(),
             summary: Summary::of(seen),
             meta: MetaNode::all(seen),
             leaders: leaders.map(|(group, store)| (group.to_string(), store.to_string())).collect(),
@@ -222,7 +240,30 @@ impl<'a> Report<'a> {
     }
 
     fn text(&self, paint: Paint) -> String {
-        self.summary.text(paint)
+        let builds = self.builds().into_iter().map(|line| line.render(paint));
+        self.summary.text(paint) + &builds.collect::<String>()
+    }
+
+    /// Returns a line for each build that runs, with its processes by role.
+    fn builds(&self) -> Vec<Line> {
+        let mut builds: BTreeMap<String, Vec<&Process>> = BTreeMap::new();
+        for process in &self.processes {
+            let build = match (&process.version, &process.commit) {
+                (Some(version), Some(commit)) => format!("{version} (commit {commit})"),
+                _ => "not reported (down, or before 0.2.0)".to_owned(),
+            };
+            builds.entry(build).or_default().push(process);
+        }
+        let tone = if builds.len() > 1 { Tone::Warning } else { Tone::Plain };
+        let of_role = |same: &[&Process]| {
+            let names: Vec<&str> = same.iter().map(|process| process.name.as_str()).collect();
+            format!("{} {}", same[0].role, names.join(", "))
+        };
+        let line = |(build, processes): (String, Vec<&Process>)| {
+            let roles: Vec<String> = processes.chunk_by(|a, b| a.role == b.role).map(of_role).collect();
+            Line { name: "version", tone, text: format!("{build}: {}", roles.join("; ")) }
+        };
+        builds.into_iter().map(line).collect()
     }
 }
 
@@ -397,6 +438,19 @@ mod tests {
         assert_eq!((summary.groups.led, summary.groups.complete), (2, 0), "its own group has no leader");
         sample::silence(seen.health.as_mut(), 3);
         assert_eq!(state(&seen).1, 0, "storage-1 still says that it leads");
+    }
+
+    #[test]
+    fn each_process_is_listed_under_its_build() {
+        let mut seen = sample::seen();
+        sample::silence(seen.health.as_mut(), 3);
+        let lines: Vec<String> = Report::of(&seen).builds().into_iter().map(|line| line.text).collect();
+        assert!(
+            lines[0].starts_with("0.2.0 (commit abc1234): meta 10.0.0.1:7300, 10.0.0.2:7300,"),
+            "{lines:?}"
+        );
+        assert!(lines[0].contains("; storage storage-1, storage-2; proxy 10.0.0.1:7000,"), "{lines:?}");
+        assert_eq!(lines[1], "not reported (down, or before 0.2.0): storage storage-3");
     }
 
     #[test]

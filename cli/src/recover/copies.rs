@@ -8,6 +8,8 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use local_cluster::Role;
+use meta::recover::StoredMeta;
+use storage_node::recover::StoredNode;
 use topology::GroupId;
 
 /// A Raft group that can be recovered: meta's own, or a data group.
@@ -40,12 +42,23 @@ pub(super) struct Found {
     /// The cluster's id; empty if none of the nodes has joined a cluster.
     pub cluster_id: String,
     pub parts: BTreeMap<Part, Vec<StoredCopy>>,
+    /// The contents of the directories that `parts` names.
+    pub metas: BTreeMap<PathBuf, StoredMeta>,
+    pub nodes: BTreeMap<PathBuf, StoredNode>,
+    /// The given directories that belong to a `miraft server` with a storage node.
+    pub servers: Vec<PathBuf>,
 }
 
 /// Reads the copies in `dirs` without changing anything. No process may be running on these directories.
 pub(super) fn read(dirs: &[PathBuf]) -> anyhow::Result<Found> {
     let mut found = Found::default();
-    for (role, dir) in node_directories(dirs)? {
+    let mut directories = node_directories(dirs)?;
+    // Storage nodes come first, because they decide which meta directories count.
+    directories.sort_by_key(|(role, _)| *role == Role::Meta);
+    let has_storage =
+        |dir: &&PathBuf| directories.contains(&(Role::Storage, dir.join(Role::Storage.as_str())));
+    found.servers = dirs.iter().filter(has_storage).cloned().collect();
+    for (role, dir) in directories {
         let cluster_id = match role {
             Role::Meta => found.read_meta(&dir),
             _ => found.read_storage(&dir),
@@ -65,8 +78,17 @@ pub(super) fn read(dirs: &[PathBuf]) -> anyhow::Result<Found> {
 }
 
 impl Found {
+    /// Adds the copy in a meta node's directory. There is none if the node never joined, or if its server has
+    /// founded another cluster beside the data of its storage node.
     fn read_meta(&mut self, dir: &Path) -> anyhow::Result<String> {
         let stored = meta::recover::inspect(dir)?;
+        let beside = self.nodes.get(&dir.with_file_name(Role::Storage.as_str())).map(|node| &node.cluster_id);
+        if stored.voters.is_empty()
+            || beside.is_some_and(|id| !id.is_empty() && *id != stored.content.state.cluster_id)
+        {
+            return Ok(String::new());
+        }
+        self.metas.insert(dir.to_owned(), stored.clone());
         self.add(
             Part::Meta,
             StoredCopy {
@@ -84,6 +106,7 @@ impl Found {
 
     fn read_storage(&mut self, dir: &Path) -> anyhow::Result<String> {
         let stored = storage_node::recover::inspect(dir)?;
+        self.nodes.insert(dir.to_owned(), stored.clone());
         for group in stored.groups {
             self.add(
                 Part::Group(GroupId(group.group)),
@@ -144,6 +167,10 @@ fn node_directories(dirs: &[PathBuf]) -> anyhow::Result<Vec<(Role, PathBuf)>> {
         );
     }
     Ok(found)
+}
+
+pub(super) fn is_of_meta(dir: &Path) -> bool {
+    role_of(dir) == Some(Role::Meta)
 }
 
 /// Returns whether `dir` is the data directory of a storage node or a meta node, or `None` if it is neither.

@@ -1,10 +1,12 @@
 //! `miraft recover`: inspects the directories of stopped nodes, and restarts a group or meta from its best
-//! remaining copy after the majority is permanently lost.
+//! remaining copy after the majority is permanently lost. If no copy of meta fits the groups, it makes a new meta.
 //!
 //! Running meta nodes are asked only whether a group still works without these copies. Such a group is left
 //! alone, because the recovered one would replace it with older data.
 
 mod copies;
+mod new_meta;
+mod rebuild;
 
 use std::{
     collections::BTreeSet,
@@ -17,15 +19,19 @@ use daemon::process;
 use serde::Serialize;
 use topology::GroupId;
 
-use self::copies::{Found, Part, StoredCopy};
+use self::{
+    copies::{Found, Part, StoredCopy},
+    new_meta::NewMeta,
+};
 use crate::{
     Outcome,
-    admin::Admin,
+    admin::{Admin, Members},
     cluster::names,
     credentials::Credentials,
     paint::{Paint, Tone},
+    server_file::{self, ServerFile},
     table::{Cell, Table},
-    target::parse_address,
+    target::{host_of, parse_address},
 };
 
 const META_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,6 +51,16 @@ pub(crate) struct Args {
     /// are not touched.
     #[arg(long, value_delimiter = ',', value_parser = parse_address)]
     meta: Vec<String>,
+    /// Directory for a new meta node, rebuilt from the storage nodes' directories after all of meta's are lost
+    /// [default: `meta` in the directory of a server].
+    #[arg(long, value_name = "DIR")]
+    new_meta: Option<PathBuf>,
+    /// The option `id` of that meta node.
+    #[arg(long, value_name = "ID", default_value_t = 1, requires = "new_meta", value_parser = clap::value_parser!(u64).range(1..))]
+    new_meta_id: u64,
+    /// Rebuild meta although some groups have no copy in these directories. Their slots start empty.
+    #[arg(long, requires = "write")]
+    lose_data: bool,
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
@@ -57,6 +73,10 @@ pub(crate) struct Args {
 struct Report {
     cluster_id: String,
     parts: Vec<PartReport>,
+    /// The directory in which meta is rebuilt from the groups, if no copy of meta fits them.
+    new_meta: Option<PathBuf>,
+    /// The settings and data that a recovery does not bring back, as sentences.
+    lost: Vec<String>,
     /// The recommended next steps, in order.
     next: Vec<String>,
 }
@@ -94,27 +114,28 @@ struct CopyRow {
 /// start their own.
 pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     let found = copies::read(&args.dirs)?;
-    let serving = process::block_on(serving(args, &found))??;
-    let mut report = Report::of(&found, &serving);
+    let running = process::block_on(running(args, &found))??;
+    let chosen = chosen(&found, &running.serving);
+    let new_meta = NewMeta::plan(args, &found, &running)?;
+    let mut report = Report::of(&found, &running.serving);
+    report.new_meta = new_meta.as_ref().map(|new| new.dir.clone());
+    report.lost = new_meta::losses(&found, &chosen, new_meta.as_ref());
+    let lacks_meta = new_meta.is_none() && !found.parts.contains_key(&Part::Meta);
+    let lacks_meta = lacks_meta && !running.serving.contains(&Part::Meta);
     if args.write {
-        let chosen = chosen(&found, &serving);
         ensure!(
             !chosen.is_empty(),
             "all groups still work without these copies: there is nothing to recover"
         );
-        if !confirm(&chosen, args.yes)? {
+        new_meta.iter().try_for_each(|new| new.check_complete(args.lose_data))?;
+        if !confirm(&chosen, &report, args.yes)? {
             eprintln!("nothing was written");
             return Ok(Outcome::Findings);
         }
-        for (part, copy) in &chosen {
-            let written = match part {
-                Part::Meta => meta::recover::make_only_member(&copy.dir),
-                Part::Group(group) => storage_node::recover::make_only_member(&copy.dir, group.0),
-            };
-            written.with_context(|| format!("cannot recover {} from {}", part.name(), copy.dir.display()))?;
-        }
-        report.written(&chosen);
+        write(&found, &chosen, new_meta.as_ref())?;
+        report.written(&chosen, new_meta.as_ref());
     }
+    report.next.extend(lacks_meta.then(|| running.meta_advice()));
     match args.json {
         true => println!("{}", serde_json::to_string_pretty(&report)?),
         false => print!("{}", report.text(Paint::of_stdout())),
@@ -122,20 +143,73 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     Ok(Outcome::Fine)
 }
 
-/// Returns the groups, and meta, that still have a working leader according to the reachable meta nodes.
-async fn serving(args: &Args, found: &Found) -> anyhow::Result<BTreeSet<Part>> {
-    let metas = found.parts.get(&Part::Meta).into_iter().flatten().flat_map(|copy| copy.voters.values());
-    let addresses: BTreeSet<String> = args.meta.iter().chain(metas).cloned().collect();
-    let admin = Admin::new(args.credentials.env(None)?, addresses.into_iter().collect(), META_TIMEOUT);
+/// Recovers the groups, and then meta. After a crash in between, the same command completes the work.
+fn write(found: &Found, chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) -> anyhow::Result<()> {
+    for (part, copy) in chosen.iter().rev() {
+        let written = match part {
+            Part::Group(group) => storage_node::recover::make_only_member(&copy.dir, group.0),
+            Part::Meta if new_meta.is_some() => continue,
+            Part::Meta => meta::recover::make_only_member(&copy.dir),
+        };
+        written.with_context(|| format!("cannot recover {} from {}", part.name(), copy.dir.display()))?;
+    }
+    new_meta.map_or(Ok(()), |new| new.write(found))
+}
+
+/// The parts of the cluster that still run, according to the reachable meta nodes.
+#[derive(Debug, Default)]
+struct Running {
+    /// The groups, and meta, that have a working leader.
+    serving: BTreeSet<Part>,
+    /// The address of a meta node of this cluster that answers, with or without a leader.
+    meta_node: Option<String>,
+}
+
+impl Running {
+    /// Returns the step that leads to a working meta, for directories that hold no copy of it.
+    fn meta_advice(&self) -> String {
+        match &self.meta_node {
+            Some(address) => format!(
+                "meta has no leader: start its other nodes, or else stop the one at {address} and recover its directory"
+            ),
+            None => "the groups need this cluster's meta: if all of its directories are lost, repeat this command \
+                     with --new-meta DIR"
+                .to_owned(),
+        }
+    }
+}
+
+async fn running(args: &Args, found: &Found) -> anyhow::Result<Running> {
+    let mut addresses: BTreeSet<String> = args.meta.iter().cloned().collect();
+    addresses.extend(found.metas.values().flat_map(|meta| meta.voters.values().cloned()));
+    addresses.extend(found.servers.iter().flat_map(|dir| server_file::remembered(dir)));
+    if addresses.is_empty() && !found.servers.is_empty() {
+        // A server of an earlier version remembers only the machines of its groups.
+        let members =
+            found.nodes.values().flat_map(|node| &node.groups).flat_map(|group| group.members.values());
+        addresses.extend(members.map(|(_, address)| server_file::meta_address(host_of(address))));
+    }
+    if addresses.is_empty() {
+        return Ok(Running::default());
+    }
+    let file = ServerFile::usual().and_then(|path| ServerFile::read(&path).ok()).unwrap_or_default();
+    let admin = Admin::new(
+        file.credentials(&args.credentials).env(None)?,
+        addresses.into_iter().collect(),
+        META_TIMEOUT,
+    );
     let (denial, replies) = tokio::join!(admin.denial(), admin.query_each());
     // A meta node that refuses this command is not lost, and its groups may well be working.
     if let Some((address, reason)) = denial {
         bail!("cannot ask the meta node at {address} which groups still work: {reason}");
     }
     let has_leader = replies.iter().any(|node| node.answer.as_ref().is_ok_and(|m| m.leader.is_some()));
+    let is_own = |view: &Members| view.are_of_cluster(&found.cluster_id);
+    let meta_node = replies.iter().find(|node| node.answer.as_ref().is_ok_and(is_own));
+    let meta_node = meta_node.map(|node| node.address.clone());
     let snapshot = if has_leader { admin.settled().await.ok() } else { None };
     let Some(snapshot) = snapshot.filter(|snapshot| snapshot.state.cluster_id == found.cluster_id) else {
-        return Ok(BTreeSet::new());
+        return Ok(Running { serving: BTreeSet::new(), meta_node });
     };
     let health = admin.health().await.ok().flatten();
     let is_served = |group: &GroupId| match &health {
@@ -143,7 +217,7 @@ async fn serving(args: &Args, found: &Found) -> anyhow::Result<BTreeSet<Part>> {
         None => snapshot.leaders.contains_key(group),
     };
     let groups = snapshot.state.groups.keys().copied().filter(is_served);
-    Ok(groups.map(Part::Group).chain([Part::Meta]).collect())
+    Ok(Running { serving: groups.map(Part::Group).chain([Part::Meta]).collect(), meta_node })
 }
 
 /// Returns the best copy of each group, or meta, that needs recovery.
@@ -153,10 +227,11 @@ fn chosen<'a>(found: &'a Found, serving: &BTreeSet<Part>) -> Vec<(Part, &'a Stor
 }
 
 /// Prints what recovery will do and asks for confirmation, unless `yes` is set.
-fn confirm(chosen: &[(Part, &StoredCopy)], yes: bool) -> anyhow::Result<bool> {
-    for (part, copy) in chosen {
+fn confirm(chosen: &[(Part, &StoredCopy)], report: &Report, yes: bool) -> anyhow::Result<bool> {
+    for (part, copy) in chosen.iter().filter(|(part, _)| *part != Part::Meta || report.new_meta.is_none()) {
         eprintln!("{} will be recovered from {} alone", part.name(), copy.dir.display());
     }
+    eprint!("{}", report.consequences());
     eprintln!(
         "Writes that only other copies hold will be lost permanently, and those copies are never used again."
     );
@@ -194,14 +269,26 @@ impl Report {
                  best copies".to_owned(),
             ],
             };
-        Self { cluster_id: found.cluster_id.clone(), parts, next }
+        Self { cluster_id: found.cluster_id.clone(), parts, new_meta: None, lost: Vec::new(), next }
     }
 
-    fn written(&mut self, chosen: &[(Part, &StoredCopy)]) {
+    fn written(&mut self, chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) {
         for part in &mut self.parts {
             part.written = chosen.iter().any(|(written, _)| written.group() == part.group);
         }
-        self.next = next_steps(chosen);
+        self.next = next_steps(chosen, new_meta);
+    }
+
+    /// Returns the lines about a new meta and about what is lost.
+    fn consequences(&self) -> String {
+        let new_meta = self.new_meta.iter().map(|dir| {
+            format!(
+                "no copy of meta here fits these groups, so --write rebuilds it from them in {}\n",
+                dir.display()
+            )
+        });
+        let lost = self.lost.iter().map(|lost| format!("lost: {lost}\n"));
+        new_meta.chain(lost).collect()
     }
 
     fn text(&self, paint: Paint) -> String {
@@ -209,12 +296,12 @@ impl Report {
         let steps = self.next.iter().zip(1..);
         let steps =
             steps.map(|(step, number)| format!("{} {number}. {step}\n", paint.apply(Tone::Faint, "next:")));
-        parts.chain(steps).collect()
+        parts.chain([self.consequences()]).chain(steps).collect()
     }
 }
 
 /// Returns the steps that an operator should take after the chosen copies were recovered.
-fn next_steps(chosen: &[(Part, &StoredCopy)]) -> Vec<String> {
+fn next_steps(chosen: &[(Part, &StoredCopy)], new_meta: Option<&NewMeta>) -> Vec<String> {
     let mut steps = Vec::new();
     let meta = chosen.iter().find(|(part, _)| *part == Part::Meta).map(|(_, copy)| copy);
     if let Some(copy) = meta {
@@ -226,7 +313,14 @@ fn next_steps(chosen: &[(Part, &StoredCopy)]) -> Vec<String> {
                  started from them would form a second cluster"
             ));
         }
-        steps.push(format!("start the meta node of {}", copy.dir.display()));
+    }
+    match (new_meta, meta) {
+        (Some(new), _) => steps.extend([
+            "stop every proxy and storage node of the cluster that still runs".to_owned(),
+            format!("start the meta node of {}, whose id is {}", new.dir.display(), new.id),
+        ]),
+        (None, Some(copy)) => steps.push(format!("start the meta node of {}", copy.dir.display())),
+        (None, None) => {}
     }
     let dirs: BTreeSet<&Path> =
         chosen.iter().filter(|(part, _)| *part != Part::Meta).map(|(_, copy)| copy.dir.as_path()).collect();
@@ -238,14 +332,13 @@ fn next_steps(chosen: &[(Part, &StoredCopy)]) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if meta.is_some() {
+    if meta.is_some() || new_meta.is_some() {
         steps.push(
-            "add meta nodes again: a `miraft server` listed in `join` rejoins automatically with an empty \
-             data directory; add others with `miraft cluster metaraft add-learner` and `promote`"
+            "add meta nodes again: a `miraft server` rejoins by itself; add others with `miraft cluster metaraft add-learner` and `promote`"
                 .to_owned(),
         );
     }
-    steps.push("`miraft doctor` reports no problems once redundancy is restored".to_owned());
+    steps.push("`miraft doctor` reports no warnings once redundancy is restored".to_owned());
     steps
 }
 
@@ -312,7 +405,7 @@ mod tests {
 
     fn found(copies: Vec<StoredCopy>) -> Found {
         let parts = [(Part::Meta, copies.clone()), (Part::Group(GroupId(1)), copies)];
-        Found { cluster_id: "c".to_owned(), parts: parts.into() }
+        Found { cluster_id: "c".to_owned(), parts: parts.into(), ..Found::default() }
     }
 
     #[test]
@@ -336,7 +429,7 @@ mod tests {
     #[test]
     fn the_first_step_deletes_the_other_meta_directories() {
         let found = found(vec![copy(2, 5, 20)]);
-        let steps = next_steps(&chosen(&found, &BTreeSet::new()));
+        let steps = next_steps(&chosen(&found, &BTreeSet::new()), None);
         assert!(steps[0].contains("(10.0.0.1:7400 and 10.0.0.3:7400)"), "{steps:?}");
         assert!(steps[1].starts_with("start the meta node of /data/2"));
         assert!(steps[2].starts_with("start the storage node of /data/2"));

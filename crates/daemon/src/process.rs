@@ -79,6 +79,11 @@ where
     });
     match ended.map_err(anyhow::Error::from).flatten() {
         Ok(()) => ExitCode::SUCCESS,
+        // The tables of `miraft server` are loaded only once it knows which host it is.
+        Err(error) if error.is::<config::ConfigError>() => {
+            eprintln!("{error}");
+            ExitCode::from(STATUS_BAD_CONFIG)
+        }
         Err(error) => {
             tracing::error!(error = format!("{error:#}"), "{} failed", T::PROGRAM);
             ExitCode::FAILURE

@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupEnd, BackupPolicy, BackupRequest, Change, Classes, ClusterState, GroupId, InvariantViolation,
-    LibraryChange, LibraryRefused, ProxyId, ReplicaId, ReplyText, SlotSet, Start, StoreId, UsersChange,
-    Version, check,
+    BackupEnd, BackupPolicy, BackupRequest, Change, Classes, ClusterState, FORMAT, GroupId,
+    InvariantViolation, LibraryChange, LibraryRefused, ProxyId, ReplicaId, ReplyText, SlotSet, Start,
+    StoreId, UsersChange, Version, check, version_for,
 };
 
 /// One change of the cluster state, serialised as JSON (`{"do": "group_formed", "group": 3}`).
@@ -266,9 +266,12 @@ pub enum Refused {
     MasterDown,
     #[error("ERR The cluster is not initialised")]
     NotInitialised,
-    #[error("ERR Slots can change hands once every process of the cluster runs this version")]
+    #[error(
+        "ERR Slots can change hands once every process of the cluster runs this version: {}",
+        version_for(1)
+    )]
     FirstFormat,
-    #[error("ERR Format {0} is newer than this build reads")]
+    #[error("ERR Format {0} is newer than this build reads: it needs {needed}", needed = version_for(*.0))]
     UnknownFormat(u32),
     #[error("ERR Unknown group {0}")]
     UnknownGroup(GroupId),
@@ -282,7 +285,10 @@ pub enum Refused {
     StoreRemoved(StoreId),
     #[error("ERR The data directory of store {0} is an older copy: it lacks what was written since")]
     StoreOutdated(StoreId),
-    #[error("ERR That is possible once every process of the cluster runs this version")]
+    #[error(
+        "ERR That is possible once every process of the cluster runs this version: {}",
+        version_for(FORMAT)
+    )]
     EarlierFormat,
     #[error("ERR Store {store} already holds a replica of group {group}")]
     StoreHoldsGroup { store: StoreId, group: GroupId },

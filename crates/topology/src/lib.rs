@@ -6,6 +6,7 @@ mod backup;
 pub mod change;
 pub mod command;
 mod first_format;
+mod formats;
 pub mod id;
 mod invariant;
 mod libraries;
@@ -23,6 +24,7 @@ pub use announced::Announced;
 pub use backup::{BackupEnd, BackupPolicy, BackupRequest, Backups, CopySummary, FORMAT_WITH_BACKUPS};
 pub use change::{Change, ReplyText, SlotMark};
 pub use command::{Command, Outcome, Refused, Role};
+pub use formats::version_for;
 pub use id::{GroupId, MetaId, ProxyId, ReplicaId, StoreId, Version};
 pub use invariant::{InvariantViolation, check};
 pub use libraries::{

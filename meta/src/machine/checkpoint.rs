@@ -27,7 +27,7 @@ pub(crate) fn load(path: &Path) -> io::Result<Option<Bytes>> {
     let json = content.slice(end + 1..);
     let format = format_of(&content[..end]).ok_or_else(|| damaged(path))?;
     if format > FORMAT {
-        return Err(newer(path));
+        return Err(newer(path, format));
     }
     match content.slice(..end) == header(format, &json).as_bytes() {
         true => Ok(Some(json)),
@@ -56,10 +56,10 @@ fn header(format: u32, json: &[u8]) -> String {
     format!("{MAGIC} {number} {:08x}", checksum.finalize())
 }
 
-fn newer(path: &Path) -> io::Error {
-    let path = path.display();
+fn newer(path: &Path, format: u32) -> io::Error {
+    let (path, needed) = (path.display(), topology::version_for(format));
     io::Error::other(format!(
-        "checkpoint {path} is of a newer version: start this node with the one that wrote it"
+        "checkpoint {path} is of a newer version: start this node with {needed}, which reads format {format}"
     ))
 }
 

@@ -91,7 +91,8 @@ pub(crate) enum Refusal {
     OtherGroup(String),
     #[error(
         "ERR The node at {addr} reads format {reads} of the cluster's data, which is kept in format {format}: start it \
-         with the version that the other meta nodes run"
+         with {}",
+        topology::version_for(*.format)
     )]
     Outdated { addr: String, reads: u32, format: u32 },
     #[error("ERR Meta has {MEMBERS_MAX} members, no more are accepted")]

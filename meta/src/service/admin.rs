@@ -36,7 +36,9 @@ impl MetaAdmin for Service {
 
     /// Returns the members of meta's group as this node sees them. Followers answer this call too.
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {
-        Ok(self.members_response())
+        let mut response = self.members_response();
+        response.get_mut().process = Some(daemon::build::process_info(&self.core.env));
+        Ok(response)
     }
 
     async fn get_health(&self, _: Request<GetHealthRequest>) -> Result<Response<GetHealthResponse>, Status> {

@@ -190,7 +190,8 @@ impl Service {
             true => Ok(()),
             false => Err(Status::permission_denied(format!(
                 "this {process} reads format {reads} of the cluster's data, which is kept in format {format}: start \
-                 it with the version that the other processes run"
+                 it with {}",
+                topology::version_for(format)
             ))),
         }
     }

@@ -1,13 +1,13 @@
 //! Health data for operators: which nodes are connected, when their last heartbeat arrived, and what it
 //! reported.
 
-use proto::v1::{Heartbeat, ProxyHealth, ReplicaReport, StoreHealth};
+use proto::v1::{Heartbeat, ProcessInfo, ProxyHealth, ReplicaReport, StoreHealth};
 use tokio::time::Instant;
 use topology::{ClusterState, ProxyId, StoreId};
 
 use super::{Peer, Tracker};
 
-/// The clock skew, disk space and replica reports from a node's last heartbeat.
+/// The facts for operators in a node's last heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct HealthSample {
     /// The node's clock minus this node's clock when the heartbeat arrived, in milliseconds.
@@ -15,6 +15,8 @@ pub(super) struct HealthSample {
     disk_free_bytes: u64,
     disk_total_bytes: u64,
     replicas: Vec<ReplicaReport>,
+    process: Option<ProcessInfo>,
+    password_differs: bool,
 }
 
 impl HealthSample {
@@ -26,6 +28,8 @@ impl HealthSample {
             disk_free_bytes: heartbeat.disk_free_bytes,
             disk_total_bytes: heartbeat.disk_total_bytes,
             replicas: heartbeat.replicas.clone(),
+            process: heartbeat.process.clone(),
+            password_differs: heartbeat.password_differs,
         }
     }
 }
@@ -61,6 +65,7 @@ impl Tracker {
             disk_free_bytes: health.disk_free_bytes,
             disk_total_bytes: health.disk_total_bytes,
             replicas: health.replicas.clone(),
+            process: health.process.clone(),
             ..unheard
         }
     }
@@ -79,6 +84,8 @@ impl Tracker {
             heard_ms_ago: track.heard.map(|heard| ms_between(heard, now)),
             clock_skew_ms: track.health.clock_skew_ms,
             acked_version: track.acked.0,
+            process: track.health.process.clone(),
+            password_differs: track.health.password_differs,
             ..unheard
         }
     }

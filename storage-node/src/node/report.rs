@@ -1,11 +1,16 @@
 //! Builds the heartbeats in which a storage node reports its replicas and disk space to meta.
 
+use std::time::Duration;
+
 use daemon::meta_client::HeartbeatSender;
 use proto::v1::{Heartbeat, ReplicaReport, heartbeat};
 use raft_rocks::LogStore;
 
 use super::{Replicas, disk};
 use crate::group::{self, Replica, ReplicaConfig};
+
+/// The time without an answer after which a leader reports that it does not reach a member.
+const UNREACHED_AFTER: Duration = Duration::from_secs(3);
 
 /// Builds the heartbeats that one storage node sends to meta.
 pub struct Reporter {
@@ -50,6 +55,9 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let membership = metrics.membership_config.membership();
     let leads = replica.is_serving();
     let namespaces = shared.meta.conflicts();
+    let answering: Vec<u64> =
+        raft_rocks::answering(&metrics, UNREACHED_AFTER).chain([shared.replica]).collect();
+    let members = membership.nodes().map(|(id, _)| *id);
     ReplicaReport {
         group: shared.group,
         replica: shared.replica,
@@ -60,6 +68,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         voters: if leads { membership.voter_ids().collect() } else { Vec::new() },
         learners: if leads { membership.learner_ids().collect() } else { Vec::new() },
         cut_off: if leads { shared.meta.desired().cut_off.clone() } else { Vec::new() },
+        unreached: members.filter(|id| leads && !answering.contains(id)).collect(),
         keys: state.applied.key_counts.sum(),
         slots_version: state.applied.slots_version,
         libraries_version: group::libraries_version(&state),
@@ -73,8 +82,6 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use daemon::{env::Env, meta_client::Update};
     use raft_rocks::{InlineExecutor, RaftMetrics, SimDisk};
     use topology::{ClusterState, Command, StoreId};

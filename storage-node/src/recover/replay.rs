@@ -1,12 +1,12 @@
-//! Replays the committed log entries of a stored replica in memory, without writing to disk.
+//! Replays the log entries of a stored replica in memory, without writing to disk.
 
 use std::{io, sync::Arc};
 
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use raft_rocks::{
-    ApplyItem, EntryPayload, LogId, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotData,
-    SnapshotMeta, StoredMembership, TypeConfig,
+    ApplyItem, Entry, EntryPayload, GroupLog, LogId, RaftSnapshotBuilder, RaftStateMachine, Snapshot,
+    SnapshotData, SnapshotMeta, StoredMembership, TypeConfig,
 };
 
 use crate::group::GroupState;
@@ -15,6 +15,35 @@ use crate::group::GroupState;
 /// state.
 #[derive(Clone)]
 pub struct Replay(pub Arc<Mutex<GroupState>>);
+
+impl Replay {
+    /// Applies the entries of `log` that follow the state, although they are not known to be committed.
+    pub fn apply_rest(&self, log: &GroupLog) -> io::Result<()> {
+        loop {
+            let next = self.0.lock().applied.log_id.map_or(0, |applied| applied.index + 1);
+            let entries = log.read_some(next, u64::MAX)?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            entries.into_iter().try_for_each(|entry| self.apply_entry(entry))?;
+        }
+    }
+
+    fn apply_entry(&self, entry: Entry) -> io::Result<()> {
+        let mut state = self.0.lock();
+        match entry.payload {
+            EntryPayload::Blank => state.apply_blank(entry.log_id, None),
+            EntryPayload::Normal(payload) => {
+                state.apply(entry.log_id, &payload.0).map_err(io::Error::other)?;
+            }
+            EntryPayload::Membership(members) => {
+                let stored = StoredMembership::new(Some(entry.log_id), members);
+                state.apply_blank(entry.log_id, Some(stored));
+            }
+        }
+        Ok(())
+    }
+}
 
 impl RaftStateMachine<TypeConfig> for Replay {
     type SnapshotData = SnapshotData;
@@ -30,18 +59,7 @@ impl RaftStateMachine<TypeConfig> for Replay {
         S: Stream<Item = io::Result<ApplyItem>> + Unpin + Send,
     {
         while let Some(item) = entries.next().await {
-            let (entry, _) = item?;
-            let mut state = self.0.lock();
-            match entry.payload {
-                EntryPayload::Blank => state.apply_blank(entry.log_id, None),
-                EntryPayload::Normal(payload) => {
-                    state.apply(entry.log_id, &payload.0).map_err(io::Error::other)?;
-                }
-                EntryPayload::Membership(members) => {
-                    let stored = StoredMembership::new(Some(entry.log_id), members);
-                    state.apply_blank(entry.log_id, Some(stored));
-                }
-            }
+            self.apply_entry(item?.0)?;
         }
         Ok(())
     }

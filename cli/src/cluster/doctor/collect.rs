@@ -1,17 +1,23 @@
 //! Collects all data that the doctor's checks need, so that the checks themselves do no I/O.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use daemon::{env::Env, tls::Connector};
-use tokio::task::JoinHandle;
-use topology::{ClusterState, ProxyId, StoreId};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+use topology::{ClusterState, ProxyId, ReplicaId, StoreId};
 
 use super::{
     finding::Unknown,
     probe::{self, ProbeResult},
 };
 use crate::{
-    admin::{Admin, Coordinator, Health, Members, MetaNodeReply, Snapshot, best_view},
+    admin::{Admin, Coordinator, Health, Members, MetaNodeReply, ProcessInfo, Snapshot, best_view},
     cluster::names,
     target::Target,
 };
@@ -23,6 +29,8 @@ pub(crate) struct Collected {
     /// The cluster state from meta's leader; `None` if meta has no leader or does not reply.
     pub snapshot: Option<Snapshot>,
     pub health: Option<Health>,
+    /// The replicas that did not get their leaders' entries within `CATCH_UP_TIME`.
+    pub behind: BTreeSet<ReplicaId>,
     /// The results of connecting to each live proxy at its announced address.
     pub probes: Vec<Probe>,
     /// The result of a TCP connection attempt to each storage node.
@@ -31,6 +39,8 @@ pub(crate) struct Collected {
     pub open: Vec<String>,
     /// The report of the backup coordinator; `None` without a backup policy, or if it does not reply.
     pub coordinator: Option<Coordinator>,
+    /// The build and the certificates of this command.
+    pub own: ProcessInfo,
     /// The time on this machine, in Unix milliseconds.
     pub now_ms: u64,
 }
@@ -44,6 +54,10 @@ pub(crate) struct Probe {
     pub address: String,
     pub reached: ProbeResult,
 }
+
+/// The time within which a healthy replica has applied, and reported, what its leader had applied.
+const CATCH_UP_TIME: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const NO_STATE: Unknown = Unknown("the cluster state is not available from meta");
 const NO_HEALTH: Unknown = Unknown("the health of the nodes is not available from meta");
@@ -63,14 +77,16 @@ impl Collected {
             probe_all(addresses, password, target.connector()),
             reach_all(snapshot.as_ref().map(|snapshot| &snapshot.state))
         );
-        let health = match snapshot {
-            Some(_) => admin.health().await.ok().flatten(),
-            None => None,
+        let (health, behind) = match snapshot {
+            Some(_) => watch_health(admin).await.unzip(),
+            None => (None, None),
         };
         Self {
             metas,
             snapshot,
             health,
+            behind: behind.unwrap_or_default(),
+            own: admin.own_process(),
             probes,
             stores,
             open,
@@ -95,6 +111,21 @@ impl Collected {
     /// Returns the most authoritative view of meta's membership, if any meta node replied.
     pub fn members(&self) -> Option<&Members> {
         best_view(&self.metas)
+    }
+}
+
+/// Returns the nodes' health, and the replicas that stay behind. One sample cannot tell these from replicas whose
+/// heartbeats are merely older than their leaders'.
+async fn watch_health(admin: &Admin) -> Option<(Health, BTreeSet<ReplicaId>)> {
+    let first = admin.health().await.ok()??;
+    let (mut health, deadline) = (first.clone(), Instant::now() + CATCH_UP_TIME);
+    loop {
+        let behind = health.behind(&first);
+        if behind.is_empty() || Instant::now() >= deadline {
+            return Some((health, behind));
+        }
+        sleep(POLL_INTERVAL).await;
+        health = admin.health().await.ok()??;
     }
 }
 

@@ -48,6 +48,15 @@ impl Fault {
         Self { severity: Severity::Warning, ..Self::error(what) }
     }
 
+    pub fn notice(what: impl Into<String>) -> Self {
+        Self { severity: Severity::Notice, ..Self::error(what) }
+    }
+
+    /// Returns the finding for a part of a check that could not be made.
+    pub fn unknown(what: impl Into<String>) -> Self {
+        Self { severity: Severity::Unknown, ..Self::error(what) }
+    }
+
     pub fn because(self, why: impl Into<String>) -> Self {
         Self { why: why.into(), ..self }
     }

@@ -8,6 +8,9 @@ mod collect;
 mod finding;
 mod nodes_text;
 mod probe;
+pub(super) mod processes;
+
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 
@@ -20,7 +23,7 @@ use crate::paint::{Paint, Tone};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Password for connecting to the proxies.
+    /// Password for connecting to the proxies [default: `requirepass` of the server's file].
     #[arg(long, env = "REDISCLI_AUTH", hide_env_values = true)]
     auth: Option<String>,
     #[command(flatten)]
@@ -34,14 +37,18 @@ struct Report {
     healthy: bool,
     errors: usize,
     warnings: usize,
+    notices: usize,
+    /// The number of checks that could not be made, or only in part.
+    unchecked: usize,
     /// All findings, the most severe first.
     findings: Vec<Finding>,
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     let admin = super::admin(&args.target)?;
+    let password = args.auth.or_else(|| args.target.server_file().password());
     let (denial, collected) =
-        tokio::join!(admin.denial(), Collected::ask(&admin, &args.target, args.auth.as_deref()));
+        tokio::join!(admin.denial(), Collected::ask(&admin, &args.target, password.as_deref()));
     // Without this, a refusal would be reported as the loss of meta.
     if let (Some((address, reason)), None) = (denial, collected.members()) {
         anyhow::bail!("cannot ask the meta node at {address}: {reason}");
@@ -56,18 +63,31 @@ impl Report {
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         let count = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
         let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
-        Self { healthy: errors + warnings == 0, errors, warnings, findings }
+        let unknown = findings.iter().filter(|finding| finding.severity == Severity::Unknown);
+        let unchecked = unknown.map(|finding| finding.check).collect::<BTreeSet<_>>().len();
+        let notices = count(Severity::Notice);
+        Self { healthy: errors + warnings == 0, errors, warnings, notices, unchecked, findings }
     }
 
     fn text(&self, paint: Paint) -> String {
         let findings: String = self.findings.iter().map(|finding| finding.text(paint)).collect();
-        let sum = match self.healthy {
-            true => paint.apply(Tone::Good, "no problems found"),
-            false => {
-                format!("{}, {}", names::count(self.errors, "error"), names::count(self.warnings, "warning"))
-            }
-        };
-        format!("{findings}\n{sum}\n")
+        format!("{findings}\n{}\n", self.sum(paint))
+    }
+
+    /// Returns the last line, which says "no problems found" only if every check was made and passed.
+    fn sum(&self, paint: Paint) -> String {
+        if self.findings.iter().all(|finding| finding.severity == Severity::Ok) {
+            return paint.apply(Tone::Good, "no problems found");
+        }
+        let mut sum =
+            format!("{}, {}", names::count(self.errors, "error"), names::count(self.warnings, "warning"));
+        if self.notices > 0 {
+            sum += &format!(", {}", names::count(self.notices, "notice"));
+        }
+        if self.unchecked > 0 {
+            sum += &format!("; {} could not be made", names::count(self.unchecked, "check"));
+        }
+        sum
     }
 }
 
@@ -94,15 +114,30 @@ impl Finding {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_worst_comes_first_and_checks_keep_their_order() {
-        let finding = |what: &str, severity| Finding {
+    fn finding(what: &str, severity: Severity) -> Finding {
+        Finding {
             check: "c",
             severity,
             what: what.to_owned(),
             why: String::new(),
             next: "do this".to_owned(),
-        };
+        }
+    }
+
+    #[test]
+    fn notices_and_unmade_checks_are_no_failure_and_no_all_clear() {
+        for (severity, sum) in [
+            (Severity::Ok, "no problems found"),
+            (Severity::Notice, "0 errors, 0 warnings, 1 notice"),
+            (Severity::Unknown, "0 errors, 0 warnings; 1 check could not be made"),
+        ] {
+            let report = Report::of(vec![finding("fine", Severity::Ok), finding("other", severity)]);
+            assert_eq!((report.healthy, report.sum(Paint::OFF).as_str()), (true, sum));
+        }
+    }
+
+    #[test]
+    fn the_worst_comes_first_and_checks_keep_their_order() {
         let report = Report::of(vec![
             finding("fine", Severity::Ok),
             finding("first", Severity::Error),

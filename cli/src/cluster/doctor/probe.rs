@@ -3,7 +3,10 @@
 
 use std::{io, time::Duration};
 
-use daemon::{env::BoxIo, tls::Connector};
+use daemon::{
+    env::BoxIo,
+    tls::{Connector, HandshakeError},
+};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,
@@ -27,24 +30,30 @@ pub(crate) enum ProbeResult {
     Http,
     /// A server that does not speak RESP replied with this line.
     NotRedis(String),
-    /// A Redis server refused PING with this error, usually because it needs a password.
+    /// A Redis server refused PING with this error, because it needs a password.
     AuthRequired(String),
+    /// A Redis server refused PING with this error, because it cannot serve.
+    Refuses(String),
     /// A proxy that accepts only TLS could not be asked, for this reason.
     TlsRequired(String),
+    /// A proxy has a certificate that clients refuse, for this reason.
+    BadCertificate(String),
     /// A Redis server without cluster support replied, such as a proxy's plain listener.
     Plain,
     Node(NodeReplies),
 }
 
-/// A cluster node's replies to CLUSTER MYID and CLUSTER NODES.
+/// A cluster node's replies to CLUSTER MYID, NODES and INFO.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeReplies {
     pub my_id: String,
     /// The parsed output of CLUSTER NODES, or the reason why there is none.
     pub nodes: Result<Vec<NodeLine>, String>,
+    /// True if every group answers the proxy's own reads, by CLUSTER INFO; `None` if the proxy does not say.
+    pub serves: Option<bool>,
 }
 
-/// Probes a proxy's address with PING, CLUSTER MYID and CLUSTER NODES; with `tls` if the proxy demands TLS.
+/// Probes a proxy's address with PING and CLUSTER commands; with `tls` if the proxy demands TLS.
 pub(super) async fn proxy(address: &str, password: Option<&str>, tls: Option<Connector>) -> ProbeResult {
     match timeout(TIMEOUT, ask_proxy(address, password, tls)).await {
         Ok(Ok(reached)) => reached,
@@ -69,6 +78,9 @@ async fn ask_proxy(address: &str, password: Option<&str>, tls: Option<Connector>
     let failed = |error: String| ProbeResult::TlsRequired(format!("the doctor cannot connect: {error}"));
     Ok(match tls.connect(Box::new(TcpStream::connect(address).await?), host_of(address)).await {
         Ok(secured) => ask_over(secured.io, password).await.unwrap_or_else(|error| failed(error.to_string())),
+        Err(
+            error @ (HandshakeError::WrongHost | HandshakeError::Expired(_) | HandshakeError::NotYetValid(_)),
+        ) => ProbeResult::BadCertificate(error.to_string()),
         Err(error) => failed(error.to_string()),
     })
 }
@@ -89,6 +101,9 @@ async fn ask_over(io: BoxIo, password: Option<&str>) -> io::Result<ProbeResult> 
     }
     match pong {
         Reply::Text(text) if text == "PONG" => {}
+        Reply::Error(text) if ["CLUSTERDOWN", "LOADING"].iter().any(|code| text.starts_with(code)) => {
+            return Ok(ProbeResult::Refuses(text));
+        }
         Reply::Error(text) => return Ok(ProbeResult::AuthRequired(text)),
         Reply::Foreign(line) if line.starts_with("HTTP/") => return Ok(ProbeResult::Http),
         Reply::Text(line) | Reply::Foreign(line) => return Ok(ProbeResult::NotRedis(line)),
@@ -98,13 +113,21 @@ async fn ask_over(io: BoxIo, password: Option<&str>) -> io::Result<ProbeResult> 
         Reply::Error(_) => return Ok(ProbeResult::Plain),
         Reply::Foreign(line) => return Ok(ProbeResult::NotRedis(line)),
     };
-    let nodes = match timeout(TOPOLOGY_TIMEOUT, ask(&mut stream, &["CLUSTER", "NODES"])).await {
-        Ok(Ok(Reply::Text(text))) => parse(&text),
+    let nodes = ask_cluster(&mut stream, "NODES").await.and_then(|text| parse(&text));
+    // After a timeout, the late reply would be taken for that of the next command.
+    let info = if nodes.is_ok() { ask_cluster(&mut stream, "INFO").await.ok() } else { None };
+    let serves = info.map(|info| info.contains("cluster_state:ok"));
+    Ok(ProbeResult::Node(NodeReplies { my_id, nodes, serves }))
+}
+
+/// Returns the text of a CLUSTER command's reply, or the reason why there is none.
+async fn ask_cluster(stream: &mut BufReader<BoxIo>, subcommand: &str) -> Result<String, String> {
+    match timeout(TOPOLOGY_TIMEOUT, ask(stream, &["CLUSTER", subcommand])).await {
+        Ok(Ok(Reply::Text(text))) => Ok(text),
         Ok(Ok(Reply::Error(line) | Reply::Foreign(line))) => Err(line),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err(format!("no answer within {} s", TOPOLOGY_TIMEOUT.as_secs())),
-    };
-    Ok(ProbeResult::Node(NodeReplies { my_id, nodes }))
+    }
 }
 
 enum Reply {
@@ -184,7 +207,8 @@ mod tests {
         const NODE: &str = "$4\r\nabcd\r\n";
         const NODES: &str = "$48\r\nabcd 1.2.3.4:7000@17000 myself,master - 0 0 1 c\n\r\n";
         type Case = (&'static [&'static str], fn(&ProbeResult) -> bool);
-        let cases: [Case; 6] = [
+        let cases: [Case; 7] = [
+            (&["-CLUSTERDOWN cut off\r\n"], |seen| matches!(seen, ProbeResult::Refuses(_))),
             (&["HTTP/1.1 400 Bad Request\r\n\r\n"], |seen| *seen == ProbeResult::Http),
             (&["\u{1}\u{2}binary\n"], |seen| matches!(seen, ProbeResult::NotRedis(_))),
             (&["-NOAUTH Authentication required.\r\n"], |seen| matches!(seen, ProbeResult::AuthRequired(_))),

@@ -37,7 +37,7 @@ pub fn command<T: Options>() -> Command {
     let (fields, defaults) = (fields::<T>(), defaults::<T>());
     let options = fields.iter().map(|&field| argument(field, &defaults[field.name]));
     Command::new(T::PROGRAM)
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(crate::build::version())
         .arg(Arg::new(CONFIG).long(CONFIG).value_name("FILE").help("TOML file to read"))
         .arg(switch(CHECK, "Validate the configuration, print any errors, and exit"))
         .arg(switch(DUMP, "Print the effective configuration as TOML, and exit"))

@@ -9,6 +9,8 @@
 use bytes::Bytes;
 use commands::wire;
 use datatypes::kv::{Kv, KvMut, StoreError};
+use scripting::Library;
+use topology::LibraryRecord;
 
 use crate::group::store::state::GroupState;
 
@@ -51,6 +53,20 @@ pub fn applied_version(state: &GroupState) -> u64 {
         None
     });
     stored.map_or(0, number)
+}
+
+/// Returns the libraries in the applied state as meta keeps them, with their version.
+pub fn records(state: &GroupState) -> anyhow::Result<(u64, Vec<LibraryRecord>)> {
+    let encoded = state.get(&LIBRARIES_KEY)?.unwrap_or_default();
+    let (mut rest, mut records) = (&encoded[..], Vec::new());
+    while !rest.is_empty() {
+        let read = wire::take_bytes(&mut rest).and_then(|stored| Ok((stored, Library::decode(stored)?)));
+        let (stored, library) = read.map_err(|_| anyhow::anyhow!("a function library is unreadable"))?;
+        let text = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
+        let functions = library.functions.iter().map(|function| text(&function.name)).collect();
+        records.push(LibraryRecord { name: text(&library.name), functions, stored: stored.to_vec() });
+    }
+    Ok((state.get(&VERSION_KEY)?.map_or(0, number), records))
 }
 
 /// Returns the encoded libraries in `view`.

@@ -6,7 +6,7 @@ use topology::{ClusterState, Proxy};
 
 use super::super::{
     collect::{Collected, Probe},
-    finding::{CheckResult, Fault, Severity, Unknown},
+    finding::{CheckResult, Fault, Unknown},
     probe::ProbeResult,
 };
 use crate::cluster::names::{self, is_loopback};
@@ -37,6 +37,14 @@ fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
         }
         ProbeResult::AuthRequired(message) => return Some(locked(address, message)),
         ProbeResult::TlsRequired(why) => return Some(encrypted(address, why)),
+        ProbeResult::BadCertificate(why) => {
+            let fault = Fault::error(format!("{address} is announced, but TLS to it fails: {why}"));
+            let next =
+                "give that proxy a valid certificate that lists its announced host (miraft certs --hosts)";
+            return Some(fault.because("clients that verify certificates cannot connect").next(next));
+        }
+        // The check `proxies-serve` reports this.
+        ProbeResult::Refuses(_) => return None,
         ProbeResult::Node(replies) => {
             let expected = expected_ids(seen, probe)?;
             if expected.contains(&replies.my_id) {
@@ -50,20 +58,20 @@ fn unreached(seen: &Collected, probe: &Probe) -> Option<Fault> {
 
 fn elsewhere(address: &str) -> Fault {
     let what = format!("{address} is a loopback address on another machine");
-    Fault { severity: Severity::Unknown, ..Fault::warning(what) }
+    Fault::unknown(what)
         .because("its view of the cluster could not be checked")
         .next("run the doctor on that machine, outside of containers")
 }
 
 fn locked(address: &str, message: &str) -> Fault {
     let what = format!("{address} refuses the doctor's connection: {message}");
-    Fault { severity: Severity::Unknown, ..Fault::warning(what) }
+    Fault::unknown(what)
         .because("its view of the cluster could not be checked")
         .next("give the password with --auth or REDISCLI_AUTH")
 }
 
 fn encrypted(address: &str, why: &str) -> Fault {
-    Fault { severity: Severity::Unknown, ..Fault::warning(format!("{address} accepts only TLS, and {why}")) }
+    Fault::unknown(format!("{address} accepts only TLS, and {why}"))
         .because("its view of the cluster could not be checked")
         .next(
             "give a certificate that it accepts with --tls-cert-file, or use redis-cli --tls --cluster check",
@@ -139,7 +147,7 @@ fn is_unspecified_host(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::doctor::checks::sample;
+    use crate::cluster::doctor::{checks::sample, finding::Severity};
 
     #[test]
     fn addresses_that_lead_elsewhere_are_errors() {

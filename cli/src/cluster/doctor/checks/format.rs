@@ -29,7 +29,7 @@ fn fault(state: &ClusterState, behind: &BehindFormat) -> Fault {
         Some(_) => "runs an earlier version than meta's leader",
         None => "has not reported its version",
     };
-    let start = "start it with the new version".to_owned();
+    let start = format!("start it with {}", topology::version_for(topology::FORMAT));
     let next = match (behind.reads, &behind.process) {
         (None, Process::Store(id)) => {
             let name = names::store(state, *id);

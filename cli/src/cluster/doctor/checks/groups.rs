@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use topology::{ClusterState, Group, GroupId, Replica, ReplicaId, StoreId};
 
-use super::super::{
-    collect::Collected,
-    finding::{CheckResult, Fault, Unknown},
+use super::{
+    super::{
+        collect::Collected,
+        finding::{CheckResult, Fault, Unknown},
+    },
+    survival,
 };
 use crate::{
     admin::{Health, ReplicaReport},
@@ -19,6 +22,7 @@ use crate::{
 /// The number of log entries that a replica may lag behind its leader without a warning.
 const LAG_MAX: u64 = 10_000;
 const NO_GROUP: Unknown = Unknown("there is no group yet");
+const FEWER_FAILURES: &str = "that replica gets no writes, so the group tolerates one failure fewer";
 const WAIT_ADVICE: &str =
     "wait: meta repairs this automatically, and `miraft cluster groups` shows the progress";
 
@@ -92,14 +96,12 @@ pub(super) fn replicas(seen: &Collected) -> CheckResult {
     if state.groups.is_empty() {
         return Err(NO_GROUP);
     }
-    let mut faults: Vec<Fault> = too_few_stores(state).into_iter().collect();
+    let mut faults: Vec<Fault> = too_few_stores(seen, state).into_iter().collect();
     for (&id, group) in &state.groups {
         faults.extend(too_few_replicas(seen, state, id, group));
         if let Some(health) = &seen.health {
             faults.extend(too_few_voters(state, health, id, group));
-            faults.extend(
-                group.replicas.iter().filter_map(|replica| replica_fault(state, health, id, replica)),
-            );
+            faults.extend(group.replicas.iter().filter_map(|replica| replica_fault(seen, id, replica)));
         }
     }
     Ok(faults)
@@ -112,13 +114,9 @@ fn usable_stores(state: &ClusterState) -> usize {
 
 /// Warns if there are fewer storage nodes than the replication factor. A cluster on one machine is exempt,
 /// because more nodes there would fail with the machine anyway.
-fn too_few_stores(state: &ClusterState) -> Option<Fault> {
+fn too_few_stores(seen: &Collected, state: &ClusterState) -> Option<Fault> {
     let (usable_stores, wanted) = (usable_stores(state), state.replication as usize);
-    let is_local = |store: StoreId| {
-        let address = state.stores[&store].rpc_addr.rsplit_once(':');
-        address.is_some_and(|(host, _)| names::is_loopback(host))
-    };
-    (usable_stores < wanted && !state.present_stores().all(is_local)).then(|| {
+    (usable_stores < wanted && survival::only_machine(seen).is_none()).then(|| {
         let what =
             format!("{} for {wanted} replicas of each group", names::count(usable_stores, "storage node"));
         let survives = names::count(usable_stores.saturating_sub(1) / 2, "storage node");
@@ -158,9 +156,15 @@ fn too_few_voters(state: &ClusterState, health: &Health, id: GroupId, group: &Gr
     })
 }
 
-fn replica_fault(state: &ClusterState, health: &Health, id: GroupId, replica: &Replica) -> Option<Fault> {
-    let report = health.of_group(id).find(|report| report.replica == replica.id)?;
+fn replica_fault(seen: &Collected, id: GroupId, replica: &Replica) -> Option<Fault> {
+    let (state, health) = (seen.state().ok()?, seen.health().ok()?);
     let store = names::store(state, replica.store);
+    let Some(report) = health.of_group(id).find(|report| report.replica == replica.id) else {
+        let fault = Fault::warning(format!("{store} does not run its replica of group {id}"));
+        let next =
+            format!("run the doctor again in a few seconds; if this persists, check the log of {store}");
+        return health.is_up(replica.store).then(|| fault.because(FEWER_FAILURES).next(next));
+    };
     if report.failed {
         let fault = Fault::error(format!("the replica of group {id} on {store} has stopped"));
         let why = "it could not apply an entry or lost its disk; the other replicas continue without it";
@@ -170,8 +174,15 @@ fn replica_fault(state: &ClusterState, health: &Health, id: GroupId, replica: &R
         );
         return Some(fault.because(why).next(next));
     }
-    let lag = lag(health.leader_of(id)?, report);
-    (lag > LAG_MAX).then(|| {
+    let leader = health.leader_of(id)?;
+    if leader.unreached.contains(&replica.id) {
+        let fault = Fault::warning(format!("the leader of group {id} does not reach its replica on {store}"));
+        let address = state.stores.get(&replica.store).map_or(&store, |node| &node.rpc_addr);
+        let next = format!("open {address} to the other storage nodes, or correct `advertise` of {store}");
+        return Some(fault.because(FEWER_FAILURES).next(next));
+    }
+    let lag = lag(leader, report);
+    (lag > LAG_MAX || seen.behind.contains(&replica.id)).then(|| {
         let fault = Fault::warning(format!("the replica of group {id} on {store} is {lag} entries behind"));
         let why = "if the leader fails, this replica cannot take over until it has caught up";
         fault.because(why).next(format!(
@@ -263,8 +274,10 @@ mod tests {
         sample::state(&mut seen).replication = 5;
         assert!(message(replicas(&seen))[0].starts_with("3 storage nodes for 5 replicas"));
         for store in sample::state(&mut seen).stores.values_mut() {
-            store.rpc_addr = "127.0.0.1:7400".to_owned();
+            store.rpc_addr = "10.0.0.1:7400".to_owned();
         }
+        seen.metas.truncate(1);
+        seen.metas[0].answer.as_mut().unwrap().members.truncate(1);
         assert!(!message(replicas(&seen))[0].contains("for 5 replicas"), "one machine");
     }
 
@@ -293,6 +306,22 @@ mod tests {
         let message = message(replicas(&seen));
         assert_eq!(message[0], "the replica of group 1 on storage-2 is 20000 entries behind");
         assert!(message.contains(&"the replica of group 3 on storage-1 has stopped".to_owned()));
+    }
+
+    #[test]
+    fn replicas_that_get_no_writes_are_reported_however_small_their_lag() {
+        let mut seen = sample::healthy();
+        report(&mut seen, 1, 1).unreached = vec![ReplicaId(13)];
+        report(&mut seen, 1, 2).applied_index = 48;
+        let health = seen.health.as_ref().unwrap();
+        seen.behind = health.behind(health);
+        sample::store(&mut seen, 2).replicas.pop();
+        let expected = [
+            "the leader of group 1 does not reach its replica on storage-3",
+            "the replica of group 2 on storage-1 is 2 entries behind",
+            "storage-2 does not run its replica of group 3",
+        ];
+        assert_eq!(message(replicas(&seen)), expected);
     }
 
     #[test]

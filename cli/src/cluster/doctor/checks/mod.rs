@@ -4,6 +4,7 @@
 mod access;
 mod announce;
 mod backups;
+mod certificates;
 mod format;
 mod groups;
 mod machines;
@@ -14,6 +15,7 @@ mod restore;
 mod sample;
 mod slots;
 mod stores;
+mod survival;
 mod view;
 
 use super::{
@@ -45,6 +47,7 @@ const CHECKS: &[Check] = &[
     check("groups-led", "every group has a leader with a majority", groups::led),
     check("groups-replicas", "every group has its replicas", groups::replicas),
     check("groups-stores", "no replica is lost", groups::stores),
+    check("machine-loss", "the cluster survives the loss of any one machine", survival::any_machine),
     check("restore", "no restore is unfinished", restore::finished),
     check("storage-heard", "every storage node is up and reachable", stores::up),
     check("storage-addresses", "every storage node has its own address", stores::addresses),
@@ -56,10 +59,12 @@ const CHECKS: &[Check] = &[
     check("proxies-acquainted", "all proxies know each other", proxies::acquainted),
     check("proxies-roles", "every proxy owns slots or replicates one that does", proxies::roles),
     check("proxies-current", "every proxy has the current topology", proxies::current),
+    check("proxies-serve", "every proxy reaches every group", proxies::serving),
     check("announced-reachable", "every announced address leads to its proxy", announce::reachable),
     check("announced-distinct", "no address is announced twice", announce::distinct),
     check("announced-sensible", "announced addresses can be reached from elsewhere", announce::sensible),
     check("cluster-nodes", "CLUSTER NODES is the same everywhere", view::agrees),
+    check("certificates", "no certificate expires within 30 days", certificates::valid),
     check("backups", "no backup has failed or is overdue", backups::current),
     check("access", "no node is open to strangers on the network", access::closed),
 ];
@@ -75,7 +80,8 @@ mod tests {
     #[test]
     fn a_healthy_cluster_has_no_faults() {
         for finding in run(&sample::healthy()) {
-            assert_eq!(finding.severity, Severity::Ok, "{finding:?}");
+            let lacks_backups = finding.check == "backups" && finding.severity == Severity::Notice;
+            assert!(finding.severity == Severity::Ok || lacks_backups, "{finding:?}");
         }
     }
 
@@ -85,7 +91,7 @@ mod tests {
         let unknown = findings.iter().filter(|finding| finding.severity == Severity::Unknown);
         assert_eq!(
             unknown.map(|finding| finding.check).collect::<Vec<_>>(),
-            ["format", "restore", "disks", "clocks", "proxies-current"]
+            ["format", "machine-loss", "restore", "disks", "clocks", "proxies-current", "certificates"]
         );
         assert!(findings.iter().all(|finding| finding.severity <= Severity::Unknown));
     }

@@ -1,12 +1,14 @@
-//! Doctor checks of proxies: that they are live, know each other, have a role, and have the current topology.
+//! Doctor checks of proxies: that they are live, know each other, have a role and the current topology, and
+//! reach every group.
 
 use std::collections::BTreeMap;
 
 use topology::{Announced, ClusterState, Proxy, ProxyId, SlotSet};
 
 use super::super::{
-    collect::Collected,
-    finding::{CheckResult, Fault},
+    collect::{Collected, Probe},
+    finding::{CheckResult, Fault, Unknown},
+    probe::ProbeResult,
 };
 use crate::cluster::{names, roles};
 
@@ -63,6 +65,33 @@ fn successor<'a>(state: &'a ClusterState, dead: &ProxyId) -> Option<&'a Proxy> {
     live.sort_by_key(|(id, _)| state.announced_slots(id).len());
     let place = state.proxies.iter().filter(|(_, proxy)| !proxy.live).position(|(id, _)| id == dead)?;
     live.get(place.checked_rem(live.len())?).map(|&(_, proxy)| proxy)
+}
+
+/// Returns true if every group answers the probed proxy, or `None` if the proxy does not say.
+pub(super) fn serves(probe: &Probe) -> Option<bool> {
+    match &probe.reached {
+        ProbeResult::Node(replies) => replies.serves,
+        ProbeResult::Refuses(_) => Some(false),
+        _ => None,
+    }
+}
+
+/// Reports the proxies that do not reach every group. Meta does not see this, because nodes call meta themselves.
+pub(super) fn serving(seen: &Collected) -> CheckResult {
+    let having = |answer| seen.probes.iter().filter(move |probe| serves(probe) == answer);
+    let addresses = |answer| names::list(having(answer).map(|probe| probe.address.clone()));
+    let (failing, silent) = (addresses(Some(false)), addresses(None));
+    if having(None).count() == seen.probes.len() {
+        return Err(Unknown("no proxy says so"));
+    }
+    let failing = (!failing.is_empty()).then(|| {
+        Fault::error(format!("not every key can be read and written through {failing}"))
+            .because("commands on those keys fail")
+            .next("mend the errors above; if there are none, open the storage nodes' ports to these proxies")
+    });
+    let silent =
+        (!silent.is_empty()).then(|| Fault::unknown(format!("the keys were not tried through {silent}")));
+    Ok(failing.into_iter().chain(silent).collect())
 }
 
 pub(super) fn acquainted(seen: &Collected) -> CheckResult {

@@ -65,6 +65,7 @@ pub(super) fn without_quorum() -> Collected {
         probe.proxy = None;
         if let ProbeResult::Node(replies) = &mut probe.reached {
             replies.nodes = Err("no answer within 2 s".to_owned());
+            replies.serves = None;
         }
     }
     Collected { snapshot: None, health: None, stores: BTreeMap::new(), ..seen }
@@ -92,6 +93,6 @@ fn probe(state: &ClusterState, number: u16) -> Probe {
     let id = proxy_id(number);
     let proxy = &state.proxies[&id];
     let nodes = parse(&View::new(state, &id, proxy).nodes_text());
-    let reached = ProbeResult::Node(NodeReplies { my_id: id.to_string(), nodes });
+    let reached = ProbeResult::Node(NodeReplies { my_id: id.to_string(), nodes, serves: Some(true) });
     Probe { proxy: Some(id.clone()), address: names::address(proxy), reached }
 }

@@ -1,0 +1,168 @@
+//! Decides whether and where `miraft recover` rebuilds meta from the groups, says what that loses, and writes it.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use daemon::env::Env;
+use local_cluster::Role;
+use meta::recover::{Content, StoredMeta};
+use topology::{SlotSet, StoreId};
+
+use super::{
+    Args, Running, chosen,
+    copies::{self, Found, Part, StoredCopy},
+    rebuild::{self, Best},
+};
+use crate::{cluster::names, server_file::meta_address, target::host_of};
+
+/// A meta node to be written, as the only member of a new meta group.
+pub(super) struct NewMeta {
+    pub dir: PathBuf,
+    pub id: u64,
+    address: String,
+    content: Content,
+    /// The slots of which the given directories hold no copy.
+    missing: SlotSet,
+}
+
+impl NewMeta {
+    /// Returns the meta node to write. Returns `None` if meta works, has a copy that fits the groups, or may exist
+    /// elsewhere because only directories of separate storage nodes were given.
+    pub fn plan(args: &Args, found: &Found, running: &Running) -> anyhow::Result<Option<Self>> {
+        let copies = best_copies(found);
+        let old = best_meta(found);
+        let is_usable = |old: &StoredMeta| {
+            copies.is_empty()
+                || old.address.is_some() && copies.iter().all(|copy| rebuild::fits(&old.content, *copy))
+        };
+        let is_alive = running.meta_node.is_some() || running.serving.contains(&Part::Meta);
+        let (dir, id) = match (&args.new_meta, old, found.servers.first()) {
+            // A path with a final slash would put the temporary directory inside it.
+            (Some(dir), ..) => (dir.components().collect(), args.new_meta_id),
+            _ if running.serving.contains(&Part::Meta) => return Ok(None),
+            (None, Some((dir, old)), _) if !is_usable(old) => (dir.components().collect(), old.id),
+            (None, None, Some(server)) if !is_alive && !copies.is_empty() => {
+                (server.join(Role::Meta.as_str()), new_id())
+            }
+            _ => return Ok(None),
+        };
+        if is_alive {
+            let place =
+                running.meta_node.as_ref().map(|address| format!(" at {address}")).unwrap_or_default();
+            bail!(
+                "a meta node of this cluster still runs{place}: use it, or stop it and add its directory to the command"
+            );
+        }
+        let Some((_, first)) = copies.first() else {
+            bail!(
+                "meta is rebuilt from groups, and these directories hold none: add those of the storage nodes"
+            );
+        };
+        let is_free = dir.read_dir().is_ok_and(|mut entries| entries.next().is_none()) || !dir.exists();
+        ensure!(
+            args.new_meta.is_none() || is_free || copies::is_of_meta(&dir),
+            "{} holds other files than a meta node's: name an empty directory with --new-meta",
+            dir.display()
+        );
+        // The node corrects its address when it starts.
+        let address = old
+            .and_then(|(_, old)| old.address.clone())
+            .or_else(|| first.members.get(&first.replica).map(|(_, address)| meta_address(host_of(address))));
+        let content = rebuild::content(&found.cluster_id, &copies, old.map(|(_, old)| &old.content));
+        Ok(Some(Self {
+            dir,
+            id,
+            address: address.unwrap_or_default(),
+            content: content.context("these copies contradict each other: leave out the oldest directory")?,
+            missing: rebuild::missing_slots(&copies),
+        }))
+    }
+
+    /// Fails if slots have no copy, unless the operator gives their keys up.
+    pub fn check_complete(&self, may_lose_data: bool) -> anyhow::Result<()> {
+        ensure!(
+            may_lose_data || self.missing.is_empty(),
+            "these directories hold no copy of the slots {}: add those of the other storage nodes, or give these keys \
+             up with --lose-data",
+            names::slots(&self.missing)
+        );
+        Ok(())
+    }
+
+    /// Writes the meta node. First discards the inferior copies on the stores that stay, which it does not know.
+    pub fn write(&self, found: &Found) -> anyhow::Result<()> {
+        let best = best_copies(found);
+        for (dir, node) in &found.nodes {
+            let stays = best.iter().any(|(_, best)| node.groups.iter().any(|copy| std::ptr::eq(copy, *best)));
+            let is_inferior =
+                |group, replica| best.iter().any(|(_, best)| best.group == group && best.replica != replica);
+            for copy in node.groups.iter().filter(|copy| stays && is_inferior(copy.group, copy.replica)) {
+                storage_node::recover::discard(dir, copy.group).with_context(|| {
+                    format!("cannot discard the copy of group {} in {}", copy.group, dir.display())
+                })?;
+            }
+        }
+        let aside = meta::recover::create(&self.dir, (self.id, &self.address), self.content.clone())
+            .with_context(|| format!("cannot rebuild meta in {}", self.dir.display()))?;
+        if let Some(aside) = aside {
+            eprintln!("the former content of {} is in {}", self.dir.display(), aside.display());
+        }
+        Ok(())
+    }
+}
+
+/// Returns sentences about what the recovered meta lacks; none if meta is not recovered.
+pub(super) fn losses(found: &Found, chosen: &[(Part, &StoredCopy)], new: Option<&NewMeta>) -> Vec<String> {
+    let old = best_meta(found).filter(|_| chosen.iter().any(|(part, _)| *part == Part::Meta));
+    let Some(content) = new.map(|new| &new.content).or(old.map(|(_, old)| &old.content)) else {
+        return Vec::new();
+    };
+    let mut lost = Vec::new();
+    if let Some(new) = new {
+        if !new.missing.is_empty() {
+            lost.push(format!(
+                "the keys of the slots {}, unless you add a copy of them",
+                names::slots(&new.missing)
+            ));
+        }
+        let settings = "users, passwords, the backup policy and notify-keyspace-events";
+        lost.push(match old {
+            Some(_) => format!("changes of {settings} since the copy of meta fell behind"),
+            None => format!("{settings}, which only meta kept"),
+        });
+        lost.push("slots and roles that were given to proxies by hand".to_owned());
+    } else if found.parts.get(&Part::Meta).is_some_and(|copies| copies::are_complete(copies)) {
+        return lost;
+    }
+    let users = &content.state.users;
+    if users.by_name.get("default").is_none_or(|user| user.rules.split(' ').any(|rule| rule == "nopass")) {
+        let cure = match users.revision {
+            0 => "put `requirepass` or `aclfile` into the proxies' configuration before you start them",
+            _ => "set it again with CONFIG SET requirepass before clients connect",
+        };
+        lost.push(format!(
+            "the password, if there was one: the cluster comes back WITHOUT A PASSWORD, so {cure}"
+        ));
+    }
+    lost
+}
+
+fn best_meta(found: &Found) -> Option<(&Path, &StoredMeta)> {
+    let best = copies::best(found.parts.get(&Part::Meta)?)?;
+    Some((best.dir.as_path(), found.metas.get(&best.dir)?))
+}
+
+/// Returns the best copy of each group that has slots. A group without any never had a key.
+fn best_copies(found: &Found) -> Vec<Best<'_>> {
+    let stored = |(part, best): (Part, &StoredCopy)| {
+        let node = found.nodes.get(&best.dir)?;
+        let copy = node.groups.iter().find(|copy| part.group().is_some_and(|group| group.0 == copy.group))?;
+        (!copy.assigned.slots.is_empty()).then_some((StoreId(node.store), copy))
+    };
+    chosen(found, &Default::default()).into_iter().filter_map(stored).collect()
+}
+
+/// Returns an id of nine digits, like those that the meta nodes of servers pick.
+fn new_id() -> u64 {
+    100_000_000 + Env::real().entropy.next_u64() % 900_000_000
+}

@@ -1,0 +1,162 @@
+//! Derives meta's state from the best copy of each group (ADR 45), and tells whether a copy of meta fits them.
+//!
+//! In the derived state each group has only its best copy. Every other store is given up, so that old replicas cannot
+//! form a majority of their own. Ids and versions jump, because the lost meta may have used any number of them.
+
+use std::collections::BTreeMap;
+
+use meta::recover::Content;
+use storage_node::recover::StoredGroup;
+use topology::{
+    ClusterState, Group, GroupId, Libraries, LibraryChange, Replica, ReplicaId, RestorePolicy, SlotSet,
+    StorageNode, StoreId, Version,
+};
+
+/// The distance from the highest known id or version to the first new one.
+const JUMP: u64 = 1_000_000_000;
+
+/// The best copy of a group, with the id of its store.
+pub(super) type Best<'a> = (StoreId, &'a StoredGroup);
+
+/// Returns true if `meta` places the copy where it is, and has nothing older than the copy has.
+pub(super) fn fits(meta: &Content, (store, copy): Best<'_>) -> bool {
+    let (state, assigned) = (&meta.state, &copy.assigned);
+    let replica = Replica { id: ReplicaId(copy.replica), store };
+    state.groups.get(&GroupId(copy.group)).is_some_and(|group| group.replicas.contains(&replica))
+        && state.stores.get(&store).is_some_and(StorageNode::is_member)
+        && state.version.0 >= assigned.slots_version.max(assigned.namespaces_version)
+        && state.format >= assigned.format
+        && meta.libraries.version >= assigned.libraries_version
+}
+
+/// Returns the slots that none of the copies holds.
+pub(super) fn missing_slots(copies: &[Best<'_>]) -> SlotSet {
+    SlotSet::all().difference(&SlotSet::union_of(copies.iter().map(|(_, copy)| &copy.assigned.slots)))
+}
+
+/// Returns the content of a meta that runs these copies, and an empty group for the slots that they lack. `old` is
+/// a copy of meta that does not fit them, from which the users and settings are kept.
+pub(super) fn content(
+    cluster_id: &str,
+    copies: &[Best<'_>],
+    old: Option<&Content>,
+) -> anyhow::Result<Content> {
+    let none = Content::default();
+    let Content { state: old, libraries: old_libraries } = old.unwrap_or(&none);
+    let assigned = || copies.iter().map(|(_, copy)| &copy.assigned);
+    let versions = assigned().map(|it| it.slots_version.max(it.namespaces_version));
+    let ids =
+        copies.iter().flat_map(|(_, copy)| copy.members.keys().chain([&copy.group, &copy.replica])).copied();
+    // Among equals the last one wins, and meta's own rules are at least as new as a group's of the same version.
+    let rules = assigned()
+        .map(|it| (it.namespaces_version, &it.namespaces))
+        .chain([(old.version.0, &old.namespaces)]);
+    let group = |&(store, copy): &Best<'_>| {
+        let replicas = vec![Replica { id: ReplicaId(copy.replica), store }];
+        (GroupId(copy.group), Group { replicas, formed: true, ..Group::of(copy.assigned.slots.clone()) })
+    };
+    let mut state = ClusterState {
+        version: Version(versions.fold(old.version.0, u64::max) + JUMP),
+        cluster_id: cluster_id.to_owned(),
+        next_id: ids.fold(old.next_id, u64::max) + JUMP,
+        replication: if old.replication > 0 { old.replication } else { replication(copies) },
+        stores: stores(copies, old),
+        groups: copies.iter().map(group).collect(),
+        namespaces: rules
+            .max_by_key(|(version, _)| *version)
+            .map(|(_, rules)| rules.clone())
+            .unwrap_or_default(),
+        users: old.users.clone(),
+        notifications: old.notifications,
+        backups: old.backups.clone(),
+        ..ClusterState::default()
+    };
+    let missing = missing_slots(copies);
+    if let Some(&(store, _)) = copies.first().filter(|_| !missing.is_empty()) {
+        let replicas = vec![Replica { id: ReplicaId(state.next_id + 1), store }];
+        state.groups.insert(GroupId(state.next_id), Group { replicas, ..Group::of(missing) });
+        state.next_id += 2;
+    }
+    topology::check(&state)?;
+
+    let mut libraries = old_libraries.clone();
+    let newest = assigned().max_by_key(|it| it.libraries_version);
+    if let Some(newest) = newest.filter(|newest| newest.libraries_version > libraries.version) {
+        libraries = Libraries::default();
+        libraries.apply(&LibraryChange::Restore {
+            libraries: newest.libraries.clone(),
+            policy: RestorePolicy::Flush,
+        })?;
+        libraries.version = newest.libraries_version;
+    }
+    Ok(Content { state, libraries })
+}
+
+/// Returns the default replication, or the odd number of voters above it that a group had.
+fn replication(copies: &[Best<'_>]) -> u32 {
+    let voters = copies.iter().map(|(_, copy)| copy.voters.len() as u32);
+    voters.filter(|voters| voters % 2 == 1).fold(meta::Options::default().replication, u32::max)
+}
+
+/// Returns every known store. Each is named by its id until it registers, because their addresses may have changed.
+fn stores(copies: &[Best<'_>], old: &ClusterState) -> BTreeMap<StoreId, StorageNode> {
+    let members =
+        copies.iter().flat_map(|(_, copy)| copy.members.values()).map(|(id, addr)| (StoreId(*id), addr));
+    let known = old.stores.iter().map(|(id, node)| (*id, &node.rpc_addr)).chain(members);
+    let node = |(id, addr): (StoreId, &String)| {
+        let gone = copies.iter().all(|(store, _)| *store != id);
+        let removed = gone && old.stores.get(&id).is_some_and(|node| node.removed);
+        let name = format!("{addr}#{id}");
+        (id, StorageNode { name, rpc_addr: addr.clone(), gone, removed, ..StorageNode::default() })
+    };
+    known.map(node).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use storage_node::recover::Assigned;
+
+    use super::*;
+
+    /// Returns the first replica of one of two groups, whose members are on the stores 1 to 3.
+    fn copy(group: u64) -> StoredGroup {
+        StoredGroup {
+            group,
+            replica: 10 * group + 1,
+            term: 1,
+            last_index: 9,
+            applied_index: 9,
+            time_ms: 0,
+            keys: 0,
+            voters: BTreeMap::new(),
+            members: (1..=3).map(|store| (10 * group + store, (store, format!("h{store}:7400")))).collect(),
+            assigned: Assigned {
+                slots: SlotSet::share(group as usize - 1, 2),
+                slots_version: 70 + group,
+                ..Assigned::default()
+            },
+        }
+    }
+
+    #[test]
+    fn the_derived_state_fits_its_copies_and_gives_up_the_other_stores() {
+        let (one, two) = (copy(1), copy(2));
+        let copies = [(StoreId(1), &one), (StoreId(1), &two)];
+        let derived = content("c", &copies, None).unwrap();
+        assert!(copies.iter().all(|copy| fits(&derived, *copy)) && !fits(&derived, (StoreId(2), &one)));
+        let state = &derived.state;
+        assert_eq!((state.version.0, state.next_id, state.replication), (72 + JUMP, 23 + JUMP, 3));
+        assert_eq!((state.present_stores().count(), state.stores.len()), (1, 3));
+        let mut older = derived.clone();
+        older.state.version = Version(71);
+        assert!(fits(&older, copies[0]) && !fits(&older, copies[1]));
+    }
+
+    #[test]
+    fn slots_without_a_copy_get_a_new_group() {
+        let one = copy(1);
+        let state = content("c", &[(StoreId(1), &one)], None).unwrap().state;
+        let new = state.groups.values().last().unwrap();
+        assert_eq!((&new.slots, new.formed), (&SlotSet::share(1, 2), false));
+    }
+}
