@@ -2,6 +2,7 @@
 
 use std::{
     io::{IsTerminal as _, Write as _},
+    os::unix::fs::DirBuilderExt as _,
     path::PathBuf,
     time::Duration,
 };
@@ -162,14 +163,15 @@ fn config(args: &Args) -> anyhow::Result<Config> {
 fn prepare_archive(place: &str) -> anyhow::Result<String> {
     let location: Location = place.parse().map_err(|problem| anyhow!("--archive {problem}"))?;
     let Some(dir) = location.directory() else { return Ok(location.to_string()) };
-    let created = std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+    let created =
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| dir.canonicalize());
     Ok(created
         .with_context(|| format!("cannot create the directory {}", dir.display()))?
         .display()
         .to_string())
 }
 
-/// Waits until the cluster state names the archive, because BGSAVE does nothing before.
+/// Waits until the cluster state names the archive, so that the commands for backups find it.
 async fn await_archive(cluster: &LocalCluster) {
     let named = async {
         while !cluster.state().await.is_ok_and(|state| !state.backups.archive.is_empty()) {

@@ -42,7 +42,10 @@ impl std::fmt::Debug for Archiving {
 
 impl Collector for Archiving {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let (name, help) = ("miraft_backup_failures", "Moments and copies that this node failed to archive");
+        let (name, help) = (
+            "miraft_backup_failures",
+            "Moments, copies, deletions and checks of the archive that have failed",
+        );
         let failures = ConstCounter::new(self.0.failures.load(Ordering::Relaxed));
         failures.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         let name = "miraft_backup_restorable_timestamp_seconds";

@@ -74,7 +74,7 @@ struct Gap {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
-    let report = Report::of(&args.source.open(&args.target)?, args.moments)?;
+    let report = Report::of(&args.source.open_with(&args.target, |store| store)?, args.moments)?;
     cluster::print(&args.target, &report, |paint| report.text(paint))?;
     Ok(Outcome::Fine)
 }

@@ -1,9 +1,18 @@
 //! The flags and the setup of the commands that read the data of a backup: secret keys, scratch space and Ctrl-C.
 
-use std::{fs, future::pending, io, ops::ControlFlow, path::PathBuf, sync::mpsc, thread};
+use std::{
+    fs,
+    future::pending,
+    io,
+    ops::ControlFlow,
+    path::PathBuf,
+    sync::{LazyLock, Once, mpsc},
+    thread,
+    time::Duration,
+};
 
 use anyhow::{anyhow, bail};
-use archive::Identities;
+use archive::{Identities, Store};
 use daemon::{
     env::Env,
     process::{self, CancellationToken},
@@ -12,12 +21,20 @@ use storage_node::rebuild::{self, Plan, Rebuilt, Scratch};
 
 use crate::progress::Transfer;
 
+/// The token of [`stop_on_signals`].
+static STOP: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
+/// The time for which a request that the archive's server fails is repeated.
+const PATIENCE: Duration = Duration::from_secs(600);
+
 /// The flags for reading the data of a backup.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct Reading {
     /// File with the secret key of an encrypted backup, as `miraft backup keygen` writes it.
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
+    /// Accept data that is not encrypted, as from before the storage nodes had `archive_recipients`.
+    #[arg(long, requires = "identity")]
+    allow_unencrypted: bool,
     /// Directory in which groups are decrypted and rebuilt [default: $TMPDIR, else /tmp].
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
@@ -33,7 +50,8 @@ impl Reading {
         let text = fs::read(path).map_err(|error| {
             anyhow!("cannot read {file} ({error}); name the file with the secret key with --identity")
         })?;
-        Identities::parse(&String::from_utf8_lossy(&text)).map_err(|problem| anyhow!("{file} {problem}"))
+        let keys = Identities::parse(&String::from_utf8_lossy(&text));
+        Ok(keys.map_err(|problem| anyhow!("{file} {problem}"))?.allowing_unencrypted(self.allow_unencrypted))
     }
 
     /// Creates a new directory in the scratch space.
@@ -57,10 +75,20 @@ impl Reading {
     }
 }
 
+/// Makes the requests to an archive outlast minutes of failures, for a command that takes long. Says so at the
+/// first failure.
+pub(super) fn patient(store: Store) -> Store {
+    let said = Once::new();
+    store.repeating(move |error, failing_for| {
+        said.call_once(|| eprintln!("{error}; each request is repeated for up to ten minutes"));
+        failing_for < PATIENCE && !STOP.is_cancelled()
+    })
+}
+
 /// Returns a token that Ctrl-C or SIGTERM cancels, so that the command can delete its scratch space. A second
 /// signal ends the process at once.
 pub(super) fn stop_on_signals() -> io::Result<CancellationToken> {
-    let (stop, (started, has_started)) = (CancellationToken::new(), mpsc::channel());
+    let (stop, (started, has_started)) = (STOP.clone(), mpsc::channel());
     let token = stop.clone();
     thread::spawn(move || {
         process::block_on(async {

@@ -7,7 +7,7 @@ use archive::{Archive, Catalog, CopyRecord, Error, Location, MomentId, Store};
 use chrono::Local;
 use topology::ClusterState;
 
-use super::{cluster_state, time};
+use super::{cluster_state, reading::patient, time};
 use crate::{cluster::names, target::Target};
 
 /// The flags that select an archive, and one cluster's backups in it.
@@ -25,19 +25,29 @@ pub(super) struct Source {
 
 impl Source {
     /// Opens the backups of the cluster that `--from` names, or else of the running cluster, or else of the only
-    /// cluster in the archive. With `--archive`, no cluster has to run.
+    /// cluster in the archive. With `--archive`, no cluster has to run. Requests outlast long failures.
     pub fn open(&self, target: &Target) -> anyhow::Result<Archive> {
+        self.open_with(target, patient)
+    }
+
+    /// Returns true if the flags select the backups of the running cluster.
+    pub fn is_default(&self) -> bool {
+        self.archive.is_none() && self.from.is_none()
+    }
+
+    /// Opens the backups as [`Self::open`] does, in a store that has passed through `adapt`.
+    pub fn open_with(&self, target: &Target, adapt: fn(Store) -> Store) -> anyhow::Result<Archive> {
         let Some(place) = &self.archive else {
             let state = cluster_state(target).map_err(|error| {
                 anyhow!("{error:#}; to read backups without a cluster, name their place with --archive")
             })?;
-            let store = store_of(&state)?;
+            let store = adapt(store_of(&state)?);
             return match self.from {
                 Some(_) => self.choose(&store, &store.clusters()?),
                 None => Ok(Archive::new(store, &state.cluster_id)),
             };
         };
-        let store = store_at(place)?;
+        let store = adapt(store_at(place)?);
         let mut clusters = store.clusters()?;
         if self.from.is_none()
             && clusters.len() > 1
@@ -53,6 +63,7 @@ impl Source {
     /// the only other cluster in the archive, or else its own.
     pub fn open_for_restore(&self, target: &Target, own: &ClusterState) -> anyhow::Result<Archive> {
         let store = self.archive.as_deref().map_or_else(|| store_of(&cluster_state(target)?), store_at)?;
+        let store = patient(store);
         let mut clusters = store.clusters()?;
         if self.from.is_none() && clusters.len() > 1 {
             clusters.retain(|id| *id != own.cluster_id);

@@ -9,6 +9,7 @@ use crate::{
 
 const MOMENTS: &str = "moments";
 const COPIES: &str = "copies";
+const SHARED: &str = "shared";
 const NO_PREVIOUS: &str = "none";
 /// The zstd level. Higher ones cost CPU that clients need.
 const COMPRESSION: i32 = 1;
@@ -24,13 +25,16 @@ const ABANDONED_AFTER_MS: u64 = 3_600_000;
 pub enum Area {
     Tail,
     Copy,
+    /// The objects by which nodes prove that they see the archive. They have no record.
+    Probe,
 }
 
 impl Area {
-    fn folder(self) -> &'static str {
+    pub(crate) fn folder(self) -> &'static str {
         match self {
             Self::Tail => "tail-data",
             Self::Copy => "copy-data",
+            Self::Probe => "probes",
         }
     }
 }
@@ -68,6 +72,10 @@ impl Archive {
         self.path(&format!("{COPIES}/{id}"))
     }
 
+    fn probe_path(&self, id: MomentId, node: u64) -> String {
+        self.path(&format!("{}/{id}/{node}", Area::Probe.folder()))
+    }
+
     /// Lists the moments and copies. Ignores objects with other names.
     pub fn catalog(&self) -> Result<Catalog, Error> {
         let link = |name: String| {
@@ -93,7 +101,7 @@ impl Archive {
         recipients: &Recipients,
     ) -> Result<Object, Error> {
         let stored = zstd::bulk::compress(plain, COMPRESSION).and_then(|packed| recipients.seal(packed));
-        let stored = stored.map_err(|error| self.store.unavailable(&error))?;
+        let stored = stored.map_err(|error| self.store.failure(&error))?;
         let object = Object {
             name: format!("{}/{id}/{file}", area.folder()),
             bytes: stored.len() as u64,
@@ -189,7 +197,35 @@ impl Archive {
         self.faults(objects)?.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Deletes the data of a moment or copy that has no record.
+    /// Writes a node's part of the probe `id`, and reads it back.
+    pub fn put_probe(&self, id: MomentId, node: u64) -> Result<(), Error> {
+        let path = self.probe_path(id, node);
+        self.store.put(&path, id.to_string().into_bytes())?;
+        if self.has_probe(id, node)? { Ok(()) } else { Err(Error::Missing(path)) }
+    }
+
+    /// Returns true if a node's part of the probe `id` can be read here.
+    pub fn has_probe(&self, id: MomentId, node: u64) -> Result<bool, Error> {
+        self.has(&self.probe_path(id, node), id.to_string().as_bytes())
+    }
+
+    /// Records that two nodes have seen this archive.
+    pub fn mark_shared(&self) -> Result<(), Error> {
+        if self.is_marked_shared()? { Ok(()) } else { self.store.put(&self.path(SHARED), SHARED.into()) }
+    }
+
+    pub fn is_marked_shared(&self) -> Result<bool, Error> {
+        self.has(&self.path(SHARED), SHARED.as_bytes())
+    }
+
+    fn has(&self, path: &str, expected: &[u8]) -> Result<bool, Error> {
+        match self.store.get(path, expected.len() as u64) {
+            Err(Error::Missing(_) | Error::Damaged(_)) => Ok(false),
+            found => Ok(found? == expected),
+        }
+    }
+
+    /// Deletes the data of a probe, or of a moment or copy that has no record.
     pub fn discard(&self, (area, id): (Area, MomentId)) -> Result<(), Error> {
         self.store.delete_folder(&self.path(&format!("{}/{id}", area.folder())))
     }
@@ -205,12 +241,13 @@ impl Archive {
 
     /// Deletes the data that interrupted attempts have left, as far as it is much older than the copy `newest`.
     pub fn delete_abandoned(&self, catalog: &Catalog, newest: MomentId) -> Result<(), Error> {
-        for area in [Area::Tail, Area::Copy] {
+        for area in [Area::Tail, Area::Copy, Area::Probe] {
             let folders = self.store.folders(&self.path(area.folder()))?;
             for id in folders.iter().filter_map(|name| name.parse::<MomentId>().ok()) {
                 let is_recorded = match area {
                     Area::Tail => catalog.moments.contains_key(&id),
                     Area::Copy => catalog.copies.contains(&id),
+                    Area::Probe => false,
                 };
                 if !is_recorded && id.time_ms + ABANDONED_AFTER_MS < newest.time_ms {
                     self.discard((area, id))?;

@@ -66,9 +66,12 @@ impl Recipients {
     }
 }
 
-/// The secret keys with which data is decrypted.
+/// The secret keys with which data is decrypted. Whoever gives one expects encrypted data, so any other is refused.
 #[derive(Clone, Default)]
-pub struct Identities(Vec<Arc<dyn age::Identity + Send + Sync>>);
+pub struct Identities {
+    keys: Vec<Arc<dyn age::Identity + Send + Sync>>,
+    allows_unencrypted: bool,
+}
 
 impl Identities {
     /// Parses the text of a key file: secret keys, one per line, and comments that begin with `#`.
@@ -82,19 +85,25 @@ impl Identities {
         };
         let keys = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(parse);
         let keys = keys.collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty());
-        keys.map(Self)
+        keys.map(|keys| Self { keys, allows_unencrypted: false })
             .ok_or("must contain secret keys (AGE-SECRET-KEY-…) as `miraft backup keygen` writes them")
     }
 
-    /// Decrypts the object `name`, unless it is not encrypted.
+    /// Sets whether data that is not encrypted is accepted too.
+    pub fn allowing_unencrypted(self, allows_unencrypted: bool) -> Self {
+        Self { allows_unencrypted, ..self }
+    }
+
+    /// Decrypts the object `name`.
     pub(crate) fn open(&self, name: &str, stored: Vec<u8>) -> Result<Vec<u8>, Error> {
         if !stored.starts_with(MAGIC) {
-            return Ok(stored);
+            let is_expected = self.keys.is_empty() || self.allows_unencrypted;
+            return if is_expected { Ok(stored) } else { Err(Error::NotEncrypted(name.to_owned())) };
         }
-        if self.0.is_empty() {
+        if self.keys.is_empty() {
             return Err(Error::NeedsKey);
         }
-        let decrypt = |decryptor: Decryptor<_>| decryptor.decrypt(self.0.iter().map(|key| &**key as _));
+        let decrypt = |decryptor: Decryptor<_>| decryptor.decrypt(self.keys.iter().map(|key| &**key as _));
         let mut reader =
             Decryptor::new_buffered(&stored[..]).and_then(decrypt).map_err(|error| match error {
                 DecryptError::NoMatchingKeys => Error::WrongKey,

@@ -8,6 +8,8 @@
 //!   tail-data/<id>/<group>-<n>        the log entries since the previous moment
 //!   copy-data/<id>/<group>-<n>        the key-value pairs of a group
 //!   …-data/<id>/settings              the cluster's [`Settings`]
+//!   probes/<id>/<node>                the proof that a node sees this archive; deleted at once
+//!   shared                            a mark: two nodes have once seen this archive
 //! ```
 //!
 //! Invariants:
@@ -18,8 +20,10 @@
 //!
 //! The crate does not interpret the data. Every call that reaches the store blocks its thread.
 
+mod bucket;
 mod catalog;
 mod cluster;
+mod directory;
 mod error;
 mod id;
 mod keys;

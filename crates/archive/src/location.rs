@@ -12,7 +12,15 @@ pub struct Location {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Kind {
     Directory(PathBuf),
-    S3 { bucket: String, prefix: String, endpoint: Option<String>, region: Option<String> },
+    S3(S3),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct S3 {
+    pub bucket: String,
+    pub prefix: String,
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
 }
 
 impl Location {
@@ -20,7 +28,7 @@ impl Location {
     pub fn directory(&self) -> Option<&std::path::Path> {
         match &self.kind {
             Kind::Directory(path) => Some(path),
-            Kind::S3 { .. } => None,
+            Kind::S3(_) => None,
         }
     }
 }
@@ -52,8 +60,7 @@ fn s3(rest: &str) -> Result<Kind, &'static str> {
     }
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-    {
+    if !is_word(bucket) {
         return Err("must name a bucket, as in s3://bucket/prefix");
     }
     let (mut endpoint, mut region) = (None, None);
@@ -61,11 +68,18 @@ fn s3(rest: &str) -> Result<Kind, &'static str> {
         match parameter.split_once('=') {
             Some(("endpoint", url)) if is_http_url(url) => endpoint = Some(url.to_owned()),
             Some(("endpoint", _)) => return Err("must have an endpoint such as https://host:port"),
-            Some(("region", name)) => region = Some(name.to_owned()),
+            // The region becomes part of the server's name.
+            Some(("region", name)) if is_word(name) => region = Some(name.to_owned()),
+            Some(("region", _)) => return Err("must have a region such as eu-central-1"),
             _ => return Err("may only have the parameters `endpoint` and `region`"),
         }
     }
-    Ok(Kind::S3 { bucket: bucket.to_owned(), prefix: prefix.trim_matches('/').to_owned(), endpoint, region })
+    let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
+    Ok(Kind::S3(S3 { bucket, prefix, endpoint, region }))
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
 fn is_http_url(text: &str) -> bool {
@@ -90,11 +104,17 @@ mod tests {
         let (endpoint, region) = (Some("http://s3:9000".to_owned()), Some("eu".to_owned()));
         assert_eq!(
             kind("s3://acme/a/b/?endpoint=http://s3:9000&region=eu"),
-            Ok(Kind::S3 { bucket: "acme".into(), prefix: "a/b".into(), endpoint, region })
+            Ok(Kind::S3(S3 { bucket: "acme".into(), prefix: "a/b".into(), endpoint, region }))
         );
-        for wrong in
-            ["", "gs://a", "s3://", "s3://id:hush@a", "s3://a?secret=hush", "s3://a?endpoint=s3:9000"]
-        {
+        for wrong in [
+            "",
+            "gs://a",
+            "s3://",
+            "s3://id:hush@a",
+            "s3://a?secret=hush",
+            "s3://a?endpoint=s3:9000",
+            "s3://a?region=host/",
+        ] {
             assert!(!kind(wrong).unwrap_err().contains("hush"), "{wrong}");
         }
     }

@@ -1,11 +1,18 @@
 //! BGSAVE, SAVE and LASTSAVE. In a cluster with an archive, a save is a copy of the whole cluster (ADR 40).
-//! Without one they do nothing, because every acknowledged write is already durable.
+//! Without one they succeed and only log a warning: every acknowledged write is already durable, and programs that
+//! save as a habit must keep working.
 //!
 //! All that they report comes from the cluster state. Meta confirms a request only once every proxy has it, so a
 //! script may poll any proxy right after the reply to BGSAVE.
 
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
 use commands::Id;
 use resp::Reply;
+use tokio::time::{Instant, sleep};
 use topology::Backups;
 
 use super::{is, syntax_error};
@@ -16,40 +23,69 @@ use crate::{
 
 const STARTED: Reply = Reply::Simple("Background saving started");
 const SCHEDULED: Reply = Reply::Simple("Background saving scheduled");
+/// The time after the start of a proxy in which a storage node that starts with it reports its archive.
+const REPORTED_AFTER_MS: u64 = 2000;
+/// The longest time that a save waits for a cluster to start, and the pause between two looks.
+const START_WAIT: Duration = Duration::from_secs(5);
+const START_POLL: Duration = Duration::from_millis(20);
+
+/// The last minute of Unix time in which this process has warned of a save without an archive.
+static WARNED_IN_MINUTE: AtomicU64 = AtomicU64::new(0);
 
 /// Executes BGSAVE or SAVE outside a transaction.
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
-    let is_background = call.spec.id == Id::Bgsave;
-    let success = if is_background { STARTED } else { Reply::OK };
-    if let Some(reply) = reply_without_copy(&ctx.worker, args, &success) {
-        return ctx.reply(&reply);
+    if !are_valid(args) {
+        return ctx.reply(&syntax_error());
     }
-    let worker = ctx.worker.clone();
+    let (worker, is_background) = (ctx.worker.clone(), call.spec.id == Id::Bgsave);
     ctx.reply_async(call, async move {
-        let saved = match is_background {
-            true => worker.cluster.request_backup().await.map(drop),
-            false => save(&worker).await,
+        let saved = match has_archive(&worker).await {
+            Ok(true) if is_background => worker.cluster.request_backup().await.map(drop),
+            Ok(true) => save(&worker).await,
+            other => other.map(drop),
         };
-        saved.err().unwrap_or(success)
+        saved.err().unwrap_or(if is_background { STARTED } else { Reply::OK })
     });
 }
 
 /// Executes BGSAVE after the key commands of a transaction. Redis refuses SAVE there.
 pub async fn run_in_transaction(worker: &Worker, args: &[&[u8]]) -> Reply {
-    match reply_without_copy(worker, args, &STARTED) {
-        Some(reply) => reply,
-        None => worker.cluster.request_backup().await.err().unwrap_or(SCHEDULED),
+    if !are_valid(args) {
+        return syntax_error();
+    }
+    match has_archive(worker).await {
+        Ok(true) => worker.cluster.request_backup().await.err().unwrap_or(SCHEDULED),
+        Ok(false) => STARTED,
+        Err(refusal) => refusal,
     }
 }
 
-/// Returns the reply if the arguments are wrong or the cluster has no archive.
-fn reply_without_copy(worker: &Worker, args: &[&[u8]], success: &Reply) -> Option<Reply> {
-    match args {
-        [] => {}
-        [word] if is(word, "SCHEDULE") => {}
-        _ => return Some(syntax_error()),
+fn are_valid(args: &[&[u8]]) -> bool {
+    args.len() <= 1 && args.iter().all(|word| is(word, "SCHEDULE"))
+}
+
+/// Returns true if the cluster has an archive, and warns otherwise. Waits while the cluster is starting: storage
+/// nodes report their archive before a group has a leader.
+async fn has_archive(worker: &Worker) -> Result<bool, Reply> {
+    let deadline = Instant::now() + START_WAIT;
+    while worker.cluster.backups().is_none() {
+        let has_leaders = !worker.cluster.topologies().newest().leaders.is_empty();
+        if has_leaders && worker.shared.now_ms() >= REPORTED_AFTER_MS {
+            let minute = worker.shared.env.clock.now_ms() / 60_000;
+            if WARNED_IN_MINUTE.swap(minute, Ordering::Relaxed) != minute {
+                tracing::warn!(
+                    "SAVE and BGSAVE make no backup, because the cluster has no archive; set the option `archive` \
+                     on all storage nodes"
+                );
+            }
+            return Ok(false);
+        }
+        if Instant::now() >= deadline {
+            return Err(Reply::error("ERR Nothing was saved, because the cluster is starting: try again"));
+        }
+        sleep(START_POLL).await;
     }
-    worker.cluster.backups().is_none().then(|| success.clone())
+    Ok(true)
 }
 
 /// Asks for a copy, and waits for its end.

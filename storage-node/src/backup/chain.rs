@@ -10,10 +10,10 @@ use proto::v1::{
     ArchiveRequest, ArchivedObject, ExportPurpose, LogPlace, export_reply::Answer, export_request::Step,
 };
 
-use super::{Backups, Failure, target::Target};
+use super::{Backups, ClusterView, Failure, target::Target};
 
-/// The longest time that a leader may need for one object of a tail. A leader that is stuck then cannot stop
-/// all later moments.
+/// The time for one object of a tail after which a leader is given up as soon as another has taken over. A large
+/// object may take any time, but a former leader that is stuck must not stop all later moments.
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time, in milliseconds, by which a moment may be ahead of this node's clock. A later one is from a wrong
 /// clock, and is not continued.
@@ -25,6 +25,8 @@ pub struct Taken {
     pub cluster_id: String,
     pub settings: Settings,
     pub moment: Moment,
+    /// True if the moment is to be recorded with its copy, because the tails that lead to it could not be archived.
+    pub begins_chain: bool,
 }
 
 impl Taken {
@@ -39,7 +41,7 @@ impl Taken {
         let state = backups.state();
         let (users, namespaces) = (state.users.clone(), state.namespaces.clone());
         let settings = Settings { users, namespaces, notifications: state.notifications };
-        Ok(Self { id, cluster_id: state.cluster_id.clone(), settings, moment })
+        Ok(Self { id, cluster_id: state.cluster_id.clone(), settings, moment, begins_chain: false })
     }
 
     /// Returns each group's part of the moment, still without objects.
@@ -79,6 +81,7 @@ impl Chain {
         target: &Arc<Target>,
         cluster_id: &str,
         now_ms: u64,
+        patience: Duration,
     ) -> Result<Self, Failure> {
         let load = move |archive: &archive::Archive, _: &Target| {
             if let Some(mut chain) = known
@@ -95,7 +98,7 @@ impl Chain {
             };
             Ok(Self { catalog, last, settings: None })
         };
-        target.run(cluster_id, load).await
+        target.run(cluster_id, patience, load).await
     }
 
     /// Returns true if the last moment can be restored.
@@ -115,13 +118,14 @@ impl Chain {
     /// moment, the chain ends there, and only a moment that `gets_copy` begins a new one.
     pub async fn extend(
         &mut self,
-        target: &Arc<Target>,
+        backups: &Backups,
         taken: &mut Taken,
         gets_copy: bool,
     ) -> Result<(), Failure> {
+        let target = &backups.target()?;
         let mut record = MomentRecord { id: taken.id, previous: None, groups: taken.parts(), settings: None };
         if let Some(last) = self.last.as_ref().filter(|last| last.groups.keys().eq(record.groups.keys())) {
-            match archive_tails(target, taken, last).await? {
+            match archive_tails(backups, target, taken, last).await? {
                 Some(tails) => {
                     record
                         .groups
@@ -147,7 +151,7 @@ impl Chain {
             archive.put_moment(&record)?;
             Ok(record)
         };
-        let record = target.run(&taken.cluster_id, write).await?;
+        let record = target.run(&taken.cluster_id, target.patience(Area::Tail), write).await?;
         self.catalog.moments.insert(record.id, record.previous);
         (self.last, self.settings) = (Some(record), Some(taken.settings.clone()));
         Ok(())
@@ -157,6 +161,7 @@ impl Chain {
 /// Returns the objects of each group's tail, or `None` if a log has been purged. Deletes what was written unless
 /// all tails are whole.
 async fn archive_tails(
+    backups: &Backups,
     target: &Arc<Target>,
     taken: &mut Taken,
     last: &MomentRecord,
@@ -164,26 +169,41 @@ async fn archive_tails(
     let request = taken.request(target);
     let tails = taken.moment.groups.iter_mut().map(|stream| {
         let Place { term, index } = last.groups[&stream.group().0].place;
-        archive_tail(stream, ArchiveRequest { after: Some(LogPlace { term, index }), ..request.clone() })
+        archive_tail(
+            backups,
+            stream,
+            ArchiveRequest { after: Some(LogPlace { term, index }), ..request.clone() },
+        )
     });
     let tails = try_join_all(tails).await.map(|tails| tails.into_iter().collect());
     if !matches!(tails, Ok(Some(_))) {
-        let of = (Area::Tail, taken.id);
-        let _ = target.run(&taken.cluster_id, move |archive, _| Ok(archive.discard(of)?)).await;
+        target.discard(&taken.cluster_id, (Area::Tail, taken.id)).await;
     }
     tails
 }
 
 async fn archive_tail(
+    backups: &Backups,
     stream: &mut GroupStream,
     request: ArchiveRequest,
 ) -> Result<Option<(u64, Vec<Object>)>, Failure> {
     stream.send(Step::ArchiveTail(request));
-    let mut objects = Vec::new();
+    let (group, mut objects) = (stream.group().0, Vec::new());
+    let leader =
+        |view: &ClusterView| view.leaders.iter().find(|hint| hint.group == group).map(|hint| hint.store_id);
+    let first = leader(&backups.view.borrow());
     loop {
-        match stream.answer_within(OBJECT_TIMEOUT).await? {
+        let replaced = async {
+            tokio::time::sleep(OBJECT_TIMEOUT).await;
+            let _ = backups.view.subscribe().wait_for(|view| leader(view) != first).await;
+        };
+        let answer = tokio::select! {
+            answer = stream.answer() => answer?,
+            () = replaced => return Err(Failure::Passing(format!("the leader of group {group} has changed"))),
+        };
+        match answer {
             Answer::Archived(object) => objects.push(object_of(object)),
-            Answer::Copied(_) => return Ok(Some((stream.group().0, objects))),
+            Answer::Copied(_) => return Ok(Some((group, objects))),
             Answer::Purged(_) => return Ok(None),
             _ => return Err(stream.unexpected().into()),
         }

@@ -8,13 +8,14 @@ use std::{
     time::Duration,
 };
 
+use archive::Area;
 use daemon::{env::Env, meta_client::MetaClient};
 use futures::FutureExt as _;
-use proto::v1::{ApplyRequest, BackupStatus, ExportPurpose};
+use proto::v1::{ApplyRequest, BackupStatus, CopyProgress, ExportPurpose};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use topology::{
-    BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary, FORMAT_WITH_BACKUPS,
+    BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary, FORMAT_WITH_BACKUPS, StoreId,
 };
 
 use super::{
@@ -22,6 +23,7 @@ use super::{
     chain::{AHEAD_MAX_MS, Chain, Taken},
     copy::{make_copy, tidy},
     service::announce_archived,
+    sharing,
 };
 use crate::node::Replicas;
 
@@ -34,32 +36,73 @@ const COPY_ATTEMPTS: u32 = 3;
 const RETRY_AFTER_MOMENTS: u64 = 6;
 /// The longest time between two passes that delete old backups. One also follows each copy.
 const TIDY_EVERY: Duration = Duration::from_secs(3600);
+/// The longest time after which a pass that has failed is repeated.
+const TIDY_AGAIN: Duration = Duration::from_secs(300);
 
 /// Coordinates backups whenever this node leads the group with the lowest id. Never returns.
 pub async fn coordinate(env: Env, meta: MetaClient, backups: Arc<Backups>, replicas: Replicas) {
+    tokio::join!(report_archive(&meta, &backups), coordinate_when_leading(&env, &meta, &backups, &replicas));
+}
+
+/// Tells meta of this node's archive whenever the cluster has none, so that it is known before any group has a
+/// leader. Only the coordinator replaces one.
+async fn report_archive(meta: &MetaClient, backups: &Backups) {
+    let Some(target) = &backups.target else { return };
+    let lacks_one = |state: &ClusterState| {
+        !state.cluster_id.is_empty()
+            && state.format >= FORMAT_WITH_BACKUPS
+            && state.backups.archive.is_empty()
+    };
+    while backups.view.subscribe().wait_for(|view| lacks_one(&view.state)).await.is_ok() {
+        apply(meta.clone(), Command::SetArchive { archive: target.location.to_string() }).await;
+    }
+}
+
+/// Sends a command to meta once. The caller repeats it until the cluster state shows its effect.
+async fn apply(meta: MetaClient, command: Command) {
+    let command = serde_json::to_vec(&command).expect("a command serializes to JSON").into();
+    let request = ApplyRequest { command, ..ApplyRequest::default() };
+    let apply = |mut admin: daemon::meta_client::Admin| {
+        let request = request.clone();
+        async move { admin.apply(request).await }
+    };
+    if let Err(error) = meta.admin(apply).await {
+        tracing::warn!(%error, "meta refuses a report on backups; retrying");
+    }
+    sleep(APPLY_PAUSE).await;
+}
+
+async fn coordinate_when_leading(env: &Env, meta: &MetaClient, backups: &Arc<Backups>, replicas: &Replicas) {
     let has_work = |state: &ClusterState| {
         let wanted = &state.backups;
-        let is_used = backups.target.is_some() || wanted.requested.is_some() || wanted.policy.is_some();
+        let is_used = backups.target.is_some() || wanted.requested.is_some() || !wanted.archive.is_empty();
         is_used && state.format >= FORMAT_WITH_BACKUPS
     };
+    // Returns the id of this node if it is the coordinator.
     let coordinates = || {
         let state = backups.state();
-        let lowest = state.groups.iter().find(|(_, group)| !group.slots.is_empty());
-        has_work(&state) && lowest.and_then(|(id, _)| replicas.get(id.0)).is_some_and(|own| own.is_serving())
-    };
-    let until = async |wanted: bool| {
-        while coordinates() != wanted {
-            sleep(TICK).await;
-        }
+        let (lowest, _) = state.groups.iter().find(|(_, group)| !group.slots.is_empty())?;
+        let own = replicas.get(lowest.0).filter(|own| has_work(&state) && own.is_serving())?;
+        Some(StoreId(own.leader_hint()))
     };
     loop {
         *backups.status.lock() = BackupStatus::default();
         let _ = backups.view.subscribe().wait_for(|view| has_work(&view.state)).await;
-        until(true).await;
+        let Some(own) = coordinates() else {
+            sleep(TICK).await;
+            continue;
+        };
+        *backups.coordinator.lock() = own;
         backups.status.lock().coordinates = true;
+        let ended = async {
+            while coordinates() == Some(own) {
+                sleep(TICK).await;
+            }
+        };
         tokio::select! {
             () = Coordinator::new(env.clone(), meta.clone(), backups.clone()).run() => {}
-            () = until(false) => {}
+            () = sharing::keep_checking(env, backups) => {}
+            () = ended => {}
         }
     }
 }
@@ -111,7 +154,7 @@ impl Coordinator {
             let state = self.backups.state();
             let location = self.backups.target.as_ref().map(|target| target.location.to_string());
             if let Some(archive) = location.filter(|own| *own != state.backups.archive) {
-                self.apply(&Command::SetArchive { archive });
+                self.apply(Command::SetArchive { archive });
             }
             self.follow_request(&state).await;
             match state.backups.policy {
@@ -125,24 +168,11 @@ impl Coordinator {
         }
     }
 
-    /// Sends a command to meta in the background, unless one is under way. The caller repeats it until the
-    /// cluster state shows its effect.
-    fn apply(&mut self, command: &Command) {
-        if !is_idle(&self.applying) {
-            return;
+    /// Sends a command to meta in the background, unless one is under way.
+    fn apply(&mut self, command: Command) {
+        if is_idle(&self.applying) {
+            self.applying = Some(AbortOnDropHandle::new(tokio::spawn(apply(self.meta.clone(), command))));
         }
-        let command = serde_json::to_vec(command).expect("a command serializes to JSON").into();
-        let (meta, request) = (self.meta.clone(), ApplyRequest { command, ..ApplyRequest::default() });
-        self.applying = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            let apply = |mut admin: daemon::meta_client::Admin| {
-                let request = request.clone();
-                async move { admin.apply(request).await }
-            };
-            if let Err(error) = meta.admin(apply).await {
-                tracing::warn!(%error, "meta refuses a report on backups; retrying");
-            }
-            sleep(APPLY_PAUSE).await;
-        })));
     }
 
     /// Begins, watches and reports the copy that the cluster state asks for.
@@ -158,7 +188,9 @@ impl Coordinator {
         match &mut job.phase {
             Phase::Due => {
                 job.attempts += 1;
-                match self.take_moment(state, ExportPurpose::ForCopy).await {
+                self.backups.status.lock().copy =
+                    Some(CopyProgress { request: request.id, ..Default::default() });
+                match self.moment_for_copy(state).await {
                     Ok(taken) => {
                         let copy = make_copy(self.backups.clone(), taken, request.clone());
                         job.phase = Phase::Copying(AbortOnDropHandle::new(tokio::spawn(copy)));
@@ -172,7 +204,7 @@ impl Coordinator {
                     self.end_attempt(&mut job, outcome);
                 }
             }
-            Phase::Ended(end) => self.apply(&Command::BackupEnded(end.clone())),
+            Phase::Ended(end) => self.apply(Command::BackupEnded(end.clone())),
         }
         self.job = Some(job);
     }
@@ -183,7 +215,7 @@ impl Coordinator {
             Ok(copy) => {
                 tracing::info!(copy.moment, copy.keys, copy.bytes, copy.held_us, "a backup is complete");
                 // The policy must see the new copy before it decides on the next one.
-                self.last_moment = None;
+                (self.last_moment, self.last_tidy, self.chain) = Default::default();
                 self.start_tidy();
             }
             Err(failure) => {
@@ -204,7 +236,18 @@ impl Coordinator {
 
     /// Records a moment, asks for a copy and deletes old backups, as far as these are due.
     async fn follow_policy(&mut self, state: &ClusterState, policy: BackupPolicy) {
-        if !is_due(self.last_moment, Duration::from_secs(policy.moment_every_s)) {
+        // Deleting comes first, because it is what makes room in a full archive.
+        let tidy_every = match self.backups.status.lock().deletion_error.is_empty() {
+            true => TIDY_EVERY,
+            false => {
+                TIDY_AGAIN.min(Duration::from_secs(policy.moment_every_s.saturating_mul(RETRY_AFTER_MOMENTS)))
+            }
+        };
+        if is_due(self.last_tidy, tidy_every) {
+            self.start_tidy();
+        }
+        let is_checked = self.backups.status.lock().check.is_some();
+        if !is_checked || !is_due(self.last_moment, Duration::from_secs(policy.moment_every_s)) {
             return;
         }
         self.last_moment = Some(Instant::now());
@@ -224,10 +267,7 @@ impl Coordinator {
         if self.job.is_none() && self.is_copy_due(state, policy, now_ms) {
             let request =
                 BackupRequest { id: self.env.entropy.next_u64(), name: String::new(), time_ms: now_ms };
-            self.apply(&Command::RequestBackup(request));
-        }
-        if is_due(self.last_tidy, TIDY_EVERY) {
-            self.start_tidy();
+            self.apply(Command::RequestBackup(request));
         }
     }
 
@@ -238,10 +278,14 @@ impl Coordinator {
         policy: BackupPolicy,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        let chain = self.load_chain(state).await?;
+        if let Some(check) = self.backups.status.lock().check.clone().filter(|check| !check.shared) {
+            return Err(Failure::Lasting(check.error + &check.refusal));
+        }
+        let chain = self.load_chain(state, Duration::ZERO).await?;
         let mut restorable_ms = chain.catalog.copies.last().map_or(0, |id| id.time_ms);
         if policy.log_s > 0 && chain.last.is_some() {
-            self.take_moment(state, ExportPurpose::ForTail).await?;
+            let mut taken = Taken::take(&self.env, &self.backups, ExportPurpose::ForTail).await?;
+            self.extend_chain(state, &mut taken, false).await?;
             if self.chain.as_ref().is_some_and(Chain::is_whole) {
                 restorable_ms = now_ms;
             }
@@ -251,30 +295,45 @@ impl Coordinator {
         Ok(())
     }
 
-    async fn load_chain(&mut self, state: &ClusterState) -> Result<&mut Chain, Failure> {
+    async fn load_chain(&mut self, state: &ClusterState, patience: Duration) -> Result<&mut Chain, Failure> {
         let (target, now_ms) = (self.backups.target()?, self.env.clock.now_ms());
-        let chain = Chain::load(self.chain.take(), &target, &state.cluster_id, now_ms).await?;
+        let chain = Chain::load(self.chain.take(), &target, &state.cluster_id, now_ms, patience).await?;
         Ok(self.chain.insert(chain))
     }
 
-    /// Takes a moment, and adds it to the chain if the policy archives the log.
-    async fn take_moment(&mut self, state: &ClusterState, purpose: ExportPurpose) -> Result<Taken, Failure> {
-        let (target, gets_copy) = (self.backups.target()?, purpose == ExportPurpose::ForCopy);
-        if gets_copy {
-            // This also finds out that the archive is away before any group is frozen.
-            self.load_chain(state).await?;
-        }
-        let mut taken = Taken::take(&self.env, &self.backups, purpose).await?;
+    /// Takes the moment of a copy, once all nodes have proved that they see the archive.
+    async fn moment_for_copy(&mut self, state: &ClusterState) -> Result<Taken, Failure> {
+        let patience = self.backups.target()?.patience(Area::Copy);
+        self.load_chain(state, patience).await?;
+        sharing::check(&self.env, &self.backups, patience).await?;
+        let mut taken = Taken::take(&self.env, &self.backups, ExportPurpose::ForCopy).await?;
+        let Err(failure) = self.extend_chain(state, &mut taken, true).await else { return Ok(taken) };
+        tracing::warn!(%failure, "cannot archive the log up to a copy; making the copy without it");
+        // The failure may have ended the streams of the moment.
+        drop(taken);
+        Ok(Taken {
+            begins_chain: true,
+            ..Taken::take(&self.env, &self.backups, ExportPurpose::ForCopy).await?
+        })
+    }
+
+    /// Adds a moment to the chain, if the policy archives the log.
+    async fn extend_chain(
+        &mut self,
+        state: &ClusterState,
+        taken: &mut Taken,
+        gets_copy: bool,
+    ) -> Result<(), Failure> {
         let has_log = state.backups.policy.is_some_and(|policy| policy.log_s > 0);
-        let Some(chain) = self.chain.as_mut().filter(|_| has_log) else { return Ok(taken) };
-        if gets_copy || !chain.ends_at(&taken) {
-            chain.extend(&target, &mut taken, gets_copy).await?;
+        let Some(chain) = self.chain.as_mut().filter(|_| has_log) else { return Ok(()) };
+        if gets_copy || !chain.ends_at(taken) {
+            chain.extend(&self.backups, taken, gets_copy).await?;
         }
         if let Some(last) = &chain.last {
             let indexes = last.groups.iter().map(|(&group, part)| (group, part.place.index)).collect();
             announce_archived(&self.env, state, &indexes);
         }
-        Ok(taken)
+        Ok(())
     }
 
     fn is_copy_due(&self, state: &ClusterState, policy: BackupPolicy, now_ms: u64) -> bool {
@@ -294,14 +353,18 @@ impl Coordinator {
         let Some(target) = self.backups.target.clone().filter(|_| is_idle(&self.tidying)) else { return };
         // Have the catalog read anew, so that it does not grow for ever.
         (self.last_tidy, self.chain) = (Some(Instant::now()), None);
-        let (state, now_ms) = (self.backups.state(), self.env.clock.now_ms());
+        let (backups, now_ms) = (self.backups.clone(), self.env.clock.now_ms());
         self.tidying = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            let policy = state.backups.policy;
-            if let Err(failure) =
-                target.run(&state.cluster_id, move |archive, _| tidy(archive, policy, now_ms)).await
-            {
-                tracing::warn!(%failure, "cannot delete old backups; retrying later");
+            let state = backups.state();
+            let (policy, patience) = (state.backups.policy, target.patience(Area::Tail));
+            let tidied =
+                target.run(&state.cluster_id, patience, move |archive, _| tidy(archive, policy, now_ms));
+            let error = tidied.await.err().map(|failure| failure.to_string()).unwrap_or_default();
+            if !error.is_empty() {
+                tracing::warn!(error, "cannot delete old backups; retrying later");
+                backups.failures.fetch_add(1, Ordering::Relaxed);
             }
+            backups.status.lock().deletion_error = error;
         })));
     }
 }

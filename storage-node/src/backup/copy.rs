@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use archive::{Archive, Area, CopyRecord, MomentId, Object};
+use archive::{Archive, Area, Catalog, CopyRecord, Error, MomentRecord, Object};
 use futures::future::try_join_all;
 use moment::GroupStream;
 use proto::v1::{ArchiveRequest, CopyProgress, export_reply::Answer, export_request::Step};
@@ -28,22 +28,38 @@ pub async fn make_copy(
     // Each stream is closed as soon as its group is done, which frees the frozen files.
     let copies = taken.moment.groups.drain(..).map(|stream| copy_group(&backups, stream, step.clone()));
     let copies = try_join_all(copies).await;
+    let (of, patience, settings) = ((Area::Copy, id), target.patience(Area::Copy), taken.settings.clone());
+    let stored = async {
+        let copies = copies?;
+        let put = move |archive: &Archive, target: &Target| {
+            Ok(archive.put_settings(of, &settings, &target.recipients)?)
+        };
+        Ok((copies, target.run(&taken.cluster_id, patience, put).await?))
+    };
+    let (copies, settings) = match stored.await {
+        Ok(stored) => stored,
+        Err(failure) => {
+            target.discard(&taken.cluster_id, of).await;
+            return Err(failure);
+        }
+    };
+    let places = groups.clone();
+    for (group, objects) in copies {
+        groups.entry(group).and_modify(|part| part.objects = objects);
+    }
+    // After this point the record may exist although writing it fails, so the data must then stay.
     let record = move |archive: &Archive, target: &Target| {
-        let stored = copies.and_then(|copies| {
-            for (group, objects) in copies {
-                groups.entry(group).and_modify(|part| part.objects = objects);
-            }
-            Ok(archive.put_settings((Area::Copy, id), &taken.settings, &target.recipients)?)
-        });
-        // After this point the record may exist although writing it fails, so the data must then stay.
-        let settings = stored.inspect_err(|_| _ = archive.discard((Area::Copy, id)))?;
         let copy =
             CopyRecord { id, name: request.name, groups, settings, recipients: target.public_keys.clone() };
         archive.put_copy(&copy)?;
+        if taken.begins_chain {
+            // The copy is complete even if this fails, and moments then go on from the earlier chain.
+            let _ = archive.put_moment(&MomentRecord { id, previous: None, groups: places, settings: None });
+        }
         let bytes = copy.objects().map(|object| object.bytes).sum();
         Ok(CopySummary { moment: id.to_string(), keys, bytes, held_us })
     };
-    target.run(&taken.cluster_id, record).await
+    target.run(&taken.cluster_id, patience, record).await
 }
 
 async fn copy_group(
@@ -68,19 +84,32 @@ async fn copy_group(
     }
 }
 
-/// Deletes the data that failed attempts have left, and the backups that `policy` no longer keeps.
+/// Deletes the backups that `policy` no longer keeps, and the data that failed attempts have left.
 pub fn tidy(archive: &Archive, policy: Option<BackupPolicy>, now_ms: u64) -> Result<(), Failure> {
     let catalog = archive.catalog()?;
-    if let Some(&newest) = catalog.copies.iter().rfind(|id| id.time_ms <= now_ms) {
-        archive.delete_abandoned(&catalog, newest)?;
+    let deleted = policy.map_or(Ok(()), |policy| delete_expired(archive, &catalog, policy, now_ms));
+    let newest = catalog.copies.iter().rfind(|id| id.time_ms <= now_ms);
+    Ok(deleted.and(newest.map_or(Ok(()), |&newest| archive.delete_abandoned(&catalog, newest)))?)
+}
+
+fn delete_expired(
+    archive: &Archive,
+    catalog: &Catalog,
+    policy: BackupPolicy,
+    now_ms: u64,
+) -> Result<(), Error> {
+    let mut named = BTreeSet::new();
+    for id in catalog.expired(&policy, &named, now_ms).copies {
+        match archive.copy(id) {
+            Ok(copy) if copy.name.is_empty() => {}
+            // A copy whose record cannot be read may have a name, so it stays.
+            Ok(_) | Err(Error::Damaged(_) | Error::TooNew(_) | Error::Missing(_)) => _ = named.insert(id),
+            Err(error) => return Err(error),
+        }
     }
-    let Some(policy) = policy else { return Ok(()) };
-    // A copy whose record cannot be read may have a name, so it stays.
-    let may_be_named = |id: &MomentId| !archive.copy(*id).is_ok_and(|copy| copy.name.is_empty());
-    let named = catalog.expired(&policy, &BTreeSet::new(), now_ms).copies.into_iter().filter(may_be_named);
-    let expired = catalog.expired(&policy, &named.collect(), now_ms);
+    let expired = catalog.expired(&policy, &named, now_ms);
     if !expired.copies.is_empty() {
         tracing::info!(copies = expired.copies.len(), "deleting backups that the policy no longer keeps");
     }
-    Ok(archive.delete(&catalog, &expired)?)
+    archive.delete(catalog, &expired)
 }

@@ -3,6 +3,7 @@
 //! - `coordinator` runs on the node that leads the group with the lowest id, and decides when to do what.
 //! - `chain` records one moment after another, and `copy` a copy of all groups.
 //! - `upload` is a group leader's part: it writes a tail or a copy to the archive when the coordinator asks.
+//! - `sharing` proves that all storage nodes see the same archive.
 //! - `service` answers the calls to and from the coordinator that are not part of a moment.
 //!
 //! All work that reads data or waits for the archive runs on threads of its own.
@@ -11,6 +12,7 @@ mod chain;
 mod coordinator;
 mod copy;
 mod service;
+mod sharing;
 pub(crate) mod tail;
 mod target;
 mod upload;
@@ -20,7 +22,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 use parking_lot::Mutex;
 use proto::v1::{BackupStatus, LeaderHint};
 use tokio::sync::watch;
-use topology::ClusterState;
+use topology::{ClusterState, StoreId};
 
 use self::target::Target;
 pub use self::{
@@ -44,7 +46,9 @@ pub struct Backups {
     view: watch::Sender<ClusterView>,
     pub archived: Arc<ArchivedIndexes>,
     pub status: Mutex<BackupStatus>,
-    /// The number of moments and copies that have failed while this node was the coordinator.
+    /// The id of this node, which is set before the status says that it coordinates.
+    coordinator: Mutex<StoreId>,
+    /// The number of moments, copies, deletions and checks that have failed while this node was the coordinator.
     pub failures: AtomicU64,
 }
 
@@ -53,7 +57,8 @@ impl Backups {
         let (target, archived) = (Target::of(options).map(Arc::new), Arc::<ArchivedIndexes>::default());
         // Until meta has told the policy, the log may be needed.
         archived.set_needed(target.is_some());
-        Self { target, view: Default::default(), archived, status: Mutex::default(), failures: 0.into() }
+        let (view, status, failures) = Default::default();
+        Self { target, view, archived, status, coordinator: Mutex::new(StoreId(0)), failures }
     }
 
     pub fn set_state(&self, state: &ClusterState) {
@@ -71,8 +76,7 @@ impl Backups {
 
     /// Returns the configured archive, or else a sentence for the operator.
     fn target(&self) -> Result<Arc<Target>, Failure> {
-        let missing =
-            "a storage node that leads a group has no `archive`; set that option on all storage nodes";
+        let missing = "a storage node has no `archive`; set that option on all storage nodes";
         self.target.clone().ok_or_else(|| Failure::Lasting(missing.to_owned()))
     }
 }
@@ -80,7 +84,7 @@ impl Backups {
 /// The reason why a moment or a copy was not recorded. Its text names the cause and the next step.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    /// A node or a connection has failed, so another attempt may succeed.
+    /// A node, a connection or the server of the archive has failed, so another attempt may succeed.
     #[error("{0}")]
     Passing(String),
     /// The archive or the configuration needs the operator.
@@ -99,12 +103,13 @@ impl From<moment::Error> for Failure {
 
 impl From<archive::Error> for Failure {
     fn from(error: archive::Error) -> Self {
-        Self::Lasting(match error {
-            archive::Error::Missing(name) => format!(
+        match error {
+            archive::Error::Interrupted { .. } => Self::Passing(error.to_string()),
+            archive::Error::Missing(name) => Self::Lasting(format!(
                 "the object {name} was written but is not in the archive; give all storage nodes the same \
                  `archive`, and share a directory between their machines"
-            ),
-            _ => error.to_string(),
-        })
+            )),
+            _ => Self::Lasting(error.to_string()),
+        }
     }
 }

@@ -6,20 +6,31 @@ use daemon::{env::Env, grpc};
 use proto::{
     OwnCluster,
     v1::{
-        ArchivedRequest, ArchivedResponse, BackupStatus, BackupStatusRequest, backup_client::BackupClient,
-        backup_server::Backup,
+        ArchiveCheck, ArchivedRequest, ArchivedResponse, BackupStatus, BackupStatusRequest, ProbeRequest,
+        ProbeResponse, backup_client::BackupClient, backup_server::Backup,
     },
 };
 use tonic::{Request, Response, Status};
 use topology::ClusterState;
 
-use super::Backups;
+use super::{Backups, Failure, sharing};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a check may take for an operator who waits.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct BackupService {
+    pub env: Env,
     pub backups: Arc<Backups>,
     pub cluster: OwnCluster,
+}
+
+impl BackupService {
+    fn report(&self) -> BackupStatus {
+        let repeating =
+            self.backups.target.as_ref().and_then(|target| target.repeating()).unwrap_or_default();
+        BackupStatus { repeating, ..self.backups.status.lock().clone() }
+    }
 }
 
 #[tonic::async_trait]
@@ -35,7 +46,27 @@ impl Backup for BackupService {
 
     async fn status(&self, request: Request<BackupStatusRequest>) -> Result<Response<BackupStatus>, Status> {
         self.cluster.admit(&request)?;
-        Ok(Response::new(self.backups.status.lock().clone()))
+        Ok(Response::new(self.report()))
+    }
+
+    async fn check(&self, request: Request<BackupStatusRequest>) -> Result<Response<BackupStatus>, Status> {
+        self.cluster.admit(&request)?;
+        let check = sharing::check(&self.env, &self.backups, Duration::ZERO);
+        if self.report().coordinates && tokio::time::timeout(CHECK_TIMEOUT, check).await.is_err() {
+            let error = "the archive does not answer; check its server and the network".to_owned();
+            let check = Some(ArchiveCheck { error, ..ArchiveCheck::default() });
+            return Ok(Response::new(BackupStatus { check, ..self.report() }));
+        }
+        Ok(Response::new(self.report()))
+    }
+
+    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
+        self.cluster.admit(&request)?;
+        match sharing::answer(&self.backups, request.into_inner()).await {
+            Ok(()) => Ok(Response::new(ProbeResponse::default())),
+            Err(Failure::Lasting(fault)) => Ok(Response::new(ProbeResponse { fault })),
+            Err(Failure::Passing(cause)) => Err(Status::unavailable(cause)),
+        }
     }
 }
 

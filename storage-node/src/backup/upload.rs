@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use archive::{Archive, Area, MomentId};
 use commands::wire::put_bytes;
 use datatypes::key;
+use futures::future::join;
 use proto::v1::{ArchiveRequest, ArchivedObject, ExportReply, ExportSignal, LogPlace, export_reply::Answer};
 use raft_rocks::{GroupLog, LogId};
 use tokio::{
@@ -85,10 +86,7 @@ impl Upload {
     ) -> Result<Answer, Status> {
         let id: MomentId = request.moment.parse().map_err(Status::invalid_argument)?;
         let (target, state) = (self.backups.target().map_err(status)?, self.backups.state());
-        if request.encrypted == target.recipients.is_empty() {
-            let cause = "only some storage nodes have `archive_recipients`; set the same keys on all of them";
-            return Err(Status::failed_precondition(cause));
-        }
+        target.check_encryption(request.encrypted).map_err(status)?;
         if state.cluster_id.is_empty() {
             return Err(Status::aborted("its leader has not heard from meta yet"));
         }
@@ -101,8 +99,11 @@ impl Upload {
             let (plain, keys, number) = Default::default();
             fill(&mut Writer { archive, target, of: (area, id), group, full, stored, plain, keys, number })
         };
-        let (written, ()) = tokio::join!(target.run(&state.cluster_id, work), self.report(objects, rate));
-        written.map_err(status)
+        let written = target.run(&state.cluster_id, target.patience(area), work);
+        tokio::select! {
+            (written, ()) = join(written, self.report(objects, rate)) => written.map_err(status),
+            () = self.replies.closed() => Err(Status::cancelled("the coordinator has ended the stream")),
+        }
     }
 
     /// Tells the coordinator of each stored object, at no more than `rate` plain bytes per second. The writer

@@ -91,7 +91,7 @@ async fn serve(env: Env, listener: Box<dyn Listener>, state: NodeState, end: Can
             cluster.clone(),
             backups.clone(),
         )))
-        .add_service(BackupServer::new(BackupService { backups, cluster: cluster.clone() }))
+        .add_service(BackupServer::new(BackupService { env: env.clone(), backups, cluster: cluster.clone() }))
         .add_service(
             RestoreServer::new(RestoreService { replicas: replicas.clone(), cluster: cluster.clone() })
                 .max_decoding_message_size(grpc::MESSAGE_BYTES_MAX),

@@ -50,7 +50,7 @@ impl Removable {
 }
 
 /// Returns the first value of a metric of the first storage node.
-async fn metric(cluster: &TestCluster, name: &str) -> u64 {
+pub async fn metric(cluster: &TestCluster, name: &str) -> u64 {
     let address = cluster.addresses(Role::Storage, Listener::Http).swap_remove(0);
     let text = metrics::http_get(&address, "/metrics").await.unwrap();
     let line = text.lines().find(|line| line.starts_with(name)).unwrap();
@@ -65,7 +65,7 @@ async fn more_failures(cluster: &TestCluster, count: u64) {
 }
 
 /// Panics unless `miraft backup now` fails with one line that contains `cause`.
-async fn assert_now_fails(cluster: &TestCluster, cause: &str) {
+pub async fn assert_now_fails(cluster: &TestCluster, cause: &str) {
     let ran = backup(cluster, "now").await;
     let said = ran.stderr.trim_end();
     assert!(!ran.is_ok() && said.contains(cause) && !said.contains('\n'), "{ran:?}");
@@ -88,7 +88,7 @@ async fn assert_unbroken(cluster: &TestCluster, copies: usize) {
 }
 
 /// Panics unless the archive is sound, and a moment after this call restores to the cluster's contents.
-async fn assert_restorable(cluster: &TestCluster, setup: &Setup) {
+pub async fn assert_restorable(cluster: &TestCluster, setup: &Setup) {
     let moment = moments::next(cluster).await;
     backup(cluster, "verify --read").await.ok();
     let target = Setup::without_archive().start_beside(cluster).await;
@@ -137,7 +137,7 @@ async fn every_moment_is_an_instant_and_the_chain_survives_failovers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_archive_in_s3_catches_up_after_a_cut_and_after_503() {
     let s3 = S3::start().await;
-    let setup = Setup::s3(&s3.relay.address(), BUCKET).groups(2);
+    let setup = Setup::s3(&s3.relay.address(), BUCKET).groups(2).option(Role::Storage, "archive_retry_ms", 0);
     let cluster = setup.start().await;
     send_all(&mut cluster.connect().await, filler("key", 100, 1000)).await;
     let mut writers = Writers::start(&cluster).await;

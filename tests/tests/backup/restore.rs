@@ -276,6 +276,18 @@ async fn bad_input_is_refused_before_the_first_write() {
     assert_same_contents(&target, &source).await;
 }
 
+#[tokio::test]
+async fn a_key_does_not_vouch_for_a_backup_that_is_not_encrypted() {
+    let (archive, keys) = (tempdir().unwrap(), tempdir().unwrap());
+    let key = keys.path().join("key").display().to_string();
+    backup_alone(&format!("keygen {key}")).await.ok();
+    let source = Setup::directory(&archive).start().await;
+    backup(&source, "now").await.ok();
+    let verify = format!("verify --read --identity {key}");
+    assert_says(&backup(&source, &verify).await.failed(), &["is not encrypted", "--allow-unencrypted"]);
+    backup(&source, &format!("{verify} --allow-unencrypted")).await.ok();
+}
+
 /// Starts a cluster of two groups, and makes a copy in which each group has several objects.
 async fn source_with_copy(archive: &TempDir) -> TestCluster {
     let source =

@@ -45,6 +45,15 @@ fn only_a_recipient_reads_encrypted_data() {
 }
 
 #[test]
+fn a_key_refuses_data_that_is_not_encrypted_unless_that_is_allowed() {
+    let (_dir, archive) = archive();
+    let object = archive.put((Area::Copy, id(1)), "1-0", b"a value", &Recipients::default()).unwrap();
+    let key = Identities::parse(&generate_key().0).unwrap();
+    assert!(matches!(archive.get(&object, &key), Err(Error::NotEncrypted(_))));
+    assert_eq!(archive.get(&object, &key.allowing_unencrypted(true)).unwrap(), b"a value");
+}
+
+#[test]
 fn every_changed_byte_of_a_record_or_of_data_is_found() {
     let (dir, archive) = archive();
     let copy = copy_at(&archive, 1);
@@ -81,6 +90,16 @@ fn a_vanished_directory_is_not_created_again() {
     fs::remove_dir(dir.path()).unwrap();
     let put = archive.put((Area::Tail, id(1)), "1-0", b"", &Recipients::default());
     assert!(matches!(put, Err(Error::NoDirectory(_))) && !dir.path().exists());
+}
+
+#[test]
+fn a_probe_is_no_backup_and_is_deleted_if_it_is_left() {
+    let (_dir, archive) = archive();
+    archive.put_probe(id(1), 5).and_then(|()| archive.mark_shared()).unwrap();
+    assert_eq!([5, 6].map(|node| archive.has_probe(id(1), node)), [Ok(true), Ok(false)]);
+    assert!(archive.store().clusters().unwrap().is_empty());
+    archive.delete_abandoned(&Catalog::default(), id(3)).unwrap();
+    assert_eq!((archive.has_probe(id(1), 5), archive.is_marked_shared()), (Ok(false), Ok(true)));
 }
 
 #[test]

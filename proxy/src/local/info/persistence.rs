@@ -59,10 +59,16 @@ pub fn persistence(worker: &Worker) -> Fields {
 
 fn saves(backups: Option<Backups>, now_ms: u64) -> Fields {
     let last_save_s = last_save_s(backups.as_ref(), now_ms);
+    let kind = match &backups {
+        None => "none",
+        Some(Backups { policy: None, .. }) => "on_request",
+        Some(_) => "scheduled",
+    };
     let Backups { requested, last, completed, .. } = backups.unwrap_or_default();
     let has_failed = last.as_ref().is_some_and(|end| end.outcome.is_err());
     let seconds = |ms: Option<u64>| ms.map_or_else(|| "-1".to_owned(), |ms| (ms / 1000).to_string());
     fields([
+        ("miraft_backups", kind.to_owned()),
         ("rdb_bgsave_in_progress", u8::from(requested.is_some()).to_string()),
         ("rdb_saves", completed.to_string()),
         ("rdb_last_save_time", last_save_s.to_string()),
