@@ -13,6 +13,10 @@ ARG RUNTIME_IMAGE=debian:${DEBIAN_RELEASE}-slim
 
 # ---- common to both runtime targets --------------------------------------------------------------
 FROM ${RUNTIME_IMAGE} AS runtime-base
+# The authorities by which an S3 server is trusted.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
 COPY deploy/config /etc/miraft
 COPY deploy/container /usr/local/bin
 RUN groupadd --gid 10001 miraft \

@@ -81,7 +81,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: $maintainer
 Installed-Size: $size
-Depends: adduser, ${libraries#shlibs:Depends=}
+Depends: adduser, ca-certificates, ${libraries#shlibs:Depends=}
 Suggests: redis-tools
 Section: database
 Priority: optional

@@ -5,7 +5,7 @@
 
 Checks that the objects match Kubernetes's schemas (skipped with a message if kubernetes-validate is absent), they agree
 with each other (selectors, services, ports, volumes, secrets), every pod keeps the security rules, and every process
-would accept the configuration it is given: file and environment go to the real binaries' --check-config. A release must
+would accept the configuration it is given: file and environment go to the real binaries' --dump-config. A release must
 keep its mode and its authority, which is checked against a mock Kubernetes API. Real processes must accept each other
 with the certificates that the init containers issue.
 
@@ -55,7 +55,7 @@ AUTHORITY_DATA = {"ca.crt": "b2xk", "ca.key": "a2VwdA=="}
 
 CASES = {
     "defaults": "",
-    "values from before there was a mode": "{mode: null, servers: null, tls: null, archive: null}",
+    "values from before there was a mode": "{mode: null, servers: null, tls: null, archive: null, extraEnv: null}",
     "everything set": """
 image: {repository: registry.example/miraft, tag: v9, pullPolicy: Always}
 imagePullSecrets: [{name: pull}]
@@ -84,6 +84,10 @@ archive:
   url: s3://acme/cache?endpoint=http://127.0.0.1:9&region=eu
   existingSecret: s3
   recipients: [age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p]
+extraEnv: [{name: SSL_CERT_FILE, value: /etc/s3/ca.crt}]
+extraVolumes: [{name: s3, secret: {secretName: s3-authority}}]
+extraVolumeMounts: [{name: s3, mountPath: /etc/s3, readOnly: true}]
+serviceAccountName: backups
 service: {type: LoadBalancer, annotations: {a: b}}
 clusterDomain: cluster.local
 """,
@@ -115,6 +119,10 @@ proxy: {announce: ip, clusterPort: 7000, plainPort: 7001, options: {workers: 4}}
 auth: {existingSecret: mine}
 tls: {cluster: "yes", issuerRef: {name: ours}}
 archive: {existingClaim: backups}
+extraEnv: [{name: AWS_REGION, value: eu}]
+extraVolumes: [{name: scratch, emptyDir: {}}]
+extraVolumeMounts: [{name: scratch, mountPath: /scratch}]
+serviceAccountName: backups
 clusterDomain: cluster.local
 """,
     "two servers": """
@@ -363,6 +371,9 @@ def check_secret(objects, values):
     auth = values.get("auth", {})
     given, wanted = auth.get("existingSecret"), auth.get("enabled", True)
     require(len(own) == (1 if wanted and not given else 0), f"secrets made: {own}")
+    for name in own:
+        annotations = of_kind(objects, "Secret")[name]["metadata"].get("annotations", {})
+        require(annotations.get("helm.sh/resource-policy") == "keep", f"{name} does not stay with the volumes")
     expected = {given} if given else own
     require(secrets == expected, f"secrets asked for: {secrets}, expected: {expected}")
 
@@ -404,6 +415,17 @@ def check_archive(objects, values):
         paths = {mount["mountPath"] for mount in only_container(item)["volumeMounts"]}
         has = {"existingClaim": "/backups" in paths, "existingSecret": "AWS_SECRET_ACCESS_KEY" in environment}
         require(has == {key: key in archive and part != "proxy" for key in has}, f"{name} has {has}")
+        pod, container = item["spec"]["template"]["spec"], only_container(item)
+        places = {
+            "extraEnv": container["env"],
+            "extraVolumes": pod["volumes"],
+            "extraVolumeMounts": container["volumeMounts"],
+        }
+        for key, entries in places.items():
+            is_right = all((entry in entries) == (part != "proxy") for entry in values.get(key) or [])
+            require(is_right, f"{name}: {key} is not where it belongs")
+        account = pod.get("serviceAccountName")
+        require(account == (part != "proxy" and values.get("serviceAccountName") or None), f"{name} runs as {account}")
 
 
 # ---- generated certificates ------------------------------------------------------------------------
@@ -484,14 +506,12 @@ def environment_of(stateful_set, ordinal):
 
 
 def dump_config(program, file, environment):
-    def ask(action):
-        command = [*program, "--config", file, action]
-        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=30, check=False)
-
-    checked = ask("--check-config")
+    # Unlike --check-config, this does not look for the files that only a pod has.
+    command = [*program, "--config", file, "--dump-config"]
+    checked = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=30, check=False)
     require(checked.returncode == 0, f"{program} refuses its configuration: {checked.stderr.strip()}")
     # The tables of a server's roles follow its own options.
-    dumped = ask("--dump-config").stdout.split("\n[")[0]
+    dumped = checked.stdout.split("\n[")[0]
     return dict(line.split(" = ", 1) for line in dumped.splitlines() if " = " in line and line[0] != "#")
 
 

@@ -94,6 +94,7 @@ clean_up() {
     local status=$?
     trap - EXIT
     [ -z "${fourth:-}" ] || docker rm --force --volumes "$fourth" >/dev/null
+    [ -z "${lone:-}" ] || docker rm --force --volumes "$lone" >/dev/null
     if [ -n "${layout_running:-}" ]; then
         if [ "$status" != 0 ]; then
             compose ps >&2 || true
@@ -291,6 +292,20 @@ check_backup_and_purge() {
     docker volume rm "${COMPOSE_PROJECT_NAME}_archive" >/dev/null
 }
 
+# Checks that a server in the image reaches a real S3 server, which runs in the same container.
+check_s3() {
+    has_s3 || return 0
+    step "back up to S3"
+    lone=$(docker run --detach --network none "${s3_volumes[@]}" "${S3_CREDENTIALS[@]/#/--env=}" \
+        --env "MIRAFT_STORAGE_ARCHIVE=$S3_ARCHIVE" "$MIRAFT_IMAGE" miraft server)
+    with_s3 "$lone" /s3.sh || die "the S3 server does not start"
+    wait_until 60 "the server is ready" docker exec "$lone" miraft status --meta 127.0.0.1:7300 >/dev/null 2>&1 ||
+        die "the server does not start: $(docker logs --tail 20 "$lone" 2>&1)"
+    check_s3_backup "$lone"
+    docker rm --force --volumes "$lone" >/dev/null
+    lone=
+}
+
 check_upgrade() {
     local old
     step "upgrade under load"
@@ -482,5 +497,6 @@ ours=label=com.docker.compose.project=$COMPOSE_PROJECT_NAME
 trap clean_up EXIT
 trap 'exit 143' TERM INT
 make_image
+check_s3
 for wanted in "${layouts[@]}"; do "test_$wanted"; done
 step "passed"

@@ -49,13 +49,13 @@ redis() { inside timeout 15 redis-cli "$@"; }
 
 # ---- a machine -----------------------------------------------------------------------------------
 
-# Sets `base`, the smallest Debian, and `image`, the same with systemd and redis-cli.
+# Sets `base`, the smallest Debian, and `image`, the same with systemd, redis-cli and what the package needs.
 make_images() {
     base=$(make_debian_image "$scratch") || skip "there is no Debian image: $base"
-    image=${base/base/systemd}
+    image=${base/base/machine}
     docker image inspect "$image" >/dev/null 2>&1 ||
         printf 'FROM %s
-RUN apt-get update && apt-get install --yes --no-install-recommends systemd-sysv redis-tools \
+RUN apt-get update && apt-get install --yes --no-install-recommends systemd-sysv redis-tools ca-certificates \
     && rm -rf /var/lib/apt/lists/* /var/cache/apt/*' "$base" | docker build --tag "$image" - >"$scratch/image.log" 2>&1 ||
         skip "systemd cannot be installed in an image: $(tail -n 1 "$scratch/image.log")"
 }
@@ -67,7 +67,7 @@ start_machine() {
     # shellcheck disable=SC2016  # of the container
     container=$(docker run --detach --cgroupns private --cap-add SYS_ADMIN --security-opt seccomp=unconfined \
         --security-opt apparmor=unconfined --tmpfs /run --tmpfs /run/lock --tmpfs /tmp --env container=docker \
-        --volume "$scratch/packages:/packages:ro" "$image" \
+        --volume "$scratch/packages:/packages:ro" "${s3_volumes[@]}" "$image" \
         sh -c 'mount -o remount,rw /sys/fs/cgroup; exec /sbin/init')
     wait_until 30 "systemd runs" systemd_runs ||
         skip "systemd does not run in a container: $(inside systemctl is-system-running 2>&1)"
@@ -144,6 +144,21 @@ check_upgrade() {
     expect "# of the administrator" "$(inside tail -n 1 /etc/miraft/miraft.toml)" "configuration"
 }
 
+# Checks that the service reaches a real S3 server, set up as docs/operating/backup.md says.
+check_s3() {
+    has_s3 || return 0
+    step "back up to S3"
+    with_s3 "$container" /s3.sh || die "the S3 server does not start"
+    # shellcheck disable=SC2016  # of the container
+    inside sh -ec 'mkdir /run/systemd/system/miraft.service.d
+        printf "%s\n" "$@" >/run/s3.env
+        printf "[Service]\nEnvironmentFile=/run/s3.env\n" >/run/systemd/system/miraft.service.d/s3.conf
+        systemctl daemon-reload
+        systemctl restart miraft' sh "${S3_CREDENTIALS[@]}" "MIRAFT_STORAGE_ARCHIVE=$S3_ARCHIVE"
+    wait_until 60 "the service answers" is_served
+    check_s3_backup "$container"
+}
+
 # Checks that the separate services run on the data of `miraft server`.
 check_separate_services() {
     step "a service for each part"
@@ -170,7 +185,9 @@ check_removal() {
 check_without_systemd() {
     step "install and remove where no systemd runs"
     docker run --rm --volume "$scratch/packages:/packages:ro" "$base" sh -ec "
-        dpkg --install /packages/miraft_1.0_$architecture.deb
+        apt-get update
+        apt-get install --yes /packages/miraft_1.0_$architecture.deb
+        test -s /etc/ssl/certs/ca-certificates.crt
         miraft-meta --version
         dpkg --purge miraft
         ! test -e /var/lib/miraft" >"$scratch/dpkg.log" 2>&1 || { cat "$scratch/dpkg.log" >&2 && die "failed"; }
@@ -194,6 +211,7 @@ start_machine
 files >"$scratch/files"
 check_install
 check_upgrade
+check_s3
 check_separate_services
 check_removal
 step "passed"

@@ -19,3 +19,31 @@ need_docker() {
     command -v docker >/dev/null || skip "docker is not installed"
     docker info >/dev/null 2>&1 || skip "no Docker engine answers"
 }
+
+# The archive in the S3 server of s3.sh, and the dummy credentials for it.
+readonly S3_ARCHIVE='s3://acme/backups?endpoint=http://127.0.0.1:8333'
+readonly S3_CREDENTIALS=(AWS_ACCESS_KEY_ID=dummy AWS_SECRET_ACCESS_KEY=dummy-secret)
+# The arguments of `docker run` that put SeaweedFS and s3.sh into a container; none without MIRAFT_WEED.
+s3_volumes=()
+# shellcheck disable=SC2154  # of lib.sh
+[ -z "${MIRAFT_WEED:-}" ] || s3_volumes=(--volume "$MIRAFT_WEED:/weed:ro" --volume "$deploy_dir/tests/s3.sh:/s3.sh:ro")
+
+# Succeeds if there is an S3 server to test with, and says so otherwise.
+has_s3() {
+    [ ${#s3_volumes[@]} -gt 0 ] && return
+    echo "SKIPPED: backups to S3 need SeaweedFS; name its program weed in MIRAFT_WEED" >&2
+    return 1
+}
+
+# with_s3 CONTAINER COMMAND…: runs a command in a container, with the dummy credentials.
+with_s3() { docker exec "$1" env "${S3_CREDENTIALS[@]}" "${@:2}"; }
+
+# check_s3_backup CONTAINER: makes and reads a backup of the server in the container, whose archive is S3_ARCHIVE.
+check_s3_backup() {
+    local said
+    said=$(with_s3 "$1" miraft backup now --meta 127.0.0.1:7300 2>&1) || die "backup now: $said"
+    said=$(with_s3 "$1" miraft backup verify --read --archive "$S3_ARCHIVE" 2>&1) || die "backup verify: $said"
+    # Without authorities the command would stop before it finds that this port does not speak TLS.
+    said=$(with_s3 "$1" miraft backup list --archive "${S3_ARCHIVE/http/https}" 2>&1) || true
+    [[ $said == *"cannot be used"* ]] || die "there are no authorities for https: $said"
+}

@@ -95,6 +95,14 @@ archive:
   existingClaim: ""          # a ReadWriteMany volume claim
   recipients: []             # the public keys (age1…) for which backups are encrypted
 
+# Additions to the pods that open the archive, which are all but those of proxies alone: for instance further AWS_
+# variables, or the authority of a private S3 server with SSL_CERT_FILE. They are written as in a pod's manifest.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+# An existing service account for those pods, for instance one that is bound to a role for S3.
+serviceAccountName: ""
+
 service:
   type: ClusterIP
   annotations: {}

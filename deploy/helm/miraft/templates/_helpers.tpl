@@ -134,6 +134,9 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- /* The pod settings common to all parts; `values` are the values of the part. */ -}}
 {{- define "miraft.pod" -}}
 automountServiceAccountToken: false
+{{- if and .root.Values.serviceAccountName (ne .part "proxy") }}
+serviceAccountName: {{ .root.Values.serviceAccountName | quote }}
+{{- end }}
 # Kubernetes would set variables like MIRAFT_META_PORT, and the processes refuse options they do not know.
 enableServiceLinks: false
 terminationGracePeriodSeconds: {{ .values.terminationGracePeriodSeconds }}
@@ -334,11 +337,17 @@ initContainers:
   valueFrom: {secretKeyRef: {name: {{ $archive.existingSecret }}, key: {{ . }} } }
 {{- end }}
 {{- end }}
+{{- with .root.Values.extraEnv }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{- define "miraft.archiveMount" -}}
 {{- if (.root.Values.archive | default dict).existingClaim }}
 - {name: archive, mountPath: /backups}
+{{- end }}
+{{- with .root.Values.extraVolumeMounts }}
+{{ toYaml . }}
 {{- end }}
 {{- end }}
 
@@ -346,5 +355,8 @@ initContainers:
 {{- with (.root.Values.archive | default dict).existingClaim }}
 - name: archive
   persistentVolumeClaim: {claimName: {{ . }} }
+{{- end }}
+{{- with .root.Values.extraVolumes }}
+{{ toYaml . }}
 {{- end }}
 {{- end }}

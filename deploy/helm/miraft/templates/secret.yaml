@@ -7,6 +7,9 @@ kind: Secret
 metadata:
   name: {{ $name }}
   labels: {{- include "miraft.labels" (dict "root" . "part" "proxy") | nindent 4 }}
+  annotations:
+    # The volumes outlive the release, and their cluster goes on asking for this password.
+    helm.sh/resource-policy: keep
 type: Opaque
 stringData:
   password: {{ .Values.auth.password | default $kept | default (randAlphaNum 32) | quote }}
