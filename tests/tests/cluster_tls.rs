@@ -130,12 +130,14 @@ async fn each_role_may_make_only_its_own_calls() {
     use tls::Role::{Admin, Meta, Proxy, Storage};
     let cluster = cluster_with_tls().await;
     let (meta, storage) = (&cluster.meta_addresses()[0], &cluster.addresses(Role::Storage, Listener::Rpc)[0]);
-    let cases: [(&str, &str, &[tls::Role]); 14] = [
+    let cases: [(&str, &str, &[tls::Role]); 16] = [
         (storage, "Data/Stream", &[Proxy]),
         (storage, "Events/Stream", &[Proxy]),
         (storage, "Export/Stream", &[Proxy, Storage]),
         (storage, "Backup/Archived", &[Storage]),
         (storage, "Backup/Status", &[Admin]),
+        (storage, "Backup/Check", &[Admin]),
+        (storage, "Backup/Probe", &[Storage]),
         (storage, "RaftPeer/Exchange", &[Storage]),
         (storage, "RaftPeer/Snapshot", &[Storage]),
         (storage, "Unknown/Method", &[]),

@@ -27,6 +27,8 @@ const ACCESS: &[(Role, &str, &[Role])] = &[
     (Storage, "/miraft.v1.Export/Stream", &[Proxy, Storage]),
     (Storage, "/miraft.v1.Backup/Archived", &[Storage]),
     (Storage, "/miraft.v1.Backup/Status", &[Admin]),
+    (Storage, "/miraft.v1.Backup/Check", &[Admin]),
+    (Storage, "/miraft.v1.Backup/Probe", &[Storage]),
     (Storage, "/miraft.v1.Restore/Step", &[Admin]),
     (Storage, "/miraft.v1.RaftPeer/Exchange", &[Storage]),
     (Storage, "/miraft.v1.RaftPeer/Snapshot", &[Storage]),
