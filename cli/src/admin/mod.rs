@@ -31,6 +31,8 @@ pub(crate) use types::{
 
 /// The timeout for querying a single meta node directly. A healthy node replies much sooner.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest wait for a check of the archive. The coordinator gives up a little earlier, and says why.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(25);
 /// The interval for polling whether meta's leader has heard from all nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that meta waits for a change to take effect. After it, the change is retried with the same
@@ -116,13 +118,30 @@ impl Admin {
 
     /// Returns the report of the backup coordinator, or `None` if no storage node answers in that role.
     pub async fn coordinator(&self, snapshot: &Snapshot) -> Option<Coordinator> {
+        let (mut client, request) = self.call_to_coordinator(snapshot)?;
+        let status = timeout(NODE_TIMEOUT, client.status(request)).await.ok()?.ok()?.into_inner();
+        status.coordinates.then(|| status.into())
+    }
+
+    /// Returns the backup coordinator's report after it has checked the archive on all storage nodes. An earlier
+    /// version reports without a check.
+    pub async fn check_archive(&self, snapshot: &Snapshot) -> Option<Coordinator> {
+        let (mut client, request) = self.call_to_coordinator(snapshot)?;
+        match timeout(ARCHIVE_TIMEOUT, client.check(request)).await.ok()?.map(Response::into_inner) {
+            Ok(status) => status.coordinates.then(|| status.into()),
+            Err(_) => self.coordinator(snapshot).await,
+        }
+    }
+
+    fn call_to_coordinator(
+        &self,
+        snapshot: &Snapshot,
+    ) -> Option<(BackupClient<tonic::transport::Channel>, Request<BackupStatusRequest>)> {
         let Snapshot { state, leaders } = snapshot;
         let (lowest, _) = state.groups.iter().find(|(_, group)| !group.slots.is_empty())?;
         let store = state.stores.get(leaders.get(lowest)?)?;
-        let mut client = BackupClient::new(grpc::channel(&self.env, &store.rpc_addr).ok()?);
-        let request = OwnCluster::of(&state.cluster_id).signed(Request::new(BackupStatusRequest {}));
-        let status = timeout(NODE_TIMEOUT, client.status(request)).await.ok()?.ok()?.into_inner();
-        status.coordinates.then(|| status.into())
+        let client = BackupClient::new(grpc::channel(&self.env, &store.rpc_addr).ok()?);
+        Some((client, OwnCluster::of(&state.cluster_id).signed(Request::new(BackupStatusRequest {}))))
     }
 
     pub async fn add_learner(&self, id: u64, addr: &str) -> Result<Members, AdminError> {

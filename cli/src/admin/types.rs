@@ -178,6 +178,14 @@ pub(crate) struct Coordinator {
     pub restorable_ms: u64,
     /// The reason why the last moment was not recorded; empty if it was.
     pub error: String,
+    /// The reason why old backups were not deleted; empty if they were.
+    pub deletion_error: String,
+    /// The failure of a request to the archive that is being repeated, or empty.
+    pub repeating: String,
+    /// The reason why the archive has failed its last check on some node; empty if it has not.
+    pub archive_error: String,
+    /// The nodes that have not proved that they see the archive, with the reasons; `None` without a check.
+    pub unproven: Option<Vec<String>>,
 }
 
 /// The progress of a copy: the bytes that are in the archive, and the keys in them.
@@ -197,7 +205,10 @@ impl From<v1::BackupStatus> for Coordinator {
             keys: copy.keys,
             keys_total: copy.keys_total,
         });
-        Self { copy, restorable_ms: status.restorable_ms, error: status.error }
+        let v1::BackupStatus { restorable_ms, error, deletion_error, repeating, check, .. } = status;
+        let archive_error = check.iter().flat_map(|check| [&*check.error, &*check.refusal]).collect();
+        let unproven = check.map(|check| check.unproven);
+        Self { copy, restorable_ms, error, deletion_error, repeating, archive_error, unproven }
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Collected {
     pub stores: BTreeMap<StoreId, Result<(), String>>,
     /// The addresses of the meta and storage nodes that serve callers without a certificate or secret.
     pub open: Vec<String>,
-    /// The report of the backup coordinator; `None` without a backup policy, or if it does not reply.
+    /// The report of the backup coordinator; `None` without an archive, or if it does not reply.
     pub coordinator: Option<Coordinator>,
     /// The build and the certificates of this command.
     pub own: ProcessInfo,
@@ -70,9 +70,9 @@ impl Collected {
         let snapshot = snapshot.ok();
         let addresses = announced(snapshot.as_ref(), target);
         let nodes = node_addresses(&metas, snapshot.as_ref());
-        let with_policy = snapshot.as_ref().filter(|snapshot| snapshot.state.backups.policy.is_some());
+        let with_archive = snapshot.as_ref().filter(|snapshot| !snapshot.state.backups.archive.is_empty());
         let (coordinator, open, probes, stores) = tokio::join!(
-            async { admin.coordinator(with_policy?).await },
+            async { admin.check_archive(with_archive?).await },
             admin.open_among(&nodes),
             probe_all(addresses, password, target.connector()),
             reach_all(snapshot.as_ref().map(|snapshot| &snapshot.state))
