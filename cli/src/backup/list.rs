@@ -5,9 +5,11 @@
 use std::collections::BTreeSet;
 
 use archive::{Archive, Catalog, CopyRecord, Error, MomentId};
+use daemon::process;
 use serde::Serialize;
 
 use super::{
+    failures,
     source::{self, Source},
     time,
 };
@@ -41,6 +43,8 @@ struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     moments: Option<Vec<MomentId>>,
     other_clusters: Vec<String>,
+    /// The failures that the running cluster reports of its backups.
+    problems: Vec<String>,
 }
 
 /// A copy. The facts from its record are `None` if that cannot be read.
@@ -74,9 +78,19 @@ struct Gap {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
-    let report = Report::of(&args.source.open_with(&args.target, |store| store)?, args.moments)?;
+    let mut report = Report::of(&args.source.open_with(&args.target, |store| store)?, args.moments)?;
+    if args.source.is_default() {
+        report.problems = process::block_on(problems(&args.target))?.unwrap_or_default();
+    }
     cluster::print(&args.target, &report, |paint| report.text(paint))?;
     Ok(Outcome::Fine)
+}
+
+/// Returns the failures that the backup coordinator knows of, or `None` if it does not answer.
+async fn problems(target: &Target) -> Option<Vec<String>> {
+    let admin = cluster::admin(target).ok()?;
+    let coordinator = admin.coordinator(&admin.snapshot().await.ok()?).await?;
+    Some(failures(&coordinator))
 }
 
 impl Report {
@@ -99,6 +113,7 @@ impl Report {
             ranges,
             moments: with_moments.then(|| restorable.into_iter().collect()),
             other_clusters,
+            problems: Vec::new(),
         })
     }
 
@@ -119,6 +134,9 @@ impl Report {
         if !self.other_clusters.is_empty() {
             let others = self.other_clusters.join(", ");
             sections.push(format!("other clusters in this archive, for --from: {others}\n"));
+        }
+        if !self.problems.is_empty() {
+            sections.push(self.problems.iter().map(|problem| format!("warning: {problem}\n")).collect());
         }
         sections.join("\n")
     }

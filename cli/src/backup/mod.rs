@@ -26,7 +26,7 @@ use topology::{ClusterState, FORMAT_WITH_BACKUPS};
 
 use crate::{
     Outcome,
-    admin::{Admin, AdminError, Snapshot},
+    admin::{Admin, AdminError, Coordinator, Snapshot},
     cluster,
     target::Target,
 };
@@ -68,6 +68,18 @@ pub(crate) fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Rdb(args) => rdb::run(&args),
         Command::Keygen(args) => keygen::run(&args),
     }
+}
+
+/// Returns a sentence for each failure in the coordinator's report.
+pub(crate) fn failures(coordinator: &Coordinator) -> Vec<String> {
+    let Coordinator { archive_error, error, deletion_error, .. } = coordinator;
+    let failures: [(&str, &str); 3] = [
+        ("no copy can be made", if error == archive_error { "" } else { archive_error }),
+        ("backups are not being recorded", error),
+        ("old backups are not being deleted", deletion_error),
+    ];
+    let present = failures.into_iter().filter(|(_, cause)| !cause.is_empty());
+    present.map(|(what, cause)| format!("{what}: {cause}")).collect()
 }
 
 /// Reads the cluster state from meta.

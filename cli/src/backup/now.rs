@@ -188,7 +188,12 @@ impl Waiter {
     }
 
     async fn show_progress(&mut self, snapshot: &Snapshot) {
-        let Some(copy) = self.admin.coordinator(snapshot).await.and_then(|report| report.copy) else {
+        let report = self.admin.coordinator(snapshot).await.unwrap_or_default();
+        if !report.repeating.is_empty() {
+            self.note(&format!("{}; still trying", report.repeating));
+            self.progress_seen_at = Instant::now();
+        }
+        let Some(copy) = report.copy else {
             if self.progress_seen_at.elapsed() > SILENCE {
                 self.note(
                     "waiting for a storage node to take up the copy; `miraft doctor` shows what is wrong",
@@ -197,6 +202,9 @@ impl Waiter {
             return;
         };
         self.progress_seen_at = Instant::now();
+        if copy.keys_total == 0 {
+            return;
+        }
         self.transfer.take_if(|(request, _)| *request != copy.request);
         let (_, transfer) = self.transfer.get_or_insert_with(|| (copy.request, Transfer::new("copying", 0)));
         // The size of a copy is only known at its end, so it is estimated from the keys so far.

@@ -35,13 +35,20 @@ async fn copies(cluster: &TestCluster) -> Vec<Json> {
     backup_json(cluster, "list").await["copies"].as_array().unwrap().clone()
 }
 
-/// Returns the doctor's findings about backups, other than that all is well.
-fn findings(cluster: &TestCluster) -> String {
+/// Returns the doctor's findings about backups, other than notices and that all is well.
+pub fn findings(cluster: &TestCluster) -> String {
+    findings_of(cluster, "unknown warning error")
+}
+
+/// Returns the doctor's findings about backups that have one of the space-separated `severities`.
+pub fn findings_of(cluster: &TestCluster, severities: &str) -> String {
     let meta = cluster.meta_addresses().join(",");
     let output = Command::new(binary("miraft")).args(["doctor", "--json", "--meta", &meta]).output().unwrap();
     let report: Json = serde_json::from_slice(&output.stdout).unwrap();
-    let is_fault = |finding: &&Json| finding["check"] == "backups" && finding["severity"] != "ok";
-    report["findings"].as_array().unwrap().iter().filter(is_fault).map(Json::to_string).collect()
+    let is_wanted = |finding: &&Json| {
+        finding["check"] == "backups" && severities.contains(finding["severity"].as_str().unwrap())
+    };
+    report["findings"].as_array().unwrap().iter().filter(is_wanted).map(Json::to_string).collect()
 }
 
 async fn persistence(client: &mut Connection, field: &str) -> String {
@@ -218,7 +225,8 @@ async fn failures_are_reported_until_the_archive_is_back_or_forgotten() {
     let archive = dir.path().join("not-mounted");
     let mut cluster = with_archive(Setup::directory(&archive).start().await).await;
     let mut client = cluster.connect().await;
-    assert_eq!(findings(&cluster), "");
+    let is_reported = async || findings(&cluster).contains("no copy can be made");
+    wait::until_true("the doctor reports the missing directory", TIMEOUT, is_reported).await;
     let failure = backup(&cluster, "now").await.failed();
     assert!(failure.contains("create or mount it") && !failure.contains("complete"), "{failure}");
     assert_has(client.run("SAVE").await.unwrap().error().unwrap(), "create or mount it");

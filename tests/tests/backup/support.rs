@@ -20,8 +20,10 @@ use serde_json::Value as Json;
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const SECRET_ACCESS_KEY: &str = "dummy-secret-that-must-not-be-shown";
-const CREDENTIALS: [(&str, &str); 2] =
+pub const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "dummy"), ("AWS_SECRET_ACCESS_KEY", SECRET_ACCESS_KEY)];
+/// The variables that leave a process without any trusted authority, as in a minimal system.
+const NO_AUTHORITIES: [(&str, &str); 2] = [("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", "")];
 /// The highest number of a storage node that gets the credentials.
 const NODES_MAX: u32 = 9;
 
@@ -106,7 +108,8 @@ impl Setup {
         }
         config.options.extend(self.options.iter().cloned());
         for node in (1..=NODES_MAX).map(MemberId::storage) {
-            config.variables.extend(CREDENTIALS.map(|(name, value)| (node, name.into(), value.into())));
+            let variables = CREDENTIALS.into_iter().chain(NO_AUTHORITIES);
+            config.variables.extend(variables.map(|(name, value)| (node, name.into(), value.into())));
         }
         config
     }
@@ -161,7 +164,8 @@ impl Running {
     pub fn start(cluster: Option<&TestCluster>, words: &str) -> Self {
         let outputs = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
         let mut command = Command::new(binary("miraft"));
-        command.arg("backup").args(words.split_whitespace()).envs(CREDENTIALS).stdin(Stdio::null());
+        command.arg("backup").args(words.split_whitespace()).envs(CREDENTIALS).envs(NO_AUTHORITIES);
+        command.stdin(Stdio::null());
         command.stdout(outputs[0].reopen().unwrap()).stderr(outputs[1].reopen().unwrap());
         if let Some(cluster) = cluster {
             command.args(["--meta", &cluster.meta_addresses().join(",")]);
@@ -181,9 +185,13 @@ impl Running {
     }
 
     /// Waits for the end of the command.
-    pub async fn end(mut self) -> Ran {
+    pub async fn end(self) -> Ran {
+        self.end_within(2 * TIMEOUT).await
+    }
+
+    pub async fn end_within(mut self, patience: Duration) -> Ran {
         let ended = async || if self.has_ended() { Ok(()) } else { Err(self.output(1)) };
-        miraft_tests::wait::until("the command ends", 2 * TIMEOUT, ended).await;
+        miraft_tests::wait::until("the command ends", patience, ended).await;
         Ran { status: self.child.wait().unwrap().code(), stdout: self.output(0), stderr: self.output(1) }
     }
 
