@@ -15,7 +15,7 @@ use proto::v1::{ApplyRequest, BackupStatus, CopyProgress, ExportPurpose};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use topology::{
-    BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary, FORMAT_WITH_BACKUPS, StoreId,
+    BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary, FORMAT_WITH_BACKUPS,
 };
 
 use super::{
@@ -30,7 +30,7 @@ use crate::node::Replicas;
 const TICK: Duration = Duration::from_millis(50);
 /// The pause after a command to meta, which keeps a refused one from being repeated at once.
 const APPLY_PAUSE: Duration = Duration::from_millis(200);
-/// The number of times that a copy is begun before a failure of a node ends the request.
+/// The number of times that a copy is begun before a failure that may pass ends the request.
 const COPY_ATTEMPTS: u32 = 3;
 /// The pause between a failed copy and the next scheduled one, in intervals between moments.
 const RETRY_AFTER_MOMENTS: u64 = 6;
@@ -78,31 +78,25 @@ async fn coordinate_when_leading(env: &Env, meta: &MetaClient, backups: &Arc<Bac
         let is_used = backups.target.is_some() || wanted.requested.is_some() || !wanted.archive.is_empty();
         is_used && state.format >= FORMAT_WITH_BACKUPS
     };
-    // Returns the id of this node if it is the coordinator.
     let coordinates = || {
         let state = backups.state();
-        let (lowest, _) = state.groups.iter().find(|(_, group)| !group.slots.is_empty())?;
-        let own = replicas.get(lowest.0).filter(|own| has_work(&state) && own.is_serving())?;
-        Some(StoreId(own.leader_hint()))
+        let lowest = state.groups.iter().find(|(_, group)| !group.slots.is_empty());
+        has_work(&state) && lowest.and_then(|(id, _)| replicas.get(id.0)).is_some_and(|own| own.is_serving())
+    };
+    let until = async |wanted: bool| {
+        while coordinates() != wanted {
+            sleep(TICK).await;
+        }
     };
     loop {
         *backups.status.lock() = BackupStatus::default();
         let _ = backups.view.subscribe().wait_for(|view| has_work(&view.state)).await;
-        let Some(own) = coordinates() else {
-            sleep(TICK).await;
-            continue;
-        };
-        *backups.coordinator.lock() = own;
+        until(true).await;
         backups.status.lock().coordinates = true;
-        let ended = async {
-            while coordinates() == Some(own) {
-                sleep(TICK).await;
-            }
-        };
         tokio::select! {
             () = Coordinator::new(env.clone(), meta.clone(), backups.clone()).run() => {}
             () = sharing::keep_checking(env, backups) => {}
-            () = ended => {}
+            () = until(false) => {}
         }
     }
 }

@@ -17,12 +17,15 @@ pub(crate) mod tail;
 mod target;
 mod upload;
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use parking_lot::Mutex;
 use proto::v1::{BackupStatus, LeaderHint};
 use tokio::sync::watch;
-use topology::{ClusterState, StoreId};
+use topology::ClusterState;
 
 use self::target::Target;
 pub use self::{
@@ -46,8 +49,8 @@ pub struct Backups {
     view: watch::Sender<ClusterView>,
     pub archived: Arc<ArchivedIndexes>,
     pub status: Mutex<BackupStatus>,
-    /// The id of this node, which is set before the status says that it coordinates.
-    coordinator: Mutex<StoreId>,
+    /// The id of this node's store, which is set before the node has any replica.
+    store: AtomicU64,
     /// The number of moments, copies, deletions and checks that have failed while this node was the coordinator.
     pub failures: AtomicU64,
 }
@@ -57,8 +60,12 @@ impl Backups {
         let (target, archived) = (Target::of(options).map(Arc::new), Arc::<ArchivedIndexes>::default());
         // Until meta has told the policy, the log may be needed.
         archived.set_needed(target.is_some());
-        let (view, status, failures) = Default::default();
-        Self { target, view, archived, status, coordinator: Mutex::new(StoreId(0)), failures }
+        let (view, status, store, failures) = Default::default();
+        Self { target, view, archived, status, store, failures }
+    }
+
+    pub fn set_store(&self, store: u64) {
+        self.store.store(store, Ordering::Relaxed);
     }
 
     pub fn set_state(&self, state: &ClusterState) {

@@ -69,7 +69,7 @@ pub async fn keep_checking(env: &Env, backups: &Backups) {
 /// Fails unless a copy may be made.
 pub async fn check(env: &Env, backups: &Backups, patience: Duration) -> Result<(), Failure> {
     let id = MomentId { time_ms: env.clock.now_ms(), nonce: env.entropy.next_u64() as u32 };
-    let (state, own) = (backups.state(), *backups.coordinator.lock());
+    let (state, own) = (backups.state(), StoreId(backups.store.load(Ordering::Relaxed)));
     let probed = async {
         let target = backups.target()?;
         let probed = probe_all(env, &target, &state, (id, own), patience).await;

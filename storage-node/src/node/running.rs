@@ -49,6 +49,7 @@ impl Node {
         readiness: Readiness,
         backups: Arc<Backups>,
     ) -> Self {
+        backups.set_store(store);
         Self { reporter: Reporter { config, replicas, store }, readiness, backups }
     }
 
