@@ -74,11 +74,11 @@ daemon::server_options! {
         /// Idle time after which a proxy's session is dropped, seconds. The count restarts when the leader
         /// changes.
         pub session_idle_s: u64 = 3600,
-        /// Longest time that a script or function may run, ms. After that it is aborted and its writes are
-        /// discarded.
+        /// Most processor time that a script or function may use, ms. After that it is aborted and its writes
+        /// are discarded.
         pub script_limit_ms: u64 = 60_000,
         /// Most memory that one command may use, bytes; a command that needs more is refused. 0 means a
-        /// quarter of the node's memory.
+        /// quarter of the machine's memory, or of the limit of the node's container or systemd unit.
         pub command_memory_bytes: usize = 0,
         /// Free disk space below which writes are refused, bytes. Data that is not flushed yet counts as used
         /// space.

@@ -11,8 +11,13 @@ Generated from the code (`REGENERATE=1 ./run cargo test --release -p miraft-test
 
 Each option is a key of the TOML file given with `--config`, an environment variable, and a flag: `data_dir`,
 `MIRAFT_STORAGE_DATA_DIR`, `--data-dir`. Flags override the environment, which overrides the file. Lists are written
-with commas in variables and flags. Unknown keys are refused, and all mistakes are reported together;
-`--check-config` does only that, `--dump-config` prints what is in force.
+with commas in variables and flags. Unknown keys are refused, and all mistakes are reported together.
+A mistake ends the start with status 2.
+
+`--check-config` makes the same checks without starting or changing anything. It loads certificates, the secret and the
+ACL file, and looks at directories and addresses, so run it on the server's machine and as its user. It also reports
+what may pass by itself, such as a directory that is not mounted. `--dump-config` checks only the values, and prints what
+is in force, except for passwords and secrets.
 ";
 
 // covers: O2
