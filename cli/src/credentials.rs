@@ -31,7 +31,6 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Returns these credentials with the secret of a configuration file, unless a flag gives one.
-    #[allow(dead_code)]
     pub fn or_secret(&self, secret: Option<String>, file: Option<PathBuf>) -> Self {
         let is_given = self.cluster_secret.as_ref().is_some_and(|text| !text.is_empty());
         match is_given || self.cluster_secret_file.is_some() {

@@ -277,6 +277,8 @@ pub(crate) struct ProxyHealth {
     pub clock_skew_ms: i64,
     pub acked_version: u64,
     pub process: Option<ProcessInfo>,
+    /// True if the proxy's configuration has a password that the cluster's default user lacks.
+    pub password_differs: bool,
 }
 
 impl StoreHealth {
@@ -408,6 +410,7 @@ impl From<v1::ProxyHealth> for ProxyHealth {
             clock_skew_ms: proxy.clock_skew_ms,
             acked_version: proxy.acked_version,
             process: proxy.process.map(Into::into),
+            password_differs: proxy.password_differs,
         }
     }
 }

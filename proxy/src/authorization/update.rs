@@ -6,16 +6,22 @@
 
 use std::sync::Arc;
 
-use crate::{clients::ClientInfo, pubsub::Kind, users::Account, worker::Shared};
+use crate::{
+    clients::ClientInfo,
+    pubsub::Kind,
+    users::{Account, ConfiguredPassword},
+    worker::Shared,
+};
 
 /// Installs users received from meta. Closes the connections of deleted users, and of subscribers that have
-/// lost the permission for one of their channels.
-pub fn update(shared: &Shared, users: &topology::Users) {
+/// lost the permission for one of their channels. Returns true if the configured password is not in force.
+pub fn update(shared: &Shared, users: &topology::Users) -> bool {
     if users.revision > shared.users.table().revision {
         replace(shared, &super::initial::reconcile(shared, users));
     }
     // Set last, so that a reader that sees the flag also finds the excluded connections closed.
     shared.users.mark_known();
+    *shared.users.configured_password.lock() == ConfiguredPassword::Differs
 }
 
 fn replace(shared: &Shared, users: &topology::Users) {

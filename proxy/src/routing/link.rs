@@ -1,7 +1,14 @@
 //! The process's link to meta: registers this proxy, keeps the watch stream open, and publishes each topology
 //! to the workers.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use daemon::{
     env::Env,
@@ -39,8 +46,8 @@ impl LinkOptions {
 }
 
 /// A callback that receives each new cluster state before workers see it and before meta gets the
-/// acknowledgement.
-pub type OnState = Box<dyn Fn(&ClusterState) + Send + Sync>;
+/// acknowledgement. It returns true if the proxy's configured password is not in force, which meta is told.
+pub type OnState = Box<dyn Fn(&ClusterState) -> bool + Send + Sync>;
 
 /// Creates the link to meta. Returns its task (spawn it once, drop it to stop) and the receiver of the
 /// topologies that it publishes.
@@ -57,6 +64,7 @@ pub fn link(
         meta,
         options,
         on_state,
+        password_differs: AtomicBool::new(false),
         publish,
     };
     (link.run(), Topologies::new(receiver))
@@ -66,6 +74,8 @@ struct Link {
     meta: MetaClient,
     options: LinkOptions,
     on_state: OnState,
+    /// The last result of `on_state`.
+    password_differs: AtomicBool,
     me: ProxyId,
     publish: watch::Sender<Topology>,
     incarnation: u64,
@@ -89,7 +99,10 @@ impl Link {
         while let Some(update) = updates.next().await {
             match self.apply(update) {
                 Ok(None) => {}
-                Ok(Some(version)) => heartbeat.update(|h| h.acked_version = version.0),
+                Ok(Some(version)) => heartbeat.update(|h| {
+                    h.acked_version = version.0;
+                    h.password_differs = self.password_differs.load(Relaxed);
+                }),
                 Err(error) => {
                     tracing::error!(%error, "meta sent a malformed topology; registering again");
                     return;
@@ -104,7 +117,7 @@ impl Link {
         if !update.state.is_empty() {
             let state: ClusterState = serde_json::from_slice(&update.state)?;
             let newer = Some(state).filter(|state| state.version > self.version());
-            newer.iter().for_each(|state| (self.on_state)(state));
+            newer.iter().for_each(|state| self.password_differs.store((self.on_state)(state), Relaxed));
             let last = self.publish.borrow().routes.clone();
             routes = newer.map(|state| Arc::new(last.next(state, &self.me)));
         }
@@ -137,6 +150,7 @@ impl Link {
             acked_version: self.version().0,
             incarnation: self.incarnation,
             format: FORMAT,
+            password_differs: self.password_differs.load(Relaxed),
             ..Heartbeat::default()
         }
     }

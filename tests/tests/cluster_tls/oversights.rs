@@ -100,8 +100,37 @@ async fn a_configured_password_closes_an_open_cluster_and_another_one_is_reporte
     let mut second = restart_with(&mut cluster, 2, &[("requirepass", "second")]).await;
     until_logged(&cluster.log(MemberId::proxy(2)), NOT_IN_FORCE).await;
     assert!(run(&mut second, "AUTH second").await.starts_with("-WRONGPASS"));
+    let doctor = |cluster: &TestCluster| cluster.miraft("doctor").unwrap_or_else(|findings| findings);
+    let finding = format!("configuration of {} is not in force", cluster.proxy_address(2, Listener::Cluster));
+    wait::until_true("the doctor warns", TIMEOUT, async || doctor(&cluster).contains(&finding)).await;
 
     play(&mut client, "CONFIG SET requirepass second => OK").await;
     assert_eq!(run(&mut second, "AUTH second").await, "OK");
     assert!(!text(&cluster.log(MemberId::proxy(1))).contains(NOT_IN_FORCE), "it was changed on purpose");
+    let is_content = async || doctor(&cluster).contains("every proxy's configuration is in force\n");
+    wait::until_true("the doctor is content", TIMEOUT, is_content).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of an earlier build, in the directory that MIRAFT_EARLIER_PROGRAMS names"]
+async fn a_cluster_with_a_secret_is_upgraded_one_process_at_a_time() {
+    let earlier = std::env::var("MIRAFT_EARLIER_PROGRAMS").expect("set it");
+    let programs = tempfile::tempdir().unwrap();
+    let install = |role: Role, program: &Path| {
+        let link = programs.path().join(role.binary());
+        let _ = fs::remove_file(&link);
+        std::os::unix::fs::symlink(program, link).unwrap();
+    };
+    Role::ALL.into_iter().for_each(|role| install(role, &Path::new(&earlier).join(role.binary())));
+    let mode = local_cluster::Mode::Processes { binaries: programs.path().to_owned() };
+    let mut cluster = TestCluster::start_with(|config| with_secret(Config { mode, ..config })).await;
+    let members: Vec<MemberId> = cluster.members().iter().map(|member| member.id).collect();
+    for (count, id) in (1..).zip(members) {
+        install(id.role, &binary(id.role.binary()));
+        cluster.terminate(id).await.unwrap();
+        cluster.restart(id).unwrap();
+        cluster.wait_ready(|_| ()).await.unwrap();
+        assert_eq!(run(&mut cluster.connect().await, "INCR counter").await, count.to_string(), "{id}");
+    }
+    assert_says(cluster.miraft("status"), "requires the cluster's secret");
 }

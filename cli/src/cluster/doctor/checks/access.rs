@@ -1,10 +1,10 @@
-//! The doctor check for meta and storage nodes that obey anyone on the network.
+//! The doctor checks for nodes that obey anyone on the network, and for passwords that are not in force.
 
 use super::super::{
     collect::Collected,
-    finding::{CheckResult, Fault, Severity},
+    finding::{CheckResult, Fault},
 };
-use crate::cluster::names::is_loopback;
+use crate::cluster::names::{self, is_loopback};
 
 pub(super) fn closed(seen: &Collected) -> CheckResult {
     seen.state()?;
@@ -13,10 +13,28 @@ pub(super) fn closed(seen: &Collected) -> CheckResult {
     if open.is_empty() {
         return Ok(Vec::new());
     }
-    let what = format!("neither a certificate nor a secret is required at {}", open.join(", "));
-    let fault = Fault { severity: Severity::Notice, ..Fault::warning(what) }
+    let what = format!("UNPROTECTED: neither a certificate nor a secret is required at {}", open.join(", "));
+    let fault = Fault::notice(what)
         .because("anyone who reaches these ports can read and change all data and users")
         .next("require tls_cluster or cluster_secret, as docs/operating/security.md describes");
+    Ok(vec![fault])
+}
+
+pub(super) fn passwords(seen: &Collected) -> CheckResult {
+    let (state, health) = (seen.state()?, seen.health()?);
+    let mut differing = Vec::new();
+    for (id, proxy) in state.live_proxies() {
+        if health.proxies.get(id).is_some_and(|proxy| proxy.password_differs) {
+            differing.push(names::address(proxy));
+        }
+    }
+    if differing.is_empty() {
+        return Ok(Vec::new());
+    }
+    let what = format!("the password in the configuration of {} is not in force", differing.join(", "));
+    let fault = Fault::warning(what)
+        .because("the cluster has another password or none, and clients are checked against that")
+        .next("correct requirepass or aclfile there and restart, or apply it with CONFIG SET requirepass");
     Ok(vec![fault])
 }
 

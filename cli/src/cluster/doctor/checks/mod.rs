@@ -67,6 +67,7 @@ const CHECKS: &[Check] = &[
     check("certificates", "no certificate expires within 30 days", certificates::valid),
     check("backups", "no backup has failed or is overdue", backups::current),
     check("access", "no node is open to strangers on the network", access::closed),
+    check("passwords", "the password in every proxy's configuration is in force", access::passwords),
 ];
 
 pub(super) fn run(seen: &Collected) -> Vec<Finding> {
@@ -91,7 +92,16 @@ mod tests {
         let unknown = findings.iter().filter(|finding| finding.severity == Severity::Unknown);
         assert_eq!(
             unknown.map(|finding| finding.check).collect::<Vec<_>>(),
-            ["format", "machine-loss", "restore", "disks", "clocks", "proxies-current", "certificates"]
+            [
+                "format",
+                "machine-loss",
+                "restore",
+                "disks",
+                "clocks",
+                "proxies-current",
+                "certificates",
+                "passwords"
+            ]
         );
         assert!(findings.iter().all(|finding| finding.severity <= Severity::Unknown));
     }
