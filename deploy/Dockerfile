@@ -49,6 +49,8 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+# The context has no .git, so the commit for --version comes from outside.
+ARG MIRAFT_COMMIT
 RUN cargo build --release --locked --bin miraft --target-dir /target \
     && install -D -t /out /target/release/miraft \
     && strip --strip-debug /out/miraft \

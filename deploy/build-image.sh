@@ -22,7 +22,9 @@ done
 need_engine
 
 if [ -z "$prebuilt" ]; then
-    exec docker build --file "$deploy_dir/Dockerfile" --target runtime --tag "$tag" "$@" "$deploy_dir/.."
+    commit=${MIRAFT_COMMIT:-$(git -C "$deploy_dir" describe --always --exclude='*' --dirty=-modified 2>/dev/null || true)}
+    exec docker build --file "$deploy_dir/Dockerfile" --target runtime --tag "$tag" \
+        --build-arg "MIRAFT_COMMIT=$commit" "$@" "$deploy_dir/.."
 fi
 
 # Use a build context with only the files that the target needs, because DIR may hold gigabytes.

@@ -104,7 +104,8 @@ fn check_archive(state: &ClusterState) -> anyhow::Result<()> {
     ensure!(
         state.format >= FORMAT_WITH_BACKUPS,
         "the cluster keeps an older data format, which has no backups; upgrade the processes that `miraft doctor` \
-         names"
+         names to {}",
+        topology::version_for(FORMAT_WITH_BACKUPS)
     );
     ensure!(
         !state.backups.archive.is_empty(),

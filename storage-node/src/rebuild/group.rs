@@ -4,10 +4,9 @@ use std::{collections::HashSet, io, ops::ControlFlow};
 
 use archive::{GroupPart, Object, Place};
 use bytes::Bytes;
-use commands::wire::{put_bytes, take_bytes};
+use commands::wire::put_bytes;
 use datatypes::{Kv, StoreError, key, kv::Visit};
 use raft_rocks::{LogId, committed_leader_id};
-use scripting::Library;
 use topology::{LibraryRecord, Namespaces, SlotSet};
 
 use super::{Error, Piece, Plan, Scratch, Stage};
@@ -208,19 +207,8 @@ impl Rebuilt {
     }
 
     /// Returns the group's function libraries, with their version.
-    pub fn libraries(mut self: &Self) -> Result<(u64, Vec<LibraryRecord>), Error> {
-        let version = stored_libraries::version(&mut self).map_err(|error| self.inconsistent(error))?;
-        let encoded = stored_libraries::encoded(&mut self).map_err(|error| self.inconsistent(error))?;
-        let (mut rest, mut records) = (&encoded[..], Vec::new());
-        while !rest.is_empty() {
-            let read = take_bytes(&mut rest).and_then(|stored| Ok((stored, Library::decode(stored)?)));
-            let (stored, library) =
-                read.map_err(|_| self.inconsistent("a function library is unreadable"))?;
-            let text = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
-            let functions = library.functions.iter().map(|function| text(&function.name)).collect();
-            records.push(LibraryRecord { name: text(&library.name), functions, stored: stored.to_vec() });
-        }
-        Ok((version, records))
+    pub fn libraries(&self) -> Result<(u64, Vec<LibraryRecord>), Error> {
+        stored_libraries::records(&self.state).map_err(|error| self.inconsistent(error))
     }
 
     fn inconsistent(&self, what: impl ToString) -> Error {

@@ -201,7 +201,8 @@ fn check_ready(state: &ClusterState) -> anyhow::Result<()> {
     ensure!(
         state.format >= FORMAT_WITH_BACKUPS,
         "the cluster keeps an older data format, which has no restores; upgrade the processes that `miraft doctor` \
-         names"
+         names to {}",
+        topology::version_for(FORMAT_WITH_BACKUPS)
     );
     // The first proxy stores the users of its configuration, but only if the cluster has none by then.
     ensure!(!state.proxies.is_empty(), "no proxy has joined the cluster yet; start one, and try again");

@@ -23,8 +23,7 @@ const TRY_A_COPY: &str = "miraft backup now, which makes a copy or says why it c
 
 pub(super) fn current(seen: &Collected) -> CheckResult {
     let backups = &seen.state()?.backups;
-    let notice =
-        |what: String, next: &str| Fault { severity: Severity::Notice, ..Fault::warning(what) }.next(next);
+    let notice = |what: String, next: &str| Fault::notice(what).next(next);
     if backups.archive.is_empty() {
         let what = "the cluster has no backups, and SAVE and BGSAVE write nothing".to_owned();
         let next =
