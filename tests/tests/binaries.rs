@@ -175,7 +175,7 @@ fn the_command_line_says_what_it_needs() {
     let (status, complaint) = miraft(&["status", "--dir", "nowhere"]);
     assert_eq!(status, Some(1), "{complaint}");
     assert!(
-        complaint.contains("no cluster runs in nowhere: start one with `miraft dev`, or name"),
+        ["no cluster runs in nowhere", "--meta", "`miraft dev`"].iter().all(|part| complaint.contains(part)),
         "{complaint}"
     );
     let (status, complaint) = miraft(&["status", "--meta", "localhost"]);
