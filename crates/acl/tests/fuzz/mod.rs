@@ -58,6 +58,14 @@ fn fuzz_acl_rules() {
     });
 }
 
+/// Returns true if the form of ACL LIST, which is Redis's, cannot express the user: it shows `%RW~*` as `~*`, and
+/// does not escape parentheses and quotes inside a selector.
+fn is_listed_ambiguously(user: &User) -> bool {
+    let mut patterns = user.selectors.iter().flat_map(|selector| &selector.keys);
+    let mut enclosed = user.selectors[1..].iter().flat_map(|selector| selector.words()).flatten();
+    patterns.any(|keys| keys.word() == b"~*") || enclosed.any(|byte| b"()\"'".contains(&byte))
+}
+
 #[test]
 fn fuzz_acl_files() {
     let file = |pair: &[&str]| words('r', &format!("user alice {} \r\nuser default {} \n", pair[0], pair[1]));
@@ -70,6 +78,9 @@ fn fuzz_acl_files() {
     .run(|parts| {
         let content = parts.iter().map(|(_, word)| &word[..]).collect::<Vec<_>>().join(&b' ');
         let Ok(users) = acl::file::parse("users.acl", &content, Channels::None) else { return false };
+        if users.values().any(is_listed_ambiguously) {
+            return true;
+        }
         // ACL SAVE must write a file that ACL LOAD and the next start accept.
         let saved = acl::file::render(users.iter().map(|(name, user)| (&name[..], user)));
         let loaded = acl::file::parse("users.acl", &saved, Channels::None);
