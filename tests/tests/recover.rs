@@ -154,8 +154,10 @@ async fn a_cluster_grows_again_from_one_machine() {
     recover(&[hosts.data_dir(3)]);
     hosts.start(3);
     keys.assert_there(&hosts.plain(3)).await;
+    // The second server gets its vote only together with the third.
+    hosts.start(1);
+    hosts.start(2);
     for host in [1, 2] {
-        hosts.start(host);
         hosts.wait_for_vote(host).await;
     }
     keys.write(&hosts.plain(1)).await;
