@@ -434,7 +434,7 @@ impl Nemesis {
 
     /// Holds a storage node's links for longer than an election takes, then releases them one by one,
     /// starting with the replies that its peers sent while it was leader. One proxy is cut off from meta and
-    /// keeps sending to the old leader, while the other proxies write to the new one.
+    /// from those peers, and keeps sending to the old leader, while the other proxies write to the new one.
     fn stall(&mut self, now_ms: u64, cluster: &Cluster) -> String {
         use Change::*;
         let names = |role| cluster.of(role).map(|process| process.name.clone()).collect::<Vec<_>>();
@@ -443,7 +443,7 @@ impl Nemesis {
         let proxy = self.rng.pick(&proxies).clone();
         let to_proxy = [(store.clone(), proxy.clone())];
         let (to_peers, to_metas) = (links(&store, &peers), links(&store, &metas));
-        let news = links(&proxy, &metas);
+        let news = [links(&proxy, &metas), links(&proxy, &peers)].concat();
         let order: [(Change, &[Pair]); 10] = [
             (Hold, &to_proxy),
             (Hold, &news),
