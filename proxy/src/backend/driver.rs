@@ -60,6 +60,9 @@ impl Clock {
     }
 }
 
+/// The group of a one-shot batch, and the store that it was sent to, if any.
+type Destination = (GroupId, Option<StoreId>);
+
 /// The state that the backend's tasks on one worker share.
 pub(super) struct Driver {
     pub env: Env,
@@ -82,7 +85,7 @@ pub(super) struct Driver {
     /// The store that last answered a probe as the leader of each group.
     answering_leaders: RefCell<HashMap<GroupId, StoreId>>,
     /// The signals on which one-shot batches wait for news of their group, by the store that they are at.
-    superseded: RefCell<BTreeMap<(GroupId, Option<StoreId>), Rc<Notify>>>,
+    superseded: RefCell<BTreeMap<Destination, Rc<Notify>>>,
     /// Notified after this worker has switched to a newer topology.
     pub topology_changed: Notify,
     /// Notified when a stream has ended that had delivered messages.

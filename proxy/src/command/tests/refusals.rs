@@ -111,7 +111,9 @@ fn a_command_goes_by_the_newest_users() {
         client.ask("get k", "$-1\r\n").await;
         let shared = fixture.worker.shared.clone();
         let without_get = users(1, &[("default", 1, "on nopass ~* +@all -get")]);
-        fixture.backend.on_catch_up.set(Some(Box::new(move || authorization::update(&shared, &without_get))));
+        fixture.backend.on_catch_up.set(Some(Box::new(move || {
+            authorization::update(&shared, &without_get);
+        })));
         client.ask("get k", "-NOPERM User default has no permissions to run the 'get' command\r\n").await;
     });
 }
