@@ -98,8 +98,12 @@ impl Overview {
     }
 
     async fn of(admin: &Admin) -> Result<Self, AdminError> {
-        let snapshot = admin.settled().await?;
-        let (health, metas) = (admin.health().await?, admin.query_each().await);
+        let (mut snapshot, mut health) = (admin.settled().await?, admin.health().await?);
+        if health.as_ref().is_some_and(|health| !health.is_settled()) {
+            // Meta's leader has changed between the two calls, and the new one takes running nodes for down.
+            (snapshot, health) = (admin.settled().await?, admin.health().await?);
+        }
+        let metas = admin.query_each().await;
         Ok(Self { snapshot, health, members: admin.best_view(&metas)?, metas })
     }
 

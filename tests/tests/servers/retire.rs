@@ -27,11 +27,12 @@ fn interrupt_retirement(hosts: &Hosts, host: u8) {
     let mut command = Command::new(binary("miraft"));
     command.args(["cluster", "retire", &hosts.address(host), "--meta", &hosts.meta(host)]);
     let mut child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let has_begun = lines.any(|line| line.starts_with("moving its"));
+    let mut said = Vec::new();
+    let lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let has_begun = lines.inspect(|line| said.push(line.clone())).any(|line| line.starts_with("moving its"));
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(has_begun);
+    assert!(has_begun, "{said:?}");
 }
 
 async fn announced(hosts: &Hosts, at: u8) -> String {

@@ -26,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The time that a running server gets to hand over its vote, and later to end. One of an earlier build does
 /// neither by itself.
 const SERVER_PATIENCE: Duration = Duration::from_secs(30);
+/// The time that a server which has just reported that it is ready gets to offer its meta node.
+const OFFER_PATIENCE: Duration = Duration::from_secs(3);
 /// The number of steps that the progress bar shows: vote, replicas and proxy.
 const STEPS: usize = 3;
 
@@ -113,13 +115,18 @@ impl Retirement {
     /// Refuses a retirement that the cluster cannot afford. Returns true if meta takes its members from servers,
     /// and false if operators manage them.
     async fn check(&mut self) -> anyhow::Result<bool> {
-        let spares = self.spares().await?;
-        // A spare may have become a voter just before it was asked for.
-        self.refresh().await?;
-        self.server.check_replicas(&self.seen)?;
-        self.server.check_proxies(&self.seen.snapshot.state)?;
-        self.server.check_votes(&self.seen, spares.as_deref())?;
-        Ok(spares.is_some())
+        let begun = Instant::now();
+        loop {
+            let spares = self.spares().await?;
+            // A spare may have become a voter just before it was asked for.
+            self.refresh().await?;
+            self.server.check_replicas(&self.seen)?;
+            self.server.check_proxies(&self.seen.snapshot.state)?;
+            let votes = self.server.check_votes(&self.seen, spares.as_deref());
+            if votes.is_ok() || spares.is_none() || begun.elapsed() >= OFFER_PATIENCE {
+                return votes.map(|()| spares.is_some());
+            }
+        }
     }
 
     /// Asks meta's leader for the servers that could take a vote, and follows a change of leaders.
