@@ -26,8 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The time that a running server gets to hand over its vote, and later to end. One of an earlier build does
 /// neither by itself.
 const SERVER_PATIENCE: Duration = Duration::from_secs(30);
-/// The time that a server which has just reported that it is ready gets to offer its meta node.
-const OFFER_PATIENCE: Duration = Duration::from_secs(3);
+/// The time for which a refusal is checked again. A server that has just started may not have offered its meta node
+/// yet, and nodes reconnect after meta's leader has changed.
+const CHECK_PATIENCE: Duration = Duration::from_secs(2);
 /// The number of steps that the progress bar shows: vote, replicas and proxy.
 const STEPS: usize = 3;
 
@@ -120,11 +121,11 @@ impl Retirement {
             let spares = self.spares().await?;
             // A spare may have become a voter just before it was asked for.
             self.refresh().await?;
-            self.server.check_replicas(&self.seen)?;
-            self.server.check_proxies(&self.seen.snapshot.state)?;
-            let votes = self.server.check_votes(&self.seen, spares.as_deref());
-            if votes.is_ok() || spares.is_none() || begun.elapsed() >= OFFER_PATIENCE {
-                return votes.map(|()| spares.is_some());
+            let checked = (self.server.check_replicas(&self.seen))
+                .and_then(|()| self.server.check_proxies(&self.seen.snapshot.state))
+                .and_then(|()| self.server.check_votes(&self.seen, spares.as_deref()));
+            if checked.is_ok() || begun.elapsed() >= CHECK_PATIENCE {
+                return checked.map(|()| spares.is_some());
             }
         }
     }
