@@ -32,6 +32,7 @@ WORKDIR /var/lib/miraft
 # The root file system is read-only, and `miraft backup` needs scratch space for a whole group.
 ENV TMPDIR=/var/lib/miraft
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=5 CMD ["miraft-health"]
+ENTRYPOINT ["miraft-entrypoint"]
 CMD ["miraft", "--help"]
 
 # ---- from a prebuilt program ---------------------------------------------------------------------

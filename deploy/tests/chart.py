@@ -55,7 +55,9 @@ AUTHORITY_DATA = {"ca.crt": "b2xk", "ca.key": "a2VwdA=="}
 
 CASES = {
     "defaults": "",
-    "values from before there was a mode": "{mode: null, servers: null, tls: null, archive: null, extraEnv: null}",
+    "values from before there was a mode": """
+{mode: null, servers: null, tls: null, archive: null, extraEnv: null, proxy: {sentinelPort: null}}
+""",
     "everything set": """
 image: {repository: registry.example/miraft, tag: v9, pullPolicy: Always}
 imagePullSecrets: [{name: pull}]
@@ -76,8 +78,9 @@ proxy:
   announce: ip
   clusterPort: 7000
   plainPort: 7001
+  sentinelPort: 7002
   antiAffinity: none
-  options: {workers: 4, slowlog_slower_us: -1}
+  options: {workers: 4, slowlog_slower_us: -1, plain_listener_tls: "yes"}
 auth: {existingSecret: mine}
 tls: {cluster: yes, issuerRef: {name: ours, kind: Issuer}}
 archive:
@@ -96,6 +99,7 @@ auth: {enabled: false}
 networkPolicy: {enabled: false}
 meta: {replicas: 1}
 storage: {replicas: 1}
+proxy: {sentinelPort: 0}
 tls: {cluster: optional, existingSecret: certificates}
 """,
     "generated certificates": """
@@ -127,6 +131,7 @@ clusterDomain: cluster.local
 """,
     "two servers": """
 mode: servers
+image: {tag: 0.2.0}
 servers: {replicas: 2}
 tls: {cluster: "yes", existingSecret: certificates}
 auth: {enabled: false}
@@ -145,6 +150,13 @@ PODS = {
 }
 # How many servers run a meta node, and how many storage nodes the first start waits for.
 JOINED = {"servers": (3, 3), "servers, everything set": (5, 6), "two servers": (1, 2)}
+# The port for Sentinel clients, where it is not 26379.
+SENTINEL_PORTS = {
+    "values from before there was a mode": None,
+    "everything set": 7002,
+    "no password": None,
+    "two servers": None,
+}
 REFUSED = {
     "unknown mode": "mode: server",
     "even number of meta nodes": "meta: {replicas: 2}",
@@ -311,6 +323,18 @@ def check_network(objects, values):
     wanted = values.get("networkPolicy", {}).get("enabled", True)
     expected = {part_of(item) for item in of_kind(objects, "StatefulSet").values()} - {"proxy"} if wanted else set()
     require(guarded == expected, f"parts with a NetworkPolicy: {guarded}")
+
+
+def check_sentinel(objects, case):
+    """Checks that the clients' service leads to the Sentinel listener, which uses TLS as the plain listener does."""
+    service = of_kind(objects, "Service")["demo-miraft"]["spec"]
+    port = next((port["port"] for port in service["ports"] if port["name"] == "sentinel"), None)
+    require(port == SENTINEL_PORTS.get(case, 26379), f"the port for Sentinel clients is {port}")
+    environment = environment_of(selected(objects, service["selector"]), 1)
+    listen = environment.get("MIRAFT_PROXY_SENTINEL_LISTEN")
+    require(listen == (port and f"0.0.0.0:{port}"), f"sentinel_listen is {listen}")
+    plain, sentinel = (environment.get(f"MIRAFT_PROXY_{kind}_LISTENER_TLS") for kind in ("PLAIN", "SENTINEL"))
+    require(sentinel == plain, f"sentinel_listener_tls is {sentinel}")
 
 
 def selected(objects, selector):
@@ -549,6 +573,7 @@ def options_of_roles(file, environment):
         "http-meta": option("meta", "http_listen"),
         "listen": option("proxy", "listen"),
         "plain_listen": option("proxy", "plain_listen"),
+        "sentinel_listen": option("proxy", "sentinel_listen"),
         "announce_host": option("proxy", "announce_host"),
     }
 
@@ -565,7 +590,7 @@ def check_joined(name, ordinal, options, environment, expected):
 
 def check_ports(name, options, container):
     """Checks that the process listens on the ports that the pod declares."""
-    keys = {"http": "http_listen", "grpc": "listen", "cluster": "listen", "plain": "plain_listen"}
+    keys = {"grpc": "listen", "cluster": "listen"} | {kind: f"{kind}_listen" for kind in ("http", "plain", "sentinel")}
     # A server's meta node and storage node always use these ports.
     fixed = [{"name": "meta", "containerPort": 7300}, {"name": "storage", "containerPort": 7400}]
     for port in [port for port in container["ports"] if port not in fixed]:
@@ -671,6 +696,7 @@ def main():
                 check_selectors(objects, case)
                 check_services(objects)
                 check_network(objects, values)
+                check_sentinel(objects, case)
                 check_pods(objects)
                 check_secret(objects, values)
                 check_certificates(objects, values)

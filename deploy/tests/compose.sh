@@ -80,7 +80,7 @@ set_environment() {
     unset MIRAFT_TLS "${!MIRAFT_CLUSTER_SECRET@}" "${!MIRAFT_ARCHIVE@}" "${!MIRAFT_S3_@}"
     tls=()
     for number in 1 2 3 4 5 6; do
-        for name in PORT PLAIN_PORT ADMIN_PORT; do
+        for name in PORT PLAIN_PORT SENTINEL_PORT ADMIN_PORT; do
             take_free_port
             export "MIRAFT_${name}_$number=$port"
         done
@@ -116,6 +116,9 @@ redis() {
     shift
     timeout 15 redis-cli "${tls[@]}" -c -h "$MIRAFT_ANNOUNCE_HOST" -p "${!port_of}" "$@"
 }
+
+# sentinel ARGUMENT…: sends SENTINEL to the published Sentinel port of the first proxy.
+sentinel() { timeout 15 redis-cli "${tls[@]}" -h "$MIRAFT_ANNOUNCE_HOST" -p "$MIRAFT_SENTINEL_PORT_1" SENTINEL "$@"; }
 
 # inside HOST PORT COMMAND: sends an inline command from a container in the network and prints the reply.
 inside() {
@@ -202,6 +205,24 @@ check_clients() {
         seen=$(inside "$proxy" "$MIRAFT_PLAIN_PORT_INSIDE" 'GET key:7' | sed -n 2p)
         expect value:7 "$seen" "the plain listener of $proxy, inside"
     done
+    wait_until 30 "three masters share the slots" has_three_masters || die "not three masters: $(redis 1 CLUSTER NODES)"
+    check_sentinel
+}
+
+has_three_masters() { [[ $(redis 1 CLUSTER INFO) == *cluster_size:3* ]]; }
+names_second_sentinel() { [[ $(sentinel SENTINELS mymaster) == *$'port\n'"$MIRAFT_SENTINEL_PORT_2"$'\n'* ]]; }
+
+# Checks that a Sentinel client on this machine is told the published ports, and can write to the master.
+check_sentinel() {
+    local master
+    step "a Sentinel client"
+    wait_until 30 "the Sentinels know each other" names_second_sentinel ||
+        die "Sentinels: $(sentinel SENTINELS mymaster)"
+    mapfile -t master < <(sentinel GET-MASTER-ADDR-BY-NAME mymaster)
+    expect "$MIRAFT_ANNOUNCE_HOST" "${master[0]:-}" "the master's host"
+    expect OK "$(timeout 15 redis-cli "${tls[@]}" -h "${master[0]}" -p "${master[1]}" SET found yes)" \
+        "a write to the master"
+    expect yes "$(redis 2 GETDEL found)" "the key written to the master"
 }
 
 # Kills a container's process from the host, so that the restart policy applies (it does not after docker kill).
@@ -412,6 +433,7 @@ test_servers() {
     MIRAFT_TLS=optional MIRAFT_CLUSTER_SECRET_REQUIRED=false check_upgrade
     check_stop_and_start --tls
     check_tls_is_required
+    check_sentinel
     check_joining
     check_purge
     layout_running=

@@ -107,8 +107,23 @@ check_install() {
     inside systemctl --quiet enable --now miraft || die "the service does not start"
     wait_until 60 "the service answers" is_served
     expect value "$(redis -c -p 6379 GET first)" "as a cluster client"
+    expect OK "$(redis -p 6379 MSET one 1 other 2)" "keys of two slots, as a plain client"
     expect miraft "$(inside stat --format %U /var/lib/miraft)" "owner of the data"
 }
+
+# Checks the example's commented options for Sentinel clients and for a cache.
+check_examples() {
+    local master
+    step "the commented options"
+    inside sed -i -E 's/^#(\[proxy\]|sentinel_listen|maxmemory)/\1/' /etc/miraft/miraft.toml
+    inside systemctl restart miraft
+    wait_until 60 "the service answers" is_served
+    mapfile -t master < <(redis -p 26379 SENTINEL GET-MASTER-ADDR-BY-NAME mymaster)
+    expect "127.0.0.1 6380" "${master[*]}" "the master"
+    wait_until 30 "the eviction policy applies" evicts
+}
+
+evicts() { [[ $(redis CONFIG GET maxmemory-policy) == *allkeys-lru ]]; }
 
 # Writes live:1, live:2, … each until it is answered OK; /tmp/live has the number of the last one.
 write_live() {
@@ -210,6 +225,7 @@ check_without_systemd
 start_machine
 files >"$scratch/files"
 check_install
+check_examples
 check_upgrade
 check_s3
 check_separate_services

@@ -61,11 +61,13 @@ storage:
 
 proxy:
   replicas: 3
-  # The address announced to cluster clients. name: the pod's DNS name, which keeps the node id stable across restarts.
+  # The address announced to clients. name: the pod's DNS name, which keeps the node id stable across restarts.
   # ip: the pod's IP address, for clients that cannot use names; a restarted pod is then a new node.
   announce: name
   clusterPort: 6380
   plainPort: 6379
+  # The port for Sentinel clients. 0: none, as an image older than 0.3 needs if its tag is not its version.
+  sentinelPort: 26379
   options: {}                # for instance {workers: 4, maxclients: 50000}
   resources:
     requests: {cpu: 250m, memory: 128Mi}

@@ -93,6 +93,13 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
 {{- include "miraft.options" (dict "part" "meta" "options" .root.Values.meta.options) }}
 {{- end }}
 
+{{- /* The port of the Sentinel listener, or nothing if it is off or the image's version would refuse the option. */ -}}
+{{- define "miraft.sentinelPort" -}}
+{{- if not (regexMatch "^v?0\\.[0-2]($|[^0-9])" (.Values.image.tag | default "")) -}}
+{{ with .Values.proxy.sentinelPort }}{{ int . }}{{ end }}
+{{- end -}}
+{{- end }}
+
 {{- /* The environment variables of a proxy, in either mode. POD_NAME must be defined before them. */ -}}
 {{- define "miraft.proxyEnvironment" -}}
 {{- $proxy := .root.Values.proxy -}}
@@ -100,6 +107,16 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version }}
   value: 0.0.0.0:{{ $proxy.clusterPort }}
 - name: MIRAFT_PROXY_PLAIN_LISTEN
   value: 0.0.0.0:{{ $proxy.plainPort }}
+{{- with include "miraft.sentinelPort" .root }}
+- name: MIRAFT_PROXY_SENTINEL_LISTEN
+  value: 0.0.0.0:{{ . }}
+{{- /* Sentinel clients go on to the plain listener, so both use TLS alike unless the options say otherwise. */ -}}
+{{- $options := $proxy.options | default dict }}
+{{- if and $options.plain_listener_tls (not (hasKey $options "sentinel_listener_tls")) }}
+- name: MIRAFT_PROXY_SENTINEL_LISTENER_TLS
+  value: {{ $options.plain_listener_tls | toString | quote }}
+{{- end }}
+{{- end }}
 {{- if eq $proxy.announce "ip" }}
 - name: MIRAFT_PROXY_ANNOUNCE_HOST
   valueFrom: {fieldRef: {fieldPath: status.podIP}}

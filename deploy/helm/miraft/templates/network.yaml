@@ -1,7 +1,8 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- /* Internal ports are open only to the release's pods; health, metrics and client ports are open to all. */ -}}
 {{- $inner := dict "meta" (list 7300) "storage" (list 7400) "server" (list 7300 7400) -}}
-{{- $open := dict "server" (list 8080 8081 8082 .Values.proxy.clusterPort .Values.proxy.plainPort) -}}
+{{- $clients := list .Values.proxy.clusterPort .Values.proxy.plainPort (include "miraft.sentinelPort" .) | compact -}}
+{{- $open := dict "server" (concat (list 8080 8081 8082) $clients) -}}
 {{- range $part := without (splitList " " (include "miraft.parts" .)) "proxy" }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

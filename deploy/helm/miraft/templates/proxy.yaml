@@ -24,6 +24,9 @@ spec:
           ports:
             - {name: cluster, containerPort: {{ .Values.proxy.clusterPort }}}
             - {name: plain, containerPort: {{ .Values.proxy.plainPort }}}
+            {{- with include "miraft.sentinelPort" . }}
+            - {name: sentinel, containerPort: {{ . }}}
+            {{- end }}
             - {name: http, containerPort: 8080}
           env:
             - name: POD_NAME

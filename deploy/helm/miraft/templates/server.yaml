@@ -27,6 +27,9 @@ spec:
           ports:
             - {name: cluster, containerPort: {{ .Values.proxy.clusterPort }}}
             - {name: plain, containerPort: {{ .Values.proxy.plainPort }}}
+            {{- with include "miraft.sentinelPort" . }}
+            - {name: sentinel, containerPort: {{ . }}}
+            {{- end }}
             - {name: http, containerPort: 8080}
             - {name: http-storage, containerPort: 8081}
             - {name: http-meta, containerPort: 8082}

@@ -1,5 +1,6 @@
 {{- $parts := splitList " " (include "miraft.parts" .) -}}
 {{- $clients := dict "cluster" .Values.proxy.clusterPort "plain" .Values.proxy.plainPort -}}
+{{- with include "miraft.sentinelPort" . }}{{ $_ := set $clients "sentinel" . }}{{ end -}}
 {{- $ports := dict "meta" (dict "grpc" 7300) "storage" (dict "grpc" 7400) "proxy" $clients -}}
 {{- $_ := set $ports "server" (merge (dict "http-storage" 8081 "http-meta" 8082) $clients) -}}
 {{- /* Headless services for the pods' DNS names. The names must resolve before the pods are ready, or no pod would become ready. */ -}}
@@ -35,3 +36,6 @@ spec:
   ports:
     - {name: cluster, port: {{ .Values.proxy.clusterPort }}, targetPort: cluster}
     - {name: plain, port: {{ .Values.proxy.plainPort }}, targetPort: plain}
+    {{- with $clients.sentinel }}
+    - {name: sentinel, port: {{ . }}, targetPort: sentinel}
+    {{- end }}
