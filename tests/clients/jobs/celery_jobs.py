@@ -2,13 +2,17 @@
 
 from collections.abc import AsyncGenerator
 from itertools import count
+from runpy import run_path
 
 from celery import Celery, chord
 
-from runs import REDIS_URL, ran
+from runs import REDIS_URL, SENTINEL_SETTINGS, ran
 
 app = Celery("jobs", broker=REDIS_URL, backend=REDIS_URL)
 app.conf.broker_transport_options = {"queue_order_strategy": "priority"}
+if SENTINEL_SETTINGS:
+    settings = run_path(SENTINEL_SETTINGS)
+    app.conf.update({name: settings[name] for name in settings if name[0].islower()})
 
 WORKERS = [
     f"celery -A celery_jobs worker -n {name}@%h --concurrency 2 --loglevel INFO"

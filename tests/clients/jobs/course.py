@@ -22,7 +22,7 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from select import select
 
-from runs import REDIS_URL, runs
+from runs import REDIS_URL, SENTINEL_SETTINGS, runs
 
 AT_ONCE = 20
 """The maximum number of outstanding job runs, which keeps the queue short but rarely empty."""
@@ -33,6 +33,7 @@ AFTERWARDS = 20
 PATIENCE_S = 45
 """The longest allowed time without a job run while jobs are due."""
 PAUSE_S = 0.02
+PAUSE, PAUSED = Path("pause"), Path("paused")
 
 COMPLAINT = re.compile(r"warn|error|critical|fatal|traceback|exception", re.IGNORECASE)
 
@@ -119,6 +120,14 @@ class Course:
         while self.outstanding() > outstanding:
             await asyncio.sleep(PAUSE_S)
 
+    async def pause_if_told(self) -> None:
+        """Renames the file `pause` once all jobs have run, and waits until it is removed."""
+        if PAUSE.exists():
+            await self.until_at_most(0)
+            PAUSE.rename(PAUSED)
+            while PAUSED.exists() and not told_to_end():
+                await self.until_at_most(0)
+
     async def enqueue_until_told(self, enqueue: Enqueue) -> None:
         """Enqueues until the failures are over, then some more, and waits for all."""
         ready, left = False, AFTERWARDS
@@ -129,6 +138,7 @@ class Course:
                 if self.seen >= READY and not ready:
                     ready = True
                     print("ready", flush=True)
+                await self.pause_if_told()
                 left -= told_to_end()
                 if left == 0:
                     break
@@ -140,6 +150,9 @@ class Course:
         wrong = {job: ran[job] - self.expected[job] for job in ran | self.expected}
         lost = sorted(job for job, more in wrong.items() if more < 0)
         again = sorted(job for job, more in wrong.items() if more > 0)
+        if SENTINEL_SETTINGS:
+            # A client that loses its connection may send a job again.
+            again = []
         return " ".join([*(f"-{job}" for job in lost), *(f"+{job}" for job in again)])
 
 
@@ -169,9 +182,9 @@ def main() -> None:
     if difference := course.difference():
         sys.exit(f"not as often as promised: {difference}")
     expected = re.compile(module.EXPECTED)
-    if complaints := [
-        line for worker in workers for line in worker.complaints(expected)
-    ]:
+    complaints = [line for worker in workers for line in worker.complaints(expected)]
+    # Workers rightly complain when their own server dies.
+    if complaints and not SENTINEL_SETTINGS:
         sys.exit("\n".join(complaints))
     print(f"runs={course.seen} gap_ms={int(course.gap * 1000)}")
 

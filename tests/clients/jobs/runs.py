@@ -5,6 +5,8 @@ from collections import Counter
 from pathlib import Path
 
 REDIS_URL = os.environ["REDIS_URL"]
+SENTINEL_SETTINGS = os.environ.get("SENTINEL_SETTINGS")
+"""The path of a file with the framework's settings for Sentinel, which replace REDIS_URL."""
 RUNS = Path("runs")
 
 

@@ -3,6 +3,8 @@
 
 require "sidekiq"
 
+load ENV["SENTINEL_SETTINGS"] if ENV.key?("SENTINEL_SETTINGS")
+
 Sidekiq.configure_server do |config|
   options = config.respond_to?(:options) ? config.options : config
   options[:poll_interval_average] = 1

@@ -1,9 +1,12 @@
 //! Tests client libraries of several languages, and frameworks built on them. Each library gets one proxy as
 //! its seed, which is then killed. `tests/clients/README.md` describes the workload.
 
+mod example;
 mod jobs;
+mod page;
 mod program;
 mod redis_rs;
+mod sentinel;
 
 use std::{fmt, time::Duration};
 

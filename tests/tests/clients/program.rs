@@ -1,6 +1,11 @@
 //! Starts the client programs of `tests/clients` and collects their results.
 
-use std::{path::Path, process::Stdio, time::Duration};
+use std::{
+    ffi::OsStr,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
 
 use miraft_tests::python::python;
 use tokio::{
@@ -32,14 +37,26 @@ pub(super) fn all(seed: &str) -> impl Iterator<Item = Client> {
     SCRIPTS.into_iter().map(move |(interpreter, script)| start(interpreter, script, seed))
 }
 
-fn start(interpreter: &'static str, script: &'static str, seed: &str) -> Client {
-    let name = script.split_once('.').map_or(script, |(stem, _)| stem);
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(interpreter).join(script);
+/// Returns the path of a file in a directory of `tests/clients`.
+pub(super) fn path(dir: &str, file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(dir).join(file)
+}
+
+/// Returns a command that runs the interpreter, which finds the client libraries.
+pub(super) fn command(interpreter: &str) -> Command {
     let mut command = match interpreter {
         "python" => Command::new(python()),
         other => Command::new(other),
     };
-    command.arg(path).arg(seed).env("NODE_PATH", NODE_PATH).stdin(Stdio::null()).kill_on_drop(true);
+    command.env("NODE_PATH", NODE_PATH).stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+/// Starts one client program.
+pub(super) fn start(interpreter: &str, script: &'static str, argument: impl AsRef<OsStr>) -> Client {
+    let name = script.split_once('.').map_or(script, |(stem, _)| stem);
+    let mut command = command(interpreter);
+    command.arg(path(interpreter, script)).arg(argument);
     let program = launch(command);
     let ended = tokio::spawn(async move {
         let output = program.ended.await.unwrap()?;

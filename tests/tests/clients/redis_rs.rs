@@ -1,8 +1,9 @@
-//! Runs the client workload in this process with the cluster client of redis-rs.
+//! Runs the client workload in this process with redis-rs.
 
 use std::time::Duration;
 
-use redis::{AsyncCommands as _, RedisResult, cluster::ClusterClient, cluster_async::ClusterConnection};
+use futures::FutureExt as _;
+use redis::{AsyncCommands, RedisResult, cluster::ClusterClient};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
@@ -10,26 +11,40 @@ use tokio::{
 
 use super::{Client, STOP, Verdict};
 
-const NAME: &str = "redis_rs";
 const READY: u64 = 200;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// Starts the workload with a cluster client, which must recover from errors by itself.
 pub(super) fn start(seed: &str) -> Client {
-    let (announce, ready) = oneshot::channel();
-    Client { name: NAME, ready, ended: tokio::spawn(run(format!("redis://{seed}"), announce)) }
+    let client = ClusterClient::new(vec![format!("redis://{seed}")]).unwrap();
+    let connection = async move { client.get_async_connection().await }.shared();
+    start_with("redis_rs", move || connection.clone())
 }
 
-async fn run(seed: String, announce: oneshot::Sender<()>) -> Result<Verdict, String> {
-    let client = ClusterClient::new(vec![seed]).map_err(text)?;
-    let mut connection = client.get_async_connection().await.map_err(text)?;
+/// Starts the workload. `connect` returns the connection to use at first and after each error.
+pub(super) fn start_with<C, F>(name: &'static str, connect: impl Fn() -> F + Send + 'static) -> Client
+where
+    C: AsyncCommands + 'static,
+    F: Future<Output = RedisResult<C>> + Send + 'static,
+{
+    let (announce, ready) = oneshot::channel();
+    Client { name, ready, ended: tokio::spawn(run(name, connect, announce)) }
+}
+
+async fn run<C: AsyncCommands, F: Future<Output = RedisResult<C>>>(
+    name: &str,
+    connect: impl Fn() -> F,
+    announce: oneshot::Sender<()>,
+) -> Result<Verdict, String> {
+    let mut connection = connect().await.map_err(text)?;
     let mut announce = Some(announce);
     let mut verdict = Verdict::default();
     let mut last_success = Instant::now();
     loop {
-        match step(&mut connection, &mut verdict.acknowledged).await {
+        match step(&mut connection, name, &mut verdict.acknowledged).await {
             Ok(Step { seen, stop }) => {
-                check(seen)?;
+                check(name, seen)?;
                 verdict.gap = verdict.gap.max(last_success.elapsed());
                 last_success = Instant::now();
                 if stop {
@@ -42,6 +57,7 @@ async fn run(seed: String, announce: oneshot::Sender<()>) -> Result<Verdict, Str
             Err(_) => {
                 verdict.errors += 1;
                 sleep(PAUSE).await;
+                connection = connect().await.map_err(text)?;
             }
         }
         if verdict.acknowledged >= READY
@@ -51,7 +67,7 @@ async fn run(seed: String, announce: oneshot::Sender<()>) -> Result<Verdict, Str
         }
     }
     for number in 0..READY {
-        check(read(&mut connection, number).await.map_err(text)?)?;
+        check(name, read(&mut connection, name, number).await.map_err(text)?)?;
     }
     Ok(verdict)
 }
@@ -64,24 +80,24 @@ struct Step {
     stop: bool,
 }
 
-async fn step(connection: &mut ClusterConnection, acknowledged: &mut u64) -> RedisResult<Step> {
+async fn step(connection: &mut impl AsyncCommands, name: &str, acknowledged: &mut u64) -> RedisResult<Step> {
     let number = *acknowledged;
-    let () = connection.set(format!("{NAME}:{number}"), number).await?;
+    let () = connection.set(format!("{name}:{number}"), number).await?;
     *acknowledged += 1;
     // Pick a pseudo-random key among those written earlier.
     let earlier = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) % *acknowledged;
-    let seen = read(connection, earlier).await?;
+    let seen = read(connection, name, earlier).await?;
     Ok(Step { seen, stop: connection.exists(STOP).await? })
 }
 
-async fn read(connection: &mut ClusterConnection, number: u64) -> RedisResult<Seen> {
-    Ok((number, connection.get(format!("{NAME}:{number}")).await?))
+async fn read(connection: &mut impl AsyncCommands, name: &str, number: u64) -> RedisResult<Seen> {
+    Ok((number, connection.get(format!("{name}:{number}")).await?))
 }
 
-fn check((number, seen): Seen) -> Result<(), String> {
+fn check(name: &str, (number, seen): Seen) -> Result<(), String> {
     match seen {
         Some(value) if value == number.to_string() => Ok(()),
-        other => Err(format!("{NAME}:{number} holds {other:?}")),
+        other => Err(format!("{name}:{number} holds {other:?}")),
     }
 }
 
