@@ -86,14 +86,11 @@ impl From<Outcome> for ExitCode {
 
 /// Builds the clap command for `miraft` with all its subcommands.
 pub fn command() -> clap::Command {
-    let server = config::command::<server::Options>()
-        .name("server")
-        .about("Run this machine's part of a cluster: a meta node, a storage node and a proxy");
     let meta = config::command::<meta::Options>().name("meta").about("Run a meta node (miraft-meta)");
     let storage = config::command::<storage_node::Options>().name("storage");
     let storage = storage.about("Run a storage node (miraft-storage)");
     let proxy = config::command::<proxy::Options>().name("proxy").about("Run a proxy (miraft-proxy)");
-    Cli::command().subcommands([server, meta, storage, proxy])
+    Cli::command().subcommands([server::command(), meta, storage, proxy])
 }
 
 /// Runs the command given on this process's command line. When invoked as `miraft-meta`, `miraft-storage` or
@@ -107,13 +104,11 @@ pub fn main() -> ExitCode {
         Some("proxy") => return process::main(proxy::serve),
         _ => {}
     }
-    let matches = command().try_get_matches().unwrap_or_else(|error| {
-        let is_server = std::env::args_os().nth(1).is_some_and(|word| word == "server");
-        let error = if is_server { server::of_flag(error) } else { error };
-        error.exit()
-    });
+    if std::env::args_os().nth(1).is_some_and(|word| word == "server") {
+        return server::main(std::env::args_os().skip(2));
+    }
+    let matches = command().get_matches();
     match matches.subcommand() {
-        Some(("server", matches)) => server::main(matches),
         Some(("meta", matches)) => serve(matches, meta::serve),
         Some(("storage", matches)) => serve(matches, storage_node::serve),
         Some(("proxy", matches)) => serve(matches, proxy::serve),

@@ -159,11 +159,6 @@ pub(crate) fn parse_address(text: &str) -> Result<String, String> {
     meta_client::dial_problem(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-/// Returns the host of a host:port address, without the brackets of an IPv6 address.
-pub(crate) fn host_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
-}
-
 #[cfg(test)]
 mod tests {
     use super::parse_address;

@@ -40,5 +40,5 @@ mod server;
 mod service;
 mod tracker;
 
-pub use options::{Bootstrap, Options};
+pub use options::{Announce, Bootstrap, Options};
 pub use server::{Addresses, LogDisk, run, run_with, serve};

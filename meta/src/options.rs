@@ -27,6 +27,16 @@ pub enum Bootstrap {
     Manual,
 }
 
+/// The masters that a new cluster announces when meta assigns the slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Announce {
+    /// Every proxy is a master with an even share of the slots.
+    AllMasters,
+    /// The proxy next to the leader has all slots, and the others are its replicas.
+    OneMaster,
+}
+
 daemon::server_options! {
     /// Options of a meta node.
     pub struct Options("miraft-meta", "meta", check = problems, inspect = inspect) {
@@ -51,6 +61,10 @@ daemon::server_options! {
         /// Assignment of slots to proxies. `auto`: proxies know each other, and the live ones share the
         /// slots. `manual`: each proxy starts alone and without slots, for `redis-cli --cluster create`.
         pub bootstrap: Bootstrap = Bootstrap::Auto,
+        /// Masters that a new cluster announces with `bootstrap = "auto"`. `all-masters`: the proxies share the
+        /// slots. `one-master`: one has them all, and every cluster listener also serves clients that know nothing
+        /// of clusters; this is the default of `miraft server`. `miraft cluster announce` changes it later.
+        pub announce: Announce = Announce::AllMasters,
         /// Number of storage nodes that must register before the first groups are created.
         pub expected_nodes: u32 = 3,
         /// Number of replicas of each group, if there are enough storage nodes.
@@ -118,7 +132,13 @@ impl Options {
     }
 
     pub(crate) fn policy(&self) -> Policy {
-        Policy { expected_stores: self.expected_nodes, groups: self.groups, replication: self.replication }
+        let one_master = self.announce == Announce::OneMaster && self.bootstrap == Bootstrap::Auto;
+        Policy {
+            expected_stores: self.expected_nodes,
+            groups: self.groups,
+            replication: self.replication,
+            one_master,
+        }
     }
 
     pub(crate) fn timings(&self) -> RaftTimings {

@@ -17,8 +17,15 @@ impl Options {
         if let Some(files) = self.client_files() {
             inspection.certificate("tls_cert_file", Credentials::load(files, Env::real().clock));
         }
-        if let Err(error) = authorization::initial_users(self.aclfile.as_deref(), b"") {
-            inspection.report("aclfile", format!("{error:#}").trim_start_matches("aclfile: "));
+        if let Err(error) = authorization::initial_users(self.aclfile.as_deref(), &self.acl_users, b"") {
+            let key = if self.acl_users.is_empty() { "aclfile" } else { "acl_users" };
+            inspection.report(key, format!("{error:#}").trim_start_matches(&format!("{key}: ")));
+        }
+        if let Some(dir) = self.unixsocket.as_deref().and_then(|path| Path::new(path).parent())
+            && !dir.as_os_str().is_empty()
+            && !dir.is_dir()
+        {
+            inspection.report("unixsocket", format!("{} is not a directory: create it", dir.display()));
         }
         let settings = Settings::new(self);
         // The file is usually in a data directory, whose own faults are reported with its option.

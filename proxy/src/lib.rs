@@ -58,3 +58,4 @@ mod worker;
 pub use clients::TLS_REQUIRED;
 pub use options::{Options, PortTls};
 pub use server::{Addresses, run, serve};
+pub use settings::{Effect, check_parameter};

@@ -5,6 +5,7 @@ use daemon::{
     tls::{ClientAuth, Files},
 };
 use serde::{Deserialize, Serialize};
+use topology::EvictionPolicy;
 
 /// The policy for a cluster client that sends a command to a proxy that is not the announced master of the
 /// slot.
@@ -46,13 +47,29 @@ daemon::server_options! {
         /// host:port of the cluster listener, on which this proxy acts as a Redis Cluster node. Port 0 picks
         /// a free port.
         pub listen: String = "127.0.0.1:6379".to_owned(),
-        /// host:port of the plain listener, on which this proxy acts as one standalone Redis with 16
-        /// databases. Off if unset. Non-cluster clients receive all keyspace events only on this listener.
+        /// Further host:port addresses of the cluster listener. One that begins with `-` is skipped if this machine
+        /// cannot listen there.
+        pub also_listen: Vec<String> = Vec::new(),
+        /// host:port of the plain listener, on which this proxy acts as one standalone Redis. Off if unset.
         pub plain_listen: Option<String> = None,
+        /// Path of a Unix socket of the plain listener. Off if unset.
+        pub unixsocket: Option<String> = None,
+        /// Permissions of the Unix socket, in octal.
+        pub unixsocketperm: String = "700".to_owned(),
+        /// host:port of the Sentinel listener, on which this proxy acts as a Redis Sentinel. Off if unset; the plain
+        /// listener answers the command SENTINEL too.
+        pub sentinel_listen: Option<String> = None,
+        /// Name under which Sentinel clients ask for the master.
+        pub sentinel_name: String = "mymaster".to_owned(),
+        /// Require the cluster's passwords on the Sentinel listener too. Without, it tells anyone the addresses of
+        /// the proxies.
+        pub sentinel_auth: bool = true,
         /// TLS on the port of `listen`: no, yes, or optional (TLS and plain text on the same port).
         pub cluster_listener_tls: PortTls = PortTls::No,
         /// TLS on the port of `plain_listen`: no, yes, or optional (TLS and plain text on the same port).
         pub plain_listener_tls: PortTls = PortTls::No,
+        /// TLS on the port of `sentinel_listen`: no, yes, or optional (TLS and plain text on the same port).
+        pub sentinel_listener_tls: PortTls = PortTls::No,
         /// host:port of a separate port of the plain listener that accepts only TLS. Off if unset.
         pub tls_listen: Option<String> = None,
         /// Require a certificate from TLS clients: yes, no, or optional (checked if the client sends one).
@@ -60,10 +77,15 @@ daemon::server_options! {
         /// Log TLS clients in by their certificate: CN (as the ACL user with the certificate's common name)
         /// or off.
         pub tls_auth_clients_user: UserField = UserField::Off,
-        /// Host announced to cluster clients. Empty: the address that `listen` is bound to.
+        /// Host announced to cluster and Sentinel clients. Empty: the address that `listen` is bound to.
         pub announce_host: String = String::new(),
         /// Port announced to cluster clients. 0: the port that `listen` is bound to.
         pub announce_port: u16 = 0,
+        /// Port of the plain listener announced to Sentinel clients. 0: the port that `plain_listen` is bound to.
+        pub announce_plain_port: u16 = 0,
+        /// Port of the Sentinel listener announced to Sentinel clients. 0: the port that `sentinel_listen` is bound
+        /// to.
+        pub announce_sentinel_port: u16 = 0,
         /// Host name announced to cluster clients in addition to the address. May be empty.
         pub announce_hostname: String = String::new(),
         /// Redirection of cluster clients to the announced master of a slot: never (every proxy serves all
@@ -71,6 +93,9 @@ daemon::server_options! {
         pub moved: Moved = Moved::Never,
         /// Addresses of the meta nodes, each as host:port.
         pub meta: Vec<String> = vec!["127.0.0.1:7300".to_owned()],
+        /// Advertised host:port of the storage node on this machine. While that node leads, clients are sent to this
+        /// proxy. Empty: any storage node on the announced host.
+        pub local_storage: String = String::new(),
         /// host:port of the HTTP server for health checks and metrics. Off if unset.
         pub http_listen: Option<String> = None,
         /// Number of threads that serve clients.
@@ -81,6 +106,20 @@ daemon::server_options! {
         /// Path of an ACL file in Redis's format. It provides the cluster's first users; ACL LOAD reads it
         /// and ACL SAVE writes it. If unset, both commands are refused.
         pub aclfile: Option<String> = None,
+        /// Further first users, each as a name and its rules.
+        pub acl_users: Vec<String> = Vec::new(),
+        /// Bound on the stored data of the whole cluster, in bytes; 0 means none. This option and the next three are
+        /// cluster-wide: a start applies them if they differ from this proxy's last start.
+        pub maxmemory: Option<u64> = None,
+        /// Keys to evict beyond `maxmemory`: noeviction (refuse writes), allkeys-lru, allkeys-lfu, allkeys-random,
+        /// volatile-lru, volatile-lfu, volatile-random or volatile-ttl.
+        pub maxmemory_policy: Option<EvictionPolicy> = None,
+        /// Number of databases, from 16 up to 64. It cannot be lowered.
+        pub databases: Option<u16> = None,
+        /// Classes of keyspace notifications, in Redis's letters.
+        pub notify_keyspace_events: Option<String> = None,
+        /// Further parameters of CONFIG SET, each as its name and its value.
+        pub config_set: Vec<String> = Vec::new(),
         /// Refuse clients from other machines while the default user has no password.
         pub protected_mode: bool = true,
         /// Maximum number of connected clients.
@@ -112,17 +151,25 @@ daemon::server_options! {
 impl Options {
     /// Returns true if any port for clients accepts TLS.
     pub fn serves_tls(&self) -> bool {
-        self.tls_listen.is_some() || [self.cluster_listener_tls, self.plain_listener_tls] != [PortTls::No; 2]
+        self.tls_listen.is_some()
+            || [self.cluster_listener_tls, self.plain_listener_tls, self.sentinel_listener_tls]
+                != [PortTls::No; 3]
     }
 
     /// Returns the address of each listener by its key; `None` if it is off.
-    pub fn listeners(&self) -> [(&'static str, Option<&str>); 4] {
+    pub fn listeners(&self) -> [(&'static str, Option<&str>); 5] {
         [
             ("listen", Some(&self.listen)),
             ("plain_listen", self.plain_listen.as_deref()),
             ("tls_listen", self.tls_listen.as_deref()),
+            ("sentinel_listen", self.sentinel_listen.as_deref()),
             ("http_listen", self.http_listen.as_deref()),
         ]
+    }
+
+    /// Returns the permissions of the Unix socket, or `None` if the option is not a valid mode.
+    pub(crate) fn socket_mode(&self) -> Option<u32> {
+        u32::from_str_radix(&self.unixsocketperm, 8).ok().filter(|mode| *mode <= 0o777)
     }
 
     /// Returns the certificate for clients, or `None` if no port accepts TLS or the options lack it.
@@ -137,6 +184,17 @@ fn check(options: &Options) -> Vec<(&'static str, String)> {
     problems.extend(meta_client::listen_problems(&options.listeners()));
     problems.extend(options.security().problems());
     problems.extend(client_tls_problems(options));
+    problems.extend(options.parameter_problems());
+    let further = options.also_listen.iter().map(|addr| ("also_listen", Some(addr.trim_start_matches('-'))));
+    problems.extend(meta_client::listen_problems(&further.collect::<Vec<_>>()));
+    if options.socket_mode().is_none() {
+        problems.push(("unixsocketperm", "write permissions in octal, such as \"770\"".to_owned()));
+    }
+    if options.sentinel_name.is_empty()
+        || options.sentinel_name.contains(|c: char| c.is_whitespace() || c == ',')
+    {
+        problems.push(("sentinel_name", "write a name without blanks and commas".to_owned()));
+    }
     if options.workers == 0 {
         problems.push(("workers", "must be at least 1".to_owned()));
     }

@@ -9,7 +9,7 @@ use anyhow::Context;
 
 use crate::{
     engine::Engine,
-    group::{applied_record, is_applied_record},
+    group::{applied_record, is_applied_record, is_size_record},
     node::GROUPS,
 };
 
@@ -53,7 +53,8 @@ fn of_group(engine: &Engine, group: u64) -> anyhow::Result<GroupContents> {
     applied.hash(&mut digest);
     let mut stored = db.range(&[], &[0xFF; 16]);
     while let Some(pair) = stored.item() {
-        if !is_applied_record(pair.0) {
+        // Each replica measures sizes at its own pace.
+        if !is_applied_record(pair.0) && !is_size_record(pair.0) {
             pair.hash(&mut digest);
             pairs += 1;
         }

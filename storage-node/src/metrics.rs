@@ -113,7 +113,7 @@ const fn counter(name: &'static str, help: &'static str, read: fn(&Replica) -> u
     Reading { name, help, kind: MetricType::Counter, read }
 }
 
-const READINGS: [Reading; 7] = [
+const READINGS: [Reading; 9] = [
     gauge("miraft_storage_group_leader", "1 while this replica leads its group and answers", |r| {
         u64::from(r.is_serving())
     }),
@@ -135,6 +135,14 @@ const READINGS: [Reading; 7] = [
     counter("miraft_storage_group_expired_keys", "Keys deleted because they had expired", |r| {
         r.shared().stats.expired_keys.load(Ordering::Relaxed)
     }),
+    counter("miraft_storage_group_evicted_keys", "Keys deleted to stay within maxmemory", |r| {
+        r.shared().stats.evicted_keys.load(Ordering::Relaxed)
+    }),
+    gauge(
+        "miraft_storage_group_stored_bytes",
+        "Bytes of keys and values that count towards maxmemory",
+        |r| r.shared().state.lock().sizes.total().max(0).cast_unsigned(),
+    ),
 ];
 
 impl Collector for Groups {

@@ -226,22 +226,27 @@ pub fn three_groups(config: Config) -> Config {
     config.option(Role::Meta, "groups", 3)
 }
 
-/// Returns the cluster shared by all non-destructive tests of a test binary. The cluster stops when the last
-/// of them ends.
-pub async fn shared() -> Arc<TestCluster> {
-    shared_with(|config| config).await
+/// Returns the cluster shared by the non-destructive tests of the calling file. The cluster stops when the last of
+/// them ends.
+#[track_caller]
+pub fn shared() -> impl Future<Output = Arc<TestCluster>> {
+    shared_with(|config| config)
 }
 
-/// Returns the shared cluster, configured by `change`. All tests of the binary must pass the same `change`.
-pub async fn shared_with(change: fn(Config) -> Config) -> Arc<TestCluster> {
-    static SHARED: Mutex<Weak<TestCluster>> = Mutex::const_new(Weak::new());
-    let mut shared = SHARED.lock().await;
-    if let Some(running) = shared.upgrade() {
-        return running;
+/// Returns the shared cluster, configured by `change`. All tests of the file must pass the same `change`.
+#[track_caller]
+pub fn shared_with(change: fn(Config) -> Config) -> impl Future<Output = Arc<TestCluster>> {
+    static SHARED: Mutex<BTreeMap<&str, Weak<TestCluster>>> = Mutex::const_new(BTreeMap::new());
+    let file = std::panic::Location::caller().file();
+    async move {
+        let mut shared = SHARED.lock().await;
+        if let Some(running) = shared.get(file).and_then(Weak::upgrade) {
+            return running;
+        }
+        let started = Arc::new(TestCluster::start_with(change).await);
+        shared.insert(file, Arc::downgrade(&started));
+        started
     }
-    let started = Arc::new(TestCluster::start_with(change).await);
-    *shared = Arc::downgrade(&started);
-    started
 }
 
 /// Runs `INFO` or `CLUSTER INFO` and returns the value of the field `name`.

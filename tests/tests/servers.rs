@@ -1,11 +1,19 @@
 //! Tests `miraft server`, which runs a meta node, a storage node and a proxy in one process on each host.
 
+#[path = "servers/any_client.rs"]
+mod any_client;
+#[path = "servers/cache.rs"]
+mod cache;
 #[path = "servers/directories.rs"]
 mod directories;
 #[path = "servers/growth.rs"]
 mod growth;
+#[path = "servers/redis_settings.rs"]
+mod redis_settings;
 #[path = "servers/retire.rs"]
 mod retire;
+#[path = "servers/sentinel.rs"]
+mod sentinel;
 #[path = "servers/support.rs"]
 mod support;
 

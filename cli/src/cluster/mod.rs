@@ -1,6 +1,7 @@
 //! `miraft cluster`: commands that set up, inspect and check a cluster. They read and change everything
 //! through meta; only the doctor also contacts other processes.
 
+mod announce;
 pub(crate) mod doctor;
 mod groups;
 mod metaraft;
@@ -46,6 +47,8 @@ pub(crate) enum Command {
     Groups(Target),
     /// Show each slot range's master proxy and storage group, or rebalance the slots among the proxies.
     Slots(slots::Args),
+    /// Show or change whether one proxy or every proxy is announced as a master.
+    Announce(announce::Args),
     /// Take a server out of the cluster: move its replicas and its vote in meta to others, and remove its proxy.
     /// Safe to run again.
     Retire(retire::Args),
@@ -72,6 +75,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Nodes(target) => nodes::run(&target).await,
         Command::Groups(target) => groups::run(&target).await,
         Command::Slots(args) => slots::run(&args).await,
+        Command::Announce(args) => announce::run(&args).await,
         Command::Retire(args) => retire::run(args).await,
         Command::Storage(command) => storage::run(command).await,
         Command::Drain(args) => storage::run(storage::Command::Drain(args)).await,

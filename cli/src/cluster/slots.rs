@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// First rebalance the slots evenly among all live masters. New proxies then get a share automatically,
-    /// until slots are next assigned by hand.
+    /// until slots are next assigned by hand. With one master (`announce`), that one gets all slots.
     #[arg(long)]
     even: bool,
     #[command(flatten)]

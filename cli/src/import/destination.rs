@@ -13,9 +13,9 @@ use datatypes::{
     rdb::{self, Value, file::Key},
 };
 use resp::encode::{put_bulk, put_head};
+use topology::host_of;
 
 use super::printable;
-use crate::target::host_of;
 
 /// The longest wait for a connection, and for the replies that show a proxy is there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -168,7 +168,12 @@ impl Destination {
             // A key of the batch that is refused must not be reported as a failure of SELECT.
             self.flush()?;
             self.call(&[b"SELECT", db.to_string().as_bytes()]).with_context(|| {
-                format!("cannot select database {db}; name the plain listener of a proxy with --to")
+                match db < commands::DATABASES_DEFAULT.into() {
+                    true => {
+                        format!("cannot select database {db}; name the plain listener of a proxy with --to")
+                    }
+                    false => format!("cannot select database {db}; raise `databases` with CONFIG SET first"),
+                }
             })?;
             self.db = db;
         }

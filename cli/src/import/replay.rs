@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use commands::{Args, Cx, DATABASES, Handler, Id, Reach, Spec, doc::Group};
+use commands::{Args, Cx, DATABASES_MAX, Handler, Id, Reach, Spec, doc::Group};
 use datatypes::{EncodingLimits, Kv as _, mem::MemKv, rdb, rdb::file::Key};
 use resp::{Protocol, Reply};
 
@@ -71,7 +71,9 @@ impl Replay {
 
     /// Returns the databases that the import may write to.
     pub fn databases(&self) -> BTreeSet<u8> {
-        (0..DATABASES).filter(|db| self.survey.databases.contains(db) || self.kv.key_count(*db) > 0).collect()
+        (0..DATABASES_MAX)
+            .filter(|db| self.survey.databases.contains(db) || self.kv.key_count(*db) > 0)
+            .collect()
     }
 
     /// Returns the slots that the import may write to.
@@ -95,7 +97,7 @@ impl Replay {
             Record::Key(key) if !self.holds(&key) => visit(key),
             _ => Ok(()),
         })?;
-        for db in 0..DATABASES {
+        for db in 0..DATABASES_MAX {
             let mut cursor = Bytes::from("0");
             loop {
                 let page = self.execute(Id::Scan.spec(), db, &[&cursor, b"16384", b"COUNT", b"1000"], 0)?;
@@ -183,7 +185,16 @@ impl Replay {
     fn execute(&mut self, spec: &Spec, db: u8, args: &[&[u8]], now_ms: u64) -> anyhow::Result<Reply> {
         self.executed += 1;
         let (seed, protocol, limits) = (self.executed, Protocol::Resp2, EncodingLimits::DEFAULT);
-        let cx = Cx { now_ms, db, seed, protocol, in_script: false, reach: Reach::All, limits };
+        let cx = Cx {
+            now_ms,
+            db,
+            databases: DATABASES_MAX,
+            seed,
+            protocol,
+            in_script: false,
+            reach: Reach::All,
+            limits,
+        };
         let outcome = match spec.handler() {
             Some(Handler::Read(read)) => read(&mut self.kv, &Args::new(args), &cx),
             Some(Handler::Write(write)) => write(&mut self.kv, &Args::new(args), &cx),

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
-use commands::{DATABASES, Id};
+use commands::{DATABASES_MAX, Id};
 use datatypes::slot_of;
 
 use super::{
@@ -104,9 +104,9 @@ impl Survey {
 /// Checks that Miraft has a database with this number.
 pub(super) fn database(number: u64) -> anyhow::Result<u8> {
     ensure!(
-        number < DATABASES.into(),
-        "it uses database {number}, and Miraft has 0 to {}; MOVE those keys, and save again",
-        DATABASES - 1
+        number < DATABASES_MAX.into(),
+        "it uses database {number}, and Miraft has at most 0 to {}; MOVE those keys, and save again",
+        DATABASES_MAX - 1
     );
     Ok(number as u8)
 }

@@ -17,7 +17,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use daemon::process;
 use serde::Serialize;
-use topology::GroupId;
+use topology::{GroupId, host_of};
 
 use self::{
     copies::{Found, Part, StoredCopy},
@@ -31,7 +31,7 @@ use crate::{
     paint::{Paint, Tone},
     server_file::{self, ServerFile},
     table::{Cell, Table},
-    target::{host_of, parse_address},
+    target::parse_address,
 };
 
 const META_TIMEOUT: Duration = Duration::from_secs(2);

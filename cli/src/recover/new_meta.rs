@@ -6,14 +6,14 @@ use anyhow::{Context as _, bail, ensure};
 use daemon::env::Env;
 use local_cluster::Role;
 use meta::recover::{Content, StoredMeta};
-use topology::{SlotSet, StoreId};
+use topology::{SlotSet, StoreId, host_of};
 
 use super::{
     Args, Running, chosen,
     copies::{self, Found, Part, StoredCopy},
     rebuild::{self, Best},
 };
-use crate::{cluster::names, server_file::meta_address, target::host_of};
+use crate::{cluster::names, server_file::meta_address};
 
 /// A meta node to be written, as the only member of a new meta group.
 pub(super) struct NewMeta {
@@ -69,11 +69,15 @@ impl NewMeta {
             .and_then(|(_, old)| old.address.clone())
             .or_else(|| first.members.get(&first.replica).map(|(_, address)| meta_address(host_of(address))));
         let content = rebuild::content(&found.cluster_id, &copies, old.map(|(_, old)| &old.content));
+        let mut content =
+            content.context("these copies contradict each other: leave out the oldest directory")?;
+        // Without the old state, servers get the announcement under which no client sees only a part of the keys.
+        content.state.one_master |= old.is_none() && !found.servers.is_empty();
         Ok(Some(Self {
             dir,
             id,
             address: address.unwrap_or_default(),
-            content: content.context("these copies contradict each other: leave out the oldest directory")?,
+            content,
             missing: rebuild::missing_slots(&copies),
         }))
     }

@@ -69,6 +69,8 @@ pub(super) fn content(
         users: old.users.clone(),
         notifications: old.notifications,
         backups: old.backups.clone(),
+        settings: old.settings,
+        one_master: old.one_master,
         ..ClusterState::default()
     };
     let missing = missing_slots(copies);

@@ -2,16 +2,13 @@
 //! by naming the right place.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use daemon::config::{ConfigError, Field, Options as _, Origin, Problem};
-
-/// Names that other servers use for the option that is called `listen` here.
-const LISTEN: [&str; 4] = ["port", "bind", "addr", "address"];
+use daemon::config::{ConfigError, Field, Options as _, Origin, Problem, own_name};
 
 /// Improves the hints for unknown top-level keys of the file and unknown `MIRAFT_SERVER_` variables.
 pub(super) fn above_tables(error: ConfigError) -> ConfigError {
     corrected(error, |origin, name| match name {
         "logging" | "log" => Some("write `log_level`, above the tables".to_owned()),
-        "slots" | "slot_ranges" => {
+        "slots" => {
             Some("leave it out: proxies share the slots by themselves (`miraft cluster slots`)".to_owned())
         }
         _ => {
@@ -50,8 +47,9 @@ fn corrected(mut error: ConfigError, advice: impl Fn(&Origin, &str) -> Option<St
 }
 
 /// Adds a hint to clap's error for an unknown flag of `miraft server` that is an option of one of its roles.
-pub(crate) fn of_flag(mut error: clap::Error) -> clap::Error {
+pub(super) fn of_flag(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else { return error };
+    let flag = flag.split([' ', '=']).next().unwrap_or_default();
     let place = place(&flag.trim_start_matches('-').to_lowercase().replace('-', "_"));
     if let (ErrorKind::UnknownArgument, Some((section, field))) = (error.kind(), place) {
         let tip = format!(
@@ -68,7 +66,7 @@ pub(crate) fn of_flag(mut error: clap::Error) -> clap::Error {
 /// Returns the section and description of the role's option with this name. The proxy's options are searched
 /// first.
 fn place(name: &str) -> Option<(&'static str, &'static Field)> {
-    let name = if LISTEN.contains(&name) { "listen" } else { name };
+    let name = own_name(name);
     let roles = [
         (proxy::Options::SECTION, proxy::Options::FIELDS),
         (storage_node::Options::SECTION, storage_node::Options::FIELDS),
@@ -96,13 +94,15 @@ mod tests {
 
     #[test]
     fn options_of_roles_lead_to_their_tables() {
+        assert!(fix(above_tables, "num_shards").starts_with("write `groups` into the table [meta]"));
+        assert!(fix(above_tables, "maxmemory").starts_with("write `maxmemory` into the table [proxy]"));
         for key in ["port", "bind", "addr", "listen"] {
             assert!(fix(above_tables, key).starts_with("write `listen` into the table [proxy]"), "{key}");
         }
         assert!(fix(above_tables, "groups").contains("[meta]"));
         assert!(fix(above_tables, "MIRAFT_SERVER_PORT").starts_with("here it is `MIRAFT_PROXY_LISTEN`"));
         assert!(fix(above_tables, "logging").contains("`log_level`"));
-        assert!(fix(above_tables, "slot_ranges").contains("by themselves"));
+        assert!(fix(above_tables, "slots").contains("by themselves"));
         assert_eq!(fix(above_tables, "data_dri"), "as before");
     }
 
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn a_flag_of_another_server_leads_to_the_table() {
         let refused =
-            crate::command().try_get_matches_from(["miraft", "server", "--port", "6379"]).unwrap_err();
+            crate::command().try_get_matches_from(["miraft", "server", "--host", "0.0.0.0"]).unwrap_err();
         let text = of_flag(refused).to_string();
         assert!(
             text.contains("`listen` in the table [proxy]") && text.contains("MIRAFT_PROXY_LISTEN"),

@@ -43,7 +43,7 @@ impl Host {
         Self::of("127.0.0.1")
     }
 
-    fn of(name: &str) -> Self {
+    pub fn of(name: &str) -> Self {
         Self { name: name.to_owned(), meta_port: META_PORT }
     }
 

@@ -148,7 +148,7 @@ fn reserve(
     given: &ConfigSources,
 ) -> anyhow::Result<meta::Options> {
     let only_meta = Options { roles: vec![Role::Meta], ..options.clone() };
-    let loaded = Roles::load(&only_meta, own, given.file.as_deref(), &given.variables)?;
+    let loaded = Roles::load(&only_meta, own, given)?;
     let meta = loaded.meta.filter(|meta| meta.id == 0).context("take `id` out of the table [meta]")?;
     if let Some((key, fix)) = config::inspect(&meta, Action::Run).into_iter().next() {
         anyhow::bail!("[meta] `{key}`: {fix}");

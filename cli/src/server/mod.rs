@@ -8,13 +8,13 @@ mod hosts;
 mod membership;
 mod options;
 mod ready;
+mod redis;
 mod retirement;
 mod roles;
 
-use std::{cell::Cell, future::Future, path::PathBuf, process::ExitCode, time::Duration};
+use std::{cell::Cell, ffi::OsString, future::Future, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context as _;
-use clap::ArgMatches;
 use daemon::{
     config::{self, Action, Loaded, Sources},
     env::Env,
@@ -26,10 +26,10 @@ use tokio::{sync::oneshot, time::timeout};
 
 use disks::Directories;
 use false_start::FalseStart;
-pub(crate) use hints::of_flag;
 use hosts::Host;
 use membership::Membership;
 pub(crate) use options::Options;
+use redis::{CommandLine, RedisSettings};
 use retirement::Retirement;
 use roles::Roles;
 
@@ -37,10 +37,12 @@ const META: &str = "meta node";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The configuration file and environment variables, from which each role's options are loaded.
+/// The configuration file, environment variables and settings of Redis, from which each role's options are loaded.
+#[derive(Default)]
 struct ConfigSources {
     file: Option<PathBuf>,
     variables: Vec<(String, String)>,
+    redis: RedisSettings,
 }
 
 /// The reason why a server has ended without a failure.
@@ -52,12 +54,37 @@ enum End {
     Contested,
 }
 
-pub(crate) fn main(matches: &ArgMatches) -> ExitCode {
-    let variables = Sources::of_process().variables;
-    let loaded = config::load_matched::<Options>(matches, &variables, &roles::TABLES);
-    let loaded = loaded.map_err(hints::above_tables);
+/// Returns the parser of the server's own flags.
+pub(crate) fn command() -> clap::Command {
+    let command = config::command::<Options>();
+    let after = format!("{}\n\n{}", command.get_after_help().unwrap_or_default(), redis::HELP);
+    let about = "Run this machine's part of a cluster: a meta node, a storage node and a proxy";
+    command.name("server").about(about).after_help(after)
+}
+
+/// Runs `miraft server` with the arguments after these two words.
+pub(crate) fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let line = CommandLine::split(arguments, &command());
+    let own = std::iter::once("miraft server".into()).chain(line.own.iter().cloned());
+    let matches = command().try_get_matches_from(own).unwrap_or_else(|error| hints::of_flag(error).exit());
+    let redis = match RedisSettings::load(&line) {
+        Ok(redis) => redis,
+        Err(error) => {
+            eprintln!("{error}");
+            return ExitCode::from(process::STATUS_BAD_CONFIG);
+        }
+    };
+    let variables = [Sources::of_process().variables, redis.variables.clone()].concat();
+    let mut loaded =
+        config::load_matched::<Options>(&matches, &variables, &roles::TABLES).map_err(hints::above_tables);
+    if let Ok(Loaded { options, .. }) = &mut loaded {
+        if options.join.is_empty() && options.advertise.is_empty() {
+            options.advertise = redis.private_host().unwrap_or_default();
+        }
+        redis.warnings(options).iter().for_each(|warning| eprintln!("{warning}"));
+    }
     let given =
-        ConfigSources { file: loaded.as_ref().ok().and_then(|loaded| loaded.file.clone()), variables };
+        ConfigSources { file: loaded.as_ref().ok().and_then(|loaded| loaded.file.clone()), variables, redis };
     match loaded {
         Ok(loaded) if loaded.action != Action::Run => show(&loaded, &given),
         loaded => {
@@ -74,7 +101,7 @@ pub(crate) fn main(matches: &ArgMatches) -> ExitCode {
 /// Implements `--check-config` and `--dump-config`, including the roles' tables.
 fn show(loaded: &Loaded<Options>, given: &ConfigSources) -> ExitCode {
     let own = own_host(loaded);
-    let roles = Roles::load(&loaded.options, &own, given.file.as_deref(), &given.variables);
+    let roles = Roles::load(&loaded.options, &own, given);
     match roles.and_then(|roles| Ok(roles.inspect(loaded.action).map(|()| roles)?)) {
         Err(error) => {
             eprintln!("{error:#}");
@@ -109,7 +136,7 @@ async fn serve(
         own = hosts::own(&hosts, &options.advertise) => own,
         () = stop.cancelled() => return Ok(End::Stopped),
     };
-    let mut roles = Roles::load(&options, &own, given.file.as_deref(), &given.variables)?;
+    let mut roles = Roles::load(&options, &own, &given)?;
     tokio::select! {
         () = disks::wait_until_mounted(&options, &roles) => {}
         () = stop.cancelled() => return Ok(End::Stopped),

@@ -10,14 +10,13 @@ use daemon::{
 };
 use local_cluster::Role;
 
-use super::{hints, hosts::Host, options::Options};
+use super::{ConfigSources, hints, hosts::Host, options::Options, redis};
 
 /// The names of the configuration file's tables, one for each role.
 pub(super) const TABLES: [&str; 3] = ["meta", "storage", "proxy"];
 
 const STORAGE_PORT: u16 = 7400;
-const CLUSTER_PORT: u16 = 6379;
-const PLAIN_PORT: u16 = 6380;
+pub(super) const PLAIN_PORT: u16 = 6380;
 /// The number of storage nodes that meta waits for before it creates groups, if `join` has that many hosts.
 const REPLICAS: usize = 3;
 
@@ -33,12 +32,8 @@ pub(super) struct Roles {
 
 impl Roles {
     /// Decides which roles the host `own` runs, and loads the options of each.
-    pub fn load(
-        options: &Options,
-        own: &Host,
-        file: Option<&Path>,
-        variables: &[(String, String)],
-    ) -> anyhow::Result<Self> {
+    pub fn load(options: &Options, own: &Host, given: &ConfigSources) -> anyhow::Result<Self> {
+        let (file, variables) = (given.file.as_deref(), &given.variables);
         let is_alone = options.join.is_empty();
         let meta_hosts = if is_alone { vec![own.clone()] } else { options.meta_hosts() };
         let is_meta_host = meta_hosts.contains(own);
@@ -62,7 +57,7 @@ impl Roles {
             (false, true) => format!("[::]:{port}"),
         };
 
-        let inner = |port| if own.is_loopback() && !is_alone { own.address(port) } else { listen(port) };
+        let inner = |port| if own.is_loopback() { own.address(port) } else { listen(port) };
 
         let meta = runs(Role::Meta).then(|| meta::Options {
             id: 0,
@@ -70,6 +65,7 @@ impl Roles {
             listen: inner(own.meta_port),
             advertise: own.meta_address(),
             peers: meta_addresses.clone(),
+            announce: meta::Announce::OneMaster,
             expected_nodes: options.join.len().clamp(1, REPLICAS) as u32,
             ..meta::Options::default().with_security(options.security())
         });
@@ -79,8 +75,10 @@ impl Roles {
             meta: meta_addresses.clone(),
             ..storage_node::Options::default().with_security(options.security())
         });
+        let storage = load(storage, file, variables)?.map(|storage| reachable(storage, own)).transpose()?;
         let proxy = runs(Role::Proxy).then(|| proxy::Options {
-            listen: listen(CLUSTER_PORT),
+            local_storage: storage.as_ref().map(|storage| storage.advertise.clone()).unwrap_or_default(),
+            listen: listen(redis::PORT),
             plain_listen: Some(listen(PLAIN_PORT)),
             announce_host: own.name.clone(),
             meta: meta_addresses.clone(),
@@ -88,9 +86,10 @@ impl Roles {
             ..proxy::Options::default().with_security(options.security())
         });
 
-        let (meta, storage, proxy) =
-            (load(meta, file, variables)?, load(storage, file, variables)?, load(proxy, file, variables)?);
-        let storage = storage.map(|storage| reachable(storage, own)).transpose()?;
+        let (meta, proxy) = (load(meta, file, variables)?, load(proxy, file, variables)?);
+        let proxy = proxy.map(|proxy| given.redis.apply(&proxy, is_alone)).transpose()?;
+        let conflicts = proxy.iter().flat_map(config::Options::check);
+        refuse(conflicts.map(|(key, fix)| problem("proxy", key, fix)).collect())?;
         let roles = Self { meta, storage, proxy, meta_addresses };
         refuse(roles.missed_meta().filter(|_| is_alone).into_iter().collect())?;
         Ok(roles)
@@ -219,7 +218,11 @@ mod tests {
         let join = join.iter().map(|&host| host.to_owned()).collect();
         let options = Options { join, roles: roles.to_vec(), ..Options::default() };
         let variables = [("MIRAFT_STORAGE_LISTEN".to_owned(), "0.0.0.0:7401".to_owned())];
-        Roles::load(&options, &Host::parse(own).unwrap(), None, &variables)
+        Roles::load(
+            &options,
+            &Host::parse(own).unwrap(),
+            &ConfigSources { variables: variables.into(), ..Default::default() },
+        )
     }
 
     #[test]
@@ -245,7 +248,12 @@ mod tests {
         std::fs::write(&file, dump).unwrap();
         let join = ["x", "y", "b"].map(str::to_owned).into();
         let options = Options { join, ..Options::default() };
-        let after = Roles::load(&options, &Host::parse("b").unwrap(), Some(&file), &[]).unwrap();
+        let after = Roles::load(
+            &options,
+            &Host::parse("b").unwrap(),
+            &ConfigSources { file: Some(file), ..Default::default() },
+        )
+        .unwrap();
         assert_eq!((after.meta, after.storage, after.proxy), (before.meta, before.storage, before.proxy));
     }
 

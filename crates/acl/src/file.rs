@@ -72,7 +72,22 @@ fn parse_line(
     users.insert(name.to_vec(), user);
 }
 
-/// Returns the content of an ACL file that defines `users`.
+/// Returns the content of an ACL file that loads as exactly `users`. Fails with the name of a user that no file can
+/// express, as when a pattern in one of its selectors ends with a parenthesis.
+pub fn saved<'a>(users: impl Iterator<Item = (&'a [u8], &'a User)>) -> Result<Vec<u8>, &'a [u8]> {
+    let mut content = Vec::new();
+    for (name, user) in users {
+        let line = [b"user ", name, b" ", &user.saved(), b"\n"].concat();
+        let loaded = parse("", &line, Channels::None).ok().and_then(|mut users| users.remove(name));
+        if loaded.is_none_or(|loaded| loaded.stored() != user.stored()) {
+            return Err(name);
+        }
+        content.extend(line);
+    }
+    Ok(content)
+}
+
+/// Returns the lines of ACL LIST for `users`.
 pub fn render<'a>(users: impl Iterator<Item = (&'a [u8], &'a User)>) -> Vec<u8> {
     users.flat_map(|(name, user)| [b"user ", name, b" ", &user.listed(), b"\n"].concat()).collect()
 }

@@ -16,14 +16,12 @@ pub struct StoredError;
 impl User {
     /// Returns the user's rules as ACL LIST shows them after the user name.
     pub fn listed(&self) -> Vec<u8> {
-        let mut lines = self.lines().into_iter();
-        let mut text = lines.next().unwrap_or_default();
-        for line in lines {
-            text.extend_from_slice(b" (");
-            text.extend_from_slice(&line);
-            text.push(b')');
-        }
-        text
+        in_one_line(self.lines().iter().map(Vec::as_slice))
+    }
+
+    /// Returns the user's rules for an ACL file: as listed, but with `%RW~*` as it was given.
+    pub(crate) fn saved(&self) -> Vec<u8> {
+        in_one_line(self.stored().split(|&byte| byte == b'\n'))
     }
 
     pub fn stored(&self) -> Vec<u8> {
@@ -92,6 +90,12 @@ impl User {
         }
         Ok(user)
     }
+}
+
+/// Joins a user's own rules and its further selectors, each in parentheses.
+fn in_one_line<'a>(mut lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let own = lines.next().unwrap_or_default().to_vec();
+    own.into_iter().chain(lines.flat_map(|line| [b" (", line, b")"].concat())).collect()
 }
 
 fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {

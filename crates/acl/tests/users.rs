@@ -307,6 +307,20 @@ fn revoked_channels_are_noticed() {
 }
 
 #[test]
+fn a_saved_file_loads_as_the_same_users_or_is_refused() {
+    let user = |rules: &[&str]| {
+        let mut user = User::new(Channels::None);
+        rules.iter().for_each(|rule| user.apply(rule.as_bytes(), Channels::None).unwrap());
+        user
+    };
+    let wide = user(&["%RW~*", "~a"]);
+    let saved = acl::file::saved([(&b"u"[..], &wide)].into_iter()).unwrap();
+    assert_eq!(acl::file::parse("f", &saved, Channels::None).unwrap()[b"u".as_slice()], wide);
+    let enclosed = user(&["(~a) +get)"]);
+    assert_eq!(acl::file::saved([(&b"u"[..], &enclosed)].into_iter()), Err(&b"u"[..]));
+}
+
+#[test]
 fn files_are_read_whole_or_not_at_all() {
     let good = b"user alice on allcommands allkeys &* >alice\n\nuser bob -@all +@set ~set* ( +get ~a )\r\n";
     let users = acl::file::parse("users.acl", good, Channels::None).unwrap();

@@ -71,6 +71,8 @@ pub struct Settings {
     pub users: Users,
     pub namespaces: Namespaces,
     pub notifications: Classes,
+    #[serde(default, skip_serializing_if = "topology::Settings::is_default")]
+    pub cluster: topology::Settings,
 }
 
 impl MomentRecord {

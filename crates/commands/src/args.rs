@@ -2,7 +2,7 @@
 
 use datatypes::number::parse_i64;
 
-use crate::{CommandError, DATABASES};
+use crate::CommandError;
 
 /// The arguments of a command, without its name. For a subcommand, the subcommand's name is the first
 /// argument.
@@ -60,9 +60,9 @@ pub fn int32(text: &[u8]) -> Result<i32, CommandError> {
     i32::try_from(int(text)?).map_err(|_| CommandError::NotBetween(i32::MIN.into(), i32::MAX.into()))
 }
 
-/// Parses an argument as a database number and checks that the database exists.
-pub fn database(text: &[u8]) -> Result<u8, CommandError> {
-    let db = u8::try_from(int32(text)?).ok().filter(|&db| db < DATABASES);
+/// Parses an argument as a database number and checks that it is below `databases`.
+pub fn database(text: &[u8], databases: u8) -> Result<u8, CommandError> {
+    let db = u8::try_from(int32(text)?).ok().filter(|&db| db < databases);
     db.ok_or(CommandError::DatabaseOutOfRange)
 }
 

@@ -82,7 +82,10 @@ pub enum CommandError {
     DiskFull,
     /// A restore has begun to fill the group and has not ended.
     Loading,
+    /// The stored data exceeds `maxmemory`, and no key can be evicted.
+    OutOfMemory,
     FrequencyNotTracked,
+    IdleTimeNotTracked,
     GetKeysUnknown,
     GetKeysNone,
     GetKeysArity,
@@ -320,6 +323,11 @@ impl CommandError {
                 "MISCONF The disk of the leader of this key's group is nearly full: writes that need room are refused"
             }
             Self::Loading => "LOADING The cluster is restoring a backup",
+            Self::OutOfMemory => "OOM command not allowed when used memory > 'maxmemory'.",
+            Self::IdleTimeNotTracked => {
+                "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
+                 between policies at runtime LRU and LFU data will take some time to adjust."
+            }
             Self::FrequencyNotTracked => {
                 "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
                  switching between policies at runtime LRU and LFU data will take some time to adjust."

@@ -436,9 +436,10 @@ pub enum Id {
     Psync = 428,
     Replconf = 429,
     Sync = 430,
+    Sentinel = 431,
 }
 
 impl Id {
     /// The number of ids, which run from 0 without gaps.
-    pub const COUNT: usize = Self::Sync as usize + 1;
+    pub const COUNT: usize = Self::Sentinel as usize + 1;
 }

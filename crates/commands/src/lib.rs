@@ -50,6 +50,9 @@ pub use spec::{
 };
 
 pub use datatypes::{
-    Random, database::DATABASES, glob, hyperloglog::self_test as hyperloglog_self_test,
+    Random,
+    database::{DATABASES_DEFAULT, DATABASES_MAX},
+    glob,
+    hyperloglog::self_test as hyperloglog_self_test,
     rdb::export as rdb_export,
 };

@@ -22,6 +22,8 @@ pub struct Cx {
     /// The group's current time in Unix milliseconds, which decides expiry.
     pub now_ms: u64,
     pub db: u8,
+    /// The number of databases that the cluster has.
+    pub databases: u8,
     /// A random seed that is new for each execution.
     pub seed: u64,
     pub protocol: Protocol,
@@ -214,6 +216,7 @@ pub enum ProxyCommand {
     Role,
     ScriptDebug,
     Select,
+    Sentinel,
     SlowlogGet,
     SlowlogLen,
     SlowlogReset,

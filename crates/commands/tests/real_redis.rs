@@ -332,8 +332,8 @@ fn for_version(payload: &[u8], version: u16) -> BytesMut {
     resealed
 }
 
-/// The commands that exist only in Miraft.
-const OURS: [&str; 1] = ["cluster|metaraft"];
+/// The commands that exist only in Miraft, or in Redis only in Sentinel mode.
+const OURS: [&str; 2] = ["cluster|metaraft", "sentinel"];
 
 /// The name prefixes of commands that Redis provides only through modules.
 const OF_MODULES: [&str; 1] = ["json."];

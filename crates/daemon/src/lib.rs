@@ -18,3 +18,4 @@ pub mod process;
 pub mod reminder;
 pub mod security;
 pub mod tls;
+pub mod unix_socket;

@@ -1,15 +1,14 @@
 //! Builds and inspects the database numbers that appear in store keys and key counts.
 //!
 //! ```text
-//! bits 0–3   the database that a client selects
+//! bits 0–5   the database that a client selects
 //! bit 6      in key counts only: count the keys that have an expiry instead of all keys
 //! bit 7      the hidden companion database that stores the shards of namespaces
 //! ```
 //!
 //! These numbers are stored on disk and in the Raft log, so the bits must not change.
 
-/// The number of databases that a client can SELECT.
-pub const DATABASES: u8 = 16;
+pub use topology::{DATABASES_DEFAULT, DATABASES_MAX};
 
 const SHARDS: u8 = 0x80;
 const EXPIRING: u8 = 0x40;
@@ -48,5 +47,5 @@ pub const fn counted_by(counter: u8) -> u8 {
 
 /// Returns the number of every database, each followed by the number of its hidden shard database.
 pub fn all() -> impl Iterator<Item = u8> {
-    (0..DATABASES).flat_map(|db| [db, shards_of(db)])
+    (0..DATABASES_MAX).flat_map(|db| [db, shards_of(db)])
 }

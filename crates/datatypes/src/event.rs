@@ -49,6 +49,8 @@ pub const EXPIRE: Event = Event::generic("expire");
 pub const PERSIST: Event = Event::generic("persist");
 /// The event for a key that was deleted because it expired.
 pub const EXPIRED: Event = Event { class: Classes::EXPIRED, name: "expired" };
+/// The event for a key that was deleted to stay within `maxmemory`.
+pub const EVICTED: Event = Event { class: Classes::EVICTED, name: "evicted" };
 /// The event for hash fields that were deleted because they expired.
 pub const HASH_EXPIRED: Event = Event::hash("hexpired");
 /// The event for a key that was created.

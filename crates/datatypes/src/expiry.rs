@@ -94,7 +94,7 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
     };
     if !record.is_live(now_ms) {
         collection::drop_parts(kv, &entry.head, &record);
-        remove_head(kv, entry, &record);
+        remove_head(kv, &entry.head, entry.db, &record);
         notify(kv, entry, event::EXPIRED);
         return Ok(Work { expired: 1, ..work });
     }
@@ -105,7 +105,7 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
     let payload = left.as_ref().map_or(0, |record| record.payload.len());
     match left {
         None => {
-            remove_head(kv, entry, &record);
+            remove_head(kv, &entry.head, entry.db, &record);
             notify(kv, entry, event::DEL);
         }
         Some(record) => {
@@ -124,12 +124,13 @@ fn notify(kv: &mut dyn WriteView, entry: &ExpiryKey, event: Event) {
     }
 }
 
-fn remove_head(kv: &mut dyn KvMut, entry: &ExpiryKey, record: &Record) {
-    kv.delete(entry.head.clone());
-    let slot = key::slot_of_head(&entry.head);
-    kv.add_key_count(slot, entry.db, -1);
+/// Deletes a head record and takes it out of the key counts.
+pub(crate) fn remove_head(kv: &mut dyn KvMut, head: &Bytes, db: u8, record: &Record) {
+    kv.delete(head.clone());
+    let slot = key::slot_of_head(head);
+    kv.add_key_count(slot, db, -1);
     if record.expiry_ms.is_some() {
-        kv.add_key_count(slot, database::expiring_of(entry.db), -1);
+        kv.add_key_count(slot, database::expiring_of(db), -1);
     }
 }
 

@@ -114,6 +114,12 @@ pub fn slot_of_head(head: &[u8]) -> Slot {
     Slot::new(u16::from_be_bytes([head[0], head[1]])).expect("the key of a head record begins with its slot")
 }
 
+/// Returns the slot of a head record or part, or `None` for a store key outside the slots.
+#[inline]
+pub fn slot_of_stored(stored: &[u8]) -> Option<Slot> {
+    Slot::new(u16::from_be_bytes(*stored.first_chunk()?))
+}
+
 /// Returns the prefix of a head record's store key that encodes the slot and the database.
 pub fn place(head: &[u8]) -> &[u8] {
     &head[..HEAD_PREFIX - 1]

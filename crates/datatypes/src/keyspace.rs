@@ -1,8 +1,8 @@
 //! Looks up and writes Redis keys. A lookup hides expired keys; a write keeps the key counts, the expiry
 //! index and the parts of a collection consistent with the key's head record.
 //!
-//! Invariants of a store that is written only through [`Keyspace`], [`crate::active_expire`] and
-//! [`crate::slots`]:
+//! Invariants of a store that is written only through [`Keyspace`], [`crate::active_expire`],
+//! [`crate::eviction`] and [`crate::slots`]:
 //! - The key count of a slot and database equals the number of head records there, and the count of expiring
 //!   keys equals the number of those records that have an expiry.
 //! - Each head record that expires, or has a field that expires, has exactly one entry in the expiry index,
@@ -23,7 +23,7 @@ use crate::list::{ListEdit, ListLimit};
 use crate::random::Random;
 use crate::record::{self, Record, Type};
 use crate::stream::StreamEdit;
-use crate::view::{ReadView, WriteView};
+use crate::view::{ReadView, Usage, WriteView};
 
 /// Read-only access to the keys of one database, with expiry evaluated at a fixed time.
 pub struct Reader<'a> {
@@ -41,8 +41,10 @@ impl<'a> Reader<'a> {
     /// time, counts a hit or miss, and emits a `keymiss` event on a miss.
     pub fn lookup(&mut self, key: &[u8]) -> Result<Option<Record>, StoreError> {
         let head = key::head_buf(self.db, key);
-        self.kv.record_access(&head, self.now_ms);
         let found = self.find(&head)?;
+        if found.is_some() {
+            self.kv.record_access(&head, self.now_ms);
+        }
         Ok(self.report_lookup(key, found))
     }
 
@@ -152,12 +154,14 @@ impl<'a> Keyspace<'a> {
     /// Looks up `key` in database `db`, instead of the selected database, in order to write it.
     pub fn entry_in(&mut self, db: u8, key: &[u8]) -> Result<Entry, StoreError> {
         let head = key::head(db, key);
-        self.kv.record_access(&head, self.now_ms);
         let stored = self.kv.get(&head)?.map(Record::decode).transpose()?;
         let live = match &stored {
             Some(record) => is_visible(self.kv, record, &head, self.now_ms)?,
             None => false,
         };
+        if live {
+            self.kv.record_access(&head, self.now_ms);
+        }
         Ok(Entry { head, db, stored, live })
     }
 
@@ -372,6 +376,7 @@ impl<'a> Keyspace<'a> {
         if !entry.live {
             self.notify_expired(&entry);
             self.notify_for(&entry, event::NEW);
+            self.kv.set_usage(&entry.head, self.now_ms, Usage::New);
         }
         self.kv.put(entry.head, encoded);
     }

@@ -1,4 +1,4 @@
-//! Estimates how many bytes a key occupies in the store, for MEMORY USAGE.
+//! Estimates how many bytes a key occupies in the store, for MEMORY USAGE and `maxmemory`.
 
 use std::ops::ControlFlow;
 
@@ -9,6 +9,13 @@ use crate::record::{Record, Type};
 
 /// The assumed overhead of each key: first in the node's memory, later in the store's indexes and filters.
 const KEY_OVERHEAD_BYTES: usize = 48;
+
+/// Returns the bytes with which a head record or part counts towards `maxmemory`.
+#[inline]
+pub fn pair_bytes(stored: &[u8], value_bytes: usize) -> i64 {
+    let overhead = if key::parse_head(stored).is_some() { KEY_OVERHEAD_BYTES } else { 0 };
+    (overhead + stored.len() + value_bytes) as i64
+}
 
 /// Estimates the stored bytes of a key: its head record, its expiry index entry, and the parts of a large
 /// collection. Measures `samples` parts and extrapolates, except for a list, whose parts each contain many

@@ -16,6 +16,16 @@ use topology::SlotSet;
 use crate::event::Event;
 use crate::kv::{Kv, KvMut, Savepoints};
 
+/// The past accesses that a key is given when it is created or restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Usage {
+    New,
+    /// The key was last accessed this many milliseconds ago.
+    IdleMs(u64),
+    /// The key has this access counter.
+    Frequency(u8),
+}
+
 /// The hooks through which a command reports how it uses keys: keyspace events, accesses, hits and misses,
 /// and modifications. By default every report is ignored.
 pub trait Observer {
@@ -37,6 +47,15 @@ pub trait Observer {
 
     /// Records `now_ms` as the last access time of the key whose head record is stored under `head`.
     fn record_access(&mut self, _head: &[u8], _now_ms: u64) {}
+
+    /// Replaces the recorded accesses to the key whose head record is stored under `head`.
+    fn set_usage(&mut self, _head: &[u8], _now_ms: u64, _usage: Usage) {}
+
+    /// Returns the logarithmic access counter of the key whose head record is stored under `head`, or `None`
+    /// unless the eviction policy is LFU.
+    fn frequency(&self, _head: &[u8], _now_ms: u64) -> Option<u8> {
+        None
+    }
 
     /// Returns the milliseconds since the last recorded access to the key whose head record is stored under
     /// `head`.

@@ -32,6 +32,8 @@ pub struct Request<'a> {
     pub read_only: bool,
     /// True if the client uses cluster mode, in which scripts that declare `no-cluster` are refused.
     pub cluster: bool,
+    /// True if the stored data exceeds `maxmemory`, and no key can be evicted.
+    pub is_out_of_memory: bool,
     /// The initial seed of `math.random`.
     pub seed: u64,
     pub supervisor: Rc<dyn Supervisor>,
@@ -363,7 +365,8 @@ impl Engine {
 /// without flags gets Redis's legacy rules.
 fn settings(flags: Option<ScriptFlags>, request: &Request<'_>) -> Result<CallSettings, ScriptError> {
     let Some(flags) = flags else {
-        return Ok(CallSettings { read_only: request.read_only, cross_slot: true });
+        let Request { read_only, is_out_of_memory, .. } = *request;
+        return Ok(CallSettings { read_only, cross_slot: true, is_out_of_memory });
     };
     if flags.has(ScriptFlags::NO_CLUSTER) && request.cluster {
         return Err(ScriptError::NoCluster);
@@ -372,7 +375,11 @@ fn settings(flags: Option<ScriptFlags>, request: &Request<'_>) -> Result<CallSet
     if request.read_only && !reads {
         return Err(ScriptError::MayWrite);
     }
-    Ok(CallSettings { read_only: reads, cross_slot: flags.has(ScriptFlags::ALLOW_CROSS_SLOT) })
+    if request.is_out_of_memory && !reads && !flags.has(ScriptFlags::ALLOW_OOM) {
+        return Err(ScriptError::OverMaxmemory);
+    }
+    let cross_slot = flags.has(ScriptFlags::ALLOW_CROSS_SLOT);
+    Ok(CallSettings { read_only: reads, cross_slot, is_out_of_memory: false })
 }
 
 /// Ends a run and returns its reply, or the error for which its effects must be rolled back.

@@ -28,6 +28,8 @@ pub enum ScriptError {
     NotInteger,
     /// The script declares `no-cluster` but was called in cluster mode.
     NoCluster,
+    /// The script declares flags but not `allow-oom`, and the stored data exceeds `maxmemory`.
+    OverMaxmemory,
     /// The script does not declare `no-writes` but was called by a read-only command.
     MayWrite,
     Stopped(Stopped),
@@ -100,6 +102,9 @@ impl ScriptError {
             Self::BadKeys => "ERR Bad number of keys provided",
             Self::NotInteger => "ERR value is not an integer or out of range",
             Self::NoCluster => "ERR Can not run script on cluster, 'no-cluster' flag is set.",
+            Self::OverMaxmemory => {
+                "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
+            }
             Self::MayWrite => "ERR Can not execute a script with write flag using *_ro command.",
         };
         Cow::Borrowed(text.as_bytes())

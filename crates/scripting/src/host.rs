@@ -52,6 +52,8 @@ pub struct Call {
     pub read_only: bool,
     /// True if the script may access keys of several slots.
     pub cross_slot: bool,
+    /// True if commands that may store more must be refused, unless the script has written already.
+    pub is_out_of_memory: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use commands::args::{database, int32, is};
+use commands::args::{database, int32};
 use commands::blocking::Timeout;
 use commands::flags::flag;
 use commands::{
@@ -12,9 +12,9 @@ use commands::{
 use datatypes::{SLOT_COUNT, Slot, TransactionView, slot_of};
 use resp::Reply;
 
-use crate::api::VERSION;
 use crate::call_stats::CallStats;
 use crate::host::{Call, Host, LogLevel, Rights};
+use crate::info::ServerInfo;
 
 /// The maximum total size in bytes of one command's arguments. A script can pass the same large string
 /// thousands of times.
@@ -59,6 +59,9 @@ pub struct TableHost<'a> {
     time_offset: Duration,
     call_stats: CallStats,
     has_effects: bool,
+    has_written: bool,
+    /// The state of the server for INFO; `None` if there is no server.
+    info: Option<&'a dyn Fn() -> ServerInfo>,
     /// The error text of the last call, if it was a refusal.
     refusal: Option<Vec<u8>>,
 }
@@ -75,12 +78,20 @@ pub struct ScriptContext {
     elsewhere: Option<Slot>,
     /// True if the script has written or published, or is a part of a transaction.
     has_effects: bool,
+    /// True if the script has called a write command, after which `maxmemory` refuses none.
+    has_written: bool,
 }
 
 impl ScriptContext {
     /// Creates the state of a new script; `slot` is the slot of its declared keys, if any.
     pub fn new(cx: Cx, slot: Option<Slot>) -> Self {
-        Self { cx: Cx { in_script: true, ..cx }, slot, elsewhere: None, has_effects: false }
+        Self {
+            cx: Cx { in_script: true, ..cx },
+            slot,
+            elsewhere: None,
+            has_effects: false,
+            has_written: false,
+        }
     }
 
     /// Sets whether the script is a part of a transaction. Every refusal then fails the script, because the
@@ -144,7 +155,7 @@ impl<'a> TableHost<'a> {
     /// Creates a host for the next time slice of a script, from the state that the previous slice left.
     pub fn resuming(
         kv: &'a mut dyn TransactionView,
-        ScriptContext { cx, slot, elsewhere, has_effects }: ScriptContext,
+        ScriptContext { cx, slot, elsewhere, has_effects, has_written }: ScriptContext,
         serves: &'a dyn Fn(Slot) -> bool,
         log: &'a mut dyn FnMut(LogLevel, &[u8]),
     ) -> Self {
@@ -166,6 +177,8 @@ impl<'a> TableHost<'a> {
             time_offset: Duration::ZERO,
             call_stats: CallStats::default(),
             has_effects,
+            has_written,
+            info: None,
             refusal: None,
         }
     }
@@ -177,6 +190,7 @@ impl<'a> TableHost<'a> {
             slot: self.slot,
             elsewhere: self.elsewhere,
             has_effects: self.has_effects,
+            has_written: self.has_written,
         }
     }
 
@@ -200,6 +214,12 @@ impl<'a> TableHost<'a> {
     /// Allows WAIT, which returns at once with the replication progress that `progress` reports.
     pub fn with_replication(mut self, progress: &'a dyn Fn() -> Progress) -> Self {
         self.progress = Some(progress);
+        self
+    }
+
+    /// Sets the source of the fields of INFO.
+    pub fn with_info(mut self, info: &'a dyn Fn() -> ServerInfo) -> Self {
+        self.info = Some(info);
         self
     }
 
@@ -304,6 +324,9 @@ impl<'a> TableHost<'a> {
         if self.is_full && writes && spec.flags.has(flag::DENYOOM) {
             return Err(self.fail(CommandError::DiskFull));
         }
+        if call.is_out_of_memory && !self.has_written && spec.flags.has(flag::DENYOOM) {
+            return Err(CommandError::OutOfMemory.into());
+        }
         if !spec.completes_pairs(args.len()) {
             return Err(CommandError::WrongArity(spec.full_name).into());
         }
@@ -353,7 +376,8 @@ impl<'a> TableHost<'a> {
             }
             Ok(reply) => {
                 self.kv.release();
-                self.has_effects |= matches!(handler, Handler::Write(_));
+                self.has_written |= matches!(handler, Handler::Write(_));
+                self.has_effects |= self.has_written;
                 reply
             }
             Err(error) => {
@@ -380,25 +404,12 @@ impl<'a> TableHost<'a> {
             }
             Id::Select => self.select(args),
             Id::CommandCount => introspect::count(),
-            Id::Info => self.info(args),
+            Id::Info => self.info.map(|info| info()).unwrap_or_default().reply(args, self.cx.now_ms),
             Id::Wait => self.wait(args),
             Id::Publish => self.publish(false, args),
             Id::Spublish => self.publish(true, args),
             _ => Rejection::NotAllowed.into(),
         }
-    }
-
-    /// Executes INFO for a script. Only the server section has fields, because scripts ask for the version;
-    /// the rest is known only to proxies.
-    fn info(&self, sections: &[&[u8]]) -> Reply {
-        let with_server = ["server", "default", "all", "everything"];
-        let is_known = |name: &&[u8]| with_server.iter().any(|word| is(name, word));
-        let mut text = String::new();
-        if sections.is_empty() || sections.iter().any(is_known) {
-            let time_us = self.cx.now_ms * 1000;
-            text = format!("# Server\r\nredis_version:{VERSION}\r\nserver_time_usec:{time_us}\r\n");
-        }
-        Reply::Verbatim(*b"txt", text.into())
     }
 
     /// Executes WAIT for a script: returns the current number of replicas without blocking.
@@ -422,7 +433,7 @@ impl<'a> TableHost<'a> {
     fn select(&mut self, args: &[&[u8]]) -> Reply {
         let db = match int32(args[0]) {
             Ok(db) if db != 0 && !self.any_slots => Err(CommandError::NotInCluster("select")),
-            _ => database(args[0]),
+            _ => database(args[0], self.cx.databases),
         };
         match db {
             Ok(db) => {

@@ -267,7 +267,7 @@ impl Vm {
 
     /// Runs a library's code, and returns its result with the functions that it registered.
     pub fn register(&self, host: &mut dyn Host, code: Function) -> Result<(RunResult, Vec<Registered>)> {
-        let settings = CallSettings { read_only: true, cross_slot: false };
+        let settings = CallSettings { read_only: true, cross_slot: false, is_out_of_memory: false };
         self.state.registering.replace(Some(Vec::new()));
         self.expose(true)?;
         // Run it without a coroutine, so that it cannot be suspended while the restricted globals are in

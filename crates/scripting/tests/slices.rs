@@ -74,12 +74,14 @@ fn sliced(script: &str, between: impl Fn(&AlwaysSuspend)) -> (Result<Reply, Scri
         args: &[b"a"],
         read_only: false,
         cluster: true,
+        is_out_of_memory: false,
         seed: 1,
         supervisor: supervisor.clone(),
     };
     let protocol = Protocol::Resp2;
     let cx = Cx {
         now_ms: 1,
+        databases: 16,
         db: 0,
         seed: 1,
         protocol,

@@ -16,6 +16,7 @@ use support::text::show;
 fn cx() -> Cx {
     Cx {
         now_ms: 1_700_000_000_123,
+        databases: 16,
         db: 0,
         seed: 1,
         protocol: Protocol::Resp3,
@@ -33,8 +34,15 @@ fn run(
 ) -> (Result<Reply, ScriptError>, MemKv) {
     let mut kv = MemKv::default();
     let mut engine = Engine::new(Limits::default()).unwrap();
-    let mut request =
-        Request { keys, args: &[], read_only: false, cluster: true, seed: 1, supervisor: Rc::new(NeverStop) };
+    let mut request = Request {
+        keys,
+        args: &[],
+        read_only: false,
+        cluster: true,
+        is_out_of_memory: false,
+        seed: 1,
+        supervisor: Rc::new(NeverStop),
+    };
     change(&mut request);
     let local = [slot_of(b"{t}"), slot_of(b"{u}")];
     let serves = |slot: Slot| local.contains(&slot);
@@ -95,7 +103,8 @@ fn plain_clients_may_mix_all_served_slots() {
     let replies = MemKv::default().transact(|kv| {
         let (serves, mut log) = (|slot: Slot| local.contains(&slot), |_: LogLevel, _: &[u8]| {});
         let mut host = TableHost::new(kv, cx(), None, &serves, &mut log).across_slots(true);
-        let call = Call { protocol: Protocol::Resp2, read_only: false, cross_slot: false };
+        let call =
+            Call { protocol: Protocol::Resp2, read_only: false, cross_slot: false, is_out_of_memory: false };
         let reply_of = |command: &str| {
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             show(&host.call(&words, call))
@@ -120,7 +129,12 @@ fn a_cluster_has_one_database_for_scripts_too() {
         let replies = MemKv::default().transact(|kv| {
             let mut log = |_: LogLevel, _: &[u8]| {};
             let mut host = TableHost::new(kv, cx(), None, &|_| true, &mut log).across_slots(any_slots);
-            let call = Call { protocol: Protocol::Resp2, read_only: false, cross_slot: false };
+            let call = Call {
+                protocol: Protocol::Resp2,
+                read_only: false,
+                cross_slot: false,
+                is_out_of_memory: false,
+            };
             let reply_of = |command: &str| {
                 let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
                 show(&host.call(&words, call))
@@ -157,7 +171,12 @@ fn a_script_belongs_where_its_first_key_is() {
         let found = kv.transact(|kv| {
             let (serves, mut log) = (|slot: Slot| slot == local, |_: LogLevel, _: &[u8]| {});
             let mut host = TableHost::new(kv, cx(), declared, &serves, &mut log);
-            let call = Call { protocol: Protocol::Resp2, read_only: false, cross_slot: true };
+            let call = Call {
+                protocol: Protocol::Resp2,
+                read_only: false,
+                cross_slot: true,
+                is_out_of_memory: false,
+            };
             for &key in keys {
                 host.call(&[b"GET", key], call);
             }

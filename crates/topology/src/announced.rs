@@ -3,10 +3,12 @@
 //! The replicated state assigns each slot to a proxy ([`Proxy::slots`]). A dead proxy keeps its slots, but
 //! one of its replicas, or else the master with the fewest slots, is announced for them until it returns.
 //! This follows from the state alone, so all proxies compute the same roles without a state change.
+//!
+//! Unless slots are assigned by hand, the live masters share them evenly, or one master has them all (ADR 47).
 
 use std::collections::BTreeMap;
 
-use crate::{ClusterState, Proxy, ProxyId, SlotSet};
+use crate::{ClusterState, Proxy, ProxyId, Refused, SlotSet, StoreId};
 
 /// The role of a proxy in the announced cluster: its slots, or its master.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -96,12 +98,63 @@ impl ClusterState {
         if self.is_first_format() || self.slots_by_hand {
             return;
         }
+        if self.one_master {
+            return self.assign_slots();
+        }
         let realm = self.largest_realm();
         let masters = self.live_proxies().filter(|(_, p)| p.realm == realm && p.master_id.is_none());
         let sizes: Vec<usize> = masters.map(|(_, proxy)| proxy.slots.len()).collect();
         let is_even = sizes.iter().max().is_none_or(|most| sizes.iter().all(|size| most - size <= 1));
         if !is_even || self.realm_slots(realm) != SlotSet::all() {
             self.share_evenly();
+        }
+    }
+
+    /// Returns true if one master is announced for all slots. Every cluster listener then serves all keys.
+    pub fn announces_one_master(&self) -> bool {
+        self.one_master && !self.slots_by_hand
+    }
+
+    /// Returns the proxy that should be the one master while the store `leader` leads, and true if it is.
+    pub(crate) fn best_master(&self, leader: Option<StoreId>) -> Option<(&ProxyId, bool)> {
+        let realm = self.largest_realm();
+        let (id, proxy) = self.preferred_proxy(leader, |proxy| proxy.realm == realm)?;
+        Some((id, !proxy.slots.is_empty()))
+    }
+
+    pub(crate) fn announce(&mut self, one_master: bool) {
+        if self.one_master && !one_master {
+            self.proxies.values_mut().filter(|proxy| !proxy.pinned).for_each(|proxy| proxy.master_id = None);
+        }
+        (self.one_master, self.slots_by_hand) = (one_master, false);
+        self.assign_slots();
+    }
+
+    pub(crate) fn move_master(&mut self, id: &ProxyId) -> Result<(), Refused> {
+        if self.proxy(id)?.is_available() && self.announces_one_master() {
+            self.give_all_slots(id);
+        }
+        Ok(())
+    }
+
+    /// Assigns the slots automatically.
+    pub(crate) fn assign_slots(&mut self) {
+        if !self.one_master {
+            return self.share_evenly();
+        }
+        if let Some(master) = self.best_master(None).map(|(id, _)| id.clone()) {
+            self.give_all_slots(&master);
+        }
+    }
+
+    /// Makes `master` the master of all slots, and the other proxies of its realm its replicas.
+    fn give_all_slots(&mut self, master: &ProxyId) {
+        let realm = self.proxies[master].realm;
+        for (id, proxy) in &mut self.proxies {
+            let slots = if id == master { SlotSet::all() } else { SlotSet::default() };
+            give_slots(proxy, slots, &mut self.current_epoch);
+            proxy.master_id = (id != master && proxy.realm == realm).then(|| master.clone());
+            proxy.pinned = false;
         }
     }
 
@@ -119,17 +172,7 @@ impl ClusterState {
         let shares = masters.iter().enumerate().map(|(at, id)| (id, SlotSet::share(at, masters.len())));
         let mut shares: BTreeMap<&ProxyId, SlotSet> = shares.collect();
         for (id, proxy) in &mut self.proxies {
-            let share = shares.remove(id).unwrap_or_default();
-            if !share.is_subset(&proxy.slots) {
-                // A proxy that gains slots gets a new, highest config epoch, as after a failover in Redis.
-                self.current_epoch += 1;
-                proxy.config_epoch = self.current_epoch;
-            }
-            if proxy.slots != share {
-                proxy.migrating.clear();
-                proxy.importing.clear();
-            }
-            proxy.slots = share;
+            give_slots(proxy, shares.remove(id).unwrap_or_default(), &mut self.current_epoch);
         }
     }
 
@@ -141,4 +184,18 @@ impl ClusterState {
         let largest = sizes.into_iter().max_by_key(|&(realm, size)| (size, std::cmp::Reverse(realm)));
         largest.map_or(0, |(realm, _)| realm)
     }
+}
+
+/// Replaces the slots of a proxy. One that gains slots gets a new, highest config epoch, as after a failover in
+/// Redis.
+fn give_slots(proxy: &mut Proxy, slots: SlotSet, current_epoch: &mut u64) {
+    if !slots.is_subset(&proxy.slots) {
+        *current_epoch += 1;
+        proxy.config_epoch = *current_epoch;
+    }
+    if proxy.slots != slots {
+        proxy.migrating.clear();
+        proxy.importing.clear();
+    }
+    proxy.slots = slots;
 }

@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BackupEnd, BackupPolicy, BackupRequest, Change, Classes, ClusterState, FORMAT, GroupId,
-    InvariantViolation, LibraryChange, LibraryRefused, ProxyId, ReplicaId, ReplyText, SlotSet, Start,
-    StoreId, UsersChange, Version, check, version_for,
+    BackupEnd, BackupPolicy, BackupRequest, Change, Classes, ClusterState, DATABASES_MAX, FORMAT, GroupId,
+    InvariantViolation, LibraryChange, LibraryRefused, ProxyDetails, ProxyId, ReplicaId, ReplyText, Setting,
+    SlotSet, Start, StoreId, UsersChange, Version, check, version_for,
 };
 
 /// One change of the cluster state, serialised as JSON (`{"do": "group_formed", "group": 3}`).
@@ -77,6 +77,18 @@ pub enum Command {
         #[serde(default)]
         apart: bool,
     },
+    /// Records the details of a proxy that has just registered.
+    DescribeProxy {
+        proxy: ProxyId,
+        details: ProxyDetails,
+        /// True if the state did not list the proxy before its registration.
+        is_new: bool,
+    },
+    /// Records that a proxy's process `incarnation` has begun to stop.
+    ProxyStopping {
+        proxy: ProxyId,
+        incarnation: u64,
+    },
     /// Marks a proxy as dead because the lease of its process `incarnation` has expired.
     ProxyLeaseExpired {
         proxy: ProxyId,
@@ -105,9 +117,17 @@ pub enum Command {
     RaiseFormat {
         format: u32,
     },
-    /// Divides all slots evenly among the live masters, and keeps them balanced until slots are next assigned
-    /// by hand.
+    /// Assigns slots automatically until they are next assigned by hand: evenly among the live masters, or to
+    /// the [one master](ClusterState::one_master).
     ShareEvenly {},
+    /// Chooses between one master and an even share for every proxy, and assigns slots automatically.
+    Announce {
+        one_master: bool,
+    },
+    /// Makes a proxy the one master. Does nothing unless the cluster announces one.
+    MoveMaster {
+        proxy: ProxyId,
+    },
     /// Reports which of a group's detached slots still hold keys. It occurs only in logs of format 0.
     #[serde(rename = "parked_found")]
     DetachedSlotsChecked {
@@ -169,6 +189,10 @@ pub enum Command {
     /// Sets the enabled classes of keyspace notifications.
     SetNotifications {
         classes: Classes,
+    },
+    /// Changes cluster-wide settings.
+    Configure {
+        settings: Vec<Setting>,
     },
     /// Adds a namespace rule, which becomes active once the groups have found no existing keys that match it.
     AddNamespace {
@@ -323,6 +347,8 @@ pub enum Refused {
     BackupName { max: usize },
     #[error("ERR Only the time for the log may be 0: give the others at least 1s")]
     BackupInterval,
+    #[error("ERR The number of databases can only be raised: choose one between {min} and {DATABASES_MAX}")]
+    DatabaseCount { min: u8 },
     #[error(transparent)]
     Library(#[from] LibraryRefused),
     #[error("ERR {0}")]

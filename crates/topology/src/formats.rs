@@ -3,7 +3,7 @@
 use crate::FORMAT;
 
 /// The version that introduced each format, by the format's number.
-const INTRODUCED_BY: [&str; FORMAT as usize + 1] = [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED];
+const INTRODUCED_BY: [&str; FORMAT as usize + 1] = [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0"];
 
 /// The version that all builds before [`FIRST_NUMBERED`] report, whichever format they read.
 const UNNUMBERED: &str = "0.1.0";

@@ -12,7 +12,9 @@ mod invariant;
 mod libraries;
 pub mod namespace;
 pub mod notifications;
+mod proxies;
 pub mod reconcile;
+mod settings;
 pub mod slot;
 pub mod state;
 mod stores;
@@ -32,6 +34,10 @@ pub use libraries::{
 };
 pub use namespace::Namespaces;
 pub use notifications::{Classes, UnknownClass};
+pub use proxies::{ProxyDetails, host_of};
+pub use settings::{
+    DATABASES_DEFAULT, DATABASES_MAX, EvictionPolicy, FORMAT_WITH_SETTINGS, Setting, Settings,
+};
 pub use slot::{SLOT_COUNT, Slot, SlotSet, slot_of};
 pub use state::{ClusterState, FORMAT, Group, Proxy, Replica, Start, StorageNode, StorePhase};
 pub use users::{User, Users, UsersChange};

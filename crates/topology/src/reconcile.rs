@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    ClusterState, Command, FORMAT, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId, StoreId, namespace,
+    ClusterState, Command, FORMAT, FORMAT_WITH_SETTINGS, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId,
+    StoreId, namespace,
 };
 
 /// The maximum number of dead proxies without slots or other settings that stay in the state; the rest are
@@ -23,6 +24,8 @@ pub struct Policy {
     pub groups: u32,
     /// The number of replicas for each group.
     pub replication: u32,
+    /// True if a new cluster announces one master.
+    pub one_master: bool,
 }
 
 /// The facts that meta's leader knows from heartbeats, beyond the replicated state.
@@ -87,6 +90,7 @@ pub fn next_step(state: &ClusterState, observed: &Observed, policy: &Policy) -> 
         return vec![Command::RaiseFormat { format: next_format }];
     }
     let mut steps: Vec<Command> = Vec::new();
+    steps.extend(announcement(state, observed, policy));
     steps.extend(bootstrap(state, observed, policy));
     steps.extend(formed(state, observed));
     steps.extend(give_up_steps(state, observed));
@@ -113,6 +117,21 @@ fn proxy_liveness(state: &ClusterState, observed: &Observed) -> Vec<Command> {
             }),
         )
         .collect()
+}
+
+/// Returns the command that makes a new cluster announce one master, or that moves this master next to the leader
+/// of the first group.
+fn announcement(state: &ClusterState, observed: &Observed, policy: &Policy) -> Option<Command> {
+    if state.slots_by_hand || state.format < FORMAT_WITH_SETTINGS {
+        return None;
+    }
+    if !state.one_master {
+        return (policy.one_master && state.groups.is_empty())
+            .then_some(Command::Announce { one_master: true });
+    }
+    let leader = observed.leaders.get(state.groups.keys().next()?)?;
+    let (best, is_master) = state.best_master(Some(leader.store))?;
+    (!is_master).then(|| Command::MoveMaster { proxy: best.clone() })
 }
 
 /// Returns the number of healthy storage nodes while it is too small to create the groups, or else `None`.

@@ -14,14 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Backups, Classes, GroupId, Namespaces, ProxyId, ReplicaId, Slot, SlotSet, StoreId, Users, Version,
-    first_format::DetachedSlots,
+    Backups, Classes, GroupId, Namespaces, ProxyDetails, ProxyId, ReplicaId, Settings, Slot, SlotSet,
+    StoreId, Users, Version, first_format::DetachedSlots,
 };
 
 /// The newest data format that this build reads and writes, for the cluster state, its commands and the
 /// storage nodes' logs. Format 0 is that of commit `0c22d61`. Format 2 adds the detection of outdated data
-/// directories and the tracking of departing replicas, and format 3 adds backups and restores.
-pub const FORMAT: u32 = 3;
+/// directories and the tracking of departing replicas, format 3 adds backups and restores, and format 4 adds
+/// what [`FORMAT_WITH_SETTINGS`](crate::FORMAT_WITH_SETTINGS) lists.
+pub const FORMAT: u32 = 4;
 
 /// The replicated state of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +53,9 @@ pub struct ClusterState {
     /// True once a command has assigned slots to proxies, which turns automatic slot balancing off.
     #[serde(default)]
     pub slots_by_hand: bool,
+    /// True if automatic assignment gives all slots to one proxy, instead of sharing them evenly.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub one_master: bool,
     /// The target proxy of each slot that is moving between groups. Used in format 0 only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub moving: BTreeMap<u16, ProxyId>,
@@ -70,6 +74,8 @@ pub struct ClusterState {
     /// The backup policy, and the copy that is running.
     #[serde(default, skip_serializing_if = "Backups::is_unused")]
     pub backups: Backups,
+    #[serde(default, skip_serializing_if = "Settings::is_default")]
+    pub settings: Settings,
 }
 
 impl Default for ClusterState {
@@ -86,12 +92,14 @@ impl Default for ClusterState {
             proxies: BTreeMap::new(),
             current_epoch: 0,
             slots_by_hand: false,
+            one_master: false,
             moving: BTreeMap::new(),
             namespaces: Namespaces::default(),
             forgotten: BTreeSet::new(),
             users: Users::default(),
             notifications: Classes::default(),
             backups: Backups::default(),
+            settings: Settings::default(),
         }
     }
 }
@@ -272,6 +280,15 @@ pub struct Proxy {
     /// The source node of each slot marked with CLUSTER SETSLOT … IMPORTING.
     #[serde(default)]
     pub importing: BTreeMap<u16, ProxyId>,
+    #[serde(default, skip_serializing_if = "has_no_details")]
+    pub details: ProxyDetails,
+    /// True once the process has begun to stop, so that clients are sent elsewhere.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub stopping: bool,
+}
+
+fn has_no_details(details: &ProxyDetails) -> bool {
+    *details == ProxyDetails::default()
 }
 
 impl ClusterState {

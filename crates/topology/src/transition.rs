@@ -71,7 +71,13 @@ impl ClusterState {
                 entry.announce_hostname.clone_from(announce_hostname);
                 entry.incarnation = *incarnation;
                 entry.live = true;
+                entry.stopping = false;
                 self.slots_by_hand |= by_hand && !self.is_first_format();
+                Ok(())
+            }
+            Command::DescribeProxy { proxy, details, is_new } => self.describe_proxy(proxy, details, *is_new),
+            Command::ProxyStopping { proxy, incarnation } => {
+                self.process_mut(proxy, *incarnation)?.stopping = true;
                 Ok(())
             }
             Command::ProxyLeaseExpired { proxy, incarnation } => self.set_live(proxy, *incarnation, false),
@@ -92,9 +98,14 @@ impl ClusterState {
                     return Err(Refused::FirstFormat);
                 }
                 self.slots_by_hand = false;
-                self.share_evenly();
+                self.assign_slots();
                 Ok(())
             }
+            Command::Announce { one_master } => {
+                self.announce(*one_master);
+                Ok(())
+            }
+            Command::MoveMaster { proxy } => self.move_master(proxy),
             Command::Bootstrap { groups } => self.bootstrap(*groups),
             Command::GroupFormed { group } => {
                 self.group_mut(*group)?.formed = true;
@@ -116,6 +127,9 @@ impl ClusterState {
             Command::SetNotifications { classes } => {
                 self.notifications = *classes;
                 Ok(())
+            }
+            Command::Configure { settings } => {
+                settings.iter().try_for_each(|setting| self.configure(*setting))
             }
             Command::AddNamespace { rule } => self.add_namespace(rule),
             Command::RemoveNamespace { rule } => {
@@ -144,12 +158,17 @@ impl ClusterState {
     }
 
     fn set_live(&mut self, proxy: &ProxyId, incarnation: u64, live: bool) -> Done {
+        self.process_mut(proxy, incarnation)?.live = live;
+        Ok(())
+    }
+
+    /// Returns the record of a proxy, unless another process than `incarnation` has registered since.
+    fn process_mut(&mut self, proxy: &ProxyId, incarnation: u64) -> Result<&mut Proxy, Refused> {
         let known = self.proxy_mut(proxy)?;
         if known.incarnation != incarnation {
             return Err(Refused::StaleIncarnation(proxy.clone()));
         }
-        known.live = live;
-        Ok(())
+        Ok(known)
     }
 
     fn forget_proxy(&mut self, proxy: &ProxyId) -> Done {

@@ -1,7 +1,7 @@
 //! Renders the topology for Redis clients: each live proxy is a master or replica node of a Redis Cluster.
 //!
 //! The rendering is a pure function of a [`ClusterState`] and the viewing proxy. Clients compare the output
-//! of different nodes, so it is the same on every proxy except for the `myself` line, which comes first. Dead
+//! of different nodes, so it is the same on every proxy except for the flag `myself`. Dead
 //! proxies are left out. There is no cluster bus: nothing listens on the bus port shown, and its counters are
 //! zero.
 
@@ -137,9 +137,11 @@ impl<'a> View<'a> {
         out
     }
 
-    /// Returns the text of CLUSTER NODES, with one newline-terminated line for each node.
+    /// Returns the text of CLUSTER NODES, with one newline-terminated line for each node, sorted by id.
     pub fn nodes_text(&self) -> String {
-        self.nodes.iter().map(|n| n.line() + "\n").collect()
+        let mut nodes: Vec<_> = self.nodes.iter().collect();
+        nodes.sort_by_key(|n| n.id);
+        nodes.iter().map(|n| n.line() + "\n").collect()
     }
 
     /// Returns the slot ranges of CLUSTER SLOTS, in ascending order.

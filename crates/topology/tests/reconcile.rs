@@ -12,7 +12,7 @@ use topology::{
 const STEPS_MAX: usize = 50;
 
 fn policy(groups: u32) -> Policy {
-    Policy { expected_stores: 3, groups, replication: 3 }
+    Policy { expected_stores: 3, groups, replication: 3, one_master: false }
 }
 
 /// A model cluster whose storage nodes instantly do what the state requires.

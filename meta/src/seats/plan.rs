@@ -120,7 +120,9 @@ impl Situation {
             return None;
         }
         let addresses = || self.view.members.values();
-        let shares_host = |server: &Server| addresses().any(|addr| host(addr) == host(&server.addr));
+        let shares_host = |server: &Server| {
+            addresses().any(|addr| topology::host_of(addr) == topology::host_of(&server.addr))
+        };
         let free = self.newcomers().filter(|server| addresses().all(|addr| *addr != server.addr));
         let best = free.min_by_key(|it| (!it.is_returning, shares_host(it), !it.is_preferred, &it.addr))?;
         Some(MembershipChange::AddLearner { id: best.id, addr: best.addr.clone() })
@@ -169,10 +171,6 @@ impl Situation {
 
 fn remove(id: u64) -> MembershipChange {
     MembershipChange::Remove { ids: [id].into(), keep_as_learners: false }
-}
-
-fn host(addr: &str) -> &str {
-    addr.rsplit_once(':').map_or(addr, |(host, _)| host)
 }
 
 #[cfg(test)]

@@ -127,9 +127,10 @@ fn proposal_of(request: ApplyRequest) -> Result<Proposal, Status> {
 fn who_may_apply(command: &Command) -> (&'static [Role], &'static str) {
     use Command::*;
     match command {
-        Cluster { .. } | ChangeUsers(_) | Libraries { .. } | SetNotifications { .. } => {
+        Cluster { .. } | ChangeUsers(_) | Libraries { .. } | SetNotifications { .. } | Configure { .. } => {
             (&[Role::Admin, Role::Proxy], "change slots, users, libraries or settings")
         }
+        ProxyStopping { .. } => (&[Role::Proxy], "announce the stop of a proxy"),
         RequestBackup(_) => (&[Role::Admin, Role::Proxy, Role::Storage], "ask for a backup"),
         SetArchive { .. } | BackupEnded(_) => (&[Role::Storage, Role::Admin], "report on backups"),
         SetBackupPolicy { .. } => (&[Role::Admin], "change the backup policy"),
@@ -140,7 +141,7 @@ fn who_may_apply(command: &Command) -> (&'static [Role], &'static str) {
 /// Returns true if the command changes the behaviour of storage nodes, so that the caller must wait for them
 /// too. Slot changes do not count, because groups learn those from their own log.
 fn concerns_stores(command: &Command) -> bool {
-    matches!(command, Command::SetNotifications { .. })
+    matches!(command, Command::SetNotifications { .. } | Command::Configure { .. })
 }
 
 /// Returns a refusal if the cluster's data format is too old for the command, because processes of an earlier
@@ -157,11 +158,16 @@ fn waits_for_format(state: &ClusterState, command: &Command) -> Option<Refused> 
             | Command::RequestBackup(_)
             | Command::BackupEnded(_)
     );
+    let needs_fourth = matches!(
+        command,
+        Command::Configure { .. } | Command::Announce { .. } | Command::ProxyStopping { .. }
+    );
     match state.format {
         _ if state.cluster_id.is_empty() => None,
         0 if changes_slots(state, command) => Some(Refused::FirstFormat),
         0 | 1 if needs_second => Some(Refused::EarlierFormat),
         0..=2 if needs_third => Some(Refused::EarlierFormat),
+        0..=3 if needs_fourth => Some(Refused::EarlierFormat),
         _ => None,
     }
 }
@@ -191,6 +197,8 @@ fn is_client_command(command: &Command) -> bool {
         Init { .. }
             | ProxyLeaseExpired { .. }
             | ProxyAlive { .. }
+            | DescribeProxy { .. }
+            | MoveMaster { .. }
             | GroupFormed { .. }
             | RenewGroup { .. }
             | DetachedSlotsChecked { .. }

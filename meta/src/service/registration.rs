@@ -8,13 +8,14 @@ use proto::v1::{
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use topology::{Command, ProxyId, Refused, Start, StorageNode, StoreId};
+use topology::{Command, FORMAT_WITH_SETTINGS, ProxyDetails, ProxyId, Refused, Start, StorageNode, StoreId};
 
 use super::{Service, watch_session::WatchSession};
 use crate::{proposal::ProposalResult, tracker::Peer};
 
 /// The maximum length of a name, host or address in a request, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
+const DETAILS_BYTES_MAX: usize = 4 << 10;
 const EVENTS_QUEUED: usize = 8;
 
 #[tonic::async_trait]
@@ -60,6 +61,7 @@ impl Meta for Service {
         if !request.announce_hostname.is_empty() {
             check_text("announce_hostname", &request.announce_hostname)?;
         }
+        let details = details_of(&request.details)?;
         let cluster_id = self.check_cluster(&request.cluster_id)?;
         self.check_format("proxy", request.format)?;
         if self.core.tracker.lock().is_taken(&proxy, request.incarnation, Instant::now()) {
@@ -69,21 +71,34 @@ impl Meta for Service {
         }
         // The state machine checks this too, but meta nodes of an earlier build rely on the flag in the
         // proposal.
-        let is_forgotten = self.core.states.borrow().state.forgotten.contains(&proxy);
-        let answer = self
-            .proposed(Command::RegisterProxy {
-                proxy,
-                announce_host: request.announce_host,
-                announce_port,
-                announce_hostname: request.announce_hostname,
-                incarnation: request.incarnation,
-                apart: self.core.manual || is_forgotten,
-            })
-            .await?;
-        match answer.error.is_empty() {
-            true => Ok(Response::new(RegisterProxyResponse { cluster_id, version: answer.version.0 })),
-            false => Err(Status::permission_denied(answer.error)),
+        let published = self.core.states.borrow().clone();
+        let (is_forgotten, known) =
+            (published.state.forgotten.contains(&proxy), published.state.proxies.get(&proxy));
+        let is_news = |details: &ProxyDetails| known.is_none_or(|known| known.details != *details);
+        let details =
+            details.filter(|details| published.state.format >= FORMAT_WITH_SETTINGS && is_news(details));
+        let describe = details.map(|details| Command::DescribeProxy {
+            proxy: proxy.clone(),
+            details,
+            is_new: known.is_none(),
+        });
+        let register = Command::RegisterProxy {
+            proxy,
+            announce_host: request.announce_host,
+            announce_port,
+            announce_hostname: request.announce_hostname,
+            incarnation: request.incarnation,
+            apart: self.core.manual || is_forgotten,
+        };
+        let mut version = 0;
+        for command in std::iter::once(register).chain(describe) {
+            let answer = self.proposed(command).await?;
+            if !answer.error.is_empty() {
+                return Err(Status::permission_denied(answer.error));
+            }
+            version = answer.version.0;
         }
+        Ok(Response::new(RegisterProxyResponse { cluster_id, version }))
     }
 
     type WatchStream = ReceiverStream<Result<WatchEvent, Status>>;
@@ -222,6 +237,15 @@ impl Service {
             ))),
         }
     }
+}
+
+/// Decodes the details of a proxy, which an earlier build does not send.
+fn details_of(json: &[u8]) -> Result<Option<ProxyDetails>, Status> {
+    if json.len() > DETAILS_BYTES_MAX {
+        return Err(Status::invalid_argument(format!("details: longer than {DETAILS_BYTES_MAX} bytes")));
+    }
+    let details = (!json.is_empty()).then(|| serde_json::from_slice(json)).transpose();
+    details.map_err(|error| Status::invalid_argument(format!("details: {error}")))
 }
 
 fn check_text(field: &str, text: &str) -> Result<(), Status> {

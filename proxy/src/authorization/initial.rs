@@ -6,7 +6,7 @@
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use acl::{Channels, DEFAULT, User};
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use tokio::time::sleep;
 use topology::Users;
@@ -24,9 +24,13 @@ use crate::{
 /// The delay before the initial users are proposed to meta again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns the users defined by `aclfile` and `requirepass` (an empty password is ignored). The password applies
-/// unless the file closes the default user itself.
-pub fn initial_users(file: Option<&str>, password: &[u8]) -> anyhow::Result<BTreeMap<Bytes, User>> {
+/// Returns the users defined by `aclfile`, `acl_users` and `requirepass` (an empty password is ignored). The
+/// password applies unless the others close the default user themselves.
+pub fn initial_users(
+    file: Option<&str>,
+    listed: &[String],
+    password: &[u8],
+) -> anyhow::Result<BTreeMap<Bytes, User>> {
     let mut users = BTreeMap::new();
     if let Some(path) = file {
         let content = std::fs::read(path).map_err(|error| {
@@ -34,6 +38,13 @@ pub fn initial_users(file: Option<&str>, password: &[u8]) -> anyhow::Result<BTre
         })?;
         let read = acl::file::parse(path, &content, Channels::None);
         let read = read.map_err(|errors| anyhow!("aclfile: {}", String::from_utf8_lossy(&errors)))?;
+        users.extend(read.into_iter().map(|(name, user)| (Bytes::from(name), user)));
+    }
+    if !listed.is_empty() {
+        ensure!(file.is_none(), "acl_users: `aclfile` defines the users too: keep one of the two");
+        let content: String = listed.iter().map(|user| format!("user {user}\n")).collect();
+        let read = acl::file::parse("user", content.as_bytes(), Channels::None);
+        let read = read.map_err(|errors| anyhow!("acl_users: {}", String::from_utf8_lossy(&errors)))?;
         users.extend(read.into_iter().map(|(name, user)| (Bytes::from(name), user)));
     }
     if !password.is_empty() {

@@ -63,6 +63,7 @@ async fn reply_to_editor(rules: &str) -> Result<(), Reply> {
         announce_port: 7000,
         announce_hostname: String::new(),
         accepts_tls: false,
+        details: Default::default(),
     };
     let meta = MetaClient::new(Env::real(), Vec::new());
     let topologies = Topologies::new(reader);

@@ -24,11 +24,33 @@ use super::{
 /// The listener that a client connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListenerKind {
-    /// The cluster listener: the proxy acts as a Redis Cluster node, with one database and its share of the
-    /// slots.
+    /// The cluster listener: the proxy acts as a Redis Cluster node.
     Cluster,
     /// The plain listener: the proxy acts as one standalone Redis with the whole keyspace.
     Plain,
+    /// The Sentinel listener: the proxy acts as a Redis Sentinel, and serves no keys.
+    Sentinel,
+}
+
+impl ListenerKind {
+    /// Returns the mode that HELLO and INFO show.
+    pub fn mode(self) -> &'static str {
+        match self {
+            Self::Cluster => "cluster",
+            Self::Plain => "standalone",
+            Self::Sentinel => "sentinel",
+        }
+    }
+}
+
+/// The keys that a client sees, and the rules under which it uses them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Keyspace {
+    /// All keys in all databases, in any combination: on the plain listener, and on the cluster listener while one
+    /// master is announced.
+    Whole,
+    /// Database 0 under the rules of a Redis Cluster. Commands on a whole database cover this proxy's slots.
+    Announced,
 }
 
 /// The names that a client sets with CLIENT SETNAME and CLIENT SETINFO.
@@ -100,6 +122,8 @@ pub struct ClientInfo {
     pub active_ms: AtomicU64,
     pub db: AtomicUsize,
     pub resp3: AtomicBool,
+    /// True once the client has completed a TLS handshake.
+    pub uses_tls: AtomicBool,
     /// The number of commands queued in the open transaction; -1 outside MULTI.
     pub queued: AtomicI64,
     pub names: Mutex<ClientNames>,
@@ -130,6 +154,7 @@ impl ClientInfo {
             active_ms: AtomicU64::new(now_ms),
             db: AtomicUsize::new(0),
             resp3: AtomicBool::new(false),
+            uses_tls: AtomicBool::new(false),
             queued: AtomicI64::new(-1),
             names: Mutex::default(),
             last_command: Mutex::new("NULL"),
@@ -273,6 +298,7 @@ impl ClientInfo {
             (self.tracking.is_on(), 't'),
             (self.tracking.is_broken(), 'R'),
             (self.tracking.broadcasts(), 'B'),
+            (self.local == daemon::unix_socket::ADDRESS, 'U'),
             (set(&self.flags.readonly), 'r'),
             (set(&self.flags.no_evict), 'e'),
             (set(&self.flags.no_touch), 'T'),

@@ -14,7 +14,7 @@ mod tracking_status;
 
 pub use self::{
     activity::UnblockReason,
-    info::{ClientInfo, ListenerKind},
+    info::{ClientInfo, Keyspace, ListenerKind},
     refusals::TLS_REQUIRED,
     registry::Clients,
     subscriber::{OutputLimits, Pushed, Subscriber, SubscriptionCounts},

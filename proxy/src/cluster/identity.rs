@@ -2,11 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use topology::ClusterState;
+use topology::{ClusterState, ProxyDetails, Setting};
 
 use crate::{
     options::{Options, PortTls},
     routing::{LinkOptions, Topologies},
+    settings::cluster_wide,
 };
 
 /// Returns the announced address: the configured host and port, or by default those of the bound listener.
@@ -22,6 +23,48 @@ pub fn announced_address(options: &Options, bound: SocketAddr) -> LinkOptions {
         announce_port: port,
         announce_hostname: options.announce_hostname.clone(),
         accepts_tls: options.cluster_listener_tls != PortTls::No,
+        details: ProxyDetails::default(),
+    }
+}
+
+/// Returns the details to report to meta, given the bound addresses of the plain listener, its separate port for
+/// TLS, and the Sentinel listener.
+pub fn details(options: &Options, [plain, tls, sentinel]: [Option<SocketAddr>; 3]) -> ProxyDetails {
+    let port = |bound: Option<SocketAddr>, announced| {
+        bound.map_or(0, |at| if announced == 0 { at.port() } else { announced })
+    };
+    let plain_port = port(plain, options.announce_plain_port);
+    ProxyDetails {
+        plain_port,
+        tls_port: if options.plain_listener_tls == PortTls::No { port(tls, 0) } else { plain_port },
+        sentinel_port: port(sentinel, options.announce_sentinel_port),
+        local_storage: options.local_storage.clone(),
+        settings: options.cluster_settings(),
+    }
+}
+
+/// Logs a warning for each cluster-wide setting in the configuration that the cluster does not have.
+pub async fn warn_of_other_settings(identity: LinkOptions, mut topologies: Topologies) {
+    let is_described = |state: &ClusterState| {
+        state.proxies.get(&identity.proxy_id()).is_some_and(|own| own.details == identity.details)
+    };
+    while !is_described(&topologies.newest().routes.state) {
+        if !topologies.changed().await {
+            return;
+        }
+    }
+    let routes = topologies.newest().routes;
+    let is_covered =
+        |setting| matches!(setting, Setting::Databases(count) if count < routes.state.settings.databases);
+    for &setting in &identity.details.settings {
+        if !routes.state.has_setting(setting) && !is_covered(setting) {
+            let (name, configured) = cluster_wide::show(setting);
+            let actual = cluster_wide::value(&routes.state, name).unwrap_or_default();
+            tracing::warn!(
+                "the cluster keeps `{name}` at \"{actual}\", although this proxy is configured with \"{configured}\": \
+                 change it with CONFIG SET"
+            );
+        }
     }
 }
 

@@ -21,6 +21,7 @@ mod metaraft;
 mod migrations;
 mod render;
 mod role;
+mod sentinel;
 #[cfg(test)]
 mod tests;
 mod unanswered;
@@ -36,8 +37,8 @@ use daemon::{
 use resp::{Reply, number::parse_i64};
 use tokio::time::{Instant, timeout_at};
 use topology::{
-    BackupRequest, Backups, Change, Classes, ClusterState, Command, LibraryChange, Proxy, ProxyId, Slot,
-    SlotMark, UsersChange, Version, slot_of, view::View,
+    BackupRequest, Backups, Change, ClusterState, Command, FORMAT_WITH_SETTINGS, LibraryChange, Proxy,
+    ProxyId, Setting, Settings, Slot, SlotMark, UsersChange, Version, slot_of, view::View,
 };
 
 pub use self::{
@@ -46,12 +47,14 @@ pub use self::{
     metaraft::{Action as MetaRaftAction, parse as parse_meta_raft},
     migrations::{MigrationHistory, parse as parse_migration},
     role::Role,
+    sentinel::{Endpoint, SentinelView},
 };
 use self::{health::Health, meta::MetaAccess};
 use crate::{
     backend_api::RouteError,
     clients::ListenerKind,
     routing::{LinkOptions, Routes, Topologies},
+    transport::Contacts,
 };
 
 /// The maximum time that a CLUSTER reply waits for a new lease from meta.
@@ -63,6 +66,9 @@ const LEASE_WAIT_BEFORE_CHANGE: Duration = Duration::from_secs(3);
 /// The time within which a newly received topology gets its first lease, unless meta is down. It is short
 /// because meta waits for this proxy only until the lease of the previous topology ends.
 const FIRST_LEASE_WAIT: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
+
+/// The maximum time that a stopping proxy waits until the others know of it.
+const WITHDRAWAL_WAIT: Duration = Duration::from_secs(1);
 
 /// The result of a read-only CLUSTER subcommand: a reply, or the next step towards one.
 pub enum ClusterAnswer {
@@ -127,6 +133,7 @@ impl Cluster {
             announce_port: identity.announce_port,
             announce_hostname: identity.announce_hostname.clone(),
             live: true,
+            details: identity.details.clone(),
             ..Proxy::default()
         };
         let myself =
@@ -166,14 +173,46 @@ impl Cluster {
         self.meta.change_libraries(change).await
     }
 
-    /// Returns the enabled classes of keyspace notifications, from the newest known cluster state.
-    pub fn notifications(&self) -> Classes {
-        self.topologies.newest().routes.state.notifications
+    /// Returns the newest known routing table, leased or not.
+    pub fn routes(&self) -> Arc<Routes> {
+        self.topologies.newest().routes
     }
 
-    /// Sets the enabled classes of keyspace notifications for the whole cluster.
-    pub async fn set_notifications(&self, classes: Classes) -> Result<(), Reply> {
-        self.meta.set(&Command::SetNotifications { classes }).await.map(drop)
+    /// Returns the cluster-wide settings of the newest known cluster state.
+    pub fn settings(&self) -> Settings {
+        self.routes().state.settings
+    }
+
+    /// Changes settings of the whole cluster.
+    pub async fn configure(&self, settings: &[Setting]) -> Result<(), Reply> {
+        let command = match settings {
+            // This command also works in the formats before 4.
+            &[Setting::NotifyKeyspaceEvents(classes)] => Command::SetNotifications { classes },
+            _ => Command::Configure { settings: settings.to_vec() },
+        };
+        self.meta.set(&command).await.map(drop)
+    }
+
+    /// Tells the other proxies that this one is about to stop, so that they name another master. Gives up soon,
+    /// because they also notice by themselves.
+    pub async fn withdraw(&self) {
+        let Some(routes) = self.topologies.fresh() else { return };
+        let (state, proxy) = (&routes.state, self.myself.id.clone());
+        let has_others = state.proxies.iter().any(|(id, other)| *id != proxy && other.is_available());
+        if let Some(own) =
+            state.proxies.get(&proxy).filter(|_| has_others && state.format >= FORMAT_WITH_SETTINGS)
+        {
+            let command = Command::ProxyStopping { proxy, incarnation: own.incarnation };
+            let _ = timeout_at(Instant::now() + WITHDRAWAL_WAIT, self.meta.set(&command)).await;
+        }
+    }
+
+    /// Returns the proxies as a Sentinel client with or without TLS sees them, or `None` if there is no
+    /// master to name.
+    pub fn sentinel_view(&self, contacts: &Contacts, uses_tls: bool) -> Option<SentinelView> {
+        let routes = self.topologies.newest().last_known()?;
+        let leader = routes.state.groups.keys().next().and_then(|group| contacts.leader_of(*group));
+        SentinelView::of(&routes.state, (&self.myself.id, &self.myself.proxy), leader, uses_tls)
     }
 
     /// Returns the state of backups from the newest known cluster state, or `None` if there is no archive.

@@ -56,6 +56,7 @@ fn with_health(topologies: Topologies, health: Health, port: u16) -> Cluster {
         announce_port: port,
         announce_hostname: String::new(),
         accepts_tls: false,
+        details: Default::default(),
     };
     Cluster::new(Env::real(), topologies, health, &identity, MetaClient::new(Env::real(), Vec::new()))
 }
@@ -140,7 +141,10 @@ fn shards_as_clients_parse_them() {
 fn texts_and_ids() {
     let cluster = cluster(7001);
     let Reply::Verbatim(kind, nodes) = ask(&cluster, "NODES") else { panic!("verbatim") };
-    assert!(kind == *b"txt" && nodes.ends_with(b"\n") && nodes.starts_with(id(7001).as_str().as_bytes()));
+    assert!(kind == *b"txt" && nodes.ends_with(b"\n"));
+    let lines: Vec<&str> = std::str::from_utf8(&nodes).unwrap().lines().collect();
+    assert!(lines.is_sorted());
+    assert!(lines.iter().any(|line| line.starts_with(id(7001).as_str()) && line.contains("myself")));
     let Reply::Verbatim(_, info) = ask(&cluster, "info") else { panic!("verbatim") };
     assert!(info.starts_with(b"cluster_state:ok\r\n") && info.ends_with(b"\r\n"));
     assert_eq!(ask(&cluster, "MYID"), Reply::bulk(id(7001).as_str()));

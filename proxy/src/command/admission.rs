@@ -5,8 +5,9 @@ use resp::Reply;
 use topology::slot_of;
 
 use crate::{
-    clients::{ListenerKind, pause::replicates},
+    clients::{Keyspace, ListenerKind, pause::replicates},
     connection::ClientContext,
+    local::sentinel,
     requests::script_flags::ScriptRef,
     routing::RouteError,
     settings::Number,
@@ -17,11 +18,14 @@ use crate::{
 pub fn admit(ctx: &ClientContext, argv: &[&[u8]]) -> Result<&'static Spec, Reply> {
     let spec = commands::resolve(argv)?;
     let args = &argv[1..];
+    if ctx.conn.info.listener == ListenerKind::Sentinel {
+        return admit_to_sentinel(ctx, spec, argv).map(|()| spec);
+    }
     if ctx.session.access.is_restricted {
         ctx.check_permissions(spec, args)?;
     }
     check_users_are_known(ctx, spec)?;
-    if ctx.session.listener == ListenerKind::Cluster {
+    if ctx.session.keyspace == Keyspace::Announced {
         spec.check_one_database(args)?;
     }
     if ctx.is_in_subscriber_mode() {
@@ -38,6 +42,17 @@ pub fn admit(ctx: &ClientContext, argv: &[&[u8]]) -> Result<&'static Spec, Reply
         Some(error) => Err(error.into()),
         None => Ok(spec),
     }
+}
+
+/// Checks a command on the Sentinel listener, which has few commands and answers them whatever the groups do.
+fn admit_to_sentinel(ctx: &ClientContext, spec: &'static Spec, argv: &[&[u8]]) -> Result<(), Reply> {
+    if !sentinel::has_command(spec) {
+        return Err(CommandError::unknown_command(argv[0], &argv[1..]).into());
+    }
+    if ctx.session.access.is_restricted && !sentinel::is_open(ctx) {
+        ctx.check_permissions(spec, &argv[1..])?;
+    }
+    if ctx.is_in_subscriber_mode() { check_subscriber_mode(spec) } else { Ok(()) }
 }
 
 /// Refuses local admin, write and Pub/Sub commands with LOADING until meta has sent the users, because it is
@@ -79,8 +94,8 @@ fn check_monitor_mode(spec: &Spec) -> Result<(), Reply> {
     }
 }
 
-/// Returns the BUSY error if a long-running script blocks this command. On the plain listener any such script
-/// does; on the cluster listener only one in a group that serves one of the command's keys.
+/// Returns the BUSY error if a long-running script blocks this command. In the whole keyspace any such script
+/// does; in the announced one only one in a group that serves one of the command's keys.
 fn busy_error(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<CommandError> {
     let Worker { shared, backend, .. } = &*ctx.worker;
     if !shared.busy_scripts.any() || spec.flags.has(flag::ALLOW_BUSY) {
@@ -93,7 +108,7 @@ fn busy_error(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> Option<Comman
     let limit_ms = u64::try_from(shared.settings.number(Number::BusyReplyMs)).ok().filter(|&ms| ms > 0)?;
     let concerns = |group| {
         let is_in_group = |at: usize| backend.group_of(slot_of(args[at])) == Some(group);
-        ctx.session.listener == ListenerKind::Plain || spec.key_positions(args).any(is_in_group)
+        ctx.session.keyspace == Keyspace::Whole || spec.key_positions(args).any(is_in_group)
     };
     shared.busy_scripts.busy_error(shared.now_ms(), limit_ms, concerns)
 }

@@ -23,6 +23,10 @@ pub fn execute(ctx: &mut ClientContext, argv: &[&[u8]], started_us: u64) -> Exec
         ctx.session.closing = true;
         return Execution::Done;
     }
+    ctx.follow_announcement();
+    if let Some(execution) = forward::await_announcement(ctx, argv) {
+        return execution;
+    }
     let spec = match admission::admit(ctx, argv) {
         Ok(spec) => spec,
         Err(refusal) => {

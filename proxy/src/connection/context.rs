@@ -16,7 +16,7 @@ use resp::{Protocol, Reply};
 use super::{ClientSession, Connection, Continuation};
 use crate::{
     backend_api::Sink,
-    clients::{ListenerKind, Subscriber, monitor},
+    clients::{Keyspace, ListenerKind, Subscriber, monitor},
     requests::{internal::Caller, scope::Scope},
     stats::{error_of, slowlog::SavedArgs},
     worker::{Call, Worker},
@@ -179,18 +179,29 @@ impl ClientContext {
         }
     }
 
-    /// Returns the caller identity for commands that the proxy sends on behalf of this client.
-    pub fn caller(&self) -> Caller {
-        let ClientSession { protocol, db, wire_flags: flags, writer, listener, .. } = self.session;
-        Caller { origin: self.conn.info.id, protocol, db, flags, writer, listener }
+    /// Adopts the keyspace that the cluster listener has in the current topology.
+    #[inline]
+    pub fn follow_announcement(&mut self) {
+        if self.conn.info.listener == ListenerKind::Cluster {
+            self.worker.backend.with_announced(&mut |announced| {
+                self.session.keyspace =
+                    if announced.has_one_master() { Keyspace::Whole } else { Keyspace::Announced };
+            });
+        }
     }
 
-    /// Returns the slots that this client's whole-database commands cover. On the cluster listener, a write
+    /// Returns the caller identity for commands that the proxy sends on behalf of this client.
+    pub fn caller(&self) -> Caller {
+        let ClientSession { protocol, db, wire_flags: flags, writer, keyspace, .. } = self.session;
+        Caller { origin: self.conn.info.id, protocol, db, flags, writer, keyspace }
+    }
+
+    /// Returns the slots that this client's whole-database commands cover. In the announced keyspace, a write
     /// covers only the slots whose master is this proxy.
     pub fn scope(&self, writes: bool) -> Scope {
-        match self.session.listener {
-            ListenerKind::Cluster => Scope::of(self.worker.backend.visible_slots(writes)),
-            ListenerKind::Plain => Scope::everything(),
+        match self.session.keyspace {
+            Keyspace::Announced => Scope::of(self.worker.backend.visible_slots(writes)),
+            Keyspace::Whole => Scope::everything(),
         }
     }
 

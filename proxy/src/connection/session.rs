@@ -7,7 +7,7 @@ use resp::Protocol;
 
 use super::{Transaction, WatchedKeys};
 use crate::{
-    clients::{ListenerKind, Subscriber, monitor::Monitor},
+    clients::{Keyspace, ListenerKind, Subscriber, monitor::Monitor},
     requests::written_slots::WrittenSlots,
     tracking::TrackingOptions,
     users::Access,
@@ -48,7 +48,8 @@ pub struct SyncOptions {
 
 /// The state of a connection that commands read and change.
 pub struct ClientSession {
-    pub listener: ListenerKind,
+    /// The keys that the current command sees.
+    pub keyspace: Keyspace,
     pub protocol: Protocol,
     pub db: u8,
     pub access: Access,
@@ -78,7 +79,7 @@ pub struct ClientSession {
 impl ClientSession {
     pub fn new(listener: ListenerKind, access: Access) -> Self {
         Self {
-            listener,
+            keyspace: if listener == ListenerKind::Cluster { Keyspace::Announced } else { Keyspace::Whole },
             protocol: Protocol::Resp2,
             db: 0,
             access,

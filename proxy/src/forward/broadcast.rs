@@ -7,7 +7,7 @@ use resp::Reply;
 use super::{fan_out, namespaces, send};
 use crate::{
     backend_api::{RouteError, Target},
-    clients::ListenerKind,
+    clients::Keyspace,
     connection::ClientContext,
     requests::{
         gather::{Positions, empty_reply},
@@ -51,11 +51,11 @@ pub fn forward_scan(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 /// Returns the reply to a whole-database command that has no group to go to: this proxy announces no slots,
 /// or no topology is known yet.
 pub fn reply_without_groups(ctx: &ClientContext, spec: &Spec, merge: Merge) -> Reply {
-    match ctx.session.listener {
-        ListenerKind::Plain => RouteError::NO_CLUSTER.into(),
-        ListenerKind::Cluster if spec.is_write() && !ctx.worker.backend.groups().is_empty() => {
+    match ctx.session.keyspace {
+        Keyspace::Whole => RouteError::NO_CLUSTER.into(),
+        Keyspace::Announced if spec.is_write() && !ctx.worker.backend.groups().is_empty() => {
             Reply::error(READ_ONLY)
         }
-        ListenerKind::Cluster => empty_reply(merge, ctx.session.protocol),
+        Keyspace::Announced => empty_reply(merge, ctx.session.protocol),
     }
 }

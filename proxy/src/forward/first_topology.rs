@@ -7,6 +7,7 @@ use commands::{AsyncCommand, Id, Kind, ProxyCommand, Spec};
 
 use crate::{
     backend_api::RouteError,
+    clients::ListenerKind,
     connection::{ClientContext, Execution, TopologyWait},
 };
 
@@ -16,18 +17,43 @@ pub fn await_topology(ctx: &mut ClientContext, spec: &'static Spec, args: &[&[u8
     if ctx.session.topology_wait == TopologyWait::Over {
         return None;
     }
-    let mut is_known = !ctx.worker.backend.groups().is_empty();
-    ctx.worker.backend.with_announced(&mut |_| is_known = true);
-    if is_known {
-        ctx.session.topology_wait = TopologyWait::Over;
-    }
-    if is_known || !needs_plan(ctx, spec, args) {
+    if has_arrived(ctx) || !needs_plan(ctx, spec, args) {
         return None;
     }
     if ctx.session.topology_wait == TopologyWait::Begun {
         refuse(ctx, spec);
         return Some(Execution::Done);
     }
+    Some(pause(ctx))
+}
+
+/// Pauses a client of the cluster listener once, before a command that may be refused unless one master is
+/// announced: one on another database, or one that a transaction would queue.
+pub fn await_announcement(ctx: &mut ClientContext, argv: &[&[u8]]) -> Option<Execution> {
+    let may_wait = ctx.session.topology_wait == TopologyWait::NotBegun
+        && ctx.conn.info.listener == ListenerKind::Cluster
+        && !has_arrived(ctx);
+    let depends = |spec: &Spec| {
+        let args = &argv[1..];
+        spec.id == Id::Select && args != [b"0"]
+            || spec.check_one_database(args).is_err()
+            || ctx.session.transaction.is_some() && !matches!(spec.kind, Kind::Local(_))
+    };
+    (may_wait && commands::resolve(argv).is_ok_and(depends)).then(|| pause(ctx))
+}
+
+/// Returns true if the first topology has arrived, and records that in the session.
+fn has_arrived(ctx: &mut ClientContext) -> bool {
+    let mut is_known = !ctx.worker.backend.groups().is_empty();
+    ctx.worker.backend.with_announced(&mut |_| is_known = true);
+    if is_known {
+        ctx.session.topology_wait = TopologyWait::Over;
+    }
+    is_known
+}
+
+/// Pauses the client until the topology arrives or the deadline passes.
+fn pause(ctx: &mut ClientContext) -> Execution {
     ctx.session.topology_wait = TopologyWait::Begun;
     let mut topologies = ctx.worker.cluster.topologies();
     let deadline = Duration::from_millis(ctx.worker.shared.settings.deadline_ms);
@@ -36,7 +62,7 @@ pub fn await_topology(ctx: &mut ClientContext, spec: &'static Spec, args: &[&[u8
         // The command's next attempt finds out whether the topology has arrived.
         let _ = tokio::time::timeout(deadline, arrival).await;
     });
-    Some(Execution::Paused { until_ms: 0 })
+    Execution::Paused { until_ms: 0 }
 }
 
 /// Fails the command with CLUSTERDOWN. If it is EXEC, its transaction is discarded.

@@ -19,12 +19,12 @@ use topology::{Slot, slot_of};
 
 pub use self::{
     broadcast::{READ_ONLY, broadcast, forward_scan, reply_without_groups},
-    first_topology::await_topology,
+    first_topology::{await_announcement, await_topology},
     script::forward_group_command,
 };
 use crate::{
     backend_api::{Outgoing, ReplyTarget, RouteError, Sink, Submit, Target},
-    clients::ListenerKind,
+    clients::Keyspace,
     connection::{ClientContext, ClientSession},
     requests::{
         gather::{Gather, Positions},
@@ -58,13 +58,13 @@ pub fn forward_keyed(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     }
 }
 
-/// Returns the slot that a command is routed by, or `None` if it has no keys. On the cluster listener all
-/// keys must be in that slot; on the plain listener it is the first key's slot, and all keys must be in one
+/// Returns the slot that a command is routed by, or `None` if it has no keys. In the announced keyspace all
+/// keys must be in that slot; in the whole one it is the first key's slot, and all keys must be in one
 /// group.
 fn routing_slot(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) -> Result<Option<Slot>, CommandError> {
     let slot = spec.slot(args);
     // A command that can be split fails here, so that the caller splits it by group.
-    let allows_several = ctx.session.listener == ListenerKind::Plain && spec.split.is_none();
+    let allows_several = ctx.session.keyspace == Keyspace::Whole && spec.split.is_none();
     if slot.is_ok() || !allows_several || !in_one_group(&*ctx.worker.backend, args, spec) {
         return slot;
     }
@@ -82,7 +82,7 @@ fn in_one_group(backend: &dyn Submit, args: &[&[u8]], spec: &Spec) -> bool {
 /// announces, then one announced by any proxy that this one knows.
 pub fn any_slot(ctx: &ClientContext, spec: &Spec) -> Result<Slot, Reply> {
     let anywhere = slot_of(b"");
-    if ctx.session.listener == ListenerKind::Plain {
+    if ctx.session.keyspace == Keyspace::Whole {
         return Ok(anywhere);
     }
     let mut found = Some(anywhere);
@@ -109,13 +109,13 @@ fn send(ctx: &ClientContext, target: Target, args: &[&[u8]], spec: &Spec, sink: 
 
 /// Hands a command to the backend with the client's session settings and additional [`wire`] `flags`.
 fn send_with_flags(ctx: &ClientContext, target: Target, args: &[&[u8]], spec: &Spec, flags: u8, sink: Sink) {
-    let ClientSession { db, writer, listener, protocol, wire_flags, .. } = ctx.session;
+    let ClientSession { db, writer, keyspace, protocol, wire_flags, .. } = ctx.session;
     let write = spec.is_write();
     if write {
         ctx.session.written.record(target);
     }
-    let flags = flags | wire_flags | wire::flags(protocol) | scope::flags(listener, spec);
-    let (id, announced) = (spec.id as u16, scope::is_limited_to_announced(listener, spec));
+    let flags = flags | wire_flags | wire::flags(protocol) | scope::flags(keyspace, spec);
+    let (id, announced) = (spec.id as u16, scope::is_limited_to_announced(keyspace, spec));
     ctx.worker.backend.submit(Outgoing { target, id, flags, db, args, write, writer, announced }, sink);
 }
 

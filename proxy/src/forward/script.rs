@@ -11,7 +11,7 @@ use topology::slot_of;
 use super::{any_slot, forward_keyed, in_one_group, redirect, routing_slot, send, submit};
 use crate::{
     backend_api::{RouteError, Target},
-    clients::ListenerKind,
+    clients::Keyspace,
     connection::ClientContext,
     requests::{
         args::{borrow_args, copy_args, with_user},
@@ -93,7 +93,7 @@ fn eval_sha(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 fn run_without_keys(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool {
     let has_keys = call.spec.key_positions(args).next().is_some();
     // With only one group, the script cannot start in the wrong one, so the normal pipelined path is used.
-    if ctx.session.listener == ListenerKind::Cluster || has_keys || ctx.worker.backend.groups().len() == 1 {
+    if ctx.session.keyspace == Keyspace::Announced || has_keys || ctx.worker.backend.groups().len() == 1 {
         return false;
     }
     let args = copy_args(args);

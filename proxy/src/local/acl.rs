@@ -206,7 +206,16 @@ pub fn save(ctx: &mut ClientContext, call: Call) {
             return reply;
         }
         let table = shared.users.table();
-        let text = acl::file::render(table.accounts().map(|account| (&account.name[..], &account.user)));
+        let text = match acl::file::saved(table.accounts().map(|account| (&account.name[..], &account.user))) {
+            Ok(text) => text,
+            Err(name) => {
+                return Reply::error(format!(
+                    "ERR Nothing is saved, because a file with the rules of user '{}' would not load: write the \
+                     parentheses and quotes in its selectors' patterns as `?`",
+                    name.escape_ascii()
+                ));
+            }
+        };
         let write = move || settings::replace_private_file(Path::new(&path), &text);
         match tokio::task::spawn_blocking(write).await.map_err(std::io::Error::from).flatten() {
             Ok(()) => Reply::OK,

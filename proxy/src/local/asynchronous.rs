@@ -61,7 +61,7 @@ impl AsyncContext {
             info: InfoContext::of(ctx),
             replicas: ReplicationPoller::of(ctx),
             caller: ctx.caller(),
-            listener: ctx.session.listener,
+            listener: ctx.conn.info.listener,
             scope: ctx.scope(false),
             functions: FunctionExecutor::of(ctx),
             worker: ctx.worker.clone(),

@@ -21,7 +21,7 @@ use crate::{
 
 /// Executes a read-only CLUSTER subcommand.
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
-    if ctx.session.listener == ListenerKind::Plain {
+    if ctx.conn.info.listener != ListenerKind::Cluster {
         return ctx.reply(&disabled());
     }
     match ctx.worker.cluster.answer(call.spec.id, args) {
@@ -42,7 +42,7 @@ pub async fn run_in_transaction(
     args: &[&[u8]],
 ) -> Reply {
     match listener {
-        ListenerKind::Plain => disabled(),
+        ListenerKind::Plain | ListenerKind::Sentinel => disabled(),
         ListenerKind::Cluster => {
             resolve(worker.cluster.answer(id, args), worker.backend.clone(), caller).await
         }
@@ -55,17 +55,17 @@ fn disabled() -> Reply {
 
 /// Executes CLUSTER HELP. As in Redis, it fails where cluster support is disabled (the plain listener).
 pub fn help(ctx: &ClientContext, spec: &Spec) -> Outcome {
-    match ctx.session.listener {
-        ListenerKind::Plain => Err(disabled()),
+    match ctx.conn.info.listener {
+        ListenerKind::Plain | ListenerKind::Sentinel => Err(disabled()),
         ListenerKind::Cluster => Ok(introspect::help(spec)),
     }
 }
 
 /// Executes a CLUSTER subcommand that changes the topology, such as MEET or ADDSLOTS.
 pub fn change(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
-    let request = match ctx.session.listener {
+    let request = match ctx.conn.info.listener {
         ListenerKind::Cluster => Cluster::parse_change(call.spec.id, args),
-        ListenerKind::Plain => Err(disabled()),
+        ListenerKind::Plain | ListenerKind::Sentinel => Err(disabled()),
     };
     match request {
         Err(reply) => ctx.reply(&reply),
@@ -83,9 +83,9 @@ pub fn change(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 
 /// Executes CLUSTER MIGRATESLOTS, CLUSTER MIGRATION, and the subcommands that list or cancel migrations.
 pub fn migrate(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
-    let request = match ctx.session.listener {
+    let request = match ctx.conn.info.listener {
         ListenerKind::Cluster => parse_migration(call.spec.id, args),
-        ListenerKind::Plain => Err(disabled()),
+        ListenerKind::Plain | ListenerKind::Sentinel => Err(disabled()),
     };
     let request = match request {
         Ok(request) => request,
@@ -146,11 +146,12 @@ impl TopologyChanger {
             let change = match request {
                 TopologyRequest::Change(change) => Ok(change),
                 TopologyRequest::Meet { host, port } => cluster.meeting(&host, port).await,
-                TopologyRequest::IfEmpty(change, otherwise) => match is_empty(&**backend, self.caller).await?
-                {
-                    true => Ok(change),
-                    false => Err(Reply::error(otherwise)),
-                },
+                TopologyRequest::IfEmpty(change, otherwise) => {
+                    match is_empty(&**backend, self.caller, cluster.settings().databases).await? {
+                        true => Ok(change),
+                        false => Err(Reply::error(otherwise)),
+                    }
+                }
                 TopologyRequest::Nothing => Err(Reply::OK),
             };
             match change {
@@ -169,14 +170,14 @@ impl TopologyChanger {
 }
 
 /// Returns true if the slots announced for this proxy contain no key in any database.
-async fn is_empty(backend: &dyn Submit, caller: Caller) -> Result<bool, Reply> {
+async fn is_empty(backend: &dyn Submit, caller: Caller, databases: u8) -> Result<bool, Reply> {
     let mut empty = Arc::default();
     loop {
         let slots = backend.visible_slots(true);
         if slots.is_subset(&empty) {
             return Ok(true);
         }
-        for db in 0..commands::DATABASES {
+        for db in 0..databases {
             let caller = Caller { db, protocol: Protocol::Resp2, ..caller };
             let scope = Scope::of(slots.clone());
             let sum = broadcast_merged(backend, caller, &scope, Id::Dbsize.spec(), &[], Merge::Sum).await;
@@ -259,11 +260,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_takes_the_place_of_another_meanwhile_is_not_empty() {
-        let listener = ListenerKind::Cluster;
-        let caller = Caller { origin: 1, protocol: Protocol::Resp2, db: 0, flags: 0, writer: 0, listener };
+        let keyspace = crate::clients::Keyspace::Announced;
+        let caller = Caller { origin: 1, protocol: Protocol::Resp2, db: 0, flags: 0, writer: 0, keyspace };
         for inherits in [false, true] {
             let backend = Takeover { inherits, slots: RefCell::new(Arc::new(SlotSet::share(0, 2))) };
-            assert_eq!(is_empty(&backend, caller).await, Ok(!inherits));
+            assert_eq!(is_empty(&backend, caller, 16).await, Ok(!inherits));
         }
     }
 }

@@ -5,22 +5,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use commands::{Spec, glob};
 use resp::Reply;
-use topology::Classes;
+use topology::Setting;
 
 use super::Outcome;
 use crate::{
     authorization::{UserEdit, UserEditor},
-    clients::ListenerKind,
+    clients::{Keyspace, ListenerKind},
     connection::{ClientContext, Connection},
-    settings::{SetError, Settings},
+    settings::{SetError, Settings, cluster_wide},
     users::UserTable,
     worker::{Call, Shared},
 };
 
 const PASSWORD: &str = "requirepass";
-
-/// The name of the only cluster-wide parameter besides `requirepass`.
-const NOTIFICATIONS: &str = "notify-keyspace-events";
 
 pub fn get(ctx: &ClientContext, args: &[&[u8]]) -> Reply {
     let patterns = &args[1..];
@@ -47,20 +44,19 @@ fn shown_name(patterns: &[&[u8]], name: &'static str) -> Option<Bytes> {
 /// Returns the value of a parameter that comes from the cluster state or the listener instead of the settings
 /// table.
 fn dynamic_value(ctx: &ClientContext, name: &str) -> Option<Bytes> {
-    match name {
-        NOTIFICATIONS => Some(ctx.worker.cluster.notifications().to_string().into()),
-        _ => listener_value(ctx, name),
-    }
+    listener_value(ctx, name)
+        .or_else(|| cluster_wide::value(&ctx.worker.cluster.routes().state, name).map(Bytes::from))
 }
 
 /// Returns the value of a parameter that the client's listener or the startup configuration fixes.
 fn listener_value(ctx: &ClientContext, name: &str) -> Option<Bytes> {
     match name {
-        "cluster-enabled" if ctx.session.listener == ListenerKind::Cluster => {
+        "cluster-enabled" if ctx.conn.info.listener == ListenerKind::Cluster => {
             Some(Bytes::from_static(b"yes"))
         }
-        "databases" if ctx.session.listener == ListenerKind::Cluster => Some(Bytes::from_static(b"1")),
+        "databases" if ctx.session.keyspace == Keyspace::Announced => Some(Bytes::from_static(b"1")),
         "aclfile" => ctx.worker.shared.settings.acl_file.clone().map(Bytes::from),
+        "unixsocket" => ctx.worker.shared.settings.unixsocket.clone().map(Bytes::from),
         "port" => Some(ctx.conn.info.local.port().to_string().into()),
         "tls-port" => Some(ctx.worker.shared.settings.tls.port_of(&ctx.conn.info)?.to_string().into()),
         _ => None,
@@ -72,16 +68,15 @@ fn listener_value(ctx: &ClientContext, name: &str) -> Option<Bytes> {
 struct ConfigChange {
     /// The local settings that were changed, each with its previous value for a rollback.
     local: Vec<(String, Bytes)>,
-    notifications: Option<Classes>,
+    cluster: Vec<Setting>,
     /// The new password of the default user (`requirepass`).
     password: Option<Bytes>,
 }
 
 impl ConfigChange {
     fn set(&mut self, settings: &Settings, name: &str, value: &[u8]) -> Result<(), SetError> {
-        if name == NOTIFICATIONS {
-            let classes = Classes::parse(value).map_err(|error| SetError::Refused(error.to_string()))?;
-            self.notifications = Some(classes);
+        if let Some(setting) = cluster_wide::parse(name, value) {
+            self.cluster.push(setting?);
             return Ok(());
         }
         if name == PASSWORD {
@@ -94,15 +89,15 @@ impl ConfigChange {
 
     /// Returns true if the CONFIG SET includes a cluster-wide parameter.
     fn is_cluster_wide(&self) -> bool {
-        self.notifications.is_some() || self.password.is_some()
+        !self.cluster.is_empty() || self.password.is_some()
     }
 
     /// Applies the cluster-wide parameters through meta.
     async fn apply_cluster_wide(&self, conn: &Connection, spec: &'static Spec) -> Result<(), Reply> {
         let cluster = &conn.worker.cluster;
-        if let Some(classes) = self.notifications {
+        if !self.cluster.is_empty() {
             conn.confirm_permission(spec).await?;
-            cluster.set_notifications(classes).await?;
+            cluster.configure(&self.cluster).await?;
         }
         let Some(password) = &self.password else { return Ok(()) };
         let author = Some((conn.info.clone(), spec));
@@ -150,7 +145,7 @@ pub fn set_in_transaction(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
     let changed = change(ctx, args)?;
     if changed.is_cluster_wide() {
         changed.undo(&ctx.worker.shared.settings);
-        let name = if changed.password.is_some() { PASSWORD } else { NOTIFICATIONS };
+        let name = changed.cluster.first().map_or(PASSWORD, |setting| cluster_wide::show(*setting).0);
         return Err(refusal(name, SetError::Refused("not possible inside MULTI".to_owned())));
     }
     Ok(Reply::OK)
@@ -175,28 +170,30 @@ fn change(ctx: &ClientContext, args: &[&[u8]]) -> Result<ConfigChange, Reply> {
             return Err(refusal(name, error));
         }
     }
+    // A value that the cluster has already needs no change, so it is also accepted in a transaction.
+    if let Some(routes) = ctx.worker.cluster.topologies().fresh() {
+        changed.cluster.retain(|setting| !routes.state.has_setting(*setting));
+    }
     shared.tracking.trim();
     // Wake idle and waiting clients, because a changed limit or timeout may affect them.
     shared.clients.wake_all();
     Ok(changed)
 }
 
-/// Checks that each parameter exists and is named once, and that at most one is cluster-wide. Each
-/// cluster-wide parameter is a separate change in meta, and the first could not be rolled back if the second
-/// failed.
+/// Checks that each parameter exists and is named once, and that the password comes without other cluster-wide
+/// parameters. It is a separate change in meta, and the first could not be rolled back if the second failed.
 fn check(settings: &Settings, names: &[String]) -> Result<(), Reply> {
     for (at, name) in names.iter().enumerate() {
-        if name != NOTIFICATIONS && !settings.has_parameter(name) {
+        if !settings.has_parameter(name) {
             return Err(refusal(name, SetError::Unknown));
         }
         if names[..at].contains(name) {
             return Err(refusal(name, SetError::Refused("duplicate parameter".to_owned())));
         }
     }
-    let is_named = |wanted: &str| names.iter().any(|name| name == wanted);
-    if is_named(PASSWORD) && is_named(NOTIFICATIONS) {
-        let text = format!("not possible together with '{NOTIFICATIONS}'");
-        return Err(refusal(PASSWORD, SetError::Refused(text)));
+    let other = names.iter().find(|name| cluster_wide::parse(name, b"").is_some());
+    if let Some(other) = other.filter(|_| names.iter().any(|name| name == PASSWORD)) {
+        return Err(refusal(PASSWORD, SetError::Refused(format!("not possible together with '{other}'"))));
     }
     Ok(())
 }
@@ -243,7 +240,8 @@ mod tests {
     use crate::options::Options;
 
     #[test]
-    fn one_command_changes_one_value_of_the_whole_cluster() {
+    fn one_command_makes_one_change_of_the_whole_cluster() {
+        const NOTIFICATIONS: &str = "notify-keyspace-events";
         let settings = Settings::new(&Options::default());
         let is_possible = |names: [&str; 2]| check(&settings, &names.map(str::to_owned)).is_ok();
         assert!(is_possible(["timeout", PASSWORD]) && is_possible([NOTIFICATIONS, "timeout"]));

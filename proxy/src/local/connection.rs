@@ -10,10 +10,10 @@ use commands::{
 };
 use resp::{Protocol, Reply, number::parse_i64};
 
-use super::{Outcome, client, is, syntax_error};
+use super::{Outcome, client, is, sentinel, syntax_error};
 use crate::{
     authorization,
-    clients::ListenerKind,
+    clients::{Keyspace, ListenerKind},
     cluster::Role,
     connection::{ClientContext, ClientSession},
     requests::args::{borrow_args, copy_args},
@@ -104,7 +104,7 @@ pub fn hello(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     if let Some((user, password)) = options.credentials {
         authenticate(ctx, user, password, b"HELLO")?;
     }
-    if ctx.session.access.needs_login() {
+    if ctx.session.access.needs_login() && !sentinel::is_open(ctx) {
         return Err(Reply::error(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
              <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
@@ -149,26 +149,25 @@ fn hello_options<'a>(mut args: &[&'a [u8]]) -> Result<HelloOptions<'a>, Reply> {
 
 fn greeting(ctx: &ClientContext) -> Reply {
     let text = |t: &str| Reply::bulk(t);
-    let mode = match ctx.session.listener {
-        ListenerKind::Cluster => "cluster",
-        ListenerKind::Plain => "standalone",
-    };
-    let is_master = ctx.session.listener == ListenerKind::Plain || ctx.worker.cluster.is_master();
+    let listener = ctx.conn.info.listener;
+    let is_master = listener != ListenerKind::Cluster || ctx.worker.cluster.is_master();
     let proto = if ctx.session.protocol == Protocol::Resp3 { 3 } else { 2 };
-    Reply::Map(vec![
+    let role = (text("role"), text(if is_master { "master" } else { "replica" }));
+    let mut fields = vec![
         (text("server"), text("redis")),
         (text("version"), text(REDIS_VERSION)),
         (text("proto"), Reply::Int(proto)),
         (text("id"), Reply::Int(ctx.conn.info.id as i64)),
-        (text("mode"), text(mode)),
-        (text("role"), text(if is_master { "master" } else { "replica" })),
-        (text("modules"), Reply::Array(Vec::new())),
-    ])
+        (text("mode"), text(listener.mode())),
+    ];
+    fields.extend((listener != ListenerKind::Sentinel).then_some(role));
+    fields.push((text("modules"), Reply::Array(Vec::new())));
+    Reply::Map(fields)
 }
 
 /// Returns the replication role that this proxy shows to the client.
 pub fn role(ctx: &ClientContext) -> Role {
-    ctx.worker.cluster.role(ctx.session.listener)
+    ctx.worker.cluster.role(ctx.conn.info.listener)
 }
 
 pub fn ping(args: &[&[u8]]) -> Outcome {
@@ -193,7 +192,7 @@ pub fn reset(ctx: &mut ClientContext) -> Outcome {
     ctx.unsubscribe_all();
     ctx.conn.info.queued.store(-1, Relaxed);
     let access = ctx.worker.initial_access(&ctx.conn.info);
-    ctx.session = ClientSession::new(ctx.session.listener, access);
+    ctx.session = ClientSession::new(ctx.conn.info.listener, access);
     let info = &ctx.conn.info;
     info.names.lock().name = Bytes::new();
     info.flags.reset();
@@ -201,16 +200,16 @@ pub fn reset(ctx: &mut ClientContext) -> Outcome {
     Ok(Reply::Simple("RESET"))
 }
 
-/// Parses the database number of SELECT. The cluster listener allows only database 0.
-pub fn database(listener: ListenerKind, index: &[u8]) -> Result<u8, Reply> {
-    if listener == ListenerKind::Cluster && int32(index)? != 0 {
+/// Parses the database number of SELECT. The announced keyspace has only database 0.
+pub fn database(ctx: &ClientContext, index: &[u8]) -> Result<u8, Reply> {
+    if ctx.session.keyspace == Keyspace::Announced && int32(index)? != 0 {
         return Err(CommandError::NotInCluster("select").into());
     }
-    Ok(args::database(index)?)
+    Ok(args::database(index, ctx.worker.cluster.settings().databases)?)
 }
 
 pub fn select(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
-    let db = database(ctx.session.listener, args[0])?;
+    let db = database(ctx, args[0])?;
     ctx.session.db = db;
     ctx.conn.info.db.store(usize::from(db), Relaxed);
     Ok(Reply::OK)
@@ -219,7 +218,7 @@ pub fn select(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
 /// Executes ASKING, READONLY or READWRITE. Every proxy serves every slot from the group's leader, so they
 /// only change the flags in CLIENT LIST.
 pub fn cluster_mode(ctx: &mut ClientContext, command: ProxyCommand) -> Outcome {
-    if ctx.session.listener == ListenerKind::Plain {
+    if ctx.conn.info.listener == ListenerKind::Plain {
         return Err(Reply::error("ERR This instance has cluster support disabled"));
     }
     match command {

@@ -10,7 +10,7 @@ use topology::{LibraryChange, LibraryRecord, RestorePolicy};
 
 use crate::{
     backend_api::{RouteError, Submit},
-    clients::ListenerKind,
+    clients::Keyspace,
     connection::{ClientContext, Connection},
     requests::internal::{Caller, malformed_reply, send_to_group, send_urgent},
     worker::Call,
@@ -47,7 +47,7 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 /// clients, such a node looks empty.
 fn is_isolated(ctx: &ClientContext) -> bool {
     let mut isolated = false;
-    if ctx.session.listener == ListenerKind::Cluster {
+    if ctx.session.keyspace == Keyspace::Announced {
         ctx.worker.backend.with_announced(&mut |announced| isolated = announced.is_empty());
     }
     isolated
@@ -115,7 +115,7 @@ pub struct FunctionExecutor {
 impl FunctionExecutor {
     pub fn of(ctx: &ClientContext) -> Self {
         let (conn, backend) = (ctx.conn.clone(), ctx.worker.backend.clone());
-        let joins = ctx.session.listener == ListenerKind::Cluster;
+        let joins = ctx.session.keyspace == Keyspace::Announced;
         Self { conn, backend, caller: ctx.caller(), is_isolated: is_isolated(ctx), joins }
     }
 

@@ -16,6 +16,7 @@ mod pubsub;
 mod replication;
 mod save;
 mod script;
+pub mod sentinel;
 mod standalone;
 mod sync;
 mod tracking;
@@ -26,7 +27,7 @@ use commands::{Args, CommandError, Id, NonTransactionalCommand, ProxyCommand, Sp
 use resp::Reply;
 
 pub use self::transaction::{abort, queue};
-use crate::{connection::ClientContext, worker::Call};
+use crate::{clients::ListenerKind, connection::ClientContext, worker::Call};
 
 /// Executes a proxy-local command; `args` exclude the command's name, and begin with the subcommand's name if
 /// there is one.
@@ -81,10 +82,12 @@ fn immediate(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], spe
     use ProxyCommand as P;
     let table = Args::new(args);
     match command {
-        P::Standalone => standalone::run(args, spec, ctx.session.listener),
+        P::Standalone => standalone::run(args, spec, ctx.session.keyspace),
+        P::Sentinel => sentinel::run(ctx, args),
         P::LastSave => Ok(save::last_save(&ctx.worker)),
         P::Auth => connection::auth(ctx, args),
         P::Hello => connection::hello(ctx, args),
+        P::Role if ctx.conn.info.listener == ListenerKind::Sentinel => Ok(sentinel::role(ctx)),
         P::Role => Ok(connection::role(ctx).reply()),
         P::AclCat
         | P::AclDryRun

@@ -11,7 +11,7 @@ use resp::{Protocol, Reply, encode};
 
 use super::Outcome;
 use crate::{
-    clients::{ListenerKind, Subscriber},
+    clients::{Keyspace, ListenerKind, Subscriber},
     connection::{ClientContext, Connection},
     forward::redirect,
     pubsub::{Acknowledgement, Hub, Introspection, Kind, Topic},
@@ -85,10 +85,11 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 /// Returns the redirection or CROSSSLOT error that the cluster listener gives for shard channels of another
 /// node or of several slots.
 pub fn redirection(ctx: &ClientContext, args: &[&[u8]], spec: &Spec) -> Option<Reply> {
-    if ctx.session.listener == ListenerKind::Plain {
+    if ctx.conn.info.listener != ListenerKind::Cluster {
         return None;
     }
-    redirect::for_keys(&ctx.conn, args, spec).or_else(|| spec.slot(args).err().map(Reply::from))
+    let cross_slot = || spec.slot(args).err().filter(|_| ctx.session.keyspace == Keyspace::Announced);
+    redirect::for_keys(&ctx.conn, args, spec).or_else(|| cross_slot().map(Reply::from))
 }
 
 fn topics(kind: Kind, names: &[&[u8]]) -> Vec<Topic> {
@@ -145,6 +146,7 @@ pub struct PubsubContext {
     /// The client's message queue; `None` if the client has never subscribed.
     subscriber: Option<Arc<Subscriber>>,
     protocol: Protocol,
+    keyspace: Keyspace,
 }
 
 impl PubsubContext {
@@ -154,7 +156,12 @@ impl PubsubContext {
             ctx.session.subscriber = Some(Subscriber::new(ctx.conn.info.clone()));
         }
         let subscriber = ctx.session.subscriber.clone();
-        Self { conn: ctx.conn.clone(), subscriber, protocol: ctx.session.protocol }
+        Self {
+            conn: ctx.conn.clone(),
+            subscriber,
+            protocol: ctx.session.protocol,
+            keyspace: ctx.session.keyspace,
+        }
     }
 
     fn hub(&self) -> &Hub {
@@ -186,12 +193,12 @@ impl PubsubContext {
         }
     }
 
-    /// Executes PUBSUB. The cluster listener counts only this node's subscribers, as Redis does; the plain
-    /// listener counts the whole cluster's.
+    /// Executes PUBSUB. In the announced keyspace it counts only this node's subscribers, as a Redis Cluster does;
+    /// otherwise those of the whole cluster.
     async fn query(&self, query: Query, args: &[&[u8]]) -> Reply {
         let shared = &self.conn.worker.shared;
         let (hub, cluster) = (&shared.pubsub, Introspection(shared));
-        let is_node = self.conn.info.listener == ListenerKind::Cluster;
+        let is_node = self.keyspace == Keyspace::Announced;
         let result = match query {
             Query::Names(_) if args.len() > 2 => return super::too_many_args("pubsub", args),
             Query::Names(kind) => {

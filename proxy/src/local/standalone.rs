@@ -5,9 +5,9 @@ use commands::{Id, Spec};
 use resp::Reply;
 
 use super::{Outcome, connection::REDIS_VERSION, integer, is, syntax_error};
-use crate::clients::ListenerKind;
+use crate::clients::Keyspace;
 
-pub fn run(args: &[&[u8]], spec: &Spec, listener: ListenerKind) -> Outcome {
+pub fn run(args: &[&[u8]], spec: &Spec, keyspace: Keyspace) -> Outcome {
     match spec.id {
         Id::Bgrewriteaof => Ok(Reply::Simple("Background append only file rewriting started")),
         Id::Lolwut => lolwut(args),
@@ -18,7 +18,7 @@ pub fn run(args: &[&[u8]], spec: &Spec, listener: ListenerKind) -> Outcome {
         Id::ModuleList => Ok(Reply::Array(Vec::new())),
         // REPLICAOF NO ONE succeeds, because the plain listener is always a master.
         Id::Replicaof | Id::Slaveof
-            if listener == ListenerKind::Plain && is(args[0], "NO") && is(args[1], "ONE") =>
+            if keyspace == Keyspace::Whole && is(args[0], "NO") && is(args[1], "ONE") =>
         {
             Ok(Reply::OK)
         }
@@ -68,12 +68,12 @@ mod tests {
     use super::*;
 
     fn reply_to(command: &str) -> Reply {
-        reply_on(ListenerKind::Plain, command)
+        reply_on(Keyspace::Whole, command)
     }
 
-    fn reply_on(listener: ListenerKind, command: &str) -> Reply {
+    fn reply_on(keyspace: Keyspace, command: &str) -> Reply {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        run(&words[1..], lookup(words[0]).unwrap(), listener).unwrap_or_else(|error| error)
+        run(&words[1..], lookup(words[0]).unwrap(), keyspace).unwrap_or_else(|error| error)
     }
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
     fn replicaof_no_one_succeeds_on_the_plain_listener() {
         for command in ["REPLICAOF no one", "SLAVEOF NO ONE"] {
             assert_eq!(reply_to(command), Reply::OK, "{command}");
-            assert!(matches!(reply_on(ListenerKind::Cluster, command), Reply::Error(_)), "{command}");
+            assert!(matches!(reply_on(Keyspace::Announced, command), Reply::Error(_)), "{command}");
         }
         assert!(matches!(reply_to("REPLICAOF 127.0.0.1 6379"), Reply::Error(_)));
     }

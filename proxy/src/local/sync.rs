@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{integer, is, syntax_error};
 use crate::{
-    clients::ListenerKind,
+    clients::Keyspace,
     connection::{ClientContext, Connection, SyncOptions},
     export::{Destination, Export, ExportError, Request},
     settings::{Number, RDB_VERSIONS},
@@ -83,7 +83,7 @@ fn refusal(ctx: &ClientContext, args: &[&[u8]], call: Call) -> Option<&'static s
         ctx.conn.info.is_subscribed() || session.monitor.is_some() || session.tracking.is_some();
     Some(if !session.access.account().user.may_read_all_keys_with(call.spec, args) {
         "NOPERM an export contains every key, so its user needs the permission to read all keys (%R~*)"
-    } else if session.listener == ListenerKind::Cluster {
+    } else if session.keyspace == Keyspace::Announced {
         "ERR an export contains the whole cluster, so it is served on the plain listener of a proxy (`plain_listen`)"
     } else if !session.sync.rdb_only {
         "ERR Miraft cannot have a Redis replica; copy its data with `redis-cli --rdb`, which sends REPLCONF rdb-only 1"

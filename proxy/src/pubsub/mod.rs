@@ -21,6 +21,7 @@ mod lanes;
 mod mailbox;
 mod query;
 mod registry;
+mod sentinel;
 mod state;
 mod stream;
 #[cfg(test)]
@@ -46,6 +47,7 @@ use topology::{GroupId, StoreId};
 
 use self::{
     lane::Outcome,
+    registry::Registry,
     state::{Completion, State, Waiter},
 };
 pub use self::{
@@ -56,7 +58,7 @@ pub use self::{
 };
 use crate::{
     backend_api::ClientId,
-    clients::{OutputLimits, Subscriber, SubscriptionCounts},
+    clients::{ListenerKind, OutputLimits, Subscriber, SubscriptionCounts},
     routing::{RouteError, Topology},
     transport::{Contact, SendSignal},
 };
@@ -100,6 +102,8 @@ pub struct Counters {
 pub struct Hub {
     /// The state that all workers and streams share. The lock is held briefly, and never across an await.
     state: Mutex<State>,
+    /// The subscriptions of clients of the Sentinel listener, of which no leader knows.
+    sentinel: Mutex<Registry>,
     /// Notified when the stream task must open a stream or recompute its timer.
     changed: Notify,
     publisher: u64,
@@ -112,6 +116,7 @@ impl Hub {
     pub fn new(publisher: u64, deadline_ms: u64) -> Self {
         Self {
             state: Mutex::new(State::new(deadline_ms)),
+            sentinel: Mutex::default(),
             changed: Notify::new(),
             publisher: publisher.max(1),
             counters: Counters::default(),
@@ -127,6 +132,9 @@ impl Hub {
         subscriber: &Arc<Subscriber>,
         topics: &[Topic],
     ) -> Result<(Vec<usize>, Acknowledgement), RouteError> {
+        if subscriber.info.listener == ListenerKind::Sentinel {
+            return self.subscribe_to_sentinel(subscriber, topics);
+        }
         let mut state = self.state.lock();
         state.lanes.check_subscribable(topics)?;
         let client = subscriber.info.id;
@@ -151,6 +159,9 @@ impl Hub {
         subscriber: &Subscriber,
         topics: &[Topic],
     ) -> (Vec<usize>, Acknowledgement) {
+        if subscriber.info.listener == ListenerKind::Sentinel {
+            return self.unsubscribe_from_sentinel(subscriber, topics);
+        }
         let mut state = self.state.lock();
         let client = subscriber.info.id;
         let mut removed = Vec::new();
@@ -188,15 +199,18 @@ impl Hub {
 
     /// Returns the topics of one kind that a client subscribes to.
     pub fn topics_of(&self, client: ClientId, kind: Kind) -> Vec<Topic> {
-        self.state.lock().registry.topics_of(client, kind)
+        let topics = self.state.lock().registry.topics_of(client, kind);
+        if topics.is_empty() { self.sentinel.lock().topics_of(client, kind) } else { topics }
     }
 
     pub fn counts(&self, client: ClientId) -> SubscriptionCounts {
-        self.state.lock().registry.counts(client)
+        let counts = self.state.lock().registry.counts(client);
+        if counts == SubscriptionCounts::default() { self.sentinel.lock().counts(client) } else { counts }
     }
 
     /// Ends all subscriptions of a client that has disconnected or is being reset.
     pub fn leave(&self, now_ms: u64, subscriber: &Subscriber) {
+        self.sentinel.lock().leave(subscriber.info.id);
         let mut state = self.state.lock();
         for (topic, left) in state.registry.leave(subscriber.info.id) {
             state.lanes.set_subscribers(now_ms, &topic, left, || None);

@@ -12,7 +12,7 @@ use resp::{Protocol, Reply, encode};
 use super::topic::{Kind, Topic};
 use crate::{
     backend_api::ClientId,
-    clients::{ListenerKind, OutputLimits, Pushed, Subscriber, SubscriptionCounts},
+    clients::{ClientInfo, ListenerKind, OutputLimits, Pushed, Subscriber, SubscriptionCounts},
 };
 
 /// One client's subscription to one topic.
@@ -199,10 +199,24 @@ impl Registry {
     /// Delivers a message to the subscribers of its channel and of matching patterns. Returns the number of
     /// clients that were closed for exceeding their output limit.
     pub fn deliver(&self, message: &Message, limits: OutputLimits, now_ms: u64) -> u64 {
+        self.deliver_if(message, |_, _| true, limits, now_ms)
+    }
+
+    /// Delivers a message like [`Self::deliver`], to the clients that `is_for` accepts. Its second argument is true
+    /// for a subscription to a pattern.
+    pub fn deliver_if(
+        &self,
+        message: &Message,
+        is_for: impl Fn(&ClientInfo, bool) -> bool,
+        limits: OutputLimits,
+        now_ms: u64,
+    ) -> u64 {
         let mut cut_off = 0;
         let mut push_to = |subscribers: &Subscribers, pattern: Option<&Bytes>| {
             let mut frames = Frames::new(message, pattern);
-            for subscription in subscribers.values().filter(|subscription| message.is_for(subscription)) {
+            let gets_it =
+                |it: &&Subscription| message.is_for(it) && is_for(&it.subscriber.info, pattern.is_some());
+            for subscription in subscribers.values().filter(gets_it) {
                 let frame = frames.of(subscription.subscriber.is_resp3());
                 cut_off += u64::from(subscription.subscriber.push(frame, limits, now_ms) == Pushed::CutOff);
             }

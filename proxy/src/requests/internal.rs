@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     backend_api::{Outgoing, ReplyTarget, RouteError, Sink, Submit, Target},
-    clients::ListenerKind,
+    clients::Keyspace,
 };
 
 /// A reply target that forwards a single reply into a oneshot channel.
@@ -43,8 +43,8 @@ pub struct Caller {
     pub flags: u8,
     /// The client's writer id for CLIENT TRACKING NOLOOP, or 0 if it does not use NOLOOP.
     pub writer: u64,
-    /// The listener that the client connected to, which decides how much of the keyspace it sees.
-    pub listener: ListenerKind,
+    /// The part of the keyspace that the client sees.
+    pub keyspace: Keyspace,
 }
 
 impl Caller {
@@ -53,12 +53,12 @@ impl Caller {
         Outgoing {
             target,
             id: spec.id as u16,
-            flags: wire::flags(self.protocol) | scope::flags(self.listener, spec) | own,
+            flags: wire::flags(self.protocol) | scope::flags(self.keyspace, spec) | own,
             db: self.db,
             args,
             write: spec.is_write(),
             writer: self.writer,
-            announced: scope::is_limited_to_announced(self.listener, spec),
+            announced: scope::is_limited_to_announced(self.keyspace, spec),
         }
     }
 }
@@ -91,7 +91,7 @@ pub struct Request {
 impl Request {
     /// Creates a command whose `writes` and `announced` are derived from its row in the command table.
     pub fn new(caller: Caller, target: Target, spec: &'static Spec, args: Vec<Bytes>) -> Self {
-        let announced = scope::is_limited_to_announced(caller.listener, spec);
+        let announced = scope::is_limited_to_announced(caller.keyspace, spec);
         Self { caller, target, spec, args, writes: spec.is_write(), announced }
     }
 }

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
     use crate::{
         backend_api::{Outgoing, Sink},
-        clients::ListenerKind,
+        clients::Keyspace,
     };
 
     /// A fake backend in which groups 1 and 2 alternate every 1000 slots, and slots from 16000 on are
@@ -245,7 +245,7 @@ mod tests {
             db: 0,
             flags: 0,
             writer: 0,
-            listener: ListenerKind::Plain,
+            keyspace: Keyspace::Whole,
         };
         let options: [&[u8]; 2] = [b"COUNT", b"3"];
         let reply = keys(script.clone(), caller, Scope::everything(), 0, &options).await;

@@ -1,7 +1,7 @@
 //! Determines which slots a client's whole-database commands (DBSIZE, KEYS, FLUSHDB …) cover.
 //!
-//! On the plain listener they cover all slots. On the cluster listener they cover the slots that this proxy
-//! announces, which may be only part of a group. SCAN and KEYS pass their slots as arguments; for other
+//! They cover all slots, or those that this proxy announces ([`Keyspace`]), which may be only part of a group.
+//! SCAN and KEYS pass their slots as arguments; for other
 //! commands the batch carries them ([`Outgoing::announced`](crate::backend_api::Outgoing)).
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use commands::{GroupCommand, Id, Kind, ScriptCommand, Spec, wire};
 use topology::{GroupId, Slot, SlotSet};
 
 use super::args::ArgVec;
-use crate::{backend_api::Submit, clients::ListenerKind};
+use crate::{backend_api::Submit, clients::Keyspace};
 
 /// The maximum number of slots that one KEYS request scans, so that other commands can run between the
 /// requests.
@@ -42,17 +42,17 @@ impl BroadcastPart {
     }
 }
 
-/// Returns the wire flag that allows keys of different slots in one command if the client uses the plain
-/// listener; otherwise 0.
-pub fn flags(listener: ListenerKind, spec: &Spec) -> u8 {
-    if listener == ListenerKind::Plain { wire::Mode::for_plain_listener(spec).flags() } else { 0 }
+/// Returns the wire flag that allows keys of different slots in one command if the client sees the whole
+/// keyspace; otherwise 0.
+pub fn flags(keyspace: Keyspace, spec: &Spec) -> u8 {
+    if keyspace == Keyspace::Whole { wire::Mode::for_plain_listener(spec).flags() } else { 0 }
 }
 
 /// Returns true if a command must be limited to the slots that this proxy announces: on the cluster listener,
 /// a whole-database command or a script that could call one.
-pub fn is_limited_to_announced(listener: ListenerKind, spec: &Spec) -> bool {
+pub fn is_limited_to_announced(keyspace: Keyspace, spec: &Spec) -> bool {
     use ScriptCommand::{Call, Eval, EvalSha};
-    listener == ListenerKind::Cluster
+    keyspace == Keyspace::Announced
         && match spec.kind {
             Kind::Broadcast { .. } => true,
             Kind::Group { command, .. } => {

@@ -15,6 +15,7 @@ pub struct Announced {
     /// The slots that this proxy serves reads for: its own, or its master's if it is announced as a replica.
     readable: Arc<SlotSet>,
     masters: Vec<Master>,
+    has_one_master: bool,
 }
 
 #[derive(Debug)]
@@ -61,7 +62,13 @@ impl Announced {
         }
         let own = Arc::new(view.myself().slots.clone());
         let readable = if my_master.is_some() { Arc::new(view.my_slots().clone()) } else { own.clone() };
-        Self { known, own, readable, masters }
+        let has_one_master = state.announces_one_master() && known == SlotSet::all();
+        Self { known, own, readable, masters, has_one_master }
+    }
+
+    /// Returns true if one master is announced for all slots, so that this proxy serves the whole keyspace.
+    pub fn has_one_master(&self) -> bool {
+        self.has_one_master
     }
 
     /// Returns true if every slot is assigned to a cluster node that this proxy knows.

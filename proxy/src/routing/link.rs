@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_stream::StreamExt as _;
-use topology::{ClusterState, FORMAT, ProxyId, Version};
+use topology::{ClusterState, FORMAT, FORMAT_WITH_SETTINGS, ProxyDetails, ProxyId, Version};
 
 use super::topologies::{Topologies, Topology};
 
@@ -36,6 +36,7 @@ pub struct LinkOptions {
     pub announce_hostname: String,
     /// True if the announced port accepts TLS. Meta is not told, because the port is the same either way.
     pub accepts_tls: bool,
+    pub details: ProxyDetails,
 }
 
 impl LinkOptions {
@@ -96,8 +97,16 @@ impl Link {
     /// state.
     async fn watch(&self) {
         let (heartbeat, mut updates) = self.meta.watch(self.heartbeat());
+        let mut is_described = false;
         while let Some(update) = updates.next().await {
-            match self.apply(update) {
+            let applied = self.apply(update);
+            if !is_described && self.lacks_details() {
+                // Meta could not record the details before the cluster's format was raised.
+                is_described = true;
+                let (meta, registration) = (self.meta.clone(), self.registration());
+                tokio::spawn(async move { meta.register_proxy(registration).await });
+            }
+            match applied {
                 Ok(None) => {}
                 Ok(Some(version)) => heartbeat.update(|h| {
                     h.acked_version = version.0;
@@ -140,6 +149,13 @@ impl Link {
         Ok(version)
     }
 
+    /// Returns true if the cluster state could have this proxy's details, and does not.
+    fn lacks_details(&self) -> bool {
+        let state = &self.publish.borrow().routes.state;
+        let differs = state.proxies.get(&self.me).is_some_and(|own| own.details != self.options.details);
+        differs && state.format >= FORMAT_WITH_SETTINGS
+    }
+
     fn version(&self) -> Version {
         self.publish.borrow().routes.version
     }
@@ -164,6 +180,7 @@ impl Link {
             cluster_id: self.publish.borrow().routes.state.cluster_id.clone(),
             incarnation: self.incarnation,
             format: FORMAT,
+            details: serde_json::to_vec(&self.options.details).expect("the details serialize to JSON").into(),
         }
     }
 }

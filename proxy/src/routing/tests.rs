@@ -102,6 +102,7 @@ async fn the_link_finds_the_leader_of_meta_and_acknowledges_versions() {
         announce_port: 6379,
         announce_hostname: String::new(),
         accepts_tls: false,
+        details: Default::default(),
     };
     let (run, topologies) =
         link(&Env::real(), MetaClient::new(Env::real(), vec![follower]), options, Box::new(|_| false));

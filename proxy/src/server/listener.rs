@@ -1,7 +1,11 @@
 //! Accepts client connections for one worker. `maxclients` and protected mode are enforced before anything is
 //! read, so a client counts during its TLS handshake.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{
+    rc::Rc,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use daemon::env::{Accepted, BoxIo, Listener};
 use tokio::{io::AsyncWriteExt, sync::Semaphore, task::spawn_local, time::timeout};
@@ -117,6 +121,7 @@ fn admit(worker: &Rc<Worker>, Accepted { io, peer, local }: Accepted, port: Port
             None => Some((io, Transport::PlainText)),
         };
         if let Some((io, transport)) = opened {
+            info.uses_tls.store(matches!(transport, Transport::Tls { .. }), Relaxed);
             connection::serve(served, info, io, transport, command::execute).await;
         }
         drop(registration);

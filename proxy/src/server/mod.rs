@@ -6,13 +6,14 @@
 mod listener;
 mod metrics;
 pub mod script_reports;
+mod sockets;
 mod tls;
 
 use std::{collections::BTreeSet, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use daemon::{
-    env::{Env, Listener},
+    env::Env,
     http::{self, Readiness},
     meta_client::MetaClient,
     process,
@@ -23,16 +24,17 @@ use tokio::{sync::mpsc, task::spawn_local, time::sleep};
 use tokio_util::sync::CancellationToken;
 use topology::ClusterState;
 
-use self::{listener::Port, metrics::ProxyMetrics, tls::ClientTls};
+use self::{listener::Port, metrics::ProxyMetrics, sockets::Socket, tls::ClientTls};
 use crate::{
     authorization,
     backend::{Backend, Hooks, Limits},
-    clients::{ListenerKind, OutputLimits},
+    clients::OutputLimits,
     cluster::{
         Cluster,
         health::{self, Health},
         identity,
     },
+    local::sentinel,
     options::{Options, PortTls},
     pubsub,
     routing::{LinkOptions, Topologies, link},
@@ -56,6 +58,7 @@ pub struct Addresses {
     pub plain: Option<SocketAddr>,
     /// The plain listener's separate port for TLS.
     pub tls: Option<SocketAddr>,
+    pub sentinel: Option<SocketAddr>,
     pub http: Option<SocketAddr>,
 }
 
@@ -69,7 +72,7 @@ pub fn serve(
     stop: CancellationToken,
 ) -> LocalBoxFuture<'static, anyhow::Result<()>> {
     let started = |at: Addresses| {
-        tracing::info!(cluster = %at.cluster, plain = ?at.plain, tls = ?at.tls, http = ?at.http, "serves");
+        tracing::info!(cluster = %at.cluster, plain = ?at.plain, tls = ?at.tls, sentinel = ?at.sentinel, http = ?at.http, "serves");
     };
     run(options, env, Box::new(started), stop)
 }
@@ -100,16 +103,21 @@ async fn run_until_stopped(
     if options.workers > 1 {
         // With SO_REUSEPORT the bind would succeed even if another proxy used the port, so bind exclusively
         // once first.
-        drop(Listeners::bind(&env, &Options { workers: 1, ..options.clone() }).await?);
+        drop(sockets::bind_shared(&env, &Options { workers: 1, ..options.clone() }).await?);
     }
-    let listeners = Listeners::bind(&env, &options).await?;
-    let mut addresses = listeners.addresses()?;
-    let identity = identity::announced_address(&options, addresses.cluster);
+    let mut listeners = sockets::bind_shared(&env, &options).await?;
+    listeners.extend(sockets::bind_own(&env, &options).await?);
+    let mut addresses = sockets::addresses(&listeners)?;
+    let details = identity::details(&options, [addresses.plain, addresses.tls, addresses.sentinel]);
+    let identity = LinkOptions { details, ..identity::announced_address(&options, addresses.cluster) };
     // The link and the commands that change the cluster share one client, so all of them learn when meta's
     // addresses change.
     let meta = MetaClient::new(env.clone(), options.meta.clone());
-    let users =
-        authorization::initial_users(options.aclfile.as_deref(), &shared.settings.initial_password())?;
+    let users = authorization::initial_users(
+        options.aclfile.as_deref(),
+        &options.acl_users,
+        &shared.settings.initial_password(),
+    )?;
     let has_users = !users.is_empty();
     shared.users.install_initial(users);
     let on_state = {
@@ -131,11 +139,13 @@ async fn run_until_stopped(
     spawn_local(identity::warn_if_local(options.clone(), identity.clone(), topologies.clone()));
     spawn_local(close_idle(shared.clone()));
     spawn_local(sample_rates(shared.clone()));
+    spawn_local(identity::warn_of_other_settings(identity.clone(), topologies.clone()));
+    let cluster =
+        Cluster::new(env.clone(), topologies.clone(), shared.health.clone(), &identity, meta.clone());
     if has_users {
-        let (topologies, health) = (topologies.clone(), shared.health.clone());
-        let cluster = Cluster::new(env.clone(), topologies, health, &identity, meta.clone());
-        spawn_local(authorization::store_initial_users(shared.clone(), cluster));
+        spawn_local(authorization::store_initial_users(shared.clone(), cluster.clone()));
     }
+    spawn_local(sentinel::announce_switches(shared.clone(), cluster.clone()));
     spawn_local(health::watch(shared.health.clone(), shared.contacts.clone(), topologies.clone()));
     spawn_local(pubsub::run(shared.clone(), topologies.clone(), shared.contacts.clone()));
 
@@ -157,6 +167,7 @@ async fn run_until_stopped(
     started(addresses);
 
     stop.cancelled().await;
+    cluster.withdraw().await;
     if addresses.http.is_some_and(|at| !at.ip().is_loopback()) {
         tracing::info!(
             "shutting down: still accepting clients for {} s, until load balancers have noticed",
@@ -186,7 +197,7 @@ struct WorkerSetup {
 
 impl WorkerSetup {
     /// Starts a worker on the current `LocalSet`.
-    fn serve(&self, number: usize, listeners: Listeners) {
+    fn serve(&self, number: usize, listeners: Vec<Socket>) {
         let limits = Limits {
             deadline_ms: self.options.deadline_ms,
             late_us: self.shared.settings.slower_us.clone(),
@@ -211,12 +222,7 @@ impl WorkerSetup {
         let worker = Worker::new(self.shared.clone(), Rc::new(backend.clone()), cluster, number);
         let congested = worker.clone();
         spawn_local(async move { congested.backpressure.wake_on_relief(&backend).await });
-        for (listener, kind, mode) in [
-            (Some(listeners.cluster), ListenerKind::Cluster, self.options.cluster_listener_tls),
-            (listeners.plain, ListenerKind::Plain, self.options.plain_listener_tls),
-            (listeners.tls, ListenerKind::Plain, PortTls::Yes),
-        ] {
-            let Some(listener) = listener else { continue };
+        for Socket { listener, kind, tls: mode, .. } in listeners {
             let port = Port { kind, mode, tls: self.tls.clone().filter(|_| mode != PortTls::No) };
             spawn_local(listener::accept(worker.clone(), listener, port, self.closing.clone()));
         }
@@ -231,7 +237,7 @@ impl WorkerSetup {
         let thread = std::thread::Builder::new().name(name);
         thread.spawn(move || {
             let work = process::block_on(async {
-                match Listeners::bind(&self.shared.env, &self.options).await {
+                match sockets::bind_shared(&self.shared.env, &self.options).await {
                     Ok(listeners) => self.serve(number, listeners),
                     Err(error) => {
                         tracing::error!(number, error = format!("{error:#}"), "worker cannot listen")
@@ -268,39 +274,6 @@ impl pubsub::Host for Shared {
 
     fn on_prefix_event(&self, event: pubsub::PrefixEvent) {
         self.tracking.on_prefix_event(event);
-    }
-}
-
-/// The listening sockets of one worker.
-struct Listeners {
-    cluster: Box<dyn Listener>,
-    plain: Option<Box<dyn Listener>>,
-    tls: Option<Box<dyn Listener>>,
-}
-
-impl Listeners {
-    async fn bind(env: &Env, options: &Options) -> anyhow::Result<Self> {
-        let shared = options.workers > 1;
-        let bind = async |key: &str, addr: &str| {
-            let bound = if shared { env.net.bind_shared(addr).await } else { env.net.bind(addr).await };
-            bound.with_context(|| format!("{key}: cannot bind {addr}"))
-        };
-        let cluster = bind("listen", &options.listen).await?;
-        let plain = match &options.plain_listen {
-            Some(addr) => Some(bind("plain_listen", addr).await?),
-            None => None,
-        };
-        let tls = match &options.tls_listen {
-            Some(addr) => Some(bind("tls_listen", addr).await?),
-            None => None,
-        };
-        Ok(Self { cluster, plain, tls })
-    }
-
-    fn addresses(&self) -> io::Result<Addresses> {
-        let plain = self.plain.as_ref().map(|listener| listener.local_addr()).transpose()?;
-        let tls = self.tls.as_ref().map(|listener| listener.local_addr()).transpose()?;
-        Ok(Addresses { cluster: self.cluster.local_addr()?, plain, tls, http: None })
     }
 }
 

@@ -1,11 +1,14 @@
 //! The parameters of CONFIG GET and CONFIG SET, under Redis's names.
 //!
-//! There are three kinds: parameters that take effect; parameters that are stored but ignored, because Redis
-//! clients and tools set them; and fixed parameters, which accept only their current value.
+//! There are four kinds: parameters that take effect in this proxy; those of the whole cluster; parameters that are
+//! stored but ignored, because Redis clients and tools set them; and fixed parameters, which accept only their
+//! current value.
 
+pub mod cluster_wide;
 mod encoding_limits;
 mod file;
 mod parameters;
+mod startup;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -24,6 +27,7 @@ pub use self::{
     encoding_limits::EncodingLimits,
     file::{SettingsFile, replace_private_file},
     parameters::RDB_VERSIONS,
+    startup::{Effect, check_parameter},
     tls::TlsSettings,
 };
 use crate::{
@@ -106,6 +110,12 @@ pub struct Settings {
     pub file: Option<SettingsFile>,
     /// The path of the file that ACL LOAD reads and ACL SAVE writes.
     pub acl_file: Option<String>,
+    /// The path of the Unix socket.
+    pub unixsocket: Option<String>,
+    /// The name under which Sentinel clients ask for the master.
+    pub sentinel_name: String,
+    /// True if clients of the Sentinel listener must log in.
+    pub sentinel_auth: bool,
 }
 
 impl Settings {
@@ -126,6 +136,9 @@ impl Settings {
             moved: options.moved,
             file: options.settings_file.as_deref().map(SettingsFile::new),
             acl_file: options.aclfile.clone(),
+            unixsocket: options.unixsocket.clone(),
+            sentinel_name: options.sentinel_name.clone(),
+            sentinel_auth: options.sentinel_auth,
         };
         for (number, value) in [
             (Number::MaxClients, i64::from(options.maxclients)),
@@ -147,6 +160,10 @@ impl Settings {
             (Number::KeepaliveS, 300),
         ] {
             settings.atomic(number).store(value, Relaxed);
+        }
+        for (name, value) in options.parameters() {
+            // The check of the options has reported any refusal.
+            let _ = settings.set(&name, value.as_bytes());
         }
         settings.initial = settings.get(|_| true);
         settings
@@ -233,15 +250,7 @@ impl Settings {
 
     /// Returns true if any parameter that has an effect differs from its start-up value.
     pub fn has_effective_changes(&self) -> bool {
-        let is_ignored = |name| {
-            let kind = parameters().find(|p| p.name == name).map(|p| p.kind);
-            matches!(
-                kind,
-                Some(
-                    Kind::IgnoredFlag(_) | Kind::IgnoredEnum(..) | Kind::IgnoredNumber(..) | Kind::SavePoints
-                )
-            )
-        };
+        let is_ignored = |name| parameters().any(|p| p.name == name && p.kind.is_ignored());
         self.changed().into_iter().any(|(name, _)| !is_ignored(name))
     }
 
@@ -298,6 +307,8 @@ impl Settings {
                 self.store_ignored(parameter.name, String::from_utf8_lossy(value).into_owned());
             }
             Kind::SavePoints => return Err(refused("Invalid save parameters")),
+            // The value is only checked here. The CONFIG command and the registration send it to meta.
+            Kind::ClusterWide => drop(cluster_wide::parse(name, value).transpose()?),
             Kind::Hostname | Kind::Fixed(..) if old.eq_ignore_ascii_case(value) => {}
             Kind::Hostname => return Err(immutable("the option `announce_hostname` of the proxy says it")),
             Kind::Fixed(_, why) => return Err(immutable(why)),
@@ -326,8 +337,8 @@ impl Settings {
                 let at = usize::try_from(self.number(number)).unwrap_or(0);
                 Bytes::from_static(words.get(at).copied().unwrap_or_default().as_bytes())
             }
-            // The password is never shown.
-            Kind::Password => Bytes::new(),
+            // The password is never shown, and the CONFIG command fills in the cluster's values.
+            Kind::Password | Kind::ClusterWide => Bytes::new(),
             Kind::OutputLimits => self.output_limits().into(),
             Kind::Percentiles => self.percentiles.text().into(),
             Kind::Tls(parameter) => self.tls.value(parameter),

@@ -33,8 +33,20 @@ pub enum Kind {
     SavePoints,
     /// The announced host name, which is registered with meta at start-up and cannot be changed.
     Hostname,
+    /// A parameter of the whole cluster, which the cluster state holds.
+    ClusterWide,
     /// An immutable parameter; holds its value and the reason why it cannot be changed.
     Fixed(&'static str, &'static str),
+}
+
+impl Kind {
+    /// Returns true if the parameter is stored but has no effect.
+    pub fn is_ignored(self) -> bool {
+        matches!(
+            self,
+            Self::IgnoredFlag(_) | Self::IgnoredEnum(..) | Self::IgnoredNumber(..) | Self::SavePoints
+        )
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -48,14 +60,13 @@ const fn parameter(name: &'static str, kind: Kind) -> Parameter {
 }
 
 pub const BYTES_MAX: i64 = resp::request::BUFFER_BYTES_MAX as i64;
-const INT_MAX: i64 = i32::MAX as i64;
+pub const INT_MAX: i64 = i32::MAX as i64;
 
 /// The values of `rdb-version`. With `auto`, an export has the oldest version that can store the data.
 pub const RDB_VERSIONS: &[&str] = &["auto", "10", "11", "12", "80"];
 
 const MAJORITY: &str = "each write waits for a majority of the replicas";
 const NO_DUMPS: &str = "keys are in the data directories of the storage nodes, and there are no dump files";
-const NO_EVICTION: &str = "keys are on the disks of the storage nodes, and none is evicted";
 const READ_ONLY: &str = "replicas take writes from their leader only";
 
 static PARAMETERS: &[Parameter] = &[
@@ -85,8 +96,7 @@ static PARAMETERS: &[Parameter] = &[
     parameter("tls-auth-clients", Kind::Tls(TlsParameter::AuthClients)),
     parameter("tls-auth-clients-user", Kind::Tls(TlsParameter::AuthClientsUser)),
     parameter("tls-protocols", Kind::Fixed("TLSv1.2 TLSv1.3", "both versions are always accepted")),
-    // These have no effect: deletion is always lazy, keys are never evicted, and the storage nodes decide
-    // about compression.
+    // These have no effect: deletion is always lazy, and the storage nodes decide about compression.
     parameter("list-compress-depth", Kind::IgnoredNumber("0", 0, INT_MAX, false)),
     parameter("lazyfree-lazy-eviction", Kind::IgnoredFlag("no")),
     parameter("lazyfree-lazy-expire", Kind::IgnoredFlag("no")),
@@ -120,25 +130,22 @@ static PARAMETERS: &[Parameter] = &[
     parameter("hz", Kind::IgnoredNumber("10", 0, INT_MAX, false)),
     parameter("dynamic-hz", Kind::IgnoredFlag("yes")),
     parameter("activedefrag", Kind::IgnoredFlag("no")),
-    parameter("lfu-log-factor", Kind::IgnoredNumber("10", 0, INT_MAX, false)),
-    parameter("lfu-decay-time", Kind::IgnoredNumber("1", 0, INT_MAX, false)),
     parameter("activerehashing", Kind::IgnoredFlag("no")),
     parameter("loglevel", Kind::IgnoredEnum("notice", &["debug", "verbose", "notice", "warning", "nothing"])),
-    parameter("maxmemory-samples", Kind::IgnoredNumber("5", 1, INT_MAX, false)),
-    // This is a placeholder: the CONFIG command reads and sets the cluster-wide value.
-    parameter("notify-keyspace-events", Kind::Fixed("", "it is one value for the whole cluster")),
+    parameter("maxmemory", Kind::ClusterWide),
+    parameter("maxmemory-policy", Kind::ClusterWide),
+    parameter("maxmemory-samples", Kind::ClusterWide),
+    parameter("lfu-log-factor", Kind::ClusterWide),
+    parameter("lfu-decay-time", Kind::ClusterWide),
+    parameter("databases", Kind::ClusterWide),
+    parameter("notify-keyspace-events", Kind::ClusterWide),
     // These are placeholders: CONFIG GET fills them in from the client's listener and the process options.
     parameter("aclfile", Kind::Fixed("", "the option `aclfile` of the proxy says it")),
     parameter("cluster-enabled", Kind::Fixed("no", "it follows from the listener that a client uses")),
     parameter("port", Kind::Fixed("0", "the options `listen` and `plain_listen` of the proxy say it")),
     parameter("tls-port", Kind::Tls(TlsParameter::Port)),
-    // These are fixed, so that an application that relies on eviction gets an error.
-    parameter("maxmemory", Kind::Fixed("0", NO_EVICTION)),
-    parameter("maxmemory-policy", Kind::Fixed("noeviction", NO_EVICTION)),
-    parameter(
-        "databases",
-        Kind::Fixed("16", "there are 16 on the plain listener and one on the cluster listener"),
-    ),
+    parameter("unixsocket", Kind::Fixed("", "the option `unixsocket` of the proxy says it")),
+    // These are fixed.
     parameter("daemonize", Kind::Fixed("no", "a proxy stays in the foreground")),
     parameter(
         "io-threads",

@@ -50,11 +50,9 @@ fn ignored_numbers_are_validated() {
 #[test]
 fn fixed_parameters_accept_only_their_value() {
     let settings = Settings::new(&Options::default());
-    for (name, current, other) in [
-        ("maxmemory", "0", "100mb"),
-        ("maxmemory-policy", "noeviction", "allkeys-lru"),
-        ("min-replicas-to-write", "0", "1"),
-    ] {
+    for (name, current, other) in
+        [("daemonize", "no", "yes"), ("replica-read-only", "yes", "no"), ("min-replicas-to-write", "0", "1")]
+    {
         assert_eq!(settings.set(name, current.as_bytes()), Ok(Bytes::from(current)));
         assert!(matches!(settings.set(name, other.as_bytes()), Err(SetError::Refused(_))), "{name}");
     }
@@ -88,7 +86,7 @@ fn ignored_parameters_are_validated_and_stored() {
             "error",
             "argument(s) must be one of the following: debug, verbose, notice, warning, nothing",
         ),
-        ("maxmemory-samples", "10", "0", "argument must be between 1 and 2147483647 inclusive"),
+        ("repl-backlog-size", "10", "0", "argument must be between 1 and 9223372036854775807 inclusive"),
         ("save", "900 1 300 0", "900", "Invalid save parameters"),
         ("save", "", "0 1", "Invalid save parameters"),
         ("save", "60 10000", "60 many", "Invalid save parameters"),

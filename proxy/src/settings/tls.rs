@@ -71,6 +71,7 @@ impl TlsSettings {
         match (client.listener, self.cluster_listener, self.plain_listener) {
             (ListenerKind::Cluster, PortTls::No, _) => None,
             (ListenerKind::Plain, _, PortTls::No) => self.separate_port,
+            (ListenerKind::Sentinel, ..) => None,
             _ => Some(client.local.port()),
         }
     }

@@ -19,6 +19,7 @@ use std::{
 };
 
 use commands::Spec;
+
 use parking_lot::Mutex;
 
 pub use self::{
@@ -49,6 +50,9 @@ pub struct Statistics {
     pub leader_baselines: Mutex<LeaderBaselines>,
     /// The number of bytes allocated at start-up.
     pub startup_bytes: u64,
+    /// The stored bytes of the cluster as INFO last fetched them, and the most that it has shown.
+    pub used_bytes: AtomicU64,
+    pub used_bytes_peak: AtomicU64,
 }
 
 impl Statistics {
@@ -61,6 +65,8 @@ impl Statistics {
             rates: Mutex::default(),
             leader_baselines: Mutex::default(),
             startup_bytes: memory::allocated_bytes(),
+            used_bytes: AtomicU64::default(),
+            used_bytes_peak: AtomicU64::default(),
         }
     }
 

@@ -33,6 +33,14 @@ impl Contacts {
         self.0.send_if_modified(|all| all.remove(&group).is_some());
     }
 
+    /// Returns the store that last answered as the group's leader, unless the group has fallen silent.
+    pub fn leader_of(&self, group: GroupId) -> Option<StoreId> {
+        match self.0.borrow().get(&group)? {
+            Contact::Led { leader, .. } => Some(*leader),
+            Contact::Silent | Contact::CutOff { .. } => None,
+        }
+    }
+
     /// Returns true if the proxy is cut off from any group.
     pub fn is_cut_off(&self) -> bool {
         self.0.borrow().values().any(|contact| matches!(contact, Contact::CutOff { .. }))

@@ -1,6 +1,6 @@
 //! The services that all workers of a proxy process share.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use bytes::Bytes;
 use daemon::env::Env;
@@ -38,6 +38,8 @@ pub struct Shared {
     pub contacts: Contacts,
     /// The recent slot migrations that clients of this proxy have requested.
     pub migrations: Mutex<MigrationHistory>,
+    /// True once a client has sent the command SENTINEL.
+    pub is_sentinel: AtomicBool,
 }
 
 impl Shared {
@@ -62,6 +64,7 @@ impl Shared {
             health: Health::default(),
             contacts: Contacts::default(),
             migrations: Mutex::default(),
+            is_sentinel: AtomicBool::default(),
         }
     }
 

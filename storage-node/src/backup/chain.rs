@@ -40,7 +40,8 @@ impl Taken {
         tracing::debug!(%id, held_us = moment.held.as_micros(), "took a moment");
         let state = backups.state();
         let (users, namespaces) = (state.users.clone(), state.namespaces.clone());
-        let settings = Settings { users, namespaces, notifications: state.notifications };
+        let settings =
+            Settings { users, namespaces, notifications: state.notifications, cluster: state.settings };
         Ok(Self { id, cluster_id: state.cluster_id.clone(), settings, moment, begins_chain: false })
     }
 

@@ -265,6 +265,16 @@ impl GroupDb {
         self.db.property_int_value("rocksdb.cur-size-all-mem-tables").ok().flatten().unwrap_or(0)
     }
 
+    /// Returns the size in bytes of the files that hold the current data.
+    pub fn file_bytes(&self) -> u64 {
+        self.db.property_int_value("rocksdb.live-sst-files-size").ok().flatten().unwrap_or(0)
+    }
+
+    /// Compacts the files with keys from `from` to `to`, and blocks until that is done.
+    pub fn compact(&self, from: &[u8], to: &[u8]) {
+        self.db.compact_range(Some(from), Some(to));
+    }
+
     /// Flushes the memtables to disk and blocks until all earlier writes are durable.
     pub fn flush(&self) -> Result<(), rocksdb::Error> {
         self.db.flush()

@@ -23,6 +23,7 @@ use super::{
     shared::Shared,
     store::{
         counts::recount::Recount,
+        sizes::Measurement,
         state::{Applied, GroupState},
     },
 };
@@ -239,6 +240,34 @@ impl StateMachine {
         let missing = self.blocking.run(count).await?.map_err(io::Error::other)?;
         self.shared.state.lock().correct_counts(counted_at, &missing);
         Ok(())
+    }
+
+    /// Measures the slots whose sizes are not exact.
+    pub async fn measure_slots(&self) -> io::Result<()> {
+        let flushing = self.flushing.clone().lock_owned().await;
+        let slots = self.shared.state.lock().sizes.begin_measuring();
+        // Until the next flush, RocksDB holds exactly the state as of this entry.
+        let index = self.flush().await?.index();
+        let (db, stop) = (self.shared.state.lock().db().clone(), self.stop.clone());
+        let measure = move || {
+            let measurement = Measurement::begin(&db, index)?;
+            drop(flushing);
+            measurement.run(&slots, || stop.is_cancelled())
+        };
+        let missing = self.blocking.run(measure).await?.map_err(io::Error::other)?;
+        self.shared.state.lock().sizes.correct(&missing);
+        Ok(())
+    }
+
+    /// Rewrites the files that hold a range of keys, which drops what was deleted or overwritten.
+    pub async fn compact(&self, from: [u8; 2], to: [u8; 2]) -> io::Result<()> {
+        let db = self.shared.state.lock().db().clone();
+        self.blocking.run(move || db.compact(&from, &to)).await
+    }
+
+    /// Returns true if a snapshot is being sent to another replica.
+    pub fn is_sending(&self) -> bool {
+        self.sending.lock().iter().any(|(_, data)| data.strong_count() > 0)
     }
 
     fn apply_one(&self, entry: raft_rocks::Entry) -> io::Result<()> {

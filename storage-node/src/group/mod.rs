@@ -40,6 +40,7 @@ pub use shared::{CommitDelay, Shared, Thread};
 pub use store::effects::EffectsBuilder;
 pub use store::{
     memory::Budget,
+    sizes::is_size_record,
     state::{Applied, GroupState, applied_record, is_applied_record, stored_applied},
 };
 

@@ -42,7 +42,7 @@ fn is_stable(group: &Group, leader: StoreId) -> bool {
 }
 
 fn host(state: &ClusterState, store: StoreId) -> Option<&str> {
-    state.stores.get(&store)?.rpc_addr.rsplit_once(':').map(|(host, _)| host)
+    state.stores.get(&store).map(|node| topology::host_of(&node.rpc_addr))
 }
 
 #[cfg(test)]

@@ -140,6 +140,8 @@ impl Reconciler {
                 libraries: self.libraries.clone(),
                 notifications: self.state.notifications,
                 namespaces: self.state.namespaces.clone(),
+                settings: self.state.settings,
+                cluster_id: self.state.cluster_id.clone(),
             });
         }
     }

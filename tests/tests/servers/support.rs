@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, fs, time::Duration};
 
 use miraft_tests::{
     hosts::{Hosts, text},
-    miraft, wait,
+    miraft,
+    resp::{Connection, Value as Reply},
+    wait,
 };
 use serde_json::Value;
 
@@ -15,6 +17,33 @@ pub fn ask(hosts: &Hosts, host: u8, words: &str) -> Result<Value, String> {
     let meta = hosts.meta(host);
     let shown = miraft(words.split(' ').chain(["--json", "--meta", &meta]))?;
     serde_json::from_str(&shown).map_err(|error| format!("{error}: {shown}"))
+}
+
+/// Returns the host whose storage node leads the first group, asked at `host`.
+pub async fn leader(hosts: &Hosts, host: u8) -> u8 {
+    wait::until("a storage node leads", TIMEOUT, async || {
+        let report = ask(hosts, host, "cluster slots")?;
+        let is_leader = |host: &u8| report["ranges"][0]["leader"] == format!("{}:7400", hosts.address(*host));
+        (1..=5).find(is_leader).ok_or(report.to_string())
+    })
+    .await
+}
+
+/// Returns the texts of an array reply, and of the arrays inside it, separated by blanks.
+pub fn flat(reply: &Reply) -> String {
+    match reply {
+        Reply::Array(items) => items.iter().map(flat).collect::<Vec<_>>().join(" "),
+        Reply::Error(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// Sends each command, and checks that the [`flat`] form of its reply begins with the expected text.
+pub async fn expect(client: &mut Connection, script: &[(&str, &str)]) {
+    for (command, expected) in script {
+        let reply = flat(&client.run(command).await.unwrap());
+        assert!(reply.starts_with(expected), "{command}: {reply}, not {expected}");
+    }
 }
 
 /// Returns the id that the meta directory of `host` has.

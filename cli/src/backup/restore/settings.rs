@@ -1,4 +1,4 @@
-//! Restores what lives in meta: namespace rules, users, notification classes and function libraries.
+//! Restores what lives in meta: namespace rules, users, cluster-wide settings and function libraries.
 //!
 //! Everything is added to what the cluster has, and every step may be repeated.
 
@@ -8,7 +8,7 @@ use anyhow::{bail, ensure};
 use archive::Settings;
 use tokio::time::{Instant, sleep};
 use topology::{
-    Classes, Command, LibraryChange, LibraryRecord, Namespaces, RestorePolicy, Users, UsersChange,
+    Classes, Command, LibraryChange, LibraryRecord, Namespaces, RestorePolicy, Setting, Users, UsersChange,
     namespace::Phase,
 };
 
@@ -54,7 +54,22 @@ pub(super) async fn add_namespaces(cluster: &Cluster, backup: &Namespaces) -> an
     Ok(())
 }
 
-/// Restores libraries, notification classes and users. Returns the users that keep their own, different rules.
+/// Restores the settings that the backup changed and the cluster has not, and at least the backup's databases.
+async fn configure(cluster: &Cluster, backup: topology::Settings) -> anyhow::Result<()> {
+    let (own, defaults) = (cluster.state().await?.settings, topology::Settings::default().to_list());
+    let is_due = |((wanted, present), default): &((Setting, Setting), Setting)| match wanted {
+        Setting::Databases(count) => *count > own.databases,
+        _ => wanted != default && present == default,
+    };
+    let due = backup.to_list().into_iter().zip(own.to_list()).zip(defaults).filter(is_due);
+    let settings: Vec<Setting> = due.map(|((wanted, _), _)| wanted).collect();
+    if !settings.is_empty() {
+        cluster.apply(&Command::Configure { settings }).await?;
+    }
+    Ok(())
+}
+
+/// Restores libraries, settings and users. Returns the users that keep their own, different rules.
 pub(super) async fn restore(
     cluster: &Cluster,
     settings: &Settings,
@@ -67,6 +82,7 @@ pub(super) async fn restore(
     if settings.notifications != Classes::NONE {
         cluster.apply(&Command::SetNotifications { classes: settings.notifications }).await?;
     }
+    configure(cluster, settings.cluster).await?;
     loop {
         let own = cluster.state().await?.users;
         let (change, kept) = merge_users(&own, &settings.users);

@@ -12,9 +12,9 @@ use tokio::{
     net::TcpStream,
     time::timeout,
 };
+use topology::host_of;
 
 use super::nodes_text::{NodeLine, parse};
-use crate::target::host_of;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for CLUSTER NODES, which a proxy without a lease of meta delays.

@@ -11,14 +11,13 @@ use anyhow::ensure;
 use daemon::env::Env;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use topology::{Change as ClusterChange, Command as Change, Group, GroupId, ProxyId, StoreId};
+use topology::{Change as ClusterChange, Command as Change, Group, GroupId, ProxyId, StoreId, host_of};
 
 use super::{Outcome, Overview, Target, names, storage};
 use crate::{
     admin::{Admin, AdminError},
     confirm::confirmed,
     progress::Progress,
-    target::host_of,
 };
 use plan::{Server, VOTERS_MIN, groups_left_on};
 
@@ -271,9 +270,12 @@ impl Retirement {
         let peers = state
             .live_proxies()
             .filter(|(id, it)| it.realm == own.realm && !self.server.proxies.contains(id));
-        // A replica may not forget its own master, so a master is asked if there is one.
+        // A replica may not forget its own master, so a master is asked, or else a replica that takes over first.
         let Some((at, _)) = peers.min_by_key(|(_, other)| other.master_id.is_some()) else { return Ok(()) };
-        let changes = vec![ClusterChange::Forget { node: names::shown(proxy, own).to_string() }];
+        let mut changes = vec![ClusterChange::Forget { node: names::shown(proxy, own).to_string() }];
+        if state.proxies[at].master_id.as_ref() == Some(proxy) {
+            changes.insert(0, ClusterChange::Failover { force: true });
+        }
         for reply in self.admin.apply(&Change::Cluster { at: at.clone(), changes }).await? {
             reply.map_err(AdminError::Refused)?;
         }

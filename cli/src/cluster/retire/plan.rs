@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
-use topology::{ClusterState, GroupId, ProxyId, StoreId};
+use topology::{ClusterState, GroupId, ProxyId, StoreId, host_of};
 
 use crate::{
     admin::Member,
     cluster::{Overview, names, replicas},
-    target::host_of,
 };
 
 /// The number of meta voters that a retirement must leave, if there are that many before.

@@ -58,12 +58,13 @@ fn fuzz_acl_rules() {
     });
 }
 
-/// Returns true if the form of ACL LIST, which is Redis's, cannot express the user: it shows `%RW~*` as `~*`, and
-/// does not escape parentheses and quotes inside a selector.
-fn is_listed_ambiguously(user: &User) -> bool {
-    let mut patterns = user.selectors.iter().flat_map(|selector| &selector.keys);
-    let mut enclosed = user.selectors[1..].iter().flat_map(|selector| selector.words()).flatten();
-    patterns.any(|keys| keys.word() == b"~*") || enclosed.any(|byte| b"()\"'".contains(&byte))
+/// Returns true if a selector of the user has a parenthesis or a quote, which a file cannot escape.
+fn is_ambiguous(user: &User) -> bool {
+    user.selectors[1..]
+        .iter()
+        .flat_map(|selector| selector.words())
+        .flatten()
+        .any(|byte| b"()\"'".contains(&byte))
 }
 
 #[test]
@@ -78,11 +79,14 @@ fn fuzz_acl_files() {
     .run(|parts| {
         let content = parts.iter().map(|(_, word)| &word[..]).collect::<Vec<_>>().join(&b' ');
         let Ok(users) = acl::file::parse("users.acl", &content, Channels::None) else { return false };
-        if users.values().any(is_listed_ambiguously) {
-            return true;
-        }
-        // ACL SAVE must write a file that ACL LOAD and the next start accept.
-        let saved = acl::file::render(users.iter().map(|(name, user)| (&name[..], user)));
+        // ACL SAVE must refuse, or write a file that ACL LOAD and the next start accept.
+        let saved = match acl::file::saved(users.iter().map(|(name, user)| (&name[..], user))) {
+            Ok(saved) => saved,
+            Err(name) => {
+                assert!(is_ambiguous(&users[name]), "{}", users[name].stored().escape_ascii());
+                return true;
+            }
+        };
         let loaded = acl::file::parse("users.acl", &saved, Channels::None);
         let loaded = loaded.unwrap_or_else(|errors| panic!("{}", errors.escape_ascii()));
         let described = |(name, user): (&Vec<u8>, &User)| (name.clone(), user.stored(), verdicts(user));

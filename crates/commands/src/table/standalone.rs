@@ -43,6 +43,16 @@ pub static ROWS: &[Spec] =
                 "O(1)",
                 "Answers the time of the last backup, or without an archive the present time.",
             ),
+        local(Id::Sentinel, "sentinel", at_least(2), ProxyCommand::Sentinel)
+            .flags(NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
+            .acl(category::CONNECTION)
+            .doc(
+                Group::Server,
+                "2.8.4",
+                "O(N) where N is the number of proxies",
+                "Names the proxy to connect to, as a Sentinel does.",
+            )
+            .args(&[string("subcommand"), string("name").optional()]),
         local(Id::Lolwut, "lolwut", at_least(1), ProxyCommand::Standalone)
             .flags(READONLY | FAST)
             .doc(Group::Server, "5.0.0", "", "Answers the version of Redis that this is compatible with.")

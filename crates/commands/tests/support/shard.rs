@@ -17,6 +17,7 @@ impl Default for Shard {
     fn default() -> Self {
         let cx = Cx {
             now_ms: 1_700_000_000_000,
+            databases: 16,
             db: 0,
             seed: 1,
             protocol: Protocol::Resp2,

@@ -3,7 +3,7 @@
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::Inspection;
+use super::{Inspection, Quantity};
 
 /// A configuration struct declared with [`options!`](crate::options).
 pub trait Options: Default + Clone + PartialEq + Serialize + DeserializeOwned {
@@ -67,7 +67,12 @@ impl Field {
 
     /// Returns true if the option's value must never be shown.
     pub(super) fn is_secret(&self) -> bool {
-        self.rust_type.contains("Secret") || self.name == "requirepass"
+        self.rust_type.contains("Secret") || ["requirepass", "acl_users"].contains(&self.name)
+    }
+
+    /// Returns the quantity that the option holds, if it is a size or a time.
+    pub(super) fn quantity(&self) -> Option<Quantity> {
+        Quantity::of(self.name).filter(|_| self.kind() == Kind::Integer)
     }
 
     pub fn kind(&self) -> Kind {

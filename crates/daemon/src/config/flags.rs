@@ -4,6 +4,7 @@ use clap::{Arg, ArgAction, Command, builder::UnknownArgumentValueParser};
 use serde_json::{Map, Value};
 
 use super::{
+    Quantity,
     field::{Field, Kind, Options},
     foreign,
 };
@@ -42,7 +43,7 @@ pub fn command<T: Options>() -> Command {
         .arg(switch(CHECK, "Validate the configuration, print any errors, and exit"))
         .arg(switch(DUMP, "Print the effective configuration as TOML, and exit"))
         .args(options)
-        .args(foreign::names(&fields).map(|(name, field)| refused(name, field)))
+        .args(foreign::names(&fields).filter_map(|name| refused(name, &fields)))
         .after_help(format!(
             "Each option is a key of the TOML file (`data_dir` for --data-dir) and an environment\n\
              variable (MIRAFT_{}_DATA_DIR). Flags override the environment, which overrides the file.",
@@ -61,16 +62,20 @@ fn argument(field: Field, default: &Value) -> Arg {
     match field.kind() {
         Kind::List => arg.value_name("A,B,…").action(ArgAction::Append),
         Kind::Bool => arg.value_name("BOOL").num_args(0..=1).default_missing_value("true"),
-        Kind::Integer | Kind::Float => arg.value_name("N"),
+        Kind::Integer | Kind::Float => arg.value_name(match field.quantity() {
+            Some(Quantity::Bytes) => "SIZE",
+            Some(Quantity::Time(_)) => "TIME",
+            None => "N",
+        }),
         Kind::Text => arg.value_name("TEXT"),
     }
 }
 
 /// Builds a hidden flag for another server's option name. Using it fails with a hint at the flag to use here.
-fn refused(name: &'static str, field: &Field) -> Arg {
+fn refused(name: &'static str, fields: &[Field]) -> Option<Arg> {
     let long: &'static str = name.replace('_', "-").leak();
-    let own = UnknownArgumentValueParser::suggest(field.rename_hint(&format!("--{}", field.flag())));
-    Arg::new(name).long(long).hide(true).value_parser(own)
+    let advice = foreign::advice(fields, name, |field| format!("--{}", field.flag()))?;
+    Some(Arg::new(name).long(long).hide(true).value_parser(UnknownArgumentValueParser::suggest(advice)))
 }
 
 fn help(field: &Field, default: &Value) -> String {

@@ -112,7 +112,7 @@ fn toml_text(
         match find(fields, &key) {
             Some(field) => settings.set(field, json_of(value), origin),
             None => {
-                let own = foreign::find(fields, &key).map(|field| field.rename_hint(field.name));
+                let own = foreign::advice(fields, &key, |field| field.name.to_owned());
                 let fix = own.unwrap_or_else(|| suggestion(&key, fields.iter().map(|field| field.name)));
                 problems.push(Problem::UnknownKey { origin, key, fix });
             }
@@ -147,8 +147,7 @@ pub(super) fn environment(
         match names.iter().position(|known| known == name) {
             Some(at) => settings.set(&fields[at], fields[at].value_of(text), origin),
             None => {
-                let own = foreign::find(fields, &name[prefix.len()..]);
-                let own = own.map(|field| field.rename_hint(&field.variable(section)));
+                let own = foreign::advice(fields, &name[prefix.len()..], |field| field.variable(section));
                 let fix = own.unwrap_or_else(|| suggestion(name, names.iter().map(String::as_str)));
                 problems.push(Problem::UnknownKey { origin, key: name.clone(), fix });
             }

@@ -142,7 +142,10 @@ fn assemble<T: Options>(given: &T, settings: &Settings, problems: &mut Vec<Probl
     let mut document = flags::object(given);
     for field in T::FIELDS {
         let Some(setting) = settings.0.get(field.name) else { continue };
-        let before = document.insert(field.name.to_owned(), setting.value.clone());
+        let with_unit =
+            field.quantity().zip(setting.value.as_str()).and_then(|(quantity, text)| quantity.parse(text));
+        let value = with_unit.map_or_else(|| setting.value.clone(), Value::from);
+        let before = document.insert(field.name.to_owned(), value);
         if let Err(error) = read::<T>(&document) {
             problems.push(wrong_value(field, setting, &error));
             document.insert(field.name.to_owned(), before.unwrap_or(Value::Null));
@@ -166,6 +169,9 @@ fn wrong_value(field: &Field, setting: &Setting, error: &serde_json::Error) -> P
         origin: setting.origin.clone(),
         key: field.name.to_owned(),
         found,
-        fix: format!("give it a value of type {}", field.kind().name()),
+        fix: match field.quantity() {
+            Some(quantity) => quantity.advice().to_owned(),
+            None => format!("give it a value of type {}", field.kind().name()),
+        },
     }
 }

@@ -17,13 +17,17 @@ mod load;
 mod problem;
 mod render;
 mod text;
+mod units;
 
 pub use field::{Field, Kind, Options};
 pub use flags::command;
+pub use foreign::own_name;
 pub use inspection::{Inspection, inspect, overlap};
 pub use load::{Action, LoadError, Loaded, Sources, load, load_matched, load_table};
 pub use problem::{ConfigError, Origin, Problem};
 pub use render::{dump, reference};
+pub use text::read as read_text;
+pub use units::Quantity;
 
 /// Declares the options of a process.
 ///
@@ -50,7 +54,7 @@ pub use render::{dump, reference};
 /// `inspect = path` names a `fn(&Options, &mut Inspection)` that looks at the files and addresses in them.
 ///
 /// Field types: integers, floats, `bool`, `String`, `PathBuf`, enums that serialise as a string,
-/// and `Vec` or `Option` of these.
+/// and `Vec` or `Option` of these. An integer whose name says its unit also takes text with a unit ([`Quantity`]).
 #[macro_export]
 macro_rules! options {
     (

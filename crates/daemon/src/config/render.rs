@@ -22,7 +22,9 @@ fn dump_field(field: &Field, values: &Map<String, Value>) -> String {
     let comment = field.doc.lines().map(|line| format!("#{line}\n")).collect::<String>();
     match &values[field.name] {
         Value::Null => format!("{comment}# {} =\n", field.name),
-        value if field.is_secret() && value != "" => {
+        value
+            if field.is_secret() && value != "" && value.as_array().is_none_or(|items| !items.is_empty()) =>
+        {
             format!("{comment}# {} is set, and not shown\n", field.name)
         }
         value => format!("{comment}{} = {}\n", field.name, toml_text(value)),

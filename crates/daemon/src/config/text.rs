@@ -26,9 +26,8 @@ impl LineProblem {
     }
 }
 
-/// Reads and decodes the file at `path`, and normalises its line endings to `
-/// `.
-pub(super) fn read(path: &Path) -> Result<String, Problem> {
+/// Reads and decodes the file at `path`, and normalises its line endings to a line feed.
+pub fn read(path: &Path) -> Result<String, Problem> {
     let unreadable = |cause| Problem::Unreadable { path: path.to_owned(), cause };
     let bytes = bytes(path).map_err(|error| unreadable(cause_of(&error)))?;
     if bytes.len() as u64 > BYTES_MAX {

@@ -199,6 +199,11 @@ impl GroupState {
         self.purged = Some(upto);
     }
 
+    /// Returns true unless the first entry has a lower log id than the last purged one, which Raft never causes.
+    pub fn follows_purged(&self) -> bool {
+        self.slots.front().is_none_or(|first| self.purged < Some(LogId::new(first.leader, self.first)))
+    }
+
     /// Looks up the existing entries in `start..end`, as many as fit into `bytes_max` but at least one.
     pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Lookup> {
         let start = start.max(self.first);

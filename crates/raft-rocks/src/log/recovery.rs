@@ -178,7 +178,11 @@ impl Replay {
             Kind::Blank | Kind::Normal | Kind::Membership => {
                 let location =
                     Location { segment, offset: offset as u32, bytes: header.record_bytes() as u32 };
-                group.recover(id, location).map_err(|_| corrupt(segment, offset, "entry out of order"))?;
+                let is_in_order =
+                    group.last().is_none_or(|last| last < id) && group.recover(id, location).is_ok();
+                if !is_in_order {
+                    return Err(corrupt(segment, offset, "entry out of order").into());
+                }
                 logged.entry(segment, id.index);
             }
             Kind::Vote | Kind::LeaderVote => {
@@ -196,6 +200,9 @@ impl Replay {
             }
             Kind::Purge => {
                 group.purge(id);
+                if !group.follows_purged() {
+                    return Err(corrupt(segment, offset, "purge out of order").into());
+                }
                 logged.purge(id);
             }
             Kind::Segment | Kind::Seal | Kind::Removed => {}

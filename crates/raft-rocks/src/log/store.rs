@@ -78,6 +78,8 @@ pub(super) struct Shared {
     /// The memory size in bytes of the appended entries that are not acknowledged yet.
     pub unsynced_bytes: AtomicU64,
     pub failed: AtomicBool,
+    /// The size of the next segment in bytes, which is at most that in `options`.
+    pub segment_bytes: AtomicU64,
 }
 
 impl Shared {
@@ -137,6 +139,7 @@ impl LogStore {
         let recovered = recovery::recover(&*disk)?;
         let group = |(id, state): (u64, GroupState)| (id, Arc::new(GroupShared { id, state: state.into() }));
         let shared = Arc::new(Shared {
+            segment_bytes: AtomicU64::new(options.segment_bytes),
             options,
             queue: Queue::new(),
             groups: Mutex::new(recovered.groups.into_iter().map(group).collect()),
@@ -191,6 +194,14 @@ impl LogStore {
     pub fn last_before(&self, group: u64, bytes: u64) -> Option<u64> {
         let segment = self.0.shared.segments.last_before(bytes)?;
         self.of_group(group, |state| state.last_within(segment))
+    }
+
+    /// Makes new segments at most `bytes` long, or as long as configured if that is less.
+    pub fn limit_segments(&self, bytes: u64) {
+        let shared = &self.0.shared;
+        shared
+            .segment_bytes
+            .store(bytes.clamp(SEGMENT_BYTES_MIN, shared.options.segment_bytes), Ordering::Relaxed);
     }
 
     pub fn usage(&self) -> LogUsage {

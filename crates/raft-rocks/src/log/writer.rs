@@ -345,7 +345,7 @@ impl LogWriter {
     /// Creates a new segment with room for the state of all groups and `needed` more bytes.
     fn rotate_for(&mut self, needed: usize) -> io::Result<()> {
         let checkpoint = (self.logged.len() * 3 + 2) * record::padded(0);
-        let bytes = self.shared.options.segment_bytes.max((checkpoint + needed) as u64);
+        let bytes = self.shared.segment_bytes.load(Ordering::Relaxed).max((checkpoint + needed) as u64);
         if bytes > u64::from(u32::MAX) {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "log segment would be too large"));
         }

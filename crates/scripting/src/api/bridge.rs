@@ -20,6 +20,8 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 pub struct Settings {
     pub read_only: bool,
     pub cross_slot: bool,
+    /// True if `maxmemory` refuses the script's first write.
+    pub is_out_of_memory: bool,
 }
 
 /// Executes a host function for the Lua prelude. The first argument selects `call`, `pcall`, `acl_check_cmd`
@@ -50,8 +52,9 @@ fn refused<T>(reason: &str) -> Read<T> {
 
 fn call(lua: &Lua, state: &RunState, host: &mut dyn Host, settings: Settings, args: &[Value]) -> Outcome {
     let protocol = state.protocol.get();
-    let Settings { read_only, cross_slot } = settings;
-    let reply = with_argv(args, |argv| host.call(argv, Call { protocol, read_only, cross_slot }))?;
+    let Settings { read_only, cross_slot, is_out_of_memory } = settings;
+    let reply =
+        with_argv(args, |argv| host.call(argv, Call { protocol, read_only, cross_slot, is_out_of_memory }))?;
     if let Some(text) = host.take_refusal() {
         state.interrupter.note_refusal(text);
     }

@@ -38,6 +38,7 @@ impl MemoryServer {
     pub fn with(limits: Limits) -> Self {
         let cx = Cx {
             now_ms: 1_700_000_000_000,
+            databases: 16,
             db: 0,
             seed: 1,
             protocol: Protocol::Resp2,
@@ -112,6 +113,7 @@ impl MemoryServer {
             args: rest,
             read_only: name.ends_with("_ro"),
             cluster: false,
+            is_out_of_memory: false,
             seed: self.cx.seed,
             supervisor: Rc::clone(&self.supervisor),
         };

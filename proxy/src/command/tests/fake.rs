@@ -132,7 +132,7 @@ impl FakeBackend {
             Id::Figures => {
                 let is_here = !command.announced || command.target == Target::Group(LEFT);
                 let keys = |db| if is_here { count(&data, command.target, db) } else { 0 };
-                let counts = (0..commands::DATABASES).flat_map(|db| [keys(db), 0]);
+                let counts = (0..commands::DATABASES_DEFAULT).flat_map(|db| [keys(db), 0]);
                 Reply::Array([1, 2, 3, 4].into_iter().chain(counts).map(Reply::Int).collect())
             }
             // Every group has every script.

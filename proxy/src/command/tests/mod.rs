@@ -46,6 +46,7 @@ fn identity(port: u16) -> crate::routing::LinkOptions {
         announce_port: port,
         announce_hostname: String::new(),
         accepts_tls: false,
+        details: Default::default(),
     }
 }
 
@@ -64,7 +65,7 @@ impl Fixture {
         let shared = Arc::new(Shared::new(&options, Env::real()));
         let (topologies, health) = (Topologies::new(reader), shared.health.clone());
         let cluster = Cluster::new(Env::real(), topologies, health, &identity(7000), meta);
-        shared.users.install_initial(initial_users(None, options.requirepass.as_bytes()).unwrap());
+        shared.users.install_initial(initial_users(None, &[], options.requirepass.as_bytes()).unwrap());
         let worker = Worker::new(shared, backend.clone(), cluster, 0);
         Self { worker, backend, topology: writer }
     }

@@ -330,9 +330,9 @@ fn settings_can_be_read_and_changed() {
         client.ask("config get save", "*2\r\n$4\r\nsave\r\n$0\r\n\r\n").await;
         client.ask("config set maxclients 77 timeout 5", "+OK\r\n").await;
         client.ask("config get maxclie*", "*2\r\n$10\r\nmaxclients\r\n$2\r\n77\r\n").await;
-        let refusal = "-ERR CONFIG SET failed (possibly related to argument 'maxmemory') - can't set immutable config: \
-            keys are on the disks of the storage nodes, and none is evicted\r\n";
-        client.ask("config set maxclients 5 maxmemory 1gb", refusal).await;
+        let refusal = "-ERR CONFIG SET failed (possibly related to argument 'daemonize') - can't set immutable config: \
+            a proxy stays in the foreground\r\n";
+        client.ask("config set maxclients 5 daemonize yes", refusal).await;
         client.ask("config get maxclients", "*2\r\n$10\r\nmaxclients\r\n$2\r\n77\r\n").await;
         let unknown = "-ERR Unknown option or number of arguments for CONFIG SET - 'nope'\r\n";
         client.ask("config set nope 1", unknown).await;

@@ -6,17 +6,22 @@ mod persistence;
 mod process;
 mod traffic;
 
-use std::{collections::BTreeSet, fmt::Write as _, rc::Rc, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    fmt::Write as _,
+    rc::Rc,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
-use ::commands::{DATABASES, Id, memory::Process};
+use ::commands::{DATABASES_DEFAULT, Id, memory::Process};
 use futures::future::join;
 use resp::{Protocol, Reply};
 use tokio::time::{Duration, timeout};
 use topology::GroupId;
 
-use super::is;
+use super::{is, sentinel};
 use crate::{
-    clients::{ClientInfo, ListenerKind},
+    clients::{ClientInfo, Keyspace, ListenerKind},
     connection::ClientContext,
     requests::{
         args::{borrow_args, copy_args},
@@ -56,18 +61,12 @@ const GROUPS_NOT_RESET: &str = "ERR expired_keys, keyspace_hits and keyspace_mis
 pub struct InfoContext {
     worker: Rc<Worker>,
     client: Arc<ClientInfo>,
-    listener: ListenerKind,
     caller: Caller,
 }
 
 impl InfoContext {
     pub fn of(ctx: &ClientContext) -> Self {
-        Self {
-            worker: ctx.worker.clone(),
-            client: ctx.conn.info.clone(),
-            listener: ctx.session.listener,
-            caller: ctx.caller(),
-        }
+        Self { worker: ctx.worker.clone(), client: ctx.conn.info.clone(), caller: ctx.caller() }
     }
 
     /// Executes INFO for the sections named in `args`.
@@ -120,6 +119,7 @@ impl InfoContext {
         let libraries = async { if wanted.contains("memory") { self.libraries().await } else { None } };
         let (answers, libraries) = join(self.fetch_group_stats(), libraries).await;
         let stats = combine(answers?, &mut self.worker.shared.stats.leader_baselines.lock())?;
+        self.worker.shared.stats.used_bytes.store(stats.used_bytes, Relaxed);
         let [libraries, functions] = libraries.unwrap_or_default();
         Some(GroupStats { libraries, functions, ..stats })
     }
@@ -139,9 +139,9 @@ impl InfoContext {
         timeout(GROUP_STATS_TIMEOUT, sent).await.ok()?.ok()
     }
 
-    /// Returns the non-empty databases with their key counts. The cluster listener shows only database 0.
+    /// Returns the non-empty databases with their key counts. The announced keyspace has only database 0.
     fn databases<'a>(&self, stats: &'a GroupStats) -> impl Iterator<Item = (usize, &'a KeyCount)> {
-        let shown = if self.listener == ListenerKind::Cluster { 1 } else { usize::from(DATABASES) };
+        let shown = if self.caller.keyspace == Keyspace::Announced { 1 } else { usize::MAX };
         stats.databases.iter().take(shown).enumerate().filter(|(_, count)| count.keys > 0)
     }
 
@@ -162,7 +162,7 @@ impl InfoContext {
         let fields = match section {
             "server" => process::server(self),
             "clients" => traffic::clients(shared),
-            "memory" => process::memory(shared, group_stats),
+            "memory" => process::memory(&self.worker, group_stats),
             "persistence" => persistence::persistence(&self.worker),
             "stats" => traffic::stats(shared, group_stats),
             "replication" => self.replication(),
@@ -170,9 +170,10 @@ impl InfoContext {
             "commandstats" => commands::calls(shared),
             "errorstats" => commands::errors(shared),
             "latencystats" => commands::latencies(shared),
-            "cluster" => {
-                fields([("cluster_enabled", u8::from(self.listener == ListenerKind::Cluster).to_string())])
-            }
+            "cluster" => fields([(
+                "cluster_enabled",
+                u8::from(self.client.listener == ListenerKind::Cluster).to_string(),
+            )]),
             "keyspace" => self.keyspace(group_stats),
             _ => Vec::new(),
         };
@@ -184,7 +185,7 @@ impl InfoContext {
 
     /// Returns the fields of INFO replication. The backlog is empty, because announced replicas never lag.
     fn replication(&self) -> Fields {
-        let mut shown = self.worker.cluster.role(self.listener).fields();
+        let mut shown = self.worker.cluster.role(self.client.listener).fields();
         shown.push(("repl_backlog_size".to_owned(), setting(&self.worker.shared, "repl-backlog-size")));
         shown.extend(zeros(&["repl_backlog_first_byte_offset", "repl_backlog_histlen"]));
         shown
@@ -194,6 +195,17 @@ impl InfoContext {
 pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let info = InfoContext::of(ctx);
     let wanted = wanted(args);
+    if ctx.conn.info.listener == ListenerKind::Sentinel {
+        let own = ["server", "cpu"].into_iter().filter(|section| wanted.contains(section));
+        let mut sections: Vec<String> = own.map(|section| info.render(section, None)).collect();
+        // The section `sentinel` is a default section, as `server` is.
+        if args.iter().any(|arg| is(arg, "sentinel"))
+            || wanted.contains("server") && wanted.contains("keyspace")
+        {
+            sections.push(sentinel::info(ctx));
+        }
+        return ctx.reply(&verbatim(sections.join("\r\n")));
+    }
     if !needs_groups(&wanted) {
         return ctx.reply(&verbatim(info.text(&wanted, None)));
     }
@@ -218,10 +230,12 @@ struct GroupStats {
     libraries: u64,
     /// The number of functions in all libraries.
     functions: u64,
+    used_bytes: u64,
     expired_keys: u64,
+    evicted_keys: u64,
     hits: u64,
     misses: u64,
-    databases: [KeyCount; DATABASES as usize],
+    databases: Vec<KeyCount>,
 }
 
 /// The number of keys in a database, and how many of them have a TTL.
@@ -250,20 +264,38 @@ fn combine(answers: Vec<(GroupId, Reply)>, leader_baselines: &mut LeaderBaseline
     for (group, answer) in answers {
         let number = |at| number(&answer, at);
         sum.scripts = sum.scripts.max(number(0)?);
-        let [expired_keys, hits, misses] = leader_baselines.since(group, leader_counters(&answer)?);
+        let [expired_keys, hits, misses, evicted_keys] =
+            leader_baselines.since(group, leader_counters(&answer)?);
         sum.expired_keys += expired_keys;
+        sum.evicted_keys += evicted_keys;
         sum.hits += hits;
         sum.misses += misses;
-        for (db, count) in sum.databases.iter_mut().enumerate() {
-            let expires = number(4 + 2 * db + 1)?;
-            count.keys += number(4 + 2 * db)?;
+        // Storage nodes of earlier versions report neither the used bytes nor the mean TTL.
+        sum.used_bytes += number(USED_BYTES_AT).unwrap_or(0);
+        for (db, [keys_at, expires_at, ttl_at]) in (0..).map(positions_of).enumerate() {
+            let (Some(keys), Some(expires)) = (number(keys_at), number(expires_at)) else { break };
+            if db == sum.databases.len() {
+                sum.databases.push(KeyCount::default());
+            }
+            let count = &mut sum.databases[db];
+            count.keys += keys;
             count.expires += expires;
-            // Storage nodes of an older version do not report the mean TTL.
-            let mean_ttl_ms = number(4 + 2 * usize::from(DATABASES) + db).unwrap_or(0);
-            count.ttl_ms += u128::from(expires) * u128::from(mean_ttl_ms);
+            count.ttl_ms += u128::from(expires) * u128::from(number(ttl_at).unwrap_or(0));
         }
     }
     Some(sum)
+}
+
+/// The index of the used bytes in a group's statistics. The evicted keys follow them.
+const USED_BYTES_AT: usize = 4 + 3 * DATABASES_DEFAULT as usize;
+
+/// Returns the indexes of a database's keys, expiring keys and mean TTL in a group's statistics.
+fn positions_of(db: usize) -> [usize; 3] {
+    let first = usize::from(DATABASES_DEFAULT);
+    match db.checked_sub(first) {
+        None => [4 + 2 * db, 5 + 2 * db, 4 + 2 * first + db],
+        Some(further) => [2, 3, 4].map(|at| USED_BYTES_AT + at + 3 * further),
+    }
 }
 
 /// Returns the integer at index `at` of a group's array reply.
@@ -276,7 +308,12 @@ fn number(answer: &Reply, at: usize) -> Option<u64> {
 }
 
 fn leader_counters(answer: &Reply) -> Option<LeaderCounters> {
-    Some([number(answer, 1)?, number(answer, 2)?, number(answer, 3)?])
+    Some([
+        number(answer, 1)?,
+        number(answer, 2)?,
+        number(answer, 3)?,
+        number(answer, USED_BYTES_AT + 1).unwrap_or(0),
+    ])
 }
 
 /// Returns the integer that follows `name` in a list of names and values, searching nested lists too.

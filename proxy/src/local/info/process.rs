@@ -6,14 +6,14 @@ use std::{
         current_exe,
     },
     fs,
+    sync::atomic::Ordering::Relaxed,
 };
 
 use super::{GroupStats, InfoContext, fields, setting, zeros};
 use crate::{
-    clients::ListenerKind,
     local::connection::REDIS_VERSION,
     stats::memory::{process_memory, read_proc_bytes},
-    worker::Shared,
+    worker::Worker,
 };
 
 /// The maximum of Redis's 24-bit LRU clock, at which `lru_clock` wraps.
@@ -40,7 +40,6 @@ pub fn server(info: &InfoContext) -> super::Fields {
     let shared = &info.worker.shared;
     let seconds = shared.now_ms() / 1000;
     let now_ms = shared.env.clock.now_ms();
-    let mode = if info.listener == ListenerKind::Cluster { "cluster" } else { "standalone" };
     let hz = setting(shared, "hz");
     fields([
         ("redis_version", REDIS_VERSION.to_owned()),
@@ -49,7 +48,7 @@ pub fn server(info: &InfoContext) -> super::Fields {
         ("redis_git_dirty", "0".to_owned()),
         ("redis_build_id", format!("miraft-{}", env!("CARGO_PKG_VERSION"))),
         ("miraft_version", env!("CARGO_PKG_VERSION").to_owned()),
-        ("redis_mode", mode.to_owned()),
+        ("redis_mode", info.client.listener.mode().to_owned()),
         ("os", system()),
         ("arch_bits", usize::BITS.to_string()),
         ("monotonic_clock", "POSIX clock_gettime".to_owned()),
@@ -81,38 +80,41 @@ fn system() -> String {
     }
 }
 
-/// Returns the fields of INFO memory. A proxy holds no keys, so all memory of the process is reported as
-/// overhead.
-pub fn memory(shared: &Shared, group_stats: Option<&GroupStats>) -> super::Fields {
+/// Returns the fields of INFO memory. `used_memory` is the stored data of the cluster, as the groups last reported
+/// it; the fields about allocation describe this process.
+pub fn memory(worker: &Worker, group_stats: Option<&GroupStats>) -> super::Fields {
+    let (shared, settings) = (&worker.shared, worker.cluster.settings());
+    let used = shared.stats.used_bytes.load(Relaxed);
+    let peak = shared.stats.used_bytes_peak.fetch_max(used, Relaxed).max(used);
     let Some(memory) = process_memory(shared.stats.startup_bytes) else { return Vec::new() };
     let mut shown = Vec::new();
     for (name, size) in [
-        ("used_memory", Some(memory.allocated)),
+        ("used_memory", Some(used)),
         ("used_memory_rss", Some(memory.resident)),
-        ("used_memory_peak", Some(memory.peak)),
+        ("used_memory_peak", Some(peak)),
         ("total_system_memory", read_proc_bytes("/proc/meminfo", "MemTotal:")),
         ("used_memory_vm_total", Some(0)),
         ("used_memory_scripts", Some(0)),
-        ("maxmemory", Some(0)),
+        ("maxmemory", Some(settings.maxmemory)),
     ] {
         let Some(size) = size else { continue };
         shown.push((name.to_owned(), size.to_string()));
         shown.push((format!("{name}_human"), human(size)));
     }
     let clients = shared.clients.all();
-    let peak_percentage = memory.allocated as f64 * 100.0 / memory.peak.max(1) as f64;
+    let peak_percentage = used as f64 * 100.0 / peak.max(1) as f64;
     shown.extend(fields([
         ("used_memory_peak_perc", format!("{peak_percentage:.2}%")),
-        ("used_memory_overhead", memory.allocated.to_string()),
+        ("used_memory_overhead", "0".to_owned()),
         ("used_memory_startup", memory.startup.to_string()),
-        ("used_memory_dataset", "0".to_owned()),
-        ("used_memory_dataset_perc", "0.00%".to_owned()),
+        ("used_memory_dataset", used.to_string()),
+        ("used_memory_dataset_perc", "100.00%".to_owned()),
         ("allocator_allocated", memory.allocated.to_string()),
         ("allocator_active", memory.active.to_string()),
         ("allocator_resident", memory.heap.to_string()),
         ("used_memory_lua_human", human(0)),
         ("used_memory_scripts_eval", "0".to_owned()),
-        ("maxmemory_policy", "noeviction".to_owned()),
+        ("maxmemory_policy", settings.maxmemory_policy.name().to_owned()),
         ("mem_clients_normal", clients.iter().map(|client| client.memory_bytes()).sum::<usize>().to_string()),
         ("mem_allocator", "jemalloc".to_owned()),
     ]));

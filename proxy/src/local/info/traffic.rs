@@ -14,7 +14,7 @@ use crate::{
 
 /// INFO counters that are always 0, because they count Redis's own replication, eviction, forks,
 /// defragmentation and I/O threads.
-const IDLE: [&str; 27] = [
+const IDLE: [&str; 26] = [
     "total_net_repl_input_bytes",
     "total_net_repl_output_bytes",
     "sync_full",
@@ -22,7 +22,6 @@ const IDLE: [&str; 27] = [
     "sync_partial_err",
     "expired_time_cap_reached_count",
     "expire_cycle_cpu_milliseconds",
-    "evicted_keys",
     "evicted_clients",
     "total_eviction_exceeded_time",
     "current_eviction_exceeded_time",
@@ -109,6 +108,7 @@ pub fn stats(shared: &Shared, group_stats: Option<&GroupStats>) -> Fields {
     if let Some(stats) = group_stats {
         shown.extend(fields([
             ("expired_keys", stats.expired_keys.to_string()),
+            ("evicted_keys", stats.evicted_keys.to_string()),
             ("keyspace_hits", stats.hits.to_string()),
             ("keyspace_misses", stats.misses.to_string()),
         ]));

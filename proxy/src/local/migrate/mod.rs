@@ -51,7 +51,7 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     }
     let caller = Caller { protocol: Protocol::Resp2, ..ctx.caller() };
     let net = ctx.worker.shared.env.net.clone();
-    let asking = ctx.session.listener == ListenerKind::Cluster;
+    let asking = ctx.conn.info.listener == ListenerKind::Cluster;
     let source = Source { backend: ctx.worker.backend.clone(), caller, slot };
     let is_known = |port| ctx.worker.cluster.is_announced_at(&migration.host, port);
     let is_same_cluster = migration.db == i64::from(caller.db) && migration.port.parse().is_ok_and(is_known);

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use topology::slot_of;
 
 use crate::{
-    clients::{ListenerKind, pause::replicates},
+    clients::{Keyspace, ListenerKind, pause::replicates},
     cluster::Cluster,
     connection::{ClientContext, Queued, Transaction, copied_bytes},
     forward::{namespaces, redirect},
@@ -59,7 +59,7 @@ fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec
             }
             let shard = namespaces::in_transaction(ctx, args, spec)?;
             // The cluster listener refuses keys of several slots, as it does outside a transaction.
-            if ctx.session.listener == ListenerKind::Cluster && shard.is_none() && spec.split.is_none() {
+            if ctx.session.keyspace == Keyspace::Announced && shard.is_none() && spec.split.is_none() {
                 spec.slot(args)?;
             }
             transaction.push(bytes, |transaction| {
@@ -68,7 +68,7 @@ fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec
             })
         }
         Kind::Local(NonTransactional(NonTransactionalCommand::ClusterChange))
-            if ctx.session.listener == ListenerKind::Cluster =>
+            if ctx.conn.info.listener == ListenerKind::Cluster =>
         {
             let request = Cluster::parse_change(spec.id, args)?;
             transaction.push(bytes, |_| Queued::Topology(spec, request))
@@ -85,8 +85,7 @@ fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec
         Kind::Local(command) => {
             if command == Select {
                 // An invalid database number is ignored here; SELECT fails when EXEC runs it.
-                transaction.db =
-                    connection::database(ctx.session.listener, args[0]).unwrap_or(transaction.db);
+                transaction.db = connection::database(ctx, args[0]).unwrap_or(transaction.db);
             }
             transaction.push(copied_bytes(args), |_| Queued::Local { spec, command, args: copy_args(args) })
         }
@@ -104,8 +103,8 @@ fn keep_keyed(
 ) {
     let mut args: SmallVec<[&[u8]; 8]> = SmallVec::from_slice(args);
     let no_touch = ctx.session.wire_flags & wire::FLAG_NO_TOUCH;
-    let listener = ctx.session.listener;
-    let mut flags = wire::flags(ctx.session.protocol) | no_touch | scope::flags(listener, spec);
+    let keyspace = ctx.session.keyspace;
+    let mut flags = wire::flags(ctx.session.protocol) | no_touch | scope::flags(keyspace, spec);
     if let Some(key) = shard {
         args[0] = key;
         flags |= wire::FLAG_SHARD;
@@ -113,7 +112,7 @@ fn keep_keyed(
     if matches!(spec.kind, Kind::Broadcast { .. }) {
         transaction.whole_db.get_or_insert(spec);
     }
-    transaction.announced |= scope::is_limited_to_announced(listener, spec);
+    transaction.announced |= scope::is_limited_to_announced(keyspace, spec);
     transaction.writes |= spec.is_write();
     transaction.slots.extend(spec.key_positions(&args).map(|at| slot_of(args[at])));
     if spec.group_command() == Some(GroupCommand::Script(ScriptCommand::EvalSha)) {

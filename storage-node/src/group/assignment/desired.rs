@@ -7,7 +7,9 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use raft_rocks::{Member, Membership, NodeId};
 use tokio::sync::{Notify, futures::Notified};
-use topology::{Classes, Group, Namespaces, ReplicaId, SlotSet, namespace::ConflictCheck};
+use topology::{
+    Classes, Group, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet, namespace::ConflictCheck,
+};
 
 use super::libraries::AssignedLibraries;
 
@@ -31,9 +33,18 @@ pub struct Desired {
     /// The classes of keyspace events to publish.
     pub notifications: Classes,
     pub namespaces: Namespaces,
+    pub settings: Settings,
+    pub cluster_id: String,
 }
 
 impl Desired {
+    /// Returns the group's share of `maxmemory` in bytes, which is that of its slots, or `None` without a bound.
+    pub fn bytes_max(&self) -> Option<u64> {
+        let share =
+            || u128::from(self.settings.maxmemory) * self.slots.len() as u128 / u128::from(SLOT_COUNT);
+        (self.settings.maxmemory > 0).then(|| share() as u64)
+    }
+
     /// Returns the replicas that should be voters, given the current voters.
     pub fn voters(&self, voting: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let replicas: Vec<ReplicaId> = self.members.iter().map(|(id, _)| ReplicaId(*id)).collect();

@@ -16,6 +16,7 @@ mod admission;
 mod adoption;
 mod batches;
 mod direct;
+mod eviction;
 mod expiry;
 mod hold;
 mod idle_sessions;
@@ -196,6 +197,7 @@ impl Evaluator {
         }
         self.evaluate_backlog().await;
         self.expire_overdue();
+        self.evict_excess();
         if self.has_entry() && self.shared.node.commit_delay.is_open(Instant::now()) {
             // Yield first, so that batches about to arrive join this entry and replies are sent before the
             // disk gets busy.

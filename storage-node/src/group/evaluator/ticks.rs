@@ -30,6 +30,7 @@ impl Evaluator {
         self.adopt();
         self.observers.blocked.remove_closed();
         self.expire_keys();
+        self.reserve_usage();
         self.drop_idle_sessions();
     }
 

@@ -79,7 +79,7 @@ impl Evaluator {
         self.observers.blocked.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
         // Reset the idle times of sessions and keys, which were recorded in the wrong group time.
         self.idle_sessions = IdleSessions::new(self.shared.settings.session_idle);
-        self.pending.reset_access_times();
+        self.pending.usage().clear();
     }
 }
 

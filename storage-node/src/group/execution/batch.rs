@@ -78,18 +78,23 @@ impl SuspendedBatch {
 
 impl Execution<'_> {
     /// Executes the batch, skipping the commands that are already answered.
-    pub fn run(self) -> Executed {
+    pub fn run(mut self) -> Executed {
         let batch = &self.incoming.batch;
         if let Err(refusal) = self.routing.check(&batch.commands) {
             return Executed::Refused(refusal);
         }
-        let settings = self.pending.settings();
-        settings.observed = self.tracking.broadcasts || !self.observers.is_empty();
-        settings.entry_bytes = if batch.seq > 0 { self.disk.entry_bytes() } else { 0 };
-        self.pending.effects().begin_batch();
+        self.begin_batch();
         let replies = Vec::with_capacity(batch.commands.len() / 4 + 16);
         let progress = Progress { replies, commands: self.incoming.done, seen: 0 };
         self.run_slice(progress, None)
+    }
+
+    /// Prepares the pending entry for the batch's writes.
+    pub(super) fn begin_batch(&mut self) {
+        let settings = self.pending.settings();
+        settings.observed = self.tracking.broadcasts || !self.observers.is_empty();
+        settings.entry_bytes = if self.incoming.batch.seq > 0 { self.disk.entry_bytes() } else { 0 };
+        self.pending.effects().begin_batch();
     }
 
     /// Resumes the batch where it was suspended.
@@ -121,6 +126,9 @@ impl Execution<'_> {
             if is_over {
                 // A write batch has one sequence number, so no other batch may run between its commands.
                 return self.suspend(done, None);
+            }
+            if batch.seq > 0 && interrupted.is_none() {
+                self.make_room();
             }
             self.tracking.begin_command(&command, done.commands as usize);
             let denied = self.side_effects.denied.len();

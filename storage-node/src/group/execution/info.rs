@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 
 use commands::{CommandError, wire::WireCommand};
 use datatypes::{
-    database::{self, DATABASES},
+    StoreError,
+    database::{self, DATABASES_DEFAULT},
     lifetime::mean_ttl_ms,
     slots,
 };
@@ -14,26 +15,37 @@ use super::{Execution, Outcome, scripts};
 use crate::group::view::Lookups;
 
 impl Execution<'_> {
-    /// Replies with an array of numbers: stored scripts, expired keys, keyspace hits and misses, then the
-    /// keys and the expiring keys of each database, then the mean time to live of each database in
-    /// milliseconds.
+    /// Replies with an array of numbers, to which later builds may append:
+    ///
+    /// - stored scripts, expired keys, keyspace hits and misses;
+    /// - the keys and the expiring keys of each of the first 16 databases;
+    /// - the mean time to live in each of these, in milliseconds;
+    /// - used bytes and evicted keys;
+    /// - the keys, the expiring keys and the mean time to live of each further database.
     pub(super) fn info_counters(&mut self, command: &WireCommand<'_>) -> Outcome {
         let slots = self.routing.scope(command).slots();
+        let (stats, used, Lookups { hits, misses }) =
+            (&self.shared.stats, self.used_bytes(), self.pending.lookups());
+        let [expired, evicted] =
+            [&stats.expired_keys, &stats.evicted_keys].map(|keys| keys.load(Ordering::Relaxed));
         let mut view = self.pending.view(self.state);
         let scripts = scripts::stored_count(&mut view);
-        let databases = (0..DATABASES).flat_map(|db| [db, database::expiring_of(db)]);
-        let counts: Result<Vec<u64>, _> =
-            databases.map(|db| slots::key_count(&mut view, &slots, db)).collect();
-        let ttls: Result<Vec<u64>, _> =
-            (0..DATABASES).map(|db| mean_ttl_ms(&mut view, &slots, db, self.time_ms)).collect();
-        let seen = view.discard();
-        let expired = self.shared.stats.expired_keys.load(Ordering::Relaxed);
-        let Lookups { hits, misses } = self.pending.lookups();
-        let shown = |(scripts, counts, ttls): (u64, Vec<u64>, Vec<u64>)| {
-            let numbers = [scripts, expired, hits, misses].into_iter().chain(counts).chain(ttls);
-            Reply::Array(numbers.map(|number| Reply::Int(number as i64)).collect())
+        let of_database = |db| {
+            let keys = slots::key_count(&mut view, &slots, db)?;
+            let expiring = slots::key_count(&mut view, &slots, database::expiring_of(db))?;
+            Ok([keys, expiring, mean_ttl_ms(&mut view, &slots, db, self.time_ms)?])
         };
-        let counters = scripts.and_then(|scripts| Ok((scripts, counts?, ttls?)));
-        (counters.map(shown).map_err(CommandError::Store), seen)
+        let databases: Result<Vec<[u64; 3]>, StoreError> =
+            (0..self.settings.databases).map(of_database).collect();
+        let shown = |(scripts, databases): (u64, Vec<[u64; 3]>)| {
+            let (first, further) = databases.split_at(databases.len().min(DATABASES_DEFAULT.into()));
+            let mut numbers = vec![scripts, expired, hits, misses];
+            numbers.extend(first.iter().flat_map(|&[keys, expiring, _]| [keys, expiring]));
+            numbers.extend(first.iter().map(|&[.., ttl_ms]| ttl_ms));
+            numbers.extend([used, evicted].iter().chain(further.as_flattened()));
+            Reply::Array(numbers.into_iter().map(|number| Reply::Int(number as i64)).collect())
+        };
+        let counters = scripts.and_then(|scripts| Ok((scripts, databases?)));
+        (counters.map(shown).map_err(CommandError::Store), view.discard())
     }
 }

@@ -3,6 +3,7 @@
 mod batch;
 mod blocking;
 mod disk_limit;
+mod eviction;
 mod info;
 mod messages;
 mod replication;
@@ -21,11 +22,12 @@ use commands::{
 };
 use datatypes::{
     EncodingLimits, Random,
-    database::{self, DATABASES},
+    database::{self, DATABASES_MAX},
 };
 use proto::v1::{Aside, Publication};
 use raft_rocks::Raft;
 use resp::{Protocol, Reply};
+use topology::Settings;
 
 pub use self::{
     batch::{Executed, SuspendedBatch},
@@ -33,8 +35,8 @@ pub use self::{
     disk_limit::disk_bytes,
 };
 use self::{
-    disk_limit::DiskLimit, messages::Sequences, routing::Routing, scripts::Scripts, tracking::TrackingState,
-    transaction::TransactionProgress,
+    disk_limit::DiskLimit, eviction::Evictor, messages::Sequences, routing::Routing, scripts::Scripts,
+    tracking::TrackingState, transaction::TransactionProgress,
 };
 use super::{
     EntrySeq, assignment::InForce, machine::StateMachine, observers::Observers, queues::Incoming,
@@ -94,6 +96,7 @@ pub struct Executor {
     raft: Raft<StateMachine>,
     scripts: Scripts,
     sequences: Sequences,
+    evictor: Evictor,
     /// The source of each command's random seed.
     random: Random,
     /// The blocked commands that were served and whose replies the evaluator has not taken yet.
@@ -105,8 +108,8 @@ pub struct Executor {
 impl Executor {
     pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
         let random = Random::new(shared.node.entropy.next_u64());
-        let (scripts, sequences) = Default::default();
-        Self { shared, raft, scripts, sequences, random, served: Vec::new(), is_loading: false }
+        let (scripts, sequences, evictor) = Default::default();
+        Self { shared, raft, scripts, sequences, evictor, random, served: Vec::new(), is_loading: false }
     }
 
     /// Prepares one time slice of a batch, at the group time `time_ms`.
@@ -124,11 +127,15 @@ impl Executor {
         let settings = pending.settings();
         settings.event_classes = desired.notifications;
         settings.command_bytes = shared.settings.command_bytes;
+        let bytes_max = desired.bytes_max();
+        settings.is_bounded = bytes_max.is_some();
+        pending.usage().configure(&desired.settings);
         Execution {
             shared,
             raft: &self.raft,
             scripts: &mut self.scripts,
             sequences: &mut self.sequences,
+            evictor: &mut self.evictor,
             random: &mut self.random,
             served: &mut self.served,
             incoming,
@@ -140,6 +147,9 @@ impl Executor {
             routing: Routing::new(assignment, &desired, &incoming.batch),
             limits: commands::limits::from_numbers(&incoming.batch.limits),
             disk: DiskLimit(shared.node.disk_space.bytes()),
+            settings: desired.settings,
+            bytes_max,
+            is_out_of_memory: false,
             tracking: TrackingState::new(shared.node.events.broadcasts()),
             side_effects: Aside::default(),
             messages: Vec::new(),
@@ -162,6 +172,7 @@ pub struct Execution<'a> {
     raft: &'a Raft<StateMachine>,
     scripts: &'a mut Scripts,
     sequences: &'a mut Sequences,
+    evictor: &'a mut Evictor,
     random: &'a mut Random,
     served: &'a mut Vec<Served>,
     incoming: &'a Incoming,
@@ -175,6 +186,11 @@ pub struct Execution<'a> {
     /// The size limits of the compact encodings of collections.
     limits: EncodingLimits,
     disk: DiskLimit,
+    settings: Settings,
+    /// The group's share of `maxmemory`, in bytes.
+    bytes_max: Option<u64>,
+    /// True if the group exceeded its share before the current command, and has no key to evict.
+    is_out_of_memory: bool,
     tracking: TrackingState,
     /// The side effects of this batch's scripts: messages for other groups, statistics and ACL denials.
     side_effects: Aside,
@@ -190,7 +206,7 @@ impl Execution<'_> {
             let unknown = "ERR unknown command id: the proxy is newer than this node";
             return Step::Done((Ok(Reply::error(unknown)), 0));
         };
-        if command.db >= DATABASES {
+        if command.db >= DATABASES_MAX {
             return Step::Done((Err(CommandError::DatabaseOutOfRange), 0));
         }
         if self.is_loading && !works_while_loading(spec) {
@@ -201,6 +217,9 @@ impl Execution<'_> {
         }
         if self.disk.refuses(spec, command, self.pending) {
             return Step::Done((Err(CommandError::DiskFull), 0));
+        }
+        if self.lacks_memory(spec) {
+            return Step::Done((Err(CommandError::OutOfMemory), 0));
         }
         Step::Done(match spec.group_command() {
             None => self.call(spec, command),
@@ -244,6 +263,7 @@ impl Execution<'_> {
             } else {
                 database::shards_of(command.db)
             },
+            databases: self.settings.databases,
             seed: self.random.next_u64(),
             protocol: protocol(command),
             in_script: false,
@@ -277,6 +297,9 @@ impl Execution<'_> {
         let here = task.shards.iter().all(|&slot| self.routing.slots().contains(slot));
         if !here || !task.name().is_some_and(|name| self.routing.is_namespace(name)) {
             return (Err(NamespaceError::Changing.into()), 0);
+        }
+        if self.lacks_memory(task.spec) {
+            return (Err(CommandError::OutOfMemory), 0);
         }
         self.track_namespace(&task);
         let cx = Cx { db: database::shards_of(command.db), ..self.context(command) };

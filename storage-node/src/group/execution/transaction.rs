@@ -70,6 +70,11 @@ impl Execution<'_> {
         if self.disk.is_tight() && any(|this, spec, command| this.disk.refuses(spec, command, this.pending)) {
             return Step::Done((Err(CommandError::DiskFull), 0));
         }
+        if self.is_out_of_memory && any(|this, spec, _| this.lacks_memory(spec)) {
+            let text = [b"EXECABORT Transaction discarded because of: ", &*CommandError::OutOfMemory.text()]
+                .concat();
+            return Step::Done((Ok(Reply::Error(text.into())), 0));
+        }
         // Refuse whole-database commands that span several groups. Outside a transaction the proxy merges the
         // replies of all groups, but inside one it cannot.
         for command in wire::commands(commands).filter_map(Result::ok) {

@@ -15,6 +15,11 @@ impl ArchivedIndexes {
         *indexes = is_needed.then(|| indexes.take().unwrap_or_default());
     }
 
+    /// Returns true if logs are archived.
+    pub fn is_needed(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
     pub fn set(&self, archived: HashMap<u64, u64>) {
         if let Some(indexes) = &mut *self.0.lock() {
             *indexes = archived;

@@ -3,20 +3,32 @@
 use std::{sync::Arc, time::Duration};
 
 use raft_rocks::{LogStore, Peers, Raft};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{ArchivedIndexes, ReplicaConfig};
-use crate::group::{machine::StateMachine, shared::DiskSpace};
+use crate::group::{
+    machine::StateMachine,
+    shared::{DiskSpace, Shared},
+};
 
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
 /// The most log that a node keeps, as a multiple of `checkpoint_log_bytes`, even if a lagging follower needs
 /// more.
 pub(super) const LOG_KEPT: u64 = 8;
+/// The divisors of `maxmemory` that give the most log that a node keeps, and the size of a new segment.
+const BOUND_PER_LOG: u64 = 4;
+const BOUND_PER_SEGMENT: u64 = 16;
+/// The lowest `maxmemory` that the log follows, in bytes.
+const BOUND_MIN: u64 = 16 << 20;
+/// The time for which a follower that got a snapshot can catch up from the log, whatever `maxmemory` is.
+const CATCH_UP: Duration = Duration::from_secs(30);
 
 /// Makes a checkpoint whenever the group has written `checkpoint_log_bytes` of log. It also makes one when
 /// other groups have written much since this group's oldest entry, because that entry keeps the shared log
 /// from being purged.
 pub(super) struct Checkpoints {
+    shared: Arc<Shared>,
     machine: StateMachine,
     raft: Raft<StateMachine>,
     log: LogStore,
@@ -25,16 +37,24 @@ pub(super) struct Checkpoints {
     log_bytes: u64,
     disk_space: Arc<DiskSpace>,
     archived: Arc<ArchivedIndexes>,
+    /// The last time at which a snapshot was being sent.
+    sent_at: Option<Instant>,
 }
 
 impl Checkpoints {
-    pub fn new(config: &ReplicaConfig, group: u64, machine: StateMachine, raft: Raft<StateMachine>) -> Self {
+    pub fn new(
+        config: &ReplicaConfig,
+        shared: Arc<Shared>,
+        machine: StateMachine,
+        raft: Raft<StateMachine>,
+    ) -> Self {
         let (log, peers, disk_space) = (config.log.clone(), config.peers.clone(), config.disk_space.clone());
         let (log_bytes, archived) = (config.options.checkpoint_log_bytes, config.archived.clone());
-        Self { machine, raft, log, peers, group, log_bytes, disk_space, archived }
+        let group = shared.group;
+        Self { shared, machine, raft, log, peers, group, log_bytes, disk_space, archived, sent_at: None }
     }
 
-    pub async fn run(self, stop: CancellationToken) {
+    pub async fn run(mut self, stop: CancellationToken) {
         // Count the bytes written, not the bytes retained: entries kept for lagging followers are no reason
         // for a checkpoint.
         let mut covered = 0;
@@ -47,7 +67,9 @@ impl Checkpoints {
                 _ = tick.tick() => {}
             }
             let written = self.log.group_written_bytes(self.group);
-            let too_old = self.too_old();
+            let bound = self.bound();
+            self.log.limit_segments(bound / BOUND_PER_SEGMENT);
+            let too_old = self.too_old(bound);
             // While the last checkpoint waits for the archive, a newer one would only keep ahead of it.
             let is_due = !is_snapshot_due && written.saturating_sub(covered) >= self.log_bytes
                 || too_old.is_some_and(|index| index > self.machine.durable_index());
@@ -67,10 +89,23 @@ impl Checkpoints {
         }
     }
 
+    /// Returns the size of the data that the log must stay in proportion to: `maxmemory`, unless that is unset or
+    /// the log is needed for a backup or after a snapshot.
+    fn bound(&mut self) -> u64 {
+        if self.machine.is_sending() {
+            self.sent_at = Some(Instant::now());
+        }
+        let is_needed = self.archived.is_needed() || self.sent_at.is_some_and(|at| at.elapsed() < CATCH_UP);
+        match self.shared.meta.desired().settings.maxmemory {
+            bytes if bytes > 0 && !is_needed => bytes.max(BOUND_MIN),
+            _ => u64::MAX,
+        }
+    }
+
     /// Returns the index of the group's last entry that is too old to keep, even for a lagging follower.
-    fn too_old(&self) -> Option<u64> {
-        let kept = if self.disk_space.is_used_up() { 0 } else { LOG_KEPT * self.log_bytes };
-        self.log.last_before(self.group, kept)
+    fn too_old(&self, bound: u64) -> Option<u64> {
+        let kept = (LOG_KEPT * self.log_bytes).min(bound / BOUND_PER_LOG);
+        self.log.last_before(self.group, if self.disk_space.is_used_up() { 0 } else { kept })
     }
 
     /// Lets Raft purge the durable entries, except those that it keeps for followers, once the archive has them;

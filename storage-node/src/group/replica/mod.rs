@@ -5,6 +5,7 @@ mod checkpoints;
 mod cut_off;
 mod freeze;
 mod membership;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -123,9 +124,10 @@ impl Replica {
         let elections = elections.then(|()| early);
         tokio::spawn(stop.clone().run_until_cancelled_owned(elections));
         tokio::spawn(Evaluator::new(shared.clone(), raft.clone()).run(stop.clone()));
-        let checkpoints = Checkpoints::new(config, group, machine.clone(), raft.clone());
+        let checkpoints = Checkpoints::new(config, shared.clone(), machine.clone(), raft.clone());
         tokio::spawn(checkpoints.run(stop.clone()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(machine.clone().ensure_slot_counts()));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(space::run(shared.clone(), machine.clone())));
         let (log, registry) = (config.log.clone(), config.registry.clone());
         Ok(Self { shared, raft, machine, log, registry, stop, changing: Arc::default(), cut_off })
     }

@@ -29,6 +29,7 @@ use crate::events::Hub;
 #[derive(Debug, Default)]
 pub struct GroupStats {
     pub expired_keys: AtomicU64,
+    pub evicted_keys: AtomicU64,
 }
 
 /// The services of the storage node that a replica uses.

@@ -12,6 +12,7 @@ pub mod patch;
 mod range_cache;
 mod scan;
 mod sessions;
+pub mod sizes;
 pub mod state;
 
 pub use scan::Direction;

@@ -30,6 +30,7 @@ use super::{
     range_cache::RangeCache,
     scan::{Direction, Layers},
     sessions::Sessions,
+    sizes::SlotSizes,
 };
 use crate::engine::{EngineError, GroupDb, WriteBatch};
 
@@ -116,8 +117,8 @@ impl Frozen {
     }
 }
 
-/// The replicated state of one group: RocksDB, the unflushed changes in memory, the sessions and the key
-/// counts.
+/// The replicated state of one group: RocksDB, the unflushed changes in memory, the sessions, the key
+/// counts and the sizes of slots.
 pub struct GroupState {
     db: GroupDb,
     delta: Layer<()>,
@@ -129,6 +130,7 @@ pub struct GroupState {
     has_disk_failed: AtomicBool,
     pub applied: Applied,
     pub sessions: Sessions,
+    pub sizes: SlotSizes,
     slot_counts: SlotCounts,
     /// The index of the last entry that made the key counts per slot unknown. A recount from before that
     /// entry is useless.
@@ -143,6 +145,7 @@ impl GroupState {
         let applied = stored_applied(&db)?;
         let sessions = load_sessions(&db)?;
         let (slot_counts, uncounted_at) = (SlotCounts::load(&db)?, applied.index());
+        let sizes = SlotSizes::load(&db, applied.index())?;
         let (delta, frozen, range_cache, has_disk_failed) = Default::default();
         let mut state = Self {
             db,
@@ -153,6 +156,7 @@ impl GroupState {
             has_disk_failed,
             applied,
             sessions,
+            sizes,
             slot_counts,
             uncounted_at,
             entries: 0,
@@ -241,6 +245,7 @@ impl GroupState {
             return Ok(());
         }
         let counts = effects.counts().map_err(malformed)?;
+        let sizes = effects.sizes().map_err(malformed)?;
         let sessions: Vec<_> = effects.sessions().collect::<Result<_, _>>().map_err(malformed)?;
         let slots = effects.slots().map_err(malformed)?;
         let namespaces = effects.namespaces().map_err(malformed)?;
@@ -292,6 +297,11 @@ impl GroupState {
             self.slot_counts.apply(change);
         }
         self.count_if_empty();
+        match sizes {
+            Some(changes) => changes.into_iter().for_each(|change| self.sizes.apply(change)),
+            None if has_ops => self.sizes.forget(),
+            None => {}
+        }
         self.applied.format = self.applied.format.max(effects.format());
         for record in sessions {
             self.sessions.apply(record, self.applied.time_ms);
@@ -388,7 +398,7 @@ impl GroupState {
         matches!(self.frozen, Frozen::Flushing(..))
     }
 
-    /// Freezes the delta, together with the applied record, sessions and counts, and returns the job that
+    /// Freezes the delta, together with the applied record, sessions, counts and sizes, and returns the job that
     /// writes it to RocksDB. If an earlier job has not succeeded, returns that job instead.
     pub fn start_flush(&mut self) -> Arc<FlushJob> {
         if let Frozen::Flushing(_, job) = &self.frozen {
@@ -400,6 +410,9 @@ impl GroupState {
             self.delta.set(&session_key(id), stored.into(), ());
         }
         for (key, page) in self.slot_counts.take_changes() {
+            self.delta.set(&key, page.map_or(Value::DELETED, |page| Value::copy_of(&page)), ());
+        }
+        for (key, page) in self.sizes.take_changes(self.applied.index()) {
             self.delta.set(&key, page.map_or(Value::DELETED, |page| Value::copy_of(&page)), ());
         }
         let layer = Arc::new(std::mem::take(&mut self.delta));

@@ -1,22 +1,23 @@
 //! The key-value view through which a command reads and writes: the committed state with the overlay of
 //! uncommitted writes on top.
 
-mod access_times;
 mod cursor_cache;
 mod deleted_ranges;
 mod memory_quota;
 mod overlay;
 mod pending;
 mod scope;
+mod sizes;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::{cell::Cell, ops::ControlFlow};
 
 use bytes::Bytes;
 use commands::CommandError;
 use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
-use datatypes::{Event, Observer, ScanContext};
+use datatypes::{Event, Observer, ScanContext, Usage};
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::{Slot, SlotSet};
@@ -30,6 +31,7 @@ pub use self::{
     overlay::{Lookups, ViewSettings},
     pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry, Written},
     scope::{Scope, reach},
+    usage::UsageTable,
 };
 use super::{
     EntrySeq,
@@ -76,6 +78,8 @@ pub struct View<'a> {
     marks: Vec<(RollbackPoint, CountChanges, bool)>,
     quota: MemoryQuota,
     last_read: Option<LastRead>,
+    /// The number of pairs that were read to measure deleted ranges.
+    measured_pairs: usize,
     scope: Scope<'a>,
     /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
     overfull: bool,
@@ -198,6 +202,7 @@ impl<'a> View<'a> {
             marks: Vec::new(),
             quota: MemoryQuota::new(overlay.settings.command_bytes),
             last_read: None,
+            measured_pairs: 0,
             scope: Scope::Group,
             overfull: false,
             state,
@@ -298,6 +303,9 @@ impl<'a> View<'a> {
     /// Rolls back everything done since `point`, except the changes of key counts.
     fn roll_back_to(&mut self, point: RollbackPoint) {
         self.last_read = None;
+        if self.undo.len() > point.undo {
+            self.overlay.lengths.clear();
+        }
         for undo in self.undo.drain(point.undo..).rev() {
             match undo {
                 Undo::Point(key, previous) => {
@@ -421,6 +429,7 @@ impl Kv for View<'_> {
             },
             Found::Below => (self.state.get(key).map_err(|error| self.unreadable(error))?, None),
         };
+        self.overlay.lengths.replace(key, value.as_ref().map(Bytes::len));
         if let Some(value) = value.as_ref().filter(|value| value.len() >= PATCHED_MIN) {
             self.last_read = Some(LastRead { key: key.into(), value: value.clone(), position });
         }
@@ -471,6 +480,7 @@ impl KvMut for View<'_> {
             self.overfull = true;
             return;
         }
+        self.resize(&key, Some(value.len()));
         let tag = self.tag();
         self.overlay.deleted_ranges.exclude(&key);
         match &patch {
@@ -484,6 +494,7 @@ impl KvMut for View<'_> {
     fn delete(&mut self, key: Bytes) {
         // Delete even if the entry is full, so that a loop that deletes until nothing is left terminates.
         self.overfull |= !self.effects.has_room(key.len());
+        self.resize(&key, None);
         let tag = self.tag();
         self.overlay.deleted_ranges.extend_over(&key);
         self.effects.delete(&key);
@@ -495,6 +506,7 @@ impl KvMut for View<'_> {
         if from >= to {
             return;
         }
+        self.resize_range(&from, &to);
         let tag = self.tag();
         self.last_read = None;
         self.effects.delete_range(&from, &to);
@@ -573,12 +585,20 @@ impl Observer for View<'_> {
 
     fn record_access(&mut self, head: &[u8], now_ms: u64) {
         if !self.overlay.settings.no_touch {
-            self.overlay.access_times.record(head, now_ms);
+            self.overlay.usage.record(head, now_ms);
         }
     }
 
+    fn set_usage(&mut self, head: &[u8], now_ms: u64, usage: Usage) {
+        self.overlay.usage.set(head, now_ms, usage);
+    }
+
+    fn frequency(&self, head: &[u8], now_ms: u64) -> Option<u8> {
+        self.overlay.usage.frequency(head, now_ms)
+    }
+
     fn idle_ms(&self, head: &[u8], now_ms: u64) -> u64 {
-        self.overlay.access_times.idle_ms(head, now_ms)
+        self.overlay.usage.idle_ms(head, now_ms)
     }
 
     /// Makes the reply wait for the pending entry after the command found an expired key. That entry

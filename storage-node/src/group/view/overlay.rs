@@ -5,13 +5,14 @@ use std::collections::VecDeque;
 use topology::Classes;
 
 use super::{
-    Paused, UNDO_KEPT_MAX, Undo, Written, access_times::AccessTimes, cursor_cache::CursorCache,
-    deleted_ranges::DeletedRanges,
+    Paused, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache,
+    deleted_ranges::DeletedRanges, sizes::KnownLengths,
 };
 use crate::group::{
     EntrySeq,
     store::{
         counts::{ByDatabase, database_at},
+        effects::EffectsBuilder,
         memory::Layer,
         state::GroupState,
     },
@@ -37,6 +38,8 @@ pub struct ViewSettings {
     pub command_bytes: u64,
     /// The largest entry, in bytes, that fits on the disk while a write batch runs; 0 means no limit.
     pub entry_bytes: usize,
+    /// True if `maxmemory` is set.
+    pub is_bounded: bool,
     /// True if the current command does not update the idle time of its keys.
     pub no_touch: bool,
     /// True if a read fails unless it is of one short value that is in memory. The command then counts as
@@ -67,7 +70,8 @@ pub struct Overlay {
     /// The key ranges that are known to be empty in both the committed state and the overlay.
     pub deleted_ranges: DeletedRanges,
     pub cursors: CursorCache,
-    pub access_times: AccessTimes,
+    pub usage: UsageTable,
+    pub(super) lengths: KnownLengths,
     /// The keyspace hits and misses since this replica became leader.
     pub lookups: Lookups,
 }
@@ -80,6 +84,11 @@ impl Overlay {
         }
         self.layer.forget_cleared(|tag| tag.entry_seq <= entry_seq);
         self.counts.settle(entry_seq);
+    }
+
+    /// Returns the stored bytes of the group after the entries in flight.
+    pub fn stored_bytes(&self, state: &GroupState) -> i64 {
+        state.sizes.total() + self.counts.unapplied_entries(state).map(|entry| entry.growth).sum::<i64>()
     }
 
     /// Keeps the allocation of a finished command's undo log for the next command.
@@ -111,6 +120,8 @@ struct EntryCounts {
     /// The value that [`GroupState::entries`] reaches when this entry is applied.
     number: u64,
     encoded: Vec<u8>,
+    /// The bytes by which the entry makes the group grow.
+    growth: i64,
 }
 
 impl PendingCounts {
@@ -119,10 +130,11 @@ impl PendingCounts {
         self.entries = state.entries();
     }
 
-    /// Records that an entry with these encoded key count changes is now in flight.
-    pub fn send(&mut self, entry_seq: EntrySeq, encoded: &[u8]) {
+    /// Records that an entry with these effects is now in flight.
+    pub fn send(&mut self, entry_seq: EntrySeq, effects: &EffectsBuilder) {
         self.entries += 1;
-        self.in_flight.push_back(EntryCounts { entry_seq, number: self.entries, encoded: encoded.to_vec() });
+        let (encoded, growth) = (effects.counts().to_vec(), effects.growth());
+        self.in_flight.push_back(EntryCounts { entry_seq, number: self.entries, encoded, growth });
     }
 
     fn settle(&mut self, entry_seq: EntrySeq) {
@@ -133,8 +145,12 @@ impl PendingCounts {
     /// Returns the key count changes of the entries that `state` has not applied. An entry can be applied
     /// before it is settled.
     pub fn unapplied(&self, state: &GroupState) -> impl Iterator<Item = &[u8]> {
+        self.unapplied_entries(state).map(|entry| &entry.encoded[..])
+    }
+
+    fn unapplied_entries(&self, state: &GroupState) -> impl Iterator<Item = &EntryCounts> {
         let applied = state.entries();
-        self.in_flight.iter().filter(move |entry| entry.number > applied).map(|entry| &entry.encoded[..])
+        self.in_flight.iter().filter(move |entry| entry.number > applied)
     }
 
     /// Returns the number of keys, including uncommitted changes, of the database with index `at`.

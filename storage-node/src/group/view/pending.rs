@@ -2,8 +2,9 @@
 //! readable until they are settled.
 
 use bytes::Bytes;
+use topology::FORMAT_WITH_SETTINGS;
 
-use super::{Lookups, Overlay, Paused, View, ViewSettings, access_times::AccessTimes};
+use super::{Lookups, Overlay, Paused, UsageTable, View, ViewSettings};
 use crate::group::{
     EntrySeq,
     observers::{Changes, Notifications},
@@ -168,9 +169,13 @@ impl Pending {
         self.overlay.lookups = lookups;
     }
 
-    /// Resets the idle times of all keys.
-    pub fn reset_access_times(&mut self) {
-        self.overlay.access_times = AccessTimes::default();
+    pub fn usage(&mut self) -> &mut UsageTable {
+        &mut self.overlay.usage
+    }
+
+    /// Returns the stored bytes of the group, including all uncommitted writes.
+    pub fn stored_bytes(&self, state: &GroupState) -> u64 {
+        (self.overlay.stored_bytes(state) + self.effects.growth()).max(0).cast_unsigned()
     }
 
     /// Returns the number of key writes in the pending entry.
@@ -232,7 +237,8 @@ fn encode(
     entry_seq: EntrySeq,
     header: &EntryHeader,
 ) -> Bytes {
-    overlay.counts.send(entry_seq, effects.counts());
+    overlay.counts.send(entry_seq, effects);
     effects.in_first_format = header.format == 0;
+    effects.omits_sizes = header.format < FORMAT_WITH_SETTINGS;
     effects.finish(header.term, header.time_ms)
 }

@@ -10,7 +10,6 @@ use super::{
 use crate::{
     admin::{Member, Members},
     cluster::names,
-    target::host_of,
 };
 
 /// The lowest id that a meta node picks for itself. Nodes with such ids also rejoin automatically.
@@ -142,7 +141,7 @@ fn replacement(member: &Member) -> String {
         true => format!(
             "start it again; if its data directory is lost, use an empty one and it rejoins automatically. \
              If its machine is gone for good, start another server first, then: miraft cluster retire {}",
-            host_of(&member.address)
+            topology::host_of(&member.address)
         ),
         false => format!(
             "start it again with its data directory. If that is lost, start another one with `join` and an \

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use topology::{ClusterState, Group, GroupId};
+use topology::{ClusterState, Group, GroupId, host_of};
 
 use super::{
     super::{
@@ -17,7 +17,6 @@ use super::{
 use crate::{
     admin::{Health, Members},
     cluster::names,
-    target::host_of,
 };
 
 /// The voters of one Raft group.

@@ -4,7 +4,8 @@ use datatypes::json::Document;
 use datatypes::rdb::{self, Members, RdbError, Value};
 use datatypes::stream::Stream;
 use datatypes::{
-    Edit, Element, Elements, Event, Field, List, ReadView, Scored, SortedEdit, SortedSet, Type, WriteView,
+    Edit, Element, Elements, Event, Field, List, ReadView, Scored, SortedEdit, SortedSet, Type, Usage,
+    WriteView, key,
 };
 use resp::Reply;
 
@@ -89,6 +90,7 @@ pub fn restore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         }
     }
     keyspace.notify(args.at(0)?, Event::generic("restore"));
+    kv.set_usage(&key::head_buf(cx.db, args.at(0)?), cx.now_ms, options.usage.unwrap_or(Usage::New));
     Ok(Reply::OK)
 }
 
@@ -143,36 +145,33 @@ fn restore_members(mut set: Edit<'_, '_>, members: &Members, cx: &Cx) -> Result<
     Ok(())
 }
 
-/// The options of RESTORE. IDLETIME and FREQ are validated but have no effect.
+/// The options of RESTORE.
 #[derive(Debug, Default)]
 struct Options {
     replace: bool,
     /// True if ABSTTL was given, so the TTL argument is a Unix time in milliseconds.
     absolute: bool,
+    /// The value of IDLETIME or FREQ.
+    usage: Option<Usage>,
 }
 
 impl Options {
     fn parse(words: &[&[u8]]) -> Result<Self, CommandError> {
         let mut options = Self::default();
-        let (mut idletime, mut frequency) = (false, false);
         let mut rest = words.iter();
         while let Some(word) = rest.next() {
             if is(word, "REPLACE") {
                 options.replace = true;
             } else if is(word, "ABSTTL") {
                 options.absolute = true;
-            } else if is(word, "IDLETIME") && !frequency {
-                idletime = true;
+            } else if is(word, "IDLETIME") && !matches!(options.usage, Some(Usage::Frequency(_))) {
                 let seconds = int(rest.next().ok_or(CommandError::Syntax)?)?;
-                if seconds < 0 {
-                    return Err(CommandError::InvalidIdletime);
-                }
-            } else if is(word, "FREQ") && !idletime {
-                frequency = true;
-                let often = int(rest.next().ok_or(CommandError::Syntax)?)?;
-                if !(0..=255).contains(&often) {
-                    return Err(CommandError::InvalidFrequency);
-                }
+                let seconds = u64::try_from(seconds).map_err(|_| CommandError::InvalidIdletime)?;
+                options.usage = Some(Usage::IdleMs(seconds.saturating_mul(1000)));
+            } else if is(word, "FREQ") && !matches!(options.usage, Some(Usage::IdleMs(_))) {
+                let counter = int(rest.next().ok_or(CommandError::Syntax)?)?;
+                let counter = u8::try_from(counter).map_err(|_| CommandError::InvalidFrequency)?;
+                options.usage = Some(Usage::Frequency(counter));
             } else {
                 return Err(CommandError::Syntax);
             }

@@ -52,12 +52,17 @@ pub fn refcount(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 pub fn idletime(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let idle_ms = kv.idle_ms(&key::head(cx.db, args.at(1)?), cx.now_ms);
-    with_record(kv, args, cx, |_| Ok(Reply::Int((idle_ms / 1000).cast_signed())))
+    let head = key::head(cx.db, args.at(1)?);
+    let idle = match kv.frequency(&head, cx.now_ms) {
+        Some(_) => Err(CommandError::IdleTimeNotTracked),
+        None => Ok(Reply::Int((kv.idle_ms(&head, cx.now_ms) / 1000).cast_signed())),
+    };
+    with_record(kv, args, cx, |_| idle)
 }
 
 pub fn freq(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    with_record(kv, args, cx, |_| Err(CommandError::FrequencyNotTracked))
+    let frequency = kv.frequency(&key::head(cx.db, args.at(1)?), cx.now_ms);
+    with_record(kv, args, cx, |_| Ok(Reply::Int(frequency.ok_or(CommandError::FrequencyNotTracked)?.into())))
 }
 
 /// Looks up the key of an OBJECT subcommand (the second argument) and returns `reply` for its record, or

@@ -6,7 +6,7 @@ use resp::Reply;
 
 use super::super::{Outcome, flag, keyspace};
 use crate::args::{database, is};
-use crate::{Args, CommandError, Cx};
+use crate::{Args, CommandError, Cx, DATABASES_MAX};
 
 pub fn rename(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     move_key(kv, args, cx, true)?;
@@ -41,7 +41,7 @@ fn move_key(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, replace: bool) -> 
 /// Executes `COPY source destination [DB n] [REPLACE]`.
 pub fn copy(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (from, to) = (args.at(0)?, args.at(1)?);
-    let (db, replace) = copy_options(args)?;
+    let (db, replace) = copy_options(args, cx.databases)?;
     let db = db.unwrap_or(cx.db);
     if db == cx.db && from == to {
         return Err(CommandError::SameObject);
@@ -63,18 +63,18 @@ pub fn copy(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Returns true if these COPY arguments name a destination database other than 0, which cluster mode does not
 /// have.
 pub fn copies_elsewhere(args: &Args<'_>) -> bool {
-    copy_options(args).is_ok_and(|(db, _)| db.is_some_and(|db| db != 0))
+    copy_options(args, DATABASES_MAX).is_ok_and(|(db, _)| db.is_some_and(|db| db != 0))
 }
 
 /// Parses the COPY options `[DB n] [REPLACE]`.
-fn copy_options(args: &Args<'_>) -> Result<(Option<u8>, bool), CommandError> {
+fn copy_options(args: &Args<'_>, databases: u8) -> Result<(Option<u8>, bool), CommandError> {
     let (mut db, mut replace) = (None, false);
     let mut rest = args.from(2).iter();
     while let Some(word) = rest.next() {
         if is(word, "REPLACE") {
             replace = true;
         } else if is(word, "DB") {
-            db = Some(database(rest.next().ok_or(CommandError::Syntax)?)?);
+            db = Some(database(rest.next().ok_or(CommandError::Syntax)?, databases)?);
         } else {
             return Err(CommandError::Syntax);
         }
@@ -85,7 +85,7 @@ fn copy_options(args: &Args<'_>) -> Result<(Option<u8>, bool), CommandError> {
 /// Executes `MOVE key db`. The key keeps its expiry, and an existing key in the destination is never
 /// overwritten.
 pub fn move_to_database(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let (key, db) = (args.at(0)?, database(args.at(1)?)?);
+    let (key, db) = (args.at(0)?, database(args.at(1)?, cx.databases)?);
     if db == cx.db {
         return Err(CommandError::SameObject);
     }

@@ -7,16 +7,16 @@ use datatypes::swap::swap_databases;
 use resp::Reply;
 
 use super::super::Outcome;
-use crate::{Args, CommandError, Cx, DATABASES};
+use crate::{Args, CommandError, Cx};
 
 const INVALID_FIRST: CommandError = CommandError::Specific("ERR invalid first DB index");
 const INVALID_SECOND: CommandError = CommandError::Specific("ERR invalid second DB index");
 
 /// Executes `SWAPDB index1 index2` on the keys of this group.
-pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, _: &Cx) -> Outcome {
+pub fn swapdb(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let first = index(args.at(0)?, INVALID_FIRST)?;
     let second = index(args.at(1)?, INVALID_SECOND)?;
-    let database = |index: i32| u8::try_from(index).ok().filter(|&db| db < DATABASES);
+    let database = |index: i32| u8::try_from(index).ok().filter(|&db| db < cx.databases);
     let (Some(first), Some(second)) = (database(first), database(second)) else {
         return Err(CommandError::DatabaseOutOfRange);
     };

@@ -12,7 +12,7 @@ use super::super::write::put_length;
 use super::Version;
 use super::values::{Hash, HashForm, Key};
 use crate::collection::next_field_expiry;
-use crate::database::{self, DATABASES, shards_of};
+use crate::database::{self, DATABASES_MAX, shards_of};
 use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::record::{Record, corrupt};
@@ -85,7 +85,7 @@ impl<K: Kv + Clone> Exporter<'_, K> {
     /// Emits all keys except namespaces, each database after the opcode that selects it.
     pub fn keys(&self, version: Version, emit: &mut dyn FnMut(Piece)) -> Result<(), StoreError> {
         let (mut kv, mut out) = (self.kv.clone(), Chunks { bytes: BytesMut::new(), emit });
-        for db in (0..DATABASES).filter(|&db| self.kv.key_count(db) > 0) {
+        for db in (0..DATABASES_MAX).filter(|&db| self.kv.key_count(db) > 0) {
             out.bytes.put_u8(SELECT);
             put_length(&mut out.bytes, db.into());
             self.each_key(db, |key| key.write(&mut kv, version, &mut out).map(ControlFlow::Continue))?;
@@ -99,7 +99,7 @@ impl<K: Kv + Clone> Exporter<'_, K> {
     pub fn namespaces(&self, version: Version, emit: &mut dyn FnMut(Piece)) -> Result<(), StoreError> {
         let mut out = Chunks { bytes: BytesMut::new(), emit };
         let mut kv = self.kv.clone();
-        for db in (0..DATABASES).filter(|&db| self.kv.key_count(shards_of(db)) > 0) {
+        for db in (0..DATABASES_MAX).filter(|&db| self.kv.key_count(shards_of(db)) > 0) {
             // Each slot is listed under the name of its next namespace.
             let mut next = BTreeMap::<Bytes, Vec<Slot>>::new();
             let mut slots: Vec<Slot> = shards().filter(|&slot| self.slots.contains(slot)).collect();

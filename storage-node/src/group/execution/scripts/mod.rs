@@ -24,7 +24,7 @@ use commands::{
 use datatypes::{KvMut, StoreError};
 use proto::v1::{Aside, Publication};
 use resp::Reply;
-use scripting::{ScriptContext, ScriptError, TableHost, sha1_hex};
+use scripting::{ScriptContext, ScriptError, ServerInfo, TableHost, sha1_hex};
 use topology::Namespaces;
 
 pub use self::cache::{all as stored_scripts, count as stored_count};
@@ -38,7 +38,10 @@ use self::{
 use super::{Execution, Executor, Interrupted, Step, messages::message};
 use crate::{
     events::{Hub, Kind},
-    group::view::{self, Scope, View},
+    group::{
+        assignment::MetaLink,
+        view::{self, Scope, View},
+    },
 };
 
 /// The time for which a script sees a frozen clock, as in Redis, which reads its clock again once it replies
@@ -153,6 +156,7 @@ impl<'e> Execution<'e> {
             stores_script,
             any_slots: env.any_slots,
             in_transaction: self.pending.is_in_transaction(),
+            is_out_of_memory: self.is_out_of_memory,
         };
         let view = self.pending.view(self.state);
         let mut view = view.with_scope(env.scope);
@@ -233,6 +237,8 @@ impl<'e> Execution<'e> {
             namespaces,
             user,
             hub,
+            meta: &self.shared.meta,
+            used_bytes: self.used_bytes(),
             group,
             shows_calls,
             is_full,
@@ -263,6 +269,8 @@ struct Environment<'a> {
     /// The ACL user that the script runs as; `None` for an unrestricted user.
     user: Option<&'a ScriptUser>,
     hub: &'a Hub,
+    meta: &'a MetaLink,
+    used_bytes: u64,
     group: u64,
     /// True if the commands that the script calls are to be reported for MONITOR.
     shows_calls: bool,
@@ -281,6 +289,16 @@ struct Environment<'a> {
 }
 
 impl Environment<'_> {
+    fn info(&self) -> ServerInfo {
+        let desired = self.meta.desired();
+        ServerInfo {
+            cluster_id: desired.cluster_id.clone(),
+            used_memory: self.used_bytes,
+            maxmemory: desired.bytes_max().unwrap_or(0),
+            maxmemory_policy: desired.settings.maxmemory_policy.name(),
+        }
+    }
+
     fn words(&self) -> Arc<[Bytes]> {
         std::iter::once(self.name.as_bytes())
             .chain(self.args.iter().copied())
@@ -368,7 +386,7 @@ impl ActiveScript {
             }
         };
         let mut show = |db: u8, argv: &[&[u8]]| side_effects.borrow_mut().show(db, argv);
-        let ran = self.lua.deadline.ran();
+        let (ran, info) = (self.lua.deadline.ran(), || env.info());
         let mut host = TableHost::resuming(view, self.context, env.serves, &mut log)
             .refusing_namespaces(&is_namespace)
             .disk_full(env.is_full)
@@ -377,6 +395,7 @@ impl ActiveScript {
             .with_rights(Some(&restrictions))
             .tracking_reads(reads.is_some().then_some(&note_read))
             .with_replication(env.progress)
+            .with_info(&info)
             .publishing(&mut publish)
             .monitored_by(env.shows_calls.then_some(&mut show as &mut scripting::Monitor<'_>));
         let result = self.lua.engine.resume(&mut self.lua.run, &mut host);

@@ -83,6 +83,7 @@ pub(super) struct ScriptRequest<'a> {
     /// True if the script may use keys from different slots of this group.
     pub any_slots: bool,
     pub in_transaction: bool,
+    pub is_out_of_memory: bool,
 }
 
 impl ScriptRequest<'_> {
@@ -194,6 +195,7 @@ impl ScriptRequest<'_> {
             args,
             read_only: self.spec.flags.has(flag::READONLY),
             cluster: true,
+            is_out_of_memory: self.is_out_of_memory,
             seed: self.cx.seed,
             supervisor: self.deadline.clone(),
         }

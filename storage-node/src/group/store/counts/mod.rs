@@ -26,18 +26,19 @@ pub mod recount;
 use std::ops::{Deref, DerefMut};
 
 use commands::wire::{put_varint, take_varint};
-use datatypes::database::{self, DATABASES};
+use datatypes::database::{self, DATABASES_MAX};
 use serde::{Deserialize, Serialize};
 use topology::{SLOT_COUNT, Slot};
 
-use super::effects::Malformed;
+use super::effects::{Malformed, put_signed, take_signed};
 use crate::engine::{EngineError, GroupDb};
 
-const DATABASE_COUNT: usize = DATABASES as usize;
-/// The number of counters: one per database and one for each database's namespace shards, and all of these
-/// again for keys with an expiry.
-const COUNTERS: usize = 2 * ALL_KEYS;
-const ALL_KEYS: usize = 2 * DATABASE_COUNT;
+/// The number of databases in one block of counters. A block has the keys of each of its databases, then their
+/// namespace shards, and then both again for keys with an expiry. Formats before 4 have only the first block.
+const BLOCK_DATABASES: usize = 16;
+const ALL_KEYS: usize = 2 * BLOCK_DATABASES;
+const BLOCK: usize = 2 * ALL_KEYS;
+const COUNTERS: usize = BLOCK * (DATABASES_MAX as usize / BLOCK_DATABASES);
 
 /// An array with one value for each kind of database, indexed by [`index_of`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,16 +67,17 @@ impl<T> DerefMut for ByDatabase<T> {
 /// Returns the index of a database in [`ByDatabase`].
 #[inline]
 pub fn index_of(db: u8) -> usize {
-    let shards = usize::from(database::is_shards(db)) * DATABASE_COUNT;
+    let shards = usize::from(database::is_shards(db)) * BLOCK_DATABASES;
     let expiring = usize::from(database::is_expiring(db)) * ALL_KEYS;
-    usize::from(db) % DATABASE_COUNT + shards + expiring
+    let number = usize::from(db % DATABASES_MAX);
+    number / BLOCK_DATABASES * BLOCK + number % BLOCK_DATABASES + shards + expiring
 }
 
 /// Returns the database that has this index in [`ByDatabase`].
 pub fn database_at(index: usize) -> u8 {
     let is_odd = |stride: usize| !(index / stride).is_multiple_of(2);
-    let db = (index % DATABASE_COUNT) as u8;
-    let db = if is_odd(DATABASE_COUNT) { database::shards_of(db) } else { db };
+    let db = (index / BLOCK * BLOCK_DATABASES + index % BLOCK_DATABASES) as u8;
+    let db = if is_odd(BLOCK_DATABASES) { database::shards_of(db) } else { db };
     if is_odd(ALL_KEYS) { database::expiring_of(db) } else { db }
 }
 
@@ -94,7 +96,8 @@ impl From<Vec<u64>> for KeyCounts {
 
 impl From<KeyCounts> for Vec<u64> {
     fn from(counts: KeyCounts) -> Self {
-        counts.0.to_vec()
+        let used = counts.0.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
+        counts.0[..used.max(BLOCK)].to_vec()
     }
 }
 
@@ -105,7 +108,7 @@ impl KeyCounts {
 
     /// Returns the number of keys in all databases, including shards of namespaces.
     pub fn sum(&self) -> u64 {
-        self.0[..ALL_KEYS].iter().sum()
+        self.0.chunks(BLOCK).flat_map(|block| &block[..ALL_KEYS]).sum()
     }
 
     pub fn add(&mut self, change: &CountChange) {
@@ -149,7 +152,7 @@ impl CountChange {
             ChangeKind::InSlot(slot, delta) => {
                 out.extend_from_slice(&slot.number().to_le_bytes());
                 out.push(self.db);
-                put_varint(out, (delta << 1 ^ delta >> 63) as usize);
+                put_signed(out, delta);
             }
             ChangeKind::Cleared((first, last), removed) => {
                 out.extend_from_slice(&(first | CLEARED).to_le_bytes());
@@ -167,9 +170,8 @@ impl CountChange {
         let number = u16::from_le_bytes([low, high]);
         *rest = tail;
         let kind = if number & CLEARED == 0 {
-            let delta = take_varint(rest).map_err(|_| TRUNCATED)? as i64;
-            let slot = Slot::new(number).ok_or(Malformed("slot"))?;
-            ChangeKind::InSlot(slot, delta.cast_unsigned().wrapping_shr(1).cast_signed() ^ -(delta & 1))
+            let delta = take_signed(rest)?;
+            ChangeKind::InSlot(Slot::new(number).ok_or(Malformed("slot"))?, delta)
         } else {
             let (&last, tail) = rest.split_first_chunk().ok_or(TRUNCATED)?;
             *rest = tail;

@@ -8,6 +8,7 @@ use super::{OP_DELETE, OP_DELETE_RANGE, OP_PATCH, OP_PUT, Op, Version, take_op};
 use crate::group::store::{
     counts::{self, ByDatabase, ChangeKind, CountChange, database_at, index_of},
     patch::Patch,
+    sizes::SizeChange,
 };
 
 /// A put whose value is held outside the operations buffer. Used only inside the builder, never in a finished
@@ -33,6 +34,8 @@ pub struct Mark {
     shared: usize,
     superseded: usize,
     counts: usize,
+    sizes: usize,
+    growth: i64,
     sessions: usize,
 }
 
@@ -44,6 +47,8 @@ impl Mark {
             shared: self.shared - front.shared,
             superseded: self.superseded - front.superseded,
             counts: self.counts - front.counts,
+            sizes: self.sizes - front.sizes,
+            growth: self.growth - front.growth,
             sessions: self.sessions - front.sessions,
         }
     }
@@ -71,6 +76,9 @@ pub struct EffectsBuilder {
     /// entries already split off.
     superseded: Vec<u64>,
     counts: Vec<u8>,
+    sizes: Vec<u8>,
+    /// The bytes by which the changes in `sizes` make the group grow.
+    growth: i64,
     sessions: Vec<u8>,
     slots: Vec<u8>,
     namespaces: Vec<u8>,
@@ -80,6 +88,8 @@ pub struct EffectsBuilder {
     sets_time: bool,
     /// True if the cluster writes format 0, so that the entry is encoded as version 1.
     pub in_first_format: bool,
+    /// True if the cluster's format has no size changes, so that the entry is encoded without them.
+    pub omits_sizes: bool,
     #[cfg(test)]
     pub bytes_max: Option<usize>,
 }
@@ -213,6 +223,18 @@ impl EffectsBuilder {
         CountChange { db, kind: ChangeKind::Cleared(slots, removed) }.encode(&mut self.counts);
     }
 
+    /// Records a change of the slots' sizes, by which the group grows by `growth` bytes.
+    #[inline]
+    pub fn resize(&mut self, change: SizeChange, growth: i64) {
+        change.encode(&mut self.sizes);
+        self.growth += growth;
+    }
+
+    /// Returns the bytes by which the effects collected so far make the group grow.
+    pub fn growth(&self) -> i64 {
+        self.growth
+    }
+
     /// Returns the encoded key count changes collected so far.
     pub fn counts(&self) -> &[u8] {
         &self.counts
@@ -261,6 +283,8 @@ impl EffectsBuilder {
             shared: self.shared.len(),
             superseded: self.superseded.len(),
             counts: self.counts.len(),
+            sizes: self.sizes.len(),
+            growth: self.growth,
             sessions: self.sessions.len(),
         }
     }
@@ -277,6 +301,7 @@ impl EffectsBuilder {
         let shared = split(&mut self.shared, mark.shared);
         let shared_bytes = bytes_of(&shared);
         self.shared_bytes -= shared_bytes;
+        self.growth -= mark.growth;
         Self {
             start,
             batch: start,
@@ -285,18 +310,21 @@ impl EffectsBuilder {
             shared_bytes,
             superseded: split(&mut self.superseded, mark.superseded),
             counts: split(&mut self.counts, mark.counts),
+            sizes: split(&mut self.sizes, mark.sizes),
+            growth: mark.growth,
             sessions: split(&mut self.sessions, mark.sessions),
             slots: std::mem::take(&mut self.slots),
             namespaces: std::mem::take(&mut self.namespaces),
             replies: 0,
             sets_time: std::mem::take(&mut self.sets_time),
             in_first_format: self.in_first_format,
+            omits_sizes: self.omits_sizes,
             #[cfg(test)]
             bytes_max: self.bytes_max,
         }
     }
 
-    /// Removes the operations and count changes added since `mark`. No session record may have been added
+    /// Removes the operations and the count and size changes added since `mark`. No session record may have been added
     /// since.
     pub fn rewind(&mut self, mark: Mark) {
         self.ops.truncate(mark.ops);
@@ -304,10 +332,12 @@ impl EffectsBuilder {
         self.shared.truncate(mark.shared);
         self.superseded.truncate(mark.superseded);
         self.counts.truncate(mark.counts);
+        self.sizes.truncate(mark.sizes);
+        self.growth = mark.growth;
     }
 
     pub fn len(&self) -> usize {
-        let sections = [&self.ops, &self.counts, &self.sessions, &self.slots, &self.namespaces];
+        let sections = [&self.ops, &self.counts, &self.sizes, &self.sessions, &self.slots, &self.namespaces];
         self.shared_bytes + sections.iter().map(|section| section.len()).sum::<usize>()
     }
 
@@ -321,7 +351,10 @@ impl EffectsBuilder {
         let mut out = Vec::with_capacity(head_max + 20 + self.len());
         out.resize(head_max, 0);
         self.move_ops(&mut out);
+        let has_sizes = !self.omits_sizes && !self.in_first_format;
         let mut head = vec![match std::mem::take(&mut self.sets_time) {
+            true if has_sizes => Version::SizedSetsTime as u8,
+            false if has_sizes => Version::Sized as u8,
             true => Version::SetsTime as u8,
             false if self.in_first_format => Version::CountTotals as u8,
             false => Version::CountsBySlot as u8,
@@ -339,6 +372,11 @@ impl EffectsBuilder {
             put_bytes(&mut out, section);
             section.clear();
         }
+        if has_sizes {
+            put_bytes(&mut out, &self.sizes);
+        }
+        self.sizes.clear();
+        self.growth = 0;
         if !self.namespaces.is_empty() {
             put_bytes(&mut out, &self.namespaces);
             self.namespaces.clear();

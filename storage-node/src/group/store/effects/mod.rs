@@ -2,22 +2,24 @@
 //! the replies with which retried batches are answered.
 //!
 //! ```text
-//! entry    := version:u8=2  term:u64le  time_ms:u64le
+//! entry    := version:u8=4  term:u64le  time_ms:u64le
 //!             len:varint ops  len:varint counts  len:varint sessions  len:varint slots
-//!             [ len:varint namespaces ]
+//!             len:varint sizes  [ len:varint namespaces ]
 //! op       := 1 key value | 2 key | 3 from to            (byte strings: len:varint bytes)
 //!           | 4 key before:varint head:varint tail:varint middle   a change of the value: [`Patch`]
 //! counts   := changes of numbers of keys: [`counts`](super::counts)
+//! sizes    := changes of the stored bytes: [`sizes`](super::sizes)
 //! session  := id:u64le  seq:u64le  acked:u64le  replies:bytes      seq 0: the session is dropped
 //! slots    := version:u64le  n × ( first:u16le last:u16le )        present when slots changed
 //! namespaces := version:u64le  JSON                           present when namespaces changed
 //! ```
 //!
-//! Version 1 is written by clusters of format 0. Its key count changes are sums per database, without slots:
-//! `db:u8 delta:i64le`.
+//! Version 5 is written when a leader sets group time back: `time_ms` then replaces group time even if that
+//! was later.
 //!
-//! Version 3 is written when a leader sets group time back: `time_ms` then replaces group time even if that
-//! was later. Older builds cannot read it, so it is written only from format 2 on.
+//! Clusters of earlier formats write no `sizes`. Up to format 3 they write version 2, and from format 2 on version
+//! 3 to set the time. Those of format 0 write version 1, whose key count changes are sums per database, without
+//! slots: `db:u8 delta:i64le`.
 //!
 //! If a key is written several times, the entry contains only the last operation, or a series of patches of
 //! the value from before the entry.
@@ -28,13 +30,14 @@
 mod builder;
 
 use bytes::{Buf, Bytes};
-use commands::wire::{take_bytes, take_varint};
-use topology::Namespaces;
+use commands::wire::{put_varint, take_bytes, take_varint};
+use topology::{FORMAT_WITH_SETTINGS, Namespaces};
 
 pub use self::builder::{EffectsBuilder, Mark};
 use super::{
     counts::{self, ChangeKind, CountChange},
     patch::Patch,
+    sizes::SizeChange,
 };
 
 /// The first cluster format in which an entry may set group time back.
@@ -53,12 +56,28 @@ enum Version {
     CountsBySlot = 2,
     /// The key count changes name their slots, and the entry replaces group time.
     SetsTime = 3,
+    /// The entry also has the changes of the slots' sizes.
+    Sized = 4,
+    /// The entry has the changes of sizes, and replaces group time.
+    SizedSetsTime = 5,
 }
 
 /// The error for a log entry that cannot be decoded, because it is damaged or this build is too old.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed log entry: {0}")]
 pub struct Malformed(pub &'static str);
+
+/// Appends a signed number as a zigzag varint.
+#[inline]
+pub(super) fn put_signed(out: &mut Vec<u8>, number: i64) {
+    put_varint(out, (number << 1 ^ number >> 63) as usize);
+}
+
+#[inline]
+pub(super) fn take_signed(rest: &mut &[u8]) -> Result<i64, Malformed> {
+    let zigzag = take_varint(rest).map_err(|_| Malformed("truncated"))? as u64;
+    Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
+}
 
 /// Inclusive ranges of slots.
 pub type SlotRanges = Vec<(u16, u16)>;
@@ -92,6 +111,8 @@ pub struct Effects {
     counts: Bytes,
     sessions: Bytes,
     slots: Bytes,
+    /// The size changes; `None` if the entry's version has none.
+    sizes: Option<Bytes>,
     namespaces: Bytes,
 }
 
@@ -99,7 +120,8 @@ impl Effects {
     pub fn decode(entry: &Bytes) -> Result<Self, Malformed> {
         let mut rest = entry.clone();
         let first = take_u8(&mut rest)?;
-        let versions = [Version::CountTotals, Version::CountsBySlot, Version::SetsTime];
+        use Version::{CountTotals, CountsBySlot, SetsTime, Sized, SizedSetsTime};
+        let versions = [CountTotals, CountsBySlot, SetsTime, Sized, SizedSetsTime];
         let version = versions.into_iter().find(|version| *version as u8 == first);
         let version = version.ok_or(Malformed("unknown version"))?;
         let (term, time_ms) = (take_u64(&mut rest)?, take_u64(&mut rest)?);
@@ -111,6 +133,7 @@ impl Effects {
             counts: take_string(&mut rest)?,
             sessions: take_string(&mut rest)?,
             slots: take_string(&mut rest)?,
+            sizes: matches!(version, Sized | SizedSetsTime).then(|| take_string(&mut rest)).transpose()?,
             namespaces: if rest.is_empty() { Bytes::new() } else { take_string(&mut rest)? },
         };
         if rest.is_empty() { Ok(effects) } else { Err(Malformed("trailing bytes")) }
@@ -122,12 +145,13 @@ impl Effects {
             Version::CountTotals => 0,
             Version::CountsBySlot => 1,
             Version::SetsTime => FORMAT_SETTING_TIME,
+            Version::Sized | Version::SizedSetsTime => FORMAT_WITH_SETTINGS,
         }
     }
 
     /// Returns true if `time_ms` replaces group time even if that was later.
     pub fn sets_time(&self) -> bool {
-        self.version == Version::SetsTime
+        matches!(self.version, Version::SetsTime | Version::SizedSetsTime)
     }
 
     /// Returns true if the key count changes name their slots.
@@ -148,6 +172,11 @@ impl Effects {
             Ok(CountChange { db: take_u8(rest)?, kind: ChangeKind::Total(take_u64(rest)?.cast_signed()) })
         };
         items(self.counts.clone(), total).collect()
+    }
+
+    /// Returns the entry's size changes, or `None` if its version does not tell them.
+    pub fn sizes(&self) -> Result<Option<Vec<SizeChange>>, Malformed> {
+        self.sizes.as_ref().map(|sizes| items(&sizes[..], SizeChange::take).collect()).transpose()
     }
 
     pub fn sessions(&self) -> impl Iterator<Item = Result<SessionRecord, Malformed>> {

@@ -1,24 +1,30 @@
-//! Model test: the key counts per slot equal those found by scanning all keys, after any sequence of writes.
+//! Model test: the key counts and sizes of slots equal those found by scanning all keys, after any sequence of writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::ControlFlow,
 };
 
-use datatypes::{Keyspace, database, kv::Kv, slots, swap::swap_databases};
+use datatypes::{
+    EncodingLimits, Keyspace, Type, database, kv::Kv, size::pair_bytes, slots, swap::swap_databases,
+};
 use proptest::prelude::*;
 use topology::{Slot, SlotSet};
 
 use super::{Flush, World};
-use crate::group::store::counts::recount::Recount;
+use crate::group::store::{counts::recount::Recount, sizes::Measurement};
 
 /// The keys of the model: two in the same slot, and three in slots far apart.
 const KEYS: [&[u8]; 5] = [b"{a}1", b"{a}2", b"b", b"c", b"d"];
+/// The databases of the model, one of them beyond the first block of counters.
+const DATABASES: [u8; 3] = [0, 1, 37];
 
 #[derive(Debug, Clone)]
 enum Step {
     /// Sets a string key, optionally with an expiry in milliseconds.
     Set(u8, usize, Option<u64>),
+    /// Replaces a key by a hash with this many fields, each in a part of its own.
+    Fill(u8, usize, usize),
     Remove(u8, usize),
     Rename((u8, usize), (u8, usize)),
     /// Advances time by this many milliseconds and deletes the expired keys.
@@ -36,16 +42,20 @@ enum Step {
     Crash,
     /// Recounts all keys, and applies this many entries of the new format before the result is used.
     Recount(usize),
+    /// Measures the unmeasured slots, and fills this many keys before the result is used.
+    Measure(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (db, key) = (0..3u8, 0..KEYS.len());
+    let (db, key) = (prop::sample::select(&DATABASES[..]), 0..KEYS.len());
     let expiry = prop::option::of(1..100u64);
     let set = (db.clone(), key.clone(), expiry).prop_map(|(db, key, expiry)| Step::Set(db, key, expiry));
     let place = (db.clone(), key.clone());
     let slots = prop_oneof![Just(SlotSet::all()), (0..3usize).prop_map(|share| SlotSet::share(share, 3))];
     prop_oneof![
         8 => set,
+        1 => (place.clone(), prop_oneof![Just(3), Just(1100)]).prop_map(|((db, key), n)| Step::Fill(db, key, n)),
+        1 => (0..2usize).prop_map(Step::Measure),
         2 => place.clone().prop_map(|(db, key)| Step::Remove(db, key)),
         3 => (place.clone(), place).prop_map(|(from, to)| Step::Rename(from, to)),
         1 => (0..60u64).prop_map(Step::Pass),
@@ -76,6 +86,15 @@ impl World {
                 let entry = keyspace.entry_in(db, KEYS[key]).unwrap();
                 keyspace.put_string(entry, b"v", expiry.map(|ms| *now_ms + ms));
             }),
+            &Step::Fill(db, key, fields) => self.write(*now_ms, |keyspace| {
+                let entry = keyspace.entry_in(db, KEYS[key]).unwrap();
+                let mut hash = keyspace.create(entry, Type::Hash, EncodingLimits::DEFAULT.hash, None);
+                for field in 0..fields {
+                    hash.put(&field.to_le_bytes(), &[0; 65]).unwrap();
+                }
+                hash.save();
+            }),
+            &Step::Measure(fills) => self.measure(*now_ms, fills),
             &Step::Remove(db, key) => self.write(*now_ms, |keyspace| {
                 let entry = keyspace.entry_in(db, KEYS[key]).unwrap();
                 keyspace.remove(entry);
@@ -141,12 +160,47 @@ impl World {
         assert!(self.state.applied.slots_counted);
     }
 
+    fn measure(&mut self, now_ms: u64, fills: usize) {
+        self.apply();
+        let slots = self.state.sizes.begin_measuring();
+        self.flush(Flush::AtOnce);
+        self.flush(Flush::AtOnce);
+        let db = self.state.db().clone();
+        let measurement = Measurement::begin(&db, self.state.applied.index()).unwrap();
+        for key in 0..fills {
+            self.take(&Step::Fill(0, key, 3), &mut now_ms.clone());
+            self.apply();
+        }
+        self.state.sizes.correct(&measurement.run(&slots, || false).unwrap());
+    }
+
+    /// Asserts that the applied size is never above that found by scanning, and equals it if it counts as exact.
+    fn check_sizes(&mut self) {
+        if !self.effects.is_empty() {
+            return;
+        }
+        let (all, mut scanned) = (datatypes::key::all_slots(), 0);
+        let mut view = self.view();
+        view.scan(&all.from, &all.to, &mut |stored, value| {
+            scanned += pair_bytes(stored, value.len());
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        view.discard();
+        let sizes = &self.state.sizes;
+        assert!(
+            sizes.total() == scanned || sizes.total() < scanned && !sizes.is_exact(),
+            "{} for {scanned}",
+            sizes.total()
+        );
+    }
+
     /// Asserts that the key counts equal those found by scanning all keys.
     fn check_counts(&mut self) {
         let mut view = self.view();
         let mut scanned = Tally::default();
         let used: BTreeSet<Slot> = KEYS.iter().map(|key| topology::slot_of(key)).collect();
-        for db in database::all() {
+        for db in DATABASES {
             for &slot in &used {
                 let all = datatypes::key::heads_of_slot(slot, db);
                 view.scan(&all.from, &all.to, &mut |_, value| {
@@ -159,7 +213,7 @@ impl World {
                 .unwrap();
             }
         }
-        for db in database::all().flat_map(|db| [db, database::expiring_of(db)]) {
+        for db in DATABASES.into_iter().flat_map(|db| [db, database::expiring_of(db)]) {
             let in_db = scanned.0.range((db, 0)..=(db, u16::MAX));
             let sum: u64 = in_db.clone().map(|(_, &count)| u64::from(count)).sum();
             assert_eq!(view.key_count(db), sum, "database {db}");
@@ -176,16 +230,20 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
     #[test]
-    fn counts_equal_those_of_a_full_scan(steps in prop::collection::vec(step(), 1..40)) {
+    fn counts_and_sizes_equal_those_of_a_full_scan(steps in prop::collection::vec(step(), 1..40)) {
         let dir = tempfile::tempdir().unwrap();
         let (mut world, mut now_ms) = (World::new(dir.path()), 1000);
         for step in steps {
             world.take(&step, &mut now_ms);
             world.check_counts();
+            world.check_sizes();
         }
         // After a restart and a recount, the counts per slot must be known and correct.
         world.take(&Step::Crash, &mut now_ms);
         world.take(&Step::Recount(1), &mut now_ms);
         world.check_counts();
+        world.take(&Step::Measure(0), &mut now_ms);
+        prop_assert!(world.state.sizes.is_exact());
+        world.check_sizes();
     }
 }

@@ -225,7 +225,7 @@ impl World {
 
     fn apply(&mut self) {
         self.settle();
-        self.overlay.counts.send(self.entry_seq, self.effects.counts());
+        self.overlay.counts.send(self.entry_seq, &self.effects);
         let entry = self.effects.finish(1, 0);
         self.log.push(entry.clone());
         let index = self.log.len() as u64;
@@ -478,6 +478,7 @@ fn scan_continues_after_a_deleted_key() {
     let mut world = World::new(dir.path());
     let cx = Cx {
         now_ms: 1,
+        databases: 16,
         db: 0,
         seed: 1,
         protocol: Protocol::Resp2,

@@ -1,0 +1,54 @@
+//! `miraft cluster announce`: shows or changes whether one proxy or every proxy is announced as a master.
+
+use serde::Serialize;
+use topology::Command;
+
+use super::{Outcome, Target};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The masters to announce from now on. No key moves.
+    masters: Option<Masters>,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Masters {
+    /// The proxy next to the leader has all slots, and every cluster listener also serves plain clients.
+    OneMaster,
+    /// The proxies share the slots, and plain clients must use the plain listener.
+    AllMasters,
+    #[value(skip)]
+    ByHand,
+}
+
+/// The result, as `--json` prints it.
+#[derive(Serialize)]
+struct Report {
+    announce: Masters,
+}
+
+pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
+    const NEED_PLAIN: &str =
+        "clients that know nothing of clusters must use the plain listener (port 6380 of a server)";
+    let admin = super::admin(&args.target)?;
+    if let Some(masters) = args.masters {
+        admin.apply(&Command::Announce { one_master: masters == Masters::OneMaster }).await?;
+    }
+    let state = admin.snapshot().await?.state;
+    let announce = match (state.slots_by_hand, state.one_master) {
+        (true, _) => Masters::ByHand,
+        (false, true) => Masters::OneMaster,
+        (false, false) => Masters::AllMasters,
+    };
+    super::print(&args.target, &Report { announce }, |_| match announce {
+        Masters::OneMaster => {
+            "one-master: every cluster listener serves all keys, to any kind of client\n".to_owned()
+        }
+        Masters::AllMasters => format!("all-masters: the proxies share the slots; {NEED_PLAIN}\n"),
+        Masters::ByHand => format!("by-hand: CLUSTER commands have assigned the slots; {NEED_PLAIN}\n"),
+    })?;
+    Ok(Outcome::Fine)
+}

@@ -1,0 +1,144 @@
+//! Translates each directive of redis-server.
+
+use daemon::config::Quantity;
+use proxy::Effect;
+use serde_json::Value;
+
+use super::{RedisSettings, source::Directive, vocabulary};
+
+impl RedisSettings {
+    /// Adds one directive, which overrides an earlier one of its name. An error says what is wrong and what to do.
+    pub(super) fn add(&mut self, Directive { name, args, .. }: &Directive) -> Result<(), String> {
+        let one =
+            || match args.as_slice() {
+                [value] => Ok(value.as_str()),
+                _ => Err("give one value, in quotes if it has blanks; a comment needs a line of its own"
+                    .to_owned()),
+            };
+        let number = || one()?.parse::<u16>().map_err(|_| "give a number from 0 to 65535".to_owned());
+        let is = |word: &str| args.join(" ").eq_ignore_ascii_case(word);
+        match name.as_str() {
+            "port" => self.port = Some(number()?),
+            "tls-port" => self.tls_port = Some(number()?),
+            "bind" => self.bind = hosts(args)?,
+            "dir" => self.set_own("DATA_DIR", one()?),
+            "loglevel" => self.set_own("LOG_LEVEL", log_level(one()?)?),
+            "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
+                self.set_own(&name.to_uppercase().replace('-', "_"), one()?);
+            }
+            "requirepass" | "aclfile" | "unixsocket" => {
+                let is_unset = one()?.is_empty() && name != "requirepass";
+                self.set_for_proxy(name, (!is_unset).then_some(one()?));
+            }
+            // In Redis, 0 leaves the permissions to the umask.
+            "unixsocketperm" if is("0") => {}
+            "unixsocketperm" => self.set_for_proxy(name, one()?),
+            "user" => self.users.push(args.join(" ")),
+            "io-threads" => self.set_for_proxy("workers", number()?.max(1)),
+            "cluster-announce-ip" => self.set_for_proxy("announce_host", one()?),
+            "cluster-announce-port" => self.set_for_proxy("announce_port", number()?),
+            "cluster-announce-hostname" => self.set_for_proxy("announce_hostname", one()?),
+            "tls-auth-clients" => {
+                self.add_parameter(name, one()?)?;
+                self.set_for_proxy("tls_auth_clients", one()?.to_lowercase());
+            }
+            "dbfilename" | "appenddirname" | "appendfilename" => {
+                self.data_files.extend(args.iter().filter(|file| !file.is_empty()).cloned());
+                self.ignore(name);
+            }
+            "replicaof" | "slaveof" if is("no one") => self.ignore(name),
+            "tls-cluster" | "tls-replication" if is("no") => self.ignore(name),
+            "tls-protocols" if is("TLSv1.2 TLSv1.3") => self.ignore(name),
+            "databases" if number().is_ok_and(|count| (1..16).contains(&count)) => self.ignore(name),
+            // `--save` without a value turns the snapshots off.
+            "save" if args.is_empty() => self.ignore(name),
+            _ if is("") && vocabulary::refusal(name).is_some() => {}
+            _ if let Some(reason) = vocabulary::refusal(name) => return Err(reason.to_owned()),
+            _ => self.add_parameter(name, &args.join(" "))?,
+        }
+        Ok(())
+    }
+
+    /// Adds a directive that is a parameter of CONFIG here, or else has no effect.
+    fn add_parameter(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let mut value = value.to_owned();
+        let mut effect = proxy::check_parameter(name, &value);
+        if let (Effect::Refused(_), Some(number)) = (&effect, without_unit(name, &value)) {
+            value = number.to_string();
+            effect = proxy::check_parameter(name, &value);
+        }
+        match effect {
+            Effect::Applied => self.parameters.push(format!("{name} {value}")),
+            Effect::Ignored => {
+                // CONFIG GET shows the value all the same.
+                self.parameters.push(format!("{name} {value}"));
+                self.ignore(name);
+            }
+            // Miraft has another fixed value, or no such parameter.
+            Effect::Unknown if vocabulary::is_ignored(name) => self.ignore(name),
+            Effect::Refused(reason) if !reason.starts_with("argument") && vocabulary::is_ignored(name) => {
+                self.ignore(name)
+            }
+            Effect::Unknown => {
+                return Err(
+                    "Bad directive or wrong number of arguments: correct its name, or remove it".to_owned()
+                );
+            }
+            Effect::Refused(reason) => return Err(format!("{reason}: correct it, or remove it")),
+        }
+        Ok(())
+    }
+
+    fn set_own(&mut self, key: &str, value: &str) {
+        self.variables.push((format!("MIRAFT_SERVER_{key}"), value.to_owned()));
+    }
+
+    fn set_for_proxy(&mut self, key: &str, value: impl Into<Value>) {
+        self.proxy.insert(key.to_owned(), value.into());
+    }
+
+    fn ignore(&mut self, name: &str) {
+        if !self.ignored.iter().any(|known| known == name) {
+            self.ignored.push(name.to_owned());
+        }
+    }
+}
+
+/// Returns the number for a size or time with a unit that Redis does not have, such as `256MiB` or `10s`.
+fn without_unit(name: &str, value: &str) -> Option<u64> {
+    let quantity = match name {
+        "timeout" | "tcp-keepalive" | "repl-timeout" => Quantity::SECONDS,
+        "busy-reply-threshold" | "lua-time-limit" | "latency-monitor-threshold" => Quantity::Time(1000),
+        "slowlog-log-slower-than" => Quantity::Time(1),
+        "maxmemory" | "proto-max-bulk-len" | "client-query-buffer-limit" => Quantity::Bytes,
+        _ => return None,
+    };
+    quantity.parse(value)
+}
+
+/// Returns the hosts of `bind`. The IPv6 wildcard also accepts IPv4, so it replaces the other wildcard.
+fn hosts(args: &[String]) -> Result<Vec<String>, String> {
+    let host = |word: &str| match word.strip_suffix('*') {
+        Some(rest) if rest.ends_with("::") => rest.to_owned(),
+        Some(rest) => format!("{rest}0.0.0.0"),
+        None => word.to_owned(),
+    };
+    let mut hosts: Vec<String> = args.iter().flat_map(|arg| arg.split_whitespace()).map(host).collect();
+    if hosts.iter().any(|host| host == "::") {
+        hosts.retain(|host| host.trim_start_matches('-') != "0.0.0.0");
+    }
+    if hosts.is_empty() { Err("give at least one address".to_owned()) } else { Ok(hosts) }
+}
+
+fn log_level(level: &str) -> Result<&'static str, String> {
+    Ok(match level.to_lowercase().as_str() {
+        "debug" | "verbose" => "debug",
+        "notice" => daemon::logging::DEFAULT_FILTER,
+        "warning" => "warn",
+        "nothing" => "off",
+        _ => {
+            return Err("argument(s) must be one of the following: debug, verbose, notice, warning, nothing"
+                .to_owned());
+        }
+    })
+}

@@ -1,0 +1,98 @@
+//! Tests of the translation of redis-server's settings.
+
+use std::fs;
+
+use super::*;
+
+fn load(arguments: &[&str]) -> Result<RedisSettings, String> {
+    let line = CommandLine::split(arguments.iter().map(Into::into), &crate::server::command());
+    RedisSettings::load(&line).map_err(|error| error.to_string())
+}
+
+fn proxy(arguments: &[&str], is_alone: bool) -> proxy::Options {
+    let plain_listen = Some("127.0.0.1:6380".to_owned());
+    load(arguments).unwrap().apply(&proxy::Options { plain_listen, ..Default::default() }, is_alone).unwrap()
+}
+
+#[test]
+fn own_flags_stay_with_the_server() {
+    let words = [
+        "--join",
+        "a,b",
+        "--save",
+        "900",
+        "1",
+        "--cluster-secret-file=s",
+        "--port=7000",
+        "--log-format",
+        "json",
+    ];
+    let line = CommandLine::split(words.map(Into::into), &crate::server::command());
+    assert_eq!(line.own, ["--join", "a,b", "--cluster-secret-file=s", "--log-format", "json"]);
+    let directives: Vec<_> =
+        line.directives.iter().map(|it| format!("{} {}", it.name, it.args.join(" "))).collect();
+    assert_eq!(directives, ["save 900 1", "port 7000"]);
+}
+
+#[test]
+fn port_and_bind_move_every_listener() {
+    let moved = proxy(&["--bind", "-::1", "127.0.0.1", "10.0.0.5"], false);
+    assert_eq!((&*moved.listen, moved.plain_listen.as_deref()), ("127.0.0.1:6379", Some("127.0.0.1:6380")));
+    assert_eq!(moved.also_listen, ["10.0.0.5:6379", "-[::1]:6379"]);
+    let alone = proxy(&["--port", "7000", "--bind", "127.0.0.1 10.0.0.5"], true);
+    assert_eq!(
+        (&*alone.listen, alone.plain_listen, &*alone.announce_host),
+        ("127.0.0.1:7000", None, "10.0.0.5")
+    );
+    assert_eq!(proxy(&["--port", "6380"], false).plain_listen, None);
+    assert_eq!(proxy(&["--bind", "*", "-::*"], true).listen, "0.0.0.0:6379");
+    let tls = proxy(&["--port", "0", "--tls-port", "6379"], false);
+    assert_eq!((tls.cluster_listener_tls, tls.plain_listener_tls), (PortTls::Yes, PortTls::Yes));
+}
+
+#[test]
+fn units_are_taken() {
+    let options = proxy(&["--maxmemory", "256MiB", "--timeout", "5m", "--proto-max-bulk-len", "2mb"], true);
+    assert_eq!(options.config_set, ["maxmemory 268435456", "timeout 300", "proto-max-bulk-len 2mb"]);
+}
+
+#[test]
+fn what_cannot_be_honoured_is_refused_by_name() {
+    for (flags, expected) in [
+        (&["--replicaof", "a", "1"][..], "flag --replicaof: `replicaof`: Miraft replicates by itself"),
+        (&["--maxmemory", "4xb"], "argument must be a memory value"),
+        (&["--maxmemory-policy", "lru"], "argument(s) must be one of the following: volatile-lru, "),
+        (&["--databases", "256"], "argument must be between 1 and 64"),
+        (&["--appendonly", "maybe"], "argument must be 'yes' or 'no'"),
+        (&["--min-replicas-to-write", "2"], "each write waits for a majority"),
+        (&["--port", "0", "--unixsocket", "s"], "needs a TCP port"),
+    ] {
+        let error = load(flags).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn mistakes_in_files_are_named_with_file_and_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let [main, other] = ["redis.conf", "other.conf"].map(|name| dir.path().join(name).display().to_string());
+    fs::write(
+        &main,
+        format!(
+            "# A comment.\r\n\r\ninclude {}/o*.conf\nrequirepass \"hidden\nmaxmemroy 1\n",
+            dir.path().display()
+        ),
+    )
+    .unwrap();
+    fs::write(&other, format!("port 7000\ninclude {main}\n")).unwrap();
+    let error = load(&[&main]).unwrap_err();
+    assert!(error.contains(&format!("{other}:2: `include`: {main} includes itself")), "{error}");
+    assert!(
+        error.contains(&format!("{main}:4: a quote is not closed")) && !error.contains("hidden"),
+        "{error}"
+    );
+    assert!(error.contains(&format!("{main}:5: `maxmemroy`: Bad directive")), "{error}");
+    fs::write(&main, "port 7000\nport 7001\n").unwrap();
+    assert_eq!(load(&["--config", &main]).unwrap().port, Some(7001));
+    assert_eq!(load(&[&main, "--port", "7002"]).unwrap().port, Some(7002));
+}

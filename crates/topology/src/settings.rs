@@ -1,0 +1,155 @@
+//! The settings that hold for the whole cluster: the bound on stored data, eviction, and the number of databases.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Classes, ClusterState, Refused};
+
+/// The first cluster format with [`Settings`], [`ProxyDetails`](crate::ProxyDetails), a single announced master,
+/// and the sizes of slots in the storage nodes' logs.
+pub const FORMAT_WITH_SETTINGS: u32 = 4;
+
+/// The number of databases of a new cluster.
+pub const DATABASES_DEFAULT: u8 = 16;
+/// The most databases that a cluster can have. A store key has six bits for the number.
+pub const DATABASES_MAX: u8 = 64;
+
+/// The choice of the keys that are evicted when the stored data exceeds `maxmemory`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum EvictionPolicy {
+    VolatileLru,
+    VolatileLfu,
+    VolatileRandom,
+    VolatileTtl,
+    AllkeysLru,
+    AllkeysLfu,
+    AllkeysRandom,
+    #[default]
+    Noeviction,
+}
+
+impl EvictionPolicy {
+    /// The policies' names, in the order of the variants, which is that of Redis's error message.
+    pub const NAMES: [&str; 8] = [
+        "volatile-lru",
+        "volatile-lfu",
+        "volatile-random",
+        "volatile-ttl",
+        "allkeys-lru",
+        "allkeys-lfu",
+        "allkeys-random",
+        "noeviction",
+    ];
+    pub const ALL: [Self; 8] = [
+        Self::VolatileLru,
+        Self::VolatileLfu,
+        Self::VolatileRandom,
+        Self::VolatileTtl,
+        Self::AllkeysLru,
+        Self::AllkeysLfu,
+        Self::AllkeysRandom,
+        Self::Noeviction,
+    ];
+
+    pub fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+
+    /// Returns true if only keys with an expiry are evicted.
+    pub fn is_volatile(self) -> bool {
+        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
+    }
+
+    pub fn is_lru(self) -> bool {
+        matches!(self, Self::VolatileLru | Self::AllkeysLru)
+    }
+
+    pub fn is_lfu(self) -> bool {
+        matches!(self, Self::VolatileLfu | Self::AllkeysLfu)
+    }
+}
+
+/// The cluster-wide settings, under Redis's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// The bound on the stored data of all groups together, in bytes; 0 means none.
+    pub maxmemory: u64,
+    pub maxmemory_policy: EvictionPolicy,
+    /// The number of keys that are sampled for each evicted one.
+    pub maxmemory_samples: u32,
+    pub lfu_log_factor: u32,
+    /// The minutes after which a key's access counter is decremented; 0 means never.
+    pub lfu_decay_time: u32,
+    /// The number of databases. It never shrinks, so that no key is out of reach.
+    pub databases: u8,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            maxmemory: 0,
+            maxmemory_policy: EvictionPolicy::Noeviction,
+            maxmemory_samples: 5,
+            lfu_log_factor: 10,
+            lfu_decay_time: 1,
+            databases: DATABASES_DEFAULT,
+        }
+    }
+}
+
+impl Settings {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the changes that give another cluster these settings.
+    pub fn to_list(self) -> Vec<Setting> {
+        vec![
+            Setting::Maxmemory(self.maxmemory),
+            Setting::MaxmemoryPolicy(self.maxmemory_policy),
+            Setting::MaxmemorySamples(self.maxmemory_samples),
+            Setting::LfuLogFactor(self.lfu_log_factor),
+            Setting::LfuDecayTime(self.lfu_decay_time),
+            Setting::Databases(self.databases),
+        ]
+    }
+}
+
+/// The value of one cluster-wide setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Setting {
+    Maxmemory(u64),
+    MaxmemoryPolicy(EvictionPolicy),
+    MaxmemorySamples(u32),
+    LfuLogFactor(u32),
+    LfuDecayTime(u32),
+    Databases(u8),
+    NotifyKeyspaceEvents(Classes),
+}
+
+impl ClusterState {
+    /// Returns true if the cluster has this value of the setting.
+    pub fn has_setting(&self, setting: Setting) -> bool {
+        setting == Setting::NotifyKeyspaceEvents(self.notifications)
+            || self.settings.to_list().contains(&setting)
+    }
+
+    pub(crate) fn configure(&mut self, setting: Setting) -> Result<(), Refused> {
+        let settings = &mut self.settings;
+        match setting {
+            Setting::Maxmemory(bytes) => settings.maxmemory = bytes,
+            Setting::MaxmemoryPolicy(policy) => settings.maxmemory_policy = policy,
+            Setting::MaxmemorySamples(samples) => settings.maxmemory_samples = samples.max(1),
+            Setting::LfuLogFactor(factor) => settings.lfu_log_factor = factor,
+            Setting::LfuDecayTime(minutes) => settings.lfu_decay_time = minutes,
+            Setting::Databases(count) if (settings.databases..=DATABASES_MAX).contains(&count) => {
+                settings.databases = count;
+            }
+            Setting::Databases(_) => return Err(Refused::DatabaseCount { min: settings.databases }),
+            Setting::NotifyKeyspaceEvents(classes) => self.notifications = classes,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! The proxies as Sentinel clients see them: one master, its replicas, and the Sentinels (ADR 48).
+//!
+//! Every proxy serves every key, so any answer is safe, and proxies need not agree.
+
+use topology::{ClusterState, Proxy, ProxyId, StoreId};
+
+/// One listener of a proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    pub id: ProxyId,
+    pub host: String,
+    pub port: u16,
+}
+
+/// The listeners that one proxy names to a Sentinel client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SentinelView {
+    pub myself: ProxyId,
+    /// The plain listener of the proxy next to the leader.
+    pub master: Endpoint,
+    pub replicas: Vec<Endpoint>,
+    /// The other proxies.
+    pub sentinels: Vec<Endpoint>,
+}
+
+impl SentinelView {
+    /// Builds the view of the proxy `myself`, which takes the store `leader` for the leader of the first group.
+    /// Returns `None` if no proxy has a port that serves all keys.
+    pub fn of(
+        state: &ClusterState,
+        myself: (&ProxyId, &Proxy),
+        leader: Option<StoreId>,
+        uses_tls: bool,
+    ) -> Option<Self> {
+        let realm = state.proxies.get(myself.0).map_or(0, |own| own.realm);
+        let is_whole = state.announces_one_master();
+        let plain_port = |proxy: &Proxy| {
+            let (plain, tls) = (proxy.details.plain_port, proxy.details.tls_port);
+            let ports = if uses_tls { [tls, plain] } else { [plain, tls] };
+            ports.into_iter().find(|port| *port != 0).or(is_whole.then_some(proxy.announce_port))
+        };
+        let endpoint = |(id, proxy): (&ProxyId, &Proxy), port: Option<u16>| {
+            Some(Endpoint { id: id.clone(), host: proxy.announce_host.clone(), port: port? })
+        };
+        let is_known = |proxy: &Proxy| proxy.realm == realm || state.slots_by_hand;
+        // Until the cluster has the format for details, a proxy knows only its own ports.
+        let master = state.preferred_proxy(leader, |proxy| is_known(proxy) && plain_port(proxy).is_some());
+        let (id, proxy) = master.unwrap_or(myself);
+        let master = endpoint((id, proxy), plain_port(proxy))?;
+        let except = |own: &ProxyId| {
+            let others = state
+                .proxies
+                .iter()
+                .filter(|(id, proxy)| *id != own && proxy.is_available() && is_known(proxy));
+            others.collect::<Vec<_>>()
+        };
+        // Some clients check that a replica calls itself one, which only the cluster listener does.
+        let replica_port = |proxy: &Proxy| match is_whole && proxy.master_id.is_some() && !uses_tls {
+            true => Some(proxy.announce_port),
+            false => plain_port(proxy),
+        };
+        let sentinel_port = |proxy: &Proxy| {
+            Some(proxy.details.sentinel_port).filter(|port| *port != 0).or_else(|| plain_port(proxy))
+        };
+        let replicas =
+            except(id).into_iter().filter_map(|other| endpoint(other, replica_port(other.1))).collect();
+        let sentinels =
+            except(myself.0).into_iter().filter_map(|other| endpoint(other, sentinel_port(other.1)));
+        Some(Self { myself: myself.0.clone(), master, replicas, sentinels: sentinels.collect() })
+    }
+}

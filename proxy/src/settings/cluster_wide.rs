@@ -1,0 +1,49 @@
+//! Converts between the cluster-wide CONFIG parameters and the settings in the cluster state.
+
+use topology::{Classes, ClusterState, DATABASES_MAX, EvictionPolicy, Setting};
+
+use super::{SetError, index_of, parameters::INT_MAX, parse_memory, parse_number};
+
+/// Parses the value of a cluster-wide parameter. Returns `None` if `name` is not one.
+pub fn parse(name: &str, value: &[u8]) -> Option<Result<Setting, SetError>> {
+    let number = |min, max| parse_number(value, min, max, false);
+    Some(match name {
+        "maxmemory" => {
+            let bytes = parse_memory(value).and_then(|bytes| u64::try_from(bytes).ok());
+            bytes
+                .map(Setting::Maxmemory)
+                .ok_or_else(|| SetError::Refused("argument must be a memory value".into()))
+        }
+        "maxmemory-policy" => index_of(value, &EvictionPolicy::NAMES)
+            .map(|at| Setting::MaxmemoryPolicy(EvictionPolicy::ALL[at])),
+        "maxmemory-samples" => number(1, INT_MAX).map(|samples| Setting::MaxmemorySamples(samples as u32)),
+        "lfu-log-factor" => number(0, INT_MAX).map(|factor| Setting::LfuLogFactor(factor as u32)),
+        "lfu-decay-time" => number(0, INT_MAX).map(|minutes| Setting::LfuDecayTime(minutes as u32)),
+        "databases" => number(1, DATABASES_MAX.into()).map(|count| Setting::Databases(count as u8)),
+        "notify-keyspace-events" => {
+            let classes = Classes::parse(value).map_err(|error| SetError::Refused(error.to_string()));
+            classes.map(Setting::NotifyKeyspaceEvents)
+        }
+        _ => return None,
+    })
+}
+
+/// Returns the name of a setting's parameter, and its value as CONFIG GET shows it.
+pub fn show(setting: Setting) -> (&'static str, String) {
+    match setting {
+        Setting::Maxmemory(bytes) => ("maxmemory", bytes.to_string()),
+        Setting::MaxmemoryPolicy(policy) => ("maxmemory-policy", policy.name().to_owned()),
+        Setting::MaxmemorySamples(samples) => ("maxmemory-samples", samples.to_string()),
+        Setting::LfuLogFactor(factor) => ("lfu-log-factor", factor.to_string()),
+        Setting::LfuDecayTime(minutes) => ("lfu-decay-time", minutes.to_string()),
+        Setting::Databases(count) => ("databases", count.to_string()),
+        Setting::NotifyKeyspaceEvents(classes) => ("notify-keyspace-events", classes.to_string()),
+    }
+}
+
+/// Returns the value of the parameter `name` in the cluster state, or `None` if it is not cluster-wide.
+pub fn value(state: &ClusterState, name: &str) -> Option<String> {
+    let all =
+        state.settings.to_list().into_iter().chain([Setting::NotifyKeyspaceEvents(state.notifications)]);
+    all.map(show).find(|(known, _)| *known == name).map(|(_, value)| value)
+}

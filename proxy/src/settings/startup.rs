@@ -1,0 +1,76 @@
+//! The CONFIG parameters that a proxy's options set at its start.
+
+use topology::Setting;
+
+use super::{Kind, SetError, Settings, cluster_wide, parameters};
+use crate::options::Options;
+
+/// The result of setting a CONFIG parameter at the start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// There is no such parameter.
+    Unknown,
+    Applied,
+    /// The value is accepted, but changes nothing.
+    Ignored,
+    /// The value is refused, for this reason.
+    Refused(String),
+}
+
+/// Returns what setting the parameter with this lower-case name would do.
+pub fn check_parameter(name: &str, value: &str) -> Effect {
+    let Some(parameter) = parameters().find(|parameter| parameter.name == name) else {
+        return Effect::Unknown;
+    };
+    match Settings::new(&Options::default()).set(name, value.as_bytes()) {
+        Err(SetError::Unknown) => Effect::Unknown,
+        Err(SetError::Refused(reason)) => {
+            Effect::Refused(reason.trim_start_matches("can't set immutable config: ").to_owned())
+        }
+        Ok(_) if parameter.kind.is_ignored() || matches!(parameter.kind, Kind::Fixed(..)) => Effect::Ignored,
+        Ok(_) => Effect::Applied,
+    }
+}
+
+impl Options {
+    /// Returns the lower-case name and the value of each CONFIG parameter that these options set. A later one
+    /// overrides an earlier one.
+    pub(crate) fn parameters(&self) -> Vec<(String, String)> {
+        let own = [
+            ("maxmemory", self.maxmemory.map(|bytes| bytes.to_string())),
+            ("maxmemory-policy", self.maxmemory_policy.map(|policy| policy.name().to_owned())),
+            ("databases", self.databases.map(|count| count.to_string())),
+            ("notify-keyspace-events", self.notify_keyspace_events.clone()),
+        ];
+        let own = own.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        let listed = self.config_set.iter().map(|line| line.split_once(' ').unwrap_or((line, "")));
+        own.chain(listed.map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))).collect()
+    }
+
+    /// Returns the cluster-wide settings among the parameters, each once.
+    pub(crate) fn cluster_settings(&self) -> Vec<Setting> {
+        let last: std::collections::BTreeMap<_, _> = self.parameters().into_iter().collect();
+        last.iter().filter_map(|(name, value)| cluster_wide::parse(name, value.as_bytes())?.ok()).collect()
+    }
+
+    /// Returns a problem for each parameter that cannot be set.
+    pub(crate) fn parameter_problems(&self) -> Vec<(&'static str, String)> {
+        let problem = |(name, value): (String, String)| {
+            let reason = match check_parameter(&name, &value) {
+                // `--dump-config` would show it.
+                _ if name == "requirepass" => "use the option `requirepass`".to_owned(),
+                Effect::Applied | Effect::Ignored => return None,
+                Effect::Unknown => "no such parameter; `CONFIG GET *` lists them".to_owned(),
+                Effect::Refused(reason) => reason,
+            };
+            Some(match name.as_str() {
+                "databases" if self.databases.is_some() => ("databases", reason),
+                "notify-keyspace-events" if self.notify_keyspace_events.is_some() => {
+                    ("notify_keyspace_events", reason)
+                }
+                _ => ("config_set", format!("{name}: {reason}")),
+            })
+        };
+        self.parameters().into_iter().filter_map(problem).collect()
+    }
+}

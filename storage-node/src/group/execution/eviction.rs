@@ -1,0 +1,194 @@
+//! Keeps a group within its share of `maxmemory`, by evicting keys or refusing writes (ADR 50).
+//!
+//! Before each command of a write batch, the leader evicts what the commands before it have added. Any larger
+//! excess, as after a lower bound, goes in slices between which other batches are served.
+
+use std::{collections::VecDeque, sync::atomic::Ordering};
+
+use commands::{Spec, flags::flag};
+use datatypes::{
+    Kv as _, Savepoints as _, StoreError, database,
+    eviction::{self, Candidate, Sweep},
+};
+use topology::EvictionPolicy;
+
+use super::Execution;
+
+/// The bytes that an empty group counts as. As in Redis, `used_memory` is never 0, and a bound of a few bytes is
+/// always exceeded.
+const EMPTY_GROUP_BYTES: u64 = 1 << 10;
+/// The most keys that one slice evicts, and the most that are evicted before one command.
+const SLICE_KEYS: usize = 1000;
+const COMMAND_KEYS: usize = 16_000;
+/// The bytes of effects after which one round of evictions stops.
+const ROUND_BYTES: usize = 4 << 20;
+/// The number of victims that are chosen from one sample.
+const VICTIMS: usize = 16;
+/// The highest `maxmemory-samples` that has an effect.
+const SAMPLES_MAX: usize = 64;
+/// The most samples in a row that may fail to yield a victim.
+const FAILED_SAMPLES_MAX: usize = 64;
+/// The number of recently sampled keys with which a victim is compared.
+const HISTORY: usize = 2048;
+/// The ratio of all keys to those with an expiry above which the latter are sampled from the expiry index.
+const EXPIRING_RARE: u64 = 8;
+
+/// The leader's state of eviction.
+#[derive(Default)]
+pub struct Evictor {
+    /// The policy by which `victims` and `history` were scored.
+    policy: EvictionPolicy,
+    keys: Sweep,
+    expiring_keys: Sweep,
+    /// The keys to evict next, with their scores, the best last.
+    victims: Vec<(u64, Candidate)>,
+    /// The scores of the most recently sampled keys.
+    history: VecDeque<u64>,
+    /// The used bytes after the last round.
+    level: Option<u64>,
+}
+
+impl Evictor {
+    /// Keeps the highest-scoring keys of a sample as victims. Keys that share a hash tag are sampled in the order
+    /// of their names, and may all be in use, so a victim must also be in the better half of the history.
+    fn choose(&mut self, mut sample: Vec<(u64, Candidate)>, samples: usize) {
+        self.history.extend(sample.iter().map(|(score, _)| *score));
+        self.history.drain(..self.history.len().saturating_sub(HISTORY));
+        let mut scores = Vec::from(self.history.clone());
+        let middle = scores.len() / 2;
+        let median = if scores.is_empty() { 0 } else { *scores.select_nth_unstable(middle).1 };
+        sample.sort_by_key(|(score, _)| *score);
+        self.victims = sample.split_off(sample.len() - sample.len().div_ceil(samples));
+        if self.policy.is_lru() || self.policy.is_lfu() {
+            self.victims.retain(|(score, _)| *score >= median);
+        }
+    }
+}
+
+impl Execution<'_> {
+    /// Returns the bytes that the group contributes to `used_memory`.
+    pub(super) fn used_bytes(&self) -> u64 {
+        EMPTY_GROUP_BYTES + self.pending.stored_bytes(self.state)
+    }
+
+    /// Returns true if `maxmemory` refuses the command.
+    #[inline]
+    pub(super) fn lacks_memory(&self, spec: &Spec) -> bool {
+        self.is_out_of_memory && spec.flags.has(flag::DENYOOM) && spec.group_command().is_none()
+    }
+
+    /// Evicts what has been added since the last round, and finds out whether the group is out of memory.
+    #[inline]
+    pub(super) fn make_room(&mut self) {
+        let Some(bytes_max) = self.bytes_max else { return };
+        let level = self.evictor.level.unwrap_or(u64::MAX);
+        self.evict_down_to(bytes_max.max(level), COMMAND_KEYS);
+        self.is_out_of_memory = self.used_bytes() > bytes_max && self.evictable_keys().0 == 0;
+    }
+
+    /// Evicts one slice of the keys that exceed the bound.
+    pub fn evict_slice(&mut self) {
+        let Some(bytes_max) = self.bytes_max else { return };
+        self.begin_batch();
+        self.evict_down_to(bytes_max, SLICE_KEYS);
+    }
+
+    fn evict_down_to(&mut self, goal: u64, keys_max: usize) {
+        if self.used_bytes() > goal && !self.is_loading {
+            let before = self.pending.writes();
+            if let Err(error) = self.evict(goal, keys_max) {
+                tracing::error!(group = self.shared.group, %error, "cannot evict keys; retrying");
+            }
+            if self.pending.settings().observed {
+                self.tracking.writer = 0;
+                self.notify_observers(before);
+            }
+        }
+        self.evictor.level = Some(self.used_bytes());
+    }
+
+    fn evict(&mut self, goal: u64, keys_max: usize) -> Result<(), StoreError> {
+        let policy = self.settings.maxmemory_policy;
+        if self.evictor.policy != policy {
+            *self.evictor = Evictor { policy, ..Evictor::default() };
+        }
+        let (len_max, mut evicted, mut failed_samples) = (self.pending.len() + ROUND_BYTES, 0, 0);
+        while self.used_bytes() > goal && evicted < keys_max && self.pending.len() < len_max {
+            let Some((score, victim)) = self.evictor.victims.pop() else {
+                failed_samples += 1;
+                if failed_samples > FAILED_SAMPLES_MAX || !self.sample()? {
+                    break;
+                }
+                continue;
+            };
+            let by_use = policy.is_lru() || policy.is_lfu();
+            if by_use && self.score(&victim) < score {
+                // The key was accessed after it had been sampled.
+                continue;
+            }
+            let mut view = self.pending.view(self.state);
+            let result = eviction::evict(&mut view, &victim);
+            if view.is_overfull() || result.is_err() {
+                // If the entry is full, the next one takes the deletions.
+                view.discard();
+                return result.map(drop);
+            }
+            view.commit();
+            if result? {
+                (evicted, failed_samples) = (evicted + 1, 0);
+                self.shared.stats.evicted_keys.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses the next victims, if the sample has any. Returns false if no key may be evicted.
+    fn sample(&mut self) -> Result<bool, StoreError> {
+        let (evictable, keys) = self.evictable_keys();
+        if evictable == 0 {
+            return Ok(false);
+        }
+        let policy = self.settings.maxmemory_policy;
+        let is_by_ttl = policy == EvictionPolicy::VolatileTtl;
+        // The expiry index is sorted by time, so its first keys are the best.
+        let samples =
+            if is_by_ttl { 1 } else { (self.settings.maxmemory_samples as usize).clamp(1, SAMPLES_MAX) };
+        let mut view = self.pending.view(self.state);
+        let sample = match is_by_ttl || keys / evictable >= EXPIRING_RARE {
+            true => self.evictor.expiring_keys.expiring_keys(&mut view, VICTIMS * samples),
+            false => self.evictor.keys.keys(&mut view, VICTIMS * samples, policy.is_volatile()),
+        };
+        view.discard();
+        let sample = sample?;
+        if is_by_ttl && !sample.is_empty() {
+            self.evictor.expiring_keys = Sweep::default();
+        }
+        let scored = sample.into_iter().map(|candidate| (self.score(&candidate), candidate)).collect();
+        self.evictor.choose(scored, samples);
+        Ok(true)
+    }
+
+    /// Returns a number that is higher for a key that the policy evicts earlier.
+    fn score(&mut self, candidate: &Candidate) -> u64 {
+        match self.settings.maxmemory_policy {
+            EvictionPolicy::VolatileTtl => u64::MAX - candidate.expiry_ms.unwrap_or(u64::MAX),
+            EvictionPolicy::VolatileRandom | EvictionPolicy::AllkeysRandom => self.random.next_u64(),
+            _ => self.pending.usage().coldness(&candidate.head, self.time_ms),
+        }
+    }
+
+    /// Returns the number of keys that the policy may evict, and the number of all keys.
+    fn evictable_keys(&mut self) -> (u64, u64) {
+        let view = self.pending.view(self.state);
+        let count =
+            |counter: fn(u8) -> u8| (0..self.settings.databases).map(|db| view.key_count(counter(db))).sum();
+        let keys = count(|db| db);
+        let evictable = match self.settings.maxmemory_policy {
+            EvictionPolicy::Noeviction => 0,
+            policy if policy.is_volatile() => count(database::expiring_of),
+            _ => keys,
+        };
+        view.discard();
+        (evictable, keys)
+    }
+}
