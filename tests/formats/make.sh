@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# make.sh PROGRAMS COMMIT: archives data directories of a build in tests/formats/COMMIT, for tests/tests/formats.rs.
+# make.sh PROGRAMS COMMIT: archives data directories of a build in tests/formats/COMMIT, for tests/tests/operations/formats.rs.
 # PROGRAMS is the directory with the miraft program of that commit. Needs redis-cli.
 set -euo pipefail
 programs=$(realpath "$1")

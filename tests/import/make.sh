@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # make.sh PROGRAMS NAME: has the redis-server in the directory PROGRAMS execute commands.txt and NAME.txt, if that
-# exists, and keeps its RDB file as NAME.rdb. tests/tests/import.rs reads these files.
+# exists, and keeps its RDB file as NAME.rdb. tests/tests/backup/import reads these files.
 set -euo pipefail
 programs=$(realpath "$1")
 cd "$(dirname "$(realpath "$0")")"

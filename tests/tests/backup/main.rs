@@ -1,9 +1,11 @@
-//! Backups and restores of real clusters, through `miraft backup`.
+//! Backups and restores of real clusters, through `miraft backup`; exports and imports.
 
 mod bucket;
 mod control;
+mod export;
 mod faults;
 mod gateway;
+mod import;
 mod moments;
 mod power_cuts;
 mod restore;

@@ -5,6 +5,7 @@ mod example;
 mod jobs;
 mod page;
 mod program;
+mod python;
 mod redis_rs;
 mod sentinel;
 

@@ -2,6 +2,7 @@
 //!
 //! Slow tests run only a few rounds unless `MIRAFT_SLOW_TESTS=1` is set.
 
+mod announce;
 mod barrier;
 mod changes;
 mod create;

@@ -1,0 +1,42 @@
+//! End-to-end tests of commands, on a complete cluster with real clients. Tests that share a cluster use separate
+//! key names or databases.
+
+mod blocking;
+mod clients;
+mod commands;
+mod counting;
+mod diagnostics;
+mod info;
+mod keyspace;
+mod large;
+mod migrate;
+mod namespaces;
+mod notifications;
+mod protocol;
+mod pubsub;
+mod redis_cli;
+mod scripts;
+mod settings;
+mod slots;
+mod table;
+mod topology;
+mod tracking;
+mod transactions;
+mod wait;
+
+use miraft_tests::{cluster::TestCluster, resp::Connection};
+
+/// Returns the addresses of all client listeners of the cluster, the plain listeners first.
+fn every_address(cluster: &TestCluster) -> Vec<String> {
+    let mut addresses = cluster.plain_addresses();
+    addresses.extend(cluster.cluster_addresses());
+    addresses
+}
+
+/// Connects to the first proxy's plain listener and selects database `number`.
+async fn in_database(cluster: &TestCluster, number: u32) -> Connection {
+    let mut connection = cluster.connect().await;
+    let reply = connection.run(&format!("SELECT {number}")).await.unwrap();
+    assert_eq!(reply.to_string(), "OK");
+    connection
+}

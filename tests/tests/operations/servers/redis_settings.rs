@@ -1,0 +1,133 @@
+//! `miraft server` with a redis.conf, and with the flags of redis-server.
+
+use std::{
+    fs,
+    net::TcpListener,
+    os::unix::fs::PermissionsExt as _,
+    process::{Command, Output},
+};
+
+use miraft_tests::{
+    binary,
+    hosts::{Hosts, text},
+    resp::Connection,
+};
+
+use super::support::{expect, until_logged};
+
+fn server(arguments: &[&str]) -> Command {
+    let mut command = Command::new(binary("miraft"));
+    command.arg("server").args(arguments);
+    command
+}
+
+fn free_port() -> String {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string()
+}
+
+fn said(output: Output) -> String {
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[tokio::test]
+async fn a_redis_conf_and_flags_start_two_servers_on_one_machine() {
+    let mut hosts = Hosts::new(1);
+    let (port, dir, extra) = (free_port(), hosts.dir().display().to_string(), hosts.address(9));
+    fs::create_dir(hosts.data_dir(1)).unwrap();
+    fs::write(hosts.data_dir(1).join("dump.rdb"), "").unwrap();
+    fs::write(format!("{dir}/memory.conf"), "maxmemory 256MiB\nMAXMEMORY-POLICY allkeys-lfu\n").unwrap();
+    let conf = format!(
+        "bind 127.0.0.1 {extra} -198.51.100.1\nport 1\ndir {dir}/1\nrequirepass \"two words\"\ndaemonize yes\nsave 900 1\n\
+         appendonly yes\ndatabases 40\ntimeout 5m\nhash-max-ziplist-entries 2\nnotify-keyspace-events Ex\n\
+         user app on >a,b ~app:* +@all\nunixsocket {dir}/redis.sock\nunixsocketperm 770\ninclude {dir}/memory.conf\n"
+    );
+    let file = format!("{dir}/redis.conf");
+    fs::write(&file, conf).unwrap();
+    hosts.spawn(1, server(&[&file, "--port", &port]));
+    until_logged(&hosts, 1, "ready: ").await;
+    let log = text(&hosts.log(1));
+    assert!(
+        log.contains("these settings of Redis have no effect here: daemonize, save, appendonly\n"),
+        "{log}"
+    );
+    assert!(log.contains("dump.rdb of Redis is not loaded") && !log.contains("two words"), "{log}");
+
+    let mut client = Connection::open(&format!("{extra}:{port}")).await.unwrap();
+    expect(&mut client, &[("GET a", "NOAUTH"), ("AUTH app a,b", "OK"), ("GET a", "NOPERM")]).await;
+    assert_eq!(client.call(["AUTH", "two words"]).await.unwrap().text(), "OK");
+    let script = [
+        ("CONFIG GET maxmemory", "maxmemory 268435456"),
+        ("CONFIG GET maxmemory-policy", "maxmemory-policy allkeys-lfu"),
+        ("CONFIG GET timeout", "timeout 300"),
+        ("CONFIG GET notify-keyspace-events", "notify-keyspace-events xE"),
+        ("SELECT 40", "ERR DB index is out of range"),
+        ("SELECT 39", "OK"),
+        ("HSET h a 1 b 2 c 3", "3"),
+        ("OBJECT ENCODING h", "hashtable"),
+        ("MOVE h 40", "ERR DB index is out of range"),
+        ("CONFIG SET databases 16", "ERR The number of databases can only be raised"),
+        ("CONFIG SET databases 64", "OK"),
+        ("COPY h h DB 63", "1"),
+        ("INFO keyspace", "# Keyspace\r\ndb39:keys=1,expires=0,avg_ttl=0\r\ndb63:keys=1,"),
+    ];
+    expect(&mut client, &script).await;
+
+    let other = free_port();
+    hosts.spawn(
+        2,
+        server(&["--port", &other, "--dir", &format!("{dir}/2"), "--save", "", "--appendonly", "no"]),
+    );
+    until_logged(&hosts, 2, "ready: ").await;
+    expect(
+        &mut Connection::open(&format!("127.0.0.1:{other}")).await.unwrap(),
+        &[("SELECT 1", "OK"), ("DBSIZE", "0")],
+    )
+    .await;
+
+    // The socket that a killed server leaves behind is replaced.
+    hosts.kill(1);
+    fs::remove_file(hosts.log(1)).unwrap();
+    hosts.spawn(1, server(&[&file, "--port", &port]));
+    until_logged(&hosts, 1, "ready: ").await;
+    let socket = format!("{dir}/redis.sock");
+    assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o770);
+    let words = ["-s", &socket, "-a", "two words", "--no-auth-warning", "-n", "63", "HLEN", "h"];
+    assert_eq!(said(Command::new("redis-cli").args(words).output().unwrap()), "3\n");
+    hosts.stop(1).await;
+    assert!(!fs::exists(socket).unwrap());
+}
+
+#[test]
+fn settings_of_other_servers_get_our_name_or_a_reason() {
+    let dir = tempfile::tempdir().unwrap();
+    let check = |file: &str, content: &str, flags: &[&str]| {
+        fs::write(dir.path().join(file), content).unwrap();
+        said(server(&[file, "--check-config"]).args(flags).current_dir(dir.path()).output().unwrap())
+    };
+    for (key, expected) in [
+        ("num_shards", "write `groups` into the table [meta]"),
+        ("storage_compression", "write `compression` into the table [storage]"),
+        ("async_write", "always acknowledged by a majority"),
+        ("batch_size", "batched by themselves"),
+        ("slot_ranges", "share the slots by themselves"),
+        ("output_compression", "RESP has no compression"),
+    ] {
+        let said = check("miraft.toml", &format!("{key} = 1"), &[]);
+        assert!(said.contains("miraft.toml:1: ") && said.contains(expected), "{said}");
+    }
+    assert!(check("miraft.toml", "", &["--host", "0.0.0.0"]).contains("`listen` in the table [proxy]"));
+    let units = "[proxy]\nmaxmemory = '4gb'\ndeadline_ms = '10s'\n[storage]\nblock_cache_bytes = '256MiB'";
+    let dump = check("miraft.toml", units, &["--dump-config"]);
+    for line in ["maxmemory = 4294967296", "deadline_ms = 10000", "block_cache_bytes = 268435456"] {
+        assert!(dump.contains(line), "{dump}");
+    }
+    assert!(check("miraft.toml", "[proxy]\nmaxmemory = '4xb'", &[]).contains("a size such as 256mb"));
+    assert!(
+        check("redis.conf", "\nrename-command FLUSHALL \"\"", &[])
+            .contains("redis.conf:2: `rename-command`: ")
+    );
+    assert!(
+        check("redis.conf", "include redis.conf", &[])
+            .contains("redis.conf:1: `include`: redis.conf includes itself")
+    );
+}

@@ -1,0 +1,4 @@
+//! Checks of the repository itself: its structure, and its documents.
+
+mod architecture;
+mod configuration;
