@@ -10,52 +10,30 @@ use std::{
 use serde_json::Value;
 
 /// The workspace crates on which each crate may depend. The test crate may depend on all of them.
-const MAY_USE: &[(&str, &[&str])] = &[
-    ("resp", &[]),
-    ("topology", &[]),
-    ("datatypes", &["topology"]),
-    ("commands", &["datatypes", "resp", "topology"]),
-    ("acl", &["commands", "resp"]),
-    ("scripting", &["commands", "datatypes", "resp"]),
-    ("proto", &[]),
-    ("raft-rocks", &["proto"]),
-    ("daemon", &["proto"]),
-    ("archive", &["topology"]),
-    ("moment", &["daemon", "proto", "topology"]),
-    ("proxy", &["acl", "commands", "daemon", "moment", "proto", "resp", "topology"]),
-    (
-        "storage-node",
-        &[
-            "acl",
-            "archive",
-            "commands",
-            "daemon",
-            "datatypes",
-            "moment",
-            "proto",
-            "raft-rocks",
-            "resp",
-            "scripting",
-            "topology",
-        ],
-    ),
-    ("meta", &["daemon", "proto", "raft-rocks", "topology"]),
-    ("local-cluster", &["daemon", "meta", "proto", "proxy", "storage-node", "topology"]),
+const MAY_USE: &[(&str, &str)] = &[
+    ("resp", ""),
+    ("topology", ""),
+    ("datatypes", "topology"),
+    ("commands", "datatypes resp topology"),
+    ("acl", "commands resp"),
+    ("scripting", "commands datatypes resp"),
+    ("proto", ""),
+    ("raft-rocks", "proto"),
+    ("daemon", "proto"),
+    ("archive", "topology"),
+    ("client", "daemon proto resp topology"),
+    ("moment", "client daemon proto topology"),
+    ("proxy", "acl client commands daemon moment proto resp topology"),
+    ("storage-node", "acl archive commands daemon datatypes moment proto raft-rocks resp scripting topology"),
+    ("meta", "daemon proto raft-rocks topology"),
+    ("admin", "archive client commands daemon datatypes meta proto resp storage-node topology"),
+    ("import", "client commands daemon datatypes resp topology"),
+    ("server", "admin client commands daemon meta proto proxy resp storage-node topology"),
+    ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",
-        &[
-            "archive",
-            "commands",
-            "daemon",
-            "datatypes",
-            "local-cluster",
-            "meta",
-            "proto",
-            "proxy",
-            "resp",
-            "storage-node",
-            "topology",
-        ],
+        "admin archive client commands daemon datatypes import local-cluster meta proto proxy resp server \
+         storage-node topology",
     ),
 ];
 const TESTS: &str = "miraft-tests";
@@ -238,7 +216,7 @@ fn crates_depend_on_each_other_only_as_drawn() {
     let mut offenders = Vec::new();
     for (name, allowed) in MAY_USE {
         for used in dependencies[*name].iter().map(String::as_str).filter(|used| ours.contains(used)) {
-            if !allowed.contains(&used) {
+            if !allowed.split(' ').any(|known| known == used) {
                 offenders.push(format!("{name} -> {used}"));
             }
         }
