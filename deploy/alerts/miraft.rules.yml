@@ -19,7 +19,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Clients get the error {{ $labels.code }}"
-          action: "docs/COMPATIBILITY.md says what each of these errors means, `miraft doctor` what is wrong"
+          action: "docs/guarantees.md says what each of these errors means, `miraft doctor` what is wrong"
 
       - alert: MiraftClientsTurnedAway
         expr: sum by (job) (rate(miraft_proxy_rejected_connections_total[2m])) > 0

@@ -296,7 +296,7 @@ check_secret_is_required() {
     [[ $said == *"requires the cluster's secret"* ]] || die "the CLI without the secret gets: $said"
 }
 
-# backup ARGUMENT…: runs `miraft backup` in a container, as docs/deploy.md says.
+# backup ARGUMENT…: runs `miraft backup` in a container, as docs/operating/compose.md says.
 backup() {
     local said
     said=$(docker exec "$(container_of "$inner")" miraft backup "$@" --meta 127.0.0.1:7300 2>&1) ||

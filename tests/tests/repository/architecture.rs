@@ -598,8 +598,8 @@ fn anchors(text: &str) -> impl Iterator<Item = String> {
 
 #[test]
 fn every_guarantee_has_a_test() {
-    let page = fs::read_to_string(root().join("docs/COMPATIBILITY.md")).unwrap();
-    let (_, section) = page.split_once("\n## Guarantees\n").unwrap();
+    let page = fs::read_to_string(root().join("docs/guarantees.md")).unwrap();
+    let (_, section) = page.split_once("\n## Tested guarantees\n").unwrap();
     let section = section.split("\n## ").next().unwrap_or_default();
     // Each row is `| id | guarantee |`, and the header of each table begins with `| id |` literally.
     let rows = section.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
@@ -616,5 +616,5 @@ fn every_guarantee_has_a_test() {
         }
     }
     offenders.extend(guaranteed.difference(&covered).map(|id| format!("no test covers {id}")));
-    expect_none("the guarantees of docs/COMPATIBILITY.md", offenders);
+    expect_none("the guarantees of docs/guarantees.md", offenders);
 }
