@@ -29,8 +29,8 @@ use std::{
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use daemon::{
     config::{self, Options, Sources},
-    env::Env,
-    process::{self, CancellationToken},
+    process,
+    service::Service,
 };
 
 /// Miraft: a Redis-compatible store that keeps every key on several machines.
@@ -99,9 +99,9 @@ pub fn main() -> ExitCode {
     let called = std::env::args_os().next().unwrap_or_default();
     let role = Path::new(&called).file_name().and_then(|name| name.to_str()?.strip_prefix("miraft-"));
     match role {
-        Some("meta") => return process::main(meta::serve),
-        Some("storage") => return process::main(storage_node::serve),
-        Some("proxy") => return process::main(proxy::serve),
+        Some("meta") => return process::main::<meta::Options>(),
+        Some("storage") => return process::main::<storage_node::Options>(),
+        Some("proxy") => return process::main::<proxy::Options>(),
         _ => {}
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == "server") {
@@ -109,9 +109,9 @@ pub fn main() -> ExitCode {
     }
     let matches = command().get_matches();
     match matches.subcommand() {
-        Some(("meta", matches)) => serve(matches, meta::serve),
-        Some(("storage", matches)) => serve(matches, storage_node::serve),
-        Some(("proxy", matches)) => serve(matches, proxy::serve),
+        Some(("meta", matches)) => serve::<meta::Options>(matches),
+        Some(("storage", matches)) => serve::<storage_node::Options>(matches),
+        Some(("proxy", matches)) => serve::<proxy::Options>(matches),
         _ => {
             let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
             run(cli).map(Into::into).unwrap_or_else(|error| {
@@ -123,13 +123,9 @@ pub fn main() -> ExitCode {
 }
 
 /// Runs one server (`miraft meta`, `storage` or `proxy`) with the options of its subcommand.
-fn serve<T, F>(matches: &ArgMatches, serve: impl FnOnce(T, Env, CancellationToken) -> F) -> ExitCode
-where
-    T: Options,
-    F: Future<Output = anyhow::Result<()>>,
-{
+fn serve<T: Options + Service>(matches: &ArgMatches) -> ExitCode {
     let loaded = config::load_matched(matches, &Sources::of_process().variables, &[]);
-    process::start(loaded.map_err(Into::into), serve)
+    process::start::<T>(loaded.map_err(Into::into))
 }
 
 fn run(cli: Cli) -> anyhow::Result<Outcome> {

@@ -41,4 +41,4 @@ mod service;
 mod tracker;
 
 pub use options::{Announce, Bootstrap, Options};
-pub use server::{Addresses, LogDisk, run, run_with, serve};
+pub use server::{Addresses, LogDisk};

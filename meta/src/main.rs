@@ -7,5 +7,5 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     daemon::build::set_commit(daemon::commit!());
-    daemon::process::main(meta::serve)
+    daemon::process::main::<meta::Options>()
 }

@@ -7,9 +7,9 @@ use daemon::{
     env::Env,
     grpc,
     http::{self, Readiness},
+    service::{Serving, Started},
     tls::Role,
 };
-use futures::future::LocalBoxFuture;
 use proto::{
     OwnCluster,
     v1::{meta_admin_server::MetaAdminServer, meta_server::MetaServer, seats_server::SeatsServer},
@@ -59,52 +59,29 @@ pub struct Addresses {
 /// A simulated disk for the log, written on the caller's runtime.
 pub type LogDisk = (SimDisk, InlineExecutor);
 
-/// A callback that receives the node's addresses once it serves requests.
-pub type Started = Box<dyn FnOnce(Addresses)>;
+impl daemon::service::Service for Options {
+    type Addresses = Addresses;
+    type Switches = Option<LogDisk>;
 
-/// Runs a meta node like [`run`], and logs the addresses on which it listens.
-pub fn serve(
-    options: Options,
-    env: Env,
-    stop: CancellationToken,
-) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    run(options, env, Box::new(log_addresses), stop)
+    fn run(
+        self,
+        env: Env,
+        log_disk: Option<LogDisk>,
+        started: Started<Self>,
+        stop: CancellationToken,
+    ) -> Serving {
+        Box::pin(run_node(self, env, log_disk, None, started, stop))
+    }
 }
 
-/// Runs the meta node of a `miraft server` like [`serve`].
+/// Runs the meta node of a `miraft server` until `stop` is cancelled.
 pub(crate) async fn serve_seat(
     options: Options,
     env: Env,
     seat: Seat,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    run_node(options, env, None, Some(seat), Box::new(log_addresses), stop).await
-}
-
-fn log_addresses(at: Addresses) {
-    tracing::info!(rpc = %at.rpc, http = ?at.http, "serves");
-}
-
-/// Runs a meta node until `stop` is cancelled.
-pub fn run(
-    options: Options,
-    env: Env,
-    started: Started,
-    stop: CancellationToken,
-) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    run_with(options, env, None, started, stop)
-}
-
-/// Runs a meta node like [`run`], with its log on the simulated `log_disk` if one is given. The future is
-/// boxed so that it is compiled once in this crate and not again in each caller.
-pub fn run_with(
-    options: Options,
-    env: Env,
-    log_disk: Option<LogDisk>,
-    started: Started,
-    stop: CancellationToken,
-) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(run_node(options, env, log_disk, None, started, stop))
+    run_node(options, env, None, Some(seat), Box::new(drop), stop).await
 }
 
 async fn run_node(
@@ -112,7 +89,7 @@ async fn run_node(
     env: Env,
     log_disk: Option<LogDisk>,
     seat: Option<Seat>,
-    started: Started,
+    started: Started<Options>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let env = env.secured(&options.security(), Role::Meta)?;
@@ -162,6 +139,7 @@ async fn run_node(
     let seats = seat.as_ref().map(|seat| (Seats::new(core.clone()), seat.server.contacts.clone()));
     let router = router(service, core.consensus.cluster.clone(), registry.clone(), seats.clone())?;
     let mut serving = tokio::spawn(grpc::serve_in(env.clone(), listener, router, shutdown));
+    tracing::info!(%rpc, ?http, "serves");
     started(Addresses { rpc, http });
 
     tokio::spawn(tasks.clone().run_until_cancelled_owned(timer));

@@ -57,5 +57,5 @@ mod worker;
 
 pub use clients::TLS_REQUIRED;
 pub use options::{Options, PortTls};
-pub use server::{Addresses, run, serve};
+pub use server::Addresses;
 pub use settings::{Effect, check_parameter};

@@ -26,5 +26,5 @@ mod restore_service;
 pub use contents::{GroupContents, contents};
 pub use faults::Faults;
 pub use group::Blocking;
-pub use node::{Addresses, TestSwitches, cluster_of, run, run_with, serve};
+pub use node::{Addresses, TestSwitches, cluster_of};
 pub use options::{Durability, Options, Reads};

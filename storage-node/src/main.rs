@@ -7,5 +7,5 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     daemon::build::set_commit(daemon::commit!());
-    daemon::process::main(storage_node::serve)
+    daemon::process::main::<storage_node::Options>()
 }

@@ -17,5 +17,6 @@ pub mod meta_client;
 pub mod process;
 pub mod reminder;
 pub mod security;
+pub mod service;
 pub mod tls;
 pub mod unix_socket;

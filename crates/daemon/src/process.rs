@@ -15,30 +15,19 @@ use crate::{
     config::{self, Action, LoadError, Loaded, Options, Sources},
     env::Env,
     logging,
+    service::Service,
 };
 
 /// The exit status for an invalid configuration.
 pub const STATUS_BAD_CONFIG: u8 = 2;
 
-/// Implements a server's `main`: loads the options `T`, sets up logging, and runs `run` to completion.
-/// SIGTERM and SIGINT cancel the token passed to `run`.
-pub fn main<T, F>(run: impl FnOnce(T, Env, CancellationToken) -> F) -> ExitCode
-where
-    T: Options,
-    F: Future<Output = anyhow::Result<()>>,
-{
-    start(config::load::<T>(&Sources::of_process()), run)
+/// Implements a server's `main`: loads the options `T`, sets up logging, and serves until SIGTERM or SIGINT.
+pub fn main<T: Options + Service>() -> ExitCode {
+    start::<T>(config::load(&Sources::of_process()))
 }
 
 /// Runs a server like [`main`], with a configuration that the caller has already loaded.
-pub fn start<T, F>(
-    loaded: Result<Loaded<T>, LoadError>,
-    run: impl FnOnce(T, Env, CancellationToken) -> F,
-) -> ExitCode
-where
-    T: Options,
-    F: Future<Output = anyhow::Result<()>>,
-{
+pub fn start<T: Options + Service>(loaded: Result<Loaded<T>, LoadError>) -> ExitCode {
     match loaded {
         Ok(Loaded { action: Action::Check, .. }) => {
             println!("the configuration of {} is valid", T::PROGRAM);
@@ -48,26 +37,32 @@ where
             print!("{}", config::dump(&options, &logging));
             ExitCode::SUCCESS
         }
-        Ok(Loaded { action: Action::Run, options, logging, .. }) => serve(options, &logging, run),
-        Err(LoadError::CommandLine(error)) => error.exit(),
-        Err(LoadError::Config(error)) => {
+        Ok(Loaded { action: Action::Run, options, logging, .. }) => {
+            serve(T::PROGRAM, &logging, async |env, stop| options.serve(env, stop).await)
+        }
+        Err(error) => refuse(error),
+    }
+}
+
+/// Prints why a configuration was not loaded, and returns the exit status.
+pub fn refuse(error: LoadError) -> ExitCode {
+    match error {
+        LoadError::CommandLine(error) => error.exit(),
+        LoadError::Config(error) => {
             eprintln!("{error}");
             ExitCode::from(STATUS_BAD_CONFIG)
         }
     }
 }
 
-fn serve<T, F>(
-    options: T,
+/// Sets up logging and runs `run` to completion. SIGTERM and SIGINT cancel the token passed to it.
+pub fn serve(
+    program: &str,
     logging: &logging::Options,
-    run: impl FnOnce(T, Env, CancellationToken) -> F,
-) -> ExitCode
-where
-    T: Options,
-    F: Future<Output = anyhow::Result<()>>,
-{
+    run: impl AsyncFnOnce(Env, CancellationToken) -> anyhow::Result<()>,
+) -> ExitCode {
     if let Err(error) = logging::init(logging) {
-        eprintln!("{}: {error}", T::PROGRAM);
+        eprintln!("{program}: {error}");
         return ExitCode::FAILURE;
     }
     log_panics();
@@ -75,7 +70,7 @@ where
     let ended = block_on(async {
         let stop = CancellationToken::new();
         stop_on_signals(stop.clone())?;
-        run(options, Env::real(), stop).await
+        run(Env::real(), stop).await
     });
     match ended.map_err(anyhow::Error::from).flatten() {
         Ok(()) => ExitCode::SUCCESS,
@@ -85,7 +80,7 @@ where
             ExitCode::from(STATUS_BAD_CONFIG)
         }
         Err(error) => {
-            tracing::error!(error = format!("{error:#}"), "{} failed", T::PROGRAM);
+            tracing::error!(error = format!("{error:#}"), "{program} failed");
             ExitCode::FAILURE
         }
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use daemon::{env::Env, meta_client::MetaClient, tls};
+use daemon::{env::Env, meta_client::MetaClient, service::Handle, tls};
 use proto::v1::{GetHealthRequest, GetStateRequest};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
@@ -21,7 +21,7 @@ use crate::{
     ports::Ports,
     process::Process,
     readiness::{self, Progress, Topology},
-    thread::Thread,
+    thread,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,7 +46,7 @@ pub struct LocalCluster {
 
 enum Running {
     Stopped,
-    Thread(Thread),
+    Thread(Handle),
     Process(Process),
 }
 
@@ -333,7 +333,7 @@ impl LocalCluster {
         let member = &self.layout.members[at];
         let arguments = arguments::of(member, &self.layout, &self.config, &self.dir);
         self.running[at] = match self.mode() {
-            Mode::Threads => Running::Thread(Thread::start_member(member.id, arguments)?),
+            Mode::Threads => Running::Thread(thread::start(member.id, arguments)?),
             Mode::Processes { binaries } => {
                 let binary = binaries.join(member.id.role.binary());
                 let of_member = self.config.variables.iter().filter(|(id, ..)| *id == member.id);

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt, io, path::Path};
 use anyhow::{Context as _, ensure};
 use daemon::files;
 use serde::{Deserialize, Serialize};
+pub use server::Role;
 
 use crate::{
     config::{Bootstrap, Config},
@@ -13,40 +14,11 @@ use crate::{
 
 const LOOPBACK: &str = "127.0.0.1";
 
-/// The kind of server that a member is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    Meta,
-    Storage,
-    Proxy,
-}
-
-impl Role {
-    pub const ALL: [Role; 3] = [Role::Meta, Role::Storage, Role::Proxy];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Role::Meta => "meta",
-            Role::Storage => "storage",
-            Role::Proxy => "proxy",
-        }
-    }
-
-    /// Returns the file name of the role's server binary.
-    pub fn binary(self) -> &'static str {
-        match self {
-            Role::Meta => "miraft-meta",
-            Role::Storage => "miraft-storage",
-            Role::Proxy => "miraft-proxy",
-        }
-    }
-
-    fn listeners(self) -> &'static [Listener] {
-        match self {
-            Role::Meta | Role::Storage => &[Listener::Rpc, Listener::Http],
-            Role::Proxy => &[Listener::Cluster, Listener::Plain, Listener::Http],
-        }
+/// Returns the listeners that a member of `role` has.
+fn listeners(role: Role) -> &'static [Listener] {
+    match role {
+        Role::Meta | Role::Storage => &[Listener::Rpc, Listener::Http],
+        Role::Proxy => &[Listener::Cluster, Listener::Plain, Listener::Http],
     }
 }
 
@@ -128,7 +100,7 @@ impl Member {
     /// Reserves a port for each of the member's listeners, reusing its previous ports where possible.
     fn reserve_ports(&mut self, config: &Config, ports: &mut Ports) -> anyhow::Result<()> {
         reachable(&config.bind).clone_into(&mut self.client_host);
-        for &listener in self.id.role.listeners() {
+        for &listener in listeners(self.id.role) {
             let port = choose_port(config, self, listener, ports)?;
             self.ports.insert(listener, port);
         }

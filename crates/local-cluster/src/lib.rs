@@ -25,4 +25,3 @@ pub use config::{Bootstrap, Config, Mode};
 pub use layout::{Listener, Member, MemberId, Role};
 pub use manifest::{Manifest, ManifestNode};
 pub use readiness::Progress;
-pub use thread::Thread;

@@ -16,6 +16,7 @@ use std::{
 use daemon::{
     env::{BoxFuture, BoxIo, Clock, Env, Listener, Net},
     meta_client::{self, MetaClient, Refused},
+    service::Service as _,
 };
 use parking_lot::Mutex;
 use proto::{
@@ -183,7 +184,7 @@ impl Metas {
         let thread = std::thread::spawn(move || {
             daemon::process::block_on(async move {
                 tokio::select! {
-                    ended = meta::run(options, env, Box::new(|_| {}), stopped) => ended.expect("a meta node failed"),
+                    ended = options.serve(env, stopped) => ended.expect("a meta node failed"),
                     () = killed.cancelled() => {}
                 }
             })

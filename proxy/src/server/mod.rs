@@ -17,8 +17,8 @@ use daemon::{
     http::{self, Readiness},
     meta_client::MetaClient,
     process,
+    service::{Service, Serving, Started},
 };
-use futures::future::LocalBoxFuture;
 use prometheus_client::registry::Registry;
 use tokio::{sync::mpsc, task::spawn_local, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -62,36 +62,19 @@ pub struct Addresses {
     pub http: Option<SocketAddr>,
 }
 
-/// A callback that is invoked once the proxy accepts clients.
-pub type Started = Box<dyn FnOnce(Addresses)>;
+impl Service for Options {
+    type Addresses = Addresses;
+    type Switches = ();
 
-/// Runs a proxy like [`run`] and logs the addresses that it listens on.
-pub fn serve(
-    options: Options,
-    env: Env,
-    stop: CancellationToken,
-) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    let started = |at: Addresses| {
-        tracing::info!(cluster = %at.cluster, plain = ?at.plain, tls = ?at.tls, sentinel = ?at.sentinel, http = ?at.http, "serves");
-    };
-    run(options, env, Box::new(started), stop)
-}
-
-/// Runs a proxy until `stop` is cancelled; needs a `LocalSet`. The future is boxed so that it is compiled in
-/// this crate only, not again in each caller.
-pub fn run(
-    options: Options,
-    env: Env,
-    started: Started,
-    stop: CancellationToken,
-) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(run_until_stopped(options, env, started, stop))
+    fn run(self, env: Env, (): (), started: Started<Self>, stop: CancellationToken) -> Serving {
+        Box::pin(run_until_stopped(self, env, started, stop))
+    }
 }
 
 async fn run_until_stopped(
     options: Options,
     env: Env,
-    started: Started,
+    started: Started<Options>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let env = env.secured(&options.security(), daemon::tls::Role::Proxy)?;
@@ -164,6 +147,8 @@ async fn run_until_stopped(
     }
     drop(ended);
     setup.serve(0, listeners);
+    let Addresses { plain, tls, sentinel, http, .. } = addresses;
+    tracing::info!(cluster = %addresses.cluster, ?plain, ?tls, ?sentinel, ?http, "serves");
     started(addresses);
 
     stop.cancelled().await;
@@ -354,7 +339,7 @@ mod tests {
         let other = env.net.bind_shared("127.0.0.1:0").await.unwrap();
         let listen = other.local_addr().unwrap().to_string();
         let options = Options { listen, workers: 2, ..Options::default() };
-        let refused = run(options, env, Box::new(|_| ()), CancellationToken::new()).await.unwrap_err();
+        let refused = options.run(env, (), Box::new(|_| ()), CancellationToken::new()).await.unwrap_err();
         assert!(refused.to_string().contains("cannot bind"), "{refused:#}");
     }
 
@@ -395,7 +380,7 @@ mod tests {
             ..Options::default()
         };
         let (stop, (started, addresses)) = (CancellationToken::new(), oneshot::channel());
-        let running = run(options, Env::real(), Box::new(|at| started.send(at).unwrap()), stop.clone());
+        let running = options.run(Env::real(), (), Box::new(|at| started.send(at).unwrap()), stop.clone());
         let clients = async {
             let address = addresses.await.unwrap().cluster.to_string();
             stop.cancel();

@@ -24,8 +24,11 @@ mod setup;
 use std::{net::SocketAddr, time::Duration};
 
 use anyhow::Context;
-use daemon::{env::Env, http::Readiness};
-use futures::future::LocalBoxFuture;
+use daemon::{
+    env::Env,
+    http::Readiness,
+    service::{Service, Serving, Started},
+};
 use raft_rocks::{HeartbeatWatchdog, LogStore};
 use tokio_util::sync::CancellationToken;
 
@@ -67,46 +70,26 @@ impl Default for TestSwitches {
     }
 }
 
-/// A callback that receives the node's addresses once it listens.
-pub type Started = Box<dyn FnOnce(Addresses)>;
+impl Service for Options {
+    type Addresses = Addresses;
+    type Switches = TestSwitches;
 
-/// Runs a storage node like [`run`], and logs the addresses on which it listens.
-pub fn serve(
-    options: Options,
-    env: Env,
-    stop: CancellationToken,
-) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    let started = |at: Addresses| tracing::info!(rpc = %at.rpc, http = ?at.http, "serves");
-    run(options, env, Box::new(started), stop)
-}
-
-/// Runs a storage node until `stop` is cancelled.
-pub fn run(
-    options: Options,
-    env: Env,
-    started: Started,
-    stop: CancellationToken,
-) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    run_with(options, env, TestSwitches::default(), started, stop)
-}
-
-/// Runs a storage node like [`run`], with test settings. The future is boxed so that it is compiled once in
-/// this crate and not again in each caller.
-pub fn run_with(
-    options: Options,
-    env: Env,
-    switches: TestSwitches,
-    started: Started,
-    stop: CancellationToken,
-) -> LocalBoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(run_node(options, env, switches, started, stop))
+    fn run(
+        self,
+        env: Env,
+        switches: TestSwitches,
+        started: Started<Self>,
+        stop: CancellationToken,
+    ) -> Serving {
+        Box::pin(run_node(self, env, switches, started, stop))
+    }
 }
 
 async fn run_node(
     options: Options,
     env: Env,
     mut switches: TestSwitches,
-    started: Started,
+    started: Started<Options>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let env = env.secured(&options.security(), daemon::tls::Role::Storage)?;
@@ -116,6 +99,7 @@ async fn run_node(
     let serving = CancellationToken::new();
     let _end = serving.clone().drop_guard();
     let listeners = Listeners::start(&options, &env, &state, &readiness, &serving).await?;
+    tracing::info!(rpc = %listeners.addresses.rpc, http = ?listeners.addresses.http, "serves");
     started(listeners.addresses.clone());
 
     let cluster = state.registry.cluster().clone();

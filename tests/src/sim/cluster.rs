@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use daemon::service::Service as _;
 use raft_rocks::{InlineExecutor, SimDisk};
 use storage_node::{Blocking, Faults, TestSwitches};
 use tokio_util::sync::CancellationToken;
@@ -237,16 +238,14 @@ async fn live(process: Rc<Process>, common: Rc<Common>) -> turmoil::Result {
     let ended = match process.role {
         Role::Meta => {
             let options = meta_options(&process, &common);
-            meta::run_with(options, env, log_disk, Box::new(|_| ()), stop.clone()).await
+            options.run(env, log_disk, Box::new(|_| ()), stop.clone()).await
         }
         Role::Store => {
             let options = store_options(&process, &common);
             let switches = TestSwitches { faults: common.faults, blocking: Blocking::Inline, log_disk };
-            storage_node::run_with(options, env, switches, Box::new(|_| ()), stop.clone()).await
+            options.run(env, switches, Box::new(|_| ()), stop.clone()).await
         }
-        Role::Proxy => {
-            proxy::run(proxy_options(&process, &common), env, Box::new(|_| ()), stop.clone()).await
-        }
+        Role::Proxy => proxy_options(&process, &common).serve(env, stop.clone()).await,
     };
     match ended {
         Ok(()) if stop.is_cancelled() => Ok(()),

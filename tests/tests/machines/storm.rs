@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use daemon::{env::Env, process};
+use daemon::{env::Env, process, service::Service as _};
 use futures::future::join_all;
 use miraft_tests::{sim::rng::Rng, wait};
 use storage_node::{Faults, TestSwitches};
@@ -115,6 +115,6 @@ fn planted_storage_node() {
     };
     let switches =
         TestSwitches { faults: Faults { early_reply: true, ..Faults::default() }, ..TestSwitches::default() };
-    let node = storage_node::run_with(options, Env::real(), switches, Box::new(drop), Default::default());
+    let node = options.run(Env::real(), switches, Box::new(drop), Default::default());
     process::block_on(node).unwrap().unwrap();
 }

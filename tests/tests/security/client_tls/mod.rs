@@ -14,6 +14,7 @@ use std::{
 
 use daemon::{
     env::{self, Accepted, BoxFuture, BoxIo, Env, Net},
+    service::Service as _,
     tls::{self, Authority, Connector, Secured, Subject},
 };
 use local_cluster::{Config, Listener, MemberId, Role};
@@ -474,7 +475,7 @@ async fn with_remote_clients(
     };
     let env = Env { net: Arc::new(Remote(Env::real().net)), ..Env::real() };
     let (stop, (started, addresses)) = (CancellationToken::new(), oneshot::channel());
-    let running = proxy::run(options, env, Box::new(|at| started.send(at).unwrap()), stop.clone());
+    let running = options.run(env, (), Box::new(|at| started.send(at).unwrap()), stop.clone());
     let clients = async {
         clients(&addresses.await.unwrap().cluster.to_string()).await;
         stop.cancel();

@@ -5,7 +5,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use daemon::config::{ConfigError, Field, Options as _, Origin, Problem, own_name};
 
 /// Improves the hints for unknown top-level keys of the file and unknown `MIRAFT_SERVER_` variables.
-pub(super) fn above_tables(error: ConfigError) -> ConfigError {
+pub(crate) fn above_tables(error: ConfigError) -> ConfigError {
     corrected(error, |origin, name| match name {
         "logging" | "log" => Some("write `log_level`, above the tables".to_owned()),
         "slots" => {
@@ -22,7 +22,7 @@ pub(super) fn above_tables(error: ConfigError) -> ConfigError {
 }
 
 /// Improves the hints for logging options that were put into a role's table or variables.
-pub(super) fn in_table(error: ConfigError) -> ConfigError {
+pub(crate) fn in_table(error: ConfigError) -> ConfigError {
     corrected(error, |origin, name| {
         let name = ["log_level", "log_format"].into_iter().find(|own| name.ends_with(own))?;
         Some(match origin {
@@ -47,7 +47,7 @@ fn corrected(mut error: ConfigError, advice: impl Fn(&Origin, &str) -> Option<St
 }
 
 /// Adds a hint to clap's error for an unknown flag of `miraft server` that is an option of one of its roles.
-pub(super) fn of_flag(mut error: clap::Error) -> clap::Error {
+pub(crate) fn of_flag(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else { return error };
     let flag = flag.split([' ', '=']).next().unwrap_or_default();
     let place = place(&flag.trim_start_matches('-').to_lowercase().replace('-', "_"));
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn a_flag_of_another_server_leads_to_the_table() {
         let refused =
-            crate::command().try_get_matches_from(["miraft", "server", "--host", "0.0.0.0"]).unwrap_err();
+            crate::command().try_get_matches_from(["miraft server", "--host", "0.0.0.0"]).unwrap_err();
         let text = of_flag(refused).to_string();
         assert!(
             text.contains("`listen` in the table [proxy]") && text.contains("MIRAFT_PROXY_LISTEN"),

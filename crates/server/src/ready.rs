@@ -1,4 +1,4 @@
-//! Prints the "ready" line when clients can connect, and until then logs what the server is waiting for.
+//! Finds out when clients can connect, and until then logs what the server is waiting for.
 
 use std::{convert::Infallible, future::pending, path::PathBuf, time::Duration};
 
@@ -7,58 +7,67 @@ use proto::v1::GetStateRequest;
 use proxy::PortTls;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::TcpStream,
     sync::oneshot,
     time::{sleep, timeout},
 };
 use topology::ClusterState;
 
-use super::{options::Options, roles::Roles};
+use crate::{options::Options, roles::Roles};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const META_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_BYTES_MAX: u64 = 4096;
 
-/// Waits until this process's proxy has `started` and serves keys, then prints the "ready" line. The future
-/// never completes, so that it can be a `select!` branch.
-pub(super) fn announce(
+/// The description of a server whose proxy serves keys.
+#[derive(Debug, Clone)]
+pub struct Ready {
+    pub cluster: ClientPort,
+    pub plain: Option<ClientPort>,
+    pub data_dir: PathBuf,
+    /// True if the meta or storage node obeys anyone on the network.
+    pub is_open: bool,
+}
+
+/// A listener of the proxy, as a client on the same machine reaches it.
+#[derive(Debug, Clone)]
+pub struct ClientPort {
+    /// The listener's host:port.
+    pub address: String,
+    pub requires_tls: bool,
+}
+
+impl ClientPort {
+    fn new(listen: &str, tls: PortTls) -> Self {
+        let address = listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
+        Self { address, requires_tls: tls == PortTls::Yes }
+    }
+}
+
+/// Waits until this server's proxy is `listening` and serves keys, then calls `started`. The future never completes,
+/// so that it can be a `select!` branch.
+pub(crate) fn announce(
     roles: &Roles,
     options: &Options,
     env: Env,
-    started: oneshot::Receiver<()>,
+    listening: oneshot::Receiver<()>,
+    started: Box<dyn FnOnce(Ready)>,
 ) -> impl Future<Output = Infallible> + use<> {
-    let local = |listen: &str| listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
     let proxy = roles.proxy.as_ref();
-    let cluster = proxy.map(|proxy| local(&proxy.listen));
-    let plain = proxy.and_then(|proxy| proxy.plain_listen.as_deref()).map(local);
+    let ready = proxy.map(|proxy| Ready {
+        cluster: ClientPort::new(&proxy.listen, proxy.cluster_listener_tls),
+        plain: proxy.plain_listen.as_deref().map(|listen| ClientPort::new(listen, proxy.plain_listener_tls)),
+        data_dir: options.data_dir.clone(),
+        is_open: roles.is_open(),
+    });
     // The proxy loads the same files, and reports what is wrong with them.
     let secured =
         proxy.and_then(|proxy| env.clone().secured(&proxy.security(), daemon::tls::Role::Proxy).ok());
-    let meta = MetaClient::new(secured.unwrap_or(env), roles.meta_addresses.clone());
-    let tls_flag = |mode| if mode == Some(PortTls::Yes) { " --tls" } else { "" };
-    let cluster_tls = tls_flag(proxy.map(|proxy| proxy.cluster_listener_tls));
-    let plain_tls = tls_flag(proxy.map(|proxy| proxy.plain_listener_tls));
-    let in_plain_text = [(&cluster, cluster_tls), (&plain, plain_tls)];
-    let probed =
-        in_plain_text.into_iter().find_map(|(address, tls)| address.clone().filter(|_| tls.is_empty()));
-    let dir: PathBuf = options.data_dir.clone();
-    let is_open = roles.is_open();
+    let meta = MetaClient::new(secured.unwrap_or_else(|| env.clone()), roles.meta_addresses.clone());
     async move {
-        if let (Some(cluster), Ok(())) = (cluster, started.await) {
-            until_served(probed.as_deref(), &meta).await;
-            let command = |address: &str, flag: &str| match address.rsplit_once(':') {
-                Some((host, port)) => {
-                    format!("redis-cli{flag} -h {} -p {port}", host.trim_matches(['[', ']']))
-                }
-                None => String::new(),
-            };
-            let plain =
-                plain.map(|plain| format!(" or {} (plain)", command(&plain, plain_tls))).unwrap_or_default();
-            let cluster = command(&cluster, &format!(" -c{cluster_tls}"));
-            println!("ready: {cluster} (cluster){plain}; data in {}; Ctrl-C stops it", dir.display());
-            if is_open {
-                eprintln!("{}", daemon::security::open_warning("the meta or storage port of this machine"));
-            }
+        if let (Some(ready), Ok(())) = (ready, listening.await) {
+            let probed = [&ready.cluster].into_iter().chain(&ready.plain).find(|port| !port.requires_tls);
+            until_served(&env, probed, &meta).await;
+            started(ready);
         }
         pending().await
     }
@@ -66,10 +75,10 @@ pub(super) fn announce(
 
 /// Waits until the proxy serves keys, and periodically logs what is still missing. Without a port
 /// for plain text to ask, it waits until every group has formed.
-async fn until_served(proxy: Option<&str>, meta: &MetaClient) {
+async fn until_served(env: &Env, proxy: Option<&ClientPort>, meta: &MetaClient) {
     let mut reminder = Reminder::default();
     let is_ready = async || match proxy {
-        Some(proxy) => is_served(proxy).await.unwrap_or(false),
+        Some(proxy) => is_served(env, &proxy.address).await.unwrap_or(false),
         None => state(meta)
             .await
             .is_some_and(|state| !state.groups.is_empty() && state.groups.values().all(|group| group.formed)),
@@ -105,8 +114,8 @@ fn missing(state: &ClusterState) -> String {
 
 /// Sends EXISTS to the proxy and returns true unless it replies CLUSTERDOWN. Other errors, such as NOAUTH,
 /// count as ready.
-async fn is_served(proxy: &str) -> std::io::Result<bool> {
-    let mut stream = TcpStream::connect(proxy).await?;
+async fn is_served(env: &Env, proxy: &str) -> std::io::Result<bool> {
+    let mut stream = env.net.dial(proxy).await?;
     stream.write_all(b"EXISTS ready\r\n").await?;
     let mut line = String::new();
     BufReader::new(stream.take(REPLY_BYTES_MAX)).read_line(&mut line).await?;

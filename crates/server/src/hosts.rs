@@ -14,7 +14,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One host of the `join` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Host {
+pub(crate) struct Host {
     /// The host's DNS name or IP address.
     pub name: String,
     pub meta_port: u16,
@@ -67,7 +67,7 @@ impl Host {
 
 /// Identifies this machine: by `advertise` if set, else as the one of `hosts` with a local address, else by
 /// its source address towards them. Waits while names do not resolve.
-pub(super) async fn own(hosts: &[Host], advertise: &str) -> Host {
+pub(crate) async fn own(hosts: &[Host], advertise: &str) -> Host {
     if let Some(own) = Host::parse(advertise) {
         return hosts.iter().find(|host| host.name == own.name).cloned().unwrap_or(own);
     }
@@ -100,7 +100,7 @@ pub(super) async fn own(hosts: &[Host], advertise: &str) -> Host {
 }
 
 /// Returns a name that [`own`] would wait for, because it does not resolve and no other host is this machine.
-pub(super) fn awaited(hosts: &[Host]) -> Option<&str> {
+pub(crate) fn awaited(hosts: &[Host]) -> Option<&str> {
     let mut unknown = None;
     for host in hosts {
         let addresses = host.meta_address().to_socket_addrs().map(Vec::from_iter).unwrap_or_default();

@@ -5,13 +5,13 @@ use std::{fs, path::PathBuf};
 
 use anyhow::Context as _;
 
-use super::{options::Options, roles::Roles};
+use crate::{options::Options, roles::Roles};
 
 /// The name of the subdirectory of `data_dir` that receives the unused cluster.
 const ASIDE: &str = "replaced";
 
 /// The directories of the cluster that a server may have founded by mistake.
-pub(super) struct FalseStart {
+pub(crate) struct FalseStart {
     data_dir: PathBuf,
     storage_dir: Option<PathBuf>,
     meta_dir: Option<PathBuf>,

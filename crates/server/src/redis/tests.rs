@@ -5,7 +5,7 @@ use std::fs;
 use super::*;
 
 fn load(arguments: &[&str]) -> Result<RedisSettings, String> {
-    let line = CommandLine::split(arguments.iter().map(Into::into), &crate::server::command());
+    let line = CommandLine::split(arguments.iter().map(Into::into), &crate::command());
     RedisSettings::load(&line).map_err(|error| error.to_string())
 }
 
@@ -27,7 +27,7 @@ fn own_flags_stay_with_the_server() {
         "--log-format",
         "json",
     ];
-    let line = CommandLine::split(words.map(Into::into), &crate::server::command());
+    let line = CommandLine::split(words.map(Into::into), &crate::command());
     assert_eq!(line.own, ["--join", "a,b", "--cluster-secret-file=s", "--log-format", "json"]);
     let directives: Vec<_> =
         line.directives.iter().map(|it| format!("{} {}", it.name, it.args.join(" "))).collect();

@@ -14,12 +14,16 @@ use daemon::{
     reminder::Reminder,
     tls,
 };
-use local_cluster::Role;
 use meta::combined::{self, Contacts, Server};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{ConfigSources, hosts::Host, options::Options, roles::Roles};
+use crate::{
+    config::ConfigSources,
+    hosts::Host,
+    options::{Options, Role},
+    roles::Roles,
+};
 
 /// The name of the file in a server's data directory that holds [`Remembered`].
 const FILE: &str = "meta-nodes.json";
@@ -34,7 +38,7 @@ struct Remembered {
 }
 
 /// A server's link to the meta nodes of its cluster.
-pub(super) struct Membership {
+pub(crate) struct Membership {
     pub server: Server,
     data_dir: PathBuf,
     storage_dir: Option<PathBuf>,
@@ -130,7 +134,7 @@ impl Membership {
 }
 
 /// Returns `env` with the certificate and secret of one of the server's roles.
-pub(super) fn secured(env: &Env, roles: &Roles) -> anyhow::Result<Env> {
+pub(crate) fn secured(env: &Env, roles: &Roles) -> anyhow::Result<Env> {
     let all = [
         roles.proxy.as_ref().map(|it| (it.security(), tls::Role::Proxy)),
         roles.storage.as_ref().map(|it| (it.security(), tls::Role::Storage)),

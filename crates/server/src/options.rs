@@ -3,12 +3,42 @@
 use std::path::PathBuf;
 
 use daemon::config::Inspection;
-use local_cluster::Role;
+use serde::{Deserialize, Serialize};
 
-use super::hosts::{self, Host};
+use crate::hosts::{self, Host};
 
 /// The maximum number of hosts that run a meta node.
 const META_HOSTS_MAX: usize = 5;
+
+/// One of the three parts of Miraft.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Meta,
+    Storage,
+    Proxy,
+}
+
+impl Role {
+    pub const ALL: [Role; 3] = [Role::Meta, Role::Storage, Role::Proxy];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Role::Meta => "meta",
+            Role::Storage => "storage",
+            Role::Proxy => "proxy",
+        }
+    }
+
+    /// Returns the file name of the role's separate program.
+    pub fn binary(self) -> &'static str {
+        match self {
+            Role::Meta => "miraft-meta",
+            Role::Storage => "miraft-storage",
+            Role::Proxy => "miraft-proxy",
+        }
+    }
+}
 
 daemon::server_options! {
     /// The options of `miraft server`. The tables `[meta]`, `[storage]` and `[proxy]` in its file take the
@@ -31,13 +61,13 @@ daemon::server_options! {
 }
 
 impl Options {
-    pub(super) fn hosts(&self) -> Vec<Host> {
+    pub(crate) fn hosts(&self) -> Vec<Host> {
         self.join.iter().filter_map(|text| Host::parse(text)).collect()
     }
 
     /// Returns the hosts that run a meta node: the first one, three or five. An even number would tolerate no
     /// more failures.
-    pub(super) fn meta_hosts(&self) -> Vec<Host> {
+    pub(crate) fn meta_hosts(&self) -> Vec<Host> {
         let mut hosts = self.hosts();
         // Round the number of hosts down to an odd number.
         hosts.truncate(hosts.len().min(META_HOSTS_MAX).saturating_sub(1) | 1);

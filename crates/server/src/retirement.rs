@@ -7,13 +7,18 @@ use std::path::{Path, PathBuf};
 use daemon::files;
 use topology::{Refused, StoreId};
 
-use super::{options::Options, roles::Roles};
+use crate::{options::Options, roles::Roles};
 
 const FILE: &str = "retired";
 const NOTE: &str = "This storage node was removed from its cluster, which no longer needs the data here.\n";
 
+/// The error with which a retired server ends. The server has already logged what to do.
+#[derive(Debug, thiserror::Error)]
+#[error("this server was retired from its cluster")]
+pub struct Retired;
+
 /// The place of a server's mark of retirement.
-pub(super) struct Retirement {
+pub(crate) struct Retirement {
     /// The path of the mark; `None` for a server without a storage node.
     file: Option<PathBuf>,
     data_dir: PathBuf,

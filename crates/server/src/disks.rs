@@ -1,18 +1,17 @@
 //! Guards a server against a data directory that is not the intended one: waits for a disk that `/etc/fstab`
-//! promises, points to data elsewhere, and starts the process anew when a disk is mounted under it.
+//! promises, points to data elsewhere, and notices when a disk is mounted under it.
 
 use std::{
     fs::{self, File},
-    os::unix::{fs::MetadataExt as _, process::CommandExt as _},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf, absolute},
-    process::Command,
     time::Duration,
 };
 
 use daemon::reminder::Reminder;
 use tokio::time::sleep;
 
-use super::{options::Options, roles::Roles};
+use crate::{options::Options, roles::Roles};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The data directory of the package's service.
@@ -20,7 +19,7 @@ const PACKAGE_DIR: &str = "/var/lib/miraft";
 
 /// Waits while the server has no data and one of its directories lies on a disk of `/etc/fstab` that is not
 /// mounted. If all hosts are in that state, nothing else shows that their cluster exists.
-pub(super) async fn wait_until_mounted(options: &Options, roles: &Roles) {
+pub(crate) async fn wait_until_mounted(options: &Options, roles: &Roles) {
     let mut reminder = Reminder::default();
     while !has_data(roles) {
         let [Ok(promised), Ok(mounted)] = ["/etc/fstab", "/proc/self/mounts"].map(fs::read_to_string) else {
@@ -41,7 +40,7 @@ pub(super) async fn wait_until_mounted(options: &Options, roles: &Roles) {
 }
 
 /// Logs a warning if the server has no data, while a directory that servers use by default has some.
-pub(super) fn warn_of_data_elsewhere(options: &Options, roles: &Roles) {
+pub(crate) fn warn_of_data_elsewhere(options: &Options, roles: &Roles) {
     let default = Options::default().data_dir;
     let usual = [
         Some(PathBuf::from(PACKAGE_DIR)),
@@ -61,7 +60,7 @@ pub(super) fn warn_of_data_elsewhere(options: &Options, roles: &Roles) {
 }
 
 /// The directories of a server by path, each held open from the time it exists so that its inode number stays.
-pub(super) struct Directories(Vec<(PathBuf, Option<File>)>);
+pub(crate) struct Directories(Vec<(PathBuf, Option<File>)>);
 
 impl Directories {
     pub fn open(options: &Options, roles: &Roles) -> Self {
@@ -87,23 +86,6 @@ impl Directories {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Starts anew with the directory that has just appeared. The roles are not stopped first, because they would write
-/// their state into it.
-pub(super) fn start_anew_with(directory: &Path) -> ! {
-    tracing::warn!("another directory has appeared at {}: starting anew with it", directory.display());
-    start_anew()
-}
-
-/// Replaces this process by a new start of the same command.
-pub(super) fn start_anew() -> ! {
-    let mut arguments = std::env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    let error =
-        std::env::current_exe().map(|program| Command::new(program).arg0(name).args(arguments).exec());
-    tracing::error!("cannot start anew ({}): start this server again", error.unwrap_or_else(|error| error));
-    std::process::exit(1)
 }
 
 fn directories(options: &Options, roles: &Roles) -> Vec<PathBuf> {

@@ -8,21 +8,26 @@ use daemon::{
     config::{self, Action, ConfigError, Origin, Problem, load_table},
     logging,
 };
-use local_cluster::Role;
 
-use super::{ConfigSources, hints, hosts::Host, options::Options, redis};
+use crate::{
+    config::ConfigSources,
+    hints,
+    hosts::Host,
+    options::{Options, Role},
+    redis,
+};
 
 /// The names of the configuration file's tables, one for each role.
-pub(super) const TABLES: [&str; 3] = ["meta", "storage", "proxy"];
+pub(crate) const TABLES: [&str; 3] = ["meta", "storage", "proxy"];
 
 const STORAGE_PORT: u16 = 7400;
-pub(super) const PLAIN_PORT: u16 = 6380;
+pub(crate) const PLAIN_PORT: u16 = 6380;
 /// The number of storage nodes that meta waits for before it creates groups, if `join` has that many hosts.
 const REPLICAS: usize = 3;
 
 /// The options of each role that this host runs; `None` for a role that it does not run.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Roles {
+pub(crate) struct Roles {
     pub meta: Option<meta::Options>,
     pub storage: Option<storage_node::Options>,
     pub proxy: Option<proxy::Options>,

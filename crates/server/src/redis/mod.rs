@@ -16,14 +16,14 @@ use proxy::PortTls;
 
 pub(crate) use self::flags::{CommandLine, HELP};
 use self::source::Directive;
-use super::{Options, hosts::Host};
+use crate::{Options, hosts::Host};
 
 /// The port of redis-server, and of the cluster listener.
-pub(super) const PORT: u16 = 6379;
+pub(crate) const PORT: u16 = 6379;
 
 /// The directives, translated. Those for the proxy override its table and its variables.
 #[derive(Debug, Default, Clone)]
-pub(super) struct RedisSettings {
+pub(crate) struct RedisSettings {
     /// The values for the server's own options, as its environment variables.
     pub variables: Vec<(String, String)>,
     /// The values for the proxy's options, by their keys.
@@ -128,7 +128,7 @@ impl RedisSettings {
         }
         // The default plain listener makes way for the ports that were asked for, and for other lone servers.
         let is_free = |plain: &u16| {
-            let is_default = *plain == super::roles::PLAIN_PORT;
+            let is_default = *plain == crate::roles::PLAIN_PORT;
             *plain != port && Some(*plain) != self.tls_port && !(is_default && is_alone && port != PORT)
         };
         options.plain_listen =

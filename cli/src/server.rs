@@ -1,0 +1,82 @@
+//! `miraft server`: the output, exit status and restart of the process around the crate `server`.
+
+use std::{
+    ffi::OsString,
+    os::unix::process::CommandExt as _,
+    process::{Command, ExitCode},
+};
+
+use daemon::{
+    config::{Action, Options as _, Sources},
+    process::{self, block_on},
+    service::Service as _,
+};
+pub(crate) use server::command;
+use server::{ClientPort, Config, Options, Ready, Retired, Switches};
+
+/// Runs `miraft server` with the arguments after these two words.
+pub(crate) fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let config = match Config::load(arguments, Sources::of_process().variables) {
+        Ok(config) => config,
+        Err(error) => return process::refuse(error),
+    };
+    config.warnings().iter().for_each(|warning| eprintln!("{warning}"));
+    match config.action {
+        Action::Run => serve(config),
+        Action::Dump => show(config.dump()),
+        Action::Check => show(async {
+            config.check().await.map(|()| format!("the configuration of {} is valid\n", Options::PROGRAM))
+        }),
+    }
+}
+
+fn show(text: impl Future<Output = anyhow::Result<String>>) -> ExitCode {
+    match block_on(text).map_err(anyhow::Error::from).flatten() {
+        Ok(text) => {
+            print!("{text}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("{error:#}");
+            ExitCode::from(process::STATUS_BAD_CONFIG)
+        }
+    }
+}
+
+fn serve(config: Config) -> ExitCode {
+    let mut is_retired = false;
+    let status = process::serve(Options::PROGRAM, &config.logging.clone(), async |env, stop| {
+        let switches = Switches { start_anew: Some(start_anew), ..Switches::default() };
+        let ended = config.run(env, switches, Box::new(announce), stop).await;
+        is_retired = ended.as_ref().is_err_and(|error| error.is::<Retired>());
+        if is_retired { Ok(()) } else { ended }
+    });
+    // Service managers do not restart a process after this status.
+    if is_retired { ExitCode::from(process::STATUS_BAD_CONFIG) } else { status }
+}
+
+/// Prints the "ready" line.
+fn announce(ready: Ready) {
+    let cluster = redis_cli(&ready.cluster, " -c");
+    let plain = ready.plain.map(|plain| format!(" or {} (plain)", redis_cli(&plain, ""))).unwrap_or_default();
+    println!("ready: {cluster} (cluster){plain}; data in {}; Ctrl-C stops it", ready.data_dir.display());
+    if ready.is_open {
+        eprintln!("{}", daemon::security::open_warning("the meta or storage port of this machine"));
+    }
+}
+
+fn redis_cli(listener: &ClientPort, flag: &str) -> String {
+    let tls = if listener.requires_tls { " --tls" } else { "" };
+    let (host, port) = listener.address.rsplit_once(':').unwrap_or_default();
+    format!("redis-cli{flag}{tls} -h {} -p {port}", host.trim_matches(['[', ']']))
+}
+
+/// Replaces this process by a new start of the same command.
+fn start_anew() -> ! {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let error =
+        std::env::current_exe().map(|program| Command::new(program).arg0(name).args(arguments).exec());
+    tracing::error!("cannot start anew ({}): start this server again", error.unwrap_or_else(|error| error));
+    std::process::exit(1)
+}

@@ -1,0 +1,206 @@
+//! Starts the roles of a server, watches them, and stops them in order.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::{Context as _, anyhow};
+use daemon::{
+    config::Action,
+    env::Env,
+    process::{CancellationToken, block_on},
+    service::{Handle, Service, Serving, Started},
+};
+use meta::combined;
+use tokio::{sync::oneshot, time::sleep};
+
+use crate::{
+    config::Config,
+    disks::{self, Directories},
+    false_start::FalseStart,
+    hosts,
+    membership::{self, Membership},
+    ready::{self, Ready},
+    retirement::{Retired, Retirement},
+    roles::Roles,
+};
+
+const META: &str = "meta node";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The settings of a server that depend on the process around it.
+#[derive(Default)]
+pub struct Switches {
+    /// The function that replaces the process by a new start, after a disk was mounted or a false start undone.
+    /// Without one, the server stops with an error.
+    pub start_anew: Option<fn() -> !>,
+    /// True if the roles are tasks of the calling thread, for the simulation. A meta node without a configured id
+    /// always gets a thread, because it needs a new runtime for each of its phases.
+    pub single_thread: bool,
+    /// The simulated disk of a meta node with a configured id.
+    pub meta: Option<meta::LogDisk>,
+    pub storage: storage_node::TestSwitches,
+}
+
+/// The reason why a server stops its roles without a failure.
+enum End {
+    Stopped,
+    Retired,
+    /// The server has founded a cluster, and then heard from the one that it belongs to.
+    Contested,
+}
+
+/// A server counts as started once its proxy serves keys, and never if it has no proxy. A retired one ends with the
+/// error [`Retired`].
+impl Service for Config {
+    type Addresses = Ready;
+    type Switches = Switches;
+
+    fn run(self, env: Env, switches: Switches, started: Started<Self>, stop: CancellationToken) -> Serving {
+        Box::pin(run(self, env, switches, started, stop))
+    }
+}
+
+async fn run(
+    Config { options, given, .. }: Config,
+    env: Env,
+    switches: Switches,
+    started: Started<Config>,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let hosts = options.hosts();
+    let Some(own) = stop.run_until_cancelled(hosts::own(&hosts, &options.advertise)).await else {
+        return Ok(());
+    };
+    let mut roles = Roles::load(&options, &own, &given)?;
+    if stop.run_until_cancelled(disks::wait_until_mounted(&options, &roles)).await.is_none() {
+        return Ok(());
+    }
+    let retirement = Retirement::of(&options, &roles);
+    if retirement.is_marked() {
+        retirement.log();
+        return Err(Retired.into());
+    }
+    roles.inspect(Action::Run)?;
+    disks::warn_of_data_elsewhere(&options, &roles);
+    let secured = membership::secured(&env, &roles)?;
+    let membership = Membership::prepare(&mut roles, &options, &own, &given);
+    let contacts = membership.server.contacts.clone();
+    contacts.stored_cluster().into_iter().for_each(|id| env.local.set_cluster_id(id));
+    let directories = Directories::open(&options, &roles);
+    let false_start = FalseStart::of(&options, &roles);
+
+    let process_restart = switches.start_anew;
+    let start_anew = || process_restart.map_or_else(|| anyhow!("start this server again"), |start| start());
+    // The roles are not stopped first, because they would write their state into the new directory.
+    let start_anew_with = |directory: &Path| {
+        tracing::warn!("another directory has appeared at {}: starting anew with it", directory.display());
+        Err(start_anew())
+    };
+    let (listening, is_listening) = oneshot::channel();
+    let announcing = ready::announce(&roles, &options, env.clone(), is_listening, started);
+    let mut running = Running::start(roles, membership.server.clone(), env, switches, listening)?;
+    let end = tokio::select! {
+        // The directories come first, because their exchange may make the roles fail.
+        biased;
+        exchanged = directories.until_exchanged() => start_anew_with(&exchanged),
+        mounted = membership.keep(secured) => start_anew_with(&mounted),
+        () = stop.cancelled() => Ok(End::Stopped),
+        error = running.first_end() => {
+            if retirement.mark_if_removed(&error) { Ok(End::Retired) } else { Err(error) }
+        }
+        () = contacts.until_contested() => Ok(End::Contested),
+        never = announcing => match never {},
+    };
+    match &end {
+        Ok(End::Stopped | End::Contested) => {}
+        Ok(End::Retired) => retirement.log(),
+        Err(error) => tracing::error!("stopping: {error:#}"),
+    }
+    running.shut_down().await;
+    match end? {
+        End::Retired => Err(Retired.into()),
+        End::Contested if !stop.is_cancelled() => {
+            false_start.undo_if_unused().unwrap_or_else(|error| tracing::error!("{error:#}"));
+            Err(start_anew())
+        }
+        End::Stopped | End::Contested => Ok(()),
+    }
+}
+
+/// The roles of a server that have been started, in that order.
+struct Running {
+    env: Env,
+    single_thread: bool,
+    roles: Vec<(&'static str, Handle)>,
+}
+
+impl Running {
+    /// Starts each role. `listening` is notified when the proxy accepts clients.
+    fn start(
+        roles: Roles,
+        server: combined::Server,
+        env: Env,
+        switches: Switches,
+        listening: oneshot::Sender<()>,
+    ) -> anyhow::Result<Self> {
+        let mut running = Self { env: env.clone(), single_thread: switches.single_thread, roles: Vec::new() };
+        match roles.meta {
+            Some(options) if options.id == 0 => {
+                let thread = Handle::thread(META, move |stop| combined::run(&options, &server, &env, &stop));
+                running.roles.push((META, thread.context("cannot start the meta node")?));
+            }
+            Some(options) => running.add(META, options, switches.meta, drop)?,
+            None => {}
+        }
+        if let Some(options) = roles.storage {
+            running.add("storage node", options, switches.storage, drop)?;
+        }
+        if let Some(options) = roles.proxy {
+            running.add("proxy", options, (), |_| {
+                // The receiver is gone if the server is already stopping.
+                let _ = listening.send(());
+            })?;
+        }
+        Ok(running)
+    }
+
+    fn add<T: Service>(
+        &mut self,
+        name: &'static str,
+        options: T,
+        switches: T::Switches,
+        started: impl FnOnce(T::Addresses) + Send + 'static,
+    ) -> anyhow::Result<()> {
+        let env = self.env.clone();
+        let run = move |stop| options.run(env, switches, Box::new(started), stop);
+        let handle = if self.single_thread {
+            Handle::task(run)
+        } else {
+            Handle::thread(name, |stop| block_on(run(stop))?)
+                .with_context(|| format!("cannot start the {name}"))?
+        };
+        self.roles.push((name, handle));
+        Ok(())
+    }
+
+    /// Waits until any role ends and returns that as an error, because roles should run until they are stopped.
+    async fn first_end(&mut self) -> anyhow::Error {
+        loop {
+            for (name, handle) in &mut self.roles {
+                if let Some(end) = handle.ended() {
+                    let error = end.err().unwrap_or_else(|| anyhow!("it was not asked to stop"));
+                    return error.context(format!("the {name} ended"));
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stops one role after another. The proxy is first, so that its clients still get their pending replies.
+    async fn shut_down(self) {
+        for (name, handle) in self.roles.into_iter().rev() {
+            if let Err(error) = handle.shut_down().await {
+                tracing::error!("the {name} ended: {error:#}");
+            }
+        }
+    }
+}
