@@ -38,6 +38,10 @@ pub struct Args {
     /// Number of proxies.
     #[arg(long, default_value_t = 3)]
     proxies: u32,
+    /// Run N times `miraft server`, as in production, instead of separate nodes and proxies; 3 if N is left out.
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "3")]
+    #[arg(conflicts_with_all = ["meta", "nodes", "proxies"])]
+    servers: Option<u32>,
     /// Port of the first cluster listener; 0 picks free ports [default: that of the last run, else 7000].
     #[arg(long)]
     port: Option<u16>,
@@ -50,7 +54,7 @@ pub struct Args {
     /// Address announced to cluster clients [default: that of --bind].
     #[arg(long)]
     announce: Option<String>,
-    /// Run each node as a child process instead of a thread.
+    /// Run each node or server as a child process instead of a thread.
     #[arg(long)]
     processes: bool,
     /// Use TLS between the nodes and for clients, with certificates that are made in DIR/tls.
@@ -120,7 +124,11 @@ fn config(args: &Args) -> anyhow::Result<Config> {
         "0.0.0.0" | "::" => "127.0.0.1".to_owned(),
         bind => bind.to_owned(),
     });
-    let mode = if args.processes { Mode::processes()? } else { Mode::Threads };
+    let mode = if args.processes {
+        Mode::Subcommands { miraft: std::env::current_exe().context("cannot find this program")? }
+    } else {
+        Mode::Threads
+    };
     let mut config = Config {
         meta: args.meta,
         nodes: args.nodes,
@@ -133,6 +141,9 @@ fn config(args: &Args) -> anyhow::Result<Config> {
         bootstrap,
         ..Config::new(&args.dir)
     };
+    if let Some(count) = args.servers {
+        config = config.with_servers(count);
+    }
     if args.tls {
         config = config
             .with_tls()?
@@ -207,9 +218,7 @@ async fn serve(cluster: &mut LocalCluster, args: &Args) -> anyhow::Result<()> {
     cluster.write_manifest().await.context("cannot write cluster.json")?;
     announce(cluster, args)?;
     loop {
-        for (id, how) in cluster.take_dead() {
-            eprintln!("{id} ended: {how}; its log is {}", cluster.log(id).display());
-        }
+        cluster.take_dead().iter().for_each(|(_, message)| eprintln!("{message}"));
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use daemon::{env::Env, meta_client::MetaClient, service::Handle, tls};
-use proto::v1::{GetHealthRequest, GetStateRequest};
+use proto::v1::{GetHealthRequest, GetStateRequest, MembersRequest, MetaMember};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 use topology::ClusterState;
@@ -37,7 +37,8 @@ pub struct LocalCluster {
     layout: Layout,
     /// The environment with the certificate and secret of `config.operator`.
     env: Env,
-    /// The thread or process of each member, in the order of `layout.members`.
+    /// The thread or process of each member, in the order of `layout.members`. A server has the place of its
+    /// storage node.
     running: Vec<Running>,
     /// The reservations of the members' ports, held as long as the cluster runs.
     ports: Ports,
@@ -68,7 +69,9 @@ impl LocalCluster {
         let env = Env::real().secured(&config.operator, tls::Role::Admin)?;
         let mut cluster = Self { config, dir, layout, env, running, ports, _lock: lock };
         for at in 0..cluster.running.len() {
-            cluster.start_at(at)?;
+            if cluster.position(cluster.layout.members[at].id)? == at {
+                cluster.start_at(at)?;
+            }
         }
         Ok(cluster)
     }
@@ -113,6 +116,13 @@ impl LocalCluster {
         serde_json::from_slice(&answer.state).context("cannot parse the cluster state from meta")
     }
 
+    /// Fetches the members of meta's Raft group.
+    pub(crate) async fn meta_members(&self) -> anyhow::Result<Vec<MetaMember>> {
+        let client = self.meta_client();
+        let asked = client.admin(async |mut admin| admin.members(MembersRequest {}).await);
+        Ok(tokio::time::timeout(META_TIMEOUT, asked).await.context("meta did not answer")??.members)
+    }
+
     /// Fetches the cluster state, and then counts the proxies that have acknowledged it. In this order, no
     /// proxy is counted too early.
     async fn topology(&self) -> anyhow::Result<Topology> {
@@ -128,7 +138,7 @@ impl LocalCluster {
 
     /// Returns the member's data directory, or `None` for a proxy.
     pub fn data_dir(&self, id: MemberId) -> Option<PathBuf> {
-        (id.role != Role::Proxy).then(|| self.dir.join(id.to_string()))
+        (id.role != Role::Proxy).then(|| arguments::data_dir(id, &self.config, &self.dir))
     }
 
     /// Returns the log directory of the cluster in `dir`.
@@ -140,7 +150,7 @@ impl LocalCluster {
     /// `miraft dev` writes to that path.
     pub fn log(&self, id: MemberId) -> PathBuf {
         let name = match self.config.mode {
-            Mode::Processes { .. } => id.to_string(),
+            Mode::Subcommands { .. } | Mode::Processes { .. } => self.config.process_name(id),
             Mode::Threads => "miraft".to_owned(),
         };
         Self::log_dir(&self.dir).join(format!("{name}.log"))
@@ -189,6 +199,7 @@ impl LocalCluster {
 
     /// Adds a storage node to the cluster and starts it.
     pub fn add_storage(&mut self) -> anyhow::Result<MemberId> {
+        ensure!(!self.config.servers, "a cluster of servers has no separate storage nodes");
         let at = self.layout.add(Role::Storage, &self.config, &mut self.ports)?;
         self.running.insert(at, Running::Stopped);
         self.layout.save(&self.dir)?;
@@ -201,7 +212,10 @@ impl LocalCluster {
     pub fn change_address(&mut self, id: MemberId) -> anyhow::Result<()> {
         let at = self.position(id)?;
         ensure!(matches!(self.running[at], Running::Stopped), "{id} is still running");
-        ensure!(id.role != Role::Proxy, "the address of a proxy is part of the configuration");
+        ensure!(
+            id.role != Role::Proxy && !self.config.servers,
+            "the address of a proxy or server is part of the configuration"
+        );
         self.layout.members[at].change_address(&mut self.ports)?;
         self.layout.save(&self.dir)
     }
@@ -221,14 +235,16 @@ impl LocalCluster {
         self.wait_ended(at, Instant::now() + STOP_TIMEOUT).await
     }
 
-    /// Returns the members that have exited on their own since the last call, each with its exit status or
-    /// error.
+    /// Returns the members that have exited on their own since the last call, each with a message that names its
+    /// exit status or error, and its log.
     pub fn take_dead(&mut self) -> Vec<(MemberId, String)> {
         let mut dead = Vec::new();
-        for (member, running) in self.layout.members.iter().zip(&mut self.running) {
-            if let Some(how) = ended(running) {
-                *running = Running::Stopped;
-                dead.push((member.id, how));
+        for at in 0..self.running.len() {
+            if let Some(how) = ended(&mut self.running[at]) {
+                self.running[at] = Running::Stopped;
+                let id = self.layout.members[at].id;
+                let name = self.config.process_name(id);
+                dead.push((id, format!("{name} ended: {how}; its log is {}", self.log(id).display())));
             }
         }
         dead
@@ -239,8 +255,8 @@ impl LocalCluster {
     pub async fn wait_ready(&mut self, mut progress: impl FnMut(&Progress)) -> anyhow::Result<Vec<String>> {
         let deadline = Instant::now() + self.config.start_timeout;
         loop {
-            if let Some((id, how)) = self.take_dead().into_iter().next() {
-                bail!("{id} ended: {how}; its log is {}", self.log(id).display());
+            if let Some((_, message)) = self.take_dead().into_iter().next() {
+                bail!(message);
             }
             let (seen, warnings) = self.check_members().await;
             progress(&seen);
@@ -302,8 +318,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    pub(crate) fn mode(&self) -> &Mode {
-        &self.config.mode
+    pub(crate) fn has_servers(&self) -> bool {
+        self.config.servers
     }
 
     /// Returns the directory of the certificates, if the cluster uses TLS.
@@ -315,7 +331,9 @@ impl LocalCluster {
         &self.config.announce
     }
 
+    /// Returns the index in `running` of the thread or process in which a member runs.
     fn position(&self, id: MemberId) -> anyhow::Result<usize> {
+        let id = if self.config.servers { MemberId::storage(id.number) } else { id };
         let found = self.layout.members.iter().position(|member| member.id == id);
         found.with_context(|| format!("there is no {id}"))
     }
@@ -331,16 +349,25 @@ impl LocalCluster {
 
     fn start_at(&mut self, at: usize) -> anyhow::Result<()> {
         let member = &self.layout.members[at];
-        let arguments = arguments::of(member, &self.layout, &self.config, &self.dir);
-        self.running[at] = match self.mode() {
-            Mode::Threads => Running::Thread(thread::start(member.id, arguments)?),
-            Mode::Processes { binaries } => {
-                let binary = binaries.join(member.id.role.binary());
-                let of_member = self.config.variables.iter().filter(|(id, ..)| *id == member.id);
-                let variables = of_member.map(|(_, name, value)| (name.clone(), value.clone()));
-                Running::Process(Process::start(&binary, &arguments, variables, &self.log(member.id))?)
-            }
+        let id = member.id;
+        let role = (!self.config.servers).then_some(id.role);
+        let mut arguments = match role {
+            Some(_) => arguments::of_member(member, &self.layout, &self.config, &self.dir),
+            None => arguments::of_server(id, &self.layout, &self.config, &self.dir),
         };
+        let (binary, subcommand) = match (&self.config.mode, role) {
+            (Mode::Threads, _) => {
+                let name = self.config.process_name(id);
+                self.running[at] = Running::Thread(thread::start(&name, role, arguments)?);
+                return Ok(());
+            }
+            (Mode::Subcommands { miraft }, _) => (miraft.clone(), Some(role.map_or("server", Role::as_str))),
+            (Mode::Processes { binaries }, Some(role)) => (binaries.join(role.binary()), None),
+            (Mode::Processes { binaries }, None) => (binaries.join("miraft"), Some("server")),
+        };
+        let extra = self.config.variables.iter().filter(|(id, ..)| self.position(*id).ok() == Some(at));
+        arguments.variables.extend(extra.map(|(_, name, value)| (name.clone(), value.clone())));
+        self.running[at] = Running::Process(Process::start(&binary, subcommand, arguments, &self.log(id))?);
         Ok(())
     }
 

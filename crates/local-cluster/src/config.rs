@@ -16,30 +16,10 @@ use crate::layout::{MemberId, Role};
 pub enum Mode {
     /// Each member runs as a thread of this process.
     Threads,
-    /// Each member runs as a child process, started from the server binaries in `binaries`.
+    /// Each member runs as a child process: a subcommand of the program at the path `miraft`.
+    Subcommands { miraft: PathBuf },
+    /// Each member runs as a child process, started from its own program in `binaries`, such as `miraft-proxy`.
     Processes { binaries: PathBuf },
-}
-
-impl Mode {
-    /// Returns the process mode with the server binaries beside the running executable, or one directory up
-    /// (cargo puts tests into `deps`).
-    pub fn processes() -> std::io::Result<Self> {
-        let executable = std::env::current_exe()?;
-        let beside = executable.parent().map(PathBuf::from).unwrap_or_default();
-        let above = beside.parent().map(PathBuf::from).unwrap_or_default();
-        let holds_them = |dir: &PathBuf| dir.join(Role::Storage.binary()).is_file();
-        match [beside.clone(), above].into_iter().find(holds_them) {
-            Some(binaries) => Ok(Self::Processes { binaries }),
-            None => Err(std::io::Error::new(
-                std::io::ErrorKind::NotFound,
-                format!(
-                    "{} is not beside {}; build everything with `cargo build --release --workspace`",
-                    Role::Storage.binary(),
-                    executable.display()
-                ),
-            )),
-        }
-    }
 }
 
 /// The mode in which slots are assigned to proxies.
@@ -69,6 +49,9 @@ pub struct Config {
     pub meta: u32,
     pub nodes: u32,
     pub proxies: u32,
+    /// True if the three members of each number run together, as one `miraft server`. Set by
+    /// [`Config::with_servers`].
+    pub servers: bool,
     /// The first port of the cluster listeners. `Some(0)` picks free ports and remembers them; `None` uses
     /// the remembered ports, or else the default.
     pub port: Option<u16>,
@@ -80,7 +63,7 @@ pub struct Config {
     pub announce: String,
     pub mode: Mode,
     pub bootstrap: Bootstrap,
-    /// Extra options as (role, key, value), passed as flags to all members of that role.
+    /// Extra options as (role, key, value), passed to all members of that role.
     pub options: Vec<(Role, String, String)>,
     /// Extra environment variables as (member, name, value). They apply only to child processes.
     pub variables: Vec<(MemberId, String, String)>,
@@ -102,6 +85,7 @@ impl Config {
             meta: 3,
             nodes: 3,
             proxies: 3,
+            servers: false,
             port: None,
             plain_port: None,
             bind: "127.0.0.1".to_owned(),
@@ -118,6 +102,16 @@ impl Config {
     /// Returns the default configuration of [`Config::new`], but with free ports.
     pub fn on_free_ports(dir: impl Into<PathBuf>) -> Self {
         Self { port: Some(0), plain_port: Some(0), ..Self::new(dir) }
+    }
+
+    /// Makes the cluster consist of `count` servers, each with a meta node, a storage node and a proxy.
+    pub fn with_servers(self, count: u32) -> Self {
+        Self { meta: count, nodes: count, proxies: count, servers: true, ..self }
+    }
+
+    /// Returns the name of the thread or process in which a member runs, such as `storage-2` or `server-2`.
+    pub(crate) fn process_name(&self, id: MemberId) -> String {
+        if self.servers { format!("server-{}", id.number) } else { id.to_string() }
     }
 
     /// Returns the directory in which [`Config::with_tls`] keeps the authority and its certificates.

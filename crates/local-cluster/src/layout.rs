@@ -121,6 +121,9 @@ pub(crate) struct Layout {
     /// The slot assignment mode of the first start, which cannot be changed later.
     #[serde(default)]
     bootstrap: Option<Bootstrap>,
+    /// True if the members run as combined servers, which cannot be changed later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    servers: bool,
 }
 
 impl Layout {
@@ -155,6 +158,7 @@ impl Layout {
     pub fn grow(&mut self, config: &Config, ports: &mut Ports) -> anyhow::Result<()> {
         self.check(config)?;
         self.bootstrap = Some(config.bootstrap);
+        self.servers = config.servers;
         for (role, count) in
             [(Role::Meta, config.meta), (Role::Storage, config.nodes), (Role::Proxy, config.proxies)]
         {
@@ -181,26 +185,35 @@ impl Layout {
     }
 
     /// Checks that `config` fits the saved layout: proxies and storage nodes may be added but not dropped,
-    /// and the number of meta nodes is fixed.
+    /// and the number of meta nodes or servers is fixed.
     pub fn check(&self, config: &Config) -> anyhow::Result<()> {
         ensure!(
             config.meta >= 1 && config.nodes >= 1 && config.proxies >= 1,
             "at least one of each is needed"
         );
-        ensure!(config.meta % 2 == 1, "the number of meta nodes must be odd (1, 3 or 5)");
+        ensure!(config.servers || config.meta % 2 == 1, "the number of meta nodes must be odd (1, 3 or 5)");
         if self.members.is_empty() {
             return Ok(());
         }
         let (meta, nodes, proxies) =
             (self.count(Role::Meta), self.count(Role::Storage), self.count(Role::Proxy));
+        let dir = config.dir.display();
+        if self.servers {
+            let fits = config.servers && config.nodes == nodes;
+            ensure!(fits, "{dir} holds a cluster of {nodes} servers; start it with --servers {nodes}");
+        } else {
+            ensure!(
+                !config.servers,
+                "{dir} holds a cluster of separate nodes; use another --dir for --servers"
+            );
+        }
         ensure!(
             config.meta == meta && config.nodes >= nodes && config.proxies >= proxies,
-            "{} holds a cluster of {meta} meta nodes, {nodes} storage nodes and {proxies} proxies; \
-             start it with --meta {meta} and no fewer --nodes and --proxies",
-            config.dir.display()
+            "{dir} holds a cluster of {meta} meta nodes, {nodes} storage nodes and {proxies} proxies; \
+             start it with --meta {meta} and no fewer --nodes and --proxies"
         );
         if let Some(known) = self.bootstrap.filter(|known| *known != config.bootstrap) {
-            let (dir, known) = (config.dir.display(), known.as_str());
+            let known = known.as_str();
             anyhow::bail!(
                 "{dir} holds a cluster that began with --bootstrap {known}: pass the same option again, or \
                  use another --dir"
@@ -333,6 +346,19 @@ mod tests {
         let by_hand = Config { bootstrap: Bootstrap::Manual, nodes: 4, proxies: 5, ..config };
         let complaint = grown(&by_hand).unwrap_err().to_string();
         assert!(complaint.contains("began with --bootstrap auto"), "{complaint}");
+    }
+
+    #[test]
+    fn a_directory_keeps_its_kind_of_cluster_and_its_servers() {
+        let _drawing = drawing();
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [parts, servers] = dirs.each_ref().map(|dir| Config::on_free_ports(dir.path()));
+        let complaint = |config: Config| grown(&config).unwrap_err().to_string();
+        grown(&parts).unwrap();
+        assert!(complaint(parts.with_servers(3)).contains("separate nodes"));
+        grown(&servers.clone().with_servers(2)).unwrap();
+        assert!(complaint(servers.clone().with_servers(3)).contains("--servers 2"));
+        assert!(complaint(servers).contains("--servers 2"));
     }
 
     #[test]

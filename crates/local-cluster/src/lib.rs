@@ -1,6 +1,9 @@
 //! A whole cluster on one machine, for `miraft dev` and for the tests: meta nodes, storage nodes
 //! and proxies under one directory, each as a thread of this process or as a child process.
 //!
+//! With [`Config::with_servers`], the three members of each number run as one `miraft server`. They keep their names
+//! and listeners, but stopping, killing or restarting one of them does so to all three.
+//!
 //! Invariants:
 //! - One directory belongs to one running cluster at a time (`lock`).
 //! - A member keeps its number, ports and data directory for the life of the directory

@@ -8,6 +8,7 @@ use std::{
 };
 
 use daemon::files;
+use proto::v1::MetaMember;
 use serde::{Deserialize, Serialize};
 
 use topology::{ClusterState, ProxyId};
@@ -35,8 +36,8 @@ pub struct ManifestNode {
     pub role: Role,
     /// The member's name, such as `storage-2`.
     pub name: String,
-    /// The member's id in the cluster: a meta node's number, a storage node's store id, or a proxy's 40-digit
-    /// node id.
+    /// The member's id in the cluster: a meta node's id, a storage node's store id, or a proxy's 40-digit
+    /// node id. It is empty for the meta node that a server keeps in reserve.
     pub id: String,
     pub pid: u32,
     /// The host:port of each of the member's listeners: `cluster`, `plain`, `rpc`, `http`.
@@ -69,7 +70,8 @@ impl LocalCluster {
     /// Builds the manifest of the running cluster, fetching the cluster id and store ids from meta.
     pub async fn manifest(&self) -> anyhow::Result<Manifest> {
         let state = self.state().await?;
-        let nodes = self.members().iter().map(|member| self.describe(member, &state)).collect();
+        let metas = self.meta_members().await?;
+        let nodes = self.members().iter().map(|member| self.describe(member, &state, &metas)).collect();
         Ok(Manifest {
             cluster_id: state.cluster_id,
             nodes,
@@ -82,12 +84,12 @@ impl LocalCluster {
         Ok(self.manifest().await?.write(self.dir())?)
     }
 
-    fn describe(&self, member: &Member, state: &ClusterState) -> ManifestNode {
+    fn describe(&self, member: &Member, state: &ClusterState, metas: &[MetaMember]) -> ManifestNode {
         let address = |&listener| Some((listener, member.address(listener)?));
         ManifestNode {
             role: member.id.role,
             name: member.id.to_string(),
-            id: self.public_id(member, state),
+            id: self.public_id(member, state, metas),
             pid: self.pid(member.id).unwrap_or_default(),
             addresses: member.ports.keys().filter_map(address).collect(),
             data_dir: self.data_dir(member.id).map(|dir| dir.display().to_string()),
@@ -95,11 +97,15 @@ impl LocalCluster {
         }
     }
 
-    fn public_id(&self, member: &Member, state: &ClusterState) -> String {
+    fn public_id(&self, member: &Member, state: &ClusterState, metas: &[MetaMember]) -> String {
+        let address = member.address(Listener::Rpc).unwrap_or_default();
         match member.id.role {
+            Role::Meta if self.has_servers() => {
+                let found = metas.iter().find(|meta| meta.addr == address);
+                found.map(|meta| meta.id.to_string()).unwrap_or_default()
+            }
             Role::Meta => member.id.number.to_string(),
             Role::Storage => {
-                let address = member.address(Listener::Rpc).unwrap_or_default();
                 let mut stores = state.stores.iter();
                 let found = stores.find(|(_, store)| store.rpc_addr == address && !store.gone);
                 found.map(|(id, _)| id.to_string()).unwrap_or_default()

@@ -12,23 +12,24 @@ use std::{
 use anyhow::Context as _;
 use rustix::process::Signal;
 
-use crate::os;
+use crate::{arguments::Arguments, os};
 
 /// A member's child process, which is killed when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Process(Child);
 
 impl Process {
-    /// Starts `binary` with the extra environment `variables`, appending its output to `log`.
+    /// Starts `binary`, appending its output to `log`.
     pub fn start(
         binary: &Path,
-        arguments: &[String],
-        variables: impl Iterator<Item = (String, String)>,
+        subcommand: Option<&str>,
+        arguments: Arguments,
         log: &Path,
     ) -> anyhow::Result<Self> {
         let out = File::options().create(true).append(true).open(log)?;
         let mut command = Command::new(binary);
-        command.args(arguments).envs(variables).stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
+        command.args(subcommand).args(arguments.flags).envs(arguments.variables);
+        command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
         // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the
         // members in order.
         command.process_group(0);

@@ -1,4 +1,4 @@
-//! Runs a member as a thread of this process.
+//! Runs a member or a server as a thread of this process.
 
 use std::{ffi::OsString, io};
 
@@ -9,19 +9,23 @@ use daemon::{
     service::{Handle, Service},
 };
 
-use crate::layout::{MemberId, Role};
+use crate::{arguments::Arguments, layout::Role};
 
-/// Starts a member on a new thread, with the given command line.
-pub(crate) fn start(id: MemberId, arguments: Vec<String>) -> io::Result<Handle> {
-    Handle::thread(&id.to_string(), move |stop| match id.role {
-        Role::Meta => serve::<meta::Options>(arguments, stop),
-        Role::Storage => serve::<storage_node::Options>(arguments, stop),
-        Role::Proxy => serve::<proxy::Options>(arguments, stop),
+/// Starts a member of `role` on a new thread, or a combined server if there is no role.
+pub(crate) fn start(name: &str, role: Option<Role>, arguments: Arguments) -> io::Result<Handle> {
+    Handle::thread(name, move |stop| match role {
+        Some(Role::Meta) => serve(load::<meta::Options>(arguments)?, stop),
+        Some(Role::Storage) => serve(load::<storage_node::Options>(arguments)?, stop),
+        Some(Role::Proxy) => serve(load::<proxy::Options>(arguments)?, stop),
+        None => serve(server::Config::load(arguments.flags, arguments.variables)?, stop),
     })
 }
 
-fn serve<T: Options + Service>(arguments: Vec<String>, stop: CancellationToken) -> anyhow::Result<()> {
-    let arguments = std::iter::once(T::PROGRAM.to_owned()).chain(arguments).map(OsString::from).collect();
-    let loaded = config::load::<T>(&Sources { arguments, variables: Vec::new() })?;
-    block_on(loaded.options.serve(Env::real(), stop))?
+fn load<T: Options>(Arguments { flags, variables }: Arguments) -> anyhow::Result<T> {
+    let arguments = std::iter::once(T::PROGRAM.to_owned()).chain(flags).map(OsString::from).collect();
+    Ok(config::load::<T>(&Sources { arguments, variables })?.options)
+}
+
+fn serve(service: impl Service, stop: CancellationToken) -> anyhow::Result<()> {
+    block_on(service.serve(Env::real(), stop))?
 }

@@ -69,7 +69,9 @@ impl Host {
 /// its source address towards them. Waits while names do not resolve.
 pub(crate) async fn own(hosts: &[Host], advertise: &str) -> Host {
     if let Some(own) = Host::parse(advertise) {
-        return hosts.iter().find(|host| host.name == own.name).cloned().unwrap_or(own);
+        // Several servers on one machine have the same name, and differ in their ports.
+        let named = hosts.iter().find(|host| host.name == own.name).filter(|_| !hosts.contains(&own));
+        return named.cloned().unwrap_or(own);
     }
     if hosts.is_empty() {
         return Host::local();
@@ -168,6 +170,8 @@ mod tests {
         assert_eq!(own(&hosts, "").await, host("127.0.0.1", 9));
         assert_eq!(own(&hosts, "198.51.100.2").await, elsewhere[1]);
         assert_eq!(own(&elsewhere, "node-4").await, host("node-4", 7300));
+        assert_eq!(own(&hosts, "127.0.0.1").await, host("127.0.0.1", 9));
+        assert_eq!(own(&[host("a", 1), host("a", 2)], "a:2").await, host("a", 2));
         assert_eq!(own(&[], "").await, host("127.0.0.1", 7300));
     }
 }

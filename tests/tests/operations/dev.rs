@@ -8,10 +8,14 @@ use std::{
     time::Duration,
 };
 
-use local_cluster::{Listener, Manifest, Role};
-use miraft_tests::{binary, resp::Connection, wait};
+use local_cluster::{Config, Listener, Manifest, MemberId, Mode, Role};
+use miraft_tests::{binary, cluster::TestCluster, resp::Connection, wait};
+use tokio::sync::Mutex;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Serializes the tests, because two dev clusters at once would starve each other on a small machine.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 fn miraft() -> Command {
     Command::new(binary("miraft"))
@@ -26,7 +30,10 @@ struct Dev {
 
 impl Dev {
     fn start(dir: &Path, flags: &[&str]) -> Self {
-        let mut command = miraft();
+        Self::start_program(miraft(), dir, flags)
+    }
+
+    fn start_program(mut command: Command, dir: &Path, flags: &[&str]) -> Self {
         command.args(["dev", "--port", "0", "--plain-port", "0", "--dir"]).arg(dir).args(flags);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let out = BufReader::new(child.stdout.take().unwrap());
@@ -74,13 +81,13 @@ fn addresses(manifest: &Manifest, listener: Listener) -> Vec<String> {
 }
 
 async fn ask(address: &str, command: &str) -> String {
-    Connection::open(address).await.unwrap().run(command).await.unwrap().text()
+    Connection::open(address).await.unwrap().run(command).await.unwrap().to_string()
 }
 
-// This is a single test because two dev clusters at once would starve each other on a small machine.
 // covers: O1
 #[tokio::test]
 async fn one_process_from_start_to_restart() {
+    let _only = ONE_AT_A_TIME.lock().await;
     let dir = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(dir.path(), &[]);
     let line = dev.line();
@@ -155,10 +162,15 @@ async fn a_changed_cluster_starts_again(dir: &Path) {
     assert!(refused.to_string().contains("NOAUTH"), "{refused}");
 }
 
-/// Restarts the cluster as child processes, and checks that they exit when their parent does.
+/// Restarts the cluster as child processes, and checks that they exit when their parent does. The program is alone in
+/// its directory, as after `cargo install`.
 async fn child_processes_die_with_their_parent(dir: &Path) {
+    let programs = tempfile::tempdir().unwrap();
+    let alone = programs.path().join("miraft");
+    // A file that this process has written cannot be run while a child of another test still holds it open.
+    assert!(Command::new("cp").args([&binary("miraft"), &alone]).status().unwrap().success());
     for (signal, status) in [("TERM", Some(0)), ("KILL", None)] {
-        let mut dev = Dev::start(dir, &["--processes"]);
+        let mut dev = Dev::start_program(Command::new(&alone), dir, &["--processes"]);
         assert!(dev.line().starts_with("ready:"));
         let manifest = dev.manifest();
         let pids: BTreeSet<u32> = manifest.nodes.iter().map(|node| node.pid).collect();
@@ -171,6 +183,56 @@ async fn child_processes_die_with_their_parent(dir: &Path) {
         let gone = |pid: &u32| !Path::new(&format!("/proc/{pid}/exe")).exists();
         wait::until_true("all children are gone", TIMEOUT, async || pids.iter().all(gone)).await;
     }
+}
+
+#[tokio::test]
+async fn servers_in_processes_survive_the_death_of_one() {
+    let _only = ONE_AT_A_TIME.lock().await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut dev = Dev::start(dir.path(), &["--servers", "--processes"]);
+    assert!(dev.line().starts_with("ready: redis-cli -c "));
+    let manifest = dev.manifest();
+    assert!(manifest.nodes.iter().all(|node| !node.id.is_empty()), "{manifest:?}");
+    let pids: BTreeSet<u32> = manifest.nodes.iter().map(|node| node.pid).collect();
+    assert_eq!(pids.len(), 3);
+    let plain = addresses(&manifest, Listener::Plain);
+    assert_eq!(ask(&plain[0], "INCR kept").await, "1");
+    assert_eq!(
+        ask(&addresses(&manifest, Listener::Cluster)[0], "CLUSTER NODES").await.matches("master").count(),
+        1
+    );
+
+    let leader = wait::until("a leader", TIMEOUT, async || {
+        let shown =
+            miraft_tests::miraft(["cluster", "groups", "--json", "--dir", dir.path().to_str().unwrap()])?;
+        let groups: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        manifest.nodes.iter().find(|node| groups["groups"][0]["leader"] == node.name).ok_or(shown)
+    })
+    .await;
+    signal("KILL", leader.pid);
+    let survivors = manifest.nodes.iter().filter(|node| node.pid != leader.pid);
+    for (address, count) in survivors.filter_map(|node| node.addresses.get(&Listener::Plain)).zip(["2", "3"])
+    {
+        assert_eq!(ask(address, "INCR kept").await, count);
+    }
+    dev.signal("TERM");
+    assert_eq!(dev.wait().0.code(), Some(0));
+}
+
+#[tokio::test]
+async fn a_server_in_threads_stops_and_returns_with_all_its_roles() {
+    let _only = ONE_AT_A_TIME.lock().await;
+    let in_threads = |config| Config { mode: Mode::Threads, ..config }.with_servers(3);
+    let mut cluster = TestCluster::start_with(in_threads).await;
+    let plain = cluster.plain_addresses();
+    assert_eq!(ask(&plain[0], "INCR kept").await, "1");
+    cluster.terminate(MemberId::proxy(1)).await.unwrap();
+    assert_eq!(cluster.pid(MemberId::meta(1)), None);
+    assert!(Connection::open(&plain[0]).await.is_err());
+    assert_eq!(ask(&plain[1], "INCR kept").await, "2");
+    cluster.restart(MemberId::storage(1)).unwrap();
+    cluster.wait_ready(|_| ()).await.unwrap();
+    assert_eq!(ask(&plain[0], "INCR kept").await, "3");
 }
 
 #[test]
