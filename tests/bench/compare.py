@@ -1,15 +1,17 @@
 #!/usr/bin/env python3
 """Benchmarks Miraft against a single redis-server, in one run on one machine.
 
-    tests/bench/compare.py --bin DIR [--quick] [--only SET,GET] [--dev-args "--groups 1"]
+    tests/bench/compare.py --bin DIR [--quick] [--only SET,GET] [--parts] [--dev-args "--groups 1"]
 
-Starts `miraft dev` and `redis-server` (no persistence) on free loopback ports, warms up both by writing
+Starts three `miraft server`s (through `miraft dev --servers --processes`; the clients connect to the server
+that leads) and `redis-server` (no persistence) on free loopback ports, warms up both by writing
 all keys, runs redis-benchmark against them alternately, and prints one table: operations per second, p50
 and p99 in ms, and CPU microseconds per operation summed over all server processes (not counting the load
 generator). The CPU ratio is the figure that matters: on a small machine the rates mostly show who shares
 the cores with the load generator. The last column compares Miraft's CPU per operation with that of its
 own SET, if SET was measured too.
 
+    --parts          separate meta nodes, storage nodes and proxies instead, with the clients at the first proxy
     --only types     writes to collections, reads of a hundred elements, small changes of long values
 """
 
@@ -103,10 +105,12 @@ def start_redis(directory):
     return Server("redis", port, process)
 
 
-def start_miraft(binaries, directory, extra):
+def start_miraft(binaries, directory, parts, extra):
+    miraft = os.path.join(binaries, "miraft")
+    layout = [] if parts else ["--servers", "--processes"]
     data = os.path.join(directory, "cluster")
     process = subprocess.Popen(
-        [os.path.join(binaries, "miraft"), "dev", "--dir", data, "--port", "0", "--plain-port", "0", *extra],
+        [miraft, "dev", "--dir", data, "--port", "0", "--plain-port", "0", *layout, *extra],
         stdout=subprocess.DEVNULL)
     described = os.path.join(data, "cluster.json")
     deadline = time.monotonic() + 60
@@ -117,9 +121,25 @@ def start_miraft(binaries, directory, extra):
     with open(described) as f:
         cluster = json.load(f)
     proxies = [node for node in cluster["nodes"] if node["role"] == "proxy"]
+    if not parts:
+        pid = leader(miraft, data, cluster, process)["pid"]
+        proxies = [proxy for proxy in proxies if proxy["pid"] == pid]
     port = int(plain_address(proxies[0]).rsplit(":", 1)[1])
     await_ping(port, process)
     return Server("miraft", port, process)
+
+
+def leader(miraft, data, cluster, process):
+    """Returns the node of cluster.json that leads the first group."""
+    deadline = time.monotonic() + 30
+    while time.monotonic() < deadline:
+        shown = subprocess.run([miraft, "cluster", "groups", "--json", "--dir", data], capture_output=True)
+        name = shown.returncode == 0 and json.loads(shown.stdout)["groups"][0]["leader"]
+        if name:
+            return next(node for node in cluster["nodes"] if node["name"] == name)
+        time.sleep(0.1)
+    process.terminate()
+    sys.exit("the first group has no leader")
 
 
 def plain_address(proxy):
@@ -205,6 +225,7 @@ def main():
     parser.add_argument("--rounds", type=int, default=3, help="of two seconds each for a cell; medians are shown")
     parser.add_argument("--only", default=",".join(TESTS))
     parser.add_argument("--columns", default="", help='such as "50:1,50:16"')
+    parser.add_argument("--parts", action="store_true", help="measure separate nodes and proxies")
     parser.add_argument("--dev-args", default="", help="more arguments for miraft dev")
     parser.add_argument("--json", help="also write the figures here")
     args = parser.parse_args()
@@ -214,7 +235,7 @@ def main():
     directory = tempfile.mkdtemp(prefix="miraft-bench-")
     servers, figures = [], []
     try:
-        servers = [start_miraft(args.bin, directory, args.dev_args.split()), start_redis(directory)]
+        servers = [start_miraft(args.bin, directory, args.parts, args.dev_args.split()), start_redis(directory)]
         print(f"| test | clients, pipeline | miraft op/s | p50 ms | p99 ms | CPU µs/op "
               f"| redis op/s | p50 ms | p99 ms | CPU µs/op | CPU ratio | to SET |")
         print("|---|---|---|---|---|---|---|---|---|---|---|---|")
