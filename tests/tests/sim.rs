@@ -3,7 +3,10 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use miraft_tests::sim::suite::{Suite, Verdict};
+use miraft_tests::sim::{
+    InMemory, Layout,
+    suite::{Suite, Verdict},
+};
 
 const SEEDS: u64 = 30;
 /// The number of seeds within which a planted bug must be detected.
@@ -46,6 +49,16 @@ fn seeds_are_fine_and_repeat_themselves() {
 }
 
 #[test]
+fn only_the_seeds_with_servers_take_the_in_memory_path() {
+    let verdicts = run(&Suite { seeds: vec![2, 3], repeats: 1, jobs: 1, ..suite(0, &["--seconds", "2"]) });
+    let [Verdict::Fine(parts), Verdict::Fine(servers)] = &verdicts[..] else { panic!("{verdicts:#?}") };
+    assert_eq!((parts.layout, parts.in_memory), (Layout::Parts, InMemory::default()));
+    assert_eq!(servers.layout, Layout::Servers);
+    let InMemory { batches, direct_reads } = servers.in_memory;
+    assert!(0 < direct_reads && direct_reads < batches, "{servers:?}");
+}
+
+#[test]
 fn clocks_that_are_wrong_one_after_another_expire_no_lock_early() {
     let verdicts = run(&Suite { repeats: 1, ..suite(6, &["--menu", "clocks"]) });
     assert!(verdicts.iter().all(Verdict::is_fine), "{verdicts:#?}");
@@ -60,7 +73,11 @@ fn shows_wrong_data(verdict: &Verdict) -> bool {
 
 /// Runs seeds with the planted bug `fault`, and asserts that one of them detects it.
 fn is_caught(fault: &str) {
-    let hunt = Suite { repeats: 1, enough: shows_wrong_data, ..suite(TRIES, &["--fault", fault]) };
+    let hunt = Suite {
+        repeats: 1,
+        enough: shows_wrong_data,
+        ..suite(TRIES, &["--layout", "parts", "--fault", fault])
+    };
     let verdicts = run(&hunt);
     assert!(verdicts.iter().any(shows_wrong_data), "{fault} not found: {verdicts:#?}");
 }

@@ -10,7 +10,7 @@ use std::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    cluster::{CLUSTER_PORT, PLAIN_PORT, PROXIES, meta_addrs},
+    cluster::{CLUSTER_PORT, Cluster, PLAIN_PORT, Role},
     env::{self, elapsed_ms},
     operator,
     resp::Connection,
@@ -58,7 +58,10 @@ pub enum Phase {
 /// The state shared by the clients and the driver, which all run on one thread.
 pub struct Shared {
     seed: u64,
-    metas: usize,
+    /// The host:port of each meta node.
+    metas: Vec<String>,
+    /// The host of each proxy.
+    proxies: Vec<String>,
     pub trace: Trace,
     pub phase: Cell<Phase>,
     /// True once the supervising client has reached every group through every proxy.
@@ -73,11 +76,12 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Creates the shared state for a cluster with `metas` meta nodes.
-    pub fn new(seed: u64, metas: usize, trace: Trace) -> Rc<Self> {
+    /// Creates the shared state for the clients of `cluster`.
+    pub fn new(seed: u64, cluster: &Cluster, trace: Trace) -> Rc<Self> {
         Rc::new(Self {
             seed,
-            metas,
+            metas: cluster.meta_addrs(),
+            proxies: cluster.of(Role::Proxy).map(|proxy| proxy.name.clone()).collect(),
             trace,
             phase: Cell::new(Phase::Forming),
             formed: Cell::default(),
@@ -117,9 +121,9 @@ impl Client {
         Self {
             id,
             name: format!("client-{id}"),
+            proxy: id as usize % shared.proxies.len(),
             shared,
             connection: None,
-            proxy: id as usize % PROXIES,
             port: PLAIN_PORT,
         }
     }
@@ -130,7 +134,7 @@ impl Client {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
                 None => {
-                    let addr = format!("proxy-{}:{}", self.proxy + 1, self.port);
+                    let addr = format!("{}:{}", self.shared.proxies[self.proxy], self.port);
                     Connection::open(&addr, &self.name, &self.shared.trace).await?
                 }
             };
@@ -143,7 +147,7 @@ impl Client {
                 Ok(reply)
             }
             Err(error) => {
-                self.proxy = (self.proxy + 1) % PROXIES;
+                self.proxy = (self.proxy + 1) % self.shared.proxies.len();
                 Err(error)
             }
         }
@@ -229,7 +233,7 @@ fn choose(id: u32, rng: &mut Rng, written: &mut i64) -> (String, Operation) {
 /// have ended.
 pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
     let mut client = Client::new(0, shared.clone());
-    for proxy in 0..PROXIES {
+    for proxy in 0..shared.proxies.len() {
         client.connection = None;
         for probe in 0..PROBES {
             client.proxy = proxy;
@@ -247,8 +251,8 @@ pub async fn warden(shared: Rc<Shared>) -> turmoil::Result {
     // After this pause every client has received its last reply or has timed out.
     sleep(TIMEOUT).await;
     let env = env::env(shared.seed, "operator", 1, env::Skew::default(), shared.trace.clone());
-    operator::make_whole(env, meta_addrs(shared.metas)).await;
-    for proxy in 0..PROXIES {
+    operator::make_whole(env, shared.metas.clone()).await;
+    for proxy in 0..shared.proxies.len() {
         (client.connection, client.proxy, client.port) = (None, proxy, CLUSTER_PORT);
         is_ok(&mut client).await;
         (client.connection, client.port) = (None, PLAIN_PORT);

@@ -1,4 +1,4 @@
-//! Starts the meta nodes, storage nodes and proxies of the simulated cluster, and manages their disks.
+//! Starts the processes of the simulated cluster, and manages their disks.
 
 use std::{
     cell::{Cell, RefCell},
@@ -8,14 +8,18 @@ use std::{
     time::Duration,
 };
 
-use daemon::service::Service as _;
+use daemon::{config::Options, service::Service as _};
 use raft_rocks::{InlineExecutor, SimDisk};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use storage_node::{Blocking, Faults, TestSwitches};
+use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
 
 use super::{
     env::{self, Skew},
+    in_memory::{InMemory, Observer},
     rng::Rng,
     trace::Trace,
 };
@@ -27,8 +31,8 @@ pub const CLUSTER_PORT: u16 = 6379;
 /// The port of a proxy's plain listener, which the simulated clients use.
 pub const PLAIN_PORT: u16 = 6380;
 
-pub const STORES: usize = 3;
-pub const PROXIES: usize = 2;
+const STORES: usize = 3;
+const PROXIES: usize = 2;
 const GROUPS: u32 = 2;
 
 /// The amount of log between checkpoints, kept small so that a short run exercises checkpoints, log purging
@@ -42,22 +46,42 @@ const PROXY_DEADLINE_MS: u64 = 3_000;
 /// long.
 const REBUILD_AFTER_S: u64 = 10;
 
+/// The way in which the roles are spread over processes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Layout {
+    /// Every meta node, storage node and proxy is a process of its own.
+    Parts,
+    /// Three processes each have all roles, as `miraft server` does.
+    Servers,
+}
+
+impl Layout {
+    /// Returns the layout that a seed has unless another is asked for.
+    pub fn of_seed(seed: u64) -> Self {
+        if seed.is_multiple_of(3) { Self::Servers } else { Self::Parts }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Meta,
     Store,
     Proxy,
+    /// All three roles in one process.
+    Server,
 }
 
 /// A simulated server, with the machine state (disk and clock offset) that survives its restarts.
 pub struct Process {
     pub name: String,
-    pub role: Role,
+    role: Role,
     pub skew: Skew,
     number: usize,
     dir: PathBuf,
     /// The simulated disk that holds the Raft log. All other files are in `dir`.
     disk: RefCell<SimDisk>,
+    /// The disk for the log of a server's meta node, which only a power loss affects.
+    meta_disk: SimDisk,
     /// The copy of the log disk that was taken together with the last copy of `dir`.
     older: RefCell<Option<SimDisk>>,
     starts: Cell<u64>,
@@ -70,6 +94,7 @@ impl Process {
             Role::Meta => format!("meta-{number}"),
             Role::Store => format!("store-{number}"),
             Role::Proxy => format!("proxy-{number}"),
+            Role::Server => format!("server-{number}"),
         };
         Rc::new(Self {
             dir: root.join(&name),
@@ -78,10 +103,15 @@ impl Process {
             number,
             skew: Skew::default(),
             disk: RefCell::default(),
+            meta_disk: SimDisk::default(),
             older: RefCell::default(),
             starts: Cell::new(0),
             stop: RefCell::default(),
         })
+    }
+
+    pub fn has(&self, role: Role) -> bool {
+        self.role == role || self.role == Role::Server
     }
 
     pub fn dir(&self) -> &Path {
@@ -92,6 +122,7 @@ impl Process {
     /// file.
     pub fn lose_power(&self, kept_bytes: usize) {
         self.disk.borrow().power_loss_keeping(kept_bytes);
+        self.meta_disk.power_loss_keeping(kept_bytes);
     }
 
     /// Replaces the disk of a stopped process with an empty one.
@@ -174,22 +205,14 @@ struct Common {
     seed: u64,
     trace: Trace,
     faults: Faults,
-    metas: usize,
-}
-
-impl Common {
-    fn meta_addrs(&self) -> Vec<String> {
-        meta_addrs(self.metas)
-    }
-}
-
-/// Returns the host:port of each of `count` meta nodes.
-pub fn meta_addrs(count: usize) -> Vec<String> {
-    (1..=count).map(|number| format!("meta-{number}:{META_PORT}")).collect()
+    /// The host:port of each meta node.
+    metas: Vec<String>,
+    observer: Observer,
 }
 
 pub struct Cluster {
     pub processes: Vec<Rc<Process>>,
+    common: Rc<Common>,
 }
 
 impl Cluster {
@@ -197,27 +220,40 @@ impl Cluster {
     pub fn start(
         sim: &mut Sim<'_>,
         seed: u64,
-        metas: usize,
+        layout: Layout,
         faults: Faults,
         trace: &Trace,
         root: &Path,
     ) -> Self {
-        let common = Rc::new(Common { seed, trace: trace.clone(), faults, metas });
-        let counts = [(Role::Meta, metas), (Role::Store, STORES), (Role::Proxy, PROXIES)];
-        let mut processes = Vec::new();
-        for (role, count) in counts {
-            for number in 1..=count {
-                let process = Process::new(role, number, root);
-                processes.push(process.clone());
-                let common = common.clone();
-                sim.host(process.name.clone(), move || live(process.clone(), common.clone()));
-            }
+        let metas = if Rng::new(seed, "metas").one_in(3) { 3 } else { 1 };
+        let counts = match layout {
+            Layout::Parts => vec![(Role::Meta, metas), (Role::Store, STORES), (Role::Proxy, PROXIES)],
+            Layout::Servers => vec![(Role::Server, STORES)],
+        };
+        let of_role = |(role, count)| (1..=count).map(move |number| Process::new(role, number, root));
+        let processes: Vec<Rc<Process>> = counts.into_iter().flat_map(of_role).collect();
+        let metas = processes.iter().filter(|process| process.has(Role::Meta));
+        let metas = metas.map(|process| format!("{}:{META_PORT}", process.name)).collect();
+        let observer = Observer { counts: Default::default(), trace: trace.clone() };
+        let common = Rc::new(Common { seed, trace: trace.clone(), faults, metas, observer });
+        for process in processes.iter().cloned() {
+            let common = common.clone();
+            sim.host(process.name.clone(), move || live(process.clone(), common.clone()));
         }
-        Self { processes }
+        Self { processes, common }
     }
 
     pub fn of(&self, role: Role) -> impl Iterator<Item = &Rc<Process>> {
-        self.processes.iter().filter(move |process| process.role == role)
+        self.processes.iter().filter(move |process| process.has(role))
+    }
+
+    /// Returns the host:port of each meta node.
+    pub fn meta_addrs(&self) -> Vec<String> {
+        self.common.metas.clone()
+    }
+
+    pub fn in_memory(&self) -> InMemory {
+        *self.common.observer.counts.lock()
     }
 
     pub fn names(&self) -> Vec<&str> {
@@ -232,22 +268,31 @@ async fn live(process: Rc<Process>, common: Rc<Common>) -> turmoil::Result {
     let stop = CancellationToken::new();
     process.stop.replace(stop.clone());
     let env = env::env(common.seed, &process.name, start, process.skew.clone(), common.trace.clone());
-    let mut rng = Rng::new(common.seed, &format!("{}/{start}/disk", process.name));
-    let disk = process.disk.borrow().clone();
-    let log_disk = Some((disk, InlineExecutor::new(move || disk_delays(&mut rng))));
-    let ended = match process.role {
-        Role::Meta => {
-            let options = meta_options(&process, &common);
-            options.run(env, log_disk, Box::new(|_| ()), stop.clone()).await
-        }
-        Role::Store => {
-            let options = store_options(&process, &common);
-            let switches = TestSwitches { faults: common.faults, blocking: Blocking::Inline, log_disk };
-            options.run(env, switches, Box::new(|_| ()), stop.clone()).await
-        }
-        Role::Proxy => proxy_options(&process, &common).serve(env, stop.clone()).await,
+    let log_disk = |disk: &SimDisk, name: &str| {
+        let mut rng = Rng::new(common.seed, &format!("{}/{start}/{name}", process.name));
+        Some((disk.clone(), InlineExecutor::new(move || disk_delays(&mut rng))))
     };
-    match ended {
+    let own_disk = log_disk(&process.disk.borrow(), "disk");
+    let storage = |log_disk| TestSwitches { faults: common.faults, blocking: Blocking::Inline, log_disk };
+    let serving = match process.role {
+        Role::Meta => meta_options(&process, &common).run(env, own_disk, Box::new(drop), stop.clone()),
+        Role::Store => {
+            store_options(&process, &common).run(env, storage(own_disk), Box::new(drop), stop.clone())
+        }
+        Role::Proxy => proxy_options(&process, &common).serve(env, stop.clone()),
+        Role::Server => {
+            let address = store_options(&process, &common).advertise;
+            spawn_local(common.observer.clone().observe(env.local.clone(), address));
+            let switches = server::Switches {
+                start_anew: None,
+                single_thread: true,
+                meta: log_disk(&process.meta_disk, "meta disk"),
+                storage: storage(own_disk),
+            };
+            server_config(&process, &common)?.run(env, switches, Box::new(drop), stop.clone())
+        }
+    };
+    match serving.await {
         Ok(()) if stop.is_cancelled() => Ok(()),
         Ok(()) => Err(format!("{} ended by itself", process.name).into()),
         Err(error) => Err(format!("{} failed: {error:#}", process.name).into()),
@@ -260,8 +305,40 @@ fn disk_delays(rng: &mut Rng) -> (Duration, Duration) {
     (Duration::from_millis(rng.range(0, busy)), Duration::from_millis(rng.range(0, 2)))
 }
 
+/// Loads the configuration of a server whose roles have the options of the separate processes. Its storage node has
+/// the directory that faults affect.
+fn server_config(process: &Process, common: &Common) -> turmoil::Result<server::Config> {
+    let data_dir = process.dir.with_extension("server");
+    let meta = meta::Options { data_dir: data_dir.join("meta"), ..meta_options(process, common) };
+    let mut variables = vec![("MIRAFT_META_ID".to_owned(), meta.id.to_string())];
+    variables.extend(variables_of(&meta));
+    variables.extend(variables_of(&store_options(process, common)));
+    variables.extend(variables_of(&proxy_options(process, common)));
+    let flags = [
+        format!("--join={}", common.metas.join(",")),
+        format!("--advertise={}", process.name),
+        format!("--data-dir={}", data_dir.display()),
+    ];
+    Ok(server::Config::load(flags, variables)?)
+}
+
+/// Returns the environment variables for those options that differ from their defaults.
+fn variables_of<T: Options>(options: &T) -> Vec<(String, String)> {
+    fn text(value: &Value) -> String {
+        match value {
+            Value::String(text) => text.clone(),
+            Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(","),
+            other => other.to_string(),
+        }
+    }
+    let values = json!(options);
+    let defaults = json!(T::default());
+    let changed = T::FIELDS.iter().filter(|field| values[field.name] != defaults[field.name]);
+    changed.map(|field| (field.variable(T::SECTION), text(&values[field.name]))).collect()
+}
+
 fn meta_options(process: &Process, common: &Common) -> meta::Options {
-    let peers = (1..=common.metas).map(|number| format!("{number}=meta-{number}:{META_PORT}"));
+    let peers = common.metas.iter().zip(1..).map(|(address, number)| format!("{number}={address}"));
     meta::Options {
         id: process.number as u64,
         data_dir: process.dir.clone(),
@@ -282,7 +359,7 @@ fn store_options(process: &Process, common: &Common) -> storage_node::Options {
         listen: format!("0.0.0.0:{STORE_PORT}"),
         advertise: format!("{}:{STORE_PORT}", process.name),
         name: process.name.clone(),
-        meta: common.meta_addrs(),
+        meta: common.metas.clone(),
         block_cache_bytes: 8 << 20,
         memtable_bytes: 1 << 20,
         checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,
@@ -299,7 +376,7 @@ fn proxy_options(process: &Process, common: &Common) -> proxy::Options {
         plain_listen: Some(format!("0.0.0.0:{PLAIN_PORT}")),
         announce_host: process.name.clone(),
         announce_port: CLUSTER_PORT,
-        meta: common.meta_addrs(),
+        meta: common.metas.clone(),
         protected_mode: false,
         deadline_ms: PROXY_DEADLINE_MS,
         ..proxy::Options::default()

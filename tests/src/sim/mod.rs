@@ -10,6 +10,10 @@
 //!      └─ env: clock, randomness, network                           └─ SimDisk under each log
 //! ```
 //!
+//! Every third seed instead has three machines that each run the crate `server` ([`Layout`]): a proxy, a storage node
+//! and a meta node in one process, with the in-memory channel and direct reads. Their meta nodes have configured ids,
+//! and a disk that is never lost, because a meta node that picks its own id needs a thread.
+//!
 //! A run ends with three checks: every key's history is linearizable, the replicas of each group contain the
 //! same data after the faults have ended, and no process exited unexpectedly. Two runs of a seed must also
 //! produce the same [`trace`]; otherwise the simulation itself is broken.
@@ -26,6 +30,7 @@ mod client;
 mod cluster;
 pub mod determinism;
 mod env;
+mod in_memory;
 mod nemesis;
 mod operator;
 mod resp;
@@ -34,5 +39,7 @@ mod run;
 pub mod suite;
 mod trace;
 
+pub use cluster::Layout;
+pub use in_memory::InMemory;
 pub use nemesis::Menu;
 pub use run::{Plan, Report, run};

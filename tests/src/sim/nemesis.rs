@@ -386,7 +386,7 @@ impl Nemesis {
         let stores: Vec<&Rc<Process>> = cluster.of(Role::Store).collect();
         let proxies: Vec<&Rc<Process>> = cluster.of(Role::Proxy).collect();
         let (from, to) = (self.rng.pick(&stores).name.clone(), self.rng.pick(&proxies).name.clone());
-        Some(self.cut(from, to, now_ms, sim))
+        (from != to).then(|| self.cut(from, to, now_ms, sim))
     }
 
     fn cut(&mut self, from: String, to: String, now_ms: u64, sim: &mut Sim<'_>) -> String {
@@ -403,8 +403,8 @@ impl Nemesis {
         let alone = self.rng.pick(&stores).name.clone();
         let (mut left, mut right) = (vec![alone.clone()], Vec::new());
         for process in cluster.processes.iter().filter(|process| process.name != alone) {
-            let with_it = process.role != Role::Store
-                && self.rng.one_in(if process.role == Role::Proxy { 2 } else { 6 });
+            let with_it =
+                !process.has(Role::Store) && self.rng.one_in(if process.has(Role::Proxy) { 2 } else { 6 });
             if with_it { left.push(process.name.clone()) } else { right.push(process.name.clone()) }
         }
         let until = self.network_until(now_ms);
@@ -434,16 +434,21 @@ impl Nemesis {
 
     /// Holds a storage node's links for longer than an election takes, then releases them one by one,
     /// starting with the replies that its peers sent while it was leader. One proxy is cut off from meta and
-    /// from those peers, and keeps sending to the old leader, while the other proxies write to the new one.
+    /// from those peers, and keeps sending to the old leader, while the other proxies write to the new one. On a
+    /// server, that proxy is its own, and all roles share the links to the peers.
     fn stall(&mut self, now_ms: u64, cluster: &Cluster) -> String {
         use Change::*;
         let names = |role| cluster.of(role).map(|process| process.name.clone()).collect::<Vec<_>>();
         let (mut peers, metas, proxies) = (names(Role::Store), names(Role::Meta), names(Role::Proxy));
         let store = peers.swap_remove(self.rng.below(peers.len()));
-        let proxy = self.rng.pick(&proxies).clone();
-        let to_proxy = [(store.clone(), proxy.clone())];
-        let (to_peers, to_metas) = (links(&store, &peers), links(&store, &metas));
-        let news = [links(&proxy, &metas), links(&proxy, &peers)].concat();
+        let to_peers = links(&store, &peers);
+        let (proxy, to_proxy, to_metas, news) = if proxies.contains(&store) {
+            (store.clone(), Vec::new(), Vec::new(), Vec::new())
+        } else {
+            let proxy = self.rng.pick(&proxies).clone();
+            let news = [links(&proxy, &metas), links(&proxy, &peers)].concat();
+            (proxy.clone(), vec![(store.clone(), proxy)], links(&store, &metas), news)
+        };
         let order: [(Change, &[Pair]); 10] = [
             (Hold, &to_proxy),
             (Hold, &news),

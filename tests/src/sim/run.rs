@@ -12,10 +12,10 @@ use turmoil::Sim;
 
 use super::{
     client::{self, Phase, Shared},
-    cluster::{Cluster, Role},
+    cluster::{Cluster, Layout, Role},
     determinism,
+    in_memory::InMemory,
     nemesis::{LATENCY_MAX, Menu, Nemesis},
-    rng::Rng,
     trace::Trace,
 };
 
@@ -34,6 +34,7 @@ pub struct Plan {
     pub seed: u64,
     /// The simulated duration of the fault phase, in ms.
     pub storm_ms: u64,
+    pub layout: Layout,
     pub menu: Menu,
     /// The bugs deliberately switched on in the storage nodes, to prove that the simulation finds them.
     pub faults: Faults,
@@ -45,11 +46,13 @@ pub struct Plan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
+    pub layout: Layout,
     /// The hash of all network traffic and all outcomes that clients saw.
     pub trace: u64,
     pub events: u64,
     pub operations: usize,
     pub unknown: usize,
+    pub in_memory: InMemory,
     pub faults: u64,
     pub simulated_ms: u64,
     /// A description of the correctness violation, if the run found one.
@@ -91,10 +94,12 @@ pub fn run(plan: &Plan, root: &Path) -> std::io::Result<Report> {
     let history = remains.shared.history.borrow();
     Ok(Report {
         seed: plan.seed,
+        layout: plan.layout,
         trace,
         events,
         operations: history.len(),
         unknown: history.unknown(),
+        in_memory: remains.cluster.in_memory(),
         faults: remains.faults,
         simulated_ms,
         violation: verdict.err().map(|wrong| wrong.to_string()),
@@ -119,9 +124,8 @@ impl World<'_> {
             .tcp_capacity(SOCKET_CAPACITY)
             .enable_random_order()
             .build();
-        let metas = if Rng::new(plan.seed, "metas").one_in(3) { 3 } else { 1 };
-        let cluster = Cluster::start(&mut sim, plan.seed, metas, plan.faults, &trace, root);
-        let shared = Shared::new(plan.seed, metas, trace.clone());
+        let cluster = Cluster::start(&mut sim, plan.seed, plan.layout, plan.faults, &trace, root);
+        let shared = Shared::new(plan.seed, &cluster, trace.clone());
         sim.client("client-0", client::warden(shared.clone()));
         for id in 1..=CLIENTS {
             sim.client(format!("client-{id}"), client::storm(id, shared.clone()));

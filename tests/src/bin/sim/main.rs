@@ -1,7 +1,7 @@
 //! The command line of the simulation. Developers run it directly, and tests run it as a child process.
 //!
 //! ```text
-//! sim run --seed N [--fault F] [--menu M] [--seconds S] [--trace FILE]
+//! sim run --seed N [--layout parts|servers] [--fault F] [--menu M] [--seconds S] [--trace FILE]
 //! sim suite [--seeds N] [--from N] [--jobs N] [--once] [the arguments of run]
 //! ```
 //!
@@ -24,7 +24,7 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use miraft_tests::sim::{
-    self, Menu, Plan, determinism,
+    self, Layout, Menu, Plan, determinism,
     suite::{Suite, Verdict},
 };
 use storage_node::Faults;
@@ -121,10 +121,16 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             other => bail!("no menu is called {other}"),
         };
     }
+    let layout = match arguments.value("--layout")?.as_deref() {
+        None => Layout::of_seed(seed),
+        Some("parts") => Layout::Parts,
+        Some("servers") => Layout::Servers,
+        Some(other) => bail!("no layout is called {other}"),
+    };
     let storm_ms = arguments.number("--seconds")?.map_or(STORM_MS, |seconds| seconds * 1_000);
     let trace_file = arguments.value("--trace")?.map(PathBuf::from);
     arguments.end()?;
-    Ok(Plan { seed, storm_ms, menu, faults, trace_file })
+    Ok(Plan { seed, storm_ms, layout, menu, faults, trace_file })
 }
 
 fn run_suite(arguments: Vec<String>) -> anyhow::Result<ExitCode> {
@@ -154,8 +160,9 @@ fn cores() -> usize {
 fn show(verdict: &Verdict) {
     match verdict {
         Verdict::Fine(report) => println!(
-            "seed {}: fine; {} operations, {} of unknown outcome, {} faults, {} s, trace {:016x}",
+            "seed {}: fine; {:?}, {} operations, {} of unknown outcome, {} faults, {} s, trace {:016x}",
             report.seed,
+            report.layout,
             report.operations,
             report.unknown,
             report.faults,
