@@ -72,24 +72,32 @@ daemon::server_options! {
         /// Number of groups to create for a new cluster; 0 means one per storage node.
         pub groups: u32 = 1,
         /// Time after a heartbeat during which a proxy may answer topology queries from its cache, ms.
+        #[advanced]
         pub proxy_lease_ms: u64 = 3_000,
         /// Time without a heartbeat after which a storage node gets no new replicas, ms.
+        #[advanced]
         pub store_silence_ms: u64 = 2_000,
         /// Time without a heartbeat after which a storage node's replicas are rebuilt on other nodes that
         /// have room, seconds. 0 means never.
+        #[advanced]
         pub rebuild_after_s: u64 = 600,
         /// Longest wait for a change to be committed and to take effect everywhere, ms, unless the caller
         /// sets a timeout.
+        #[advanced]
         pub apply_timeout_ms: u64 = 4_000,
         /// Raft heartbeat interval, ms.
+        #[advanced]
         pub heartbeat_ms: u64 = 250,
         /// Shortest election timeout, ms.
+        #[advanced]
         pub election_min_ms: u64 = 300,
         /// Longest election timeout, ms. An election starts when the leader has been silent for this time
         /// plus a random election timeout.
+        #[advanced]
         pub election_max_ms: u64 = 600,
         /// Durability of committed changes. `fsync`: a majority has synced the change to disk; `os`: a
         /// majority has passed it to the operating system.
+        #[advanced]
         pub durability: Durability = Durability::Fsync,
     }
 }

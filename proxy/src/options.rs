@@ -49,12 +49,14 @@ daemon::server_options! {
         pub listen: String = "127.0.0.1:6379".to_owned(),
         /// Further host:port addresses of the cluster listener. One that begins with `-` is skipped if this machine
         /// cannot listen there.
+        #[advanced]
         pub also_listen: Vec<String> = Vec::new(),
         /// host:port of the plain listener, on which this proxy acts as one standalone Redis. Off if unset.
         pub plain_listen: Option<String> = None,
         /// Path of a Unix socket of the plain listener. Off if unset.
         pub unixsocket: Option<String> = None,
         /// Permissions of the Unix socket, in octal.
+        #[advanced]
         pub unixsocketperm: String = "700".to_owned(),
         /// host:port of the Sentinel listener, on which this proxy acts as a Redis Sentinel. Off if unset; the plain
         /// listener answers the command SENTINEL too.
@@ -63,6 +65,7 @@ daemon::server_options! {
         pub sentinel_name: String = "mymaster".to_owned(),
         /// Require the cluster's passwords on the Sentinel listener too. Without, it tells anyone the addresses of
         /// the proxies.
+        #[advanced]
         pub sentinel_auth: bool = true,
         /// TLS on the port of `listen`: no, yes, or optional (TLS and plain text on the same port).
         pub cluster_listener_tls: PortTls = PortTls::No,
@@ -82,19 +85,24 @@ daemon::server_options! {
         /// Port announced to cluster clients. 0: the port that `listen` is bound to.
         pub announce_port: u16 = 0,
         /// Port of the plain listener announced to Sentinel clients. 0: the port that `plain_listen` is bound to.
+        #[advanced]
         pub announce_plain_port: u16 = 0,
         /// Port of the Sentinel listener announced to Sentinel clients. 0: the port that `sentinel_listen` is bound
         /// to.
+        #[advanced]
         pub announce_sentinel_port: u16 = 0,
         /// Host name announced to cluster clients in addition to the address. May be empty.
+        #[advanced]
         pub announce_hostname: String = String::new(),
         /// Redirection of cluster clients to the announced master of a slot: never (every proxy serves all
         /// slots) or always (as in Redis).
+        #[advanced]
         pub moved: Moved = Moved::Never,
         /// Addresses of the meta nodes, each as host:port.
         pub meta: Vec<String> = vec!["127.0.0.1:7300".to_owned()],
         /// Advertised host:port of the storage node on this machine. While that node leads, clients are sent to this
         /// proxy. Empty: any storage node on the announced host.
+        #[advanced]
         pub local_storage: String = String::new(),
         /// host:port of the HTTP server for health checks and metrics. Off if unset.
         pub http_listen: Option<String> = None,
@@ -119,6 +127,7 @@ daemon::server_options! {
         /// Classes of keyspace notifications, in Redis's letters.
         pub notify_keyspace_events: Option<String> = None,
         /// Further parameters of CONFIG SET, each as its name and its value.
+        #[advanced]
         pub config_set: Vec<String> = Vec::new(),
         /// Refuse clients from other machines while the default user has no password.
         pub protected_mode: bool = true,
@@ -127,23 +136,31 @@ daemon::server_options! {
         /// Close a client after this many idle seconds. 0: never.
         pub timeout_s: u32 = 0,
         /// Maximum length of a command argument, in bytes.
+        #[advanced]
         pub proto_max_bulk_bytes: usize = resp::request::BULK_BYTES_MAX,
         /// Maximum number of bytes that a client may send without completing a command.
+        #[advanced]
         pub query_buffer_bytes: usize = 1 << 30,
         /// Maximum number of unsent reply bytes per client. A client that exceeds it is closed.
+        #[advanced]
         pub output_buffer_bytes: usize = 1 << 30,
         /// Maximum number of commands in flight per client. Further commands stay unread until replies
         /// arrive.
+        #[advanced]
         pub pipeline_depth: usize = 4096,
         /// Maximum time that a command waits for the leader of its group, in milliseconds.
+        #[advanced]
         pub deadline_ms: u64 = 10_000,
         /// Commands slower than this many microseconds enter the slow log. Negative: the slow log is off.
+        #[advanced]
         pub slowlog_slower_us: i64 = 10_000,
         /// Maximum number of entries in the slow log.
+        #[advanced]
         pub slowlog_len: usize = 128,
         /// Path of the file in which CONFIG REWRITE saves the changes made by CONFIG SET. It is read at
         /// start-up and overrides all other configuration. If unset, CONFIG REWRITE is refused once a setting
         /// with an effect has been changed.
+        #[advanced]
         pub settings_file: Option<String> = None,
     }
 }

@@ -47,43 +47,57 @@ daemon::server_options! {
         pub durability: Durability = Durability::Fsync,
         /// Leadership check before reads. `lease`: the leader reads while it holds a lease; `quorum`: it asks
         /// its followers before each round of reads.
+        #[advanced]
         pub reads: Reads = Reads::Lease,
         /// Raft heartbeat interval, ms.
+        #[advanced]
         pub heartbeat_ms: u64 = 200,
         /// Shortest election timeout, ms.
+        #[advanced]
         pub election_min_ms: u64 = 400,
         /// Longest election timeout, ms. An election starts when the leader has been silent for this time plus a
         /// random election timeout, or for this time alone if its connection has closed. Leases depend on it, so
         /// use the same value on all storage nodes, and change it node by node in steps of at most a quarter.
+        #[advanced]
         pub election_max_ms: u64 = ELECTION_MAX_MS,
         /// Size of the RocksDB block cache that all groups share, bytes.
         pub block_cache_bytes: usize = 256 << 20,
         /// Memory in which all groups together buffer changes before writing them to RocksDB, bytes. The most
         /// recently written changes stay there as a read cache.
+        #[advanced]
         pub delta_bytes: usize = 128 << 20,
         /// RocksDB memtable size per group, bytes.
+        #[advanced]
         pub memtable_bytes: usize = 32 << 20,
         /// Amount of log that one group writes before its state is flushed so that its log can be purged,
         /// bytes. The log of all groups together may grow to eight times this size.
+        #[advanced]
         pub checkpoint_log_bytes: u64 = 256 << 20,
         /// Size of a preallocated log segment, bytes.
+        #[advanced]
         pub log_segment_bytes: u64 = 64 << 20,
         /// Number of entries that a group keeps in the log before its last checkpoint, within the log's size
         /// limit, so that a follower needs no snapshot after a short absence.
+        #[advanced]
         pub log_keep_entries: u64 = 20_000,
         /// Idle time after which a proxy's session is dropped, seconds. The count restarts when the leader
         /// changes.
+        #[advanced]
         pub session_idle_s: u64 = 3600,
         /// Most processor time that a script or function may use, ms. After that it is aborted and its writes
         /// are discarded.
+        #[advanced]
         pub script_limit_ms: u64 = 60_000,
         /// Most memory that one command may use, bytes; a command that needs more is refused. 0 means a
         /// quarter of the machine's memory, or of the limit of the node's container or systemd unit.
+        #[advanced]
         pub command_memory_bytes: usize = 0,
         /// Free disk space below which writes are refused, bytes. Data that is not flushed yet counts as used
         /// space.
+        #[advanced]
         pub disk_reserve_bytes: u64 = 256 << 20,
         /// Compression of values on disk: `none`, `lz4` or `zstd`.
+        #[advanced]
         pub compression: String = "lz4".to_owned(),
         /// Place for backups, the same on all storage nodes: an existing directory that they all see, or
         /// `s3://bucket/prefix`, optionally with `?endpoint=URL&region=NAME`. Empty means no backups.
@@ -92,9 +106,11 @@ daemon::server_options! {
         /// Empty means no encryption.
         pub archive_recipients: Vec<String> = Vec::new(),
         /// Most data that this node reads for a backup's copy, bytes per second; 0 means no limit.
+        #[advanced]
         pub archive_rate: u64 = 32 << 20,
         /// Time for which a copy repeats a request that S3 fails or does not answer, milliseconds. The copy
         /// then begins again, and fails after three attempts.
+        #[advanced]
         pub archive_retry_ms: u64 = 600_000,
     }
 }

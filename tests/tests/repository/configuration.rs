@@ -23,11 +23,25 @@ what may pass by itself, such as a directory that is not mounted. `--dump-config
 is in force, except for passwords and secrets.
 ";
 
+const SERVER_NOTES: &str = "\
+The tables `[meta]`, `[storage]` and `[proxy]` of the server's file take the options of the three programs below, as do
+their variables, such as `MIRAFT_PROXY_LISTEN`. Those options have no flags here. The server derives their addresses
+and directories from its own options, and passes on those for TLS and the secret; `--dump-config` shows the result.
+
+`join` has two meanings. For `miraft server` it is a list of hosts. For `miraft-meta`, and so in the table `[meta]`, it is
+true or false.
+";
+
 // covers: O2
 #[test]
 fn the_reference_is_up_to_date() {
-    let sections =
-        [reference::<meta::Options>(), reference::<storage_node::Options>(), reference::<proxy::Options>()];
+    let sections = [
+        reference::<server::Options>(),
+        SERVER_NOTES.to_owned(),
+        reference::<meta::Options>(),
+        reference::<storage_node::Options>(),
+        reference::<proxy::Options>(),
+    ];
     let generated = format!("{HEAD}\n{}", sections.join("\n"));
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
     if std::env::var_os("REGENERATE").is_some() {

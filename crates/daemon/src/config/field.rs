@@ -31,6 +31,8 @@ pub struct Field {
     pub rust_type: &'static str,
     /// The option's doc comment, used as its help text. Each line begins with a space.
     pub doc: &'static str,
+    /// True if few users need the option.
+    pub is_advanced: bool,
 }
 
 /// The type of an option's value, which decides how a flag or environment variable is parsed.

@@ -14,6 +14,9 @@ pub(super) const CONFIG: &str = "config";
 pub(super) const CHECK: &str = "check-config";
 pub(super) const DUMP: &str = "dump-config";
 
+/// The headings of `--help` below the one for `--config` and the other switches, in their order.
+const HEADINGS: [&str; 3] = ["Common options", "TLS options", "Advanced options"];
+
 /// Returns all options of a program: its own, followed by the logging options that every process has.
 pub(super) fn fields<T: Options>() -> Vec<Field> {
     T::FIELDS.iter().chain(logging::Options::FIELDS).copied().collect()
@@ -35,7 +38,10 @@ pub(super) fn object(options: &impl serde::Serialize) -> Map<String, Value> {
 
 /// Builds the clap command with a flag for each of the program's options.
 pub fn command<T: Options>() -> Command {
-    let (fields, defaults) = (fields::<T>(), defaults::<T>());
+    let mut fields = fields::<T>();
+    // Clap shows the headings in the order of their first use.
+    fields.sort_by_key(heading);
+    let defaults = defaults::<T>();
     let options = fields.iter().map(|&field| argument(field, &defaults[field.name]));
     Command::new(T::PROGRAM)
         .version(crate::build::version())
@@ -59,15 +65,39 @@ fn argument(field: Field, default: &Value) -> Arg {
     // Leaking the name is fine, because the command is built once per process.
     let long: &'static str = field.flag().leak();
     let arg = Arg::new(field.name).long(long).help(help(&field, default));
+    let arg = arg.help_heading(HEADINGS[heading(&field)]).value_name(value_name(&field));
     match field.kind() {
-        Kind::List => arg.value_name("A,B,…").action(ArgAction::Append),
-        Kind::Bool => arg.value_name("BOOL").num_args(0..=1).default_missing_value("true"),
-        Kind::Integer | Kind::Float => arg.value_name(match field.quantity() {
-            Some(Quantity::Bytes) => "SIZE",
-            Some(Quantity::Time(_)) => "TIME",
-            None => "N",
-        }),
-        Kind::Text => arg.value_name("TEXT"),
+        Kind::List => arg.action(ArgAction::Append),
+        Kind::Bool => arg.num_args(0..=1).default_missing_value("true"),
+        Kind::Integer | Kind::Float | Kind::Text => arg,
+    }
+}
+
+/// Returns the index of the option's heading in [`HEADINGS`].
+fn heading(field: &Field) -> usize {
+    match field.name.split('_').any(|word| word == "tls") {
+        true => 1,
+        false if field.is_advanced => 2,
+        false => 0,
+    }
+}
+
+/// Returns the placeholder for the option's value. For text, it follows from the option's name and help.
+fn value_name(field: &Field) -> &'static str {
+    let ends = |endings: &[&str]| endings.iter().any(|ending| field.name.ends_with(ending));
+    let is_address = ends(&["listen"]) || field.doc.contains("host:port");
+    match (field.kind(), field.quantity()) {
+        (_, Some(Quantity::Bytes)) => "SIZE",
+        (_, Some(Quantity::Time(_))) => "TIME",
+        (Kind::Integer | Kind::Float, _) => "N",
+        (Kind::Bool, _) => "BOOL",
+        (Kind::List, _) if is_address => "HOST:PORT,…",
+        (Kind::List, _) => "A,B,…",
+        (Kind::Text, _) if is_address => "HOST:PORT",
+        (Kind::Text, _) if ends(&["file", "socket"]) => "FILE",
+        (Kind::Text, _) if ends(&["dir"]) => "DIR",
+        (Kind::Text, _) if ends(&["host", "hostname", "advertise"]) => "HOST",
+        (Kind::Text, _) => "TEXT",
     }
 }
 

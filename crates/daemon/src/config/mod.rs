@@ -38,6 +38,7 @@ pub use units::Quantity;
 ///         /// The address to listen on.
 ///         pub listen: String = "127.0.0.1:0".to_owned(),
 ///         /// The timeout in milliseconds.
+///         #[advanced]
 ///         pub deadline_ms: u64 = 5_000,
 ///         /// The addresses of the peers.
 ///         pub peers: Vec<String> = Vec::new(),
@@ -53,6 +54,8 @@ pub use units::Quantity;
 /// `fn(&Options) -> Vec<(&'static str, String)>` that reports keys whose values do not fit together. A further
 /// `inspect = path` names a `fn(&Options, &mut Inspection)` that looks at the files and addresses in them.
 ///
+/// `--help` lists an option that is marked `#[advanced]` after the common ones and those for TLS.
+///
 /// Field types: integers, floats, `bool`, `String`, `PathBuf`, enums that serialise as a string,
 /// and `Vec` or `Option` of these. An integer whose name says its unit also takes text with a unit ([`Quantity`]).
 #[macro_export]
@@ -60,7 +63,7 @@ macro_rules! options {
     (
         $(#[$meta:meta])*
         $vis:vis struct $name:ident($program:literal, $section:literal $(, check = $check:path $(, inspect = $inspect:path)?)?) {
-            $( $(#[doc = $doc:literal])+ $fvis:vis $field:ident : $ty:ty = $default:expr ),+ $(,)?
+            $( $(#[doc = $doc:literal])+ $(#[advanced $($advanced:literal)?])? $fvis:vis $field:ident : $ty:ty = $default:expr ),+ $(,)?
         }
     ) => {
         $(#[$meta])*
@@ -84,6 +87,7 @@ macro_rules! options {
                     name: stringify!($field),
                     rust_type: stringify!($ty),
                     doc: concat!($($doc, "\n"),+),
+                    is_advanced: !concat!($("advanced", $($advanced)?)?).is_empty(),
                 }, )+
             ];
             $(

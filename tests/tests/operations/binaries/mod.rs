@@ -64,6 +64,15 @@ fn help_shows_options_with_their_defaults() {
         let help = text(&run(server, &["--help"]).stdout);
         assert!(help.contains(&format!("--{}", option.replace('_', "-"))), "{help}");
         assert!(help.contains("[default: info,openraft=warn]"), "{help}");
+        let in_order = [
+            "Common options:",
+            "--listen <HOST:PORT>",
+            "TLS options:",
+            "--tls-cert-file <FILE>",
+            "Advanced options:",
+        ];
+        assert!(in_order.map(|words| help.find(words).expect(words)).is_sorted(), "{help}");
+        assert_eq!(help.contains("--data-dir <DIR>"), server != "miraft-proxy", "{help}");
     }
 }
 
