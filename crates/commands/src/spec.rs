@@ -66,8 +66,8 @@ pub enum Kind {
     /// The evaluator of the keys' group executes the command itself, because it involves other commands or
     /// the group's state.
     Group { command: GroupCommand, writes: bool },
-    /// The proxy executes the command itself.
-    Local(ProxyCommand),
+    /// The proxy executes the command itself, with the function that its own table has for the row's id.
+    Local,
     /// The row only holds subcommands and cannot be executed; `resolve` never returns such a row.
     Container,
 }
@@ -137,144 +137,6 @@ pub enum Merge {
     RandomKey,
 }
 
-/// A command that the proxy executes itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ProxyCommand {
-    /// The command waits for a reply from a storage node or from meta.
-    Async(AsyncCommand),
-    /// The command is not queued in a transaction together with other commands.
-    NonTransactional(NonTransactionalCommand),
-    AclCat,
-    AclDryRun,
-    AclGenPass,
-    AclGetUser,
-    AclList,
-    AclLog,
-    AclUsers,
-    AclWhoAmI,
-    /// The command applies only to a standalone Redis (SAVE, REPLICAOF, MODULE …); the proxy refuses it or
-    /// sends a fixed reply.
-    Standalone,
-    Asking,
-    Auth,
-    ClientCaching,
-    ClientGetName,
-    ClientGetRedir,
-    ClientId,
-    ClientInfo,
-    ClientKill,
-    ClientList,
-    ClientNoEvict,
-    ClientNoTouch,
-    ClientPause,
-    ClientSetInfo,
-    ClientSetName,
-    ClientTrackingInfo,
-    ClientUnblock,
-    ClientUnpause,
-    /// COMMAND without a subcommand is answered by [`crate::introspect::all_info`].
-    Command,
-    /// COMMAND COUNT is answered by [`crate::introspect::count`].
-    CommandCount,
-    /// COMMAND DOCS is answered by [`crate::introspect::docs`].
-    CommandDocs,
-    /// COMMAND GETKEYS is answered by [`crate::introspect::get_keys`].
-    CommandGetKeys,
-    /// COMMAND GETKEYSANDFLAGS is answered by [`crate::introspect::get_keys_and_flags`].
-    CommandGetKeysAndFlags,
-    /// COMMAND INFO is answered by [`crate::introspect::info`].
-    CommandInfo,
-    /// COMMAND LIST is answered by [`crate::introspect::list`].
-    CommandList,
-    ConfigGet,
-    ConfigSet,
-    /// DEBUG is always refused, as Redis does by default.
-    Debug,
-    Discard,
-    Echo,
-    Hello,
-    /// The HELP subcommand of any command is answered by [`crate::introspect::help`].
-    Help,
-    LastSave,
-    LatencyDoctor,
-    LatencyGraph,
-    LatencyHistogram,
-    LatencyHistory,
-    LatencyLatest,
-    LatencyReset,
-    /// MEMORY DOCTOR is answered by [`crate::memory::doctor`].
-    MemoryDoctor,
-    /// MEMORY MALLOC-STATS is answered by [`crate::memory::malloc_stats`].
-    MemoryMallocStats,
-    /// MEMORY PURGE is answered by [`crate::memory::purge`].
-    MemoryPurge,
-    Multi,
-    Ping,
-    ReadOnly,
-    ReadWrite,
-    Reset,
-    Role,
-    ScriptDebug,
-    Select,
-    Sentinel,
-    SlowlogGet,
-    SlowlogLen,
-    SlowlogReset,
-    Time,
-    Unwatch,
-}
-
-/// A proxy command that waits for a reply from a storage node or from meta. In a transaction it runs after
-/// the commands on keys. Table rows that share a variant are distinguished by their ids.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum AsyncCommand {
-    /// The variant for the CLUSTER subcommands that only read.
-    ClusterQuery,
-    ConfigResetStat,
-    ConfigRewrite,
-    /// The variant for all FUNCTION subcommands except KILL.
-    Function,
-    Info,
-    /// MEMORY STATS is answered by [`crate::memory::stats`].
-    MemoryStats,
-    /// The variant for all pub/sub commands, such as PUBLISH, SUBSCRIBE and PUBSUB.
-    PubSub,
-    /// The variant for BGSAVE and SAVE.
-    Save,
-    /// The variant for SCRIPT LOAD, SCRIPT EXISTS and SCRIPT FLUSH.
-    Script,
-    /// The variant for WAIT and WAITAOF.
-    Wait,
-}
-
-/// A proxy command that is not queued in a transaction. After MULTI, the proxy runs EXEC, WATCH and QUIT at
-/// once and refuses the others, except for topology changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum NonTransactionalCommand {
-    AclDelUser,
-    AclLoad,
-    AclSave,
-    AclSetUser,
-    ClientReply,
-    ClientTracking,
-    /// The variant for CLUSTER subcommands that change the topology. A transaction may consist of several of
-    /// them.
-    ClusterChange,
-    ClusterMetaRaft,
-    /// The variant for CLUSTER subcommands that migrate slots to another node or report on such migrations.
-    ClusterMigration,
-    Exec,
-    FunctionKill,
-    Migrate,
-    Monitor,
-    Quit,
-    Replconf,
-    ScriptKill,
-    /// The variant for SYNC and PSYNC.
-    Sync,
-    Watch,
-}
-
 /// One row of the command table: the complete definition of a command.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {
@@ -299,6 +161,8 @@ pub struct Spec {
     pub blocks_on_type: Option<Type>,
     /// True if the blocked command is also woken when a key that it waits for is deleted.
     pub on_nokey: bool,
+    /// True for a command of the proxy that cannot run before the proxy knows the groups.
+    pub needs_groups: bool,
     /// The command's ACL categories that its flags do not imply.
     pub explicit_categories: u32,
     pub tips: &'static [&'static str],
@@ -381,7 +245,7 @@ impl Spec {
             Kind::Read(handler) => Some(Handler::Read(handler)),
             Kind::Write(handler) => Some(Handler::Write(handler)),
             Kind::Broadcast { handler, .. } => Some(handler),
-            Kind::Group { .. } | Kind::Local(_) | Kind::Container => None,
+            Kind::Group { .. } | Kind::Local | Kind::Container => None,
         }
     }
 
@@ -484,21 +348,8 @@ pub(crate) const fn script(command: ScriptCommand, writes: bool) -> Kind {
     Kind::Group { command: GroupCommand::Script(command), writes }
 }
 
-pub(crate) const fn local(id: Id, name: &'static str, arity: i32, command: ProxyCommand) -> Spec {
-    new(id, name, arity, Kind::Local(command))
-}
-
-pub(crate) const fn local_async(id: Id, name: &'static str, arity: i32, command: AsyncCommand) -> Spec {
-    local(id, name, arity, ProxyCommand::Async(command))
-}
-
-pub(crate) const fn non_transactional(
-    id: Id,
-    name: &'static str,
-    arity: i32,
-    command: NonTransactionalCommand,
-) -> Spec {
-    local(id, name, arity, ProxyCommand::NonTransactional(command))
+pub(crate) const fn local(id: Id, name: &'static str, arity: i32) -> Spec {
+    new(id, name, arity, Kind::Local)
 }
 
 pub(crate) const fn container(id: Id, name: &'static str, subcommands: &'static [Spec]) -> Spec {
@@ -519,6 +370,7 @@ const fn new(id: Id, full_name: &'static str, arity: i32, kind: Kind) -> Spec {
         timeout: None,
         blocks_on_type: None,
         on_nokey: false,
+        needs_groups: false,
         explicit_categories: 0,
         tips: &[],
         doc: Doc {
@@ -559,6 +411,11 @@ impl Spec {
 
     pub(crate) const fn on_nokey(mut self) -> Self {
         self.on_nokey = true;
+        self
+    }
+
+    pub(crate) const fn needs_groups(mut self) -> Self {
+        self.needs_groups = true;
         self
     }
 

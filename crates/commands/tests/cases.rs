@@ -5,7 +5,7 @@ mod support;
 use std::collections::BTreeSet;
 
 use commands::keyspec::key_flag;
-use commands::{AsyncCommand, Id, Kind, ProxyCommand, resolve, table};
+use commands::{Id, Kind, Spec, resolve, table};
 use support::script::{self, Scenario, Step};
 use support::shard::Shard;
 use support::text::show;
@@ -53,30 +53,20 @@ fn every_row_is_executed_by_a_script() {
         }
     }
     let forgotten: Vec<_> = table::all()
-        .filter(|spec| is_executed_here(spec.kind) && !executed.contains(&spec.id))
+        .filter(|spec| is_executed_here(spec) && !executed.contains(&spec.id))
         .map(|spec| spec.full_name)
         .collect();
     assert!(forgotten.is_empty(), "no script executes {forgotten:?}");
 }
 
-fn is_executed_here(kind: Kind) -> bool {
-    use ProxyCommand::*;
-    match kind {
+fn is_executed_here(spec: &Spec) -> bool {
+    match spec.kind {
         Kind::Container | Kind::Group { .. } => false,
-        Kind::Local(command) => matches!(
-            command,
-            CommandCount
-                | CommandDocs
-                | CommandGetKeys
-                | CommandGetKeysAndFlags
-                | CommandInfo
-                | CommandList
-                | Debug
-                | MemoryDoctor
-                | MemoryMallocStats
-                | MemoryPurge
-                | Async(AsyncCommand::MemoryStats)
-        ),
+        Kind::Local => {
+            let has_reply_here =
+                ["command|", "memory|", "debug"].iter().any(|name| spec.full_name.starts_with(name));
+            has_reply_here && spec.name() != "help"
+        }
         _ => true,
     }
 }
@@ -93,7 +83,7 @@ fn names_and_ids_are_unique_and_rows_are_consistent() {
         assert!(spec.split.is_none() || !spec.keys.is_empty());
         let is_variable = spec.keys.iter().any(|keys| keys.flags & key_flag::VARIABLE_FLAGS != 0);
         assert_eq!(is_variable, spec.variable_key_flags.is_some(), "{}", spec.full_name);
-        let elsewhere = matches!(spec.kind, Kind::Local(_) | Kind::Group { .. });
+        let elsewhere = matches!(spec.kind, Kind::Local | Kind::Group { .. });
         // Redis flags PFCOUNT as read-only although it writes its cached estimate.
         let writes = spec.flags.has(commands::flags::flag::WRITE) || spec.id == Id::Pfcount;
         assert!(elsewhere || spec.is_write() == writes, "{}", spec.full_name);

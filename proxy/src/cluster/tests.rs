@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use commands::{AsyncCommand, Kind, ProxyCommand, table};
+use commands::table;
 use resp::{Protocol, encode};
 use tokio::sync::watch;
 use topology::{FORMAT, Group, GroupId, SlotSet, Version};
@@ -197,8 +197,8 @@ fn keys_of_own_slots_are_asked_for_and_others_are_not_here() {
 #[test]
 fn every_question_of_the_table_is_understood() {
     let cluster = cluster(7000);
-    for spec in table::all() {
-        let Kind::Local(ProxyCommand::Async(AsyncCommand::ClusterQuery)) = spec.kind else { continue };
+    for spec in table::all().filter(|spec| spec.container() == "cluster") {
+        let Some(crate::local::Handler::Async(..)) = crate::local::handler(spec) else { continue };
         let name = spec.name().as_bytes();
         let (answer, refusal) = (cluster.answer(spec.id, &[name, b"1", b"1"]), changes::too_many_args(name));
         assert!(!matches!(answer, ClusterAnswer::Ready(reply) if reply == refusal), "{}", spec.full_name);

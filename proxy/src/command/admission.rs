@@ -59,7 +59,7 @@ fn admit_to_sentinel(ctx: &ClientContext, spec: &'static Spec, argv: &[&[u8]]) -
 /// unknown until then whether a password is required. Commands on keys wait for the topology instead.
 fn check_users_are_known(ctx: &ClientContext, spec: &Spec) -> Result<(), Reply> {
     let concerns_others = spec.flags.has(flag::ADMIN | flag::WRITE | flag::PUBSUB);
-    if !concerns_others || !matches!(spec.kind, Kind::Local(_)) {
+    if !concerns_others || !matches!(spec.kind, Kind::Local) {
         return Ok(());
     }
     // Check in this order: by the time the users are known, clients that lack a required password have been

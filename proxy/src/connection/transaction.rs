@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use commands::{AsyncCommand, ProxyCommand, Spec};
+use commands::{Spec, flags::flag};
 use resp::Reply;
 use topology::Slot;
 
@@ -53,14 +53,11 @@ pub enum Queued {
     Keyed(&'static Spec),
     Local {
         spec: &'static Spec,
-        command: ProxyCommand,
         args: Vec<Bytes>,
     },
-    /// An asynchronous command that runs after the key commands, in database `db`. `command` is
-    /// `None` for a whole-database command.
+    /// An asynchronous or whole-database command that runs after the key commands, in database `db`.
     Async {
         spec: &'static Spec,
-        command: Option<AsyncCommand>,
         db: u8,
         args: Vec<Bytes>,
     },
@@ -84,14 +81,9 @@ impl Transaction {
         *self = Self { count, replicates, db, dirty: true, ..Self::default() };
     }
 
-    pub fn push_async(
-        &mut self,
-        spec: &'static Spec,
-        command: Option<AsyncCommand>,
-        args: &[&[u8]],
-    ) -> Result<Reply, Reply> {
+    pub fn push_async(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Reply> {
         let db = self.db;
-        self.push(copied_bytes(args), |_| Queued::Async { spec, command, db, args: copy_args(args) })
+        self.push(copied_bytes(args), |_| Queued::Async { spec, db, args: copy_args(args) })
     }
 
     /// Returns true if an asynchronous command is queued.
@@ -102,7 +94,7 @@ impl Transaction {
     /// Returns true if a Pub/Sub command is queued.
     pub fn has_messages(&self) -> bool {
         let is_message =
-            |queued: &Queued| matches!(queued, Queued::Async { command: Some(AsyncCommand::PubSub), .. });
+            |queued: &Queued| matches!(queued, Queued::Async { spec, .. } if spec.flags.has(flag::PUBSUB));
         self.queued.iter().any(is_message)
     }
 

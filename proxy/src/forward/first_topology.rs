@@ -3,7 +3,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use commands::{AsyncCommand, Id, Kind, ProxyCommand, Spec};
+use commands::{Id, Kind, Spec};
 
 use crate::{
     backend_api::RouteError,
@@ -37,7 +37,7 @@ pub fn await_announcement(ctx: &mut ClientContext, argv: &[&[u8]]) -> Option<Exe
         let args = &argv[1..];
         spec.id == Id::Select && args != [b"0"]
             || spec.check_one_database(args).is_err()
-            || ctx.session.transaction.is_some() && !matches!(spec.kind, Kind::Local(_))
+            || ctx.session.transaction.is_some() && !matches!(spec.kind, Kind::Local)
     };
     (may_wait && commands::resolve(argv).is_ok_and(depends)).then(|| pause(ctx))
 }
@@ -76,14 +76,13 @@ fn refuse(ctx: &mut ClientContext, spec: &'static Spec) {
 
 /// Returns true if the proxy must know the groups to choose where the command runs.
 fn needs_plan(ctx: &ClientContext, spec: &Spec, args: &[&[u8]]) -> bool {
-    use AsyncCommand::{Function, Script, Wait};
     if let Some(transaction) = &ctx.session.transaction {
         return spec.id == Id::Exec && (!transaction.commands.is_empty() || transaction.has_async());
     }
     match spec.kind {
         Kind::Read(_) | Kind::Write(_) => spec.slot(args).is_err(),
         Kind::Group { .. } | Kind::Broadcast { .. } => true,
-        Kind::Local(command) => matches!(command, ProxyCommand::Async(Function | Script | Wait)),
+        Kind::Local => spec.needs_groups,
         Kind::Container => false,
     }
 }

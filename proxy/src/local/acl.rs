@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, path::Path};
 
 use acl::{Channels, DEFAULT, User};
 use bytes::Bytes;
-use commands::{CommandError, ProxyCommand, Spec};
+use commands::{CommandError, Spec};
 use resp::Reply;
 
-use super::{Outcome, integer, is};
+use super::{Outcome, immediate, integer, is, reply_at_once};
 use crate::{
     authorization::{UserEdit, UserEditor},
     connection::ClientContext,
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The number of entries that ACL LOG shows by default.
-const LOG_SHOWN: i64 = 10;
+const LOG_SHOWN: usize = 10;
 const GENPASS_BITS: i64 = 256;
 const GENPASS_BITS_MAX: i64 = 4096;
 
@@ -28,59 +28,44 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
 
 /// Executes an ACL subcommand that reads users. Waits for a lease of meta first, so that the reply includes
 /// every confirmed change.
-pub fn read_users(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], call: Call) {
+pub fn read_users(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let cluster = ctx.worker.cluster.clone();
     if cluster.is_leased() {
-        let reply = immediate(ctx, command, args).unwrap_or_else(|error| error);
-        return ctx.reply(&reply);
+        return reply_at_once(ctx, args, call.spec);
     }
     let args = copy_args(args);
     ctx.reply_after(call, async move { cluster.await_lease().await }, move |ctx, leased| {
-        leased.and_then(|()| immediate(ctx, command, &borrow_args(&args))).unwrap_or_else(|error| error)
+        leased.err().unwrap_or_else(|| immediate(ctx, &borrow_args(&args), call.spec))
     });
 }
 
-/// Executes a read-only ACL subcommand from local state, without waiting for meta.
-pub fn immediate(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
-    use ProxyCommand as P;
+pub fn users(ctx: &ClientContext) -> Reply {
     let table = ctx.worker.shared.users.table();
-    match (command, &args[1..]) {
-        (P::AclWhoAmI, []) => Ok(Reply::Bulk(ctx.session.access.account().name.clone())),
-        (P::AclUsers, []) => {
-            Ok(Reply::Array(table.accounts().map(|account| Reply::Bulk(account.name.clone())).collect()))
-        }
-        (P::AclList, []) => {
-            let lines = table.accounts().map(|account| (&account.name[..], &account.user));
-            let line = |user| Reply::bulk(acl::file::render(std::iter::once(user)).trim_ascii_end());
-            Ok(Reply::Array(lines.map(line).collect()))
-        }
-        (P::AclGetUser, [name]) => {
-            Ok(table.get(name).map_or(Reply::Null, |account| acl::show::user(&account.user)))
-        }
-        (P::AclDryRun, [name, argv @ ..]) => dry_run(&table, name, argv),
-        (P::AclCat, []) => Ok(acl::show::categories()),
-        (P::AclCat, [name]) => {
-            acl::show::category(name).ok_or_else(|| error(b"Unknown category '", name, b"'"))
-        }
-        (P::AclGenPass, []) => Ok(random_password(ctx, GENPASS_BITS)),
-        (P::AclGenPass, [bits]) => match integer(bits)? {
-            bits @ 1..=GENPASS_BITS_MAX => Ok(random_password(ctx, bits)),
-            _ => Err(Reply::error(format!(
-                "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
-                 {GENPASS_BITS_MAX}"
-            ))),
-        },
-        (P::AclLog, []) => Ok(log(ctx, LOG_SHOWN)),
-        (P::AclLog, [word]) if is(word, "RESET") => {
-            ctx.worker.shared.users.log.lock().clear();
-            Ok(Reply::OK)
-        }
-        (P::AclLog, [count]) => Ok(log(ctx, integer(count)?)),
-        _ => {
-            let hint = b"'. Try ACL HELP.";
-            Err(error(b"unknown subcommand or wrong number of arguments for '", args[0], hint))
-        }
+    Reply::Array(table.accounts().map(|account| Reply::Bulk(account.name.clone())).collect())
+}
+
+pub fn list(ctx: &ClientContext) -> Reply {
+    let table = ctx.worker.shared.users.table();
+    let lines = table.accounts().map(|account| (&account.name[..], &account.user));
+    let line = |user| Reply::bulk(acl::file::render(std::iter::once(user)).trim_ascii_end());
+    Reply::Array(lines.map(line).collect())
+}
+
+pub fn get_user(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    let table = ctx.worker.shared.users.table();
+    Ok(table.get(args[1]).map_or(Reply::Null, |account| acl::show::user(&account.user)))
+}
+
+pub fn categories(args: &[&[u8]]) -> Outcome {
+    match args[1..] {
+        [] => Ok(acl::show::categories()),
+        [name] => acl::show::category(name).ok_or_else(|| error(b"Unknown category '", name, b"'")),
+        _ => Err(too_many_args(args)),
     }
+}
+
+fn too_many_args(args: &[&[u8]]) -> Reply {
+    error(b"unknown subcommand or wrong number of arguments for '", args[0], b"'. Try ACL HELP.")
 }
 
 /// Builds an error reply that quotes a client's argument, truncated to 128 bytes as in Redis.
@@ -91,7 +76,10 @@ fn error(head: &[u8], quoted: &[u8], tail: &[u8]) -> Reply {
     Reply::Error(text.into())
 }
 
-fn dry_run(table: &UserTable, name: &[u8], argv: &[&[u8]]) -> Outcome {
+pub fn dry_run(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    let table = ctx.worker.shared.users.table();
+    let name = args[1];
+    let argv = &args[2..];
     let account = table.get(name).ok_or_else(|| error(b"User '", name, b"' not found"))?;
     let spec = match commands::resolve(argv) {
         Ok(spec) => spec,
@@ -105,20 +93,39 @@ fn dry_run(table: &UserTable, name: &[u8], argv: &[&[u8]]) -> Outcome {
     })
 }
 
-/// Returns the reply of ACL GENPASS: a random password of `bits` bits, in hex digits.
-fn random_password(ctx: &ClientContext, bits: i64) -> Reply {
+/// Executes ACL GENPASS: returns a random password in hex digits.
+pub fn generate_password(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    let bits = match args[1..] {
+        [] => GENPASS_BITS,
+        [bits] => integer(bits)?,
+        _ => return Err(too_many_args(args)),
+    };
+    if !(1..=GENPASS_BITS_MAX).contains(&bits) {
+        return Err(Reply::error(format!(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
+             {GENPASS_BITS_MAX}"
+        )));
+    }
     let digits = usize::try_from(bits + 3).unwrap_or(0) / 4;
     let mut bytes = vec![0; digits.div_ceil(2)];
     ctx.worker.shared.env.entropy.fill_secret(&mut bytes);
     let mut text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     text.truncate(digits);
-    Reply::bulk(text)
+    Ok(Reply::bulk(text))
 }
 
-fn log(ctx: &ClientContext, count: i64) -> Reply {
+pub fn log(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     let shared = &ctx.worker.shared;
-    let count = usize::try_from(count).unwrap_or(0);
-    shared.users.log.lock().show(count, shared.env.clock.now_ms())
+    let count = match args[1..] {
+        [] => LOG_SHOWN,
+        [word] if is(word, "RESET") => {
+            shared.users.log.lock().clear();
+            return Ok(Reply::OK);
+        }
+        [count] => usize::try_from(integer(count)?).unwrap_or(0),
+        _ => return Err(too_many_args(args)),
+    };
+    Ok(shared.users.log.lock().show(count, shared.env.clock.now_ms()))
 }
 
 /// Returns the channel permissions that new users and selectors start with (`acl-pubsub-default`).

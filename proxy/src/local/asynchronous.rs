@@ -1,18 +1,13 @@
-//! Dispatches proxy commands that must wait for meta or for groups, such as INFO and PUBLISH. In a
-//! transaction they run one by one after the key commands, and see their effects.
+//! Executes the commands of a transaction that must wait for meta or for groups, such as INFO and PUBLISH. They
+//! run one by one after the key commands, and see their effects.
 
 use std::rc::Rc;
 
-use commands::{AsyncCommand, Kind, Merge, Spec, args::cursor};
+use commands::{Kind, Merge, Spec, args::cursor};
 use resp::Reply;
 
 use super::{
-    cluster, config,
-    function::{self, FunctionExecutor},
-    info::{self, InfoContext},
-    pubsub,
-    replication::{self, ReplicationPoller},
-    save, script,
+    Handler, function::FunctionExecutor, handler, info::InfoContext, pubsub, replication::ReplicationPoller,
 };
 use crate::{
     clients::ListenerKind,
@@ -22,36 +17,26 @@ use crate::{
         scan,
         scope::Scope,
     },
-    worker::{Call, Worker},
+    worker::Worker,
 };
 
-/// Executes an asynchronous proxy command outside a transaction.
-pub fn run(ctx: &mut ClientContext, command: AsyncCommand, args: &[&[u8]], call: Call) {
-    use AsyncCommand as A;
-    match command {
-        A::ClusterQuery => cluster::run(ctx, args, call),
-        A::ConfigResetStat => info::reset_stat(ctx, call),
-        A::ConfigRewrite => config::rewrite(ctx, call),
-        A::Function => function::run(ctx, args, call),
-        A::Info => info::run(ctx, args, call),
-        A::MemoryStats => info::memory_stats(ctx, call),
-        A::PubSub => pubsub::run(ctx, args, call),
-        A::Save => save::run(ctx, args, call),
-        A::Script => script::run(ctx, args, call),
-        A::Wait => replication::run(ctx, args, call),
-    }
+/// One asynchronous command of a transaction.
+pub struct AsyncCall<'a> {
+    pub spec: &'a Spec,
+    pub caller: Caller,
+    pub args: &'a [&'a [u8]],
 }
 
 /// The client context needed to execute a transaction's asynchronous proxy commands.
 pub struct AsyncContext {
-    pubsub: pubsub::PubsubContext,
-    info: InfoContext,
-    replicas: ReplicationPoller,
+    pub pubsub: pubsub::PubsubContext,
+    pub info: InfoContext,
+    pub replicas: ReplicationPoller,
     caller: Caller,
-    listener: ListenerKind,
+    pub listener: ListenerKind,
     scope: Scope,
-    functions: FunctionExecutor,
-    worker: Rc<Worker>,
+    pub functions: FunctionExecutor,
+    pub worker: Rc<Worker>,
 }
 
 impl AsyncContext {
@@ -70,23 +55,11 @@ impl AsyncContext {
 
     /// Executes one asynchronous command of a transaction; `db` is the database selected at that point of the
     /// transaction.
-    pub async fn execute(&self, spec: &Spec, command: Option<AsyncCommand>, db: u8, args: &[&[u8]]) -> Reply {
-        use AsyncCommand as A;
+    pub async fn execute(&self, spec: &Spec, db: u8, args: &[&[u8]]) -> Reply {
         let caller = Caller { db, ..self.caller };
-        match command {
-            None => self.on_all_keys(spec, caller, args).await,
-            Some(A::ClusterQuery) => {
-                cluster::run_in_transaction(&self.worker, self.listener, caller, spec.id, args).await
-            }
-            Some(A::ConfigResetStat) => self.info.reset_stat().await,
-            Some(A::ConfigRewrite) => config::rewrite_file(self.worker.shared.clone()).await,
-            Some(A::Function) => self.functions.execute(spec, args).await,
-            Some(A::Info) => self.info.info(args).await,
-            Some(A::MemoryStats) => self.info.memory_stats().await,
-            Some(A::PubSub) => self.pubsub.execute(spec.id, args).await,
-            Some(A::Save) => save::run_in_transaction(&self.worker, args).await,
-            Some(A::Script) => script::run_in_transaction(&self.worker, caller, spec.id, args).await,
-            Some(A::Wait) => self.replicas.poll_once(spec.id, args).await,
+        match handler(spec) {
+            Some(Handler::Async(_, run)) => run(self, AsyncCall { spec, caller, args }).await,
+            _ => self.on_all_keys(spec, caller, args).await,
         }
     }
 

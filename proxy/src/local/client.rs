@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use commands::{ProxyCommand, blocking::block_ms, wire};
+use commands::{blocking::block_ms, wire};
 use resp::Reply;
 use tokio::time::timeout;
 
@@ -24,42 +24,20 @@ use crate::{
 /// The maximum time that CLIENT UNBLOCK waits for the target client to block, and then to be unblocked.
 const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub fn run(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
-    use ProxyCommand as P;
-    let info = ctx.conn.info.clone();
-    match command {
-        P::ClientId => Ok(Reply::Int(info.id as i64)),
-        P::ClientGetName => Ok(match info.names.lock().name.clone() {
-            name if name.is_empty() => Reply::Null,
-            name => Reply::Bulk(name),
-        }),
-        P::ClientSetName => {
-            check_name(args[1], "Client names")?;
-            info.names.lock().name = Bytes::copy_from_slice(args[1]);
-            Ok(Reply::OK)
-        }
-        P::ClientSetInfo => set_info(&info, args[1], args[2]),
-        P::ClientInfo => {
-            publish_own_entry(ctx, args);
-            Ok(text(info.describe(ctx.worker.shared.now_ms()) + "\n"))
-        }
-        P::ClientList => list(ctx, args),
-        P::ClientKill => kill(ctx, args),
-        P::ClientNoEvict => set_flag(&info.flags.no_evict, args[1]),
-        P::ClientNoTouch => no_touch(ctx, args[1]),
-        P::ClientPause => pause(ctx, args),
-        P::ClientUnpause => {
-            let shared = &ctx.worker.shared;
-            shared.clients.pause.end();
-            shared.clients.wake_all();
-            Ok(Reply::OK)
-        }
-        P::ClientUnblock => {
-            let (client, reason) = parse_unblock(ctx, args)?;
-            Ok(Reply::Int(client.is_some_and(|client| client.activity.unblock(reason)).into()))
-        }
-        _ => Err(syntax_error()),
-    }
+pub fn name(ctx: &ClientContext) -> Reply {
+    let name = ctx.conn.info.names.lock().name.clone();
+    if name.is_empty() { Reply::Null } else { Reply::Bulk(name) }
+}
+
+pub fn set_name(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    check_name(args[1], "Client names")?;
+    ctx.conn.info.names.lock().name = Bytes::copy_from_slice(args[1]);
+    Ok(Reply::OK)
+}
+
+pub fn info(ctx: &ClientContext, args: &[&[u8]]) -> Reply {
+    publish_own_entry(ctx, args);
+    text(ctx.conn.info.describe(ctx.worker.shared.now_ms()) + "\n")
 }
 
 /// Executes CLIENT REPLY. Only the mode ON and errors get a reply.
@@ -91,7 +69,7 @@ pub fn check_name(name: &[u8], what: &str) -> Result<(), Reply> {
     Err(Reply::error(format!("ERR {what} cannot contain spaces, newlines or special characters.")))
 }
 
-fn set_info(info: &ClientInfo, attribute: &[u8], value: &[u8]) -> Outcome {
+pub fn set_info(info: &ClientInfo, attribute: &[u8], value: &[u8]) -> Outcome {
     let mut names = info.names.lock();
     let shown = String::from_utf8_lossy(attribute);
     let place = match attribute {
@@ -104,7 +82,7 @@ fn set_info(info: &ClientInfo, attribute: &[u8], value: &[u8]) -> Outcome {
     Ok(Reply::OK)
 }
 
-fn set_flag(flag: &AtomicBool, word: &[u8]) -> Outcome {
+pub fn set_flag(flag: &AtomicBool, word: &[u8]) -> Outcome {
     match word {
         w if is(w, "ON") => flag.store(true, Relaxed),
         w if is(w, "OFF") => flag.store(false, Relaxed),
@@ -113,7 +91,7 @@ fn set_flag(flag: &AtomicBool, word: &[u8]) -> Outcome {
     Ok(Reply::OK)
 }
 
-fn no_touch(ctx: &mut ClientContext, word: &[u8]) -> Outcome {
+pub fn no_touch(ctx: &mut ClientContext, word: &[u8]) -> Outcome {
     let set = set_flag(&ctx.conn.info.flags.no_touch, word)?;
     let flags = &mut ctx.session.wire_flags;
     match ctx.conn.info.flags.no_touch.load(Relaxed) {
@@ -166,7 +144,7 @@ fn request_bytes(args: &[&[u8]]) -> usize {
     line(args.len() + 1) + words.map(|len| line(len) + len + 2).sum::<usize>()
 }
 
-fn list(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
+pub fn list(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     publish_own_entry(ctx, args);
     let shared = &ctx.worker.shared;
     let clients = match args {
@@ -213,7 +191,7 @@ impl KillFilter<'_> {
     }
 }
 
-fn kill(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+pub fn kill(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     let old_style = args.len() == 2;
     let filter = match *args {
         [_, addr] => KillFilter { addr: Some(addr), ..KillFilter::default() },
@@ -274,7 +252,7 @@ fn parse_kill_filter<'a>(args: &[&'a [u8]], users: &UserTable) -> Result<KillFil
     if rest.is_empty() { Ok(filter) } else { Err(syntax_error()) }
 }
 
-fn pause(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
+pub fn pause(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     let what = match args[2..] {
         [] => PauseMode::All,
         [word] if is(word, "ALL") => PauseMode::All,
@@ -287,6 +265,13 @@ fn pause(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
     let now_ms = shared.now_ms();
     shared.clients.pause.begin(now_ms, now_ms.saturating_add(timeout), what);
     Ok(Reply::OK)
+}
+
+pub fn unpause(ctx: &ClientContext) -> Reply {
+    let clients = &ctx.worker.shared.clients;
+    clients.pause.end();
+    clients.wake_all();
+    Reply::OK
 }
 
 /// Executes CLIENT UNBLOCK. Replies once the blocked client has its reply, or has turned out not to be
@@ -307,6 +292,12 @@ pub fn unblock(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
         Ok((None, _)) => ctx.reply(&Reply::Int(0)),
         Err(refusal) => ctx.reply(&refusal),
     }
+}
+
+/// Executes CLIENT UNBLOCK without waiting for the blocked client.
+pub fn unblock_in_transaction(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    let (client, reason) = parse_unblock(ctx, args)?;
+    Ok(Reply::Int(client.is_some_and(|client| client.activity.unblock(reason)).into()))
 }
 
 /// Parses CLIENT UNBLOCK. Returns the target client, if it exists, and whether it gets a timeout or an error.

@@ -54,10 +54,10 @@ fn disabled() -> Reply {
 }
 
 /// Executes CLUSTER HELP. As in Redis, it fails where cluster support is disabled (the plain listener).
-pub fn help(ctx: &ClientContext, spec: &Spec) -> Outcome {
+pub fn help(ctx: &ClientContext) -> Outcome {
     match ctx.conn.info.listener {
         ListenerKind::Plain | ListenerKind::Sentinel => Err(disabled()),
-        ListenerKind::Cluster => Ok(introspect::help(spec)),
+        ListenerKind::Cluster => Ok(introspect::help(Id::ClusterHelp.spec())),
     }
 }
 

@@ -141,7 +141,7 @@ pub fn set(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
 }
 
 /// Executes CONFIG SET inside a transaction, where cluster-wide parameters are refused.
-pub fn set_in_transaction(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
+pub fn set_in_transaction(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     let changed = change(ctx, args)?;
     if changed.is_cluster_wide() {
         changed.undo(&ctx.worker.shared.settings);
@@ -209,7 +209,7 @@ fn refusal(name: &str, error: SetError) -> Reply {
     }
 }
 
-pub fn rewrite(ctx: &mut ClientContext, call: Call) {
+pub fn rewrite(ctx: &mut ClientContext, _: &[&[u8]], call: Call) {
     let shared = ctx.worker.shared.clone();
     ctx.reply_async(call, rewrite_file(shared));
 }

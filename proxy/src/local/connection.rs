@@ -1,16 +1,16 @@
-//! Connection commands: AUTH, HELLO, PING, QUIT, RESET, SELECT, ASKING, READONLY and READWRITE.
+//! Connection commands: AUTH, HELLO, PING, RESET, ROLE, SELECT, ASKING, READONLY and READWRITE.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use acl::DEFAULT;
 use bytes::Bytes;
 use commands::{
-    CommandError, ProxyCommand,
+    CommandError, Id,
     args::{self, int32},
 };
 use resp::{Protocol, Reply, number::parse_i64};
 
-use super::{Outcome, client, is, sentinel, syntax_error};
+use super::{Outcome, client, immediate, is, reply_at_once, sentinel, syntax_error};
 use crate::{
     authorization,
     clients::{Keyspace, ListenerKind},
@@ -26,22 +26,17 @@ pub const REDIS_VERSION: &str = "7.2.6";
 
 /// Executes AUTH or HELLO. Before it checks credentials, it waits for a lease of meta so that the users are
 /// up to date.
-pub fn log_in(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]], call: Call) {
-    let asks = command == ProxyCommand::Auth || args.iter().any(|word| is(word, "AUTH"));
-    let answer = move |ctx: &mut ClientContext, args: &[&[u8]]| match command {
-        ProxyCommand::Auth => auth(ctx, args),
-        _ => hello(ctx, args),
-    };
+pub fn log_in(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
+    let asks = call.spec.id == Id::Auth || args.iter().any(|word| is(word, "AUTH"));
     let Worker { cluster, shared, .. } = &*ctx.worker;
     if !asks || cluster.is_leased() && shared.users.are_known() {
-        let reply = answer(ctx, args).unwrap_or_else(|error| error);
-        return ctx.reply(&reply);
+        return reply_at_once(ctx, args, call.spec);
     }
     let cluster = cluster.clone();
     let args = copy_args(args);
     // If meta is unreachable, authenticate against the last known users.
     ctx.reply_after(call, async move { cluster.await_lease().await }, move |ctx, _| {
-        answer(ctx, &borrow_args(&args)).unwrap_or_else(|error| error)
+        immediate(ctx, &borrow_args(&args), call.spec)
     });
 }
 
@@ -170,16 +165,22 @@ pub fn role(ctx: &ClientContext) -> Role {
     ctx.worker.cluster.role(ctx.conn.info.listener)
 }
 
-pub fn ping(args: &[&[u8]]) -> Outcome {
-    match *args {
-        [] => Ok(Reply::Simple("PONG")),
-        [text] => Ok(Reply::bulk(text)),
-        _ => Err(CommandError::WrongArity("ping").into()),
-    }
+/// Executes ROLE.
+pub fn role_reply(ctx: &ClientContext) -> Reply {
+    if ctx.conn.info.listener == ListenerKind::Sentinel { sentinel::role(ctx) } else { role(ctx).reply() }
 }
 
-pub fn quit(ctx: &mut ClientContext) {
-    ctx.reply_and_close(&Reply::OK);
+/// Executes PING. In RESP2 subscriber mode, the reply has the form of a message.
+pub fn ping(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
+    match *args {
+        [_, _, ..] => Err(CommandError::WrongArity("ping").into()),
+        _ if ctx.is_in_subscriber_mode() => Ok(Reply::Array(vec![
+            Reply::bulk("pong"),
+            Reply::bulk(args.first().copied().unwrap_or_default()),
+        ])),
+        [] => Ok(Reply::Simple("PONG")),
+        [text] => Ok(Reply::bulk(text)),
+    }
 }
 
 /// Executes RESET: restores the state of a new connection, except for the library name and version.
@@ -216,15 +217,13 @@ pub fn select(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
 }
 
 /// Executes ASKING, READONLY or READWRITE. Every proxy serves every slot from the group's leader, so they
-/// only change the flags in CLIENT LIST.
-pub fn cluster_mode(ctx: &mut ClientContext, command: ProxyCommand) -> Outcome {
+/// only change the flag `readonly` in CLIENT LIST.
+pub fn cluster_mode(ctx: &ClientContext, readonly: Option<bool>) -> Outcome {
     if ctx.conn.info.listener == ListenerKind::Plain {
         return Err(Reply::error("ERR This instance has cluster support disabled"));
     }
-    match command {
-        ProxyCommand::ReadOnly => ctx.conn.info.flags.readonly.store(true, Relaxed),
-        ProxyCommand::ReadWrite => ctx.conn.info.flags.readonly.store(false, Relaxed),
-        _ => {}
+    if let Some(readonly) = readonly {
+        ctx.conn.info.flags.readonly.store(readonly, Relaxed);
     }
     Ok(Reply::OK)
 }

@@ -1,11 +1,10 @@
 //! The LATENCY command: latency spikes, and histograms of command durations.
 
-use commands::{ProxyCommand, Spec, table};
+use commands::{Spec, table};
 use resp::Reply;
 
-use super::{Outcome, syntax_error};
+use super::Outcome;
 use crate::{
-    connection::ClientContext,
     settings::Number,
     stats::{
         Durations,
@@ -14,31 +13,21 @@ use crate::{
     worker::Shared,
 };
 
-pub fn run(ctx: &ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
-    use ProxyCommand as P;
-    let shared = &ctx.worker.shared;
-    match command {
-        P::LatencyDoctor => Ok(Reply::Verbatim(*b"txt", doctor(shared).into())),
-        P::LatencyGraph => graph(shared, args[1]),
-        P::LatencyHistogram => Ok(histogram(shared, &args[1..])),
-        P::LatencyHistory => Ok(history(shared, args[1])),
-        P::LatencyLatest => Ok(latest(shared)),
-        P::LatencyReset => Ok(Reply::Int(shared.stats.latency.lock().reset(&args[1..]) as i64)),
-        _ => Err(syntax_error()),
-    }
+pub fn reset(shared: &Shared, events: &[&[u8]]) -> Reply {
+    Reply::Int(shared.stats.latency.lock().reset(events) as i64)
 }
 
 fn numbers<const N: usize>(numbers: [u64; N]) -> impl Iterator<Item = Reply> {
     numbers.into_iter().map(|number| Reply::Int(number as i64))
 }
 
-fn history(shared: &Shared, event: &[u8]) -> Reply {
+pub fn history(shared: &Shared, event: &[u8]) -> Reply {
     let latency = shared.stats.latency.lock();
     let pair = |sample: Sample| Reply::Array(numbers([sample.time_s, sample.latency_ms]).collect());
     Reply::Array(latency.series(event).into_iter().flat_map(Series::samples).map(pair).collect())
 }
 
-fn latest(shared: &Shared) -> Reply {
+pub fn latest(shared: &Shared) -> Reply {
     let latency = shared.stats.latency.lock();
     let row = |(event, series): (&str, &Series)| {
         let Sample { time_s, latency_ms } = series.latest();
@@ -49,7 +38,7 @@ fn latest(shared: &Shared) -> Reply {
 }
 
 /// Executes LATENCY HISTOGRAM for the named commands, or for all. Commands that never ran are left out.
-fn histogram(shared: &Shared, names: &[&[u8]]) -> Reply {
+pub fn histogram(shared: &Shared, names: &[&[u8]]) -> Reply {
     let is_wanted = |spec: &Spec| {
         let is = |name: &&[u8], known: &str| name.eq_ignore_ascii_case(known.as_bytes());
         !spec.internal
@@ -73,7 +62,7 @@ fn describe_histogram(durations: &Durations) -> Reply {
     ])
 }
 
-fn graph(shared: &Shared, event: &[u8]) -> Outcome {
+pub fn graph(shared: &Shared, event: &[u8]) -> Outcome {
     let latency = shared.stats.latency.lock();
     let now_s = shared.env.clock.now_ms() / 1000;
     let found = latency.all().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(event));
@@ -126,7 +115,7 @@ fn ago(seconds: u64) -> String {
 }
 
 /// Returns the report of LATENCY DOCTOR. It begins like Redis's, because tools match its first words.
-fn doctor(shared: &Shared) -> String {
+pub fn doctor(shared: &Shared) -> String {
     let threshold_ms = shared.settings.number(Number::LatencyThresholdMs);
     if threshold_ms == 0 {
         return "I'm sorry, Dave, I can't do that: nothing is watched. \"CONFIG SET latency-monitor-threshold \

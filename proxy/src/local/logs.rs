@@ -2,10 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use commands::ProxyCommand;
 use resp::Reply;
 
-use super::{Outcome, integer, syntax_error, too_many_args};
+use super::{Outcome, integer, too_many_args};
 use crate::{connection::ClientContext, stats::slowlog::Entry};
 
 /// The number of entries that SLOWLOG GET shows by default.
@@ -27,21 +26,16 @@ pub fn monitor(ctx: &mut ClientContext) {
     }
 }
 
-pub fn run(ctx: &ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
-    use ProxyCommand as P;
-    let shared = &ctx.worker.shared;
-    match command {
-        P::SlowlogGet => slowlog_get(ctx, args),
-        P::SlowlogLen => Ok(Reply::Int(shared.stats.slowlog.lock().len() as i64)),
-        P::SlowlogReset => {
-            shared.stats.slowlog.lock().clear();
-            Ok(Reply::OK)
-        }
-        _ => Err(syntax_error()),
-    }
+pub fn slowlog_len(ctx: &ClientContext) -> Reply {
+    Reply::Int(ctx.worker.shared.stats.slowlog.lock().len() as i64)
 }
 
-fn slowlog_get(ctx: &ClientContext, args: &[&[u8]]) -> Outcome {
+pub fn slowlog_reset(ctx: &ClientContext) -> Reply {
+    ctx.worker.shared.stats.slowlog.lock().clear();
+    Reply::OK
+}
+
+pub fn slowlog_get(ctx: &mut ClientContext, args: &[&[u8]]) -> Outcome {
     let count = match args {
         [_] => SLOWLOG_SHOWN,
         [_, count] => match integer(count) {

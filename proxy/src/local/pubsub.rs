@@ -6,10 +6,9 @@
 use std::{rc::Rc, sync::Arc};
 
 use bytes::Bytes;
-use commands::{CommandError, Id, Spec};
+use commands::{Id, Spec};
 use resp::{Protocol, Reply, encode};
 
-use super::Outcome;
 use crate::{
     clients::{Keyspace, ListenerKind, Subscriber},
     connection::{ClientContext, Connection},
@@ -281,13 +280,4 @@ fn publish(ctx: &ClientContext, kind: Kind, args: &[&[u8]], call: Call) {
     ctx.conn.defer(token, payload.len(), move || {
         shared.pubsub.publish(shared.now_ms(), topic, payload, outcome);
     });
-}
-
-/// Executes PING in RESP2 subscriber mode, where the reply has the form of a message.
-pub fn ping(args: &[&[u8]]) -> Outcome {
-    match *args {
-        [] => Ok(Reply::Array(vec![Reply::bulk("pong"), Reply::bulk("")])),
-        [text] => Ok(Reply::Array(vec![Reply::bulk("pong"), Reply::bulk(text)])),
-        _ => Err(CommandError::WrongArity("ping").into()),
-    }
 }

@@ -1,9 +1,8 @@
-//! The commands for client-side caching: CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
+//! The commands for client-side caching: CLIENT TRACKING, CACHING and TRACKINGINFO.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use commands::ProxyCommand;
 use resp::Reply;
 
 use super::{Outcome, integer, is, syntax_error};
@@ -19,14 +18,6 @@ const BCAST_SWITCH_ERROR: &str = "ERR You can't switch BCAST mode on/off before 
                                and then re-enabling it with a different mode.";
 const OPT_SWITCH_ERROR: &str = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and \
                             then re-enabling it with a different mode.";
-
-pub fn run(ctx: &mut ClientContext, command: ProxyCommand, args: &[&[u8]]) -> Outcome {
-    match command {
-        ProxyCommand::ClientCaching => caching(ctx, args[1]),
-        ProxyCommand::ClientGetRedir => Ok(Reply::Int(ctx.conn.info.tracking.redirect())),
-        _ => Ok(info(ctx)),
-    }
-}
 
 /// Executes CLIENT TRACKING. With BCAST, the reply waits until every group leader has registered the
 /// prefixes.
@@ -209,7 +200,7 @@ fn enable(
     Ok(shared.tracking.enable(client, &prefixes))
 }
 
-fn caching(ctx: &mut ClientContext, word: &[u8]) -> Outcome {
+pub fn caching(ctx: &mut ClientContext, word: &[u8]) -> Outcome {
     let Some(options) = &mut ctx.session.tracking else {
         return Err(Reply::error(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode \
@@ -245,7 +236,7 @@ pub fn caching_in_transaction(ctx: &mut ClientContext, word: &[u8], has_read: bo
     Ok(reply)
 }
 
-fn info(ctx: &ClientContext) -> Reply {
+pub fn info(ctx: &ClientContext) -> Reply {
     let tracking = ctx.session.tracking.as_deref();
     let none = TrackingOptions::default();
     let options = tracking.unwrap_or(&none);

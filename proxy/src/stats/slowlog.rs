@@ -31,7 +31,7 @@ impl SavedArgs {
         // The limit includes the command name and the final "... (n more arguments)" word.
         let kept = if args.len() < WORDS_MAX { args.len() } else { WORDS_MAX - 2 };
         // Only commands that the proxy answers itself can contain secrets.
-        if !matches!(spec.kind, Kind::Local(_)) {
+        if !matches!(spec.kind, Kind::Local) {
             return Self::truncated(args.len(), &args[..kept]);
         }
         let mut words: Vec<&[u8]> = vec![spec.container().as_bytes()];

@@ -62,6 +62,6 @@ fn place(spec: &Spec) -> &'static str {
         _ if spec.split.is_some() => "split",
         Kind::Read(_) | Kind::Write(_) | Kind::Group { .. } => "slot",
         Kind::Broadcast { .. } => "all",
-        Kind::Local(_) | Kind::Container => "proxy",
+        Kind::Local | Kind::Container => "proxy",
     }
 }

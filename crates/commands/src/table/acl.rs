@@ -2,8 +2,8 @@
 
 use crate::doc::{Group, integer, one_of, string, word};
 use crate::flags::flag::{ADMIN, LOADING, NOSCRIPT, STALE};
-use crate::spec::{at_least, container, exactly, local, non_transactional};
-use crate::{Id, NonTransactionalCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local};
+use crate::{Id, Spec};
 
 const QUERY_FLAGS: u32 = NOSCRIPT | LOADING | STALE;
 const ADMIN_FLAGS: u32 = QUERY_FLAGS | ADMIN;
@@ -13,7 +13,7 @@ pub static ROWS: &[Spec] = &[container(
     Id::Acl,
     "acl",
     &[
-        local(Id::AclCat, "acl|cat", at_least(2), ProxyCommand::AclCat)
+        local(Id::AclCat, "acl|cat", at_least(2))
             .flags(QUERY_FLAGS)
             .doc(
                 Group::Server,
@@ -22,19 +22,19 @@ pub static ROWS: &[Spec] = &[container(
                 "Lists the categories, or the commands in one.",
             )
             .args(&[string("category").optional()]),
-        non_transactional(Id::AclDeluser, "acl|deluser", at_least(3), NonTransactionalCommand::AclDelUser)
+        local(Id::AclDeluser, "acl|deluser", at_least(3))
             .flags(ADMIN_FLAGS)
             .doc(Group::Server, "6.0.0", EACH_USER, "Deletes users and closes their connections.")
             .args(&[string("username").multiple()]),
-        local(Id::AclDryrun, "acl|dryrun", at_least(4), ProxyCommand::AclDryRun)
+        local(Id::AclDryrun, "acl|dryrun", at_least(4))
             .flags(ADMIN_FLAGS)
             .doc(Group::Server, "7.0.0", "O(1)", "Tells whether a user may execute a command.")
             .args(&[string("username"), string("command"), string("arg").optional().multiple()]),
-        local(Id::AclGenpass, "acl|genpass", at_least(2), ProxyCommand::AclGenPass)
+        local(Id::AclGenpass, "acl|genpass", at_least(2))
             .flags(QUERY_FLAGS)
             .doc(Group::Server, "6.0.0", "O(1)", "Makes up a password.")
             .args(&[integer("bits").optional()]),
-        local(Id::AclGetuser, "acl|getuser", exactly(3), ProxyCommand::AclGetUser)
+        local(Id::AclGetuser, "acl|getuser", exactly(3))
             .flags(ADMIN_FLAGS)
             .doc(
                 Group::Server,
@@ -43,22 +43,25 @@ pub static ROWS: &[Spec] = &[container(
                 "Describes a user.",
             )
             .args(&[string("username")]),
-        local(Id::AclHelp, "acl|help", exactly(2), ProxyCommand::Help).flags(LOADING | STALE).doc(
+        local(Id::AclHelp, "acl|help", exactly(2)).flags(LOADING | STALE).doc(
             Group::Server,
             "6.0.0",
             "O(1)",
             "Lists the subcommands.",
         ),
-        local(Id::AclList, "acl|list", exactly(2), ProxyCommand::AclList).flags(ADMIN_FLAGS).doc(
+        local(Id::AclList, "acl|list", exactly(2)).flags(ADMIN_FLAGS).doc(
             Group::Server,
             "6.0.0",
             EACH_USER,
             "Lists users and their rules.",
         ),
-        non_transactional(Id::AclLoad, "acl|load", exactly(2), NonTransactionalCommand::AclLoad)
-            .flags(ADMIN_FLAGS)
-            .doc(Group::Server, "6.0.0", EACH_USER, "Replaces all users by those of the ACL file."),
-        local(Id::AclLog, "acl|log", at_least(2), ProxyCommand::AclLog)
+        local(Id::AclLoad, "acl|load", exactly(2)).flags(ADMIN_FLAGS).doc(
+            Group::Server,
+            "6.0.0",
+            EACH_USER,
+            "Replaces all users by those of the ACL file.",
+        ),
+        local(Id::AclLog, "acl|log", at_least(2))
             .flags(ADMIN_FLAGS)
             .doc(
                 Group::Server,
@@ -67,10 +70,13 @@ pub static ROWS: &[Spec] = &[container(
                 "Lists what was refused to users lately.",
             )
             .args(&[one_of("operation", &[integer("count"), word("reset", "RESET")]).optional()]),
-        non_transactional(Id::AclSave, "acl|save", exactly(2), NonTransactionalCommand::AclSave)
-            .flags(ADMIN_FLAGS)
-            .doc(Group::Server, "6.0.0", EACH_USER, "Writes all users to the ACL file."),
-        non_transactional(Id::AclSetuser, "acl|setuser", at_least(3), NonTransactionalCommand::AclSetUser)
+        local(Id::AclSave, "acl|save", exactly(2)).flags(ADMIN_FLAGS).doc(
+            Group::Server,
+            "6.0.0",
+            EACH_USER,
+            "Writes all users to the ACL file.",
+        ),
+        local(Id::AclSetuser, "acl|setuser", at_least(3))
             .flags(ADMIN_FLAGS)
             .doc(
                 Group::Server,
@@ -79,13 +85,13 @@ pub static ROWS: &[Spec] = &[container(
                 "Creates a user or changes its rules.",
             )
             .args(&[string("username"), string("rule").optional().multiple()]),
-        local(Id::AclUsers, "acl|users", exactly(2), ProxyCommand::AclUsers).flags(ADMIN_FLAGS).doc(
+        local(Id::AclUsers, "acl|users", exactly(2)).flags(ADMIN_FLAGS).doc(
             Group::Server,
             "6.0.0",
             EACH_USER,
             "Lists the names of users.",
         ),
-        local(Id::AclWhoami, "acl|whoami", exactly(2), ProxyCommand::AclWhoAmI).flags(QUERY_FLAGS).doc(
+        local(Id::AclWhoami, "acl|whoami", exactly(2)).flags(QUERY_FLAGS).doc(
             Group::Server,
             "6.0.0",
             "O(1)",

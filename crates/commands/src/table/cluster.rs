@@ -3,14 +3,14 @@
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;
 use crate::flags::flag::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
-use crate::spec::{at_least, container, exactly, local, local_async, non_transactional};
-use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local};
+use crate::{Id, Spec};
 
 /// The command flags of the CLUSTER subcommands that change the topology.
 const CHANGE: u32 = NO_ASYNC_LOADING | ADMIN | STALE;
 
 pub static ROWS: &[Spec] = &[
-    local(Id::Asking, "asking", exactly(1), ProxyCommand::Asking).flags(FAST).acl(category::CONNECTION).doc(
+    local(Id::Asking, "asking", exactly(1)).flags(FAST).acl(category::CONNECTION).doc(
         Group::Cluster,
         "3.0.0",
         "O(1)",
@@ -20,166 +20,107 @@ pub static ROWS: &[Spec] = &[
         Id::Cluster,
         "cluster",
         &[
-            non_transactional(
-                Id::ClusterAddslots,
-                "cluster|addslots",
-                at_least(3),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(
+            local(Id::ClusterAddslots, "cluster|addslots", at_least(3))
+                .flags(CHANGE)
+                .doc(
+                    Group::Cluster,
+                    "3.0.0",
+                    "O(N) where N is the number of slots",
+                    "Assigns slots to this node.",
+                )
+                .args(&[integer("slot").multiple()]),
+            local(Id::ClusterAddslotsrange, "cluster|addslotsrange", at_least(4))
+                .flags(CHANGE)
+                .doc(
+                    Group::Cluster,
+                    "7.0.0",
+                    "O(N) where N is the number of slots",
+                    "Assigns ranges of slots to this node.",
+                )
+                .args(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()]),
+            local(Id::ClusterBumpepoch, "cluster|bumpepoch", exactly(2))
+                .flags(CHANGE)
+                .tips(&["nondeterministic_output"])
+                .doc(Group::Cluster, "3.0.0", "O(1)", "Gives this node the highest config epoch."),
+            local(Id::ClusterCancelslotmigrations, "cluster|cancelslotmigrations", exactly(2))
+                .flags(CHANGE)
+                .doc(
+                    Group::Cluster,
+                    "9.0.0",
+                    "O(1)",
+                    "Ends moves of slots that are under way, which there never are.",
+                ),
+            local(Id::ClusterCountFailureReports, "cluster|count-failure-reports", exactly(3))
+                .flags(ADMIN | STALE)
+                .tips(&["nondeterministic_output"])
+                .doc(Group::Cluster, "3.0.0", "O(1)", "Answers how many nodes hold a node for failed.")
+                .args(&[string("node-id")]),
+            local(Id::ClusterCountkeysinslot, "cluster|countkeysinslot", exactly(3))
+                .flags(STALE)
+                .doc(
+                    Group::Cluster,
+                    "3.0.0",
+                    "O(N) where N is the number of keys in the slot",
+                    "Counts the keys of a slot.",
+                )
+                .args(&[integer("slot")]),
+            local(Id::ClusterDelslots, "cluster|delslots", at_least(3))
+                .flags(CHANGE)
+                .doc(
+                    Group::Cluster,
+                    "3.0.0",
+                    "O(N) where N is the number of slots",
+                    "Takes slots from whoever owns them.",
+                )
+                .args(&[integer("slot").multiple()]),
+            local(Id::ClusterDelslotsrange, "cluster|delslotsrange", at_least(4))
+                .flags(CHANGE)
+                .doc(
+                    Group::Cluster,
+                    "7.0.0",
+                    "O(N) where N is the number of slots",
+                    "Takes ranges of slots from whoever owns them.",
+                )
+                .args(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()]),
+            local(Id::ClusterFailover, "cluster|failover", at_least(2))
+                .flags(CHANGE)
+                .doc(Group::Cluster, "3.0.0", "O(1)", "Makes this replica the master in place of its own.")
+                .args(&[
+                    one_of("options", &[word("force", "FORCE"), word("takeover", "TAKEOVER")]).optional()
+                ]),
+            local(Id::ClusterFlushslots, "cluster|flushslots", exactly(2)).flags(CHANGE).doc(
                 Group::Cluster,
                 "3.0.0",
-                "O(N) where N is the number of slots",
-                "Assigns slots to this node.",
-            )
-            .args(&[integer("slot").multiple()]),
-            non_transactional(
-                Id::ClusterAddslotsrange,
-                "cluster|addslotsrange",
-                at_least(4),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(
-                Group::Cluster,
-                "7.0.0",
-                "O(N) where N is the number of slots",
-                "Assigns ranges of slots to this node.",
-            )
-            .args(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()]),
-            non_transactional(
-                Id::ClusterBumpepoch,
-                "cluster|bumpepoch",
-                exactly(2),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .tips(&["nondeterministic_output"])
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Gives this node the highest config epoch."),
-            non_transactional(
-                Id::ClusterCancelslotmigrations,
-                "cluster|cancelslotmigrations",
-                exactly(2),
-                NonTransactionalCommand::ClusterMigration,
-            )
-            .flags(CHANGE)
-            .doc(
-                Group::Cluster,
-                "9.0.0",
                 "O(1)",
-                "Ends moves of slots that are under way, which there never are.",
+                "Takes all its slots from this node.",
             ),
-            local_async(
-                Id::ClusterCountFailureReports,
-                "cluster|count-failure-reports",
-                exactly(3),
-                AsyncCommand::ClusterQuery,
-            )
-            .flags(ADMIN | STALE)
-            .tips(&["nondeterministic_output"])
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Answers how many nodes hold a node for failed.")
-            .args(&[string("node-id")]),
-            local_async(
-                Id::ClusterCountkeysinslot,
-                "cluster|countkeysinslot",
-                exactly(3),
-                AsyncCommand::ClusterQuery,
-            )
-            .flags(STALE)
-            .doc(
-                Group::Cluster,
-                "3.0.0",
-                "O(N) where N is the number of keys in the slot",
-                "Counts the keys of a slot.",
-            )
-            .args(&[integer("slot")]),
-            non_transactional(
-                Id::ClusterDelslots,
-                "cluster|delslots",
-                at_least(3),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(
-                Group::Cluster,
-                "3.0.0",
-                "O(N) where N is the number of slots",
-                "Takes slots from whoever owns them.",
-            )
-            .args(&[integer("slot").multiple()]),
-            non_transactional(
-                Id::ClusterDelslotsrange,
-                "cluster|delslotsrange",
-                at_least(4),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(
-                Group::Cluster,
-                "7.0.0",
-                "O(N) where N is the number of slots",
-                "Takes ranges of slots from whoever owns them.",
-            )
-            .args(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()]),
-            non_transactional(
-                Id::ClusterFailover,
-                "cluster|failover",
-                at_least(2),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Makes this replica the master in place of its own.")
-            .args(&[one_of("options", &[word("force", "FORCE"), word("takeover", "TAKEOVER")]).optional()]),
-            non_transactional(
-                Id::ClusterFlushslots,
-                "cluster|flushslots",
-                exactly(2),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Takes all its slots from this node."),
-            non_transactional(
-                Id::ClusterForget,
-                "cluster|forget",
-                exactly(3),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Removes a node from the cluster.")
-            .args(&[string("node-id")]),
-            local_async(
-                Id::ClusterGetkeysinslot,
-                "cluster|getkeysinslot",
-                exactly(4),
-                AsyncCommand::ClusterQuery,
-            )
-            .flags(STALE)
-            .tips(&["nondeterministic_output"])
-            .doc(
-                Group::Cluster,
-                "3.0.0",
-                "O(N) where N is the number of keys asked for",
-                "Lists keys of a slot.",
-            )
-            .args(&[integer("slot"), integer("count")]),
-            non_transactional(
-                Id::ClusterGetslotmigrations,
-                "cluster|getslotmigrations",
-                exactly(2),
-                NonTransactionalCommand::ClusterMigration,
-            )
-            .flags(CHANGE)
-            .doc(
+            local(Id::ClusterForget, "cluster|forget", exactly(3))
+                .flags(CHANGE)
+                .doc(Group::Cluster, "3.0.0", "O(1)", "Removes a node from the cluster.")
+                .args(&[string("node-id")]),
+            local(Id::ClusterGetkeysinslot, "cluster|getkeysinslot", exactly(4))
+                .flags(STALE)
+                .tips(&["nondeterministic_output"])
+                .doc(
+                    Group::Cluster,
+                    "3.0.0",
+                    "O(N) where N is the number of keys asked for",
+                    "Lists keys of a slot.",
+                )
+                .args(&[integer("slot"), integer("count")]),
+            local(Id::ClusterGetslotmigrations, "cluster|getslotmigrations", exactly(2)).flags(CHANGE).doc(
                 Group::Cluster,
                 "9.0.0",
                 "O(N) where N is the number of moves",
                 "Lists the last moves of slots that this node was asked for.",
             ),
-            local(Id::ClusterHelp, "cluster|help", exactly(2), ProxyCommand::Help)
-                .flags(LOADING | STALE)
-                .doc(Group::Cluster, "5.0.0", "O(1)", "Lists the subcommands."),
-            local_async(Id::ClusterInfo, "cluster|info", exactly(2), AsyncCommand::ClusterQuery)
+            local(Id::ClusterHelp, "cluster|help", exactly(2)).flags(LOADING | STALE).doc(
+                Group::Cluster,
+                "5.0.0",
+                "O(1)",
+                "Lists the subcommands.",
+            ),
+            local(Id::ClusterInfo, "cluster|info", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
@@ -188,11 +129,11 @@ pub static ROWS: &[Spec] = &[
                     "O(1)",
                     "Answers the state of the cluster as this node sees it.",
                 ),
-            local_async(Id::ClusterKeyslot, "cluster|keyslot", exactly(3), AsyncCommand::ClusterQuery)
+            local(Id::ClusterKeyslot, "cluster|keyslot", exactly(3))
                 .flags(STALE)
                 .doc(Group::Cluster, "3.0.0", "O(N) in the length of the key", "Answers the slot of a key.")
                 .args(&[string("key")]),
-            local_async(Id::ClusterLinks, "cluster|links", exactly(2), AsyncCommand::ClusterQuery)
+            local(Id::ClusterLinks, "cluster|links", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
@@ -201,86 +142,73 @@ pub static ROWS: &[Spec] = &[
                     "O(N) where N is the number of nodes",
                     "Describes the links to other nodes.",
                 ),
-            non_transactional(
-                Id::ClusterMeet,
-                "cluster|meet",
-                at_least(4),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Joins this node and another into one cluster.")
-            .args(&[
-                string("ip"),
-                integer("port"),
-                integer("cluster-bus-port").since("4.0.0").optional(),
-            ]),
-            non_transactional(
-                Id::ClusterMetaraft,
-                "cluster|metaraft",
-                at_least(3),
-                NonTransactionalCommand::ClusterMetaRaft,
-            )
-            .flags(ADMIN | STALE)
-            .tips(&["nondeterministic_output"])
-            .doc(
+            local(Id::ClusterMeet, "cluster|meet", at_least(4))
+                .flags(CHANGE)
+                .doc(Group::Cluster, "3.0.0", "O(1)", "Joins this node and another into one cluster.")
+                .args(&[
+                    string("ip"),
+                    integer("port"),
+                    integer("cluster-bus-port").since("4.0.0").optional(),
+                ]),
+            local(Id::ClusterMetaraft, "cluster|metaraft", at_least(3))
+                .flags(ADMIN | STALE)
+                .tips(&["nondeterministic_output"])
+                .doc(
+                    Group::Cluster,
+                    "0.1.0",
+                    "O(N) where N is the number of meta nodes",
+                    "Looks at and changes the members of the meta service.",
+                )
+                .args(&[string("action"), string("argument").optional().multiple()]),
+            local(Id::ClusterMigrateslots, "cluster|migrateslots", at_least(4))
+                .flags(CHANGE)
+                .doc(
+                    Group::Cluster,
+                    "9.0.0",
+                    "O(N) where N is the number of slots",
+                    "Moves slots of this node to others.",
+                )
+                .args(&[block(
+                    "migration-group",
+                    &[
+                        word("slotsrange-token", "SLOTSRANGE"),
+                        block("range", &[integer("start-slot"), integer("end-slot")]).multiple(),
+                        word("node-token", "NODE"),
+                        string("node-id"),
+                    ],
+                )
+                .multiple()]),
+            local(Id::ClusterMigration, "cluster|migration", at_least(4))
+                .flags(CHANGE)
+                .doc(
+                    Group::Cluster,
+                    "8.4.0",
+                    "O(N) where N is the number of slots",
+                    "Moves slots to this node, and tells of such moves.",
+                )
+                .args(&[one_of(
+                    "subcommand",
+                    &[
+                        block("import", &[integer("start-slot"), integer("end-slot")])
+                            .token("IMPORT")
+                            .multiple(),
+                        one_of("cancel", &[string("task-id").token("ID"), word("all", "ALL")])
+                            .token("CANCEL"),
+                        one_of("status", &[string("task-id").token("ID"), word("all", "ALL")])
+                            .token("STATUS"),
+                    ],
+                )]),
+            local(Id::ClusterMyid, "cluster|myid", exactly(2)).flags(STALE).doc(
                 Group::Cluster,
-                "0.1.0",
-                "O(N) where N is the number of meta nodes",
-                "Looks at and changes the members of the meta service.",
-            )
-            .args(&[string("action"), string("argument").optional().multiple()]),
-            non_transactional(
-                Id::ClusterMigrateslots,
-                "cluster|migrateslots",
-                at_least(4),
-                NonTransactionalCommand::ClusterMigration,
-            )
-            .flags(CHANGE)
-            .doc(
-                Group::Cluster,
-                "9.0.0",
-                "O(N) where N is the number of slots",
-                "Moves slots of this node to others.",
-            )
-            .args(&[block(
-                "migration-group",
-                &[
-                    word("slotsrange-token", "SLOTSRANGE"),
-                    block("range", &[integer("start-slot"), integer("end-slot")]).multiple(),
-                    word("node-token", "NODE"),
-                    string("node-id"),
-                ],
-            )
-            .multiple()]),
-            non_transactional(
-                Id::ClusterMigration,
-                "cluster|migration",
-                at_least(4),
-                NonTransactionalCommand::ClusterMigration,
-            )
-            .flags(CHANGE)
-            .doc(
-                Group::Cluster,
-                "8.4.0",
-                "O(N) where N is the number of slots",
-                "Moves slots to this node, and tells of such moves.",
-            )
-            .args(&[one_of(
-                "subcommand",
-                &[
-                    block("import", &[integer("start-slot"), integer("end-slot")]).token("IMPORT").multiple(),
-                    one_of("cancel", &[string("task-id").token("ID"), word("all", "ALL")]).token("CANCEL"),
-                    one_of("status", &[string("task-id").token("ID"), word("all", "ALL")]).token("STATUS"),
-                ],
-            )]),
-            local_async(Id::ClusterMyid, "cluster|myid", exactly(2), AsyncCommand::ClusterQuery)
-                .flags(STALE)
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Answers the id of this node."),
-            local_async(Id::ClusterMyshardid, "cluster|myshardid", exactly(2), AsyncCommand::ClusterQuery)
+                "3.0.0",
+                "O(1)",
+                "Answers the id of this node.",
+            ),
+            local(Id::ClusterMyshardid, "cluster|myshardid", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(Group::Cluster, "7.2.0", "O(1)", "Answers the id of this node's shard."),
-            local_async(Id::ClusterNodes, "cluster|nodes", exactly(2), AsyncCommand::ClusterQuery)
+            local(Id::ClusterNodes, "cluster|nodes", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
@@ -289,7 +217,7 @@ pub static ROWS: &[Spec] = &[
                     "O(N) where N is the number of nodes",
                     "Describes all nodes of the cluster.",
                 ),
-            local_async(Id::ClusterReplicas, "cluster|replicas", exactly(3), AsyncCommand::ClusterQuery)
+            local(Id::ClusterReplicas, "cluster|replicas", exactly(3))
                 .flags(ADMIN | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
@@ -299,72 +227,45 @@ pub static ROWS: &[Spec] = &[
                     "Describes the replicas of a node.",
                 )
                 .args(&[string("node-id")]),
-            non_transactional(
-                Id::ClusterReplicate,
-                "cluster|replicate",
-                exactly(3),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Makes this node a replica of a master.")
-            .args(&[string("node-id")]),
-            non_transactional(
-                Id::ClusterReset,
-                "cluster|reset",
-                at_least(2),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(ADMIN | STALE | NOSCRIPT)
-            .doc(
-                Group::Cluster,
-                "3.0.0",
-                "O(N) where N is the number of known nodes",
-                "Takes this node out of its cluster.",
-            )
-            .args(&[one_of("reset-type", &[word("hard", "HARD"), word("soft", "SOFT")]).optional()]),
-            non_transactional(
-                Id::ClusterSaveconfig,
-                "cluster|saveconfig",
-                exactly(2),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(
+            local(Id::ClusterReplicate, "cluster|replicate", exactly(3))
+                .flags(CHANGE)
+                .doc(Group::Cluster, "3.0.0", "O(1)", "Makes this node a replica of a master.")
+                .args(&[string("node-id")]),
+            local(Id::ClusterReset, "cluster|reset", at_least(2))
+                .flags(ADMIN | STALE | NOSCRIPT)
+                .doc(
+                    Group::Cluster,
+                    "3.0.0",
+                    "O(N) where N is the number of known nodes",
+                    "Takes this node out of its cluster.",
+                )
+                .args(&[one_of("reset-type", &[word("hard", "HARD"), word("soft", "SOFT")]).optional()]),
+            local(Id::ClusterSaveconfig, "cluster|saveconfig", exactly(2)).flags(CHANGE).doc(
                 Group::Cluster,
                 "3.0.0",
                 "O(1)",
                 "Answers when the topology is durable, which it always is.",
             ),
-            non_transactional(
-                Id::ClusterSetConfigEpoch,
-                "cluster|set-config-epoch",
-                exactly(3),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Sets the config epoch of a node that knows no other.")
-            .args(&[integer("config-epoch")]),
-            non_transactional(
-                Id::ClusterSetslot,
-                "cluster|setslot",
-                at_least(4),
-                NonTransactionalCommand::ClusterChange,
-            )
-            .flags(CHANGE)
-            .doc(Group::Cluster, "3.0.0", "O(1)", "Sets how a slot is assigned, or that it is migrating.")
-            .args(&[
-                integer("slot"),
-                one_of(
-                    "subcommand",
-                    &[
-                        string("importing").display("node-id").token("IMPORTING"),
-                        string("migrating").display("node-id").token("MIGRATING"),
-                        string("node").display("node-id").token("NODE"),
-                        word("stable", "STABLE"),
-                    ],
-                ),
-            ]),
-            local_async(Id::ClusterShards, "cluster|shards", exactly(2), AsyncCommand::ClusterQuery)
+            local(Id::ClusterSetConfigEpoch, "cluster|set-config-epoch", exactly(3))
+                .flags(CHANGE)
+                .doc(Group::Cluster, "3.0.0", "O(1)", "Sets the config epoch of a node that knows no other.")
+                .args(&[integer("config-epoch")]),
+            local(Id::ClusterSetslot, "cluster|setslot", at_least(4))
+                .flags(CHANGE)
+                .doc(Group::Cluster, "3.0.0", "O(1)", "Sets how a slot is assigned, or that it is migrating.")
+                .args(&[
+                    integer("slot"),
+                    one_of(
+                        "subcommand",
+                        &[
+                            string("importing").display("node-id").token("IMPORTING"),
+                            string("migrating").display("node-id").token("MIGRATING"),
+                            string("node").display("node-id").token("NODE"),
+                            word("stable", "STABLE"),
+                        ],
+                    ),
+                ]),
+            local(Id::ClusterShards, "cluster|shards", exactly(2))
                 .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
@@ -373,7 +274,7 @@ pub static ROWS: &[Spec] = &[
                     "O(N) where N is the number of nodes",
                     "Describes which nodes serve which slots.",
                 ),
-            local_async(Id::ClusterSlaves, "cluster|slaves", exactly(3), AsyncCommand::ClusterQuery)
+            local(Id::ClusterSlaves, "cluster|slaves", exactly(3))
                 .flags(ADMIN | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
@@ -384,7 +285,7 @@ pub static ROWS: &[Spec] = &[
                 )
                 .deprecated("5.0.0", "`CLUSTER REPLICAS`")
                 .args(&[string("node-id")]),
-            local_async(Id::ClusterSlots, "cluster|slots", exactly(2), AsyncCommand::ClusterQuery)
+            local(Id::ClusterSlots, "cluster|slots", exactly(2))
                 .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
@@ -397,11 +298,13 @@ pub static ROWS: &[Spec] = &[
         ],
     )
     .doc(Group::Cluster, "3.0.0", "Depends on the subcommand.", "Looks at and changes the cluster."),
-    local(Id::Readonly, "readonly", exactly(1), ProxyCommand::ReadOnly)
-        .flags(FAST | LOADING | STALE)
-        .acl(category::CONNECTION)
-        .doc(Group::Cluster, "3.0.0", "O(1)", "Allows reads from replicas on the connection."),
-    local(Id::Readwrite, "readwrite", exactly(1), ProxyCommand::ReadWrite)
+    local(Id::Readonly, "readonly", exactly(1)).flags(FAST | LOADING | STALE).acl(category::CONNECTION).doc(
+        Group::Cluster,
+        "3.0.0",
+        "O(1)",
+        "Allows reads from replicas on the connection.",
+    ),
+    local(Id::Readwrite, "readwrite", exactly(1))
         .flags(FAST | LOADING | STALE)
         .acl(category::CONNECTION)
         .doc(Group::Cluster, "3.0.0", "O(1)", "Ends READONLY."),

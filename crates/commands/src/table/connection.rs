@@ -3,11 +3,11 @@
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;
 use crate::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NOSCRIPT, STALE};
-use crate::spec::{at_least, container, exactly, local, local_async, non_transactional};
-use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local};
+use crate::{Id, Spec};
 
 pub static ROWS: &[Spec] = &[
-    local(Id::Auth, "auth", at_least(2), ProxyCommand::Auth)
+    local(Id::Auth, "auth", at_least(2))
         .flags(NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY)
         .acl(category::CONNECTION)
         .doc(Group::Connection, "1.0.0", "O(1)", "Authenticates the connection.")
@@ -16,7 +16,7 @@ pub static ROWS: &[Spec] = &[
         Id::Client,
         "client",
         &[
-            local(Id::ClientCaching, "client|caching", exactly(3), ProxyCommand::ClientCaching)
+            local(Id::ClientCaching, "client|caching", exactly(3))
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -26,11 +26,11 @@ pub static ROWS: &[Spec] = &[
                     "Says whether the keys of the next command are tracked.",
                 )
                 .args(&[one_of("mode", &[word("yes", "YES"), word("no", "NO")])]),
-            local(Id::ClientGetname, "client|getname", exactly(2), ProxyCommand::ClientGetName)
+            local(Id::ClientGetname, "client|getname", exactly(2))
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(Group::Connection, "2.6.9", "O(1)", "Answers the name of the connection."),
-            local(Id::ClientGetredir, "client|getredir", exactly(2), ProxyCommand::ClientGetRedir)
+            local(Id::ClientGetredir, "client|getredir", exactly(2))
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -39,20 +39,20 @@ pub static ROWS: &[Spec] = &[
                     "O(1)",
                     "Answers the id of the connection that is told of changed keys.",
                 ),
-            local(Id::ClientHelp, "client|help", exactly(2), ProxyCommand::Help)
+            local(Id::ClientHelp, "client|help", exactly(2))
                 .flags(LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(Group::Connection, "5.0.0", "O(1)", "Lists the subcommands."),
-            local(Id::ClientId, "client|id", exactly(2), ProxyCommand::ClientId)
+            local(Id::ClientId, "client|id", exactly(2))
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(Group::Connection, "5.0.0", "O(1)", "Answers the id of the connection."),
-            local(Id::ClientInfo, "client|info", exactly(2), ProxyCommand::ClientInfo)
+            local(Id::ClientInfo, "client|info", exactly(2))
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .tips(&["nondeterministic_output"])
                 .doc(Group::Connection, "6.2.0", "O(1)", "Describes the connection."),
-            local(Id::ClientKill, "client|kill", at_least(3), ProxyCommand::ClientKill)
+            local(Id::ClientKill, "client|kill", at_least(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -93,7 +93,7 @@ pub static ROWS: &[Spec] = &[
                         .multiple(),
                     ],
                 )]),
-            local(Id::ClientList, "client|list", at_least(2), ProxyCommand::ClientList)
+            local(Id::ClientList, "client|list", at_least(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .tips(&["nondeterministic_output"])
@@ -118,7 +118,7 @@ pub static ROWS: &[Spec] = &[
                     .optional(),
                     integer("client-id").token("ID").since("6.2.0").optional().multiple(),
                 ]),
-            local(Id::ClientNoEvict, "client|no-evict", exactly(3), ProxyCommand::ClientNoEvict)
+            local(Id::ClientNoEvict, "client|no-evict", exactly(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -128,7 +128,7 @@ pub static ROWS: &[Spec] = &[
                     "Exempts the connection from being evicted for its memory.",
                 )
                 .args(&[one_of("enabled", &[word("on", "ON"), word("off", "OFF")])]),
-            local(Id::ClientNoTouch, "client|no-touch", exactly(3), ProxyCommand::ClientNoTouch)
+            local(Id::ClientNoTouch, "client|no-touch", exactly(3))
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -138,7 +138,7 @@ pub static ROWS: &[Spec] = &[
                     "Keeps the connection's commands from marking keys as used.",
                 )
                 .args(&[one_of("enabled", &[word("on", "ON"), word("off", "OFF")])]),
-            local(Id::ClientPause, "client|pause", at_least(3), ProxyCommand::ClientPause)
+            local(Id::ClientPause, "client|pause", at_least(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -151,17 +151,12 @@ pub static ROWS: &[Spec] = &[
                     integer("timeout"),
                     one_of("mode", &[word("write", "WRITE"), word("all", "ALL")]).since("6.2.0").optional(),
                 ]),
-            non_transactional(
-                Id::ClientReply,
-                "client|reply",
-                exactly(3),
-                NonTransactionalCommand::ClientReply,
-            )
-            .flags(NOSCRIPT | LOADING | STALE)
-            .acl(category::CONNECTION)
-            .doc(Group::Connection, "3.2.0", "O(1)", "Switches the replies to the connection on or off.")
-            .args(&[one_of("action", &[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")])]),
-            local(Id::ClientSetinfo, "client|setinfo", exactly(4), ProxyCommand::ClientSetInfo)
+            local(Id::ClientReply, "client|reply", exactly(3))
+                .flags(NOSCRIPT | LOADING | STALE)
+                .acl(category::CONNECTION)
+                .doc(Group::Connection, "3.2.0", "O(1)", "Switches the replies to the connection on or off.")
+                .args(&[one_of("action", &[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")])]),
+            local(Id::ClientSetinfo, "client|setinfo", exactly(4))
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -170,50 +165,40 @@ pub static ROWS: &[Spec] = &[
                     "attr",
                     &[string("libname").token("lib-name"), string("libver").token("lib-ver")],
                 )]),
-            local(Id::ClientSetname, "client|setname", exactly(3), ProxyCommand::ClientSetName)
+            local(Id::ClientSetname, "client|setname", exactly(3))
                 .flags(NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc(Group::Connection, "2.6.9", "O(1)", "Names the connection.")
                 .args(&[string("connection-name")]),
-            non_transactional(
-                Id::ClientTracking,
-                "client|tracking",
-                at_least(3),
-                NonTransactionalCommand::ClientTracking,
-            )
-            .flags(NOSCRIPT | LOADING | STALE)
-            .acl(category::CONNECTION)
-            .doc(
-                Group::Connection,
-                "6.0.0",
-                "O(1). Some options may introduce additional complexity.",
-                "Switches telling the connection of changed keys, which it may cache, on or off.",
-            )
-            .args(&[
-                one_of("status", &[word("on", "ON"), word("off", "OFF")]),
-                integer("client-id").token("REDIRECT").optional(),
-                string("prefix").token("PREFIX").optional().multiple().multiple_token(),
-                word("BCAST", "BCAST").optional(),
-                word("OPTIN", "OPTIN").optional(),
-                word("OPTOUT", "OPTOUT").optional(),
-                word("NOLOOP", "NOLOOP").optional(),
-            ]),
-            local(
-                Id::ClientTrackinginfo,
-                "client|trackinginfo",
-                exactly(2),
-                ProxyCommand::ClientTrackingInfo,
-            )
-            .flags(NOSCRIPT | LOADING | STALE)
-            .acl(category::CONNECTION)
-            .doc(
-                Group::Connection,
-                "6.2.0",
-                "O(1)",
-                "Answers what the connection is told of changed keys.",
-            ),
-            local(Id::ClientUnblock, "client|unblock", at_least(3), ProxyCommand::ClientUnblock)
+            local(Id::ClientTracking, "client|tracking", at_least(3))
+                .flags(NOSCRIPT | LOADING | STALE)
+                .acl(category::CONNECTION)
+                .doc(
+                    Group::Connection,
+                    "6.0.0",
+                    "O(1). Some options may introduce additional complexity.",
+                    "Switches telling the connection of changed keys, which it may cache, on or off.",
+                )
+                .args(&[
+                    one_of("status", &[word("on", "ON"), word("off", "OFF")]),
+                    integer("client-id").token("REDIRECT").optional(),
+                    string("prefix").token("PREFIX").optional().multiple().multiple_token(),
+                    word("BCAST", "BCAST").optional(),
+                    word("OPTIN", "OPTIN").optional(),
+                    word("OPTOUT", "OPTOUT").optional(),
+                    word("NOLOOP", "NOLOOP").optional(),
+                ]),
+            local(Id::ClientTrackinginfo, "client|trackinginfo", exactly(2))
+                .flags(NOSCRIPT | LOADING | STALE)
+                .acl(category::CONNECTION)
+                .doc(
+                    Group::Connection,
+                    "6.2.0",
+                    "O(1)",
+                    "Answers what the connection is told of changed keys.",
+                ),
+            local(Id::ClientUnblock, "client|unblock", at_least(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -226,7 +211,7 @@ pub static ROWS: &[Spec] = &[
                     integer("client-id"),
                     one_of("unblock-type", &[word("timeout", "TIMEOUT"), word("error", "ERROR")]).optional(),
                 ]),
-            local(Id::ClientUnpause, "client|unpause", exactly(2), ProxyCommand::ClientUnpause)
+            local(Id::ClientUnpause, "client|unpause", exactly(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -238,12 +223,12 @@ pub static ROWS: &[Spec] = &[
         ],
     )
     .doc(Group::Connection, "2.4.0", "Depends on the subcommand.", "Looks at and manages connections."),
-    local(Id::Echo, "echo", exactly(2), ProxyCommand::Echo)
+    local(Id::Echo, "echo", exactly(2))
         .flags(LOADING | STALE | FAST)
         .acl(category::CONNECTION)
         .doc(Group::Connection, "1.0.0", "O(1)", "Answers its argument.")
         .args(&[string("message")]),
-    local(Id::Hello, "hello", at_least(1), ProxyCommand::Hello)
+    local(Id::Hello, "hello", at_least(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY)
         .acl(category::CONNECTION)
         .doc(
@@ -261,27 +246,28 @@ pub static ROWS: &[Spec] = &[
             ],
         )
         .optional()]),
-    local(Id::Ping, "ping", at_least(1), ProxyCommand::Ping)
+    local(Id::Ping, "ping", at_least(1))
         .flags(FAST)
         .acl(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .doc(Group::Connection, "1.0.0", "O(1)", "Answers PONG, or its argument.")
         .args(&[string("message").optional()]),
-    non_transactional(Id::Quit, "quit", at_least(1), NonTransactionalCommand::Quit)
+    local(Id::Quit, "quit", at_least(1))
         .flags(ALLOW_BUSY | NOSCRIPT | LOADING | STALE | FAST | NO_AUTH)
         .acl(category::CONNECTION)
         .doc(Group::Connection, "1.0.0", "O(1)", "Closes the connection.")
         .deprecated("7.2.0", "just closing the connection"),
-    local(Id::Reset, "reset", exactly(1), ProxyCommand::Reset)
+    local(Id::Reset, "reset", exactly(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY)
         .acl(category::CONNECTION)
         .doc(Group::Connection, "6.2.0", "O(1)", "Puts the connection back into its first state."),
-    local(Id::Select, "select", exactly(2), ProxyCommand::Select)
+    local(Id::Select, "select", exactly(2))
         .flags(LOADING | STALE | FAST)
         .acl(category::CONNECTION)
         .doc(Group::Connection, "1.0.0", "O(1)", "Chooses the database of the connection.")
         .args(&[integer("index")]),
-    local_async(Id::Wait, "wait", exactly(3), AsyncCommand::Wait)
+    local(Id::Wait, "wait", exactly(3))
+        .needs_groups()
         .acl(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .doc(
@@ -291,7 +277,8 @@ pub static ROWS: &[Spec] = &[
             "Waits until replicas have what the connection wrote, and counts them.",
         )
         .args(&[integer("numreplicas"), integer("timeout")]),
-    local_async(Id::Waitaof, "waitaof", exactly(4), AsyncCommand::Wait)
+    local(Id::Waitaof, "waitaof", exactly(4))
+        .needs_groups()
         .flags(NOSCRIPT)
         .acl(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])

@@ -7,7 +7,7 @@ use crate::handler::hyperloglog;
 use crate::keyspec::key_flag::{ACCESS, INSERT, RO, RW};
 use crate::keyspec::{key, keys};
 use crate::spec::{at_least, exactly, local, write};
-use crate::{Id, ProxyCommand, Spec};
+use crate::{Id, Spec};
 
 pub static ROWS: &[Spec] = &[
     write(Id::Pfadd, "pfadd", at_least(2), &[key(1, RW | INSERT)], hyperloglog::pfadd)
@@ -59,7 +59,7 @@ pub static ROWS: &[Spec] = &[
         "Merges HyperLogLogs into one.",
     )
     .args(&[key_arg("destkey", 0), key_arg("sourcekey", 1).optional().multiple()]),
-    local(Id::Pfselftest, "pfselftest", exactly(1), ProxyCommand::Standalone)
+    local(Id::Pfselftest, "pfselftest", exactly(1))
         .flags(ADMIN)
         .acl(category::HYPERLOGLOG)
         .system()

@@ -7,7 +7,7 @@ use crate::handler::json;
 use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE};
 use crate::keyspec::{key, keys};
 use crate::spec::{at_least, container, exactly, local, read, write};
-use crate::{Id, Merge, ProxyCommand, Spec};
+use crate::{Id, Merge, Spec};
 
 const KEY_AND_PATH: &[Arg] = &[key_arg("key", 0), string("path").optional()];
 const OF_EACH_VALUE: &str =
@@ -67,7 +67,7 @@ pub static ROWS: &[Spec] = &[
         Id::JsonDebug,
         "json.debug",
         &[
-            local(Id::JsonDebugHelp, "json.debug|help", exactly(2), ProxyCommand::Help)
+            local(Id::JsonDebugHelp, "json.debug|help", exactly(2))
                 .acl(category::JSON)
                 .doc(Group::Json, "1.0.0", "O(1)", "Print this help."),
             read(Id::JsonDebugMemory, "json.debug|memory", at_least(3), &[key(2, RO)], json::memory)

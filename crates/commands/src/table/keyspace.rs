@@ -8,10 +8,8 @@ use crate::keyspec::key_flag::{ACCESS, DELETE, INCOMPLETE, INSERT, OW, RM, RO, R
 use crate::keyspec::{key, key_or_empty, keys, rest};
 use crate::namespace::{Join, Spread};
 use crate::options;
-use crate::spec::{
-    at_least, broadcast_read, broadcast_write, container, exactly, local, non_transactional, read, write,
-};
-use crate::{Id, Merge, NonTransactionalCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, broadcast_read, broadcast_write, container, exactly, local, read, write};
+use crate::{Id, Merge, Spec};
 
 pub static ROWS: &[Spec] = &[
     write(Id::Copy, "copy", at_least(3), &[key(1, RO | ACCESS), key(2, OW | UPDATE)], keyspace::copy)
@@ -125,7 +123,7 @@ pub static ROWS: &[Spec] = &[
             "Lists the keys whose names match a pattern.",
         )
         .args(&[pattern("pattern")]),
-    non_transactional(Id::Migrate, "migrate", at_least(6), NonTransactionalCommand::Migrate)
+    local(Id::Migrate, "migrate", at_least(6))
         .flags(WRITE)
         .keys(&[
             key_or_empty(3, RW | ACCESS | DELETE),
@@ -186,7 +184,7 @@ pub static ROWS: &[Spec] = &[
                     "Answers how often a key is used; access frequency is not tracked.",
                 )
                 .args(&[key_arg("key", 0)]),
-            local(Id::ObjectHelp, "object|help", exactly(2), ProxyCommand::Help)
+            local(Id::ObjectHelp, "object|help", exactly(2))
                 .flags(LOADING | STALE)
                 .acl(category::KEYSPACE)
                 .doc(Group::Generic, "6.2.0", "O(1)", "Lists the subcommands."),

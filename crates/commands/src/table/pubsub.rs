@@ -4,8 +4,8 @@
 use crate::doc::{Group, pattern, string};
 use crate::flags::flag::{FAST, LOADING, NOSCRIPT, PUBSUB, STALE};
 use crate::keyspec::{KeySpec, key, key_flag::NOT_KEY, keys};
-use crate::spec::{at_least, container, exactly, local, local_async};
-use crate::{AsyncCommand, Id, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local};
+use crate::{Id, Spec};
 
 static SHARD_CHANNEL: &[KeySpec] = &[key(1, NOT_KEY)];
 static SHARD_CHANNELS: &[KeySpec] = &[keys(1, -1, 1, NOT_KEY)];
@@ -13,7 +13,7 @@ static SHARD_CHANNELS: &[KeySpec] = &[keys(1, -1, 1, NOT_KEY)];
 const SUBSCRIBING: u32 = PUBSUB | NOSCRIPT | LOADING | STALE;
 
 pub static ROWS: &[Spec] = &[
-    local_async(Id::Psubscribe, "psubscribe", at_least(2), AsyncCommand::PubSub)
+    local(Id::Psubscribe, "psubscribe", at_least(2))
         .flags(SUBSCRIBING)
         .doc(
             Group::PubSub,
@@ -22,7 +22,7 @@ pub static ROWS: &[Spec] = &[
             "Receives what is published to channels whose names match patterns.",
         )
         .args(&[pattern("pattern").multiple()]),
-    local_async(Id::Publish, "publish", exactly(3), AsyncCommand::PubSub)
+    local(Id::Publish, "publish", exactly(3))
         .flags(PUBSUB | LOADING | STALE | FAST)
         .doc(
             Group::PubSub,
@@ -35,7 +35,7 @@ pub static ROWS: &[Spec] = &[
         Id::Pubsub,
         "pubsub",
         &[
-            local_async(Id::PubsubChannels, "pubsub|channels", at_least(2), AsyncCommand::PubSub)
+            local(Id::PubsubChannels, "pubsub|channels", at_least(2))
                 .flags(PUBSUB | LOADING | STALE)
                 .doc(
                     Group::PubSub,
@@ -44,16 +44,19 @@ pub static ROWS: &[Spec] = &[
                     "Lists the channels that have subscribers.",
                 )
                 .args(&[pattern("pattern").optional()]),
-            local(Id::PubsubHelp, "pubsub|help", exactly(2), ProxyCommand::Help).flags(LOADING | STALE).doc(
+            local(Id::PubsubHelp, "pubsub|help", exactly(2)).flags(LOADING | STALE).doc(
                 Group::PubSub,
                 "6.2.0",
                 "O(1)",
                 "Lists the subcommands.",
             ),
-            local_async(Id::PubsubNumpat, "pubsub|numpat", exactly(2), AsyncCommand::PubSub)
-                .flags(PUBSUB | LOADING | STALE)
-                .doc(Group::PubSub, "2.8.0", "O(1)", "Counts the patterns that have subscribers."),
-            local_async(Id::PubsubNumsub, "pubsub|numsub", at_least(2), AsyncCommand::PubSub)
+            local(Id::PubsubNumpat, "pubsub|numpat", exactly(2)).flags(PUBSUB | LOADING | STALE).doc(
+                Group::PubSub,
+                "2.8.0",
+                "O(1)",
+                "Counts the patterns that have subscribers.",
+            ),
+            local(Id::PubsubNumsub, "pubsub|numsub", at_least(2))
                 .flags(PUBSUB | LOADING | STALE)
                 .doc(
                     Group::PubSub,
@@ -62,7 +65,7 @@ pub static ROWS: &[Spec] = &[
                     "Counts the subscribers of channels, those of patterns not included.",
                 )
                 .args(&[string("channel").optional().multiple()]),
-            local_async(Id::PubsubShardchannels, "pubsub|shardchannels", at_least(2), AsyncCommand::PubSub)
+            local(Id::PubsubShardchannels, "pubsub|shardchannels", at_least(2))
                 .flags(PUBSUB | LOADING | STALE)
                 .doc(
                     Group::PubSub,
@@ -71,7 +74,7 @@ pub static ROWS: &[Spec] = &[
                     "Lists the shard channels that have subscribers.",
                 )
                 .args(&[pattern("pattern").optional()]),
-            local_async(Id::PubsubShardnumsub, "pubsub|shardnumsub", at_least(2), AsyncCommand::PubSub)
+            local(Id::PubsubShardnumsub, "pubsub|shardnumsub", at_least(2))
                 .flags(PUBSUB | LOADING | STALE)
                 .doc(
                     Group::PubSub,
@@ -83,7 +86,7 @@ pub static ROWS: &[Spec] = &[
         ],
     )
     .doc(Group::PubSub, "2.8.0", "Depends on the subcommand.", "Tells who subscribes to what."),
-    local_async(Id::Punsubscribe, "punsubscribe", at_least(1), AsyncCommand::PubSub)
+    local(Id::Punsubscribe, "punsubscribe", at_least(1))
         .flags(SUBSCRIBING)
         .doc(
             Group::PubSub,
@@ -92,7 +95,7 @@ pub static ROWS: &[Spec] = &[
             "Ends subscriptions to patterns.",
         )
         .args(&[pattern("pattern").optional().multiple()]),
-    local_async(Id::Spublish, "spublish", exactly(3), AsyncCommand::PubSub)
+    local(Id::Spublish, "spublish", exactly(3))
         .keys(SHARD_CHANNEL)
         .flags(PUBSUB | LOADING | STALE | FAST)
         .doc(
@@ -102,7 +105,7 @@ pub static ROWS: &[Spec] = &[
             "Sends a message to the subscribers of a shard channel.",
         )
         .args(&[string("shardchannel"), string("message")]),
-    local_async(Id::Ssubscribe, "ssubscribe", at_least(2), AsyncCommand::PubSub)
+    local(Id::Ssubscribe, "ssubscribe", at_least(2))
         .keys(SHARD_CHANNELS)
         .flags(SUBSCRIBING)
         .doc(
@@ -112,7 +115,7 @@ pub static ROWS: &[Spec] = &[
             "Receives what is published to shard channels.",
         )
         .args(&[string("shardchannel").multiple()]),
-    local_async(Id::Subscribe, "subscribe", at_least(2), AsyncCommand::PubSub)
+    local(Id::Subscribe, "subscribe", at_least(2))
         .flags(SUBSCRIBING)
         .doc(
             Group::PubSub,
@@ -121,7 +124,7 @@ pub static ROWS: &[Spec] = &[
             "Receives what is published to channels.",
         )
         .args(&[string("channel").multiple()]),
-    local_async(Id::Sunsubscribe, "sunsubscribe", at_least(1), AsyncCommand::PubSub)
+    local(Id::Sunsubscribe, "sunsubscribe", at_least(1))
         .keys(SHARD_CHANNELS)
         .flags(SUBSCRIBING)
         .doc(
@@ -131,7 +134,7 @@ pub static ROWS: &[Spec] = &[
             "Ends subscriptions to shard channels.",
         )
         .args(&[string("shardchannel").optional().multiple()]),
-    local_async(Id::Unsubscribe, "unsubscribe", at_least(1), AsyncCommand::PubSub)
+    local(Id::Unsubscribe, "unsubscribe", at_least(1))
         .flags(SUBSCRIBING)
         .doc(
             Group::PubSub,

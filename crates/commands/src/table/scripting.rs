@@ -7,8 +7,8 @@ use crate::flags::flag::{
 };
 use crate::keyspec::key_flag::{ACCESS, RO, RW, UPDATE};
 use crate::keyspec::{KeySpec, counted_keys};
-use crate::spec::{at_least, container, exactly, group, local, local_async, non_transactional, script};
-use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, ScriptCommand, Spec};
+use crate::spec::{at_least, container, exactly, group, local, script};
+use crate::{Id, ScriptCommand, Spec};
 
 const WRITTEN: KeySpec = counted_keys(2, RW | ACCESS | UPDATE);
 const READ: KeySpec = counted_keys(2, RO | ACCESS);
@@ -73,12 +73,13 @@ pub static ROWS: &[Spec] = &[
         Id::Script,
         "script",
         &[
-            local(Id::ScriptDebug, "script|debug", exactly(3), ProxyCommand::ScriptDebug)
+            local(Id::ScriptDebug, "script|debug", exactly(3))
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .doc(Group::Scripting, "3.2.0", "O(1)", "Would set the debug mode of scripts: there is none.")
                 .args(&[one_of("mode", &[word("yes", "YES"), word("sync", "SYNC"), word("no", "NO")])]),
-            local_async(Id::ScriptExists, "script|exists", at_least(3), AsyncCommand::Script)
+            local(Id::ScriptExists, "script|exists", at_least(3))
+                .needs_groups()
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
@@ -89,7 +90,8 @@ pub static ROWS: &[Spec] = &[
                     "Tells which scripts are known, by their digests.",
                 )
                 .args(&[string("sha1").multiple()]),
-            local_async(Id::ScriptFlush, "script|flush", at_least(2), AsyncCommand::Script)
+            local(Id::ScriptFlush, "script|flush", at_least(2))
+                .needs_groups()
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -102,16 +104,17 @@ pub static ROWS: &[Spec] = &[
                 .args(&[one_of("flush-type", &[word("async", "ASYNC"), word("sync", "SYNC")])
                     .since("6.2.0")
                     .optional()]),
-            local(Id::ScriptHelp, "script|help", exactly(2), ProxyCommand::Help)
+            local(Id::ScriptHelp, "script|help", exactly(2))
                 .flags(LOADING | STALE)
                 .acl(category::SCRIPTING)
                 .doc(Group::Scripting, "5.0.0", "O(1)", "Lists the subcommands."),
-            non_transactional(Id::ScriptKill, "script|kill", exactly(2), NonTransactionalCommand::ScriptKill)
+            local(Id::ScriptKill, "script|kill", exactly(2))
                 .flags(NOSCRIPT | ALLOW_BUSY)
                 .acl(category::SCRIPTING)
                 .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
                 .doc(Group::Scripting, "2.6.0", "O(1)", "Ends a script that runs; it leaves nothing."),
-            local_async(Id::ScriptLoad, "script|load", exactly(3), AsyncCommand::Script)
+            local(Id::ScriptLoad, "script|load", exactly(3))
+                .needs_groups()
                 .flags(NOSCRIPT | STALE)
                 .acl(category::SCRIPTING)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -129,13 +132,15 @@ pub static ROWS: &[Spec] = &[
         Id::Function,
         "function",
         &[
-            local_async(Id::FunctionDelete, "function|delete", exactly(3), AsyncCommand::Function)
+            local(Id::FunctionDelete, "function|delete", exactly(3))
+                .needs_groups()
                 .flags(NOSCRIPT | WRITE)
                 .acl(category::SCRIPTING)
                 .tips(ON_ALL_SHARDS)
                 .doc(Group::Scripting, "7.0.0", "O(1)", "Deletes a library and its functions.")
                 .args(&[string("library-name")]),
-            local_async(Id::FunctionDump, "function|dump", exactly(2), AsyncCommand::Function)
+            local(Id::FunctionDump, "function|dump", exactly(2))
+                .needs_groups()
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .doc(
@@ -144,7 +149,8 @@ pub static ROWS: &[Spec] = &[
                     "O(N) where N is the number of functions",
                     "Answers all libraries in a form that FUNCTION RESTORE takes.",
                 ),
-            local_async(Id::FunctionFlush, "function|flush", at_least(2), AsyncCommand::Function)
+            local(Id::FunctionFlush, "function|flush", at_least(2))
+                .needs_groups()
                 .flags(NOSCRIPT | WRITE)
                 .acl(category::SCRIPTING)
                 .tips(ON_ALL_SHARDS)
@@ -155,26 +161,17 @@ pub static ROWS: &[Spec] = &[
                     "Deletes all libraries.",
                 )
                 .args(FLUSH_MODE),
-            local(Id::FunctionHelp, "function|help", exactly(2), ProxyCommand::Help)
+            local(Id::FunctionHelp, "function|help", exactly(2))
                 .flags(LOADING | STALE)
                 .acl(category::SCRIPTING)
                 .doc(Group::Scripting, "7.0.0", "O(1)", "Lists the subcommands."),
-            non_transactional(
-                Id::FunctionKill,
-                "function|kill",
-                exactly(2),
-                NonTransactionalCommand::FunctionKill,
-            )
-            .flags(NOSCRIPT | ALLOW_BUSY)
-            .acl(category::SCRIPTING)
-            .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-            .doc(
-                Group::Scripting,
-                "7.0.0",
-                "O(1)",
-                "Ends a function that runs; it leaves nothing.",
-            ),
-            local_async(Id::FunctionList, "function|list", at_least(2), AsyncCommand::Function)
+            local(Id::FunctionKill, "function|kill", exactly(2))
+                .flags(NOSCRIPT | ALLOW_BUSY)
+                .acl(category::SCRIPTING)
+                .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
+                .doc(Group::Scripting, "7.0.0", "O(1)", "Ends a function that runs; it leaves nothing."),
+            local(Id::FunctionList, "function|list", at_least(2))
+                .needs_groups()
                 .flags(NOSCRIPT)
                 .acl(category::SCRIPTING)
                 .tips(&["nondeterministic_output_order"])
@@ -188,7 +185,8 @@ pub static ROWS: &[Spec] = &[
                     string("library-name-pattern").token("LIBRARYNAME").optional(),
                     word("withcode", "WITHCODE").optional(),
                 ]),
-            local_async(Id::FunctionLoad, "function|load", at_least(3), AsyncCommand::Function)
+            local(Id::FunctionLoad, "function|load", at_least(3))
+                .needs_groups()
                 .flags(NOSCRIPT | WRITE | DENYOOM)
                 .acl(category::SCRIPTING)
                 .tips(ON_ALL_SHARDS)
@@ -199,7 +197,8 @@ pub static ROWS: &[Spec] = &[
                     "Loads a library into the whole cluster.",
                 )
                 .args(&[word("replace", "REPLACE").optional(), string("function-code")]),
-            local_async(Id::FunctionRestore, "function|restore", at_least(3), AsyncCommand::Function)
+            local(Id::FunctionRestore, "function|restore", at_least(3))
+                .needs_groups()
                 .flags(NOSCRIPT | WRITE | DENYOOM)
                 .acl(category::SCRIPTING)
                 .tips(ON_ALL_SHARDS)
@@ -217,7 +216,8 @@ pub static ROWS: &[Spec] = &[
                     )
                     .optional(),
                 ]),
-            local_async(Id::FunctionStats, "function|stats", exactly(2), AsyncCommand::Function)
+            local(Id::FunctionStats, "function|stats", exactly(2))
+                .needs_groups()
                 .flags(NOSCRIPT | ALLOW_BUSY)
                 .acl(category::SCRIPTING)
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])

@@ -7,17 +7,17 @@ use crate::flags::flag::{ADMIN, FAST, LOADING, NOSCRIPT, STALE};
 use crate::handler::keyspace;
 use crate::keyspec::key;
 use crate::keyspec::key_flag::RO;
-use crate::spec::{at_least, container, exactly, local, local_async, non_transactional, read};
-use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local, read};
+use crate::{Id, Spec};
 
 pub static ROWS: &[Spec] = &[
-    local(Id::Command, "command", at_least(1), ProxyCommand::Command)
+    local(Id::Command, "command", at_least(1))
         .subcommands(&[
-            local(Id::CommandCount, "command|count", exactly(2), ProxyCommand::CommandCount)
+            local(Id::CommandCount, "command|count", exactly(2))
                 .flags(LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(Group::Server, "2.8.13", "O(1)", "Counts the commands."),
-            local(Id::CommandDocs, "command|docs", at_least(2), ProxyCommand::CommandDocs)
+            local(Id::CommandDocs, "command|docs", at_least(2))
                 .flags(LOADING | STALE)
                 .acl(category::CONNECTION)
                 .tips(&["nondeterministic_output_order"])
@@ -28,7 +28,7 @@ pub static ROWS: &[Spec] = &[
                     "Documents commands.",
                 )
                 .args(&[string("command-name").optional().multiple()]),
-            local(Id::CommandGetkeys, "command|getkeys", at_least(3), ProxyCommand::CommandGetKeys)
+            local(Id::CommandGetkeys, "command|getkeys", at_least(3))
                 .flags(LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(
@@ -38,26 +38,21 @@ pub static ROWS: &[Spec] = &[
                     "Finds the keys in a command.",
                 )
                 .args(&[string("command"), string("arg").optional().multiple()]),
-            local(
-                Id::CommandGetkeysandflags,
-                "command|getkeysandflags",
-                at_least(3),
-                ProxyCommand::CommandGetKeysAndFlags,
-            )
-            .flags(LOADING | STALE)
-            .acl(category::CONNECTION)
-            .doc(
-                Group::Server,
-                "7.0.0",
-                "O(N) where N is the number of arguments",
-                "Finds the keys in a command and tells how they are used.",
-            )
-            .args(&[string("command"), string("arg").optional().multiple()]),
-            local(Id::CommandHelp, "command|help", exactly(2), ProxyCommand::Help)
+            local(Id::CommandGetkeysandflags, "command|getkeysandflags", at_least(3))
+                .flags(LOADING | STALE)
+                .acl(category::CONNECTION)
+                .doc(
+                    Group::Server,
+                    "7.0.0",
+                    "O(N) where N is the number of arguments",
+                    "Finds the keys in a command and tells how they are used.",
+                )
+                .args(&[string("command"), string("arg").optional().multiple()]),
+            local(Id::CommandHelp, "command|help", exactly(2))
                 .flags(LOADING | STALE)
                 .acl(category::CONNECTION)
                 .doc(Group::Server, "5.0.0", "O(1)", "Lists the subcommands."),
-            local(Id::CommandInfo, "command|info", at_least(2), ProxyCommand::CommandInfo)
+            local(Id::CommandInfo, "command|info", at_least(2))
                 .flags(LOADING | STALE)
                 .acl(category::CONNECTION)
                 .tips(&["nondeterministic_output_order"])
@@ -68,7 +63,7 @@ pub static ROWS: &[Spec] = &[
                     "Describes commands.",
                 )
                 .args(&[string("command-name").optional().multiple()]),
-            local(Id::CommandList, "command|list", at_least(2), ProxyCommand::CommandList)
+            local(Id::CommandList, "command|list", at_least(2))
                 .flags(LOADING | STALE)
                 .acl(category::CONNECTION)
                 .tips(&["nondeterministic_output_order"])
@@ -97,7 +92,7 @@ pub static ROWS: &[Spec] = &[
         Id::Config,
         "config",
         &[
-            local(Id::ConfigGet, "config|get", at_least(3), ProxyCommand::ConfigGet)
+            local(Id::ConfigGet, "config|get", at_least(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .doc(
                     Group::Server,
@@ -106,21 +101,21 @@ pub static ROWS: &[Spec] = &[
                     "Answers the settings whose names match the patterns.",
                 )
                 .args(&[string("parameter").multiple()]),
-            local(Id::ConfigHelp, "config|help", exactly(2), ProxyCommand::Help).flags(LOADING | STALE).doc(
+            local(Id::ConfigHelp, "config|help", exactly(2)).flags(LOADING | STALE).doc(
                 Group::Server,
                 "5.0.0",
                 "O(1)",
                 "Lists the subcommands.",
             ),
-            local_async(Id::ConfigResetstat, "config|resetstat", exactly(2), AsyncCommand::ConfigResetStat)
+            local(Id::ConfigResetstat, "config|resetstat", exactly(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc(Group::Server, "2.0.0", "O(1)", "Sets the statistics of INFO back to zero."),
-            local_async(Id::ConfigRewrite, "config|rewrite", exactly(2), AsyncCommand::ConfigRewrite)
+            local(Id::ConfigRewrite, "config|rewrite", exactly(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc(Group::Server, "2.8.0", "O(1)", "Writes the settings to the configuration file."),
-            local(Id::ConfigSet, "config|set", at_least(4), ProxyCommand::ConfigSet)
+            local(Id::ConfigSet, "config|set", at_least(4))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc(
@@ -138,7 +133,7 @@ pub static ROWS: &[Spec] = &[
         "Depends on the subcommand.",
         "Reads and changes the configuration of this node.",
     ),
-    local_async(Id::Info, "info", at_least(1), AsyncCommand::Info)
+    local(Id::Info, "info", at_least(1))
         .flags(LOADING | STALE)
         .acl(category::DANGEROUS)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
@@ -148,19 +143,22 @@ pub static ROWS: &[Spec] = &[
         Id::Latency,
         "latency",
         &[
-            local(Id::LatencyDoctor, "latency|doctor", exactly(2), ProxyCommand::LatencyDoctor)
+            local(Id::LatencyDoctor, "latency|doctor", exactly(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
                 .doc(Group::Server, "2.8.13", "O(1)", "Answers a report on latencies for people."),
-            local(Id::LatencyGraph, "latency|graph", exactly(3), ProxyCommand::LatencyGraph)
+            local(Id::LatencyGraph, "latency|graph", exactly(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
                 .doc(Group::Server, "2.8.13", "O(1)", "Draws the latencies of an event.")
                 .args(&[string("event")]),
-            local(Id::LatencyHelp, "latency|help", exactly(2), ProxyCommand::Help)
-                .flags(LOADING | STALE)
-                .doc(Group::Server, "2.8.13", "O(1)", "Lists the subcommands."),
-            local(Id::LatencyHistogram, "latency|histogram", at_least(2), ProxyCommand::LatencyHistogram)
+            local(Id::LatencyHelp, "latency|help", exactly(2)).flags(LOADING | STALE).doc(
+                Group::Server,
+                "2.8.13",
+                "O(1)",
+                "Lists the subcommands.",
+            ),
+            local(Id::LatencyHistogram, "latency|histogram", at_least(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
                 .doc(
@@ -170,16 +168,16 @@ pub static ROWS: &[Spec] = &[
                     "Answers how the latencies of commands are distributed.",
                 )
                 .args(&[string("COMMAND").optional().multiple()]),
-            local(Id::LatencyHistory, "latency|history", exactly(3), ProxyCommand::LatencyHistory)
+            local(Id::LatencyHistory, "latency|history", exactly(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
                 .doc(Group::Server, "2.8.13", "O(1)", "Answers the latency samples of an event.")
                 .args(&[string("event")]),
-            local(Id::LatencyLatest, "latency|latest", exactly(2), ProxyCommand::LatencyLatest)
+            local(Id::LatencyLatest, "latency|latest", exactly(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
                 .doc(Group::Server, "2.8.13", "O(1)", "Answers the latest latency sample of each event."),
-            local(Id::LatencyReset, "latency|reset", at_least(2), ProxyCommand::LatencyReset)
+            local(Id::LatencyReset, "latency|reset", at_least(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
                 .doc(Group::Server, "2.8.13", "O(1)", "Forgets latency samples.")
@@ -187,7 +185,7 @@ pub static ROWS: &[Spec] = &[
         ],
     )
     .doc(Group::Server, "2.8.13", "Depends on the subcommand.", "Looks at latencies."),
-    local(Id::Debug, "debug", at_least(2), ProxyCommand::Debug)
+    local(Id::Debug, "debug", at_least(2))
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .doc(Group::Server, "1.0.0", "O(1)", "For Redis's own tests; refused.")
         .system(),
@@ -195,19 +193,19 @@ pub static ROWS: &[Spec] = &[
         Id::Memory,
         "memory",
         &[
-            local(Id::MemoryDoctor, "memory|doctor", exactly(2), ProxyCommand::MemoryDoctor)
+            local(Id::MemoryDoctor, "memory|doctor", exactly(2))
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
                 .doc(Group::Server, "4.0.0", "O(1)", "Answers a report on memory for people."),
-            local(Id::MemoryHelp, "memory|help", exactly(2), ProxyCommand::Help).flags(LOADING | STALE).doc(
+            local(Id::MemoryHelp, "memory|help", exactly(2)).flags(LOADING | STALE).doc(
                 Group::Server,
                 "4.0.0",
                 "O(1)",
                 "Lists the subcommands.",
             ),
-            local(Id::MemoryMallocStats, "memory|malloc-stats", exactly(2), ProxyCommand::MemoryMallocStats)
+            local(Id::MemoryMallocStats, "memory|malloc-stats", exactly(2))
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
                 .doc(Group::Server, "4.0.0", "O(1)", "Answers what the allocator tells about itself."),
-            local(Id::MemoryPurge, "memory|purge", exactly(2), ProxyCommand::MemoryPurge)
+            local(Id::MemoryPurge, "memory|purge", exactly(2))
                 .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
                 .doc(
                     Group::Server,
@@ -215,7 +213,7 @@ pub static ROWS: &[Spec] = &[
                     "O(1)",
                     "Asks the allocator to give memory back; it does so anyway.",
                 ),
-            local_async(Id::MemoryStats, "memory|stats", exactly(2), AsyncCommand::MemoryStats)
+            local(Id::MemoryStats, "memory|stats", exactly(2))
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
                 .doc(Group::Server, "4.0.0", "O(1)", "Answers how much memory this node uses."),
             read(Id::MemoryUsage, "memory|usage", at_least(3), &[key(2, RO)], keyspace::usage)
@@ -229,14 +227,17 @@ pub static ROWS: &[Spec] = &[
         ],
     )
     .doc(Group::Server, "4.0.0", "Depends on the subcommand.", "Looks at the use of memory."),
-    non_transactional(Id::Monitor, "monitor", exactly(1), NonTransactionalCommand::Monitor)
-        .flags(ADMIN | NOSCRIPT | LOADING | STALE)
-        .doc(Group::Server, "1.0.0", "", "Streams all commands that this node executes."),
+    local(Id::Monitor, "monitor", exactly(1)).flags(ADMIN | NOSCRIPT | LOADING | STALE).doc(
+        Group::Server,
+        "1.0.0",
+        "",
+        "Streams all commands that this node executes.",
+    ),
     container(
         Id::Slowlog,
         "slowlog",
         &[
-            local(Id::SlowlogGet, "slowlog|get", at_least(2), ProxyCommand::SlowlogGet)
+            local(Id::SlowlogGet, "slowlog|get", at_least(2))
                 .flags(ADMIN | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "nondeterministic_output"])
                 .doc(
@@ -246,14 +247,17 @@ pub static ROWS: &[Spec] = &[
                     "Answers the latest slow commands.",
                 )
                 .args(&[integer("count").optional()]),
-            local(Id::SlowlogHelp, "slowlog|help", exactly(2), ProxyCommand::Help)
-                .flags(LOADING | STALE)
-                .doc(Group::Server, "6.2.0", "O(1)", "Lists the subcommands."),
-            local(Id::SlowlogLen, "slowlog|len", exactly(2), ProxyCommand::SlowlogLen)
+            local(Id::SlowlogHelp, "slowlog|help", exactly(2)).flags(LOADING | STALE).doc(
+                Group::Server,
+                "6.2.0",
+                "O(1)",
+                "Lists the subcommands.",
+            ),
+            local(Id::SlowlogLen, "slowlog|len", exactly(2))
                 .flags(ADMIN | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
                 .doc(Group::Server, "2.2.12", "O(1)", "Counts the recorded slow commands."),
-            local(Id::SlowlogReset, "slowlog|reset", exactly(2), ProxyCommand::SlowlogReset)
+            local(Id::SlowlogReset, "slowlog|reset", exactly(2))
                 .flags(ADMIN | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .doc(
@@ -265,8 +269,10 @@ pub static ROWS: &[Spec] = &[
         ],
     )
     .doc(Group::Server, "2.2.12", "Depends on the subcommand.", "Looks at slow commands."),
-    local(Id::Time, "time", exactly(1), ProxyCommand::Time)
-        .flags(LOADING | STALE | FAST)
-        .tips(&["nondeterministic_output"])
-        .doc(Group::Server, "2.6.0", "O(1)", "Answers the time of this node."),
+    local(Id::Time, "time", exactly(1)).flags(LOADING | STALE | FAST).tips(&["nondeterministic_output"]).doc(
+        Group::Server,
+        "2.6.0",
+        "O(1)",
+        "Answers the time of this node.",
+    ),
 ];

@@ -9,21 +9,24 @@ use crate::flags::category;
 use crate::flags::flag::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, READONLY, STALE,
 };
-use crate::spec::{at_least, container, exactly, local, local_async};
-use crate::{AsyncCommand, Id, NonTransactionalCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, container, exactly, local};
+use crate::{Id, Spec};
 
 const STANDALONE_ADMIN: u32 = NO_ASYNC_LOADING | ADMIN | NOSCRIPT;
 
 pub static ROWS: &[Spec] =
     &[
-        local(Id::Bgrewriteaof, "bgrewriteaof", exactly(1), ProxyCommand::Standalone)
-            .flags(STANDALONE_ADMIN)
-            .doc(Group::Server, "1.0.0", "O(1)", "Does nothing: there is no append-only file."),
-        local_async(Id::Bgsave, "bgsave", at_least(1), AsyncCommand::Save)
+        local(Id::Bgrewriteaof, "bgrewriteaof", exactly(1)).flags(STANDALONE_ADMIN).doc(
+            Group::Server,
+            "1.0.0",
+            "O(1)",
+            "Does nothing: there is no append-only file.",
+        ),
+        local(Id::Bgsave, "bgsave", at_least(1))
             .flags(STANDALONE_ADMIN)
             .doc(Group::Server, "1.0.0", "O(1)", "Starts a backup of the cluster, if it has an archive.")
             .args(&[word("schedule", "SCHEDULE").optional().since("3.2.2")]),
-        local(Id::Failover, "failover", at_least(1), ProxyCommand::Standalone)
+        local(Id::Failover, "failover", at_least(1))
             .flags(ADMIN | NOSCRIPT | STALE)
             .doc(Group::Server, "6.2.0", "O(1)", "Refused: the cluster fails over by itself.")
             .args(&[
@@ -33,7 +36,7 @@ pub static ROWS: &[Spec] =
                 word("abort", "ABORT").optional(),
                 integer("milliseconds").token("TIMEOUT").optional(),
             ]),
-        local(Id::Lastsave, "lastsave", exactly(1), ProxyCommand::LastSave)
+        local(Id::Lastsave, "lastsave", exactly(1))
             .flags(LOADING | STALE | FAST)
             .acl(category::ADMIN | category::DANGEROUS)
             .tips(&["nondeterministic_output"])
@@ -43,7 +46,7 @@ pub static ROWS: &[Spec] =
                 "O(1)",
                 "Answers the time of the last backup, or without an archive the present time.",
             ),
-        local(Id::Sentinel, "sentinel", at_least(2), ProxyCommand::Sentinel)
+        local(Id::Sentinel, "sentinel", at_least(2))
             .flags(NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
             .acl(category::CONNECTION)
             .doc(
@@ -53,7 +56,7 @@ pub static ROWS: &[Spec] =
                 "Names the proxy to connect to, as a Sentinel does.",
             )
             .args(&[string("subcommand"), string("name").optional()]),
-        local(Id::Lolwut, "lolwut", at_least(1), ProxyCommand::Standalone)
+        local(Id::Lolwut, "lolwut", at_least(1))
             .flags(READONLY | FAST)
             .doc(Group::Server, "5.0.0", "", "Answers the version of Redis that this is compatible with.")
             .args(&[integer("version").token("VERSION").optional()]),
@@ -61,10 +64,13 @@ pub static ROWS: &[Spec] =
             Id::Module,
             "module",
             &[
-                local(Id::ModuleHelp, "module|help", exactly(2), ProxyCommand::Help)
-                    .flags(LOADING | STALE)
-                    .doc(Group::Server, "5.0.0", "O(1)", "Lists the subcommands."),
-                local(Id::ModuleList, "module|list", exactly(2), ProxyCommand::Standalone)
+                local(Id::ModuleHelp, "module|help", exactly(2)).flags(LOADING | STALE).doc(
+                    Group::Server,
+                    "5.0.0",
+                    "O(1)",
+                    "Lists the subcommands.",
+                ),
+                local(Id::ModuleList, "module|list", exactly(2))
                     .flags(ADMIN | NOSCRIPT)
                     .tips(&["nondeterministic_output_order"])
                     .doc(
@@ -73,11 +79,11 @@ pub static ROWS: &[Spec] =
                         "O(N) where N is the number of loaded modules",
                         "Lists the loaded modules: none.",
                     ),
-                local(Id::ModuleLoad, "module|load", at_least(3), ProxyCommand::Standalone)
+                local(Id::ModuleLoad, "module|load", at_least(3))
                     .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "4.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[string("path"), string("arg").optional().multiple()]),
-                local(Id::ModuleLoadex, "module|loadex", at_least(3), ProxyCommand::Standalone)
+                local(Id::ModuleLoadex, "module|loadex", at_least(3))
                     .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "7.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[
@@ -89,40 +95,35 @@ pub static ROWS: &[Spec] =
                             .multiple_token(),
                         string("args").token("ARGS").optional().multiple(),
                     ]),
-                local(Id::ModuleUnload, "module|unload", exactly(3), ProxyCommand::Standalone)
+                local(Id::ModuleUnload, "module|unload", exactly(3))
                     .flags(STANDALONE_ADMIN)
                     .doc(Group::Server, "4.0.0", "O(1)", "Refused: there are no modules.")
                     .args(&[string("name")]),
             ],
         )
         .doc(Group::Server, "4.0.0", "Depends on the subcommand.", "Looks at modules."),
-        local(Id::Psync, "psync", at_least(3), ProxyCommand::NonTransactional(NonTransactionalCommand::Sync))
+        local(Id::Psync, "psync", at_least(3))
             .flags(STANDALONE_ADMIN | NO_MULTI)
             .doc(Group::Server, "2.8.0", "O(N) in the size of all data", "Sends an RDB file, as SYNC does.")
             .args(&[string("replicationid"), integer("offset")]),
-        local(
-            Id::Replconf,
-            "replconf",
-            at_least(1),
-            ProxyCommand::NonTransactional(NonTransactionalCommand::Replconf),
-        )
-        .flags(ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
-        .doc(Group::Server, "3.0.0", "O(1)", "Sets the options of a following SYNC or PSYNC."),
-        local(Id::Replicaof, "replicaof", exactly(3), ProxyCommand::Standalone)
+        local(Id::Replconf, "replconf", at_least(1))
+            .flags(ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
+            .doc(Group::Server, "3.0.0", "O(1)", "Sets the options of a following SYNC or PSYNC."),
+        local(Id::Replicaof, "replicaof", exactly(3))
             .flags(STANDALONE_ADMIN | STALE)
             .doc(Group::Server, "5.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
             .args(&[MASTER]),
-        local(Id::Role, "role", exactly(1), ProxyCommand::Role)
+        local(Id::Role, "role", exactly(1))
             .flags(NOSCRIPT | LOADING | STALE | FAST)
             .acl(category::ADMIN | category::DANGEROUS)
             .doc(Group::Server, "2.8.12", "O(1)", "Answers the part that this node has in replication."),
-        local_async(Id::Save, "save", exactly(1), AsyncCommand::Save).flags(STANDALONE_ADMIN | NO_MULTI).doc(
+        local(Id::Save, "save", exactly(1)).flags(STANDALONE_ADMIN | NO_MULTI).doc(
             Group::Server,
             "1.0.0",
             "O(1)",
             "Makes a backup of the cluster, if it has an archive.",
         ),
-        local(Id::Shutdown, "shutdown", at_least(1), ProxyCommand::Standalone)
+        local(Id::Shutdown, "shutdown", at_least(1))
             .flags(ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY)
             .doc(Group::Server, "1.0.0", "O(1)", "Refused: who started a process stops it.")
             .args(&[
@@ -131,19 +132,17 @@ pub static ROWS: &[Spec] =
                 word("force", "FORCE").optional().since("7.0.0"),
                 word("abort", "ABORT").optional().since("7.0.0"),
             ]),
-        local(Id::Slaveof, "slaveof", exactly(3), ProxyCommand::Standalone)
+        local(Id::Slaveof, "slaveof", exactly(3))
             .flags(STANDALONE_ADMIN | STALE)
             .doc(Group::Server, "1.0.0", "O(1)", "Refused, except NO ONE: replicas are the cluster's own.")
             .deprecated("5.0.0", "`REPLICAOF`")
             .args(&[MASTER]),
-        local(Id::Sync, "sync", exactly(1), ProxyCommand::NonTransactional(NonTransactionalCommand::Sync))
-            .flags(STANDALONE_ADMIN | NO_MULTI)
-            .doc(
-                Group::Server,
-                "1.0.0",
-                "O(N) in the size of all data",
-                "Sends an RDB file of the whole cluster, for `redis-cli --rdb`.",
-            ),
+        local(Id::Sync, "sync", exactly(1)).flags(STANDALONE_ADMIN | NO_MULTI).doc(
+            Group::Server,
+            "1.0.0",
+            "O(N) in the size of all data",
+            "Sends an RDB file of the whole cluster, for `redis-cli --rdb`.",
+        ),
     ];
 
 const MASTER: crate::doc::Arg = one_of(

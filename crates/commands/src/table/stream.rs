@@ -11,7 +11,7 @@ use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use crate::keyspec::{half_of_rest, key};
 use crate::options;
 use crate::spec::{at_least, container, exactly, local, read, write};
-use crate::{Id, ProxyCommand, Spec};
+use crate::{Id, Spec};
 
 pub static ROWS: &[Spec] = &[
     write(Id::Xack, "xack", at_least(4), &[key(1, RW | UPDATE)], stream::xack)
@@ -280,10 +280,12 @@ const XGROUP: &[Spec] = &[
         .acl(category::STREAM)
         .doc(Group::Stream, "5.0.0", "O(1)", "Deletes a group, its consumers and what is pending in it.")
         .args(&[key_arg("key", 0), string("group")]),
-    local(Id::XgroupHelp, "xgroup|help", exactly(2), ProxyCommand::Help)
-        .flags(LOADING | STALE)
-        .acl(category::STREAM)
-        .doc(Group::Stream, "5.0.0", "O(1)", "Lists the subcommands."),
+    local(Id::XgroupHelp, "xgroup|help", exactly(2)).flags(LOADING | STALE).acl(category::STREAM).doc(
+        Group::Stream,
+        "5.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
     write(Id::XgroupSetid, "xgroup|setid", at_least(5), &[key(2, RW | UPDATE)], stream::set_id)
         .acl(category::STREAM)
         .doc(Group::Stream, "5.0.0", "O(1)", "Sets the id after which a group reads.")
@@ -315,10 +317,12 @@ const XINFO: &[Spec] = &[
             "Answers the groups of a stream.",
         )
         .args(&[key_arg("key", 0)]),
-    local(Id::XinfoHelp, "xinfo|help", exactly(2), ProxyCommand::Help)
-        .flags(LOADING | STALE)
-        .acl(category::STREAM)
-        .doc(Group::Stream, "5.0.0", "O(1)", "Lists the subcommands."),
+    local(Id::XinfoHelp, "xinfo|help", exactly(2)).flags(LOADING | STALE).acl(category::STREAM).doc(
+        Group::Stream,
+        "5.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
     read(Id::XinfoStream, "xinfo|stream", at_least(3), &[key(2, RO | ACCESS)], stream::stream)
         .acl(category::STREAM)
         .doc(

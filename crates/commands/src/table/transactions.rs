@@ -5,11 +5,11 @@ use crate::flags::category::TRANSACTION;
 use crate::flags::flag::{ALLOW_BUSY, FAST, LOADING, NOSCRIPT, SKIP_SLOWLOG, STALE};
 use crate::keyspec::key_flag::RO;
 use crate::keyspec::keys;
-use crate::spec::{at_least, exactly, local, non_transactional};
-use crate::{Id, NonTransactionalCommand, ProxyCommand, Spec};
+use crate::spec::{at_least, exactly, local};
+use crate::{Id, Spec};
 
 pub static ROWS: &[Spec] = &[
-    local(Id::Discard, "discard", exactly(1), ProxyCommand::Discard)
+    local(Id::Discard, "discard", exactly(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
         .acl(TRANSACTION)
         .doc(
@@ -18,19 +18,19 @@ pub static ROWS: &[Spec] = &[
             "O(N) where N is the number of queued commands",
             "Drops a transaction.",
         ),
-    non_transactional(Id::Exec, "exec", exactly(1), NonTransactionalCommand::Exec)
+    local(Id::Exec, "exec", exactly(1))
         .flags(NOSCRIPT | LOADING | STALE | SKIP_SLOWLOG)
         .acl(TRANSACTION)
         .doc(Group::Transactions, "1.2.0", "Depends on the queued commands.", "Executes a transaction."),
-    local(Id::Multi, "multi", exactly(1), ProxyCommand::Multi)
+    local(Id::Multi, "multi", exactly(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
         .acl(TRANSACTION)
         .doc(Group::Transactions, "1.2.0", "O(1)", "Begins a transaction."),
-    local(Id::Unwatch, "unwatch", exactly(1), ProxyCommand::Unwatch)
+    local(Id::Unwatch, "unwatch", exactly(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
         .acl(TRANSACTION)
         .doc(Group::Transactions, "2.2.0", "O(1)", "Forgets the keys that are watched."),
-    non_transactional(Id::Watch, "watch", at_least(2), NonTransactionalCommand::Watch)
+    local(Id::Watch, "watch", at_least(2))
         .flags(NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY)
         .keys(&[keys(1, -1, 1, RO)])
         .acl(TRANSACTION)

@@ -1,9 +1,6 @@
 //! An in-memory stand-in for a storage group, with a clock, databases, and rollback of failed commands.
 
-use commands::{
-    Args, AsyncCommand, CommandError, Cx, Handler, Kind, ProxyCommand, Reach, Spec, introspect, memory,
-    resolve,
-};
+use commands::{Args, CommandError, Cx, Handler, Id, Kind, Reach, Spec, introspect, memory, resolve};
 use datatypes::EncodingLimits;
 use datatypes::mem::MemKv;
 use resp::{Aggregate, Protocol, Reply};
@@ -41,7 +38,7 @@ impl Shard {
         self.cx.seed = self.cx.seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         spec.slot(args)?;
         match spec.kind {
-            Kind::Local(command) => return local(command, spec, args),
+            Kind::Local => return local(spec, args),
             Kind::Group { .. } => return Ok(Reply::Simple("left to the group")),
             _ => {}
         }
@@ -68,21 +65,21 @@ impl Shard {
 }
 
 /// Executes the proxy commands whose replies this crate builds, such as COMMAND INFO.
-fn local(command: ProxyCommand, spec: &Spec, args: &[&[u8]]) -> Result<Reply, CommandError> {
+fn local(spec: &Spec, args: &[&[u8]]) -> Result<Reply, CommandError> {
     let args = Args::new(args);
-    Ok(match command {
-        ProxyCommand::Command => introspect::all_info(),
-        ProxyCommand::CommandCount => introspect::count(),
-        ProxyCommand::CommandDocs => introspect::docs(&args)?,
-        ProxyCommand::CommandGetKeys => introspect::get_keys(&args)?,
-        ProxyCommand::CommandGetKeysAndFlags => introspect::get_keys_and_flags(&args)?,
-        ProxyCommand::CommandInfo => introspect::info(&args)?,
-        ProxyCommand::CommandList => introspect::list(&args)?,
-        ProxyCommand::Debug => return Err(CommandError::DebugDisabled),
-        ProxyCommand::MemoryDoctor => memory::doctor(),
-        ProxyCommand::MemoryMallocStats => memory::malloc_stats(),
-        ProxyCommand::MemoryPurge => memory::purge(),
-        ProxyCommand::Async(AsyncCommand::MemoryStats) => memory::stats(&memory::Process {
+    Ok(match spec.id {
+        Id::Command => introspect::all_info(),
+        Id::CommandCount => introspect::count(),
+        Id::CommandDocs => introspect::docs(&args)?,
+        Id::CommandGetkeys => introspect::get_keys(&args)?,
+        Id::CommandGetkeysandflags => introspect::get_keys_and_flags(&args)?,
+        Id::CommandInfo => introspect::info(&args)?,
+        Id::CommandList => introspect::list(&args)?,
+        Id::Debug => return Err(CommandError::DebugDisabled),
+        Id::MemoryDoctor => memory::doctor(),
+        Id::MemoryMallocStats => memory::malloc_stats(),
+        Id::MemoryPurge => memory::purge(),
+        Id::MemoryStats => memory::stats(&memory::Process {
             memory: Some(memory::Memory {
                 allocated: 1000,
                 active: 1500,
@@ -94,7 +91,7 @@ fn local(command: ProxyCommand, spec: &Spec, args: &[&[u8]]) -> Result<Reply, Co
             clients_bytes: 700,
             keys: Some(vec![(0, 2), (3, 1)]),
         }),
-        ProxyCommand::Help => introspect::help(spec),
+        _ if spec.name() == "help" => introspect::help(spec),
         _ => Reply::Simple("left to the proxy"),
     })
 }

@@ -5,6 +5,7 @@ mod limits;
 mod pubsub;
 mod refusals;
 mod replies;
+mod standalone;
 mod tracking;
 
 use std::{

@@ -213,12 +213,12 @@ pub fn run(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     ctx.reply_async(call, async move { info.info(&borrow_args(&args)).await });
 }
 
-pub fn reset_stat(ctx: &mut ClientContext, call: Call) {
+pub fn reset_stat(ctx: &mut ClientContext, _: &[&[u8]], call: Call) {
     let info = InfoContext::of(ctx);
     ctx.reply_async(call, async move { info.reset_stat().await });
 }
 
-pub fn memory_stats(ctx: &mut ClientContext, call: Call) {
+pub fn memory_stats(ctx: &mut ClientContext, _: &[&[u8]], call: Call) {
     let info = InfoContext::of(ctx);
     ctx.reply_async(call, async move { info.memory_stats().await });
 }

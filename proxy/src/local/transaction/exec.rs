@@ -1,7 +1,7 @@
 //! EXEC: checks the queued commands' permissions again and chooses the group that runs them.
 
 use bytes::Bytes;
-use commands::{CommandError, Kind, ProxyCommand, Spec, wire};
+use commands::{CommandError, Id, Kind, Spec, wire};
 use resp::Reply;
 use topology::{GroupId, Slot};
 
@@ -101,7 +101,7 @@ fn apply_client_caching(ctx: &mut ClientContext, transaction: &mut Transaction, 
     for queued in &mut transaction.queued {
         match queued {
             Queued::Keyed(_) => has_read = true,
-            Queued::Local { spec, command: ProxyCommand::ClientCaching, args } => {
+            Queued::Local { spec, args } if spec.id == Id::ClientCaching => {
                 let reply = tracking::caching_in_transaction(ctx, &args[1], has_read);
                 *queued = Queued::Answered(spec, reply.unwrap_or_else(|error| error));
             }
@@ -133,7 +133,7 @@ fn detach_whole_db_command(ctx: &mut ClientContext, transaction: &mut Transactio
                 Kind::Broadcast { merge, .. } if groups.is_empty() => {
                     Queued::Answered(spec, reply_without_groups(ctx, spec, merge))
                 }
-                _ => Queued::Async { spec, command: None, db: command.db, args },
+                _ => Queued::Async { spec, db: command.db, args },
             };
         }
     }

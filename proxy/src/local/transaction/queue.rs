@@ -2,10 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use commands::{
-    AsyncCommand, GroupCommand, Id, Kind, Merge, NonTransactionalCommand, ProxyCommand, ScriptCommand, Spec,
-    flags::flag, wire,
-};
+use commands::{GroupCommand, Id, Kind, Merge, ScriptCommand, Spec, flags::flag, wire};
 use resp::Reply;
 use smallvec::SmallVec;
 use topology::slot_of;
@@ -15,7 +12,7 @@ use crate::{
     cluster::Cluster,
     connection::{ClientContext, Queued, Transaction, copied_bytes},
     forward::{namespaces, redirect},
-    local::{Outcome, connection, pubsub},
+    local::{Handler, Outcome, connection, handler, pubsub},
     requests::{
         args::{copy_args, with_user},
         scope,
@@ -42,7 +39,6 @@ pub fn queue(ctx: &mut ClientContext, spec: &'static Spec, args: &[&[u8]]) -> bo
 }
 
 fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec, args: &[&[u8]]) -> Outcome {
-    use ProxyCommand::{Async, NonTransactional, Select};
     if spec.flags.has(flag::NO_MULTI) {
         return Err(Reply::error("ERR Command not allowed inside a transaction"));
     }
@@ -55,7 +51,7 @@ fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec
             }
             // SCAN runs after the key commands, because its cursor moves from group to group.
             if matches!(spec.kind, Kind::Broadcast { merge: Merge::Scan, .. }) {
-                return transaction.push_async(spec, None, args);
+                return transaction.push_async(spec, args);
             }
             let shard = namespaces::in_transaction(ctx, args, spec)?;
             // The cluster listener refuses keys of several slots, as it does outside a transaction.
@@ -67,28 +63,28 @@ fn admit(ctx: &ClientContext, transaction: &mut Transaction, spec: &'static Spec
                 Queued::Keyed(spec)
             })
         }
-        Kind::Local(NonTransactional(NonTransactionalCommand::ClusterChange))
-            if ctx.conn.info.listener == ListenerKind::Cluster =>
-        {
-            let request = Cluster::parse_change(spec.id, args)?;
-            transaction.push(bytes, |_| Queued::Topology(spec, request))
-        }
-        Kind::Local(NonTransactional(_)) | Kind::Container => Err(unavailable(spec)),
-        Kind::Local(Async(command)) => {
-            if command == AsyncCommand::PubSub
-                && let Some(refusal) = pubsub::redirection(ctx, args, spec)
-            {
-                return Err(refusal);
+        Kind::Local | Kind::Container => match handler(spec) {
+            Some(Handler::Immediate(_) | Handler::MayWait(..) | Handler::Help) => {
+                if spec.id == Id::Select {
+                    // An invalid database number is ignored here; SELECT fails when EXEC runs it.
+                    transaction.db = connection::database(ctx, args[0]).unwrap_or(transaction.db);
+                }
+                transaction.push(copied_bytes(args), |_| Queued::Local { spec, args: copy_args(args) })
             }
-            transaction.push_async(spec, Some(command), args)
-        }
-        Kind::Local(command) => {
-            if command == Select {
-                // An invalid database number is ignored here; SELECT fails when EXEC runs it.
-                transaction.db = connection::database(ctx, args[0]).unwrap_or(transaction.db);
+            Some(Handler::Async(..)) => {
+                if spec.flags.has(flag::PUBSUB)
+                    && let Some(refusal) = pubsub::redirection(ctx, args, spec)
+                {
+                    return Err(refusal);
+                }
+                transaction.push_async(spec, args)
             }
-            transaction.push(copied_bytes(args), |_| Queued::Local { spec, command, args: copy_args(args) })
-        }
+            Some(Handler::TopologyChange) if ctx.conn.info.listener == ListenerKind::Cluster => {
+                let request = Cluster::parse_change(spec.id, args)?;
+                transaction.push(bytes, |_| Queued::Topology(spec, request))
+            }
+            Some(Handler::TopologyChange | Handler::Unqueued(_)) | None => Err(unavailable(spec)),
+        },
     }
 }
 

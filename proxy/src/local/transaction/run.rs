@@ -78,9 +78,9 @@ pub(super) fn execute(ctx: &mut ClientContext, transaction: Transaction, target:
         if let (Ok(_), Some(context)) = (&replies, context) {
             let mut bytes = 0;
             for queued in &queued {
-                if let Queued::Async { spec, command, db, args } = queued {
+                if let Queued::Async { spec, db, args } = queued {
                     let reply = match bytes < REPLIES_BYTES_MAX {
-                        true => context.execute(spec, *command, *db, &borrow_args(args)).await,
+                        true => context.execute(spec, *db, &borrow_args(args)).await,
                         false => CommandError::TooMuchAtOnce.into(),
                     };
                     bytes += reply.weight();
@@ -144,10 +144,10 @@ pub(super) fn assemble(ctx: &mut ClientContext, executed: Executed) -> Reply {
     for queued in queued {
         let (spec, args, reply) = match &queued {
             Queued::Async { spec, args, .. } => (*spec, borrow_args(args), async_replies.next()),
-            Queued::Local { spec, command, args } => {
+            Queued::Local { spec, args } => {
                 let args = borrow_args(args);
                 let reply = match bytes < REPLIES_BYTES_MAX {
-                    true => immediate(ctx, *command, &args, spec).unwrap_or_else(|error| error),
+                    true => immediate(ctx, &args, spec),
                     false => CommandError::TooMuchAtOnce.into(),
                 };
                 bytes += reply.weight();
