@@ -280,6 +280,31 @@ impl Spec {
     }
 }
 
+/// The documentation group and the ACL categories that the rows of a command family share.
+pub(crate) struct Family {
+    pub group: Group,
+    /// The [`crate::flags::category`] bits of the family's commands. As in Redis, containers do not get them.
+    pub categories: u32,
+}
+
+impl Family {
+    /// Returns the rows as members of this family. A list of subcommands needs its own call.
+    pub const fn rows<const N: usize>(&self, mut rows: [Spec; N]) -> [Spec; N] {
+        let mut at = 0;
+        while at < N {
+            let row = &mut rows[at];
+            if !matches!(self.group, Group::Generic) {
+                row.doc.group = self.group;
+            }
+            if !matches!(row.kind, Kind::Container) {
+                row.explicit_categories |= self.categories;
+            }
+            at += 1;
+        }
+        rows
+    }
+}
+
 pub(crate) const fn exactly(argc: i32) -> i32 {
     argc
 }
@@ -350,6 +375,15 @@ pub(crate) const fn script(command: ScriptCommand, writes: bool) -> Kind {
 
 pub(crate) const fn local(id: Id, name: &'static str, arity: i32) -> Spec {
     new(id, name, arity, Kind::Local)
+}
+
+/// Returns the row of a container's HELP subcommand, whose reply derives from the container's rows.
+pub(crate) const fn help(id: Id, name: &'static str, since: &'static str) -> Spec {
+    local(id, name, exactly(2)).flags(flag::LOADING | flag::STALE).doc(
+        since,
+        "O(1)",
+        "Lists the subcommands.",
+    )
 }
 
 pub(crate) const fn container(id: Id, name: &'static str, subcommands: &'static [Spec]) -> Spec {
@@ -475,15 +509,19 @@ impl Spec {
 
     pub(crate) const fn doc(
         mut self,
-        group: Group,
         since: &'static str,
         complexity: &'static str,
         summary: &'static str,
     ) -> Self {
-        self.doc.group = group;
         self.doc.since = since;
         self.doc.complexity = complexity;
         self.doc.summary = summary;
+        self
+    }
+
+    /// Moves a row of a generic family to another documentation group.
+    pub(crate) const fn group(mut self, group: Group) -> Self {
+        self.doc.group = group;
         self
     }
 

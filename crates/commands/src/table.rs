@@ -45,6 +45,7 @@ static FAMILIES: &[&[Spec]] = &[
     scripting::ROWS,
     pubsub::ROWS,
     connection::ROWS,
+    connection::WAIT_ROWS,
     acl::ROWS,
     server::ROWS,
     standalone::ROWS,

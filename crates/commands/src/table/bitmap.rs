@@ -7,7 +7,7 @@ use crate::flags::flag::{DENYOOM, FAST};
 use crate::handler::bitmap;
 use crate::keyspec::key_flag::{ACCESS, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
 use crate::keyspec::{key, keys};
-use crate::spec::{at_least, exactly, read, write};
+use crate::spec::{Family, at_least, exactly, read, write};
 use crate::{Id, Spec};
 
 const UNIT: Arg = one_of("unit", &[word("byte", "BYTE"), word("bit", "BIT")]).since("7.0.0").optional();
@@ -45,11 +45,11 @@ fn bitfield_key_flags(args: &[&[u8]]) -> u16 {
     }
 }
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::Bitmap, categories: category::BITMAP };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Bitcount, "bitcount", at_least(2), &[key(1, RO | ACCESS)], bitmap::bitcount)
-        .acl(category::BITMAP)
         .doc(
-            Group::Bitmap,
             "2.6.0",
             "O(N) in the length of the range",
             "Counts the set bits of a string, or of a part of it.",
@@ -65,9 +65,7 @@ pub static ROWS: &[Spec] = &[
     )
     .variable_key_flags(bitfield_key_flags)
     .flags(DENYOOM)
-    .acl(category::BITMAP)
     .doc(
-        Group::Bitmap,
         "3.2.0",
         "O(1) for each operation, and O(N) in the length of the string if any of them writes",
         "Reads and writes integers of any width inside a string.",
@@ -75,9 +73,7 @@ pub static ROWS: &[Spec] = &[
     .args(&[key_arg("key", 0), one_of("operation", &[GET_FIELD, WRITE_FIELD]).multiple().optional()]),
     read(Id::BitfieldRo, "bitfield_ro", at_least(2), &[key(1, RO | ACCESS)], bitmap::bitfield_ro)
         .flags(FAST)
-        .acl(category::BITMAP)
         .doc(
-            Group::Bitmap,
             "6.0.0",
             "O(1) for each operation",
             "Reads integers of any width inside a string.",
@@ -91,9 +87,7 @@ pub static ROWS: &[Spec] = &[
         bitmap::bitop,
     )
     .flags(DENYOOM)
-    .acl(category::BITMAP)
     .doc(
-        Group::Bitmap,
         "2.6.0",
         "O(N) in the length of all strings",
         "Combines several strings bit by bit and stores the result.",
@@ -104,9 +98,7 @@ pub static ROWS: &[Spec] = &[
         key_arg("key", 1).multiple(),
     ]),
     read(Id::Bitpos, "bitpos", at_least(3), &[key(1, RO | ACCESS)], bitmap::bitpos)
-        .acl(category::BITMAP)
         .doc(
-            Group::Bitmap,
             "2.8.7",
             "O(N) in the length of the range",
             "Finds the first bit of a string, or of a part of it, that is set or not set.",
@@ -122,17 +114,14 @@ pub static ROWS: &[Spec] = &[
         ]),
     read(Id::Getbit, "getbit", exactly(3), &[key(1, RO | ACCESS)], bitmap::getbit)
         .flags(FAST)
-        .acl(category::BITMAP)
-        .doc(Group::Bitmap, "2.2.0", "O(1)", "Answers one bit of a string.")
+        .doc("2.2.0", "O(1)", "Answers one bit of a string.")
         .args(&[key_arg("key", 0), integer("offset")]),
     write(Id::Setbit, "setbit", exactly(4), &[key(1, RW | ACCESS | UPDATE)], bitmap::setbit)
         .flags(DENYOOM)
-        .acl(category::BITMAP)
         .doc(
-            Group::Bitmap,
             "2.2.0",
             "O(N) in the length of the resulting value",
             "Sets or clears one bit of a string and answers the one before; creates the key if it is missing.",
         )
         .args(&[key_arg("key", 0), integer("offset"), integer("value")]),
-];
+]);

@@ -3,15 +3,16 @@
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;
 use crate::flags::flag::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
-use crate::spec::{at_least, container, exactly, local};
+use crate::spec::{Family, at_least, container, exactly, help, local};
 use crate::{Id, Spec};
 
 /// The command flags of the CLUSTER subcommands that change the topology.
 const CHANGE: u32 = NO_ASYNC_LOADING | ADMIN | STALE;
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::Cluster, categories: 0 };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Asking, "asking", exactly(1)).flags(FAST).acl(category::CONNECTION).doc(
-        Group::Cluster,
         "3.0.0",
         "O(1)",
         "Lets the next command pass to a slot that is being imported.",
@@ -19,64 +20,38 @@ pub static ROWS: &[Spec] = &[
     container(
         Id::Cluster,
         "cluster",
-        &[
+        &FAMILY.rows([
             local(Id::ClusterAddslots, "cluster|addslots", at_least(3))
                 .flags(CHANGE)
-                .doc(
-                    Group::Cluster,
-                    "3.0.0",
-                    "O(N) where N is the number of slots",
-                    "Assigns slots to this node.",
-                )
+                .doc("3.0.0", "O(N) where N is the number of slots", "Assigns slots to this node.")
                 .args(&[integer("slot").multiple()]),
             local(Id::ClusterAddslotsrange, "cluster|addslotsrange", at_least(4))
                 .flags(CHANGE)
-                .doc(
-                    Group::Cluster,
-                    "7.0.0",
-                    "O(N) where N is the number of slots",
-                    "Assigns ranges of slots to this node.",
-                )
+                .doc("7.0.0", "O(N) where N is the number of slots", "Assigns ranges of slots to this node.")
                 .args(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()]),
             local(Id::ClusterBumpepoch, "cluster|bumpepoch", exactly(2))
                 .flags(CHANGE)
                 .tips(&["nondeterministic_output"])
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Gives this node the highest config epoch."),
+                .doc("3.0.0", "O(1)", "Gives this node the highest config epoch."),
             local(Id::ClusterCancelslotmigrations, "cluster|cancelslotmigrations", exactly(2))
                 .flags(CHANGE)
-                .doc(
-                    Group::Cluster,
-                    "9.0.0",
-                    "O(1)",
-                    "Ends moves of slots that are under way, which there never are.",
-                ),
+                .doc("9.0.0", "O(1)", "Ends moves of slots that are under way, which there never are."),
             local(Id::ClusterCountFailureReports, "cluster|count-failure-reports", exactly(3))
                 .flags(ADMIN | STALE)
                 .tips(&["nondeterministic_output"])
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Answers how many nodes hold a node for failed.")
+                .doc("3.0.0", "O(1)", "Answers how many nodes hold a node for failed.")
                 .args(&[string("node-id")]),
             local(Id::ClusterCountkeysinslot, "cluster|countkeysinslot", exactly(3))
                 .flags(STALE)
-                .doc(
-                    Group::Cluster,
-                    "3.0.0",
-                    "O(N) where N is the number of keys in the slot",
-                    "Counts the keys of a slot.",
-                )
+                .doc("3.0.0", "O(N) where N is the number of keys in the slot", "Counts the keys of a slot.")
                 .args(&[integer("slot")]),
             local(Id::ClusterDelslots, "cluster|delslots", at_least(3))
                 .flags(CHANGE)
-                .doc(
-                    Group::Cluster,
-                    "3.0.0",
-                    "O(N) where N is the number of slots",
-                    "Takes slots from whoever owns them.",
-                )
+                .doc("3.0.0", "O(N) where N is the number of slots", "Takes slots from whoever owns them.")
                 .args(&[integer("slot").multiple()]),
             local(Id::ClusterDelslotsrange, "cluster|delslotsrange", at_least(4))
                 .flags(CHANGE)
                 .doc(
-                    Group::Cluster,
                     "7.0.0",
                     "O(N) where N is the number of slots",
                     "Takes ranges of slots from whoever owns them.",
@@ -84,67 +59,45 @@ pub static ROWS: &[Spec] = &[
                 .args(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()]),
             local(Id::ClusterFailover, "cluster|failover", at_least(2))
                 .flags(CHANGE)
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Makes this replica the master in place of its own.")
+                .doc("3.0.0", "O(1)", "Makes this replica the master in place of its own.")
                 .args(&[
                     one_of("options", &[word("force", "FORCE"), word("takeover", "TAKEOVER")]).optional()
                 ]),
             local(Id::ClusterFlushslots, "cluster|flushslots", exactly(2)).flags(CHANGE).doc(
-                Group::Cluster,
                 "3.0.0",
                 "O(1)",
                 "Takes all its slots from this node.",
             ),
             local(Id::ClusterForget, "cluster|forget", exactly(3))
                 .flags(CHANGE)
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Removes a node from the cluster.")
+                .doc("3.0.0", "O(1)", "Removes a node from the cluster.")
                 .args(&[string("node-id")]),
             local(Id::ClusterGetkeysinslot, "cluster|getkeysinslot", exactly(4))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
-                .doc(
-                    Group::Cluster,
-                    "3.0.0",
-                    "O(N) where N is the number of keys asked for",
-                    "Lists keys of a slot.",
-                )
+                .doc("3.0.0", "O(N) where N is the number of keys asked for", "Lists keys of a slot.")
                 .args(&[integer("slot"), integer("count")]),
             local(Id::ClusterGetslotmigrations, "cluster|getslotmigrations", exactly(2)).flags(CHANGE).doc(
-                Group::Cluster,
                 "9.0.0",
                 "O(N) where N is the number of moves",
                 "Lists the last moves of slots that this node was asked for.",
             ),
-            local(Id::ClusterHelp, "cluster|help", exactly(2)).flags(LOADING | STALE).doc(
-                Group::Cluster,
-                "5.0.0",
-                "O(1)",
-                "Lists the subcommands.",
-            ),
+            help(Id::ClusterHelp, "cluster|help", "5.0.0"),
             local(Id::ClusterInfo, "cluster|info", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
-                .doc(
-                    Group::Cluster,
-                    "3.0.0",
-                    "O(1)",
-                    "Answers the state of the cluster as this node sees it.",
-                ),
+                .doc("3.0.0", "O(1)", "Answers the state of the cluster as this node sees it."),
             local(Id::ClusterKeyslot, "cluster|keyslot", exactly(3))
                 .flags(STALE)
-                .doc(Group::Cluster, "3.0.0", "O(N) in the length of the key", "Answers the slot of a key.")
+                .doc("3.0.0", "O(N) in the length of the key", "Answers the slot of a key.")
                 .args(&[string("key")]),
             local(Id::ClusterLinks, "cluster|links", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
-                .doc(
-                    Group::Cluster,
-                    "7.0.0",
-                    "O(N) where N is the number of nodes",
-                    "Describes the links to other nodes.",
-                ),
+                .doc("7.0.0", "O(N) where N is the number of nodes", "Describes the links to other nodes."),
             local(Id::ClusterMeet, "cluster|meet", at_least(4))
                 .flags(CHANGE)
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Joins this node and another into one cluster.")
+                .doc("3.0.0", "O(1)", "Joins this node and another into one cluster.")
                 .args(&[
                     string("ip"),
                     integer("port"),
@@ -154,7 +107,6 @@ pub static ROWS: &[Spec] = &[
                 .flags(ADMIN | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
-                    Group::Cluster,
                     "0.1.0",
                     "O(N) where N is the number of meta nodes",
                     "Looks at and changes the members of the meta service.",
@@ -162,12 +114,7 @@ pub static ROWS: &[Spec] = &[
                 .args(&[string("action"), string("argument").optional().multiple()]),
             local(Id::ClusterMigrateslots, "cluster|migrateslots", at_least(4))
                 .flags(CHANGE)
-                .doc(
-                    Group::Cluster,
-                    "9.0.0",
-                    "O(N) where N is the number of slots",
-                    "Moves slots of this node to others.",
-                )
+                .doc("9.0.0", "O(N) where N is the number of slots", "Moves slots of this node to others.")
                 .args(&[block(
                     "migration-group",
                     &[
@@ -181,7 +128,6 @@ pub static ROWS: &[Spec] = &[
             local(Id::ClusterMigration, "cluster|migration", at_least(4))
                 .flags(CHANGE)
                 .doc(
-                    Group::Cluster,
                     "8.4.0",
                     "O(N) where N is the number of slots",
                     "Moves slots to this node, and tells of such moves.",
@@ -199,7 +145,6 @@ pub static ROWS: &[Spec] = &[
                     ],
                 )]),
             local(Id::ClusterMyid, "cluster|myid", exactly(2)).flags(STALE).doc(
-                Group::Cluster,
                 "3.0.0",
                 "O(1)",
                 "Answers the id of this node.",
@@ -207,52 +152,40 @@ pub static ROWS: &[Spec] = &[
             local(Id::ClusterMyshardid, "cluster|myshardid", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
-                .doc(Group::Cluster, "7.2.0", "O(1)", "Answers the id of this node's shard."),
+                .doc("7.2.0", "O(1)", "Answers the id of this node's shard."),
             local(Id::ClusterNodes, "cluster|nodes", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
-                .doc(
-                    Group::Cluster,
-                    "3.0.0",
-                    "O(N) where N is the number of nodes",
-                    "Describes all nodes of the cluster.",
-                ),
+                .doc("3.0.0", "O(N) where N is the number of nodes", "Describes all nodes of the cluster."),
             local(Id::ClusterReplicas, "cluster|replicas", exactly(3))
                 .flags(ADMIN | STALE)
                 .tips(&["nondeterministic_output"])
-                .doc(
-                    Group::Cluster,
-                    "5.0.0",
-                    "O(N) where N is the number of replicas",
-                    "Describes the replicas of a node.",
-                )
+                .doc("5.0.0", "O(N) where N is the number of replicas", "Describes the replicas of a node.")
                 .args(&[string("node-id")]),
             local(Id::ClusterReplicate, "cluster|replicate", exactly(3))
                 .flags(CHANGE)
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Makes this node a replica of a master.")
+                .doc("3.0.0", "O(1)", "Makes this node a replica of a master.")
                 .args(&[string("node-id")]),
             local(Id::ClusterReset, "cluster|reset", at_least(2))
                 .flags(ADMIN | STALE | NOSCRIPT)
                 .doc(
-                    Group::Cluster,
                     "3.0.0",
                     "O(N) where N is the number of known nodes",
                     "Takes this node out of its cluster.",
                 )
                 .args(&[one_of("reset-type", &[word("hard", "HARD"), word("soft", "SOFT")]).optional()]),
             local(Id::ClusterSaveconfig, "cluster|saveconfig", exactly(2)).flags(CHANGE).doc(
-                Group::Cluster,
                 "3.0.0",
                 "O(1)",
                 "Answers when the topology is durable, which it always is.",
             ),
             local(Id::ClusterSetConfigEpoch, "cluster|set-config-epoch", exactly(3))
                 .flags(CHANGE)
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Sets the config epoch of a node that knows no other.")
+                .doc("3.0.0", "O(1)", "Sets the config epoch of a node that knows no other.")
                 .args(&[integer("config-epoch")]),
             local(Id::ClusterSetslot, "cluster|setslot", at_least(4))
                 .flags(CHANGE)
-                .doc(Group::Cluster, "3.0.0", "O(1)", "Sets how a slot is assigned, or that it is migrating.")
+                .doc("3.0.0", "O(1)", "Sets how a slot is assigned, or that it is migrating.")
                 .args(&[
                     integer("slot"),
                     one_of(
@@ -269,7 +202,6 @@ pub static ROWS: &[Spec] = &[
                 .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
-                    Group::Cluster,
                     "7.0.0",
                     "O(N) where N is the number of nodes",
                     "Describes which nodes serve which slots.",
@@ -277,29 +209,22 @@ pub static ROWS: &[Spec] = &[
             local(Id::ClusterSlaves, "cluster|slaves", exactly(3))
                 .flags(ADMIN | STALE)
                 .tips(&["nondeterministic_output"])
-                .doc(
-                    Group::Cluster,
-                    "3.0.0",
-                    "O(N) where N is the number of replicas",
-                    "Describes the replicas of a node.",
-                )
+                .doc("3.0.0", "O(N) where N is the number of replicas", "Describes the replicas of a node.")
                 .deprecated("5.0.0", "`CLUSTER REPLICAS`")
                 .args(&[string("node-id")]),
             local(Id::ClusterSlots, "cluster|slots", exactly(2))
                 .flags(LOADING | STALE)
                 .tips(&["nondeterministic_output"])
                 .doc(
-                    Group::Cluster,
                     "3.0.0",
                     "O(N) where N is the number of nodes",
                     "Describes which nodes serve which slots, range by range.",
                 )
                 .deprecated("7.0.0", "`CLUSTER SHARDS`"),
-        ],
+        ]),
     )
-    .doc(Group::Cluster, "3.0.0", "Depends on the subcommand.", "Looks at and changes the cluster."),
+    .doc("3.0.0", "Depends on the subcommand.", "Looks at and changes the cluster."),
     local(Id::Readonly, "readonly", exactly(1)).flags(FAST | LOADING | STALE).acl(category::CONNECTION).doc(
-        Group::Cluster,
         "3.0.0",
         "O(1)",
         "Allows reads from replicas on the connection.",
@@ -307,5 +232,5 @@ pub static ROWS: &[Spec] = &[
     local(Id::Readwrite, "readwrite", exactly(1))
         .flags(FAST | LOADING | STALE)
         .acl(category::CONNECTION)
-        .doc(Group::Cluster, "3.0.0", "O(1)", "Ends READONLY."),
-];
+        .doc("3.0.0", "O(1)", "Ends READONLY."),
+]);

@@ -3,64 +3,47 @@
 use crate::doc::{Group, block, integer, one_of, string, word};
 use crate::flags::category;
 use crate::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NOSCRIPT, STALE};
-use crate::spec::{at_least, container, exactly, local};
+use crate::spec::{Family, at_least, container, exactly, help, local};
 use crate::{Id, Spec};
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::Connection, categories: category::CONNECTION };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Auth, "auth", at_least(2))
         .flags(NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY)
-        .acl(category::CONNECTION)
-        .doc(Group::Connection, "1.0.0", "O(1)", "Authenticates the connection.")
+        .doc("1.0.0", "O(1)", "Authenticates the connection.")
         .args(&[string("username").since("6.0.0").optional(), string("password")]),
     container(
         Id::Client,
         "client",
-        &[
+        &FAMILY.rows([
             local(Id::ClientCaching, "client|caching", exactly(3))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "6.0.0",
-                    "O(1)",
-                    "Says whether the keys of the next command are tracked.",
-                )
+                .doc("6.0.0", "O(1)", "Says whether the keys of the next command are tracked.")
                 .args(&[one_of("mode", &[word("yes", "YES"), word("no", "NO")])]),
-            local(Id::ClientGetname, "client|getname", exactly(2))
-                .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(Group::Connection, "2.6.9", "O(1)", "Answers the name of the connection."),
-            local(Id::ClientGetredir, "client|getredir", exactly(2))
-                .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "6.0.0",
-                    "O(1)",
-                    "Answers the id of the connection that is told of changed keys.",
-                ),
-            local(Id::ClientHelp, "client|help", exactly(2))
-                .flags(LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(Group::Connection, "5.0.0", "O(1)", "Lists the subcommands."),
-            local(Id::ClientId, "client|id", exactly(2))
-                .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(Group::Connection, "5.0.0", "O(1)", "Answers the id of the connection."),
+            local(Id::ClientGetname, "client|getname", exactly(2)).flags(NOSCRIPT | LOADING | STALE).doc(
+                "2.6.9",
+                "O(1)",
+                "Answers the name of the connection.",
+            ),
+            local(Id::ClientGetredir, "client|getredir", exactly(2)).flags(NOSCRIPT | LOADING | STALE).doc(
+                "6.0.0",
+                "O(1)",
+                "Answers the id of the connection that is told of changed keys.",
+            ),
+            help(Id::ClientHelp, "client|help", "5.0.0"),
+            local(Id::ClientId, "client|id", exactly(2)).flags(NOSCRIPT | LOADING | STALE).doc(
+                "5.0.0",
+                "O(1)",
+                "Answers the id of the connection.",
+            ),
             local(Id::ClientInfo, "client|info", exactly(2))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
                 .tips(&["nondeterministic_output"])
-                .doc(Group::Connection, "6.2.0", "O(1)", "Describes the connection."),
+                .doc("6.2.0", "O(1)", "Describes the connection."),
             local(Id::ClientKill, "client|kill", at_least(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "2.4.0",
-                    "O(N) where N is the number of connections",
-                    "Closes connections.",
-                )
+                .doc("2.4.0", "O(N) where N is the number of connections", "Closes connections.")
                 .args(&[one_of(
                     "filter",
                     &[
@@ -95,10 +78,8 @@ pub static ROWS: &[Spec] = &[
                 )]),
             local(Id::ClientList, "client|list", at_least(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
                 .tips(&["nondeterministic_output"])
                 .doc(
-                    Group::Connection,
                     "2.4.0",
                     "O(N) where N is the number of connections",
                     "Describes all connections of this node.",
@@ -120,62 +101,39 @@ pub static ROWS: &[Spec] = &[
                 ]),
             local(Id::ClientNoEvict, "client|no-evict", exactly(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "7.0.0",
-                    "O(1)",
-                    "Exempts the connection from being evicted for its memory.",
-                )
+                .doc("7.0.0", "O(1)", "Exempts the connection from being evicted for its memory.")
                 .args(&[one_of("enabled", &[word("on", "ON"), word("off", "OFF")])]),
             local(Id::ClientNoTouch, "client|no-touch", exactly(3))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "7.2.0",
-                    "O(1)",
-                    "Keeps the connection's commands from marking keys as used.",
-                )
+                .doc("7.2.0", "O(1)", "Keeps the connection's commands from marking keys as used.")
                 .args(&[one_of("enabled", &[word("on", "ON"), word("off", "OFF")])]),
             local(Id::ClientPause, "client|pause", at_least(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "3.0.0",
-                    "O(1)",
-                    "Holds back the commands of all connections of this node for a while.",
-                )
+                .doc("3.0.0", "O(1)", "Holds back the commands of all connections of this node for a while.")
                 .args(&[
                     integer("timeout"),
                     one_of("mode", &[word("write", "WRITE"), word("all", "ALL")]).since("6.2.0").optional(),
                 ]),
             local(Id::ClientReply, "client|reply", exactly(3))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(Group::Connection, "3.2.0", "O(1)", "Switches the replies to the connection on or off.")
+                .doc("3.2.0", "O(1)", "Switches the replies to the connection on or off.")
                 .args(&[one_of("action", &[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")])]),
             local(Id::ClientSetinfo, "client|setinfo", exactly(4))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                .doc(Group::Connection, "7.2.0", "O(1)", "Records the name or version of the client library.")
+                .doc("7.2.0", "O(1)", "Records the name or version of the client library.")
                 .args(&[one_of(
                     "attr",
                     &[string("libname").token("lib-name"), string("libver").token("lib-ver")],
                 )]),
             local(Id::ClientSetname, "client|setname", exactly(3))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
                 .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
-                .doc(Group::Connection, "2.6.9", "O(1)", "Names the connection.")
+                .doc("2.6.9", "O(1)", "Names the connection.")
                 .args(&[string("connection-name")]),
             local(Id::ClientTracking, "client|tracking", at_least(3))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
                 .doc(
-                    Group::Connection,
                     "6.0.0",
                     "O(1). Some options may introduce additional complexity.",
                     "Switches telling the connection of changed keys, which it may cache, on or off.",
@@ -191,48 +149,27 @@ pub static ROWS: &[Spec] = &[
                 ]),
             local(Id::ClientTrackinginfo, "client|trackinginfo", exactly(2))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "6.2.0",
-                    "O(1)",
-                    "Answers what the connection is told of changed keys.",
-                ),
+                .doc("6.2.0", "O(1)", "Answers what the connection is told of changed keys."),
             local(Id::ClientUnblock, "client|unblock", at_least(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "5.0.0",
-                    "O(1)",
-                    "Wakes a connection that waits in a blocking command.",
-                )
+                .doc("5.0.0", "O(1)", "Wakes a connection that waits in a blocking command.")
                 .args(&[
                     integer("client-id"),
                     one_of("unblock-type", &[word("timeout", "TIMEOUT"), word("error", "ERROR")]).optional(),
                 ]),
             local(Id::ClientUnpause, "client|unpause", exactly(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
-                .acl(category::CONNECTION)
-                .doc(
-                    Group::Connection,
-                    "6.2.0",
-                    "O(N) where N is the number of connections",
-                    "Ends CLIENT PAUSE.",
-                ),
-        ],
+                .doc("6.2.0", "O(N) where N is the number of connections", "Ends CLIENT PAUSE."),
+        ]),
     )
-    .doc(Group::Connection, "2.4.0", "Depends on the subcommand.", "Looks at and manages connections."),
+    .doc("2.4.0", "Depends on the subcommand.", "Looks at and manages connections."),
     local(Id::Echo, "echo", exactly(2))
         .flags(LOADING | STALE | FAST)
-        .acl(category::CONNECTION)
-        .doc(Group::Connection, "1.0.0", "O(1)", "Answers its argument.")
+        .doc("1.0.0", "O(1)", "Answers its argument.")
         .args(&[string("message")]),
     local(Id::Hello, "hello", at_least(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY)
-        .acl(category::CONNECTION)
         .doc(
-            Group::Connection,
             "6.0.0",
             "O(1)",
             "Chooses the protocol version; authenticates and names the connection if wanted.",
@@ -248,30 +185,28 @@ pub static ROWS: &[Spec] = &[
         .optional()]),
     local(Id::Ping, "ping", at_least(1))
         .flags(FAST)
-        .acl(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .doc(Group::Connection, "1.0.0", "O(1)", "Answers PONG, or its argument.")
+        .doc("1.0.0", "O(1)", "Answers PONG, or its argument.")
         .args(&[string("message").optional()]),
     local(Id::Quit, "quit", at_least(1))
         .flags(ALLOW_BUSY | NOSCRIPT | LOADING | STALE | FAST | NO_AUTH)
-        .acl(category::CONNECTION)
-        .doc(Group::Connection, "1.0.0", "O(1)", "Closes the connection.")
+        .doc("1.0.0", "O(1)", "Closes the connection.")
         .deprecated("7.2.0", "just closing the connection"),
     local(Id::Reset, "reset", exactly(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY)
-        .acl(category::CONNECTION)
-        .doc(Group::Connection, "6.2.0", "O(1)", "Puts the connection back into its first state."),
+        .doc("6.2.0", "O(1)", "Puts the connection back into its first state."),
     local(Id::Select, "select", exactly(2))
         .flags(LOADING | STALE | FAST)
-        .acl(category::CONNECTION)
-        .doc(Group::Connection, "1.0.0", "O(1)", "Chooses the database of the connection.")
+        .doc("1.0.0", "O(1)", "Chooses the database of the connection.")
         .args(&[integer("index")]),
+]);
+
+/// The rows of the commands that wait for replication, which Redis documents as generic commands.
+pub static WAIT_ROWS: &[Spec] = &Family { group: Group::Generic, ..FAMILY }.rows([
     local(Id::Wait, "wait", exactly(3))
         .needs_groups()
-        .acl(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .doc(
-            Group::Generic,
             "3.0.0",
             "O(N) where N is the number of groups that were written to",
             "Waits until replicas have what the connection wrote, and counts them.",
@@ -280,13 +215,11 @@ pub static ROWS: &[Spec] = &[
     local(Id::Waitaof, "waitaof", exactly(4))
         .needs_groups()
         .flags(NOSCRIPT)
-        .acl(category::CONNECTION)
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .doc(
-            Group::Generic,
             "7.2.0",
             "O(N) where N is the number of groups that were written to",
             "Waits until what the connection wrote is synced by leaders and replicas, and counts them.",
         )
         .args(&[integer("numlocal"), integer("numreplicas"), integer("timeout")]),
-];
+]);

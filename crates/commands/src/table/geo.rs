@@ -7,7 +7,7 @@ use crate::handler::geo;
 use crate::keyspec::key_flag::{ACCESS, OW, RO, RW, UPDATE};
 use crate::keyspec::{KeySpec, key, target};
 use crate::options;
-use crate::spec::{at_least, read, write};
+use crate::spec::{Family, at_least, read, write};
 use crate::{Id, Spec};
 
 const UNIT: &[Arg] = &[word("m", "M"), word("km", "KM"), word("ft", "FT"), word("mi", "MI")];
@@ -66,12 +66,12 @@ const fn without_store(args: &'static [Arg]) -> &'static [Arg] {
     }
 }
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::Geo, categories: category::GEO };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     write(Id::Geoadd, "geoadd", at_least(5), &[key(1, RW | UPDATE)], geo::geoadd)
         .flags(DENYOOM)
-        .acl(category::GEO)
         .doc(
-            Group::Geo,
             "3.2.0",
             "O(log(N)) for each member, where N is the size of the set",
             "Adds places to a sorted set, or moves them; creates the key if it is missing.",
@@ -83,21 +83,13 @@ pub static ROWS: &[Spec] = &[
             block("data", &[double("longitude"), double("latitude"), string("member")]).multiple(),
         ]),
     read(Id::Geodist, "geodist", at_least(4), &[key(1, RO | ACCESS)], geo::geodist)
-        .acl(category::GEO)
-        .doc(Group::Geo, "3.2.0", "O(1)", "Answers the distance between two members.")
+        .doc("3.2.0", "O(1)", "Answers the distance between two members.")
         .args(&[key_arg("key", 0), string("member1"), string("member2"), one_of("unit", UNIT).optional()]),
     read(Id::Geohash, "geohash", at_least(2), &[key(1, RO | ACCESS)], geo::geohash)
-        .acl(category::GEO)
-        .doc(
-            Group::Geo,
-            "3.2.0",
-            "O(1) for each member",
-            "Answers the places of members as geohashes of 11 letters.",
-        )
+        .doc("3.2.0", "O(1) for each member", "Answers the places of members as geohashes of 11 letters.")
         .args(PLACES),
     read(Id::Geopos, "geopos", at_least(2), &[key(1, RO | ACCESS)], geo::geopos)
-        .acl(category::GEO)
-        .doc(Group::Geo, "3.2.0", "O(1) for each member", "Answers the longitudes and latitudes of members.")
+        .doc("3.2.0", "O(1) for each member", "Answers the longitudes and latitudes of members.")
         .args(PLACES),
     write(
         Id::Georadius,
@@ -107,9 +99,7 @@ pub static ROWS: &[Spec] = &[
         geo::georadius,
     )
     .flags(DENYOOM)
-    .acl(category::GEO)
     .doc(
-        Group::Geo,
         "3.2.0",
         "O(N+log(M)) where N is the number of members around the circle and M the size of the set",
         "Finds the members in a circle, and may store them.",
@@ -117,9 +107,7 @@ pub static ROWS: &[Spec] = &[
     .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")
     .args(AROUND_POINT),
     read(Id::GeoradiusRo, "georadius_ro", at_least(6), &[key(1, RO | ACCESS)], geo::georadius_ro)
-        .acl(category::GEO)
         .doc(
-            Group::Geo,
             "3.2.10",
             "O(N+log(M)) where N is the number of members around the circle and M the size of the set",
             "Finds the members in a circle.",
@@ -134,9 +122,7 @@ pub static ROWS: &[Spec] = &[
         geo::georadiusbymember,
     )
     .flags(DENYOOM)
-    .acl(category::GEO)
     .doc(
-        Group::Geo,
         "3.2.0",
         "O(N+log(M)) where N is the number of members around the circle and M the size of the set",
         "Finds the members in a circle around one of them, and may store them.",
@@ -150,9 +136,7 @@ pub static ROWS: &[Spec] = &[
         &[key(1, RO | ACCESS)],
         geo::georadiusbymember_ro,
     )
-    .acl(category::GEO)
     .doc(
-        Group::Geo,
         "3.2.10",
         "O(N+log(M)) where N is the number of members around the circle and M the size of the set",
         "Finds the members in a circle around one of them.",
@@ -160,9 +144,7 @@ pub static ROWS: &[Spec] = &[
     .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments")
     .args(without_store(AROUND_MEMBER)),
     read(Id::Geosearch, "geosearch", at_least(7), &[key(1, RO | ACCESS)], geo::geosearch)
-        .acl(category::GEO)
         .doc(
-            Group::Geo,
             "6.2.0",
             "O(N+log(M)) where N is the number of members around the area and M the size of the set",
             "Finds the members in a circle or a box.",
@@ -185,9 +167,7 @@ pub static ROWS: &[Spec] = &[
         geo::geosearchstore,
     )
     .flags(DENYOOM)
-    .acl(category::GEO)
     .doc(
-        Group::Geo,
         "6.2.0",
         "O(N+log(M)) where N is the number of members around the area and M the size of the set",
         "Stores the members in a circle or a box of another sorted set.",
@@ -201,4 +181,4 @@ pub static ROWS: &[Spec] = &[
         block("count-block", COUNT_OR_ANY).optional(),
         word("storedist", "STOREDIST").optional(),
     ]),
-];
+]);

@@ -7,7 +7,7 @@ use crate::handler::hash;
 use crate::keyspec::key_flag::{ACCESS, DELETE, RO, RW, UPDATE};
 use crate::keyspec::{KeySpec, key};
 use crate::namespace::Spread;
-use crate::spec::{ReadFn, WriteFn, at_least, read, write};
+use crate::spec::{Family, ReadFn, WriteFn, at_least, read, write};
 use crate::{Id, Merge, Spec};
 
 const CONDITION: Arg =
@@ -27,25 +27,26 @@ const BY_FIELD: Spread = Spread::Counted { step: 1, merge: Some(Merge::ByKeyOrde
 const COST: &str = "O(N) where N is the number of fields named";
 
 const fn set(id: Id, name: &'static str, handler: WriteFn) -> Spec {
-    write(id, name, at_least(6), WRITTEN_KEY, handler).flags(DENYOOM | FAST).acl(category::HASH)
+    write(id, name, at_least(6), WRITTEN_KEY, handler).flags(DENYOOM | FAST)
 }
 
 const fn ttl_query(id: Id, name: &'static str, handler: ReadFn, summary: &'static str) -> Spec {
     read(id, name, at_least(5), READ_KEY, handler)
         .flags(FAST)
-        .acl(category::HASH)
-        .doc(Group::Hash, "7.4.0", COST, summary)
+        .doc("7.4.0", COST, summary)
         .args(KEY_AND_FIELDS)
 }
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::Hash, categories: category::HASH };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     set(Id::Hexpire, "hexpire", hash::hexpire)
         .spread(BY_FIELD)
-        .doc(Group::Hash, "7.4.0", COST, "Sets the time to live of fields of a hash in seconds.")
+        .doc("7.4.0", COST, "Sets the time to live of fields of a hash in seconds.")
         .args(&[key_arg("key", 0), integer("seconds"), CONDITION, FIELDS]),
     set(Id::Hexpireat, "hexpireat", hash::hexpireat)
         .spread(BY_FIELD)
-        .doc(Group::Hash, "7.4.0", COST, "Sets the moment at which fields of a hash expire, in Unix seconds.")
+        .doc("7.4.0", COST, "Sets the moment at which fields of a hash expire, in Unix seconds.")
         .args(&[key_arg("key", 0), unix_time("unix-time-seconds"), CONDITION, FIELDS]),
     ttl_query(
         Id::Hexpiretime,
@@ -58,19 +59,12 @@ pub static ROWS: &[Spec] = &[
     write(Id::Hgetdel, "hgetdel", at_least(5), &[key(1, RW | ACCESS | DELETE)], hash::hgetdel)
         .spread(BY_FIELD)
         .flags(FAST)
-        .acl(category::HASH)
-        .doc(Group::Hash, "8.0.0", COST, "Answers the values of fields of a hash and deletes the fields.")
+        .doc("8.0.0", COST, "Answers the values of fields of a hash and deletes the fields.")
         .args(KEY_AND_FIELDS),
     write(Id::Hgetex, "hgetex", at_least(5), &[key(1, RW | ACCESS | UPDATE)], hash::hgetex)
         .spread(BY_FIELD)
         .flags(FAST)
-        .acl(category::HASH)
-        .doc(
-            Group::Hash,
-            "8.0.0",
-            COST,
-            "Answers the values of fields of a hash, and sets or removes their expiry.",
-        )
+        .doc("8.0.0", COST, "Answers the values of fields of a hash, and sets or removes their expiry.")
         .args(&[
             key_arg("key", 0),
             one_of("expiration", &[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]).optional(),
@@ -79,21 +73,15 @@ pub static ROWS: &[Spec] = &[
     write(Id::Hpersist, "hpersist", at_least(5), WRITTEN_KEY, hash::hpersist)
         .spread(BY_FIELD)
         .flags(FAST)
-        .acl(category::HASH)
-        .doc(Group::Hash, "7.4.0", COST, "Removes the expiry of fields of a hash.")
+        .doc("7.4.0", COST, "Removes the expiry of fields of a hash.")
         .args(KEY_AND_FIELDS),
     set(Id::Hpexpire, "hpexpire", hash::hpexpire)
         .spread(BY_FIELD)
-        .doc(Group::Hash, "7.4.0", COST, "Sets the time to live of fields of a hash in milliseconds.")
+        .doc("7.4.0", COST, "Sets the time to live of fields of a hash in milliseconds.")
         .args(&[key_arg("key", 0), integer("milliseconds"), CONDITION, FIELDS]),
     set(Id::Hpexpireat, "hpexpireat", hash::hpexpireat)
         .spread(BY_FIELD)
-        .doc(
-            Group::Hash,
-            "7.4.0",
-            COST,
-            "Sets the moment at which fields of a hash expire, in Unix milliseconds.",
-        )
+        .doc("7.4.0", COST, "Sets the moment at which fields of a hash expire, in Unix milliseconds.")
         .args(&[key_arg("key", 0), unix_time("unix-time-milliseconds"), CONDITION, FIELDS]),
     ttl_query(
         Id::Hpexpiretime,
@@ -113,8 +101,7 @@ pub static ROWS: &[Spec] = &[
     write(Id::Hsetex, "hsetex", at_least(6), WRITTEN_KEY, hash::hsetex)
         .spread(Spread::Counted { step: 2, merge: None })
         .flags(DENYOOM | FAST)
-        .acl(category::HASH)
-        .doc(Group::Hash, "8.0.0", COST, "Sets fields of a hash and when they expire.")
+        .doc("8.0.0", COST, "Sets fields of a hash and when they expire.")
         .args(&[
             key_arg("key", 0),
             one_of("condition", &[word("fnx", "FNX"), word("fxx", "FXX")]).optional(),
@@ -129,4 +116,4 @@ pub static ROWS: &[Spec] = &[
     )
     .spread(BY_FIELD)
     .tips(&["nondeterministic_output"]),
-];
+]);

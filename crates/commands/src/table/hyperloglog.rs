@@ -6,15 +6,15 @@ use crate::flags::flag::{ADMIN, DENYOOM, FAST};
 use crate::handler::hyperloglog;
 use crate::keyspec::key_flag::{ACCESS, INSERT, RO, RW};
 use crate::keyspec::{key, keys};
-use crate::spec::{at_least, exactly, local, write};
+use crate::spec::{Family, at_least, exactly, local, write};
 use crate::{Id, Spec};
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::HyperLogLog, categories: category::HYPERLOGLOG };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     write(Id::Pfadd, "pfadd", at_least(2), &[key(1, RW | INSERT)], hyperloglog::pfadd)
         .flags(DENYOOM | FAST)
-        .acl(category::HYPERLOGLOG)
         .doc(
-            Group::HyperLogLog,
             "2.8.9",
             "O(1) for each element",
             "Adds elements to a HyperLogLog; creates the key if it is missing.",
@@ -29,9 +29,7 @@ pub static ROWS: &[Spec] = &[
         hyperloglog::pfcount,
     )
     .shown_as_read()
-    .acl(category::HYPERLOGLOG)
     .doc(
-        Group::HyperLogLog,
         "2.8.9",
         "O(1) for one key that has not changed since it was last counted, else O(N) in the number of keys with a large constant",
         "Estimates how many different elements were added to one HyperLogLog or to any of several.",
@@ -39,9 +37,8 @@ pub static ROWS: &[Spec] = &[
     .args(&[key_arg("key", 0).multiple()]),
     write(Id::Pfdebug, "pfdebug", exactly(3), &[key(2, RW | ACCESS)], hyperloglog::pfdebug)
         .flags(DENYOOM | ADMIN)
-        .acl(category::HYPERLOGLOG)
         .system()
-        .doc(Group::HyperLogLog, "2.8.9", "N/A", "Looks into a HyperLogLog: GETREG, DECODE, ENCODING or TODENSE.")
+        .doc("2.8.9", "N/A", "Looks into a HyperLogLog: GETREG, DECODE, ENCODING or TODENSE.")
         .args(&[string("subcommand"), key_arg("key", 0)]),
     write(
         Id::Pfmerge,
@@ -51,9 +48,7 @@ pub static ROWS: &[Spec] = &[
         hyperloglog::pfmerge,
     )
     .flags(DENYOOM)
-    .acl(category::HYPERLOGLOG)
     .doc(
-        Group::HyperLogLog,
         "2.8.9",
         "O(N) in the number of keys, with a large constant",
         "Merges HyperLogLogs into one.",
@@ -61,7 +56,6 @@ pub static ROWS: &[Spec] = &[
     .args(&[key_arg("destkey", 0), key_arg("sourcekey", 1).optional().multiple()]),
     local(Id::Pfselftest, "pfselftest", exactly(1))
         .flags(ADMIN)
-        .acl(category::HYPERLOGLOG)
         .system()
-        .doc(Group::HyperLogLog, "2.8.9", "N/A", "Tests HyperLogLogs: their encodings and their estimates."),
-];
+        .doc("2.8.9", "N/A", "Tests HyperLogLogs: their encodings and their estimates."),
+]);

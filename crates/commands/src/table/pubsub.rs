@@ -4,7 +4,7 @@
 use crate::doc::{Group, pattern, string};
 use crate::flags::flag::{FAST, LOADING, NOSCRIPT, PUBSUB, STALE};
 use crate::keyspec::{KeySpec, key, key_flag::NOT_KEY, keys};
-use crate::spec::{at_least, container, exactly, local};
+use crate::spec::{Family, at_least, container, exactly, help, local};
 use crate::{Id, Spec};
 
 static SHARD_CHANNEL: &[KeySpec] = &[key(1, NOT_KEY)];
@@ -12,11 +12,12 @@ static SHARD_CHANNELS: &[KeySpec] = &[keys(1, -1, 1, NOT_KEY)];
 
 const SUBSCRIBING: u32 = PUBSUB | NOSCRIPT | LOADING | STALE;
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::PubSub, categories: 0 };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Psubscribe, "psubscribe", at_least(2))
         .flags(SUBSCRIBING)
         .doc(
-            Group::PubSub,
             "2.0.0",
             "O(N) where N is the number of patterns",
             "Receives what is published to channels whose names match patterns.",
@@ -25,7 +26,6 @@ pub static ROWS: &[Spec] = &[
     local(Id::Publish, "publish", exactly(3))
         .flags(PUBSUB | LOADING | STALE | FAST)
         .doc(
-            Group::PubSub,
             "2.0.0",
             "O(N+M) where N is the number of subscribers and M the number of patterns",
             "Sends a message to the subscribers of a channel.",
@@ -34,24 +34,17 @@ pub static ROWS: &[Spec] = &[
     container(
         Id::Pubsub,
         "pubsub",
-        &[
+        &FAMILY.rows([
             local(Id::PubsubChannels, "pubsub|channels", at_least(2))
                 .flags(PUBSUB | LOADING | STALE)
                 .doc(
-                    Group::PubSub,
                     "2.8.0",
                     "O(N) where N is the number of channels with subscribers",
                     "Lists the channels that have subscribers.",
                 )
                 .args(&[pattern("pattern").optional()]),
-            local(Id::PubsubHelp, "pubsub|help", exactly(2)).flags(LOADING | STALE).doc(
-                Group::PubSub,
-                "6.2.0",
-                "O(1)",
-                "Lists the subcommands.",
-            ),
+            help(Id::PubsubHelp, "pubsub|help", "6.2.0"),
             local(Id::PubsubNumpat, "pubsub|numpat", exactly(2)).flags(PUBSUB | LOADING | STALE).doc(
-                Group::PubSub,
                 "2.8.0",
                 "O(1)",
                 "Counts the patterns that have subscribers.",
@@ -59,7 +52,6 @@ pub static ROWS: &[Spec] = &[
             local(Id::PubsubNumsub, "pubsub|numsub", at_least(2))
                 .flags(PUBSUB | LOADING | STALE)
                 .doc(
-                    Group::PubSub,
                     "2.8.0",
                     "O(N) where N is the number of channels",
                     "Counts the subscribers of channels, those of patterns not included.",
@@ -68,7 +60,6 @@ pub static ROWS: &[Spec] = &[
             local(Id::PubsubShardchannels, "pubsub|shardchannels", at_least(2))
                 .flags(PUBSUB | LOADING | STALE)
                 .doc(
-                    Group::PubSub,
                     "7.0.0",
                     "O(N) where N is the number of shard channels with subscribers",
                     "Lists the shard channels that have subscribers.",
@@ -77,29 +68,22 @@ pub static ROWS: &[Spec] = &[
             local(Id::PubsubShardnumsub, "pubsub|shardnumsub", at_least(2))
                 .flags(PUBSUB | LOADING | STALE)
                 .doc(
-                    Group::PubSub,
                     "7.0.0",
                     "O(N) where N is the number of shard channels",
                     "Counts the subscribers of shard channels.",
                 )
                 .args(&[string("shardchannel").optional().multiple()]),
-        ],
+        ]),
     )
-    .doc(Group::PubSub, "2.8.0", "Depends on the subcommand.", "Tells who subscribes to what."),
+    .doc("2.8.0", "Depends on the subcommand.", "Tells who subscribes to what."),
     local(Id::Punsubscribe, "punsubscribe", at_least(1))
         .flags(SUBSCRIBING)
-        .doc(
-            Group::PubSub,
-            "2.0.0",
-            "O(N) where N is the number of patterns",
-            "Ends subscriptions to patterns.",
-        )
+        .doc("2.0.0", "O(N) where N is the number of patterns", "Ends subscriptions to patterns.")
         .args(&[pattern("pattern").optional().multiple()]),
     local(Id::Spublish, "spublish", exactly(3))
         .keys(SHARD_CHANNEL)
         .flags(PUBSUB | LOADING | STALE | FAST)
         .doc(
-            Group::PubSub,
             "7.0.0",
             "O(N) where N is the number of subscribers",
             "Sends a message to the subscribers of a shard channel.",
@@ -109,7 +93,6 @@ pub static ROWS: &[Spec] = &[
         .keys(SHARD_CHANNELS)
         .flags(SUBSCRIBING)
         .doc(
-            Group::PubSub,
             "7.0.0",
             "O(N) where N is the number of shard channels",
             "Receives what is published to shard channels.",
@@ -117,30 +100,15 @@ pub static ROWS: &[Spec] = &[
         .args(&[string("shardchannel").multiple()]),
     local(Id::Subscribe, "subscribe", at_least(2))
         .flags(SUBSCRIBING)
-        .doc(
-            Group::PubSub,
-            "2.0.0",
-            "O(N) where N is the number of channels",
-            "Receives what is published to channels.",
-        )
+        .doc("2.0.0", "O(N) where N is the number of channels", "Receives what is published to channels.")
         .args(&[string("channel").multiple()]),
     local(Id::Sunsubscribe, "sunsubscribe", at_least(1))
         .keys(SHARD_CHANNELS)
         .flags(SUBSCRIBING)
-        .doc(
-            Group::PubSub,
-            "7.0.0",
-            "O(N) where N is the number of shard channels",
-            "Ends subscriptions to shard channels.",
-        )
+        .doc("7.0.0", "O(N) where N is the number of shard channels", "Ends subscriptions to shard channels.")
         .args(&[string("shardchannel").optional().multiple()]),
     local(Id::Unsubscribe, "unsubscribe", at_least(1))
         .flags(SUBSCRIBING)
-        .doc(
-            Group::PubSub,
-            "2.0.0",
-            "O(N) where N is the number of channels",
-            "Ends subscriptions to channels.",
-        )
+        .doc("2.0.0", "O(N) where N is the number of channels", "Ends subscriptions to channels.")
         .args(&[string("channel").optional().multiple()]),
-];
+]);

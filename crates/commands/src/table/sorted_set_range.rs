@@ -6,7 +6,7 @@ use crate::flags::flag::{DENYOOM, FAST};
 use crate::handler::sorted_set;
 use crate::keyspec::key;
 use crate::keyspec::key_flag::{ACCESS, DELETE, OW, RO, RW, UPDATE};
-use crate::spec::{at_least, exactly, read, write};
+use crate::spec::{Family, at_least, exactly, read, write};
 use crate::{Id, Spec};
 
 const SCORES: &[Arg] = &[key_arg("key", 0), double("min"), double("max")];
@@ -16,12 +16,12 @@ const LIMIT: &[Arg] = &[integer("offset"), integer("count")];
 const RANKED: &[Arg] =
     &[key_arg("key", 0), string("member"), word("withscore", "WITHSCORE").since("7.2.0").optional()];
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::SortedSet, categories: category::SORTEDSET };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Zcount, "zcount", exactly(4), &[key(1, RO | ACCESS)], sorted_set::zcount)
         .flags(FAST)
-        .acl(category::SORTEDSET)
         .doc(
-            Group::SortedSet,
             "2.0.0",
             "O(log(N)) where N is the size of the set",
             "Counts the members whose scores are in a range.",
@@ -29,18 +29,14 @@ pub static ROWS: &[Spec] = &[
         .args(SCORES),
     read(Id::Zlexcount, "zlexcount", exactly(4), &[key(1, RO | ACCESS)], sorted_set::zlexcount)
         .flags(FAST)
-        .acl(category::SORTEDSET)
         .doc(
-            Group::SortedSet,
             "2.8.9",
             "O(log(N)) where N is the size of the set",
             "Counts the members in a range of bytes; all must have the same score.",
         )
         .args(BYTES),
     read(Id::Zrange, "zrange", at_least(4), &[key(1, RO | ACCESS)], sorted_set::zrange)
-        .acl(category::SORTEDSET)
         .doc(
-            Group::SortedSet,
             "1.2.0",
             "O(log(N)+M) where N is the size of the set and M the number of members answered",
             "Answers the members in a range of ranks, scores or bytes.",
@@ -55,9 +51,7 @@ pub static ROWS: &[Spec] = &[
             word("withscores", "WITHSCORES").optional(),
         ]),
     read(Id::Zrangebylex, "zrangebylex", at_least(4), &[key(1, RO | ACCESS)], sorted_set::zrangebylex)
-        .acl(category::SORTEDSET)
         .doc(
-            Group::SortedSet,
             "2.8.9",
             "O(log(N)+M) where N is the size of the set and M the number of members answered",
             "Answers the members in a range of bytes; all must have the same score.",
@@ -70,9 +64,7 @@ pub static ROWS: &[Spec] = &[
             block("limit", LIMIT).token("LIMIT").optional(),
         ]),
     read(Id::Zrangebyscore, "zrangebyscore", at_least(4), &[key(1, RO | ACCESS)], sorted_set::zrangebyscore)
-        .acl(category::SORTEDSET)
         .doc(
-            Group::SortedSet,
             "1.0.5",
             "O(log(N)+M) where N is the size of the set and M the number of members answered",
             "Answers the members whose scores are in a range.",
@@ -93,9 +85,7 @@ pub static ROWS: &[Spec] = &[
         sorted_set::zrangestore,
     )
     .flags(DENYOOM)
-    .acl(category::SORTEDSET)
     .doc(
-        Group::SortedSet,
         "6.2.0",
         "O(log(N)+M) where N is the size of the set and M the number of members stored",
         "Stores the members in a range of another sorted set.",
@@ -111,9 +101,7 @@ pub static ROWS: &[Spec] = &[
     ]),
     read(Id::Zrank, "zrank", at_least(3), &[key(1, RO | ACCESS)], sorted_set::zrank)
         .flags(FAST)
-        .acl(category::SORTEDSET)
         .doc(
-            Group::SortedSet,
             "2.0.0",
             "O(log(N)) where N is the size of the set",
             "Answers the rank of a member, counted from the least score.",
@@ -126,9 +114,7 @@ pub static ROWS: &[Spec] = &[
         &[key(1, RW | DELETE)],
         sorted_set::zremrangebylex,
     )
-    .acl(category::SORTEDSET)
     .doc(
-        Group::SortedSet,
         "2.8.9",
         "O(log(N)+M) where N is the size of the set and M the number of members removed",
         "Removes the members in a range of bytes; all must have the same score.",
@@ -141,9 +127,7 @@ pub static ROWS: &[Spec] = &[
         &[key(1, RW | DELETE)],
         sorted_set::zremrangebyrank,
     )
-    .acl(category::SORTEDSET)
     .doc(
-        Group::SortedSet,
         "2.0.0",
         "O(log(N)+M) where N is the size of the set and M the number of members removed",
         "Removes the members in a range of ranks.",
@@ -156,18 +140,14 @@ pub static ROWS: &[Spec] = &[
         &[key(1, RW | DELETE)],
         sorted_set::zremrangebyscore,
     )
-    .acl(category::SORTEDSET)
     .doc(
-        Group::SortedSet,
         "1.2.0",
         "O(log(N)+M) where N is the size of the set and M the number of members removed",
         "Removes the members whose scores are in a range.",
     )
     .args(SCORES),
     read(Id::Zrevrange, "zrevrange", at_least(4), &[key(1, RO | ACCESS)], sorted_set::zrevrange)
-        .acl(category::SORTEDSET)
         .doc(
-            Group::SortedSet,
             "1.2.0",
             "O(log(N)+M) where N is the size of the set and M the number of members answered",
             "Answers the members in a range of ranks, the greatest score first.",
@@ -186,9 +166,7 @@ pub static ROWS: &[Spec] = &[
         &[key(1, RO | ACCESS)],
         sorted_set::zrevrangebylex,
     )
-    .acl(category::SORTEDSET)
     .doc(
-        Group::SortedSet,
         "2.8.9",
         "O(log(N)+M) where N is the size of the set and M the number of members answered",
         "Answers the members in a range of bytes, the greatest first; all must have the same score.",
@@ -207,9 +185,7 @@ pub static ROWS: &[Spec] = &[
         &[key(1, RO | ACCESS)],
         sorted_set::zrevrangebyscore,
     )
-    .acl(category::SORTEDSET)
     .doc(
-        Group::SortedSet,
         "2.2.0",
         "O(log(N)+M) where N is the size of the set and M the number of members answered",
         "Answers the members whose scores are in a range, the greatest first.",
@@ -224,12 +200,10 @@ pub static ROWS: &[Spec] = &[
     ]),
     read(Id::Zrevrank, "zrevrank", at_least(3), &[key(1, RO | ACCESS)], sorted_set::zrevrank)
         .flags(FAST)
-        .acl(category::SORTEDSET)
         .doc(
-            Group::SortedSet,
             "2.0.0",
             "O(log(N)) where N is the size of the set",
             "Answers the rank of a member, counted from the greatest score.",
         )
         .args(RANKED),
-];
+]);

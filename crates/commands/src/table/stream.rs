@@ -5,20 +5,20 @@ use datatypes::Type;
 use crate::blocking::Timeout;
 use crate::doc::{Arg, Group, block, integer, key_arg, one_of, string, unix_time, word};
 use crate::flags::category;
-use crate::flags::flag::{DENYOOM, FAST, LOADING, STALE};
+use crate::flags::flag::{DENYOOM, FAST};
 use crate::handler::stream;
 use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use crate::keyspec::{half_of_rest, key};
 use crate::options;
-use crate::spec::{at_least, container, exactly, local, read, write};
+use crate::spec::{Family, at_least, container, exactly, help, read, write};
 use crate::{Id, Spec};
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::Stream, categories: category::STREAM };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     write(Id::Xack, "xack", at_least(4), &[key(1, RW | UPDATE)], stream::xack)
         .flags(FAST)
-        .acl(category::STREAM)
         .doc(
-            Group::Stream,
             "5.0.0",
             "O(1) for each id",
             "Acknowledges entries: they are no longer pending in their group.",
@@ -32,10 +32,8 @@ pub static ROWS: &[Spec] = &[
         stream::xadd,
     )
     .flags(DENYOOM | FAST)
-    .acl(category::STREAM)
     .tips(&["nondeterministic_output"])
     .doc(
-        Group::Stream,
         "5.0.0",
         "O(1), and O(N) for trimming where N is the number of entries trimmed",
         "Adds an entry to a stream; creates the key if it is missing.",
@@ -49,10 +47,8 @@ pub static ROWS: &[Spec] = &[
     ]),
     write(Id::Xautoclaim, "xautoclaim", at_least(6), &[key(1, RW | DELETE)], stream::xautoclaim)
         .flags(FAST)
-        .acl(category::STREAM)
         .tips(&["nondeterministic_output"])
         .doc(
-            Group::Stream,
             "6.2.0",
             "O(N) where N is COUNT",
             "Gives a consumer the entries that have been pending for long, in the order of their ids.",
@@ -68,10 +64,8 @@ pub static ROWS: &[Spec] = &[
         ]),
     write(Id::Xclaim, "xclaim", at_least(6), &[key(1, RW | UPDATE)], stream::xclaim)
         .flags(FAST)
-        .acl(category::STREAM)
         .tips(&["nondeterministic_output"])
         .doc(
-            Group::Stream,
             "5.0.0",
             "O(log N) for each id, where N is the number of pending entries",
             "Gives a consumer pending entries of others.",
@@ -91,36 +85,29 @@ pub static ROWS: &[Spec] = &[
         ]),
     write(Id::Xdel, "xdel", at_least(3), &[key(1, RW | DELETE)], stream::xdel)
         .flags(FAST)
-        .acl(category::STREAM)
         .doc(
-            Group::Stream,
             "5.0.0",
             "O(1) for each id",
             "Deletes entries of a stream, which stays when it is empty.",
         )
         .args(&[key_arg("key", 0), string("ID").multiple()]),
     container(Id::Xgroup, "xgroup", XGROUP).doc(
-        Group::Stream,
         "5.0.0",
         "Depends on the subcommand.",
         "Changes groups of consumers.",
     ),
     container(Id::Xinfo, "xinfo", XINFO).doc(
-        Group::Stream,
         "5.0.0",
         "Depends on the subcommand.",
         "Looks at streams and groups of consumers.",
     ),
     read(Id::Xlen, "xlen", exactly(2), &[key(1, RO)], stream::xlen)
         .flags(FAST)
-        .acl(category::STREAM)
-        .doc(Group::Stream, "5.0.0", "O(1)", "Answers the number of entries of a stream.")
+        .doc("5.0.0", "O(1)", "Answers the number of entries of a stream.")
         .args(&[key_arg("key", 0)]),
     read(Id::Xpending, "xpending", at_least(3), &[key(1, RO | ACCESS)], stream::xpending)
-        .acl(category::STREAM)
         .tips(&["nondeterministic_output"])
         .doc(
-            Group::Stream,
             "5.0.0",
             "O(N) where N is the number of entries answered or, with IDLE, looked at; the summary: of consumers",
             "Answers which entries of a group are pending.",
@@ -141,9 +128,7 @@ pub static ROWS: &[Spec] = &[
             .optional(),
         ]),
     read(Id::Xrange, "xrange", at_least(4), &[key(1, RO | ACCESS)], stream::xrange)
-        .acl(category::STREAM)
         .doc(
-            Group::Stream,
             "5.0.0",
             "O(N) where N is the number of entries answered",
             "Answers the entries of an interval of ids.",
@@ -156,9 +141,7 @@ pub static ROWS: &[Spec] = &[
         ]),
     read(Id::Xread, "xread", at_least(4), &[half_of_rest(&options::XREAD, 1, 1, RO | ACCESS)], stream::xread)
         .blocking(BLOCK, Type::Stream)
-        .acl(category::STREAM)
         .doc(
-            Group::Stream,
             "5.0.0",
             "",
             "Answers the entries of streams after the ids named; waits until there are some if BLOCK is given.",
@@ -177,9 +160,7 @@ pub static ROWS: &[Spec] = &[
     )
     .blocking(BLOCK, Type::Stream)
     .on_nokey()
-    .acl(category::STREAM)
     .doc(
-        Group::Stream,
         "5.0.0",
         "O(N) where N is the number of entries answered",
         "Delivers new entries to a consumer, or answers what is pending for it; waits if BLOCK is given.",
@@ -192,9 +173,7 @@ pub static ROWS: &[Spec] = &[
         block("streams", STREAMS).token("STREAMS"),
     ]),
     read(Id::Xrevrange, "xrevrange", at_least(4), &[key(1, RO | ACCESS)], stream::xrevrange)
-        .acl(category::STREAM)
         .doc(
-            Group::Stream,
             "5.0.0",
             "O(N) where N is the number of entries answered",
             "Answers the entries of an interval of ids, the last one first.",
@@ -207,8 +186,7 @@ pub static ROWS: &[Spec] = &[
         ]),
     write(Id::Xsetid, "xsetid", at_least(3), &[key(1, RW | UPDATE)], stream::xsetid)
         .flags(DENYOOM | FAST)
-        .acl(category::STREAM)
-        .doc(Group::Stream, "5.0.0", "O(1)", "Sets the last id of a stream, for tools that copy streams.")
+        .doc("5.0.0", "O(1)", "Sets the last id of a stream, for tools that copy streams.")
         .args(&[
             key_arg("key", 0),
             string("last-id"),
@@ -216,16 +194,14 @@ pub static ROWS: &[Spec] = &[
             string("max-deleted-id").token("MAXDELETEDID").since("7.0.0").optional(),
         ]),
     write(Id::Xtrim, "xtrim", at_least(4), &[key(1, RW | DELETE)], stream::xtrim)
-        .acl(category::STREAM)
         .tips(&["nondeterministic_output"])
         .doc(
-            Group::Stream,
             "5.0.0",
             "O(N) where N is the number of entries trimmed",
             "Deletes the first entries of a stream.",
         )
         .args(&[key_arg("key", 0), block("trim", TRIM)]),
-];
+]);
 
 const BLOCK: Timeout = Timeout::Option { name: "BLOCK", options: &options::XREAD };
 
@@ -238,11 +214,10 @@ const TRIM: &[Arg] = &[
     integer("count").token("LIMIT").since("6.2.0").optional(),
 ];
 
-const XGROUP: &[Spec] = &[
+const XGROUP: &[Spec] = &FAMILY.rows([
     write(Id::XgroupCreate, "xgroup|create", at_least(5), &[key(2, RW | INSERT)], stream::create)
         .flags(DENYOOM)
-        .acl(category::STREAM)
-        .doc(Group::Stream, "5.0.0", "O(1)", "Creates a group that reads after an id.")
+        .doc("5.0.0", "O(1)", "Creates a group that reads after an id.")
         .args(&[
             key_arg("key", 0),
             string("group"),
@@ -258,8 +233,7 @@ const XGROUP: &[Spec] = &[
         stream::create_consumer,
     )
     .flags(DENYOOM)
-    .acl(category::STREAM)
-    .doc(Group::Stream, "6.2.0", "O(1)", "Creates a consumer of a group.")
+    .doc("6.2.0", "O(1)", "Creates a consumer of a group.")
     .args(&[key_arg("key", 0), string("group"), string("consumer")]),
     write(
         Id::XgroupDelconsumer,
@@ -268,65 +242,37 @@ const XGROUP: &[Spec] = &[
         &[key(2, RW | DELETE)],
         stream::delete_consumer,
     )
-    .acl(category::STREAM)
     .doc(
-        Group::Stream,
         "5.0.0",
         "O(N) where N is the number of entries that are pending for it",
         "Deletes a consumer of a group, and what is pending for it.",
     )
     .args(&[key_arg("key", 0), string("group"), string("consumer")]),
     write(Id::XgroupDestroy, "xgroup|destroy", exactly(4), &[key(2, RW | DELETE)], stream::destroy)
-        .acl(category::STREAM)
-        .doc(Group::Stream, "5.0.0", "O(1)", "Deletes a group, its consumers and what is pending in it.")
+        .doc("5.0.0", "O(1)", "Deletes a group, its consumers and what is pending in it.")
         .args(&[key_arg("key", 0), string("group")]),
-    local(Id::XgroupHelp, "xgroup|help", exactly(2)).flags(LOADING | STALE).acl(category::STREAM).doc(
-        Group::Stream,
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help(Id::XgroupHelp, "xgroup|help", "5.0.0"),
     write(Id::XgroupSetid, "xgroup|setid", at_least(5), &[key(2, RW | UPDATE)], stream::set_id)
-        .acl(category::STREAM)
-        .doc(Group::Stream, "5.0.0", "O(1)", "Sets the id after which a group reads.")
+        .doc("5.0.0", "O(1)", "Sets the id after which a group reads.")
         .args(&[
             key_arg("key", 0),
             string("group"),
             one_of("id-selector", &[string("id"), word("new-id", "$")]),
             integer("entriesread").display("entries-read").token("ENTRIESREAD").optional(),
         ]),
-];
+]);
 
-const XINFO: &[Spec] = &[
+const XINFO: &[Spec] = &FAMILY.rows([
     read(Id::XinfoConsumers, "xinfo|consumers", exactly(4), &[key(2, RO | ACCESS)], stream::consumers)
-        .acl(category::STREAM)
         .tips(&["nondeterministic_output"])
-        .doc(
-            Group::Stream,
-            "5.0.0",
-            "O(N) where N is the number of consumers",
-            "Answers the consumers of a group.",
-        )
+        .doc("5.0.0", "O(N) where N is the number of consumers", "Answers the consumers of a group.")
         .args(&[key_arg("key", 0), string("group")]),
     read(Id::XinfoGroups, "xinfo|groups", exactly(3), &[key(2, RO | ACCESS)], stream::groups)
-        .acl(category::STREAM)
-        .doc(
-            Group::Stream,
-            "5.0.0",
-            "O(N) where N is the number of groups",
-            "Answers the groups of a stream.",
-        )
+        .doc("5.0.0", "O(N) where N is the number of groups", "Answers the groups of a stream.")
         .args(&[key_arg("key", 0)]),
-    local(Id::XinfoHelp, "xinfo|help", exactly(2)).flags(LOADING | STALE).acl(category::STREAM).doc(
-        Group::Stream,
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help(Id::XinfoHelp, "xinfo|help", "5.0.0"),
     read(Id::XinfoStream, "xinfo|stream", at_least(3), &[key(2, RO | ACCESS)], stream::stream)
-        .acl(category::STREAM)
         .doc(
-            Group::Stream,
             "5.0.0",
             "O(1); with FULL O(N) where N is what is answered",
             "Answers what is known of a stream.",
@@ -336,4 +282,4 @@ const XINFO: &[Spec] = &[
             block("full-block", &[word("full", "FULL"), integer("count").token("COUNT").optional()])
                 .optional(),
         ]),
-];
+]);

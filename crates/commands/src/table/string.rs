@@ -7,7 +7,7 @@ use crate::flags::flag::{DENYOOM, FAST};
 use crate::handler::string;
 use crate::keyspec::key_flag::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
 use crate::keyspec::{counted_keys, key, keys};
-use crate::spec::{at_least, exactly, read, write};
+use crate::spec::{Family, at_least, exactly, read, write};
 use crate::{Id, Merge, Spec};
 
 /// Returns the key flags of SET, which reads the old value only with the GET option.
@@ -15,12 +15,12 @@ fn set_key_flags(args: &[&[u8]]) -> u16 {
     if args.iter().skip(2).any(|arg| is(arg, "GET")) { RW | ACCESS | UPDATE } else { OW | UPDATE }
 }
 
-pub static ROWS: &[Spec] = &[
+const FAMILY: Family = Family { group: Group::String, categories: category::STRING };
+
+pub static ROWS: &[Spec] = &FAMILY.rows([
     write(Id::Append, "append", exactly(3), &[key(1, RW | INSERT)], string::append)
         .flags(DENYOOM | FAST)
-        .acl(category::STRING)
         .doc(
-            Group::String,
             "2.0.0",
             "O(N) in the length of the joined value",
             "Appends bytes to a string; creates the key if it is missing.",
@@ -28,19 +28,11 @@ pub static ROWS: &[Spec] = &[
         .args(&[key_arg("key", 0), string("value")]),
     write(Id::Decr, "decr", exactly(2), &[key(1, RW | ACCESS | UPDATE)], string::decr)
         .flags(DENYOOM | FAST)
-        .acl(category::STRING)
-        .doc(
-            Group::String,
-            "1.0.0",
-            "O(1)",
-            "Subtracts one from the integer value of a key; a missing key counts as 0.",
-        )
+        .doc("1.0.0", "O(1)", "Subtracts one from the integer value of a key; a missing key counts as 0.")
         .args(&[key_arg("key", 0)]),
     write(Id::Decrby, "decrby", exactly(3), &[key(1, RW | ACCESS | UPDATE)], string::decrby)
         .flags(DENYOOM | FAST)
-        .acl(category::STRING)
         .doc(
-            Group::String,
             "1.0.0",
             "O(1)",
             "Subtracts a number from the integer value of a key; a missing key counts as 0.",
@@ -48,13 +40,11 @@ pub static ROWS: &[Spec] = &[
         .args(&[key_arg("key", 0), integer("decrement")]),
     read(Id::Get, "get", exactly(2), &[key(1, RO | ACCESS)], string::get)
         .flags(FAST)
-        .acl(category::STRING)
-        .doc(Group::String, "1.0.0", "O(1)", "Answers the string value of a key.")
+        .doc("1.0.0", "O(1)", "Answers the string value of a key.")
         .args(&[key_arg("key", 0)]),
     write(Id::Getdel, "getdel", exactly(2), &[key(1, RW | ACCESS | DELETE)], string::getdel)
         .flags(FAST)
-        .acl(category::STRING)
-        .doc(Group::String, "6.2.0", "O(1)", "Answers the string value of a key and deletes the key.")
+        .doc("6.2.0", "O(1)", "Answers the string value of a key and deletes the key.")
         .args(&[key_arg("key", 0)]),
     write(
         Id::Getex,
@@ -64,8 +54,7 @@ pub static ROWS: &[Spec] = &[
         string::getex,
     )
     .flags(FAST)
-    .acl(category::STRING)
-    .doc(Group::String, "6.2.0", "O(1)", "Answers the string value of a key and sets or removes its expiry.")
+    .doc("6.2.0", "O(1)", "Answers the string value of a key and sets or removes its expiry.")
     .args(&[
         key_arg("key", 0),
         one_of(
@@ -81,9 +70,7 @@ pub static ROWS: &[Spec] = &[
         .optional(),
     ]),
     read(Id::Getrange, "getrange", exactly(4), &[key(1, RO | ACCESS)], string::getrange)
-        .acl(category::STRING)
         .doc(
-            Group::String,
             "2.4.0",
             "O(N) in the length of the answer",
             "Answers the bytes of a string between two positions, both included.",
@@ -91,44 +78,27 @@ pub static ROWS: &[Spec] = &[
         .args(&[key_arg("key", 0), integer("start"), integer("end")]),
     write(Id::Getset, "getset", exactly(3), &[key(1, RW | ACCESS | UPDATE)], string::getset)
         .flags(DENYOOM | FAST)
-        .acl(category::STRING)
-        .doc(Group::String, "1.0.0", "O(1)", "Sets a string and answers the value it had before.")
+        .doc("1.0.0", "O(1)", "Sets a string and answers the value it had before.")
         .deprecated("6.2.0", "`SET` with the `!GET` argument")
         .args(&[key_arg("key", 0), string("value")]),
     write(Id::Incr, "incr", exactly(2), &[key(1, RW | ACCESS | UPDATE)], string::incr)
         .flags(DENYOOM | FAST)
-        .acl(category::STRING)
-        .doc(
-            Group::String,
-            "1.0.0",
-            "O(1)",
-            "Adds one to the integer value of a key; a missing key counts as 0.",
-        )
+        .doc("1.0.0", "O(1)", "Adds one to the integer value of a key; a missing key counts as 0.")
         .args(&[key_arg("key", 0)]),
     write(Id::Incrby, "incrby", exactly(3), &[key(1, RW | ACCESS | UPDATE)], string::incrby)
         .flags(DENYOOM | FAST)
-        .acl(category::STRING)
-        .doc(
-            Group::String,
-            "1.0.0",
-            "O(1)",
-            "Adds a number to the integer value of a key; a missing key counts as 0.",
-        )
+        .doc("1.0.0", "O(1)", "Adds a number to the integer value of a key; a missing key counts as 0.")
         .args(&[key_arg("key", 0), integer("increment")]),
     write(Id::Incrbyfloat, "incrbyfloat", exactly(3), &[key(1, RW | ACCESS | UPDATE)], string::incrbyfloat)
         .flags(DENYOOM | FAST)
-        .acl(category::STRING)
         .doc(
-            Group::String,
             "2.6.0",
             "O(1)",
             "Adds a decimal number to the numeric value of a key; a missing key counts as 0.",
         )
         .args(&[key_arg("key", 0), double("increment")]),
     read(Id::Lcs, "lcs", at_least(3), &[keys(1, 1, 1, RO | ACCESS)], string::lcs)
-        .acl(category::STRING)
         .doc(
-            Group::String,
             "7.0.0",
             "O(N*M) where N and M are the lengths of the two strings",
             "Finds the longest common subsequence of two strings.",
@@ -143,11 +113,9 @@ pub static ROWS: &[Spec] = &[
         ]),
     read(Id::Mget, "mget", at_least(2), &[keys(1, -1, 1, RO | ACCESS)], string::mget)
         .flags(FAST)
-        .acl(category::STRING)
         .split(Merge::ByKeyOrder)
         .tips(&["request_policy:multi_shard"])
         .doc(
-            Group::String,
             "1.0.0",
             "O(N) where N is the number of keys",
             "Answers the string values of several keys, null for each that has none.",
@@ -155,17 +123,14 @@ pub static ROWS: &[Spec] = &[
         .args(&[key_arg("key", 0).multiple()]),
     write(Id::Mset, "mset", at_least(3), &[keys(1, -1, 2, OW | UPDATE)], string::mset)
         .flags(DENYOOM)
-        .acl(category::STRING)
         .split(Merge::AllOk)
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
-        .doc(Group::String, "1.0.1", "O(N) where N is the number of keys", "Sets several strings.")
+        .doc("1.0.1", "O(N) where N is the number of keys", "Sets several strings.")
         .args(&[block("data", &[key_arg("key", 0), string("value")]).multiple()]),
     write(Id::Msetex, "msetex", at_least(4), &[counted_keys(1, OW | UPDATE).step(2)], string::msetex)
         .flags(DENYOOM)
-        .acl(category::STRING)
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .doc(
-            Group::String,
             "8.4.0",
             "O(N) where N is the number of keys",
             "Sets several strings atomically, with an optional condition and a shared expiry.",
@@ -188,9 +153,7 @@ pub static ROWS: &[Spec] = &[
         ]),
     write(Id::Msetnx, "msetnx", at_least(3), &[keys(1, -1, 2, OW | INSERT)], string::msetnx)
         .flags(DENYOOM)
-        .acl(category::STRING)
         .doc(
-            Group::String,
             "1.0.1",
             "O(N) where N is the number of keys",
             "Sets several strings, but only if none of the keys exists.",
@@ -198,8 +161,7 @@ pub static ROWS: &[Spec] = &[
         .args(&[block("data", &[key_arg("key", 0), string("value")]).multiple()]),
     write(Id::Psetex, "psetex", exactly(4), &[key(1, OW | UPDATE)], string::psetex)
         .flags(DENYOOM)
-        .acl(category::STRING)
-        .doc(Group::String, "2.6.0", "O(1)", "Sets a string that expires after a number of milliseconds.")
+        .doc("2.6.0", "O(1)", "Sets a string that expires after a number of milliseconds.")
         .deprecated("2.6.12", "`SET` with the `PX` argument")
         .args(&[key_arg("key", 0), integer("milliseconds"), string("value")]),
     write(
@@ -212,9 +174,7 @@ pub static ROWS: &[Spec] = &[
     )
     .variable_key_flags(set_key_flags)
     .flags(DENYOOM)
-    .acl(category::STRING)
     .doc(
-        Group::String,
         "1.0.0",
         "O(1)",
         "Sets a string, whatever the key held before, with conditions and an expiry if wanted.",
@@ -238,21 +198,17 @@ pub static ROWS: &[Spec] = &[
     ]),
     write(Id::Setex, "setex", exactly(4), &[key(1, OW | UPDATE)], string::setex)
         .flags(DENYOOM)
-        .acl(category::STRING)
-        .doc(Group::String, "2.0.0", "O(1)", "Sets a string that expires after a number of seconds.")
+        .doc("2.0.0", "O(1)", "Sets a string that expires after a number of seconds.")
         .deprecated("2.6.12", "`SET` with the `EX` argument")
         .args(&[key_arg("key", 0), integer("seconds"), string("value")]),
     write(Id::Setnx, "setnx", exactly(3), &[key(1, OW | INSERT)], string::setnx)
         .flags(DENYOOM | FAST)
-        .acl(category::STRING)
-        .doc(Group::String, "1.0.0", "O(1)", "Sets a string, but only if the key is missing.")
+        .doc("1.0.0", "O(1)", "Sets a string, but only if the key is missing.")
         .deprecated("2.6.12", "`SET` with the `NX` argument")
         .args(&[key_arg("key", 0), string("value")]),
     write(Id::Setrange, "setrange", exactly(4), &[key(1, RW | UPDATE)], string::setrange)
         .flags(DENYOOM)
-        .acl(category::STRING)
         .doc(
-            Group::String,
             "2.2.0",
             "O(N) in the length of the resulting value",
             "Overwrites part of a string from an offset on; creates the key if it is missing.",
@@ -260,17 +216,14 @@ pub static ROWS: &[Spec] = &[
         .args(&[key_arg("key", 0), integer("offset"), string("value")]),
     read(Id::Strlen, "strlen", exactly(2), &[key(1, RO)], string::strlen)
         .flags(FAST)
-        .acl(category::STRING)
-        .doc(Group::String, "2.2.0", "O(1)", "Answers the length of a string in bytes.")
+        .doc("2.2.0", "O(1)", "Answers the length of a string in bytes.")
         .args(&[key_arg("key", 0)]),
     read(Id::Substr, "substr", exactly(4), &[key(1, RO | ACCESS)], string::getrange)
-        .acl(category::STRING)
         .doc(
-            Group::String,
             "1.0.0",
             "O(N) in the length of the answer",
             "Answers the bytes of a string between two positions, both included.",
         )
         .deprecated("2.0.0", "`GETRANGE`")
         .args(&[key_arg("key", 0), integer("start"), integer("end")]),
-];
+]);
