@@ -114,14 +114,14 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     read(Id::Getbit, "getbit", exactly(3), &[key(1, RO | ACCESS)], bitmap::getbit)
         .flags(FAST)
-        .doc("2.2.0", "O(1)", "Answers one bit of a string.")
+        .doc("2.2.0", "O(1)", "Returns one bit of a string.")
         .args(&[key_arg("key", 0), integer("offset")]),
     write(Id::Setbit, "setbit", exactly(4), &[key(1, RW | ACCESS | UPDATE)], bitmap::setbit)
         .flags(DENYOOM)
         .doc(
             "2.2.0",
             "O(N) in the length of the resulting value",
-            "Sets or clears one bit of a string and answers the one before; creates the key if it is missing.",
+            "Sets or clears one bit of a string and returns the one before; creates the key if it is missing.",
         )
         .args(&[key_arg("key", 0), integer("offset"), integer("value")]),
 ]);

@@ -39,7 +39,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::ClusterCountFailureReports, "cluster|count-failure-reports", exactly(3))
                 .flags(ADMIN | STALE)
                 .tips(&["nondeterministic_output"])
-                .doc("3.0.0", "O(1)", "Answers how many nodes hold a node for failed.")
+                .doc("3.0.0", "O(1)", "Returns how many nodes hold a node for failed.")
                 .args(&[string("node-id")]),
             local(Id::ClusterCountkeysinslot, "cluster|countkeysinslot", exactly(3))
                 .flags(STALE)
@@ -86,10 +86,10 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::ClusterInfo, "cluster|info", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
-                .doc("3.0.0", "O(1)", "Answers the state of the cluster as this node sees it."),
+                .doc("3.0.0", "O(1)", "Returns the state of the cluster as this node sees it."),
             local(Id::ClusterKeyslot, "cluster|keyslot", exactly(3))
                 .flags(STALE)
-                .doc("3.0.0", "O(N) in the length of the key", "Answers the slot of a key.")
+                .doc("3.0.0", "O(N) in the length of the key", "Returns the slot of a key.")
                 .args(&[string("key")]),
             local(Id::ClusterLinks, "cluster|links", exactly(2))
                 .flags(STALE)
@@ -147,12 +147,12 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::ClusterMyid, "cluster|myid", exactly(2)).flags(STALE).doc(
                 "3.0.0",
                 "O(1)",
-                "Answers the id of this node.",
+                "Returns the id of this node.",
             ),
             local(Id::ClusterMyshardid, "cluster|myshardid", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
-                .doc("7.2.0", "O(1)", "Answers the id of this node's shard."),
+                .doc("7.2.0", "O(1)", "Returns the id of this node's shard."),
             local(Id::ClusterNodes, "cluster|nodes", exactly(2))
                 .flags(STALE)
                 .tips(&["nondeterministic_output"])
@@ -177,7 +177,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::ClusterSaveconfig, "cluster|saveconfig", exactly(2)).flags(CHANGE).doc(
                 "3.0.0",
                 "O(1)",
-                "Answers when the topology is durable, which it always is.",
+                "Returns once the topology is durable, which it always is.",
             ),
             local(Id::ClusterSetConfigEpoch, "cluster|set-config-epoch", exactly(3))
                 .flags(CHANGE)

@@ -24,18 +24,18 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::ClientGetname, "client|getname", exactly(2)).flags(NOSCRIPT | LOADING | STALE).doc(
                 "2.6.9",
                 "O(1)",
-                "Answers the name of the connection.",
+                "Returns the name of the connection.",
             ),
             local(Id::ClientGetredir, "client|getredir", exactly(2)).flags(NOSCRIPT | LOADING | STALE).doc(
                 "6.0.0",
                 "O(1)",
-                "Answers the id of the connection that is told of changed keys.",
+                "Returns the id of the connection that is told of changed keys.",
             ),
             help(Id::ClientHelp, "client|help", "5.0.0"),
             local(Id::ClientId, "client|id", exactly(2)).flags(NOSCRIPT | LOADING | STALE).doc(
                 "5.0.0",
                 "O(1)",
-                "Answers the id of the connection.",
+                "Returns the id of the connection.",
             ),
             local(Id::ClientInfo, "client|info", exactly(2))
                 .flags(NOSCRIPT | LOADING | STALE)
@@ -149,7 +149,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 ]),
             local(Id::ClientTrackinginfo, "client|trackinginfo", exactly(2))
                 .flags(NOSCRIPT | LOADING | STALE)
-                .doc("6.2.0", "O(1)", "Answers what the connection is told of changed keys."),
+                .doc("6.2.0", "O(1)", "Returns what the connection is told of changed keys."),
             local(Id::ClientUnblock, "client|unblock", at_least(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .doc("5.0.0", "O(1)", "Wakes a connection that waits in a blocking command.")
@@ -165,7 +165,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     .doc("2.4.0", "Depends on the subcommand.", "Looks at and manages connections."),
     local(Id::Echo, "echo", exactly(2))
         .flags(LOADING | STALE | FAST)
-        .doc("1.0.0", "O(1)", "Answers its argument.")
+        .doc("1.0.0", "O(1)", "Returns its argument.")
         .args(&[string("message")]),
     local(Id::Hello, "hello", at_least(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY)
@@ -186,7 +186,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Ping, "ping", at_least(1))
         .flags(FAST)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-        .doc("1.0.0", "O(1)", "Answers PONG, or its argument.")
+        .doc("1.0.0", "O(1)", "Returns PONG, or its argument.")
         .args(&[string("message").optional()]),
     local(Id::Quit, "quit", at_least(1))
         .flags(ALLOW_BUSY | NOSCRIPT | LOADING | STALE | FAST | NO_AUTH)

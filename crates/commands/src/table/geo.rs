@@ -83,13 +83,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             block("data", &[double("longitude"), double("latitude"), string("member")]).multiple(),
         ]),
     read(Id::Geodist, "geodist", at_least(4), &[key(1, RO | ACCESS)], geo::geodist)
-        .doc("3.2.0", "O(1)", "Answers the distance between two members.")
+        .doc("3.2.0", "O(1)", "Returns the distance between two members.")
         .args(&[key_arg("key", 0), string("member1"), string("member2"), one_of("unit", UNIT).optional()]),
     read(Id::Geohash, "geohash", at_least(2), &[key(1, RO | ACCESS)], geo::geohash)
-        .doc("3.2.0", "O(1) for each member", "Answers the places of members as geohashes of 11 letters.")
+        .doc("3.2.0", "O(1) for each member", "Returns the places of members as geohashes of 11 letters.")
         .args(PLACES),
     read(Id::Geopos, "geopos", at_least(2), &[key(1, RO | ACCESS)], geo::geopos)
-        .doc("3.2.0", "O(1) for each member", "Answers the longitudes and latitudes of members.")
+        .doc("3.2.0", "O(1) for each member", "Returns the longitudes and latitudes of members.")
         .args(PLACES),
     write(
         Id::Georadius,

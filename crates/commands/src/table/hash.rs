@@ -28,12 +28,12 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Hexists, "hexists", exactly(3), &[key(1, RO)], hash::hexists)
         .spread(Spread::Field)
         .flags(FAST)
-        .doc("2.0.0", "O(1)", "Answers whether a hash has a field.")
+        .doc("2.0.0", "O(1)", "Returns whether a hash has a field.")
         .args(&[key_arg("key", 0), string("field")]),
     read(Id::Hget, "hget", exactly(3), &[key(1, RO | ACCESS)], hash::hget)
         .spread(Spread::Field)
         .flags(FAST)
-        .doc("2.0.0", "O(1)", "Answers the value of a field of a hash.")
+        .doc("2.0.0", "O(1)", "Returns the value of a field of a hash.")
         .args(&[key_arg("key", 0), string("field")]),
     read(Id::Hgetall, "hgetall", exactly(2), &[key(1, RO | ACCESS)], hash::hgetall)
         .spread(Spread::AllShards(Join::Concat))
@@ -41,7 +41,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "2.0.0",
             "O(N) where N is the size of the hash",
-            "Answers all fields of a hash and their values.",
+            "Returns all fields of a hash and their values.",
         )
         .args(&[key_arg("key", 0)]),
     write(Id::Hincrby, "hincrby", exactly(4), &[key(1, RW | ACCESS | UPDATE)], hash::hincrby)
@@ -61,12 +61,12 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Hkeys, "hkeys", exactly(2), &[key(1, RO | ACCESS)], hash::hkeys)
         .spread(Spread::AllShards(Join::Concat))
         .tips(&["nondeterministic_output_order"])
-        .doc("2.0.0", "O(N) where N is the size of the hash", "Answers the names of all fields of a hash.")
+        .doc("2.0.0", "O(N) where N is the size of the hash", "Returns the names of all fields of a hash.")
         .args(&[key_arg("key", 0)]),
     read(Id::Hlen, "hlen", exactly(2), &[key(1, RO)], hash::hlen)
         .spread(Spread::AllShards(Join::Sum))
         .flags(FAST)
-        .doc("2.0.0", "O(1)", "Answers the number of fields of a hash.")
+        .doc("2.0.0", "O(1)", "Returns the number of fields of a hash.")
         .args(&[key_arg("key", 0)]),
     read(Id::Hmget, "hmget", at_least(3), &[key(1, RO | ACCESS)], hash::hmget)
         .spread(Spread::Fields { step: 1, merge: Merge::ByKeyOrder })
@@ -74,7 +74,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "2.0.0",
             "O(N) where N is the number of fields",
-            "Answers the values of fields of a hash, nil for those that are missing.",
+            "Returns the values of fields of a hash, nil for those that are missing.",
         )
         .args(&[key_arg("key", 0), string("field").multiple()]),
     write(Id::Hmset, "hmset", at_least(4), &[key(1, RW | UPDATE)], hash::hmset)
@@ -85,7 +85,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .args(FIELD_VALUES),
     read(Id::Hrandfield, "hrandfield", at_least(2), &[key(1, RO | ACCESS)], hash::hrandfield)
         .tips(&["nondeterministic_output"])
-        .doc("6.2.0", "O(N) where N is the number of fields answered", "Answers random fields of a hash.")
+        .doc("6.2.0", "O(N) where N is the number of fields returned", "Returns random fields of a hash.")
         .args(&[
             key_arg("key", 0),
             block("options", &[integer("count"), word("withvalues", "WITHVALUES").optional()]).optional(),
@@ -122,11 +122,11 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Hstrlen, "hstrlen", exactly(3), &[key(1, RO)], hash::hstrlen)
         .spread(Spread::Field)
         .flags(FAST)
-        .doc("3.2.0", "O(1)", "Answers the length of the value of a field of a hash.")
+        .doc("3.2.0", "O(1)", "Returns the length of the value of a field of a hash.")
         .args(&[key_arg("key", 0), string("field")]),
     read(Id::Hvals, "hvals", exactly(2), &[key(1, RO | ACCESS)], hash::hvals)
         .spread(Spread::AllShards(Join::Concat))
         .tips(&["nondeterministic_output_order"])
-        .doc("2.0.0", "O(N) where N is the size of the hash", "Answers the values of all fields of a hash.")
+        .doc("2.0.0", "O(N) where N is the size of the hash", "Returns the values of all fields of a hash.")
         .args(&[key_arg("key", 0)]),
 ]);

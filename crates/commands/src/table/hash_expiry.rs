@@ -52,19 +52,19 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         Id::Hexpiretime,
         "hexpiretime",
         hash::hexpiretime,
-        "Answers the moments at which fields of a hash expire, in Unix seconds.",
+        "Returns the moments at which fields of a hash expire, in Unix seconds.",
     )
     .spread(BY_FIELD)
     .tips(&["nondeterministic_output"]),
     write(Id::Hgetdel, "hgetdel", at_least(5), &[key(1, RW | ACCESS | DELETE)], hash::hgetdel)
         .spread(BY_FIELD)
         .flags(FAST)
-        .doc("8.0.0", COST, "Answers the values of fields of a hash and deletes the fields.")
+        .doc("8.0.0", COST, "Returns the values of fields of a hash and deletes the fields.")
         .args(KEY_AND_FIELDS),
     write(Id::Hgetex, "hgetex", at_least(5), &[key(1, RW | ACCESS | UPDATE)], hash::hgetex)
         .spread(BY_FIELD)
         .flags(FAST)
-        .doc("8.0.0", COST, "Answers the values of fields of a hash, and sets or removes their expiry.")
+        .doc("8.0.0", COST, "Returns the values of fields of a hash, and sets or removes their expiry.")
         .args(&[
             key_arg("key", 0),
             one_of("expiration", &[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]).optional(),
@@ -87,14 +87,14 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         Id::Hpexpiretime,
         "hpexpiretime",
         hash::hpexpiretime,
-        "Answers the moments at which fields of a hash expire, in Unix milliseconds.",
+        "Returns the moments at which fields of a hash expire, in Unix milliseconds.",
     )
     .spread(BY_FIELD),
     ttl_query(
         Id::Hpttl,
         "hpttl",
         hash::hpttl,
-        "Answers the remaining time to live of fields of a hash in milliseconds.",
+        "Returns the remaining time to live of fields of a hash in milliseconds.",
     )
     .spread(BY_FIELD)
     .tips(&["nondeterministic_output"]),
@@ -112,7 +112,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         Id::Httl,
         "httl",
         hash::httl,
-        "Answers the remaining time to live of fields of a hash in seconds.",
+        "Returns the remaining time to live of fields of a hash in seconds.",
     )
     .spread(BY_FIELD)
     .tips(&["nondeterministic_output"]),

@@ -20,7 +20,7 @@ pub static ROWS: &[Spec] = &[
         .doc("", "O(N) where N is the number of scripts", "Forgets all scripts.")
         .internal(),
     group(Id::KnowScripts, "knowscripts", at_least(2), &[], script(ScriptCommand::Exists, false))
-        .doc("", "O(N) where N is the number of digests", "Answers scripts, or null, by their digests.")
+        .doc("", "O(N) where N is the number of digests", "Returns scripts, or null, by their digests.")
         .internal(),
     group(Id::StoreScript, "storescript", exactly(2), &[], script(ScriptCommand::Store, true))
         .doc("", "O(N) where N is the length of the script", "Stores a script.")
@@ -29,7 +29,7 @@ pub static ROWS: &[Spec] = &[
         .doc("", "O(N) where N is the number of libraries", "Lists libraries of functions.")
         .internal(),
     group(Id::DumpLibraries, "dumplibraries", exactly(1), &[], script(ScriptCommand::DumpLibraries, false))
-        .doc("", "O(N) where N is the length of the libraries", "Answers all libraries.")
+        .doc("", "O(N) where N is the length of the libraries", "Returns all libraries.")
         .internal(),
     group(Id::LibraryStats, "librarystats", exactly(1), &[], script(ScriptCommand::LibraryStats, false))
         .doc("", "O(1)", "Counts libraries and functions.")

@@ -25,7 +25,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "1.0.0",
             "O(N) where N is the size of the array, or of the document if the path may lead to several values",
-            "Answers the index of the first element of an array that equals a value.",
+            "Returns the index of the first element of an array that equals a value.",
         )
         .args(&[
             key_arg("key", 0),
@@ -38,13 +38,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc("1.0.0", OF_EACH_VALUE, "Inserts values into arrays, before an index.")
         .args(&[key_arg("key", 0), string("path"), integer("index"), string("value").multiple()]),
     read(Id::JsonArrlen, "json.arrlen", at_least(2), &[key(1, RO)], json::arrlen)
-        .doc("1.0.0", OF_EACH_VALUE, "Answers the lengths of arrays.")
+        .doc("1.0.0", OF_EACH_VALUE, "Returns the lengths of arrays.")
         .args(KEY_AND_PATH),
     write(Id::JsonArrpop, "json.arrpop", at_least(2), &[key(1, RW | ACCESS | DELETE)], json::arrpop)
         .doc(
             "1.0.0",
             OF_EACH_VALUE,
-            "Removes an element from arrays and answers it, the last one unless an index is given.",
+            "Removes an element from arrays and returns it, the last one unless an index is given.",
         )
         .args(&[
             key_arg("key", 0),
@@ -63,7 +63,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::JsonDebugHelp, "json.debug|help", exactly(2))
                 .doc("1.0.0", "O(1)", "Print this help."),
             read(Id::JsonDebugMemory, "json.debug|memory", at_least(3), &[key(2, RO)], json::memory)
-                .doc("1.0.0", OF_EACH_VALUE, "Answers how many bytes of memory values take.")
+                .doc("1.0.0", OF_EACH_VALUE, "Returns how many bytes of memory values take.")
                 .args(KEY_AND_PATH),
         ]),
     )
@@ -83,7 +83,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "1.0.0",
             OF_DOCUMENT,
-            "Answers the values that one or more paths lead to, as JSON text unless FORMAT says otherwise.",
+            "Returns the values that one or more paths lead to, as JSON text unless FORMAT says otherwise.",
         )
         .args(&[
             key_arg("key", 0),
@@ -111,7 +111,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "1.0.0",
             "O(M*N) where M is the number of keys and N the size of a document",
-            "Answers the values that a path leads to in several documents.",
+            "Returns the values that a path leads to in several documents.",
         )
         .args(&[key_arg("key", 0).multiple(), string("path")]),
     write(Id::JsonMset, "json.mset", at_least(4), &[keys(1, -1, 3, OW | UPDATE)], json::mset)
@@ -134,17 +134,17 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "1.0.0",
             "O(N) where N is the number of fields, or the size of the document if the path may lead to several values",
-            "Answers the names of the fields of objects.",
+            "Returns the names of the fields of objects.",
         )
         .args(KEY_AND_PATH),
     read(Id::JsonObjlen, "json.objlen", at_least(2), &[key(1, RO)], json::objlen)
-        .doc("1.0.0", OF_EACH_VALUE, "Answers the number of fields of objects.")
+        .doc("1.0.0", OF_EACH_VALUE, "Returns the number of fields of objects.")
         .args(KEY_AND_PATH),
     read(Id::JsonResp, "json.resp", at_least(2), &[key(1, RO | ACCESS)], json::resp)
         .doc(
             "1.0.0",
             OF_DOCUMENT,
-            "Answers values in the types of RESP2; arrays and objects begin with their bracket.",
+            "Returns values in the types of RESP2; arrays and objects begin with their bracket.",
         )
         .args(KEY_AND_PATH),
     write(Id::JsonSet, "json.set", at_least(4), &[key(1, RW | UPDATE | INSERT)], json::set)
@@ -165,13 +165,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc("1.0.0", OF_EACH_VALUE, "Appends a string to strings.")
         .args(&[key_arg("key", 0), string("path").optional(), string("value")]),
     read(Id::JsonStrlen, "json.strlen", at_least(2), &[key(1, RO)], json::strlen)
-        .doc("1.0.0", OF_EACH_VALUE, "Answers the lengths of strings in bytes.")
+        .doc("1.0.0", OF_EACH_VALUE, "Returns the lengths of strings in bytes.")
         .args(KEY_AND_PATH),
     write(Id::JsonToggle, "json.toggle", exactly(3), &[key(1, RW | ACCESS | UPDATE)], json::toggle)
         .flags(DENYOOM)
         .doc("2.0.0", OF_EACH_VALUE, "Negates booleans.")
         .args(&[key_arg("key", 0), string("path")]),
     read(Id::JsonType, "json.type", at_least(2), &[key(1, RO)], json::type_of)
-        .doc("1.0.0", OF_EACH_VALUE, "Answers the types of values.")
+        .doc("1.0.0", OF_EACH_VALUE, "Returns the types of values.")
         .args(KEY_AND_PATH),
 ]);

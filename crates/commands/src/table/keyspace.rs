@@ -33,7 +33,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(FAST)
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .group(Group::Server)
-        .doc("1.0.0", "O(1)", "Answers the number of keys of the selected database."),
+        .doc("1.0.0", "O(1)", "Returns the number of keys of the selected database."),
     write(Id::Del, "del", at_least(2), &[keys(1, -1, 1, RM | DELETE)], keyspace::del)
         .spread(Spread::AllShards(Join::Max))
         .split(Merge::Sum)
@@ -45,7 +45,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "2.6.0",
             "O(N) where N is the size of the value",
-            "Answers the value of a key in the form that RESTORE takes.",
+            "Returns the value of a key in the form that RESTORE takes.",
         )
         .args(&[key_arg("key", 0)]),
     read(Id::Exists, "exists", at_least(2), &[keys(1, -1, 1, RO)], keyspace::exists)
@@ -78,7 +78,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Expiretime, "expiretime", exactly(2), &[key(1, RO | ACCESS)], keyspace::expiretime)
         .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
-        .doc("7.0.0", "O(1)", "Answers the moment at which a key expires, in Unix seconds.")
+        .doc("7.0.0", "O(1)", "Returns the moment at which a key expires, in Unix seconds.")
         .args(&[key_arg("key", 0)]),
     broadcast_write(Id::Flushall, "flushall", at_least(1), keyspace::flushall, Merge::AllOk)
         .acl(category::DANGEROUS)
@@ -158,20 +158,20 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         &FAMILY.rows([
             read(Id::ObjectEncoding, "object|encoding", exactly(3), &[key(2, RO)], keyspace::encoding)
                 .tips(&["nondeterministic_output"])
-                .doc("2.2.3", "O(1)", "Answers how Redis would encode the value of a key.")
+                .doc("2.2.3", "O(1)", "Returns how Redis would encode the value of a key.")
                 .args(&[key_arg("key", 0)]),
             read(Id::ObjectFreq, "object|freq", exactly(3), &[key(2, RO)], keyspace::freq)
                 .tips(&["nondeterministic_output"])
-                .doc("4.0.0", "O(1)", "Answers how often a key is used; access frequency is not tracked.")
+                .doc("4.0.0", "O(1)", "Returns how often a key is used; access frequency is not tracked.")
                 .args(&[key_arg("key", 0)]),
             help(Id::ObjectHelp, "object|help", "6.2.0"),
             read(Id::ObjectIdletime, "object|idletime", exactly(3), &[key(2, RO)], keyspace::idletime)
                 .tips(&["nondeterministic_output"])
-                .doc("2.2.3", "O(1)", "Answers for how many seconds a key was not used, at least.")
+                .doc("2.2.3", "O(1)", "Returns for how many seconds a key was not used, at least.")
                 .args(&[key_arg("key", 0)]),
             read(Id::ObjectRefcount, "object|refcount", exactly(3), &[key(2, RO)], keyspace::refcount)
                 .tips(&["nondeterministic_output"])
-                .doc("2.2.3", "O(1)", "Answers the number of references to a value.")
+                .doc("2.2.3", "O(1)", "Returns the number of references to a value.")
                 .args(&[key_arg("key", 0)]),
         ]),
     )
@@ -204,17 +204,17 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Pexpiretime, "pexpiretime", exactly(2), &[key(1, RO | ACCESS)], keyspace::pexpiretime)
         .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
-        .doc("7.0.0", "O(1)", "Answers the moment at which a key expires, in Unix milliseconds.")
+        .doc("7.0.0", "O(1)", "Returns the moment at which a key expires, in Unix milliseconds.")
         .args(&[key_arg("key", 0)]),
     read(Id::Pttl, "pttl", exactly(2), &[key(1, RO | ACCESS)], keyspace::pttl)
         .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .tips(&["nondeterministic_output"])
-        .doc("2.6.0", "O(1)", "Answers the remaining time to live of a key in milliseconds.")
+        .doc("2.6.0", "O(1)", "Returns the remaining time to live of a key in milliseconds.")
         .args(&[key_arg("key", 0)]),
     broadcast_read(Id::Randomkey, "randomkey", exactly(1), keyspace::randomkey, Merge::RandomKey)
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
-        .doc("1.0.0", "O(1)", "Answers a random key."),
+        .doc("1.0.0", "O(1)", "Returns a random key."),
     write(
         Id::Rename,
         "rename",
@@ -237,7 +237,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     write(Id::Restore, "restore", at_least(4), &[key(1, OW | UPDATE)], keyspace::restore)
         .flags(DENYOOM)
         .acl(category::DANGEROUS)
-        .doc("2.6.0", "O(N) where N is the size of the value", "Creates a key from what DUMP answered.")
+        .doc("2.6.0", "O(N) where N is the size of the value", "Creates a key from what DUMP returned.")
         .args(RESTORE_ARGS),
     write(Id::RestoreAsking, "restore-asking", at_least(4), &[key(1, OW | UPDATE)], keyspace::restore)
         .flags(DENYOOM | ASKING)
@@ -280,12 +280,12 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .spread(Spread::AllShards(Join::Max))
         .flags(FAST)
         .tips(&["nondeterministic_output"])
-        .doc("1.0.0", "O(1)", "Answers the remaining time to live of a key in seconds.")
+        .doc("1.0.0", "O(1)", "Returns the remaining time to live of a key in seconds.")
         .args(&[key_arg("key", 0)]),
     read(Id::Type, "type", exactly(2), &[key(1, RO)], keyspace::type_of)
         .spread(Spread::AllShards(Join::FirstExisting))
         .flags(FAST)
-        .doc("1.0.0", "O(1)", "Answers the type of the value of a key.")
+        .doc("1.0.0", "O(1)", "Returns the type of the value of a key.")
         .args(&[key_arg("key", 0)]),
     write(Id::Unlink, "unlink", at_least(2), &[keys(1, -1, 1, RM | DELETE)], keyspace::del)
         .spread(Spread::AllShards(Join::Max))

@@ -19,7 +19,7 @@ const KEY_COUNT: &[Arg] = &[key_arg("key", 0), integer("count").optional().since
 const ENDS: &[Arg] = &[word("left", "LEFT"), word("right", "RIGHT")];
 
 const PER_ELEMENT: &str = "O(N) where N is the number of elements added";
-const PER_ANSWER: &str = "O(N) where N is the number of elements answered";
+const PER_RETURNED: &str = "O(N) where N is the number of elements returned";
 
 const FAMILY: Family = Family { group: Group::List, categories: category::LIST };
 
@@ -30,7 +30,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "6.2.0",
             "O(1)",
-            "Moves an element from an end of a list to an end of another, and answers it. Waits for one.",
+            "Moves an element from an end of a list to an end of another, and returns it. Waits for one.",
         )
         .args(&[
             key_arg("source", 0),
@@ -43,7 +43,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .blocking(Timeout::First, Type::List)
         .doc(
             "7.0.0",
-            "O(N+M) where N is the number of keys and M the number of elements answered",
+            "O(N+M) where N is the number of keys and M the number of elements returned",
             "Takes elements from an end of the first list that is not empty. Waits for one.",
         )
         .args(&[
@@ -75,7 +75,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "2.2.0",
             "O(1)",
-            "Moves the last element of a list to the front of another, and answers it. Waits for one.",
+            "Moves the last element of a list to the front of another, and returns it. Waits for one.",
         )
         .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
         .args(&[key_arg("source", 0), key_arg("destination", 1), double("timeout")]),
@@ -83,7 +83,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "1.0.0",
             "O(log N) where N is the size of the list",
-            "Answers the element of a list at an index; negative ones count from the end.",
+            "Returns the element of a list at an index; negative ones count from the end.",
         )
         .args(&[key_arg("key", 0), integer("index")]),
     write(Id::Linsert, "linsert", exactly(5), &[key(1, RW | INSERT)], list::linsert)
@@ -101,11 +101,11 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     read(Id::Llen, "llen", exactly(2), &[key(1, RO)], list::llen)
         .flags(FAST)
-        .doc("1.0.0", "O(1)", "Answers the number of elements of a list.")
+        .doc("1.0.0", "O(1)", "Returns the number of elements of a list.")
         .args(&[key_arg("key", 0)]),
     write(Id::Lmove, "lmove", exactly(5), FROM_TO, list::lmove)
         .flags(DENYOOM)
-        .doc("6.2.0", "O(1)", "Moves an element from an end of a list to an end of another, and answers it.")
+        .doc("6.2.0", "O(1)", "Moves an element from an end of a list to an end of another, and returns it.")
         .args(&[
             key_arg("source", 0),
             key_arg("destination", 1),
@@ -115,7 +115,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     write(Id::Lmpop, "lmpop", at_least(4), &[counted_keys(1, RW | ACCESS | DELETE)], list::lmpop)
         .doc(
             "7.0.0",
-            "O(N+M) where N is the number of keys and M the number of elements answered",
+            "O(N+M) where N is the number of keys and M the number of elements returned",
             "Takes elements from an end of the first list that is not empty.",
         )
         .args(&[
@@ -126,13 +126,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     write(Id::Lpop, "lpop", at_least(2), &[key(1, RW | ACCESS | DELETE)], list::lpop)
         .flags(FAST)
-        .doc("1.0.0", PER_ANSWER, "Takes the first elements of a list; the key goes with its last element.")
+        .doc("1.0.0", PER_RETURNED, "Takes the first elements of a list; the key goes with its last element.")
         .args(KEY_COUNT),
     read(Id::Lpos, "lpos", at_least(3), &[key(1, RO | ACCESS)], list::lpos)
         .doc(
             "6.0.6",
             "O(N) where N is the number of elements compared",
-            "Answers the indices of elements that equal a given one.",
+            "Returns the indices of elements that equal a given one.",
         )
         .args(&[
             key_arg("key", 0),
@@ -156,8 +156,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Lrange, "lrange", exactly(4), &[key(1, RO | ACCESS)], list::lrange)
         .doc(
             "1.0.0",
-            "O(log S+N) where S is the size of the list and N the number of elements answered",
-            "Answers the elements of a list between two indices, both inclusive.",
+            "O(log S+N) where S is the size of the list and N the number of elements returned",
+            "Returns the elements of a list between two indices, both inclusive.",
         )
         .args(&[key_arg("key", 0), integer("start"), integer("stop")]),
     write(Id::Lrem, "lrem", exactly(4), &[key(1, RW | DELETE)], list::lrem)
@@ -184,11 +184,11 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .args(&[key_arg("key", 0), integer("start"), integer("stop")]),
     write(Id::Rpop, "rpop", at_least(2), &[key(1, RW | ACCESS | DELETE)], list::rpop)
         .flags(FAST)
-        .doc("1.0.0", PER_ANSWER, "Takes the last elements of a list; the key goes with its last element.")
+        .doc("1.0.0", PER_RETURNED, "Takes the last elements of a list; the key goes with its last element.")
         .args(KEY_COUNT),
     write(Id::Rpoplpush, "rpoplpush", exactly(3), FROM_TO, list::rpoplpush)
         .flags(DENYOOM)
-        .doc("1.2.0", "O(1)", "Moves the last element of a list to the front of another, and answers it.")
+        .doc("1.2.0", "O(1)", "Moves the last element of a list to the front of another, and returns it.")
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
         .args(&[key_arg("source", 0), key_arg("destination", 1)]),
     write(Id::Rpush, "rpush", at_least(3), &[key(1, RW | INSERT)], list::rpush)

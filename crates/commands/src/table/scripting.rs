@@ -113,7 +113,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::FunctionDump, "function|dump", exactly(2)).needs_groups().flags(NOSCRIPT).doc(
                 "7.0.0",
                 "O(N) where N is the number of functions",
-                "Answers all libraries in a form that FUNCTION RESTORE takes.",
+                "Returns all libraries in a form that FUNCTION RESTORE takes.",
             ),
             local(Id::FunctionFlush, "function|flush", at_least(2))
                 .needs_groups()
@@ -156,7 +156,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 .doc(
                     "7.0.0",
                     "O(N) where N is the number of functions on the payload",
-                    "Loads the libraries that FUNCTION DUMP answered.",
+                    "Loads the libraries that FUNCTION DUMP returned.",
                 )
                 .args(&[
                     string("serialized-value"),

@@ -80,7 +80,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 .doc(
                     "2.0.0",
                     "O(N) where N is the number of settings",
-                    "Answers the settings whose names match the patterns.",
+                    "Returns the settings whose names match the patterns.",
                 )
                 .args(&[string("parameter").multiple()]),
             help(Id::ConfigHelp, "config|help", "5.0.0"),
@@ -104,7 +104,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(LOADING | STALE)
         .acl(category::DANGEROUS)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .doc("1.0.0", "O(1)", "Answers figures about this node and the cluster.")
+        .doc("1.0.0", "O(1)", "Returns figures about this node and the cluster.")
         .args(&[string("section").optional().multiple()]),
     container(
         Id::Latency,
@@ -113,7 +113,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::LatencyDoctor, "latency|doctor", exactly(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-                .doc("2.8.13", "O(1)", "Answers a report on latencies for people."),
+                .doc("2.8.13", "O(1)", "Returns a report on latencies for people."),
             local(Id::LatencyGraph, "latency|graph", exactly(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -126,18 +126,18 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
                 .doc(
                     "7.0.0",
                     "O(N) where N is the number of commands",
-                    "Answers how the latencies of commands are distributed.",
+                    "Returns how the latencies of commands are distributed.",
                 )
                 .args(&[string("COMMAND").optional().multiple()]),
             local(Id::LatencyHistory, "latency|history", exactly(3))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-                .doc("2.8.13", "O(1)", "Answers the latency samples of an event.")
+                .doc("2.8.13", "O(1)", "Returns the latency samples of an event.")
                 .args(&[string("event")]),
             local(Id::LatencyLatest, "latency|latest", exactly(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-                .doc("2.8.13", "O(1)", "Answers the latest latency sample of each event."),
+                .doc("2.8.13", "O(1)", "Returns the latest latency sample of each event."),
             local(Id::LatencyReset, "latency|reset", at_least(2))
                 .flags(ADMIN | NOSCRIPT | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
@@ -156,17 +156,17 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         &FAMILY.rows([
             local(Id::MemoryDoctor, "memory|doctor", exactly(2))
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-                .doc("4.0.0", "O(1)", "Answers a report on memory for people."),
+                .doc("4.0.0", "O(1)", "Returns a report on memory for people."),
             help(Id::MemoryHelp, "memory|help", "4.0.0"),
             local(Id::MemoryMallocStats, "memory|malloc-stats", exactly(2))
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-                .doc("4.0.0", "O(1)", "Answers what the allocator tells about itself."),
+                .doc("4.0.0", "O(1)", "Returns what the allocator tells about itself."),
             local(Id::MemoryPurge, "memory|purge", exactly(2))
                 .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
                 .doc("4.0.0", "O(1)", "Asks the allocator to give memory back; it does so anyway."),
             local(Id::MemoryStats, "memory|stats", exactly(2))
                 .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-                .doc("4.0.0", "O(1)", "Answers how much memory this node uses."),
+                .doc("4.0.0", "O(1)", "Returns how much memory this node uses."),
             read(Id::MemoryUsage, "memory|usage", at_least(3), &[key(2, RO)], keyspace::usage)
                 .doc(
                     "4.0.0",
@@ -189,7 +189,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             local(Id::SlowlogGet, "slowlog|get", at_least(2))
                 .flags(ADMIN | LOADING | STALE)
                 .tips(&["request_policy:all_nodes", "nondeterministic_output"])
-                .doc("2.2.12", "O(N) where N is the number of entries", "Answers the latest slow commands.")
+                .doc("2.2.12", "O(N) where N is the number of entries", "Returns the latest slow commands.")
                 .args(&[integer("count").optional()]),
             help(Id::SlowlogHelp, "slowlog|help", "6.2.0"),
             local(Id::SlowlogLen, "slowlog|len", exactly(2))
@@ -210,6 +210,6 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Time, "time", exactly(1)).flags(LOADING | STALE | FAST).tips(&["nondeterministic_output"]).doc(
         "2.6.0",
         "O(1)",
-        "Answers the time of this node.",
+        "Returns the time of this node.",
     ),
 ]);

@@ -22,14 +22,14 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .args(&[key_arg("key", 0), string("member").multiple()]),
     read(Id::Scard, "scard", exactly(2), &[key(1, RO)], set::scard)
         .flags(FAST)
-        .doc("1.0.0", "O(1)", "Answers the number of members of a set.")
+        .doc("1.0.0", "O(1)", "Returns the number of members of a set.")
         .args(&[key_arg("key", 0)]),
     read(Id::Sdiff, "sdiff", at_least(2), &[keys(1, -1, 1, RO | ACCESS)], set::sdiff)
         .tips(&["nondeterministic_output_order"])
         .doc(
             "1.0.0",
             "O(N*M) where N is the size of the first set and M the number of sets",
-            "Answers the members of the first set that no other set has.",
+            "Returns the members of the first set that no other set has.",
         )
         .args(&[key_arg("key", 0).multiple()]),
     write(
@@ -51,7 +51,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "1.0.0",
             "O(N*M) where N is the size of the smallest set and M the number of sets",
-            "Answers the members that all sets have.",
+            "Returns the members that all sets have.",
         )
         .args(&[key_arg("key", 0).multiple()]),
     read(Id::Sintercard, "sintercard", at_least(3), &[counted_keys(1, RO | ACCESS)], set::sintercard)
@@ -81,18 +81,18 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     .args(&[key_arg("destination", 0), key_arg("key", 1).multiple()]),
     read(Id::Sismember, "sismember", exactly(3), &[key(1, RO)], set::sismember)
         .flags(FAST)
-        .doc("1.0.0", "O(1)", "Answers whether a set has a member.")
+        .doc("1.0.0", "O(1)", "Returns whether a set has a member.")
         .args(&[key_arg("key", 0), string("member")]),
     read(Id::Smembers, "smembers", exactly(2), &[key(1, RO | ACCESS)], set::smembers)
         .tips(&["nondeterministic_output_order"])
-        .doc("1.0.0", "O(N) where N is the size of the set", "Answers all members of a set.")
+        .doc("1.0.0", "O(N) where N is the size of the set", "Returns all members of a set.")
         .args(&[key_arg("key", 0)]),
     read(Id::Smismember, "smismember", at_least(3), &[key(1, RO | ACCESS)], set::smismember)
         .flags(FAST)
         .doc(
             "6.2.0",
             "O(N) where N is the number of members named",
-            "Answers which of the members a set has.",
+            "Returns which of the members a set has.",
         )
         .args(&[key_arg("key", 0), string("member").multiple()]),
     write(Id::Smove, "smove", exactly(4), &[key(1, RW | ACCESS | DELETE), key(2, RW | INSERT)], set::smove)
@@ -104,13 +104,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .tips(&["nondeterministic_output"])
         .doc(
             "1.0.0",
-            "O(N) where N is the number of members answered",
-            "Removes random members from a set and answers them.",
+            "O(N) where N is the number of members returned",
+            "Removes random members from a set and returns them.",
         )
         .args(&[key_arg("key", 0), integer("count").since("3.2.0").optional()]),
     read(Id::Srandmember, "srandmember", at_least(2), &[key(1, RO | ACCESS)], set::srandmember)
         .tips(&["nondeterministic_output"])
-        .doc("1.0.0", "O(N) where N is the number of members answered", "Answers random members of a set.")
+        .doc("1.0.0", "O(N) where N is the number of members returned", "Returns random members of a set.")
         .args(&[key_arg("key", 0), integer("count").since("2.6.0").optional()]),
     write(Id::Srem, "srem", at_least(3), &[key(1, RW | DELETE)], set::srem)
         .flags(FAST)
@@ -135,7 +135,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     read(Id::Sunion, "sunion", at_least(2), &[keys(1, -1, 1, RO | ACCESS)], set::sunion)
         .tips(&["nondeterministic_output_order"])
-        .doc("1.0.0", "O(N) where N is the size of all sets together", "Answers the members of all sets.")
+        .doc("1.0.0", "O(N) where N is the size of all sets together", "Returns the members of all sets.")
         .args(&[key_arg("key", 0).multiple()]),
     write(
         Id::Sunionstore,

@@ -24,7 +24,7 @@ const LIMIT: Arg = block("limit", &[integer("offset"), integer("count")]).token(
 const GET: Arg = pattern("get-pattern").token("GET").key_spec(1).optional().multiple_token();
 const ORDER: Arg = one_of("order", &[word("asc", "ASC"), word("desc", "DESC")]).optional();
 const ALPHA: Arg = word("sorting", "ALPHA").optional();
-const COST: &str = "O(N+M*log(M)) where N is the number of elements and M the number of those answered";
+const COST: &str = "O(N+M*log(M)) where N is the number of elements and M the number of those returned";
 
 const FAMILY: Family = Family {
     group: Group::Generic,
@@ -37,7 +37,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "1.0.0",
             COST,
-            "Sorts the elements of a list, a set or a sorted set, and answers or stores them.",
+            "Sorts the elements of a list, a set or a sorted set, and returns or stores them.",
         )
         .args(&[
             key_arg("key", 0),
@@ -49,6 +49,6 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             key_arg("destination", 2).token("STORE").optional(),
         ]),
     read(Id::SortRo, "sort_ro", at_least(2), &[key(1, RO | ACCESS), PATTERNS], sort::sort_ro)
-        .doc("7.0.0", COST, "Sorts the elements of a list, a set or a sorted set, and answers them.")
+        .doc("7.0.0", COST, "Sorts the elements of a list, a set or a sorted set, and returns them.")
         .args(&[key_arg("key", 0), BY, LIMIT, GET, ORDER, ALPHA]),
 ]);

@@ -96,13 +96,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     read(Id::Zcard, "zcard", exactly(2), &[key(1, RO)], sorted_set::zcard)
         .flags(FAST)
-        .doc("1.2.0", "O(1)", "Answers the number of members of a sorted set.")
+        .doc("1.2.0", "O(1)", "Returns the number of members of a sorted set.")
         .args(&[key_arg("key", 0)]),
     read(Id::Zdiff, "zdiff", at_least(3), &[counted_keys(1, RO | ACCESS)], sorted_set::zdiff)
         .doc(
             "6.2.0",
             "O(N*M+K*log(K)): N the size of the first set, M the number of sets, K the size of the result",
-            "Answers the members of the first sorted set that no other has.",
+            "Returns the members of the first sorted set that no other has.",
         )
         .args(&[
             integer("numkeys"),
@@ -135,7 +135,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "6.2.0",
             "O(N*K+M*log(M)): N the size of the smallest set, K the number of sets, M that of the result",
-            "Answers the members that all sorted sets have.",
+            "Returns the members that all sorted sets have.",
         )
         .args(COMBINED),
     read(Id::Zintercard, "zintercard", at_least(3), &[counted_keys(1, RO | ACCESS)], sorted_set::zintercard)
@@ -180,7 +180,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "6.2.0",
             "O(N) where N is the number of members named",
-            "Answers the scores of members, nil for those that are missing.",
+            "Returns the scores of members, nil for those that are missing.",
         )
         .args(MEMBERS),
     write(Id::Zpopmax, "zpopmax", at_least(2), &[key(1, RW | ACCESS | DELETE)], sorted_set::zpopmax)
@@ -203,8 +203,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .tips(&["nondeterministic_output"])
         .doc(
             "6.2.0",
-            "O(N) where N is the number of members answered",
-            "Answers random members of a sorted set.",
+            "O(N) where N is the number of members returned",
+            "Returns random members of a sorted set.",
         )
         .args(&[
             key_arg("key", 0),
@@ -233,13 +233,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     read(Id::Zscore, "zscore", exactly(3), &[key(1, RO | ACCESS)], sorted_set::zscore)
         .flags(FAST)
-        .doc("1.2.0", "O(1)", "Answers the score of a member.")
+        .doc("1.2.0", "O(1)", "Returns the score of a member.")
         .args(&[key_arg("key", 0), string("member")]),
     read(Id::Zunion, "zunion", at_least(3), &[counted_keys(1, RO | ACCESS)], sorted_set::zunion)
         .doc(
             "6.2.0",
             "O(N+M*log(M)) where N is the size of all sets together and M the size of the result",
-            "Answers the members of all sorted sets.",
+            "Returns the members of all sorted sets.",
         )
         .args(COMBINED),
     write(

@@ -38,8 +38,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Zrange, "zrange", at_least(4), &[key(1, RO | ACCESS)], sorted_set::zrange)
         .doc(
             "1.2.0",
-            "O(log(N)+M) where N is the size of the set and M the number of members answered",
-            "Answers the members in a range of ranks, scores or bytes.",
+            "O(log(N)+M) where N is the size of the set and M the number of members returned",
+            "Returns the members in a range of ranks, scores or bytes.",
         )
         .args(&[
             key_arg("key", 0),
@@ -53,8 +53,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Zrangebylex, "zrangebylex", at_least(4), &[key(1, RO | ACCESS)], sorted_set::zrangebylex)
         .doc(
             "2.8.9",
-            "O(log(N)+M) where N is the size of the set and M the number of members answered",
-            "Answers the members in a range of bytes; all must have the same score.",
+            "O(log(N)+M) where N is the size of the set and M the number of members returned",
+            "Returns the members in a range of bytes; all must have the same score.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
         .args(&[
@@ -66,8 +66,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Zrangebyscore, "zrangebyscore", at_least(4), &[key(1, RO | ACCESS)], sorted_set::zrangebyscore)
         .doc(
             "1.0.5",
-            "O(log(N)+M) where N is the size of the set and M the number of members answered",
-            "Answers the members whose scores are in a range.",
+            "O(log(N)+M) where N is the size of the set and M the number of members returned",
+            "Returns the members whose scores are in a range.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
         .args(&[
@@ -104,7 +104,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "2.0.0",
             "O(log(N)) where N is the size of the set",
-            "Answers the rank of a member, counted from the least score.",
+            "Returns the rank of a member, counted from the least score.",
         )
         .args(RANKED),
     write(
@@ -149,8 +149,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Zrevrange, "zrevrange", at_least(4), &[key(1, RO | ACCESS)], sorted_set::zrevrange)
         .doc(
             "1.2.0",
-            "O(log(N)+M) where N is the size of the set and M the number of members answered",
-            "Answers the members in a range of ranks, the greatest score first.",
+            "O(log(N)+M) where N is the size of the set and M the number of members returned",
+            "Returns the members in a range of ranks, the greatest score first.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument")
         .args(&[
@@ -168,8 +168,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     )
     .doc(
         "2.8.9",
-        "O(log(N)+M) where N is the size of the set and M the number of members answered",
-        "Answers the members in a range of bytes, the greatest first; all must have the same score.",
+        "O(log(N)+M) where N is the size of the set and M the number of members returned",
+        "Returns the members in a range of bytes, the greatest first; all must have the same score.",
     )
     .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")
     .args(&[
@@ -187,8 +187,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     )
     .doc(
         "2.2.0",
-        "O(log(N)+M) where N is the size of the set and M the number of members answered",
-        "Answers the members whose scores are in a range, the greatest first.",
+        "O(log(N)+M) where N is the size of the set and M the number of members returned",
+        "Returns the members whose scores are in a range, the greatest first.",
     )
     .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
     .args(&[
@@ -203,7 +203,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "2.0.0",
             "O(log(N)) where N is the size of the set",
-            "Answers the rank of a member, counted from the greatest score.",
+            "Returns the rank of a member, counted from the greatest score.",
         )
         .args(RANKED),
 ]);

@@ -40,7 +40,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(LOADING | STALE | FAST)
         .acl(category::ADMIN | category::DANGEROUS)
         .tips(&["nondeterministic_output"])
-        .doc("1.0.0", "O(1)", "Answers the time of the last backup, or without an archive the present time."),
+        .doc("1.0.0", "O(1)", "Returns the time of the last backup, or without an archive the present time."),
     local(Id::Sentinel, "sentinel", at_least(2))
         .flags(NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
         .acl(category::CONNECTION)
@@ -52,7 +52,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .args(&[string("subcommand"), string("name").optional()]),
     local(Id::Lolwut, "lolwut", at_least(1))
         .flags(READONLY | FAST)
-        .doc("5.0.0", "", "Answers the version of Redis that this is compatible with.")
+        .doc("5.0.0", "", "Returns the version of Redis that this is compatible with.")
         .args(&[integer("version").token("VERSION").optional()]),
     container(
         Id::Module,
@@ -106,7 +106,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Role, "role", exactly(1))
         .flags(NOSCRIPT | LOADING | STALE | FAST)
         .acl(category::ADMIN | category::DANGEROUS)
-        .doc("2.8.12", "O(1)", "Answers the part that this node has in replication."),
+        .doc("2.8.12", "O(1)", "Returns the part that this node has in replication."),
     local(Id::Save, "save", exactly(1)).flags(STANDALONE_ADMIN | NO_MULTI).doc(
         "1.0.0",
         "O(1)",

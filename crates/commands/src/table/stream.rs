@@ -103,14 +103,14 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     ),
     read(Id::Xlen, "xlen", exactly(2), &[key(1, RO)], stream::xlen)
         .flags(FAST)
-        .doc("5.0.0", "O(1)", "Answers the number of entries of a stream.")
+        .doc("5.0.0", "O(1)", "Returns the number of entries of a stream.")
         .args(&[key_arg("key", 0)]),
     read(Id::Xpending, "xpending", at_least(3), &[key(1, RO | ACCESS)], stream::xpending)
         .tips(&["nondeterministic_output"])
         .doc(
             "5.0.0",
-            "O(N) where N is the number of entries answered or, with IDLE, looked at; the summary: of consumers",
-            "Answers which entries of a group are pending.",
+            "O(N) where N is the number of entries returned or, with IDLE, looked at; the summary: of consumers",
+            "Returns which entries of a group are pending.",
         )
         .args(&[
             key_arg("key", 0),
@@ -130,8 +130,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Xrange, "xrange", at_least(4), &[key(1, RO | ACCESS)], stream::xrange)
         .doc(
             "5.0.0",
-            "O(N) where N is the number of entries answered",
-            "Answers the entries of an interval of ids.",
+            "O(N) where N is the number of entries returned",
+            "Returns the entries of an interval of ids.",
         )
         .args(&[
             key_arg("key", 0),
@@ -144,7 +144,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "5.0.0",
             "",
-            "Answers the entries of streams after the ids named; waits until there are some if BLOCK is given.",
+            "Returns the entries of streams after the ids named; waits until there are some if BLOCK is given.",
         )
         .args(&[
             integer("count").token("COUNT").optional(),
@@ -162,8 +162,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     .on_nokey()
     .doc(
         "5.0.0",
-        "O(N) where N is the number of entries answered",
-        "Delivers new entries to a consumer, or answers what is pending for it; waits if BLOCK is given.",
+        "O(N) where N is the number of entries returned",
+        "Delivers new entries to a consumer, or returns what is pending for it; waits if BLOCK is given.",
     )
     .args(&[
         block("group-block", &[string("group"), string("consumer")]).token("GROUP"),
@@ -175,8 +175,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Xrevrange, "xrevrange", at_least(4), &[key(1, RO | ACCESS)], stream::xrevrange)
         .doc(
             "5.0.0",
-            "O(N) where N is the number of entries answered",
-            "Answers the entries of an interval of ids, the last one first.",
+            "O(N) where N is the number of entries returned",
+            "Returns the entries of an interval of ids, the last one first.",
         )
         .args(&[
             key_arg("key", 0),
@@ -265,17 +265,17 @@ const XGROUP: &[Spec] = &FAMILY.rows([
 const XINFO: &[Spec] = &FAMILY.rows([
     read(Id::XinfoConsumers, "xinfo|consumers", exactly(4), &[key(2, RO | ACCESS)], stream::consumers)
         .tips(&["nondeterministic_output"])
-        .doc("5.0.0", "O(N) where N is the number of consumers", "Answers the consumers of a group.")
+        .doc("5.0.0", "O(N) where N is the number of consumers", "Returns the consumers of a group.")
         .args(&[key_arg("key", 0), string("group")]),
     read(Id::XinfoGroups, "xinfo|groups", exactly(3), &[key(2, RO | ACCESS)], stream::groups)
-        .doc("5.0.0", "O(N) where N is the number of groups", "Answers the groups of a stream.")
+        .doc("5.0.0", "O(N) where N is the number of groups", "Returns the groups of a stream.")
         .args(&[key_arg("key", 0)]),
     help(Id::XinfoHelp, "xinfo|help", "5.0.0"),
     read(Id::XinfoStream, "xinfo|stream", at_least(3), &[key(2, RO | ACCESS)], stream::stream)
         .doc(
             "5.0.0",
-            "O(1); with FULL O(N) where N is what is answered",
-            "Answers what is known of a stream.",
+            "O(1); with FULL O(N) where N is what is returned",
+            "Returns what is known of a stream.",
         )
         .args(&[
             key_arg("key", 0),

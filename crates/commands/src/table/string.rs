@@ -40,11 +40,11 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .args(&[key_arg("key", 0), integer("decrement")]),
     read(Id::Get, "get", exactly(2), &[key(1, RO | ACCESS)], string::get)
         .flags(FAST)
-        .doc("1.0.0", "O(1)", "Answers the string value of a key.")
+        .doc("1.0.0", "O(1)", "Returns the string value of a key.")
         .args(&[key_arg("key", 0)]),
     write(Id::Getdel, "getdel", exactly(2), &[key(1, RW | ACCESS | DELETE)], string::getdel)
         .flags(FAST)
-        .doc("6.2.0", "O(1)", "Answers the string value of a key and deletes the key.")
+        .doc("6.2.0", "O(1)", "Returns the string value of a key and deletes the key.")
         .args(&[key_arg("key", 0)]),
     write(
         Id::Getex,
@@ -54,7 +54,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         string::getex,
     )
     .flags(FAST)
-    .doc("6.2.0", "O(1)", "Answers the string value of a key and sets or removes its expiry.")
+    .doc("6.2.0", "O(1)", "Returns the string value of a key and sets or removes its expiry.")
     .args(&[
         key_arg("key", 0),
         one_of(
@@ -72,13 +72,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::Getrange, "getrange", exactly(4), &[key(1, RO | ACCESS)], string::getrange)
         .doc(
             "2.4.0",
-            "O(N) in the length of the answer",
-            "Answers the bytes of a string between two positions, both included.",
+            "O(N) in the length of the reply",
+            "Returns the bytes of a string between two positions, both included.",
         )
         .args(&[key_arg("key", 0), integer("start"), integer("end")]),
     write(Id::Getset, "getset", exactly(3), &[key(1, RW | ACCESS | UPDATE)], string::getset)
         .flags(DENYOOM | FAST)
-        .doc("1.0.0", "O(1)", "Sets a string and answers the value it had before.")
+        .doc("1.0.0", "O(1)", "Sets a string and returns the value it had before.")
         .deprecated("6.2.0", "`SET` with the `!GET` argument")
         .args(&[key_arg("key", 0), string("value")]),
     write(Id::Incr, "incr", exactly(2), &[key(1, RW | ACCESS | UPDATE)], string::incr)
@@ -118,7 +118,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "1.0.0",
             "O(N) where N is the number of keys",
-            "Answers the string values of several keys, null for each that has none.",
+            "Returns the string values of several keys, null for each that has none.",
         )
         .args(&[key_arg("key", 0).multiple()]),
     write(Id::Mset, "mset", at_least(3), &[keys(1, -1, 2, OW | UPDATE)], string::mset)
@@ -216,13 +216,13 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .args(&[key_arg("key", 0), integer("offset"), string("value")]),
     read(Id::Strlen, "strlen", exactly(2), &[key(1, RO)], string::strlen)
         .flags(FAST)
-        .doc("2.2.0", "O(1)", "Answers the length of a string in bytes.")
+        .doc("2.2.0", "O(1)", "Returns the length of a string in bytes.")
         .args(&[key_arg("key", 0)]),
     read(Id::Substr, "substr", exactly(4), &[key(1, RO | ACCESS)], string::getrange)
         .doc(
             "1.0.0",
-            "O(N) in the length of the answer",
-            "Answers the bytes of a string between two positions, both included.",
+            "O(N) in the length of the reply",
+            "Returns the bytes of a string between two positions, both included.",
         )
         .deprecated("2.0.0", "`GETRANGE`")
         .args(&[key_arg("key", 0), integer("start"), integer("end")]),
