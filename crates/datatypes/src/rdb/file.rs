@@ -13,10 +13,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::library::{LIBRARY, LIBRARY_PRE_GA};
-use super::payload::{Dialect, seal};
+use super::payload::{Dialect, crc64, seal};
 use super::read::Input;
 use super::template::{self, Templates};
-use super::{RdbError, crc64, unsupported, value};
+use super::{RdbError, unsupported, value};
 use crate::number::parse_i64;
 
 const ENTERPRISE_IDLE_TIME: u8 = 107;
@@ -133,7 +133,7 @@ impl Reader {
         if Dialect::of(version) != Some(dialect) {
             return Err(FileError::Version(version));
         }
-        let (crc, (last_key, templates, origin)) = (crc64::crc64(header), Default::default());
+        let (crc, (last_key, templates, origin)) = (crc64(0, header), Default::default());
         Ok(Self { version, dialect, crc, db: 0, expiry_ms: None, last_key, templates, origin })
     }
 
@@ -151,7 +151,7 @@ impl Reader {
             return Ok(None);
         }
         let consumed = bytes.len() - input.len();
-        self.crc = crc64::extend(self.crc, &bytes[..consumed]);
+        self.crc = crc64(self.crc, &bytes[..consumed]);
         Ok(Some((item?, consumed)))
     }
 
@@ -235,7 +235,7 @@ impl Reader {
     fn end(&self, input: &mut Input<'_>) -> Result<Item, FileError> {
         if self.version >= FIRST_VERSION_WITH_CHECKSUM {
             let stored = u64::from_le_bytes(input.array()?);
-            if stored != 0 && stored != crc64::extend(self.crc, &[END]) {
+            if stored != 0 && stored != crc64(self.crc, &[END]) {
                 return Err(FileError::Checksum);
             }
         }

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! [`payload`] handles the footer, [`file`] the frame of an RDB file. [`value`] dispatches on the type of the value, with one module for each
-//! collection type. [`read`], [`write`], [`listpack`], [`ziplist`], [`zipmap`], [`lzf`] and [`crc64`] are
+//! collection type. [`read`], [`write`], [`listpack`], [`ziplist`], [`zipmap`] and [`lzf`] are
 //! building blocks that all types share.
 //!
 //! Memory is bounded: the decoder never allocates from a length that the payload merely declares, and LZF
@@ -19,7 +19,6 @@
 //! The decoder is stricter than Redis: it rejects bytes between the value and the footer. The encoder
 //! deliberately never compresses, because every reader accepts uncompressed strings.
 
-mod crc64;
 pub mod export;
 pub mod file;
 mod hash;

@@ -1,9 +1,9 @@
 //! Writes and verifies the footer of a DUMP payload: the RDB version and a checksum.
 
 use bytes::{BufMut, BytesMut};
+use crc::{CRC_64_REDIS, Crc, Table};
 
 use super::RdbError;
-use super::crc64::crc64;
 
 /// The RDB version that Redis 7.2 writes.
 pub const VERSION: u16 = 11;
@@ -38,7 +38,7 @@ const CRC_BYTES: usize = 8;
 /// Appends the footer to a payload: the RDB `version` and the checksum.
 pub fn seal(payload: &mut BytesMut, version: u16) {
     payload.put_u16_le(version);
-    let crc = crc64(payload);
+    let crc = crc64(0, payload);
     payload.put_u64_le(crc);
 }
 
@@ -52,5 +52,27 @@ pub(super) fn open(payload: &[u8]) -> Result<(&[u8], Dialect), RdbError> {
     let (summed, crc) = payload.split_last_chunk::<CRC_BYTES>().ok_or(RdbError::Footer)?;
     let (body, version) = summed.split_last_chunk().ok_or(RdbError::Footer)?;
     let dialect = Dialect::of(u16::from_le_bytes(*version)).ok_or(RdbError::Footer)?;
-    if u64::from_le_bytes(*crc) == crc64(summed) { Ok((body, dialect)) } else { Err(RdbError::Footer) }
+    if u64::from_le_bytes(*crc) == crc64(0, summed) { Ok((body, dialect)) } else { Err(RdbError::Footer) }
+}
+
+/// Returns the RDB checksum of the bytes whose checksum is `earlier`, followed by `bytes`. No bytes have the
+/// checksum 0.
+pub(super) fn crc64(earlier: u64, bytes: &[u8]) -> u64 {
+    static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+    // The algorithm is reflected, so the digest reverses the bits of its initial value.
+    let mut digest = CRC.digest_with_initial(earlier.reverse_bits());
+    digest.update(bytes);
+    digest.finalize()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checksum_is_that_of_redis() {
+        assert_eq!(crc64(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
+        assert_eq!(crc64(crc64(0, b"1234"), b"56789"), 0xe9c6_d914_c4b8_d9ca);
+        assert_eq!(crc64(0, b""), 0);
+    }
 }

@@ -3,9 +3,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::super::crc64;
 use super::super::file::{AUXILIARY, END, SELECT};
 use super::super::library::LIBRARY;
+use super::super::payload::crc64;
 use super::super::write::{put_length, put_string};
 use super::Version;
 use super::values::HashForm;
@@ -40,7 +40,7 @@ impl Frame {
 
     /// Adds bytes that an exporter has encoded to the checksum, and returns them.
     pub fn pass(&mut self, bytes: Bytes) -> Bytes {
-        self.crc = crc64::extend(self.crc, &bytes);
+        self.crc = crc64(self.crc, &bytes);
         bytes
     }
 
@@ -55,6 +55,6 @@ impl Frame {
 
     /// Returns the last bytes of the file.
     pub fn end(self) -> Bytes {
-        [&[END][..], &crc64::extend(self.crc, &[END]).to_le_bytes()].concat().into()
+        [&[END][..], &crc64(self.crc, &[END]).to_le_bytes()].concat().into()
     }
 }
