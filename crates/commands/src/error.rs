@@ -11,6 +11,7 @@ use datatypes::StoreError;
 use datatypes::hyperloglog::HllError;
 use datatypes::json::JsonError;
 use datatypes::rdb::RdbError;
+use datatypes::types::RestoreError;
 use resp::Reply;
 
 pub use field::FieldError;
@@ -211,6 +212,16 @@ impl From<SortedSetError> for CommandError {
 impl From<RdbError> for CommandError {
     fn from(error: RdbError) -> Self {
         Self::Payload(error)
+    }
+}
+
+impl From<RestoreError> for CommandError {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Repeated => RdbError::Format.into(),
+            RestoreError::Json(error) => error.into(),
+            RestoreError::Store(error) => error.into(),
+        }
     }
 }
 

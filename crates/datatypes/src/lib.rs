@@ -9,6 +9,7 @@
 //! - [`bits`] and [`hyperloglog`] interpret strings, [`geo`] encodes coordinates as scores, and [`number`]
 //!   parses and formats numbers as Redis does.
 //! - [`rdb`] is the serialization format of DUMP and RESTORE.
+//! - [`types`] lists the data types, and what each does for the commands that take a key of any type.
 //!
 //! The crate deliberately knows no wall clock, entropy, Raft or slot ownership. Callers pass in the time and
 //! random seeds.
@@ -40,6 +41,7 @@ pub mod size;
 pub mod slots;
 pub mod stream;
 pub mod swap;
+pub mod types;
 pub mod varint;
 pub mod view;
 

@@ -15,41 +15,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::collection::next_field_expiry;
 use crate::kv::StoreError;
-
-/// The Redis data type of a value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Type {
-    String = 1,
-    List = 2,
-    Set = 3,
-    SortedSet = 4,
-    Hash = 5,
-    Stream = 6,
-    Json = 7,
-}
-
-impl Type {
-    pub const ALL: [Self; 7] =
-        [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream, Self::Json];
-
-    /// Returns the name of the type as the TYPE command replies it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::List => "list",
-            Self::Set => "set",
-            Self::SortedSet => "zset",
-            Self::Hash => "hash",
-            Self::Stream => "stream",
-            Self::Json => "ReJSON-RL",
-        }
-    }
-
-    fn from_tag(tag: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|&t| t as u8 == tag & 0x0F)
-    }
-}
+pub use crate::types::Type;
 
 /// A hint for the OBJECT ENCODING of a string, for cases where its bytes alone do not determine the encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -114,7 +80,7 @@ impl Record {
     pub fn decode(stored: Bytes) -> Result<Self, StoreError> {
         let mut rest = stored;
         let tag = take::<1>(&mut rest)?[0];
-        let kind = Type::from_tag(tag).ok_or_else(corrupt)?;
+        let kind = type_of(tag)?;
         let expiry_ms = match tag & EXPIRES {
             0 => None,
             _ => Some(u64::from_be_bytes(take(&mut rest)?)),
@@ -126,7 +92,7 @@ impl Record {
             _ => return Err(corrupt()),
         };
         let large = tag & LARGE != 0;
-        if large && (matches!(kind, Type::String | Type::Json) || rest.len() < size_of::<u64>()) {
+        if large && (!kind.implementation().can_be_large() || rest.len() < size_of::<u64>()) {
             return Err(corrupt());
         }
         Ok(Self { kind, form, expiry_ms, large, payload: rest })
@@ -136,7 +102,7 @@ impl Record {
 /// Returns the type and expiry time of an encoded head record without reading its payload.
 pub fn peek(stored: &[u8]) -> Result<(Type, Option<u64>), StoreError> {
     let (&tag, rest) = stored.split_first().ok_or_else(corrupt)?;
-    let kind = Type::from_tag(tag).ok_or_else(corrupt)?;
+    let kind = type_of(tag)?;
     let expiry_ms = match tag & EXPIRES {
         0 => None,
         _ => Some(u64::from_be_bytes(*rest.first_chunk().ok_or_else(corrupt)?)),
@@ -183,6 +149,11 @@ fn encode(head: &Record, payload: &[u8]) -> Bytes {
     out.freeze()
 }
 
+#[inline]
+fn type_of(tag: u8) -> Result<Type, StoreError> {
+    Type::ALL.into_iter().find(|&kind| kind as u8 == tag & 0x0F).ok_or_else(corrupt)
+}
+
 fn take<const N: usize>(rest: &mut Bytes) -> Result<[u8; N], StoreError> {
     let head = *rest.first_chunk::<N>().ok_or_else(corrupt)?;
     rest.advance(N);
@@ -203,7 +174,7 @@ mod tests {
         (0..Type::ALL.len(), form, any::<Option<u64>>(), any::<bool>(), any::<Vec<u8>>()).prop_map(
             |(kind, form, expiry_ms, large, payload)| {
                 let kind = Type::ALL[kind];
-                let large = large && !matches!(kind, Type::String | Type::Json) && payload.len() >= 8;
+                let large = large && kind.implementation().can_be_large() && payload.len() >= 8;
                 Record { kind, form, expiry_ms, large, payload: payload.into() }
             },
         )

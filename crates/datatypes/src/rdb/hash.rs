@@ -25,15 +25,15 @@ use crate::collection::{Element, Field, is_expiring};
 use crate::number::parse_i64;
 use crate::record::Record;
 
-pub(super) const HASH: u8 = 4;
-pub(super) const ZIPMAP: u8 = 9;
-pub(super) const HASH_ZIPLIST: u8 = 13;
-pub(super) const HASH_LISTPACK: u8 = 16;
-pub(super) const EXPIRING_PRE_GA: u8 = 22;
-pub(super) const EXPIRING_VALKEY: u8 = 22;
-pub(super) const EXPIRING_LISTPACK_PRE_GA: u8 = 23;
-pub(super) const EXPIRING: u8 = 24;
-pub(super) const EXPIRING_LISTPACK: u8 = 25;
+pub(crate) const HASH: u8 = 4;
+pub(crate) const ZIPMAP: u8 = 9;
+pub(crate) const HASH_ZIPLIST: u8 = 13;
+pub(crate) const HASH_LISTPACK: u8 = 16;
+pub(crate) const EXPIRING_PRE_GA: u8 = 22;
+pub(crate) const EXPIRING_VALKEY: u8 = 22;
+pub(crate) const EXPIRING_LISTPACK_PRE_GA: u8 = 23;
+pub(crate) const EXPIRING: u8 = 24;
+pub(crate) const EXPIRING_LISTPACK: u8 = 25;
 
 /// The latest expiry time that Redis can store for a hash field, in Unix milliseconds.
 const EXPIRY_MS_MAX: u64 = (1 << 48) - 2;
@@ -97,7 +97,7 @@ fn put_expiring_listpack(out: &mut BytesMut, fields: &[Field], first_ms: u64) {
     put_string(out, &listpack::write(items));
 }
 
-pub(super) fn read(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
+pub(crate) fn read(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
     let mut fields = Vec::new();
     for _ in 0..input.length()? {
         let name = input.text()?;
@@ -107,15 +107,15 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
     filled(fields)
 }
 
-pub(super) fn read_listpack(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
+pub(crate) fn read_listpack(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
     paired(listpack::read(input)?)
 }
 
-pub(super) fn read_ziplist(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
+pub(crate) fn read_ziplist(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
     paired(ziplist::read(input)?)
 }
 
-pub(super) fn read_zipmap(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
+pub(crate) fn read_zipmap(input: &mut Input<'_>) -> Result<Vec<Element>, RdbError> {
     paired(zipmap::read(input)?)
 }
 
@@ -130,7 +130,7 @@ fn paired(items: Vec<Bytes>) -> Result<Vec<Element>, RdbError> {
 }
 
 /// Decodes a hash with field expiry in the hash table encoding. `kind` is the RDB type byte.
-pub(super) fn read_expiring(input: &mut Input<'_>, kind: u8) -> Result<Vec<Field>, RdbError> {
+pub(crate) fn read_expiring(input: &mut Input<'_>, kind: u8) -> Result<Vec<Field>, RdbError> {
     let first_ms = match kind {
         EXPIRING => Some(u64::from_le_bytes(input.array()?)),
         _ => None,
@@ -150,7 +150,7 @@ pub(super) fn read_expiring(input: &mut Input<'_>, kind: u8) -> Result<Vec<Field
 }
 
 /// Decodes a hash with field expiry in the listpack encoding. `kind` is the RDB type byte.
-pub(super) fn read_expiring_listpack(input: &mut Input<'_>, kind: u8) -> Result<Vec<Field>, RdbError> {
+pub(crate) fn read_expiring_listpack(input: &mut Input<'_>, kind: u8) -> Result<Vec<Field>, RdbError> {
     if kind == EXPIRING_LISTPACK {
         // Skip the earliest expiry time: the listpack contains every expiry time anyway.
         input.take(8)?;
@@ -166,7 +166,7 @@ pub(super) fn read_expiring_listpack(input: &mut Input<'_>, kind: u8) -> Result<
 }
 
 /// Decodes a hash with field expiry in the encoding of Valkey 9.
-pub(super) fn read_expiring_valkey(input: &mut Input<'_>) -> Result<Vec<Field>, RdbError> {
+pub(crate) fn read_expiring_valkey(input: &mut Input<'_>) -> Result<Vec<Field>, RdbError> {
     let mut fields = Vec::new();
     for _ in 0..input.length()? {
         let (name, value) = (input.text()?, input.text()?);

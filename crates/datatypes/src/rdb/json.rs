@@ -14,7 +14,7 @@ use super::write::put_length;
 use crate::json::{Json, JsonError};
 use crate::record::Type;
 
-pub(super) const MODULE: u8 = 7;
+pub(crate) const MODULE: u8 = 7;
 
 const ENCODING: u64 = 3;
 /// An older ReJSON encoding, in which the document is followed by search index data that the decoder skips.
@@ -27,13 +27,13 @@ const END: u64 = 0;
 const UNSIGNED: u64 = 2;
 const STRING: u64 = 5;
 
-pub(super) fn write(out: &mut BytesMut, text: &[u8]) {
+pub(crate) fn write(out: &mut BytesMut, text: &[u8]) {
     out.put_u8(MODULE);
     put_document(out, text);
 }
 
 /// Writes a document without the type byte that precedes it.
-pub(super) fn put_document(out: &mut BytesMut, text: &[u8]) {
+pub(crate) fn put_document(out: &mut BytesMut, text: &[u8]) {
     put_length(out, type_id() << ENCODING_BITS | ENCODING);
     put_length(out, STRING);
     put_length(out, text.len() as u64);
@@ -41,7 +41,7 @@ pub(super) fn put_document(out: &mut BytesMut, text: &[u8]) {
     put_length(out, END);
 }
 
-pub(super) fn read(input: &mut Input<'_>) -> Result<Json, RdbError> {
+pub(crate) fn read(input: &mut Input<'_>) -> Result<Json, RdbError> {
     let id = input.length()?;
     let encoding = id & ((1 << ENCODING_BITS) - 1);
     if id >> ENCODING_BITS != type_id() || !matches!(encoding, ENCODING | ENCODING_INDEXED) {

@@ -15,10 +15,10 @@ use super::read::Input;
 use super::write::{put_length, put_string};
 use super::{RdbError, listpack, ziplist};
 
-pub(super) const LIST: u8 = 1;
-pub(super) const ZIPLIST: u8 = 10;
-pub(super) const QUICKLIST_OF_ZIPLISTS: u8 = 14;
-pub(super) const QUICKLIST: u8 = 18;
+pub(crate) const LIST: u8 = 1;
+pub(crate) const ZIPLIST: u8 = 10;
+pub(crate) const QUICKLIST_OF_ZIPLISTS: u8 = 14;
+pub(crate) const QUICKLIST: u8 = 18;
 
 const NODE_PLAIN: u64 = 1;
 const NODE_PACKED: u64 = 2;
@@ -36,7 +36,7 @@ pub fn dump_list(listpacks: &[Bytes]) -> Bytes {
     out.freeze()
 }
 
-pub(super) fn read(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
+pub(crate) fn read(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     let mut elements = Vec::new();
     for _ in 0..input.length()? {
         elements.push(input.text()?);
@@ -44,11 +44,11 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     filled(elements)
 }
 
-pub(super) fn read_ziplist(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
+pub(crate) fn read_ziplist(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     filled(ziplist::read(input)?)
 }
 
-pub(super) fn read_ziplists(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
+pub(crate) fn read_ziplists(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     let mut elements = Vec::new();
     for _ in 0..input.length()? {
         elements.extend(ziplist::read(input)?);
@@ -56,7 +56,7 @@ pub(super) fn read_ziplists(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbErro
     filled(elements)
 }
 
-pub(super) fn read_quicklist(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
+pub(crate) fn read_quicklist(input: &mut Input<'_>) -> Result<Vec<Bytes>, RdbError> {
     let mut elements = Vec::new();
     for _ in 0..input.length()? {
         match input.length()? {

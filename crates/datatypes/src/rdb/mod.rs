@@ -7,8 +7,8 @@
 //! string  := length bytes | C0 i8 | C1 i16le | C2 i32le | C3 length(compressed) length bytes
 //! ```
 //!
-//! [`payload`] handles the footer, [`file`] the frame of an RDB file. [`value`] dispatches on the type of the value, with one module for each
-//! collection type. [`read`], [`write`], [`listpack`], [`ziplist`], [`zipmap`] and [`lzf`] are
+//! [`payload`] handles the footer, [`file`] the frame of an RDB file. [`value`] decodes a value of any type,
+//! with one module for the encodings of each type. [`read`], [`write`], [`listpack`], [`ziplist`], [`zipmap`] and [`lzf`] are
 //! building blocks that all types share.
 //!
 //! Memory is bounded: the decoder never allocates from a length that the payload merely declares, and LZF
@@ -21,23 +21,23 @@
 
 pub mod export;
 pub mod file;
-mod hash;
-mod json;
+pub(crate) mod hash;
+pub(crate) mod json;
 mod library;
-mod list;
+pub(crate) mod list;
 pub(crate) mod listpack;
 mod lzf;
-mod payload;
-mod read;
-mod set;
-mod sorted;
-mod stream;
-mod template;
+pub(crate) mod payload;
+pub(crate) mod read;
+pub(crate) mod set;
+pub(crate) mod sorted;
+pub(crate) mod stream;
+pub(crate) mod template;
 #[cfg(test)]
 mod tests;
 mod unsupported;
-mod value;
-mod write;
+pub(crate) mod value;
+pub(crate) mod write;
 mod ziplist;
 mod zipmap;
 
@@ -48,9 +48,11 @@ pub use payload::{VERSION, VERSION_MAX, seal, unseal};
 pub use set::{Members, dump_set};
 pub use sorted::dump_sorted_set;
 pub use stream::dump_stream;
-pub use value::{Value, dump, restore};
+pub use value::restore;
 
-/// An error from decoding an RDB payload or from encoding a value as one.
+pub use crate::types::Value;
+
+/// An error from decoding an RDB payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RdbError {
     #[error("the RDB version is unknown, or the checksum is wrong")]

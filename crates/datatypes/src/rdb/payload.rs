@@ -14,7 +14,7 @@ pub const VERSION_MAX: u16 = 17;
 
 /// The server whose numbering of types and opcodes an RDB version follows. Up to version 11 both agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Dialect {
+pub(crate) enum Dialect {
     /// Redis, KeyDB, and Valkey before 9.
     Redis,
     /// Valkey 9, whose versions begin at 80.
@@ -32,7 +32,7 @@ impl Dialect {
     }
 }
 
-pub(super) const FOOTER_BYTES: usize = 2 + CRC_BYTES;
+pub(crate) const FOOTER_BYTES: usize = 2 + CRC_BYTES;
 const CRC_BYTES: usize = 8;
 
 /// Appends the footer to a payload: the RDB `version` and the checksum.

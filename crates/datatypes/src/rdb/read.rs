@@ -15,7 +15,7 @@ pub(super) const VALUE_BYTES_MAX: usize = 1 << 30;
 
 /// A cursor over the unread bytes of a payload, with a memory budget for the decoded value.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Input<'a> {
+pub(crate) struct Input<'a> {
     rest: &'a [u8],
     /// The remaining memory budget for the decoded value, in bytes.
     room: usize,

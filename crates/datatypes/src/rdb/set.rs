@@ -16,9 +16,9 @@ use crate::collection::{Element, is_intset};
 use crate::number::parse_i64;
 use crate::record::Record;
 
-pub(super) const SET: u8 = 2;
-pub(super) const SET_INTSET: u8 = 11;
-pub(super) const SET_LISTPACK: u8 = 20;
+pub(crate) const SET: u8 = 2;
+pub(crate) const SET_INTSET: u8 = 11;
+pub(crate) const SET_LISTPACK: u8 = 20;
 
 /// The members of a set decoded from a payload, and the encoding that Redis used for the set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ fn intset(numbers: &[i64]) -> Vec<u8> {
     out
 }
 
-pub(super) fn read(input: &mut Input<'_>) -> Result<Members, RdbError> {
+pub(crate) fn read(input: &mut Input<'_>) -> Result<Members, RdbError> {
     let mut members = Vec::new();
     for _ in 0..input.length()? {
         members.push(input.text()?);
@@ -78,11 +78,11 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Members, RdbError> {
     filled(members, false)
 }
 
-pub(super) fn read_listpack(input: &mut Input<'_>) -> Result<Members, RdbError> {
+pub(crate) fn read_listpack(input: &mut Input<'_>) -> Result<Members, RdbError> {
     filled(listpack::read(input)?, true)
 }
 
-pub(super) fn read_intset(whole: &mut Input<'_>) -> Result<Members, RdbError> {
+pub(crate) fn read_intset(whole: &mut Input<'_>) -> Result<Members, RdbError> {
     let intset = whole.string()?;
     let mut input = Input::new(&intset);
     let width = u32::from_le_bytes(input.array()?);

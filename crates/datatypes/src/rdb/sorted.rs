@@ -16,10 +16,10 @@ use super::{RdbError, listpack, ziplist};
 use crate::collection::sorted::Scored;
 use crate::number::parse_f64;
 
-pub(super) const TEXTS: u8 = 3;
-pub(super) const DOUBLES: u8 = 5;
-pub(super) const ZIPLIST: u8 = 12;
-pub(super) const LISTPACK: u8 = 17;
+pub(crate) const TEXTS: u8 = 3;
+pub(crate) const DOUBLES: u8 = 5;
+pub(crate) const ZIPLIST: u8 = 12;
+pub(crate) const LISTPACK: u8 = 17;
 
 /// Encodes a sorted set as a DUMP payload. `elements` must be in ascending order; `text` formats a score.
 pub fn dump_sorted_set(elements: &[Scored], large: bool, text: impl Fn(f64) -> Vec<u8>) -> Bytes {
@@ -41,7 +41,7 @@ pub fn dump_sorted_set(elements: &[Scored], large: bool, text: impl Fn(f64) -> V
     out.freeze()
 }
 
-pub(super) fn read(
+pub(crate) fn read(
     input: &mut Input<'_>,
     score: impl Fn(&mut Input<'_>) -> Result<f64, RdbError>,
 ) -> Result<Vec<Scored>, RdbError> {
@@ -53,11 +53,11 @@ pub(super) fn read(
     filled(elements)
 }
 
-pub(super) fn double(input: &mut Input<'_>) -> Result<f64, RdbError> {
+pub(crate) fn double(input: &mut Input<'_>) -> Result<f64, RdbError> {
     Ok(f64::from_le_bytes(input.array()?))
 }
 
-pub(super) fn text(input: &mut Input<'_>) -> Result<f64, RdbError> {
+pub(crate) fn text(input: &mut Input<'_>) -> Result<f64, RdbError> {
     match input.byte()? {
         0xFD => Ok(f64::NAN),
         0xFE => Ok(f64::INFINITY),
@@ -66,11 +66,11 @@ pub(super) fn text(input: &mut Input<'_>) -> Result<f64, RdbError> {
     }
 }
 
-pub(super) fn read_listpack(input: &mut Input<'_>) -> Result<Vec<Scored>, RdbError> {
+pub(crate) fn read_listpack(input: &mut Input<'_>) -> Result<Vec<Scored>, RdbError> {
     paired(listpack::read(input)?)
 }
 
-pub(super) fn read_ziplist(input: &mut Input<'_>) -> Result<Vec<Scored>, RdbError> {
+pub(crate) fn read_ziplist(input: &mut Input<'_>) -> Result<Vec<Scored>, RdbError> {
     paired(ziplist::read(input)?)
 }
 

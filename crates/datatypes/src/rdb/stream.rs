@@ -40,7 +40,7 @@ const THIRD: u8 = 21;
 const FOURTH: u8 = 26;
 /// The RDB type byte of a stream written by Redis 8.8 and later.
 const FIFTH: u8 = 27;
-pub(super) const STREAMS: [u8; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
+pub(crate) const STREAMS: [u8; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
 
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
@@ -63,12 +63,12 @@ pub fn dump_stream(stream: &StreamValue, version: u16) -> Bytes {
 }
 
 /// Returns the RDB type byte that a stream has in the RDB `version`.
-pub(super) fn form_of(version: u16) -> u8 {
+pub(crate) fn form_of(version: u16) -> u8 {
     if version < VERSION { SECOND } else { THIRD }
 }
 
 /// Writes everything between a stream's leaves and its consumer groups.
-pub(super) fn put_state(out: &mut BytesMut, state: &State, groups: usize) {
+pub(crate) fn put_state(out: &mut BytesMut, state: &State, groups: usize) {
     put_length(out, state.len);
     for id in [state.last, state.first, state.max_deleted] {
         put_id(out, id);
@@ -82,7 +82,7 @@ fn put_id(out: &mut BytesMut, id: StreamId) {
     put_length(out, id.seq);
 }
 
-pub(super) fn put_leaf(out: &mut BytesMut, leaf: &LeafValue) {
+pub(crate) fn put_leaf(out: &mut BytesMut, leaf: &LeafValue) {
     put_length(out, 16);
     out.put_slice(&leaf.first.to_bytes());
     let names = names(leaf.entries.first());
@@ -113,7 +113,7 @@ fn names(entry: Option<&StreamEntry>) -> Vec<Bytes> {
     entry.map_or_else(Vec::new, |entry| entry.fields.iter().step_by(2).cloned().collect())
 }
 
-pub(super) fn put_group(out: &mut BytesMut, group: &GroupValue, form: u8) {
+pub(crate) fn put_group(out: &mut BytesMut, group: &GroupValue, form: u8) {
     put_string(out, &group.name);
     put_id(out, group.last);
     put_length(out, group.entries_read.unwrap_or(UNKNOWN));
@@ -143,7 +143,7 @@ fn put_consumer(out: &mut BytesMut, consumer: &ConsumerValue, form: u8) {
 }
 
 /// Decodes a stream whose RDB type byte is `form`. Rejects ids that are out of order and inconsistent counts.
-pub(super) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbError> {
+pub(crate) fn read(input: &mut Input<'_>, form: u8) -> Result<StreamValue, RdbError> {
     let mut leaves = Vec::new();
     for _ in 0..input.length()? {
         let name = input.string()?;

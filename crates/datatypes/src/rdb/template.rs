@@ -19,9 +19,9 @@ use super::{RdbError, hash, listpack, value};
 use crate::collection::Element;
 use crate::number::parse_i64;
 
-pub(super) const LISTPACK: u8 = 29;
+pub(crate) const LISTPACK: u8 = 29;
 pub(super) const LISTPACK_BY_ID: u8 = 30;
-pub(super) const ARRAY: u8 = 31;
+pub(crate) const ARRAY: u8 = 31;
 pub(super) const ARRAY_BY_ID: u8 = 32;
 
 /// The field names of each template that an RDB file has defined, by template id.
@@ -60,7 +60,7 @@ impl Templates {
 }
 
 /// Decodes a hash that carries its own field names, as DUMP writes it.
-pub(super) fn read(input: &mut Input<'_>, kind: u8) -> Result<Vec<Element>, RdbError> {
+pub(crate) fn read(input: &mut Input<'_>, kind: u8) -> Result<Vec<Element>, RdbError> {
     let names = match input.length()? {
         0 => listpack::read(input)?,
         1 => input.length().and_then(|count| strings(input, count))?,

@@ -5,14 +5,24 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
+use super::payload::Dialect;
+use super::read::Input;
 use super::{
-    Members, RdbError, VERSION, VERSION_MAX, Value, dump, dump_hash, dump_set, dump_sorted_set, dump_stream,
+    Members, RdbError, VERSION, VERSION_MAX, Value, dump_hash, dump_set, dump_sorted_set, dump_stream,
     restore, seal, unseal,
 };
 use crate::collection::sorted::Scored;
 use crate::collection::{Element, Field};
+use crate::kv::StoreError;
+use crate::mem::MemKv;
 use crate::record::{Record, Type};
 use crate::stream::{ConsumerValue, GroupValue, LeafValue, StreamEntry, StreamId, StreamValue};
+use crate::types::Key;
+
+/// Returns the DUMP payload of a value that has no parts.
+fn dump(record: &Record) -> Result<Bytes, StoreError> {
+    Key { db: 0, name: b"k", record: record.clone(), now_ms: 0 }.dump(&mut MemKv::default(), |_| Vec::new())
+}
 
 fn sealed(body: &[u8], version: u16) -> Bytes {
     let mut payload = BytesMut::from(body);
@@ -82,8 +92,21 @@ fn malformed_values_are_refused() {
 #[test]
 fn other_types_are_named() {
     assert_eq!(restore(&sealed(&[6, 0], VERSION)), Err(RdbError::Unsupported("module")));
-    let list = Record { kind: Type::List, ..Record::string(Bytes::new()) };
-    assert_eq!(dump(&list), Err(RdbError::Unsupported("list")));
+}
+
+#[test]
+fn a_record_without_its_parts_is_not_dumped() {
+    let stream = Record { kind: Type::Stream, ..Record::string(Bytes::new()) };
+    assert!(matches!(dump(&stream), Err(StoreError::Corrupt(_))));
+}
+
+#[test]
+fn no_type_byte_belongs_to_two_types() {
+    for form in 0..=u8::MAX {
+        let claims =
+            |kind: &&Type| kind.implementation().read(form, Dialect::Redis, &mut Input::new(&[])).is_some();
+        assert!(Type::ALL.iter().filter(claims).count() <= 1, "{form}");
+    }
 }
 
 #[test]

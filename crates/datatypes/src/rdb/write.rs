@@ -7,7 +7,7 @@ use crate::number::parse_i64;
 /// The maximum length of the decimal string of a 32-bit integer.
 const NUMBER_BYTES_MAX: usize = 11;
 
-pub(super) fn put_string(out: &mut BytesMut, text: &[u8]) {
+pub(crate) fn put_string(out: &mut BytesMut, text: &[u8]) {
     if let Some(number) = small_number(text) {
         return put_number(out, number);
     }
@@ -36,7 +36,7 @@ fn put_number(out: &mut BytesMut, number: i32) {
     }
 }
 
-pub(super) fn put_length(out: &mut BytesMut, len: u64) {
+pub(crate) fn put_length(out: &mut BytesMut, len: u64) {
     match len {
         0..0x40 => out.put_u8(len as u8),
         0x40..0x4000 => out.put_u16(0x4000 | len as u16),

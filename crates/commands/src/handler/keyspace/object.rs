@@ -1,6 +1,5 @@
 //! The handlers of the OBJECT subcommands, which report how Redis would store a value.
 
-use datatypes::collection::{is_expiring, is_intset};
 use datatypes::number::parse_i64;
 use datatypes::{ReadView, Record, StringForm, Type, key};
 use resp::Reply;
@@ -8,37 +7,11 @@ use resp::Reply;
 use super::super::{Outcome, reader};
 use crate::{Args, CommandError, Cx};
 
-/// The length of the longest string for which Redis uses the `embstr` encoding.
-const EMBSTR_BYTES_MAX: usize = 44;
-
 const SHARED_INTEGERS: std::ops::Range<i64> = 0..10_000;
 const SHARED_COUNT: i64 = i32::MAX as i64;
 
 pub fn encoding(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    with_record(kv, args, cx, |record| Ok(Reply::bulk(encoding_of(record))))
-}
-
-fn encoding_of(record: &Record) -> &'static str {
-    match record.kind {
-        Type::String => string_encoding(record),
-        Type::List if record.large => "quicklist",
-        Type::Set | Type::Hash if record.large => "hashtable",
-        Type::SortedSet if record.large => "skiplist",
-        Type::Set if is_intset(&record.payload) => "intset",
-        Type::Hash if is_expiring(&record.payload) => "listpackex",
-        Type::List | Type::Set | Type::Hash | Type::SortedSet => "listpack",
-        Type::Stream => "stream",
-        Type::Json => "raw",
-    }
-}
-
-fn string_encoding(record: &Record) -> &'static str {
-    match record.form {
-        StringForm::Raw => "raw",
-        StringForm::Natural if parse_i64(&record.payload).is_some() => "int",
-        _ if record.payload.len() <= EMBSTR_BYTES_MAX => "embstr",
-        _ => "raw",
-    }
+    with_record(kv, args, cx, |record| Ok(Reply::bulk(record.encoding())))
 }
 
 /// Executes OBJECT REFCOUNT. It returns `i32::MAX` for small integers, which Redis shares between keys, and 1

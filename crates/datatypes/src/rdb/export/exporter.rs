@@ -10,13 +10,14 @@ use topology::{SLOT_COUNT, Slot, SlotSet};
 use super::super::file::SELECT;
 use super::super::write::put_length;
 use super::Version;
-use super::values::{Hash, HashForm, Key};
+use super::values::{Hash, HashForm};
 use crate::collection::next_field_expiry;
 use crate::database::{self, DATABASES_MAX, shards_of};
 use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::record::{Record, corrupt};
 use crate::slots::{first_key_from, next_used_slot_of};
+use crate::types::Key;
 
 /// The most bytes in one [`Piece::Bytes`].
 pub const CHUNK_BYTES: usize = 128 << 10;
@@ -31,7 +32,7 @@ pub enum Piece {
 }
 
 /// The buffer that collects encoded bytes and emits them in chunks.
-pub(super) struct Chunks<'a> {
+pub(crate) struct Chunks<'a> {
     pub bytes: BytesMut,
     emit: &'a mut dyn FnMut(Piece),
 }

@@ -4,11 +4,11 @@
 //! Collections are written in their plain encodings, element by element, so that no collection has to fit into
 //! memory. Every server reads these encodings, and converts them to its compact ones while it loads.
 
-mod exporter;
+pub(crate) mod exporter;
 mod frame;
 #[cfg(test)]
 mod tests;
-mod values;
+pub(crate) mod values;
 
 pub use exporter::{CHUNK_BYTES, Exporter, Piece};
 pub use frame::Frame;

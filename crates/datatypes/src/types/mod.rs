@@ -1,0 +1,197 @@
+//! The data types, and what each does for the code that handles a key of any type: TYPE, OBJECT ENCODING, DUMP,
+//! RESTORE, RDB files and the checks of invariants.
+//!
+//! A new type is a module that implements [`DataType`], and a variant of [`Type`] and of [`Value`] in this file.
+//! The commands of a type do not go through the trait.
+
+mod hash;
+mod json;
+mod list;
+mod set;
+mod sorted_set;
+mod stream;
+mod string;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use crate::collection::Large;
+use crate::json::{Json, JsonError};
+use crate::mem::MemKv;
+use crate::rdb::export::Version;
+use crate::rdb::export::exporter::Chunks;
+use crate::rdb::payload::Dialect;
+use crate::rdb::read::Input;
+use crate::rdb::value::distinct;
+use crate::rdb::{Members, RdbError};
+use crate::stream::StreamValue;
+use crate::{Element, Elements, EncodingLimits, Entry, Field, Keyspace, Kv, Record, Scored, StoreError};
+
+/// The Redis data type of a value. Its number is stored in the head record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Type {
+    String = 1,
+    List = 2,
+    Set = 3,
+    SortedSet = 4,
+    Hash = 5,
+    Stream = 6,
+    Json = 7,
+}
+
+impl Type {
+    pub const ALL: [Self; 7] =
+        [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream, Self::Json];
+
+    pub(crate) fn implementation(self) -> &'static dyn DataType {
+        match self {
+            Self::String => &string::Strings,
+            Self::List => &list::Lists,
+            Self::Set => &set::Sets,
+            Self::SortedSet => &sorted_set::SortedSets,
+            Self::Hash => &hash::Hashes,
+            Self::Stream => &stream::Streams,
+            Self::Json => &json::Documents,
+        }
+    }
+
+    /// Returns the name of the type as the TYPE command replies it.
+    pub fn name(self) -> &'static str {
+        self.implementation().name()
+    }
+}
+
+/// The operations that every data type provides.
+pub(crate) trait DataType {
+    /// Returns the reply of TYPE.
+    fn name(&self) -> &'static str;
+
+    /// Returns true if a value may keep parts outside its head record.
+    fn can_be_large(&self) -> bool {
+        true
+    }
+
+    /// Returns the reply of OBJECT ENCODING.
+    fn encoding(&self, record: &Record) -> &'static str;
+
+    /// Panics unless the value stored under the key `head` is consistent. Returns the number of its parts.
+    fn check(&self, kv: &MemKv, head: &[u8], record: &Record) -> u64;
+
+    /// Encodes the key's value as a DUMP payload.
+    fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, print_score: PrintScore) -> Result<Bytes, StoreError>;
+
+    /// Writes the key as an entry of an RDB file, without holding all of a large value in memory.
+    fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, version: Version, out: &mut Chunks<'_>) -> Exported;
+
+    /// Decodes the value that follows the RDB type byte `form`. Returns `None`, and reads nothing, if the byte
+    /// belongs to another type.
+    fn read<'a>(&self, form: u8, dialect: Dialect, input: &mut Input<'a>) -> Decoded<'a>;
+}
+
+/// A function that formats a score as Redis prints it.
+pub type PrintScore = fn(f64) -> Vec<u8>;
+type Exported = Result<(), StoreError>;
+type Decoded<'a> = Option<Result<Value<'a>, RdbError>>;
+
+/// A value decoded from a DUMP payload.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Value<'a> {
+    String(Cow<'a, [u8]>),
+    /// A hash with at least one field, in payload order. Field names may repeat.
+    Hash(Vec<Element>),
+    Json(Json),
+    /// A hash whose fields may have expiry times: at least one field, in payload order. Names may repeat.
+    ExpiringHash(Vec<Field>),
+    Set(Members),
+    /// A list with at least one element.
+    List(Vec<Bytes>),
+    /// A sorted set with at least one member. Members may repeat.
+    SortedSet(Vec<Scored>),
+    Stream(StreamValue),
+}
+
+impl Value<'_> {
+    /// Fails if a field or member occurs twice, as RESTORE does when it stores the value.
+    pub(crate) fn check_distinct(&self) -> Result<(), RdbError> {
+        match self {
+            Self::Hash(fields) => distinct(fields.iter().map(|field| &field.name)),
+            Self::ExpiringHash(fields) => distinct(fields.iter().map(|field| &field.name)),
+            Self::Set(set) => distinct(&set.members),
+            Self::SortedSet(elements) => distinct(elements.iter().map(|element| &element.member)),
+            Self::String(_) | Self::Json(_) | Self::List(_) | Self::Stream(_) => Ok(()),
+        }
+    }
+
+    /// Stores the value in place of the target's key.
+    pub fn store(self, target: Target<'_, '_>) -> Result<(), RestoreError> {
+        match self {
+            Self::String(text) => string::store(&text, target),
+            Self::Hash(fields) => hash::store(&fields, target),
+            Self::Json(root) => json::store(root, target),
+            Self::ExpiringHash(fields) => hash::store_expiring(&fields, target),
+            Self::Set(members) => set::store(&members, target),
+            Self::List(elements) => list::store(&elements, target),
+            Self::SortedSet(elements) => sorted_set::store(&elements, target),
+            Self::Stream(value) => stream::store(&value, target),
+        }
+    }
+}
+
+impl Record {
+    /// Returns the name of the encoding in which Redis would keep the value.
+    pub fn encoding(&self) -> &'static str {
+        self.kind.implementation().encoding(self)
+    }
+}
+
+/// A stored key that has not expired at `now_ms`.
+pub struct Key<'a> {
+    pub db: u8,
+    pub name: &'a [u8],
+    pub record: Record,
+    pub now_ms: u64,
+}
+
+impl Key<'_> {
+    /// Encodes the key's value as a DUMP payload.
+    pub fn dump(&self, kv: &mut dyn Kv, print_score: PrintScore) -> Result<Bytes, StoreError> {
+        self.record.kind.implementation().dump(kv, self, print_score)
+    }
+}
+
+/// The key that RESTORE writes.
+pub struct Target<'a, 'kv> {
+    pub keyspace: &'a mut Keyspace<'kv>,
+    pub entry: Entry,
+    pub expiry_ms: Option<u64>,
+    pub limits: &'a EncodingLimits,
+    pub now_ms: u64,
+}
+
+/// An error from storing a decoded value.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("a field or member occurs twice")]
+    Repeated,
+    #[error("the document exceeds a limit")]
+    Json(JsonError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Fails unless the field or member that was just stored is new.
+fn expect_new(is_new: bool) -> Result<(), RestoreError> {
+    if is_new { Ok(()) } else { Err(RestoreError::Repeated) }
+}
+
+/// Panics if a hash, set or sorted set is empty. Returns the number of its elements that are stored as parts.
+fn check_elements(head: &[u8], record: &Record) -> u64 {
+    let Some(large) = Large::of(record, head).expect("a readable head record") else {
+        assert!(Elements::Small(record.payload.clone()).len().expect("readable elements") > 0);
+        return 0;
+    };
+    assert!(!large.is_empty());
+    large.len()
+}

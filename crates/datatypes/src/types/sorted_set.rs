@@ -1,0 +1,78 @@
+//! Implements [`DataType`] for sorted sets.
+
+use bytes::{BufMut, Bytes};
+
+use super::{
+    Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Value,
+    Version, check_elements, expect_new,
+};
+use crate::rdb::sorted;
+use crate::rdb::write::put_string;
+use crate::{Boundary, Kv, Record, Scored, SortedSet, StoreError, key};
+
+pub(super) struct SortedSets;
+
+impl DataType for SortedSets {
+    fn name(&self) -> &'static str {
+        "zset"
+    }
+
+    fn encoding(&self, record: &Record) -> &'static str {
+        if record.large { "skiplist" } else { "listpack" }
+    }
+
+    fn check(&self, kv: &MemKv, head: &[u8], record: &Record) -> u64 {
+        check_elements(head, record) + if record.large { check_index(kv, head, record) } else { 0 }
+    }
+
+    fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, print_score: PrintScore) -> Result<Bytes, StoreError> {
+        let elements = SortedSet::of(&key.record, key.db, key.name)?.slice(kv, 0..u64::MAX)?;
+        Ok(sorted::dump_sorted_set(&elements, key.record.large, print_score))
+    }
+
+    fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, _: Version, out: &mut Chunks<'_>) -> Exported {
+        let set = SortedSet::of(&key.record, key.db, key.name)?;
+        let mut members = key.start_collection(out, sorted::DOUBLES, set.len()?);
+        set.scan(kv, &Boundary::start(), &mut |member, score| {
+            members.add(|out| {
+                put_string(out, member);
+                out.put_f64_le(score);
+            })
+        })?;
+        members.finish()
+    }
+
+    fn read<'a>(&self, form: u8, _: Dialect, input: &mut Input<'a>) -> Decoded<'a> {
+        let elements = match form {
+            sorted::TEXTS => sorted::read(input, sorted::text),
+            sorted::DOUBLES => sorted::read(input, sorted::double),
+            sorted::ZIPLIST => sorted::read_ziplist(input),
+            sorted::LISTPACK => sorted::read_listpack(input),
+            _ => return None,
+        };
+        Some(elements.map(Value::SortedSet))
+    }
+}
+
+pub(super) fn store(elements: &[Scored], target: Target<'_, '_>) -> Result<(), RestoreError> {
+    let mut set = target.keyspace.create_sorted(target.entry, target.limits.sorted_set, target.expiry_ms);
+    for Scored { member, score } in elements {
+        expect_new(set.put(member, *score)?)?;
+    }
+    set.save();
+    Ok(())
+}
+
+/// Checks that a large sorted set's index matches its elements, and returns the number of parts in the index.
+fn check_index(kv: &MemKv, head: &[u8], record: &Record) -> u64 {
+    let head = key::parse_head(head).expect("a head record");
+    let set = SortedSet::of(record, head.db, head.key).expect("a readable head record");
+    let kv = &mut kv.clone();
+    let ordered = set.slice(kv, 0..u64::MAX).expect("a readable index");
+    assert_eq!(ordered.len() as u64, set.len().expect("a length"));
+    for Scored { member, score } in ordered {
+        let element = set.score(kv, &member).expect("a readable element").expect("a member of the index");
+        assert_eq!(element.to_bits(), score.to_bits());
+    }
+    set.check_index(kv)
+}

@@ -1,0 +1,68 @@
+//! Implements [`DataType`] for strings.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{
+    Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Value,
+    Version,
+};
+use crate::number::parse_i64;
+use crate::rdb::payload::FOOTER_BYTES;
+use crate::rdb::write::put_string;
+use crate::rdb::{VERSION, seal};
+use crate::{Kv, Record, StoreError, StringForm};
+
+/// The RDB type byte of a string value.
+const STRING: u8 = 0;
+/// The maximum size, in bytes, of the length prefix of an RDB string.
+const LENGTH_BYTES_MAX: usize = 9;
+/// The length of the longest string for which Redis uses the `embstr` encoding.
+const EMBSTR_BYTES_MAX: usize = 44;
+
+pub(super) struct Strings;
+
+impl DataType for Strings {
+    fn name(&self) -> &'static str {
+        "string"
+    }
+
+    fn can_be_large(&self) -> bool {
+        false
+    }
+
+    fn encoding(&self, record: &Record) -> &'static str {
+        match record.form {
+            StringForm::Raw => "raw",
+            StringForm::Natural if parse_i64(&record.payload).is_some() => "int",
+            _ if record.payload.len() <= EMBSTR_BYTES_MAX => "embstr",
+            _ => "raw",
+        }
+    }
+
+    fn check(&self, _: &MemKv, _: &[u8], _: &Record) -> u64 {
+        0
+    }
+
+    fn dump(&self, _: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
+        let text = &key.record.payload;
+        let mut out = BytesMut::with_capacity(1 + LENGTH_BYTES_MAX + text.len() + FOOTER_BYTES);
+        out.put_u8(STRING);
+        put_string(&mut out, text);
+        seal(&mut out, VERSION);
+        Ok(out.freeze())
+    }
+
+    fn export(&self, _: &mut dyn Kv, key: &Key<'_>, _: Version, out: &mut Chunks<'_>) -> Exported {
+        put_string(key.start(out, STRING), &key.record.payload);
+        Ok(())
+    }
+
+    fn read<'a>(&self, form: u8, _: Dialect, input: &mut Input<'a>) -> Decoded<'a> {
+        (form == STRING).then(|| input.string().map(Value::String))
+    }
+}
+
+pub(super) fn store(text: &[u8], target: Target<'_, '_>) -> Result<(), RestoreError> {
+    target.keyspace.put_string(target.entry, text, target.expiry_ms);
+    Ok(())
+}
