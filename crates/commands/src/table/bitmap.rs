@@ -73,11 +73,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     .args(&[key_arg("key", 0), one_of("operation", &[GET_FIELD, WRITE_FIELD]).multiple().optional()]),
     read(Id::BitfieldRo, "bitfield_ro", at_least(2), &[key(1, RO | ACCESS)], bitmap::bitfield_ro)
         .flags(FAST)
-        .doc(
-            "6.0.0",
-            "O(1) for each operation",
-            "Reads integers of any width inside a string.",
-        )
+        .doc("6.0.0", "O(1) for each operation", "Reads integers of any width inside a string.")
         .args(&[key_arg("key", 0), GET_FIELD.multiple_token().optional()]),
     write(
         Id::Bitop,
@@ -106,11 +102,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .args(&[
             key_arg("key", 0),
             integer("bit"),
-            block(
-                "range",
-                &[integer("start"), block("end-unit-block", &[integer("end"), UNIT]).optional()],
-            )
-            .optional(),
+            block("range", &[integer("start"), block("end-unit-block", &[integer("end"), UNIT]).optional()])
+                .optional(),
         ]),
     read(Id::Getbit, "getbit", exactly(3), &[key(1, RO | ACCESS)], bitmap::getbit)
         .flags(FAST)
@@ -121,7 +114,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "2.2.0",
             "O(N) in the length of the resulting value",
-            "Sets or clears one bit of a string and returns the one before; creates the key if it is missing.",
+            "Sets or clears one bit of a string and returns the one before; creates the key \
+             if it is missing.",
         )
         .args(&[key_arg("key", 0), integer("offset"), integer("value")]),
 ]);

@@ -24,14 +24,17 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         Id::Pfcount,
         "pfcount",
         at_least(2),
-        &[keys(1, -1, 1, RW | ACCESS)
-            .notes("RW because it may change the internal representation of the key, and propagate to replicas")],
+        &[keys(1, -1, 1, RW | ACCESS).notes(
+            "RW because it may change the internal representation of the key, and \
+             propagate to replicas",
+        )],
         hyperloglog::pfcount,
     )
     .shown_as_read()
     .doc(
         "2.8.9",
-        "O(1) for one key that has not changed since it was last counted, else O(N) in the number of keys with a large constant",
+        "O(1) for one key that has not changed since it was last counted, else O(N) in the \
+         number of keys with a large constant",
         "Estimates how many different elements were added to one HyperLogLog or to any of several.",
     )
     .args(&[key_arg("key", 0).multiple()]),
@@ -48,14 +51,11 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         hyperloglog::pfmerge,
     )
     .flags(DENYOOM)
-    .doc(
-        "2.8.9",
-        "O(N) in the number of keys, with a large constant",
-        "Merges HyperLogLogs into one.",
-    )
+    .doc("2.8.9", "O(N) in the number of keys, with a large constant", "Merges HyperLogLogs into one.")
     .args(&[key_arg("destkey", 0), key_arg("sourcekey", 1).optional().multiple()]),
-    local(Id::Pfselftest, "pfselftest", exactly(1))
-        .flags(ADMIN)
-        .system()
-        .doc("2.8.9", "N/A", "Tests HyperLogLogs: their encodings and their estimates."),
+    local(Id::Pfselftest, "pfselftest", exactly(1)).flags(ADMIN).system().doc(
+        "2.8.9",
+        "N/A",
+        "Tests HyperLogLogs: their encodings and their estimates.",
+    ),
 ]);

@@ -24,7 +24,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::JsonArrindex, "json.arrindex", at_least(4), &[key(1, RO | ACCESS)], json::arrindex)
         .doc(
             "1.0.0",
-            "O(N) where N is the size of the array, or of the document if the path may lead to several values",
+            "O(N) where N is the size of the array, or of the document if the path may lead \
+             to several values",
             "Returns the index of the first element of an array that equals a value.",
         )
         .args(&[
@@ -46,10 +47,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             OF_EACH_VALUE,
             "Removes an element from arrays and returns it, the last one unless an index is given.",
         )
-        .args(&[
-            key_arg("key", 0),
-            block("path", &[string("path"), integer("index").optional()]).optional(),
-        ]),
+        .args(&[key_arg("key", 0), block("path", &[string("path"), integer("index").optional()]).optional()]),
     write(Id::JsonArrtrim, "json.arrtrim", exactly(5), &[key(1, RW | DELETE)], json::arrtrim)
         .doc("1.0.0", OF_EACH_VALUE, "Removes all elements of arrays but those of a range.")
         .args(&[key_arg("key", 0), string("path"), integer("start"), integer("stop")]),
@@ -60,8 +58,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         Id::JsonDebug,
         "json.debug",
         &FAMILY.rows([
-            local(Id::JsonDebugHelp, "json.debug|help", exactly(2))
-                .doc("1.0.0", "O(1)", "Print this help."),
+            local(Id::JsonDebugHelp, "json.debug|help", exactly(2)).doc("1.0.0", "O(1)", "Print this help."),
             read(Id::JsonDebugMemory, "json.debug|memory", at_least(3), &[key(2, RO)], json::memory)
                 .doc("1.0.0", OF_EACH_VALUE, "Returns how many bytes of memory values take.")
                 .args(KEY_AND_PATH),
@@ -121,9 +118,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
             "O(K*(M+N)) where K is the number of keys, M the size of a document and N that of a value",
             "Sets or adds values in several documents.",
         )
-        .args(&[
-            block("triplet", &[key_arg("key", 0), string("path"), string("value")]).multiple(),
-        ]),
+        .args(&[block("triplet", &[key_arg("key", 0), string("path"), string("value")]).multiple()]),
     write(Id::JsonNumincrby, "json.numincrby", exactly(4), &[key(1, RW | ACCESS | UPDATE)], json::numincrby)
         .doc("1.0.0", OF_EACH_VALUE, "Adds a number to numbers.")
         .args(&[key_arg("key", 0), string("path"), double("value")]),
@@ -133,7 +128,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::JsonObjkeys, "json.objkeys", at_least(2), &[key(1, RO | ACCESS)], json::objkeys)
         .doc(
             "1.0.0",
-            "O(N) where N is the number of fields, or the size of the document if the path may lead to several values",
+            "O(N) where N is the number of fields, or the size of the document if the path \
+             may lead to several values",
             "Returns the names of the fields of objects.",
         )
         .args(KEY_AND_PATH),

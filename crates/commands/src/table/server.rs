@@ -14,59 +14,7 @@ const FAMILY: Family = Family { group: Group::Server, categories: 0 };
 
 pub static ROWS: &[Spec] = &FAMILY.rows([
     local(Id::Command, "command", at_least(1))
-        .subcommands(
-            &FAMILY.rows([
-                local(Id::CommandCount, "command|count", exactly(2))
-                    .flags(LOADING | STALE)
-                    .acl(category::CONNECTION)
-                    .doc("2.8.13", "O(1)", "Counts the commands."),
-                local(Id::CommandDocs, "command|docs", at_least(2))
-                    .flags(LOADING | STALE)
-                    .acl(category::CONNECTION)
-                    .tips(&["nondeterministic_output_order"])
-                    .doc("7.0.0", "O(N) where N is the number of commands asked for", "Documents commands.")
-                    .args(&[string("command-name").optional().multiple()]),
-                local(Id::CommandGetkeys, "command|getkeys", at_least(3))
-                    .flags(LOADING | STALE)
-                    .acl(category::CONNECTION)
-                    .doc("2.8.13", "O(N) where N is the number of arguments", "Finds the keys in a command.")
-                    .args(&[string("command"), string("arg").optional().multiple()]),
-                local(Id::CommandGetkeysandflags, "command|getkeysandflags", at_least(3))
-                    .flags(LOADING | STALE)
-                    .acl(category::CONNECTION)
-                    .doc(
-                        "7.0.0",
-                        "O(N) where N is the number of arguments",
-                        "Finds the keys in a command and tells how they are used.",
-                    )
-                    .args(&[string("command"), string("arg").optional().multiple()]),
-                local(Id::CommandHelp, "command|help", exactly(2))
-                    .flags(LOADING | STALE)
-                    .acl(category::CONNECTION)
-                    .doc("5.0.0", "O(1)", "Lists the subcommands."),
-                local(Id::CommandInfo, "command|info", at_least(2))
-                    .flags(LOADING | STALE)
-                    .acl(category::CONNECTION)
-                    .tips(&["nondeterministic_output_order"])
-                    .doc("2.8.13", "O(N) where N is the number of commands asked for", "Describes commands.")
-                    .args(&[string("command-name").optional().multiple()]),
-                local(Id::CommandList, "command|list", at_least(2))
-                    .flags(LOADING | STALE)
-                    .acl(category::CONNECTION)
-                    .tips(&["nondeterministic_output_order"])
-                    .doc("7.0.0", "O(N) where N is the number of commands", "Lists the names of commands.")
-                    .args(&[one_of(
-                        "filterby",
-                        &[
-                            string("module-name").token("MODULE"),
-                            string("category").token("ACLCAT"),
-                            pattern("pattern").token("PATTERN"),
-                        ],
-                    )
-                    .token("FILTERBY")
-                    .optional()]),
-            ]),
-        )
+        .subcommands(COMMAND)
         .flags(LOADING | STALE)
         .acl(category::CONNECTION)
         .tips(&["nondeterministic_output_order"])
@@ -212,4 +160,50 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         "O(1)",
         "Returns the time of this node.",
     ),
+]);
+
+/// The subcommands of COMMAND.
+const COMMAND: &[Spec] = &Family { categories: category::CONNECTION, ..FAMILY }.rows([
+    local(Id::CommandCount, "command|count", exactly(2)).flags(LOADING | STALE).doc(
+        "2.8.13",
+        "O(1)",
+        "Counts the commands.",
+    ),
+    local(Id::CommandDocs, "command|docs", at_least(2))
+        .flags(LOADING | STALE)
+        .tips(&["nondeterministic_output_order"])
+        .doc("7.0.0", "O(N) where N is the number of commands asked for", "Documents commands.")
+        .args(&[string("command-name").optional().multiple()]),
+    local(Id::CommandGetkeys, "command|getkeys", at_least(3))
+        .flags(LOADING | STALE)
+        .doc("2.8.13", "O(N) where N is the number of arguments", "Finds the keys in a command.")
+        .args(&[string("command"), string("arg").optional().multiple()]),
+    local(Id::CommandGetkeysandflags, "command|getkeysandflags", at_least(3))
+        .flags(LOADING | STALE)
+        .doc(
+            "7.0.0",
+            "O(N) where N is the number of arguments",
+            "Finds the keys in a command and tells how they are used.",
+        )
+        .args(&[string("command"), string("arg").optional().multiple()]),
+    help(Id::CommandHelp, "command|help", "5.0.0"),
+    local(Id::CommandInfo, "command|info", at_least(2))
+        .flags(LOADING | STALE)
+        .tips(&["nondeterministic_output_order"])
+        .doc("2.8.13", "O(N) where N is the number of commands asked for", "Describes commands.")
+        .args(&[string("command-name").optional().multiple()]),
+    local(Id::CommandList, "command|list", at_least(2))
+        .flags(LOADING | STALE)
+        .tips(&["nondeterministic_output_order"])
+        .doc("7.0.0", "O(N) where N is the number of commands", "Lists the names of commands.")
+        .args(&[one_of(
+            "filterby",
+            &[
+                string("module-name").token("MODULE"),
+                string("category").token("ACLCAT"),
+                pattern("pattern").token("PATTERN"),
+            ],
+        )
+        .token("FILTERBY")
+        .optional()]),
 ]);

@@ -18,11 +18,7 @@ const FAMILY: Family = Family { group: Group::Stream, categories: category::STRE
 pub static ROWS: &[Spec] = &FAMILY.rows([
     write(Id::Xack, "xack", at_least(4), &[key(1, RW | UPDATE)], stream::xack)
         .flags(FAST)
-        .doc(
-            "5.0.0",
-            "O(1) for each id",
-            "Acknowledges entries: they are no longer pending in their group.",
-        )
+        .doc("5.0.0", "O(1) for each id", "Acknowledges entries: they are no longer pending in their group.")
         .args(&[key_arg("key", 0), string("group"), string("ID").multiple()]),
     write(
         Id::Xadd,
@@ -85,11 +81,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     write(Id::Xdel, "xdel", at_least(3), &[key(1, RW | DELETE)], stream::xdel)
         .flags(FAST)
-        .doc(
-            "5.0.0",
-            "O(1) for each id",
-            "Deletes entries of a stream, which stays when it is empty.",
-        )
+        .doc("5.0.0", "O(1) for each id", "Deletes entries of a stream, which stays when it is empty.")
         .args(&[key_arg("key", 0), string("ID").multiple()]),
     container(Id::Xgroup, "xgroup", XGROUP).doc(
         "5.0.0",
@@ -109,7 +101,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .tips(&["nondeterministic_output"])
         .doc(
             "5.0.0",
-            "O(N) where N is the number of entries returned or, with IDLE, looked at; the summary: of consumers",
+            "O(N) where N is the number of entries returned or, with IDLE, looked at; the \
+             summary: of consumers",
             "Returns which entries of a group are pending.",
         )
         .args(&[
@@ -144,7 +137,8 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc(
             "5.0.0",
             "",
-            "Returns the entries of streams after the ids named; waits until there are some if BLOCK is given.",
+            "Returns the entries of streams after the ids named; waits until there are some \
+             if BLOCK is given.",
         )
         .args(&[
             integer("count").token("COUNT").optional(),
