@@ -1,7 +1,7 @@
 //! Compares the case scripts and the command table with a real redis-server, if one is installed.
 //!
 //! Debian ships Redis 7.0, so a row whose `since` is later is skipped, and rows that later versions changed
-//! are excluded by name.
+//! are excluded by name. The scenarios marked `[recent]` meet a newer server instead.
 
 mod support;
 
@@ -11,18 +11,27 @@ use bytes::{Bytes, BytesMut};
 use commands::{Args, Spec, introspect, table};
 use datatypes::rdb;
 use resp::Reply;
-use support::script::{self, Step};
+use support::script::{self, Oracle, Scenario, Step};
 use support::server::Server;
 use support::shard::Shard;
 use support::text::show;
 
 #[test]
 fn real_redis_answers_the_scripts_alike() {
-    let Some(mut server) = Server::start() else { return };
-    let scenarios = script::all();
-    let comparable = scenarios.iter().filter(|scenario| !scenario.only_here);
+    let Some(server) = Server::start() else { return };
+    compare_replies(server, &script::of(Oracle::Installed));
+}
+
+#[test]
+fn recent_redis_answers_its_scripts_alike() {
+    let scenarios = script::of(Oracle::Recent);
+    let Some(server) = Server::start_recent(&scenarios) else { return };
+    compare_replies(server, &scenarios);
+}
+
+fn compare_replies(mut server: Server, scenarios: &[Scenario]) {
     let failures: Vec<String> =
-        comparable.flat_map(|scenario| script::failures_of(&mut server, scenario)).collect();
+        scenarios.iter().flat_map(|scenario| script::failures_of(&mut server, scenario)).collect();
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
@@ -32,16 +41,24 @@ fn is_comparable((_, event, _): &(u8, String, Bytes)) -> bool {
     !["expired", "xgroup-createconsumer"].contains(&&event[..])
 }
 
-/// Checks that every step of every case script emits the same keyspace events, in the same order, as a real
-/// Redis.
 #[test]
 fn real_redis_announces_the_same_events() {
-    let Some(mut server) = Server::start() else { return };
+    let Some(server) = Server::start() else { return };
+    compare_events(server, &script::of(Oracle::Installed));
+}
+
+#[test]
+fn recent_redis_announces_the_same_events() {
+    let scenarios = script::of(Oracle::Recent);
+    let Some(server) = Server::start_recent(&scenarios) else { return };
+    compare_events(server, &scenarios);
+}
+
+/// Checks that every step of the scenarios emits the same keyspace events, in the same order, as a real Redis.
+fn compare_events(mut server: Server, scenarios: &[Scenario]) {
     let mut events = server.events();
-    let scenarios = script::all();
-    let comparable = scenarios.iter().filter(|scenario| !scenario.only_here);
     let mut failures = Vec::new();
-    for scenario in comparable {
+    for scenario in scenarios {
         server.run(&[b"SELECT", b"0"]);
         server.run(&[b"FLUSHALL"]);
         let mut shard = Shard::default();

@@ -4,7 +4,7 @@ mod support;
 
 use resp::Reply;
 use support::memory::MemoryServer;
-use support::script::{self, Scenario, Step};
+use support::script::{self, Oracle, Scenario, Step};
 use support::server::Server;
 use support::text::show;
 
@@ -22,14 +22,25 @@ fn every_reply_is_the_expected_one() {
 
 #[test]
 fn a_real_server_answers_the_same() {
-    let Some(mut server) = Server::start() else { return };
-    let shared = script::all().into_iter().filter(|scenario| !scenario.only_here);
-    let failures: Vec<String> = shared
+    let Some(server) = Server::start() else { return };
+    compare(server, &script::of(Oracle::Installed));
+}
+
+#[test]
+fn a_recent_server_answers_the_same() {
+    let scenarios = script::of(Oracle::Recent);
+    let Some(server) = Server::start_recent(&scenarios) else { return };
+    compare(server, &scenarios);
+}
+
+fn compare(mut server: Server, scenarios: &[Scenario]) {
+    let failures: Vec<String> = scenarios
+        .iter()
         .flat_map(|scenario| {
             for reset in [&[&b"FLUSHALL"[..]][..], &[b"SCRIPT", b"FLUSH"], &[b"FUNCTION", b"FLUSH"]] {
                 server.run(reset);
             }
-            failures_of(&scenario, |argv| server.run(argv))
+            failures_of(scenario, |argv| server.run(argv))
         })
         .collect();
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));

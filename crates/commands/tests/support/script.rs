@@ -1,7 +1,7 @@
 //! Parses and runs the case scripts in `tests/cases/*.txt`, which list commands and their expected replies.
 //!
 //! ```text
-//! == scenario name          starts a scenario on an empty store; a trailing `[here]` skips real Redis
+//! == scenario name          starts a scenario on an empty store; see [`Oracle`] for the marks after the name
 //! > SET key "a value"       a command, quoted as in redis-cli
 //! +OK                       its reply, as `text::show` writes it
 //! @advance 500              lets 500 ms pass
@@ -15,10 +15,20 @@ use super::text::show;
 
 pub struct Scenario {
     pub name: String,
-    /// True if the scenario must not run on a real Redis, because it depends on the clock or on a newer Redis
-    /// version.
-    pub only_here: bool,
+    pub oracle: Oracle,
     pub steps: Vec<Step>,
+}
+
+/// The real Redis that must give the scenario's replies too.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Oracle {
+    /// The installed redis-server, which on Debian is 7.0.
+    Installed,
+    /// The Redis 8.8 that `MIRAFT_RECENT_REDIS` names. The scenario's name ends with `[recent]`.
+    Recent,
+    /// No server, because the replies depend on the clock or on a module, or deliberately differ. The scenario's
+    /// name ends with `[here]`.
+    None,
 }
 
 pub enum Step {
@@ -36,6 +46,11 @@ pub fn all() -> Vec<Scenario> {
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     files.iter().flat_map(|file| parse(&std::fs::read_to_string(file).unwrap())).collect()
+}
+
+/// Returns the scenarios that are compared with `oracle`.
+pub fn of(oracle: Oracle) -> Vec<Scenario> {
+    all().into_iter().filter(|scenario| scenario.oracle == oracle).collect()
 }
 
 /// Runs a scenario on `server` and describes each reply that differs from the expected one.
@@ -67,8 +82,12 @@ fn parse(text: &str) -> Vec<Scenario> {
     let mut lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
     while let Some(line) = lines.next() {
         if let Some(name) = line.strip_prefix("== ") {
-            let only_here = name.ends_with("[here]");
-            scenarios.push(Scenario { name: name.to_owned(), only_here, steps: Vec::new() });
+            let oracle = match name.rsplit(' ').next() {
+                Some("[here]") => Oracle::None,
+                Some("[recent]") => Oracle::Recent,
+                _ => Oracle::Installed,
+            };
+            scenarios.push(Scenario { name: name.to_owned(), oracle, steps: Vec::new() });
             continue;
         }
         let step = match line.split_once(' ') {

@@ -1,5 +1,6 @@
 //! Starts a real redis-server to compare with, and provides a minimal blocking RESP client.
 
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::ops::{Deref, DerefMut};
@@ -8,6 +9,8 @@ use std::process::{Child, Command, Stdio};
 
 use bytes::{Bytes, BytesMut};
 use resp::{Protocol, Reply};
+
+use super::script::Scenario;
 
 /// A redis-server process that listens on a Unix socket in a temporary directory.
 pub struct Server {
@@ -48,22 +51,40 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts a redis-server, or returns `None` if none is installed.
+    /// Starts the installed redis-server, or returns `None` if there is none.
     pub fn start() -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let socket = dir.path().join("socket");
-        let mut command = Command::new("redis-server");
-        command.args(["--port", "0", "--save", "", "--dir"]).arg(dir.path()).arg("--unixsocket").arg(&socket);
-        let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let Ok(mut process) = spawned else {
-            eprintln!("no redis-server: nothing to compare with");
+        let started = Self::start_program("redis-server".as_ref());
+        started.inspect_err(|_| eprintln!("no redis-server: nothing to compare with")).ok()
+    }
+
+    /// Starts the redis-server that `MIRAFT_RECENT_REDIS` names, for the scenarios marked `[recent]`. Without the
+    /// variable, names those `scenarios` as skipped and returns `None`.
+    pub fn start_recent(scenarios: &[Scenario]) -> Option<Self> {
+        let Some(program) = std::env::var_os("MIRAFT_RECENT_REDIS").filter(|path| !path.is_empty()) else {
+            let names: Vec<&str> = scenarios.iter().map(|scenario| scenario.name.as_str()).collect();
+            let reason = "MIRAFT_RECENT_REDIS names no redis-server 8.8";
+            // The test harness captures `eprintln!` of a test that passes, but not this.
+            writeln!(std::io::stderr(), "skipped, because {reason}: {}", names.join("; ")).unwrap();
             return None;
         };
+        Some(Self::start_program(&program).expect("MIRAFT_RECENT_REDIS names a program"))
+    }
+
+    fn start_program(program: &OsStr) -> std::io::Result<Self> {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("socket");
+        let mut command = Command::new(program);
+        command.args(["--port", "0", "--save", "", "--dir"]).arg(dir.path()).arg("--unixsocket").arg(&socket);
+        let mut process =
+            command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let log = BufReader::new(process.stdout.take().unwrap());
         let mut lines = log.lines().map_while(Result::ok);
-        assert!(lines.any(|line| line.contains("ready to accept connections")), "redis-server did not start");
+        // Redis 7.0 and later versions announce the Unix socket in different words.
+        let is_ready =
+            |line: String| line.contains("ready to accept connections") || line.ends_with("connections unix");
+        assert!(lines.any(is_ready), "redis-server did not start");
         std::thread::spawn(move || lines.for_each(drop));
-        Some(Self { process, client: Client::of(connect(&dir)), dir })
+        Ok(Self { process, client: Client::of(connect(&dir)), dir })
     }
 
     /// Enables keyspace notifications and returns a subscriber to all events from now on.
