@@ -65,13 +65,19 @@ pub fn msetex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     for [key, value] in pairs {
         let entry = keyspace.entry(key)?;
         let expiry_ms = expiry.resolve(entry.live());
+        let has_expired = expiry_ms.is_some_and(|expiry_ms| expiry_ms <= cx.now_ms);
+        let is_new = entry.live().is_none();
         keyspace.put_string(entry, value, expiry_ms);
+        // Redis creates a key that has already expired, whereas `put_string` stores and announces nothing.
+        if has_expired && is_new {
+            keyspace.notify(key, event::NEW);
+        }
         // Redis emits `expire` before `set` for MSETEX, unlike for SET.
         if let NewExpiry::At(_) = expiry {
             keyspace.notify(key, event::EXPIRE);
         }
         keyspace.notify(key, SET);
-        if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= cx.now_ms) {
+        if has_expired {
             keyspace.notify(key, event::EXPIRED);
         }
     }
