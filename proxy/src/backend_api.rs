@@ -2,13 +2,14 @@
 //! submits commands; the backend (routing, batching, retries) delivers their replies. Both halves run on the
 //! same worker thread, so this interface is synchronous and uses `Rc`.
 
+use commands::wire::Flags;
 use std::{future::Future, pin::Pin, rc::Rc, sync::Arc};
 
 use bytes::Bytes;
 use proto::v1::{Aside, Changed, DeniedCall, RunningScript};
 
 use tokio::time::Instant;
-use topology::{GroupId, Namespaces, Slot, SlotSet};
+use topology::{Format, GroupId, Namespaces, Slot, SlotSet};
 
 use crate::routing::Announced;
 pub use crate::routing::RouteError;
@@ -33,7 +34,7 @@ pub struct Outgoing<'a> {
     /// The id of the command in the command table.
     pub id: u16,
     /// The `commands::wire` flags of the command (bit 0: the client speaks RESP3).
-    pub flags: u8,
+    pub flags: Flags,
     pub db: u8,
     /// The arguments, without the command's name.
     pub args: &'a [&'a [u8]],
@@ -96,6 +97,11 @@ pub trait Submit {
         slots
     }
 
+    /// Returns the format that the cluster's storage nodes are known to read.
+    fn format(&self) -> Format {
+        Format::default()
+    }
+
     /// Returns the rules that say which keys are namespaces, or `None` if there are no rules.
     fn namespaces(&self) -> Option<Arc<Namespaces>> {
         None
@@ -106,8 +112,8 @@ pub trait Submit {
     fn with_announced(&self, _visit: &mut dyn FnMut(&Announced)) {}
 
     /// Sends a blocking command (BLPOP …), which waits on the storage node until it is served or `cancel`
-    /// resolves. `command` is one command in `commands::wire` encoding, in
-    /// [`commands::wire::Mode::Block`].
+    /// resolves. `command` is one command in `commands::wire` encoding, with
+    /// [`commands::wire::FLAG_BLOCK`].
     fn send_blocking(
         &self,
         _slot: Slot,

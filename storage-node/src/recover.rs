@@ -153,7 +153,7 @@ fn assigned(state: &GroupState) -> anyhow::Result<Assigned> {
         namespaces_version,
         libraries,
         libraries_version,
-        format,
+        format: format.0,
     })
 }
 

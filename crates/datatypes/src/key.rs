@@ -3,13 +3,12 @@
 //! ```text
 //! head record    slot:u16be  db:u8  01  user-key            slot < 16384
 //! parts          slot:u16be  db:u8  10  collection-id:u64be  part     of a large collection
-//! expiry index   FF 03  when_ms:u64be  slot:u16be  db:u8  user-key      (no value)
+//! system record  FF  kind:u8  …                              see `System`
 //! ```
 //!
 //! Each slot is one contiguous range of keys. So are the head records of one database in a slot, and the
 //! parts of one large collection. Parts are stored under a collection id and not under the user key, so that
-//! RENAME moves only the head record; see [`crate::collection`]. The prefixes `FF 01` and `FF 02` are
-//! reserved for the storage node.
+//! RENAME moves only the head record; see [`crate::collection`].
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -23,8 +22,49 @@ const KIND_PART: u8 = 0x10;
 const HEAD_PREFIX: usize = 4;
 /// The length in bytes of the key prefix that all parts of one collection share.
 pub const PART_PREFIX: usize = HEAD_PREFIX + 8;
-const EXPIRY_MARK: [u8; 2] = [0xFF, 0x03];
+const EXPIRY_MARK: [u8; 2] = System::Expiry.prefix();
 const EXPIRY_PREFIX: usize = 2 + 8 + 3;
+
+/// The kinds of records that belong to no slot. The number is the second byte of their keys, and is never reused.
+/// The layout of each value stands beside its codec in the storage node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum System {
+    /// `FF 01`: the last applied log entry, and the group's metadata as of that entry.
+    Applied = 1,
+    /// `FF 02 session:u64be`: the last batch and the unacknowledged replies of a proxy's session, until it is idle.
+    Session = 2,
+    /// `FF 03 when_ms:u64be slot:u16be db:u8 user-key`: a key or hash field that expires. Has no value.
+    Expiry = 3,
+    /// `FF 04 …`: the script cache.
+    Script = 4,
+    /// `FF 05 …`: the function libraries and their version.
+    Libraries = 5,
+    /// `FF 06 …`: the pages of the key counts per slot.
+    SlotCounts = 6,
+    /// `FF 07`: the marker of the last restore.
+    Restore = 7,
+    /// `FF 08 …`: the pages of the sizes of slots.
+    SlotSizes = 8,
+}
+
+impl System {
+    /// The first byte of all system keys, which sorts them after all slots.
+    pub const MARK: u8 = 0xFF;
+
+    pub const fn prefix(self) -> [u8; 2] {
+        [Self::MARK, self as u8]
+    }
+
+    /// Returns the key that consists of the prefix and one more byte.
+    pub const fn key(self, last: u8) -> [u8; 3] {
+        [Self::MARK, self as u8, last]
+    }
+
+    pub const fn range(self) -> Range<2> {
+        Range { from: self.prefix(), to: [Self::MARK, self as u8 + 1] }
+    }
+}
 
 /// A half-open range of store keys: `from <= key < to`.
 #[derive(Debug, Clone, Copy)]
@@ -194,7 +234,7 @@ pub fn expiry_until(now_ms: u64) -> Range<10> {
 
 /// Returns the key range of the entire expiry index.
 pub fn expiry_all() -> Range<2> {
-    Range { from: EXPIRY_MARK, to: [0xFF, 0x04] }
+    System::Expiry.range()
 }
 
 /// Returns the slot and database of the key that an expiry index entry points to.

@@ -49,6 +49,7 @@ pub use collection::sorted::{Boundary, Scored, SortedEdit, SortedSet};
 pub use collection::{Edit, Element, Elements, EncodingLimits, Field};
 pub use event::Event;
 pub use expiry::{active_expire, next_expiry};
+pub use key::System;
 pub use keyspace::{Entry, Keyspace, Reader};
 pub use kv::{Kv, KvMut, Savepoints, StoreError};
 pub use list::{List, ListEdit, ListLimit};

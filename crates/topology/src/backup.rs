@@ -6,10 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterState, Refused};
+use crate::{ClusterState, Feature, Refused};
 
 /// The first cluster format with backups and restores.
-pub const FORMAT_WITH_BACKUPS: u32 = 3;
+pub const FORMAT_WITH_BACKUPS: u32 = Feature::Backups.format().0;
 const NAME_BYTES_MAX: usize = 64;
 /// The longest archive location or error text, in bytes.
 const TEXT_BYTES_MAX: usize = 4096;
@@ -91,7 +91,7 @@ impl Backups {
 
 impl ClusterState {
     fn backups_mut(&mut self) -> Result<&mut Backups, Refused> {
-        if self.format < FORMAT_WITH_BACKUPS { Err(Refused::EarlierFormat) } else { Ok(&mut self.backups) }
+        if !self.allows(Feature::Backups) { Err(Refused::EarlierFormat) } else { Ok(&mut self.backups) }
     }
 
     pub(crate) fn set_archive(&mut self, archive: &str) -> Result<(), Refused> {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterState, Group, GroupId, Proxy, ProxyId, Refused, Role, Slot, SlotSet, Version};
+use crate::{ClusterState, Feature, Group, GroupId, Proxy, ProxyId, Refused, Role, Slot, SlotSet, Version};
 
 /// The slots that a group no longer serves but may still hold keys of (format 0 only).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ fn is_zero(version: &Version) -> bool {
 
 impl ClusterState {
     pub(crate) fn is_first_format(&self) -> bool {
-        self.format == 0
+        !self.allows(Feature::AnnouncedSlots)
     }
 
     /// Converts the state from format 0 to format 1: turns fronted groups into announced slots, and gives

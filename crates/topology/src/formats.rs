@@ -1,6 +1,58 @@
-//! The version of Miraft that introduced each data format (ADR 35), for messages and for the page on upgrades.
+//! The data formats (ADR 35): what each allows, and the version of Miraft that introduced it.
 
-use crate::FORMAT;
+use serde::{Deserialize, Serialize};
+
+/// The number of the newest format that this build reads and writes, for the cluster state, its commands and the
+/// storage nodes' logs.
+pub const FORMAT: u32 = 4;
+
+/// A data format, by its number. A cluster writes the newest one that all its processes can read.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Format(pub u32);
+
+impl Format {
+    pub const NEWEST: Self = Self(FORMAT);
+
+    /// Returns true if a cluster of this format may store and send what the feature needs.
+    pub const fn allows(self, feature: Feature) -> bool {
+        self.0 >= feature.format().0
+    }
+}
+
+/// A feature that the processes of earlier formats cannot read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Proxies are announced for slots, whichever groups store them.
+    AnnouncedSlots,
+    /// Log entries name the slots whose key counts they change.
+    CountsBySlot,
+    /// Meta recognises outdated directories, drains storage nodes and tracks departing replicas.
+    StoreLifeCycle,
+    /// A log entry may set group time back.
+    SettingTime,
+    /// The checksum of meta's checkpoint covers its format.
+    CheckedHeader,
+    Backups,
+    /// The cluster state has settings, the details of proxies, and the choice of a single master.
+    Settings,
+    /// Log entries carry the sizes of slots.
+    SlotSizes,
+    /// Commands may have a second byte of flags, and outcomes that are not replies have tags.
+    WideFlags,
+}
+
+impl Feature {
+    /// Returns the first format that allows the feature.
+    pub const fn format(self) -> Format {
+        Format(match self {
+            Self::AnnouncedSlots | Self::CountsBySlot => 1,
+            Self::StoreLifeCycle | Self::SettingTime | Self::CheckedHeader => 2,
+            Self::Backups => 3,
+            Self::Settings | Self::SlotSizes | Self::WideFlags => 4,
+        })
+    }
+}
 
 /// The version that introduced each format, by the format's number.
 const INTRODUCED_BY: [&str; FORMAT as usize + 1] = [UNNUMBERED, UNNUMBERED, UNNUMBERED, UNNUMBERED, "0.3.0"];

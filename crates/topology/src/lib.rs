@@ -26,7 +26,7 @@ pub use announced::Announced;
 pub use backup::{BackupEnd, BackupPolicy, BackupRequest, Backups, CopySummary, FORMAT_WITH_BACKUPS};
 pub use change::{Change, ReplyText, SlotMark};
 pub use command::{Command, Outcome, Refused, Role};
-pub use formats::version_for;
+pub use formats::{FORMAT, Feature, Format, version_for};
 pub use id::{GroupId, MetaId, ProxyId, ReplicaId, StoreId, Version};
 pub use invariant::{InvariantViolation, check};
 pub use libraries::{
@@ -35,9 +35,7 @@ pub use libraries::{
 pub use namespace::Namespaces;
 pub use notifications::{Classes, UnknownClass};
 pub use proxies::{ProxyDetails, host_of};
-pub use settings::{
-    DATABASES_DEFAULT, DATABASES_MAX, EvictionPolicy, FORMAT_WITH_SETTINGS, Setting, Settings,
-};
+pub use settings::{DATABASES_DEFAULT, DATABASES_MAX, EvictionPolicy, Setting, Settings};
 pub use slot::{SLOT_COUNT, Slot, SlotSet, slot_of};
-pub use state::{ClusterState, FORMAT, Group, Proxy, Replica, Start, StorageNode, StorePhase};
+pub use state::{ClusterState, Group, Proxy, Replica, Start, StorageNode, StorePhase};
 pub use users::{User, Users, UsersChange};

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    ClusterState, Command, FORMAT, FORMAT_WITH_SETTINGS, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId,
-    StoreId, namespace,
+    ClusterState, Command, FORMAT, Feature, Group, GroupId, Proxy, ProxyId, Replica, ReplicaId, StoreId,
+    namespace,
 };
 
 /// The maximum number of dead proxies without slots or other settings that stay in the state; the rest are
@@ -122,7 +122,7 @@ fn proxy_liveness(state: &ClusterState, observed: &Observed) -> Vec<Command> {
 /// Returns the command that makes a new cluster announce one master, or that moves this master next to the leader
 /// of the first group.
 fn announcement(state: &ClusterState, observed: &Observed, policy: &Policy) -> Option<Command> {
-    if state.slots_by_hand || state.format < FORMAT_WITH_SETTINGS {
+    if state.slots_by_hand || !state.allows(Feature::Settings) {
         return None;
     }
     if !state.one_master {
@@ -244,7 +244,7 @@ fn placement(state: &ClusterState, observed: &Observed) -> Vec<Command> {
             None => Command::AddReplica { group: id, store },
         });
     }
-    if steps.is_empty() && are_settled && state.format >= 2 {
+    if steps.is_empty() && are_settled && state.allows(Feature::StoreLifeCycle) {
         steps.extend(balance(state, observed, &load));
     }
     steps

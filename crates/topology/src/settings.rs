@@ -4,10 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Classes, ClusterState, Refused};
 
-/// The first cluster format with [`Settings`], [`ProxyDetails`](crate::ProxyDetails), a single announced master,
-/// and the sizes of slots in the storage nodes' logs.
-pub const FORMAT_WITH_SETTINGS: u32 = 4;
-
 /// The number of databases of a new cluster.
 pub const DATABASES_DEFAULT: u8 = 16;
 /// The most databases that a cluster can have. A store key has six bits for the number.

@@ -14,15 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Backups, Classes, GroupId, Namespaces, ProxyDetails, ProxyId, ReplicaId, Settings, Slot, SlotSet,
-    StoreId, Users, Version, first_format::DetachedSlots,
+    Backups, Classes, FORMAT, Feature, Format, GroupId, Namespaces, ProxyDetails, ProxyId, ReplicaId,
+    Settings, Slot, SlotSet, StoreId, Users, Version, first_format::DetachedSlots,
 };
-
-/// The newest data format that this build reads and writes, for the cluster state, its commands and the
-/// storage nodes' logs. Format 0 is that of commit `0c22d61`. Format 2 adds the detection of outdated data
-/// directories and the tracking of departing replicas, format 3 adds backups and restores, and format 4 adds
-/// what [`FORMAT_WITH_SETTINGS`](crate::FORMAT_WITH_SETTINGS) lists.
-pub const FORMAT: u32 = 4;
 
 /// The replicated state of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -292,6 +286,11 @@ fn has_no_details(details: &ProxyDetails) -> bool {
 }
 
 impl ClusterState {
+    /// Returns true if every process of the cluster can read what the feature needs.
+    pub fn allows(&self, feature: Feature) -> bool {
+        Format(self.format).allows(feature)
+    }
+
     /// Returns the group that stores the keys of `slot`.
     pub fn owner(&self, slot: Slot) -> Option<GroupId> {
         self.groups.iter().find(|(_, g)| g.slots.contains(slot)).map(|(&id, _)| id)

@@ -5,7 +5,7 @@
 //! need, the newcomer waits, so that the old store can come back. The old one is given up by an operator, or
 //! by meta when its groups can do without it ([`reconcile`](crate::reconcile)).
 
-use crate::{ClusterState, Refused, Start, StorageNode, StoreId, StorePhase};
+use crate::{ClusterState, Feature, Refused, Start, StorageNode, StoreId, StorePhase};
 
 type Done = Result<(), Refused>;
 
@@ -24,7 +24,7 @@ impl ClusterState {
         if let Some(other) = namesake {
             if owns_data {
                 self.store_mut(other)?.name = format!("{name}#{other}");
-            } else if self.format >= 2 && self.holds_replicas(other) {
+            } else if self.allows(Feature::StoreLifeCycle) && self.holds_replicas(other) {
                 waits_for = Some(other);
                 // Drop any earlier store that waited for the same place: it never held data.
                 self.stores.retain(|id, node| *id == store || node.waits_for != waits_for);
@@ -45,7 +45,7 @@ impl ClusterState {
     /// is the first, a repeat, the successor of the last, or so far ahead that meta's own state must be
     /// older.
     pub(crate) fn store_started(&mut self, store: StoreId, start: Start) -> Done {
-        if self.format < 2 {
+        if !self.allows(Feature::StoreLifeCycle) {
             return Ok(());
         }
         let node = self.store_mut(store)?;
@@ -78,7 +78,7 @@ impl ClusterState {
     }
 
     pub(crate) fn give_up_store(&mut self, store: StoreId) -> Done {
-        if self.format < 2 {
+        if !self.allows(Feature::StoreLifeCycle) {
             return Err(Refused::EarlierFormat);
         }
         self.mark_gone(store)
@@ -86,7 +86,7 @@ impl ClusterState {
 
     pub(crate) fn remove_store(&mut self, store: StoreId) -> Done {
         self.mark_gone(store)?;
-        if self.format >= 2 {
+        if self.allows(Feature::StoreLifeCycle) {
             self.store_mut(store)?.removed = true;
         }
         Ok(())
@@ -111,7 +111,7 @@ impl ClusterState {
     }
 
     pub(crate) fn drain_store(&mut self, store: StoreId, drain: bool) -> Done {
-        if self.format < 2 {
+        if !self.allows(Feature::StoreLifeCycle) {
             return Err(Refused::EarlierFormat);
         }
         let node = self.store_mut(store)?;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    Change, ClusterState, Command, Group, GroupId, Proxy, ProxyId, Refused, Replica, ReplicaId, ReplyText,
-    Role, SLOT_COUNT, SlotSet, StoreId, state::FORMAT,
+    Change, ClusterState, Command, FORMAT, Feature, Group, GroupId, Proxy, ProxyId, Refused, Replica,
+    ReplicaId, ReplyText, Role, SLOT_COUNT, SlotSet, StoreId,
 };
 
 /// The maximum number of groups: one for each slot.
@@ -280,7 +280,7 @@ impl ClusterState {
         let gone = group.replicas.iter().filter(|replica| self.is_gone(replica)).count();
         match group.formed {
             false => 2 * gone >= group.replicas.len(),
-            true => self.format >= 2 && gone == group.replicas.len(),
+            true => self.allows(Feature::StoreLifeCycle) && gone == group.replicas.len(),
         }
     }
 
@@ -326,7 +326,7 @@ impl ClusterState {
     /// Records a replica as leaving its group, until its store has deleted it. A replica on a gone store
     /// needs no cleanup.
     fn mark_leaving(&mut self, group: GroupId, replica: Replica) -> Done {
-        if self.format >= 2 && !self.is_gone(&replica) {
+        if self.allows(Feature::StoreLifeCycle) && !self.is_gone(&replica) {
             self.group_mut(group)?.leaving.push(replica);
         }
         Ok(())

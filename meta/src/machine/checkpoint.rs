@@ -12,7 +12,7 @@ use std::{fs, io, path::Path};
 
 use bytes::Bytes;
 use daemon::files;
-use topology::FORMAT;
+use topology::{FORMAT, Feature, Format};
 
 const MAGIC: &str = "miraft-meta-checkpoint";
 
@@ -49,7 +49,7 @@ pub(crate) fn store(path: &Path, format: u32, json: &[u8]) -> io::Result<()> {
 
 fn header(format: u32, json: &[u8]) -> String {
     let (number, mut checksum) = (format + 1, crc32fast::Hasher::new());
-    if format >= 2 {
+    if Format(format).allows(Feature::CheckedHeader) {
         checksum.update(&number.to_le_bytes());
     }
     checksum.update(json);

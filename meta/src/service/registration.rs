@@ -8,7 +8,7 @@ use proto::v1::{
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use topology::{Command, FORMAT_WITH_SETTINGS, ProxyDetails, ProxyId, Refused, Start, StorageNode, StoreId};
+use topology::{Command, Feature, ProxyDetails, ProxyId, Refused, Start, StorageNode, StoreId};
 
 use super::{Service, watch_session::WatchSession};
 use crate::{proposal::ProposalResult, tracker::Peer};
@@ -75,8 +75,7 @@ impl Meta for Service {
         let (is_forgotten, known) =
             (published.state.forgotten.contains(&proxy), published.state.proxies.get(&proxy));
         let is_news = |details: &ProxyDetails| known.is_none_or(|known| known.details != *details);
-        let details =
-            details.filter(|details| published.state.format >= FORMAT_WITH_SETTINGS && is_news(details));
+        let details = details.filter(|details| published.state.allows(Feature::Settings) && is_news(details));
         let describe = details.map(|details| Command::DescribeProxy {
             proxy: proxy.clone(),
             details,
@@ -131,7 +130,7 @@ impl Service {
     ) -> Result<StoreStanding, Status> {
         let published = self.core.states.borrow().clone();
         // Before format 2, processes of earlier builds may be running, which do not know `StoreStarted`.
-        let started = start.filter(|_| published.state.format >= 2);
+        let started = start.filter(|_| published.state.allows(Feature::StoreLifeCycle));
         let started = started.map(|start| Command::StoreStarted { store, start });
         // Check a known store's start first, so that an older copy cannot take over the newer directory's
         // name or address.
@@ -177,7 +176,8 @@ impl Service {
         let published = self.core.states.borrow().clone();
         let stores = &published.state.stores;
         let name = stores.get(&store).map(|node| &node.name);
-        published.state.format < 2 && !stores.values().any(|node| !node.gone && Some(&node.name) == name)
+        !published.state.allows(Feature::StoreLifeCycle)
+            && !stores.values().any(|node| !node.gone && Some(&node.name) == name)
     }
 
     async fn proposed(&self, command: Command) -> Result<ProposalResult, Status> {

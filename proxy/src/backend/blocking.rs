@@ -23,7 +23,7 @@ use tokio::{
     task::spawn_local,
     time::{sleep, timeout},
 };
-use topology::{GroupId, Slot, StoreId};
+use topology::{Format, GroupId, Slot, StoreId};
 
 use super::{
     Driver,
@@ -115,10 +115,18 @@ impl BlockingCommand {
             return Ok(BlockingOutcome::Cancelled);
         }
         let mut command = Vec::new();
-        wire::put_command(&mut command, Id::StopWaiting as u16, 0, 0, &[]);
-        let outcome = match self.send_until_answered(&command.into()).await? {
-            ok if ok == b"+OK\r\n".as_slice() => BlockingOutcome::Cancelled,
-            served => BlockingOutcome::Served(served),
+        let format = Format(self.driver.router.borrow().routes().state.format);
+        wire::put_command(
+            &mut command,
+            Id::StopWaiting as u16,
+            wire::flags_in(format, wire::FLAG_TAGGED),
+            0,
+            &[],
+        );
+        let answer = self.send_until_answered(&command.into()).await?;
+        let outcome = match wire::Outcome::decode(Id::StopWaiting.spec(), answer) {
+            wire::Outcome::Reply(served) => BlockingOutcome::Served(served),
+            _ => BlockingOutcome::Cancelled,
         };
         self.finish_session();
         Ok(outcome)

@@ -25,7 +25,7 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use daemon::env::Env;
 use tokio::time::Instant;
-use topology::{GroupId, Namespaces, Slot};
+use topology::{Format, GroupId, Namespaces, Slot};
 
 pub use self::router::Limits;
 use self::{blocking::BlockingCommand, driver::Driver, router::Recipient};
@@ -114,6 +114,10 @@ impl Submit for Backend {
 
     fn groups(&self) -> Vec<GroupId> {
         self.driver.router.borrow().routes().serving().map(|group| group.id).collect()
+    }
+
+    fn format(&self) -> Format {
+        Format(self.driver.router.borrow().routes().state.format)
     }
 
     fn namespaces(&self) -> Option<Arc<Namespaces>> {

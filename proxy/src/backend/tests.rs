@@ -64,7 +64,7 @@ impl Store {
             let mut replies = Vec::new();
             for command in wire::commands(&batch.commands) {
                 let command = command.expect("well formed");
-                let waits = command.mode() == wire::Mode::Block;
+                let waits = command.blocks();
                 if waits || command.id == commands::Id::StopWaiting as u16 {
                     let refusal = self.refusals.lock().expect("not poisoned").pop_front();
                     if let Some(refusal) = refusal.map(i32::from) {
@@ -470,7 +470,7 @@ fn blpop() -> Bytes {
 
 fn blpop_of(args: &[&[u8]]) -> Bytes {
     let mut command = Vec::new();
-    wire::put_command(&mut command, commands::Id::Blpop as u16, wire::Mode::Block.flags(), 0, args);
+    wire::put_command(&mut command, commands::Id::Blpop as u16, wire::FLAG_BLOCK, 0, args);
     command.into()
 }
 

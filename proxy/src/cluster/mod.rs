@@ -37,8 +37,8 @@ use daemon::{
 use resp::{Reply, number::parse_i64};
 use tokio::time::{Instant, timeout_at};
 use topology::{
-    BackupRequest, Backups, Change, ClusterState, Command, FORMAT_WITH_SETTINGS, LibraryChange, Proxy,
-    ProxyId, Setting, Settings, Slot, SlotMark, UsersChange, Version, slot_of, view::View,
+    BackupRequest, Backups, Change, ClusterState, Command, Feature, LibraryChange, Proxy, ProxyId, Setting,
+    Settings, Slot, SlotMark, UsersChange, Version, slot_of, view::View,
 };
 
 pub use self::{
@@ -199,8 +199,7 @@ impl Cluster {
         let Some(routes) = self.topologies.fresh() else { return };
         let (state, proxy) = (&routes.state, self.myself.id.clone());
         let has_others = state.proxies.iter().any(|(id, other)| *id != proxy && other.is_available());
-        if let Some(own) =
-            state.proxies.get(&proxy).filter(|_| has_others && state.format >= FORMAT_WITH_SETTINGS)
+        if let Some(own) = state.proxies.get(&proxy).filter(|_| has_others && state.allows(Feature::Settings))
         {
             let command = Command::ProxyStopping { proxy, incarnation: own.incarnation };
             let _ = timeout_at(Instant::now() + WITHDRAWAL_WAIT, self.meta.set(&command)).await;

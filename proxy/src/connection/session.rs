@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use commands::{Spec, wire};
+use commands::{Spec, wire, wire::Flags};
 use resp::Protocol;
 
 use super::{Transaction, WatchedKeys};
@@ -65,7 +65,7 @@ pub struct ClientSession {
     /// The slots that the client has written to, for WAIT.
     pub written: WrittenSlots,
     /// The `commands::wire` flags for the current command, apart from the protocol version.
-    pub wire_flags: u8,
+    pub wire_flags: Flags,
     /// The CLIENT TRACKING options, while tracking is on.
     pub tracking: Option<Box<TrackingOptions>>,
     /// The writer id that identifies the client's own changes under CLIENT TRACKING NOLOOP; otherwise 0.

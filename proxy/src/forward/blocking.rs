@@ -8,21 +8,21 @@ use acl::Denial;
 use bytes::Bytes;
 use commands::{
     Args, Spec,
-    wire::{self, FLAG_TRACKED, FLAG_TRY, Mode},
+    wire::{self, FLAG_BLOCK, FLAG_TRACKED, FLAG_TRY, Outcome},
 };
 use resp::Reply;
 use tokio::time::sleep;
-use topology::Slot;
+use topology::{Format, Slot};
 
 use super::redirect;
 use crate::{
     authorization,
-    backend_api::{BlockingOutcome, Submit, Target},
+    backend_api::{BlockingOutcome, RouteError, Submit, Target},
     clients::{ClientInfo, UnblockReason},
     connection::{ClientContext, Connection},
     requests::{
         args::{borrow_args, copy_args},
-        internal::{Caller, Request, send_request},
+        internal::{Caller, Request, try_request},
     },
     users::Context,
     worker::{Call, Shared},
@@ -42,11 +42,11 @@ pub fn run(ctx: &mut ClientContext, slot: Slot, args: &[&[u8]], call: Call) -> b
     let conn = ctx.conn.clone();
     let command = Blocking { conn: conn.clone(), slot, request, timeout_ms };
     // Send the first attempt now, so that commands sent later cannot overtake it.
-    let first_reply = command.try_once();
+    let first = try_request(&*conn.worker.backend, &command.request, FLAG_TRY);
     let attempt = AttemptGuard::new(&conn);
     ctx.reply_async(call, async move {
         let _attempt = attempt;
-        command.finish(first_reply.await).await
+        command.finish(first.await).await
     });
     true
 }
@@ -60,26 +60,15 @@ struct Blocking {
 }
 
 impl Blocking {
-    fn try_once(&self) -> impl Future<Output = Reply> + use<> {
-        let sent = send_request(&*self.conn.worker.backend, &self.request, FLAG_TRY);
-        async move { sent.await.map_or_else(Reply::from, Reply::Raw) }
-    }
-
-    async fn finish(mut self, first_reply: Reply) -> Reply {
-        match first_reply {
-            Reply::Raw(bytes) if bytes.is_empty() => self.wait().await,
-            // The storage node returned rewritten arguments, so that the resent command means the same as at
-            // the first attempt.
-            Reply::Raw(bytes) if bytes[0] == 0 => {
-                let mut rest = &bytes[1..];
-                self.request.args.clear();
-                while let Ok(arg) = wire::take_bytes(&mut rest) {
-                    self.request.args.push(bytes.slice_ref(arg));
-                }
-                self.wait().await
-            }
-            reply => reply,
+    /// Returns the reply of the first attempt, or waits if that found no data.
+    async fn finish(mut self, first: Result<Outcome, RouteError>) -> Reply {
+        let Ok(Outcome::WouldBlock { args }) = first else {
+            return first.map_or_else(Reply::from, Outcome::into_reply);
+        };
+        if !args.is_empty() {
+            self.request.args = args;
         }
+        self.wait().await
     }
 
     async fn wait(self) -> Reply {
@@ -89,7 +78,8 @@ impl Blocking {
         let refused = until_refused(conn.clone(), &request);
         let end = until_stopped(conn.clone(), timeout_ms, stop_reason.clone(), refused);
         let backend: Rc<dyn Submit> = conn.worker.backend.clone();
-        match backend.send_blocking(slot, encode_waiting(&request), request.writes, Box::pin(end)).await {
+        let command = encode_waiting(&request, backend.format());
+        match backend.send_blocking(slot, command, request.writes, Box::pin(end)).await {
             Ok(BlockingOutcome::Served(bytes)) => {
                 // The storage node does not track a read that was served by another client's write, so
                 // invalidate the client's whole cache.
@@ -185,11 +175,11 @@ pub async fn until_stopped(
     }
 }
 
-fn encode_waiting(request: &Request) -> Bytes {
+fn encode_waiting(request: &Request, format: Format) -> Bytes {
     let Caller { protocol, db, writer, .. } = request.caller;
     let args = borrow_args(&request.args);
     let mut command = Vec::new();
-    let flags = wire::flags(protocol) | Mode::Block.flags();
+    let flags = wire::flags_in(format, wire::flags(protocol) | FLAG_BLOCK);
     wire::put_command_with_writer(writer, &mut command, request.spec.id as u16, flags, db, &args);
     command.into()
 }

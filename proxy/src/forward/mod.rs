@@ -13,7 +13,7 @@ mod split;
 
 use std::rc::Rc;
 
-use commands::{CommandError, Merge, Spec, wire};
+use commands::{CommandError, Merge, Spec, wire, wire::Flags};
 use resp::Reply;
 use topology::{Slot, slot_of};
 
@@ -108,7 +108,14 @@ fn send(ctx: &ClientContext, target: Target, args: &[&[u8]], spec: &Spec, sink: 
 }
 
 /// Hands a command to the backend with the client's session settings and additional [`wire`] `flags`.
-fn send_with_flags(ctx: &ClientContext, target: Target, args: &[&[u8]], spec: &Spec, flags: u8, sink: Sink) {
+fn send_with_flags(
+    ctx: &ClientContext,
+    target: Target,
+    args: &[&[u8]],
+    spec: &Spec,
+    flags: Flags,
+    sink: Sink,
+) {
     let ClientSession { db, writer, keyspace, protocol, wire_flags, .. } = ctx.session;
     let write = spec.is_write();
     if write {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use commands::{
     GroupCommand, ScriptCommand,
-    wire::{self, FLAG_TRY},
+    wire::{FLAG_TRY, Flags, Outcome},
 };
 use resp::Reply;
 use topology::slot_of;
@@ -15,7 +15,7 @@ use crate::{
     connection::ClientContext,
     requests::{
         args::{borrow_args, copy_args, with_user},
-        internal::{Request, send_request},
+        internal::{Request, send_request, try_request},
         script_cache::{NoScriptWatcher, digest},
     },
     worker::{Call, Worker},
@@ -102,7 +102,7 @@ fn run_without_keys(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool
     // The client's later commands wait for the script, because they may use the same keys.
     let work = async move {
         let mut answer = send_script(&worker, &request, FLAG_TRY).await;
-        if let Some(slot) = answer.as_ref().ok().and_then(|reply| wire::decode_redirect(reply)) {
+        if let Ok(Outcome::Moved { slot: Some(slot) }) = answer {
             request.target = Target::Slot(slot);
             answer = send_script(&worker, &request, 0).await;
         }
@@ -112,7 +112,7 @@ fn run_without_keys(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool
         if request.writes {
             ctx.session.written.record(request.target);
         }
-        answer.map_or_else(Reply::from, Reply::Raw)
+        answer.map_or_else(Reply::from, Outcome::into_reply)
     });
     ctx.hold_invalidations(token);
     true
@@ -120,7 +120,7 @@ fn run_without_keys(ctx: &mut ClientContext, args: &[&[u8]], call: Call) -> bool
 
 /// Sends the script call to its slot's group. For EVALSHA, first copies the script there if the group may
 /// lack it.
-async fn send_script(worker: &Worker, request: &Request, flags: u8) -> Result<Bytes, RouteError> {
+async fn send_script(worker: &Worker, request: &Request, flags: Flags) -> Result<Outcome, RouteError> {
     if let Some(GroupCommand::Script(ScriptCommand::EvalSha)) = request.spec.group_command()
         && let Target::Slot(slot) = request.target
         && let (Some(group), Some(digest)) = (worker.backend.group_of(slot), digest(&request.args[0]))
@@ -128,8 +128,8 @@ async fn send_script(worker: &Worker, request: &Request, flags: u8) -> Result<By
     {
         worker.scripts.copy_to(&*worker.backend, request.caller, group, vec![digest]).await;
     }
-    let answer = send_request(&*worker.backend, request, flags).await;
-    if answer.as_ref().is_ok_and(|reply| reply.starts_with(b"-NOSCRIPT")) {
+    let answer = try_request(&*worker.backend, request, flags).await;
+    if matches!(&answer, Ok(Outcome::Reply(reply)) if reply.starts_with(b"-NOSCRIPT")) {
         worker.scripts.clear();
     }
     answer

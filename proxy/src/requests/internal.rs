@@ -3,7 +3,7 @@
 use std::{cell::RefCell, rc::Rc};
 
 use bytes::Bytes;
-use commands::{Id, Spec, wire};
+use commands::{Id, Spec, wire, wire::Flags, wire::Outcome};
 use resp::{Protocol, Reply, encode};
 use tokio::sync::oneshot;
 use topology::GroupId;
@@ -40,7 +40,7 @@ pub struct Caller {
     pub protocol: Protocol,
     pub db: u8,
     /// The `commands::wire` flags of the client's current command. Internal commands are sent without them.
-    pub flags: u8,
+    pub flags: Flags,
     /// The client's writer id for CLIENT TRACKING NOLOOP, or 0 if it does not use NOLOOP.
     pub writer: u64,
     /// The part of the keyspace that the client sees.
@@ -100,17 +100,28 @@ impl Request {
 pub fn send_request(
     backend: &dyn Submit,
     request: &Request,
-    flags: u8,
+    flags: Flags,
 ) -> impl Future<Output = Result<Bytes, RouteError>> + use<> {
     let Request { caller, target, spec, args, writes, announced } = request;
     let (to, reply) = oneshot_target();
     let args = borrow_args(args);
     let mut command = caller.outgoing(*target, spec, &args);
-    command.flags |= flags;
+    command.flags |= wire::flags_in(backend.format(), flags);
     command.write = *writes;
     command.announced = *announced;
     backend.submit(command, Sink { to, token: 0, origin: caller.origin });
     await_reply(reply)
+}
+
+/// Sends a command like [`send_request`], for a caller that handles outcomes other than a reply.
+pub fn try_request(
+    backend: &dyn Submit,
+    request: &Request,
+    flags: Flags,
+) -> impl Future<Output = Result<Outcome, RouteError>> + use<> {
+    let spec = request.spec;
+    let sent = send_request(backend, request, flags | wire::FLAG_TAGGED);
+    async move { Ok(Outcome::decode(spec, sent.await?)) }
 }
 
 /// Sends an internal command to one group immediately and returns a future for its reply.

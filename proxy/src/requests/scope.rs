@@ -44,8 +44,8 @@ impl BroadcastPart {
 
 /// Returns the wire flag that allows keys of different slots in one command if the client sees the whole
 /// keyspace; otherwise 0.
-pub fn flags(keyspace: Keyspace, spec: &Spec) -> u8 {
-    if keyspace == Keyspace::Whole { wire::Mode::for_plain_listener(spec).flags() } else { 0 }
+pub fn flags(keyspace: Keyspace, spec: &Spec) -> wire::Flags {
+    if keyspace == Keyspace::Whole { wire::any_slots(spec) } else { 0 }
 }
 
 /// Returns true if a command must be limited to the slots that this proxy announces: on the cluster listener,

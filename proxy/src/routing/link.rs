@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_stream::StreamExt as _;
-use topology::{ClusterState, FORMAT, FORMAT_WITH_SETTINGS, ProxyDetails, ProxyId, Version};
+use topology::{ClusterState, FORMAT, Feature, ProxyDetails, ProxyId, Version};
 
 use super::topologies::{Topologies, Topology};
 
@@ -153,7 +153,7 @@ impl Link {
     fn lacks_details(&self) -> bool {
         let state = &self.publish.borrow().routes.state;
         let differs = state.proxies.get(&self.me).is_some_and(|own| own.details != self.options.details);
-        differs && state.format >= FORMAT_WITH_SETTINGS
+        differs && state.allows(Feature::Settings)
     }
 
     fn version(&self) -> Version {

@@ -14,9 +14,7 @@ use futures::FutureExt as _;
 use proto::v1::{ApplyRequest, BackupStatus, CopyProgress, ExportPurpose};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
-use topology::{
-    BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary, FORMAT_WITH_BACKUPS,
-};
+use topology::{BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary, Feature};
 
 use super::{
     Backups, Failure,
@@ -49,9 +47,7 @@ pub async fn coordinate(env: Env, meta: MetaClient, backups: Arc<Backups>, repli
 async fn report_archive(meta: &MetaClient, backups: &Backups) {
     let Some(target) = &backups.target else { return };
     let lacks_one = |state: &ClusterState| {
-        !state.cluster_id.is_empty()
-            && state.format >= FORMAT_WITH_BACKUPS
-            && state.backups.archive.is_empty()
+        !state.cluster_id.is_empty() && state.allows(Feature::Backups) && state.backups.archive.is_empty()
     };
     while backups.view.subscribe().wait_for(|view| lacks_one(&view.state)).await.is_ok() {
         apply(meta.clone(), Command::SetArchive { archive: target.location.to_string() }).await;
@@ -76,7 +72,7 @@ async fn coordinate_when_leading(env: &Env, meta: &MetaClient, backups: &Arc<Bac
     let has_work = |state: &ClusterState| {
         let wanted = &state.backups;
         let is_used = backups.target.is_some() || wanted.requested.is_some() || !wanted.archive.is_empty();
-        is_used && state.format >= FORMAT_WITH_BACKUPS
+        is_used && state.allows(Feature::Backups)
     };
     let coordinates = || {
         let state = backups.state();

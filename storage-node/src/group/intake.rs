@@ -14,7 +14,7 @@
 use bytes::{Buf as _, Bytes};
 use commands::wire::take_bytes;
 use datatypes::{
-    Kv, KvMut, Slot, StoreError, database,
+    Kv, KvMut, Slot, StoreError, System, database,
     key::{self, HeadKey},
     record::Record,
     slot_of, slots,
@@ -25,7 +25,7 @@ use topology::SlotSet;
 use super::store::state::GroupState;
 use crate::engine::EngineError;
 
-const MARKER_KEY: &[u8] = &[0xFF, 0x07];
+const MARKER_KEY: &[u8] = &System::Restore.prefix();
 /// The phases, in the order of their stored numbers.
 const PHASES: [RestorePhase; 3] = [RestorePhase::NotRestored, RestorePhase::Loading, RestorePhase::Restored];
 const SOURCE_BYTES_MAX: usize = 256;

@@ -8,6 +8,7 @@ use std::{
     },
     time::Duration,
 };
+use topology::Feature;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -209,7 +210,7 @@ impl StateMachine {
     /// Recounts the keys per slot whenever they are unknown, and returns once they are known for good.
     pub async fn ensure_slot_counts(self) {
         while !self.has_slot_counts() {
-            if self.shared.meta.desired().format > 0
+            if self.shared.meta.desired().format.allows(Feature::CountsBySlot)
                 && let Err(error) = self.count_slots().await
             {
                 tracing::warn!(group = self.shared.group, %error, "cannot count the keys per slot; retrying");
@@ -221,7 +222,7 @@ impl StateMachine {
     /// Returns true if the key counts per slot are known and all future entries will name their slots.
     fn has_slot_counts(&self) -> bool {
         let applied = &self.shared.state.lock().applied;
-        applied.slots_counted && applied.format > 0
+        applied.slots_counted && applied.format.allows(Feature::CountsBySlot)
     }
 
     async fn count_slots(&self) -> io::Result<()> {

@@ -131,7 +131,7 @@ impl Reconciler {
             members.retain(|(id, _)| !cut_off.contains(id));
             replica.set_desired(Desired {
                 version: self.state.version.0,
-                format: self.state.format,
+                format: topology::Format(self.state.format),
                 slots: group.slots.clone(),
                 groups: Arc::clone(&groups),
                 members,

@@ -1,5 +1,5 @@
 //! Runs commands on a whole namespace, such as HGETALL. Each group executes the command on its own shards. A
-//! group that has lost some of them replies TRYAGAIN, and its shards are retried with a newer topology. So
+//! group that has lost some of them declines, and its shards are retried with a newer topology. So
 //! each shard is processed exactly once, but the command is not atomic across groups.
 
 use std::{rc::Rc, time::Duration};
@@ -9,18 +9,20 @@ use commands::{
     CommandError, Spec,
     error::NamespaceError,
     namespace::{Join, TASK, encode_shards, join_replies},
+    wire::Outcome,
 };
+use futures::future::LocalBoxFuture;
 use resp::Reply;
 use tokio::time::{Instant, sleep};
 use topology::{GroupId, Namespaces, Slot, namespace::shards, slot_of};
 
 use crate::{
-    backend_api::{ReplyFuture, Submit, Target},
+    backend_api::{RouteError, Submit, Target},
     connection::ClientContext,
     requests::{
         args::{borrow_args, copy_args},
         gather::partly_executed,
-        internal::{Caller, Request, malformed_reply, send_request},
+        internal::{Caller, Request, malformed_reply, try_request},
     },
     worker::Call,
 };
@@ -68,7 +70,7 @@ struct KeyRequest {
     caller: Caller,
     spec: &'static Spec,
     args: Vec<Bytes>,
-    in_flight: Vec<(Vec<Slot>, ReplyFuture)>,
+    in_flight: Vec<(Vec<Slot>, LocalBoxFuture<'static, Result<Outcome, RouteError>>)>,
 }
 
 impl KeyRequest {
@@ -84,7 +86,7 @@ impl KeyRequest {
             None => {
                 let (target, args) = (Target::Slot(slot_of(&name)), pending.args.clone());
                 let request = Request::new(pending.caller, target, spec, args);
-                let answer = send_request(&*pending.backend, &request, 0);
+                let answer = try_request(&*pending.backend, &request, 0);
                 pending.in_flight.push((Vec::new(), Box::pin(answer)));
             }
         }
@@ -108,7 +110,7 @@ impl KeyRequest {
             args.extend_from_slice(&self.args);
             let (target, writes) = (Target::Slot(slots[0]), self.spec.is_write());
             let request = Request { writes, ..Request::new(self.caller, target, spec, args) };
-            self.in_flight.push((slots, Box::pin(send_request(&*self.backend, &request, self.caller.flags))));
+            self.in_flight.push((slots, Box::pin(try_request(&*self.backend, &request, self.caller.flags))));
         }
     }
 
@@ -119,19 +121,15 @@ impl KeyRequest {
         loop {
             let mut left = Vec::new();
             for (slots, answer) in std::mem::take(&mut self.in_flight) {
-                let bytes = match answer.await {
-                    Ok(bytes) => bytes,
-                    Err(error) => {
-                        replies.push(error.into());
-                        continue;
+                match answer.await {
+                    Ok(Outcome::Reply(bytes)) => {
+                        let reply = resp::parse(&bytes, self.caller.protocol).ok().flatten();
+                        replies.push(reply.map_or_else(malformed_reply, |(reply, _)| reply));
                     }
-                };
-                if !slots.is_empty() && bytes.starts_with(b"-TRYAGAIN") {
-                    left.extend(slots);
-                    continue;
+                    Ok(Outcome::Moved { .. }) => left.extend(slots),
+                    Ok(other) => replies.push(other.into_reply()),
+                    Err(error) => replies.push(error.into()),
                 }
-                let reply = resp::parse(&bytes, self.caller.protocol).ok().flatten();
-                replies.push(reply.map_or_else(malformed_reply, |(reply, _)| reply));
             }
             if left.is_empty() {
                 return replies;

@@ -123,7 +123,7 @@ pub(super) fn put_keyed(
     out: &mut Vec<u8>,
     spec: &Spec,
     db: u8,
-    flags: u8,
+    flags: wire::Flags,
     args: &[&[u8]],
 ) {
     let user = ctx.script_user(spec);

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raft_rocks::{Member, Membership, NodeId};
 use tokio::sync::{Notify, futures::Notified};
 use topology::{
-    Classes, Group, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet, namespace::ConflictCheck,
+    Classes, Format, Group, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet, namespace::ConflictCheck,
 };
 
 use super::libraries::AssignedLibraries;
@@ -17,8 +17,8 @@ use super::libraries::AssignedLibraries;
 #[derive(Debug, Default)]
 pub struct Desired {
     pub version: u64,
-    /// The format number in which the cluster writes logs and state.
-    pub format: u32,
+    /// The format in which the cluster writes logs and state.
+    pub format: Format,
     pub slots: SlotSet,
     /// The ids and slots of all groups of the cluster.
     pub groups: Arc<Vec<(u64, SlotSet)>>,

@@ -8,7 +8,10 @@
 
 use bytes::Bytes;
 use commands::wire;
-use datatypes::kv::{Kv, KvMut, StoreError};
+use datatypes::{
+    System,
+    kv::{Kv, KvMut, StoreError},
+};
 use scripting::Library;
 use topology::LibraryRecord;
 
@@ -31,8 +34,8 @@ impl AssignedLibraries {
     }
 }
 
-const VERSION_KEY: [u8; 3] = [0xFF, 0x05, 0x00];
-const LIBRARIES_KEY: [u8; 3] = [0xFF, 0x05, 0x01];
+const VERSION_KEY: [u8; 3] = System::Libraries.key(0);
+const LIBRARIES_KEY: [u8; 3] = System::Libraries.key(1);
 
 /// Writes the libraries from meta into the state if they are newer than the stored ones. Returns true if it
 /// wrote them.

@@ -36,6 +36,7 @@ use proto::v1::Refusal;
 use raft_rocks::{CommittedLeaderId, Raft, WatchReceiver as _};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use topology::Format;
 
 use self::{
     admission::SessionSeqs,
@@ -76,7 +77,7 @@ pub struct Evaluator {
     raft: Raft<StateMachine>,
     role: Role,
     /// The newest format that the cluster was known to write when the last entry was proposed.
-    log_format: u32,
+    log_format: Format,
     time: GroupTime,
     /// The batches that were taken from the inbox and are not evaluated yet.
     backlog: VecDeque<Incoming>,
@@ -99,7 +100,7 @@ impl Evaluator {
     pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
         Self {
             role: Role::Follower,
-            log_format: 0,
+            log_format: Format::default(),
             time: GroupTime::new(0, Instant::now()),
             backlog: VecDeque::new(),
             suspended: None,
@@ -233,7 +234,7 @@ impl Evaluator {
     }
 
     /// Returns the newest format that the cluster is known to write.
-    fn format(&self) -> u32 {
+    fn format(&self) -> Format {
         self.log_format.max(self.shared.meta.desired().format)
     }
 

@@ -8,7 +8,7 @@ use datatypes::kv::Savepoints as _;
 use proto::v1::{Refusal, RestorePhase, RestoreRequest, RestoreState, restore_request::Step};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
-use topology::FORMAT_WITH_BACKUPS;
+use topology::Feature;
 
 use super::{Evaluator, batches::ENTRY_BYTES_MAX};
 use crate::group::{
@@ -99,7 +99,7 @@ impl Evaluator {
     /// Refuses a step that the cluster's format or the free disk space does not allow.
     fn check_step(&self, step: &Step) -> Result<(), Refused> {
         match step {
-            Step::Begin(_) if self.format() < FORMAT_WITH_BACKUPS => Err(Refused::EarlierFormat),
+            Step::Begin(_) if !self.format().allows(Feature::Backups) => Err(Refused::EarlierFormat),
             Step::Load(load) => {
                 let bytes = load.scripts.iter().chain([&load.pairs]).map(|data| data.len()).sum::<usize>();
                 // An entry is written twice: to the log, and later to RocksDB.

@@ -10,9 +10,9 @@
 
 use proto::v1::Refusal;
 use tokio::time::Instant;
+use topology::Feature;
 
 use super::{Evaluator, idle_sessions::IdleSessions};
-use crate::group::store::effects::FORMAT_SETTING_TIME;
 
 /// The most milliseconds by which group time may be ahead of the clock before it counts as wrong. Two clocks
 /// that both agree with the majority can be almost this far apart.
@@ -55,7 +55,7 @@ impl Evaluator {
         let (shared, now) = (&self.shared, Instant::now());
         let clock_ms = shared.node.health.now_ms();
         let ahead_ms = self.time.advance(clock_ms, now) - clock_ms;
-        if ahead_ms > AHEAD_MAX_MS && self.format() >= FORMAT_SETTING_TIME {
+        if ahead_ms > AHEAD_MAX_MS && self.format().allows(Feature::SettingTime) {
             tracing::warn!(
                 group = shared.group,
                 ahead_ms,

@@ -1,11 +1,14 @@
 //! The loop over the commands of a batch, and its suspension when a time slice is over.
 
 use bytes::Bytes;
-use commands::{CommandError, wire};
+use commands::{
+    CommandError,
+    wire::{self, Outcome},
+};
 use proto::v1::{Aside, Refusal};
 use tokio::time::Instant;
 
-use super::{Execution, Interrupted, SLICE, Step, blocking::heads, blocks, protocol, reply_of, scripts};
+use super::{Execution, Interrupted, SLICE, Step, blocking::heads, protocol, reply_of, scripts};
 use crate::group::{EntrySeq, view::Extent};
 
 /// The bytes of replies after which a read batch yields to other work before it continues.
@@ -140,31 +143,34 @@ impl Execution<'_> {
                 Some((before, saved)) => (before, self.resume_one(&command, saved)),
             };
             self.side_effects.denied[denied..].iter_mut().for_each(|call| call.command = done.commands);
-            let (reply, seen) = match step {
-                Step::Done(outcome) => outcome,
+            scratch.clear();
+            let (result, seen) = match step {
+                Step::Done((Err(error), _)) if command.blocks() && self.should_block(&error, &command) => {
+                    self.tracking.end_command();
+                    return Executed::Blocked(heads(&command));
+                }
+                // The proxy will resend the command as a blocking one.
+                Step::Done((Err(CommandError::WouldBlock(_)), seen))
+                    if command.flags & wire::FLAG_TRY != 0 =>
+                {
+                    (Err(Outcome::WouldBlock { args: self.pinned_args(&command) }), seen)
+                }
+                Step::Done((result, seen)) => (Ok(reply_of(result)), seen),
                 Step::Aborted(reply, seen) => (Ok(reply), seen),
+                Step::Declined(outcome, seen) => (Err(outcome), seen),
                 Step::Interrupted(saved) => return self.suspend(done, Some((before, *saved))),
             };
             self.publish_script_messages();
             self.tracking.end_command();
             done.commands += 1;
             done.seen = done.seen.max(seen);
-            scratch.clear();
-            let blocks = blocks(&command);
-            match &reply {
-                Err(error) if blocks && self.should_block(error, &command) => {
-                    return Executed::Blocked(heads(&command));
-                }
+            if command.blocks() {
                 // The same command may still be blocked from an earlier attempt over a connection that broke.
-                _ if blocks => self.observers.blocked.remove_session(batch.session),
-                _ => {}
+                self.observers.blocked.remove_session(batch.session);
             }
-            match reply {
-                // The command would block. The proxy will resend it as a blocking command.
-                Err(CommandError::WouldBlock(_)) if command.flags & wire::FLAG_TRY != 0 => {
-                    self.pin_last_ids(&command, &mut scratch);
-                }
-                reply => resp::encode(&reply_of(reply), protocol(&command), &mut scratch),
+            match result {
+                Ok(reply) => resp::encode(&reply, protocol(&command), &mut scratch),
+                Err(outcome) => outcome.encode(command.flags, &mut scratch),
             }
             wire::put_bytes(&mut done.replies, &scratch);
             if self.pending.settings().observed {

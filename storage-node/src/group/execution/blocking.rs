@@ -133,20 +133,17 @@ impl Execution<'_> {
         self.served.push(Served { sink: blocked.sink, id, session, seq, replies });
     }
 
-    /// Writes the arguments with which a blocked XREAD must be resent: a zero byte, then the arguments with
-    /// `$` replaced by the current last ids. Writes nothing for other commands.
-    pub(super) fn pin_last_ids(&mut self, command: &WireCommand<'_>, out: &mut Vec<u8>) {
+    /// Returns the arguments with which a blocked XREAD must be resent: `$` is replaced by the current last ids.
+    /// Returns none for other commands.
+    pub(super) fn pinned_args(&mut self, command: &WireCommand<'_>) -> Vec<Bytes> {
         if command.id != Id::Xread as u16 {
-            return;
+            return Vec::new();
         }
         let cx = self.context(command);
         let mut view = self.pending.view(self.state);
         let pinned = stream::resolve_last_ids(&mut view, &Args::new(&command.args), &cx);
         view.discard();
-        if let Ok(Some(args)) = pinned {
-            out.push(0);
-            args.iter().for_each(|arg| wire::put_bytes(out, arg));
-        }
+        pinned.ok().flatten().into_iter().flatten().map(Bytes::from).collect()
     }
 
     fn is_stored(&mut self, head: &[u8]) -> bool {

@@ -11,7 +11,7 @@ use datatypes::{
 };
 use resp::Reply;
 
-use super::{Execution, Outcome, scripts};
+use super::{Evaluated, Execution, scripts};
 use crate::group::view::Lookups;
 
 impl Execution<'_> {
@@ -22,7 +22,7 @@ impl Execution<'_> {
     /// - the mean time to live in each of these, in milliseconds;
     /// - used bytes and evicted keys;
     /// - the keys, the expiring keys and the mean time to live of each further database.
-    pub(super) fn info_counters(&mut self, command: &WireCommand<'_>) -> Outcome {
+    pub(super) fn info_counters(&mut self, command: &WireCommand<'_>) -> Evaluated {
         let slots = self.routing.scope(command).slots();
         let (stats, used, Lookups { hits, misses }) =
             (&self.shared.stats, self.used_bytes(), self.pending.lookups());

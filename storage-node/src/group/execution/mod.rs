@@ -18,7 +18,7 @@ use commands::{
     Args, CommandError, Cx, GroupCommand, Handler, Id, ScriptCommand, Spec,
     error::NamespaceError,
     namespace::Task,
-    wire::{self, Mode, WireCommand},
+    wire::{self, Outcome, WireCommand},
 };
 use datatypes::{
     EncodingLimits, Random,
@@ -48,13 +48,15 @@ use super::{
 const SLICE: Duration = Duration::from_millis(10);
 
 /// The result of a command, and the latest unsettled entry that it depends on (0 if none).
-type Outcome = (Result<Reply, CommandError>, EntrySeq);
+type Evaluated = (Result<Reply, CommandError>, EntrySeq);
 
 /// The result of running one command for at most one time slice.
 enum Step {
-    Done(Outcome),
+    Done(Evaluated),
     /// A script or transaction was stopped or refused, and is rolled back. Holds its error reply.
     Aborted(Reply, EntrySeq),
+    /// The command has another outcome than a reply, which only its proxy sees.
+    Declined(Outcome, EntrySeq),
     Interrupted(Box<Interrupted>),
 }
 
@@ -228,10 +230,10 @@ impl Execution<'_> {
             Some(GroupCommand::Watch) => self.watch(command),
             Some(GroupCommand::StopWaiting) => {
                 self.observers.blocked.remove_session(session);
-                (Ok(Reply::OK), 0)
+                return Step::Declined(Outcome::Cancelled, 0);
             }
             Some(GroupCommand::Replication) => self.replication(command),
-            Some(GroupCommand::Spread) => self.call_on_shards(command),
+            Some(GroupCommand::Spread) => return self.call_on_shards(command),
             Some(GroupCommand::Stats) => self.info_counters(command),
         })
     }
@@ -273,7 +275,7 @@ impl Execution<'_> {
     }
 
     /// Runs the handler of one command atomically: on failure its writes are rolled back.
-    fn call(&mut self, spec: &Spec, command: &WireCommand<'_>) -> Outcome {
+    fn call(&mut self, spec: &Spec, command: &WireCommand<'_>) -> Evaluated {
         if self.tracking.tracks_reads() {
             self.track_keys(spec, command);
         }
@@ -286,26 +288,28 @@ impl Execution<'_> {
         };
         match result {
             // Discard the writes of a blocking retry: the first attempt has already recorded the consumer.
-            Err(error) if blocks(command) => (Err(error), view.discard()),
+            Err(error) if command.blocks() => (Err(error), view.discard()),
             result => view.finish(result),
         }
     }
 
-    /// Runs a command on several shards of a namespace. Fails unless this group has all of those shards.
-    fn call_on_shards(&mut self, command: &WireCommand<'_>) -> Outcome {
-        let Some(task) = Task::decode(&command.args) else { return (Err(CommandError::Syntax), 0) };
+    /// Runs a command on several shards of a namespace, if this group has all of those shards.
+    fn call_on_shards(&mut self, command: &WireCommand<'_>) -> Step {
+        let Some(task) = Task::decode(&command.args) else {
+            return Step::Done((Err(CommandError::Syntax), 0));
+        };
         let here = task.shards.iter().all(|&slot| self.routing.slots().contains(slot));
         if !here || !task.name().is_some_and(|name| self.routing.is_namespace(name)) {
-            return (Err(NamespaceError::Changing.into()), 0);
+            return Step::Declined(Outcome::Moved { slot: None }, 0);
         }
         if self.lacks_memory(task.spec) {
-            return (Err(CommandError::OutOfMemory), 0);
+            return Step::Done((Err(CommandError::OutOfMemory), 0));
         }
         self.track_namespace(&task);
         let cx = Cx { db: database::shards_of(command.db), ..self.context(command) };
         let mut view = self.pending.view(self.state);
         let result = task.run(&mut view, &cx);
-        view.finish(result)
+        Step::Done(view.finish(result))
     }
 }
 
@@ -317,11 +321,6 @@ fn works_while_loading(spec: &Spec) -> bool {
         Some(GroupCommand::Script(what)) => !matches!(what, Eval | EvalSha | Call | Store | Flush),
         Some(GroupCommand::Watch | GroupCommand::Transaction | GroupCommand::Spread) | None => false,
     }
-}
-
-/// Returns true if the command blocks until it can be served.
-fn blocks(command: &WireCommand<'_>) -> bool {
-    command.mode() == Mode::Block
 }
 
 /// Converts a command's result into its reply. A command that would block gets its null reply.

@@ -3,13 +3,13 @@
 use commands::{Args, replication::Progress, wire::WireCommand};
 use resp::Reply;
 
-use super::{Execution, Outcome};
+use super::{Evaluated, Execution};
 
 impl<'e> Execution<'e> {
     /// Handles the internal command that implements WAIT. Without an argument, replies OK once all earlier
     /// commands are committed. With a log index, replies which replicas have that entry; 0 stands for the
     /// last applied entry, which covers all earlier replies.
-    pub(super) fn replication(&self, command: &WireCommand<'_>) -> Outcome {
+    pub(super) fn replication(&self, command: &WireCommand<'_>) -> Evaluated {
         if command.args.is_empty() {
             return (Ok(Reply::OK), self.pending.latest_entry());
         }

@@ -2,7 +2,7 @@
 
 use commands::{
     GroupCommand, Id, Reach, Spec,
-    wire::{self, FLAG_SHARD, Mode, WireCommand},
+    wire::{self, FLAG_SHARD, WireCommand},
 };
 use proto::v1::{Batch, Refusal, SlotRanges};
 use topology::{
@@ -53,13 +53,13 @@ impl<'a> Routing<'a> {
 
     /// Returns which keys the command may access besides those that it names.
     pub fn reach(&self, command: &WireCommand<'_>) -> Reach {
-        reach(command.mode() == Mode::AnySlots, self.group.slots)
+        reach(command.has_any_slots(), self.group.slots)
     }
 
     /// Returns the slots that the command covers if it, or a command that it calls, works on a whole
     /// database. Such commands never block.
     pub fn scope(&self, command: &WireCommand<'_>) -> Scope<'a> {
-        Scope::of(command.mode() == Mode::AnySlots, self.announced, self.group.slots)
+        Scope::of(command.has_any_slots(), self.announced, self.group.slots)
     }
 
     /// Checks that all keys of the batch belong to this group. A batch is refused as a whole, before any

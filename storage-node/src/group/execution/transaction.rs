@@ -10,7 +10,7 @@ use proto::v1::Publication;
 use resp::Reply;
 use tokio::time::Instant;
 
-use super::{Execution, Interrupted, Outcome, SLICE, Step, messages::message, reply_of, scripts};
+use super::{Evaluated, Execution, Interrupted, SLICE, Step, messages::message, reply_of, scripts};
 use crate::group::EntrySeq;
 
 /// The replies and messages of the commands of a transaction that have been executed so far.
@@ -24,7 +24,7 @@ pub struct TransactionProgress {
 
 impl Execution<'_> {
     /// Starts watching the keys of WATCH, and replies with one token for each.
-    pub(super) fn watch(&mut self, command: &WireCommand<'_>) -> Outcome {
+    pub(super) fn watch(&mut self, command: &WireCommand<'_>) -> Evaluated {
         self.pending.settings().observed = true;
         let mut tokens = Vec::with_capacity(command.args.len());
         for name in &command.args {
@@ -118,6 +118,9 @@ impl Execution<'_> {
                 }
                 Step::Aborted(reply, seen) => {
                     return self.abort_transaction(reply, progress.latest.max(seen));
+                }
+                Step::Declined(outcome, seen) => {
+                    return self.abort_transaction(outcome.into_reply(), progress.latest.max(seen));
                 }
                 Step::Done((result, seen)) => {
                     progress.latest = progress.latest.max(seen);

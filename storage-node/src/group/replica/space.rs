@@ -4,7 +4,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
-use topology::{FORMAT_WITH_SETTINGS, SLOT_COUNT};
+use topology::{Feature, SLOT_COUNT};
 
 use crate::group::{machine::StateMachine, shared::Shared};
 
@@ -35,7 +35,7 @@ pub(super) async fn run(shared: Arc<Shared>, machine: StateMachine) {
 
 async fn measure(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
     // In an earlier format, the next entry would make the result useless.
-    if shared.meta.desired().format < FORMAT_WITH_SETTINGS || shared.state.lock().sizes.is_exact() {
+    if !shared.meta.desired().format.allows(Feature::SlotSizes) || shared.state.lock().sizes.is_exact() {
         return Ok(());
     }
     let begun = Instant::now();

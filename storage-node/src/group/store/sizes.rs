@@ -19,14 +19,14 @@
 //! FF 08  FF       →  applied index:u64le
 //! ```
 
-use datatypes::{key, size::pair_bytes};
+use datatypes::{System, key, size::pair_bytes};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
 use super::effects::{Malformed, put_signed, take_signed};
 use crate::engine::{EngineError, GroupDb, StoredPairs};
 
-const PREFIX: [u8; 2] = [0xFF, 0x08];
-const INDEX_KEY: [u8; 3] = [0xFF, 0x08, 0xFF];
+const PREFIX: [u8; 2] = System::SlotSizes.prefix();
+const INDEX_KEY: [u8; 3] = System::SlotSizes.key(u8::MAX);
 const PAGE_SLOTS: usize = 256;
 const SLOT_BYTES: usize = 9;
 const FLAG: u16 = 0x8000;

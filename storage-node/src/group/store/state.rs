@@ -17,11 +17,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use datatypes::kv::Visit;
+use datatypes::{System, kv::Visit};
 use parking_lot::Mutex;
 use raft_rocks::{LogId, StoredMembership};
 use serde::{Deserialize, Serialize};
-use topology::{Namespaces, SlotSet};
+use topology::{Format, Namespaces, SlotSet};
 
 use super::{
     counts::{ChangeKind, CountChange, KeyCounts, SlotCounts},
@@ -34,9 +34,9 @@ use super::{
 };
 use crate::engine::{EngineError, GroupDb, WriteBatch};
 
-const APPLIED_KEY: &[u8] = &[0xFF, 0x01];
-const SESSION_PREFIX: [u8; 2] = [0xFF, 0x02];
-const SESSION_END: [u8; 2] = [0xFF, 0x03];
+const APPLIED_KEY: &[u8] = &System::Applied.prefix();
+const SESSION_PREFIX: [u8; 2] = System::Session.prefix();
+const SESSION_END: [u8; 2] = System::Session.range().to;
 
 /// The number of keys at which the delta is flushed to RocksDB regardless of its size. It is below 7/8 of
 /// 2^17, where the delta's hash table would double.
@@ -65,7 +65,7 @@ pub struct Applied {
     pub namespaces_version: u64,
     /// The newest format of any applied entry.
     #[serde(default)]
-    pub format: u32,
+    pub format: Format,
     /// True if the [key counts per slot](SlotCounts) are correct.
     #[serde(default)]
     pub slots_counted: bool,

@@ -2,7 +2,7 @@
 //! readable until they are settled.
 
 use bytes::Bytes;
-use topology::FORMAT_WITH_SETTINGS;
+use topology::{Feature, Format};
 
 use super::{Lookups, Overlay, Paused, UsageTable, View, ViewSettings};
 use crate::group::{
@@ -66,7 +66,7 @@ pub struct EntryHeader {
     /// The group time of the entry, in milliseconds.
     pub time_ms: u64,
     /// The newest format that the cluster is known to write.
-    pub format: u32,
+    pub format: Format,
 }
 
 /// An encoded entry that is ready to be proposed.
@@ -238,7 +238,7 @@ fn encode(
     header: &EntryHeader,
 ) -> Bytes {
     overlay.counts.send(entry_seq, effects);
-    effects.in_first_format = header.format == 0;
-    effects.omits_sizes = header.format < FORMAT_WITH_SETTINGS;
+    effects.in_first_format = !header.format.allows(Feature::CountsBySlot);
+    effects.omits_sizes = !header.format.allows(Feature::SlotSizes);
     effects.finish(header.term, header.time_ms)
 }

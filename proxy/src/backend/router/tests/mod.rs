@@ -33,8 +33,8 @@ impl Recipient for Tag {
 }
 
 /// A command id that is not in the command table, so that the router finds no keys in the arguments.
-const WRITE: u16 = u16::MAX - 1;
-const READ: u16 = u16::MAX;
+const WRITE: u16 = 0x7FFF - 1;
+const READ: u16 = 0x7FFF;
 
 fn slot(number: u16) -> Slot {
     Slot::new(number).expect("a valid slot")

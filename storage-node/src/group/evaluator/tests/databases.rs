@@ -47,7 +47,7 @@ impl Leader {
     }
 
     async fn call(&self, client: Client<'_>, via: Via, id: Id, args: &[&str]) -> String {
-        let flags = if matches!(client, Client::Plain) { Mode::AnySlots.flags() } else { 0 };
+        let flags = if matches!(client, Client::Plain) { FLAG_ANY_SLOTS } else { 0 };
         let announced = if let Client::Cluster(slots) = client { Some(ranges(slots)) } else { None };
         let name = id.spec().full_name.to_uppercase();
         let script = format!("return redis.call('{name}', unpack(ARGV))");

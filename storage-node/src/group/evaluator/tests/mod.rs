@@ -20,14 +20,14 @@ use std::{
 
 use commands::{
     Id,
-    wire::{self, FLAG_TRACKED, FLAG_TRY, Mode},
+    wire::{self, FLAG_BLOCK, FLAG_TRACKED, FLAG_TRY},
 };
 use daemon::env::{Clock, Env};
 use proto::v1::{Batch, BatchReply, DataReply, Refusal};
 use raft_rocks::{ChangeMembers, Member};
 use tempfile::TempDir;
 use tokio::time::timeout;
-use topology::{ClusterState, Namespaces, SlotSet};
+use topology::{ClusterState, Format, Namespaces, SlotSet};
 
 use crate::{
     group::{Desired, Incoming, Replica, ReplyQueue},
@@ -70,7 +70,12 @@ impl Leader {
         let heartbeat = config.options.timings().heartbeat;
         tokio::spawn(raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat));
         let replica = Replica::start(&config, 1, 1).await.unwrap();
-        replica.set_desired(Desired { version: 1, format, slots: SlotSet::all(), ..Desired::default() });
+        replica.set_desired(Desired {
+            version: 1,
+            format: Format(format),
+            slots: SlotSet::all(),
+            ..Desired::default()
+        });
         replica.initialize(BTreeMap::from([(1, member(1))])).await.unwrap();
         let leader = Self { replica, clock, dir };
         until(|| leader.replica.is_serving()).await;
@@ -111,7 +116,7 @@ impl Leader {
 }
 
 /// A command's id, flags and arguments.
-type Command<'a> = (Id, u8, &'a [&'a str]);
+type Command<'a> = (Id, wire::Flags, &'a [&'a str]);
 
 fn encoded(commands: &[Command<'_>]) -> Vec<u8> {
     let mut encoded = Vec::new();
@@ -168,13 +173,13 @@ async fn batches_behind_a_stuck_entry_are_refused() {
 #[tokio::test]
 async fn a_command_served_by_an_unfinished_batch_is_refused_on_stop() {
     let leader = Leader::start().await;
-    let popper = leader.send(5, 1, &[(Id::Blpop, Mode::Block.flags(), &["k", "0"])]);
+    let popper = leader.send(5, 1, &[(Id::Blpop, FLAG_BLOCK, &["k", "0"])]);
     let eval: &[&str] = &["while true do end", "0"];
     let busy = leader.send(6, 1, &[(Id::Rpush, 0, &["k", "x"]), (Id::Eval, 0, eval)]);
     assert!(!message(&busy).await.running.is_empty());
     leader.replica.stop(false).await.unwrap();
     assert_eq!(reply(&popper).await.refusal, i32::from(Refusal::UnknownOutcome));
-    let late = leader.send(7, 1, &[(Id::Blpop, Mode::Block.flags(), &["k", "0"])]);
+    let late = leader.send(7, 1, &[(Id::Blpop, FLAG_BLOCK, &["k", "0"])]);
     assert_eq!(reply(&late).await.refusal, i32::from(Refusal::NotLeader));
 }
 
@@ -292,7 +297,7 @@ async fn a_script_refused_for_disk_space_is_not_cached_as_stored() {
 #[tokio::test]
 async fn no_two_scripts_see_the_same_time() {
     let leader = Leader::start().await;
-    let eval: (Id, u8, &[&str]) = (Id::Eval, 0, &["return redis.call('TIME')[2]", "0"]);
+    let eval: (Id, wire::Flags, &[&str]) = (Id::Eval, 0, &["return redis.call('TIME')[2]", "0"]);
     let replies = reply(&leader.send(5, 1, &[eval; 3])).await.replies;
     let mut rest = &replies[..];
     let replied: std::collections::BTreeSet<_> =
@@ -356,7 +361,7 @@ async fn a_leader_without_quorum_decides_nothing_about_sessions_and_slots() {
     let cut_off = async { while reply(&out_of_order()).await.refusal != not_leader {} };
     timeout(TIMEOUT, cut_off).await.expect("its lease ends");
     leader.replica.set_desired(Desired { version: 2, ..Desired::default() });
-    let popper = leader.send(6, 1, &[(Id::Blpop, Mode::Block.flags(), &["list", "0"])]);
+    let popper = leader.send(6, 1, &[(Id::Blpop, FLAG_BLOCK, &["list", "0"])]);
     assert_eq!(reply(&popper).await.refusal, not_leader);
 }
 
@@ -440,11 +445,10 @@ async fn an_expired_key_is_deleted_in_the_log_before_the_reply() {
 async fn a_refused_retry_unblocks_its_first_copy() {
     let leader = Leader::start().await;
     leader.replica.shared().node.disk_space.set(u64::MAX);
-    let _broken =
-        leader.send(5, 1, &[(Id::Blmove, Mode::Block.flags(), &["from", "to", "LEFT", "LEFT", "0"])]);
+    let _broken = leader.send(5, 1, &[(Id::Blmove, FLAG_BLOCK, &["from", "to", "LEFT", "LEFT", "0"])]);
     assert_eq!(leader.read(Id::Exists, &["from"]).await, ":0\r\n");
     leader.replica.shared().node.disk_space.set(0);
-    let again = leader.send(5, 1, &[(Id::Blmove, Mode::Block.flags(), &["from", "to", "LEFT", "LEFT", "0"])]);
+    let again = leader.send(5, 1, &[(Id::Blmove, FLAG_BLOCK, &["from", "to", "LEFT", "LEFT", "0"])]);
     assert!(text(reply(&again).await).starts_with("-MISCONF"));
     leader.replica.shared().node.disk_space.set(u64::MAX);
     leader.write(6, Id::Rpush, &["from", "x"]).await;
@@ -481,9 +485,8 @@ async fn batches_of_a_closed_stream_are_not_executed() {
 async fn a_blocked_read_leaves_no_session() {
     let leader = Leader::start().await;
     let sessions = || leader.replica.shared().state.lock().sessions.len();
-    let wait = |session| {
-        leader.send(session, 0, &[(Id::Xread, Mode::Block.flags(), &["BLOCK", "0", "STREAMS", "k", "0"])])
-    };
+    let wait =
+        |session| leader.send(session, 0, &[(Id::Xread, FLAG_BLOCK, &["BLOCK", "0", "STREAMS", "k", "0"])]);
     let (served, _ended) = (wait(5), wait(6));
     assert_eq!(text(reply(&leader.send(6, 0, &[(Id::StopWaiting, 0, &[])])).await), "+OK\r\n");
     assert_eq!(leader.write(7, Id::Xadd, &["k", "1-0", "field", "value"]).await, "$3\r\n1-0\r\n");
@@ -497,7 +500,7 @@ async fn blocked_xreadgroup_is_retried_only_for_new_entries() {
     leader.write(5, Id::Xadd, &["k", "1-0", "field", "old"]).await;
     leader.write(6, Id::XgroupCreate, &["create", "k", "g", "$"]).await;
     let read: &[&str] = &["GROUP", "g", "alice", "BLOCK", "0", "STREAMS", "k", ">"];
-    let reader = leader.send(7, 1, &[(Id::Xreadgroup, Mode::Block.flags(), read)]);
+    let reader = leader.send(7, 1, &[(Id::Xreadgroup, FLAG_BLOCK, read)]);
     assert_eq!(leader.write(8, Id::XgroupSetid, &["setid", "k", "g", "0"]).await, "+OK\r\n");
     leader.write(9, Id::Xadd, &["k", "2-0", "field", "new"]).await;
     let entries = text(reply(&reader).await);
@@ -513,7 +516,7 @@ async fn blocked_xreadgroup_creates_its_consumer_and_fails_when_the_stream_expir
     assert_eq!(text(tried), "");
     let seen = || leader.read(Id::XinfoConsumers, &["consumers", "k", "g"]);
     assert!(seen().await.contains("alice"));
-    let reader = leader.send(7, 1, &[(Id::Xreadgroup, Mode::Block.flags(), read)]);
+    let reader = leader.send(7, 1, &[(Id::Xreadgroup, FLAG_BLOCK, read)]);
     assert_eq!(leader.write(8, Id::Pexpire, &["k", "50"]).await, ":1\r\n");
     leader.clock.0.fetch_add(100, Ordering::Relaxed);
     let replied = text(reply(&reader).await);

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use commands::{
     Id,
-    wire::{Mode, put_bytes},
+    wire::{FLAG_BLOCK, put_bytes},
 };
 use datatypes::{key, record::encode_string};
 use proto::v1::{
@@ -85,7 +85,7 @@ async fn a_new_attempt_fences_the_earlier_one_and_keeps_only_keys_of_its_own_sou
 #[tokio::test]
 async fn a_loading_group_refuses_clients_and_expires_nothing() {
     let leader = Leader::start().await;
-    let blocked = leader.send(1, 1, &[(Id::Blpop, Mode::Block.flags(), &["list", "0"])]);
+    let blocked = leader.send(1, 1, &[(Id::Blpop, FLAG_BLOCK, &["list", "0"])]);
     leader.write(2, Id::Del, &["k"]).await;
     leader.step(1, leader.begin("a").await).await.unwrap();
     assert_eq!(reply(&blocked).await.refusal, i32::from(Refusal::NotLeader));
@@ -119,7 +119,12 @@ async fn a_refused_load_stores_nothing() {
     assert_eq!(leader.step(1, truncated).await, Err(Code::InvalidArgument));
 
     let slots = SlotSet::from_ranges([(0, 0)]);
-    leader.replica.set_desired(Desired { version: 2, format: topology::FORMAT, slots, ..Desired::default() });
+    leader.replica.set_desired(Desired {
+        version: 2,
+        format: topology::Format::NEWEST,
+        slots,
+        ..Desired::default()
+    });
     until(|| !leader.replica.owns(topology::slot_of(b"k"))).await;
     assert_eq!(leader.step(1, string("k", None)).await, Err(Code::Unavailable));
     leader.replica.shared().node.disk_space.set(10);
@@ -129,6 +134,6 @@ async fn a_refused_load_stores_nothing() {
 
 #[tokio::test]
 async fn a_cluster_of_an_earlier_format_begins_no_restore() {
-    let leader = Leader::start_in(topology::FORMAT_WITH_BACKUPS - 1, Options::default()).await;
+    let leader = Leader::start_in(topology::Feature::Backups.format().0 - 1, Options::default()).await;
     assert_eq!(leader.step(1, leader.begin("a").await).await, Err(Code::Unavailable));
 }

@@ -58,7 +58,7 @@ async fn setting_time_back_invalidates_caches_and_refuses_blocked_commands() {
     let right_ms = leader.clock.0.fetch_add(HOUR_MS, Ordering::Relaxed);
     let reader = leader.send(0, 0, &[(Id::Get, FLAG_TRACKED, &["k"])]);
     assert_eq!(text(reply(&reader).await), "$-1\r\n");
-    let popper = leader.send(5, 1, &[(Id::Blpop, Mode::Block.flags(), &["list", "0"])]);
+    let popper = leader.send(5, 1, &[(Id::Blpop, FLAG_BLOCK, &["list", "0"])]);
     assert_eq!(leader.read(Id::Exists, &["list"]).await, ":0\r\n");
     leader.clock.0.store(right_ms, Ordering::Relaxed);
     assert!(message(&reader).await.changes[0].everything);

@@ -10,10 +10,13 @@
 use std::{collections::HashSet, ops::ControlFlow};
 
 use bytes::Bytes;
-use datatypes::kv::{Kv, KvMut, StoreError};
+use datatypes::{
+    System,
+    kv::{Kv, KvMut, StoreError},
+};
 
-const PREFIX: [u8; 2] = [0xFF, 0x04];
-const PREFIX_END: [u8; 2] = [0xFF, 0x05];
+const PREFIX: [u8; 2] = System::Script.prefix();
+const PREFIX_END: [u8; 2] = System::Script.range().to;
 const BODY: u8 = 0x01;
 const ORDER: u8 = 0x02;
 const TOTALS: u8 = 0x03;

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use commands::{
     CommandError, ScriptCommand, Spec, functions,
     replication::Progress,
-    wire::{self, FLAG_TRY, Mode, WireCommand},
+    wire::{FLAG_TRY, Outcome, WireCommand},
 };
 use datatypes::{KvMut, StoreError};
 use proto::v1::{Aside, Publication};
@@ -243,7 +243,7 @@ impl<'e> Execution<'e> {
             shows_calls,
             is_full,
             is_guessed: command.flags & FLAG_TRY != 0,
-            any_slots: command.mode() == Mode::AnySlots,
+            any_slots: command.has_any_slots(),
             scope: self.routing.scope(command),
             name,
             args: &command.args,
@@ -345,8 +345,7 @@ impl ActiveScript {
         engines::put_back(self.lua.engine);
         if let Some(slot) = self.context.elsewhere().filter(|_| env.is_guessed && result.is_ok()) {
             self.stored.iter().for_each(|digest| digests.forget(digest));
-            let answer = Bytes::copy_from_slice(&wire::encode_redirect(slot));
-            return Step::Done((Ok(Reply::Raw(answer)), view.discard()));
+            return Step::Declined(Outcome::Moved { slot: Some(slot) }, view.discard());
         }
         result.iter().for_each(|reply| self.side_effects.call_stats.exclude_reply(reply));
         let published = self.side_effects.report(batch);

@@ -26,7 +26,10 @@ pub mod recount;
 use std::ops::{Deref, DerefMut};
 
 use commands::wire::{put_varint, take_varint};
-use datatypes::database::{self, DATABASES_MAX};
+use datatypes::{
+    System,
+    database::{self, DATABASES_MAX},
+};
 use serde::{Deserialize, Serialize};
 use topology::{SLOT_COUNT, Slot};
 
@@ -211,8 +214,8 @@ pub fn changes(mut rest: &[u8]) -> impl Iterator<Item = Result<CountChange, Malf
     })
 }
 
-const PREFIX: [u8; 2] = [0xFF, 0x06];
-const PREFIX_END: [u8; 2] = [0xFF, 0x07];
+const PREFIX: [u8; 2] = System::SlotCounts.prefix();
+const PREFIX_END: [u8; 2] = System::SlotCounts.range().to;
 const PAGE_SLOTS: usize = 256;
 const PAGES: usize = SLOT_COUNT as usize / PAGE_SLOTS;
 

@@ -31,7 +31,7 @@ mod builder;
 
 use bytes::{Buf, Bytes};
 use commands::wire::{put_varint, take_bytes, take_varint};
-use topology::{FORMAT_WITH_SETTINGS, Namespaces};
+use topology::{Feature, Format, Namespaces};
 
 pub use self::builder::{EffectsBuilder, Mark};
 use super::{
@@ -40,8 +40,6 @@ use super::{
     sizes::SizeChange,
 };
 
-/// The first cluster format in which an entry may set group time back.
-pub const FORMAT_SETTING_TIME: u32 = 2;
 const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
@@ -140,12 +138,12 @@ impl Effects {
     }
 
     /// Returns the oldest cluster format that can read this entry.
-    pub fn format(&self) -> u32 {
+    pub fn format(&self) -> Format {
         match self.version {
-            Version::CountTotals => 0,
-            Version::CountsBySlot => 1,
-            Version::SetsTime => FORMAT_SETTING_TIME,
-            Version::Sized | Version::SizedSetsTime => FORMAT_WITH_SETTINGS,
+            Version::CountTotals => Format(0),
+            Version::CountsBySlot => Feature::CountsBySlot.format(),
+            Version::SetsTime => Feature::SettingTime.format(),
+            Version::Sized | Version::SizedSetsTime => Feature::SlotSizes.format(),
         }
     }
 

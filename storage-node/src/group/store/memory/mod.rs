@@ -10,6 +10,7 @@ mod cleared;
 mod key;
 mod value;
 
+use datatypes::System;
 use std::{collections::BTreeSet, ops::Bound};
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use super::patch::Patch;
 
 /// The first byte of internal keys. They are few and always kept sorted, because the expiry index among them
 /// is scanned ten times a second.
-const SYSTEM_KEYS: u8 = 0xFF;
+const SYSTEM_KEYS: u8 = System::MARK;
 /// The estimated memory, in bytes, that a point takes in addition to its key and value.
 const POINT_BYTES: usize = 64;
 /// The number of removed keys that may stay in the sorted index, beyond twice the number of live keys.

@@ -3,84 +3,81 @@
 //! A batch is the concatenation of its commands:
 //!
 //! ```text
-//! command := id:u16le  flags:u8  db:u8  [ writer:u64le ]  argc:varint  argc × ( len:varint  bytes )
-//! replies := n × ( len:varint  RESP bytes )
+//! command := id:u16le  flags:u8  db:u8  [ flags:u8 ]  [ writer:u64le ]  argc:varint  argc × ( len:varint  bytes )
+//! replies := n × ( len:varint  outcome )                       see `Outcome`
 //! reads   := n × ( command:varint  len:varint  key )
 //! ```
 //!
+//! The highest bit of `id` says that the second byte of flags is there, which needs [`Feature::WideFlags`].
 //! The arguments exclude the command's name, which `id` stands for. Varints are those of [`varint`].
 //! Decoding borrows from the batch and never allocates from a declared count.
+
+mod outcome;
 
 use datatypes::varint;
 use resp::Protocol;
 use smallvec::SmallVec;
-use topology::Slot;
+use topology::{Feature, Format};
 
+pub use self::outcome::Outcome;
 use crate::{Spec, by_id};
 
+/// The flags of a command.
+pub type Flags = u16;
+
 /// Flag bit 0: the client speaks RESP3.
-pub const FLAG_RESP3: u8 = 1;
+pub const FLAG_RESP3: Flags = 1;
 
-/// Flag bit 1: a blocking command that has no data replies with an empty string, or with a zero byte and the
-/// arguments with which to resend it. A script whose first key is in another group replies with
-/// [`encode_redirect`].
-pub const FLAG_TRY: u8 = 2;
+/// Flag bit 1: a blocking command that has no data ends with [`Outcome::WouldBlock`], and a script whose first key
+/// is in another group with [`Outcome::Moved`].
+pub const FLAG_TRY: Flags = 2;
 
-/// Flag bit 2: the command has a [`Mode`] other than [`Mode::Normal`].
-const FLAG_MODE: u8 = 4;
+/// Flag bit 2: the client knows no slots. The command may access keys in any slot of its group, and a command on
+/// an entire database covers all slots, not only those announced for its proxy.
+pub const FLAG_ANY_SLOTS: Flags = 4;
 
 /// Flag bit 3: the command's key is a shard of a namespace.
-pub const FLAG_SHARD: u8 = 8;
+pub const FLAG_SHARD: Flags = 8;
 /// Flag bit 4: the last argument is the ACL user with whose permissions a script runs. Without this bit the
 /// script is unrestricted.
-pub const FLAG_USER: u8 = 16;
+pub const FLAG_USER: Flags = 16;
 
 /// Flag bit 5: the client uses client-side caching and must be notified when a key that it reads changes. The
 /// `reads` in the batch's reply list the tracked keys, each with the index of its command in the batch.
-pub const FLAG_TRACKED: u8 = 32;
+pub const FLAG_TRACKED: Flags = 32;
 /// Flag bit 6: the command's header is followed by the 8-byte id of a client that must not get invalidations
 /// for its own writes (NOLOOP).
-pub const FLAG_WRITER: u8 = 64;
+pub const FLAG_WRITER: Flags = 64;
 /// Flag bit 7: the command does not reset the idle time of its keys (CLIENT NO-TOUCH), unless the command is
 /// TOUCH.
-pub const FLAG_NO_TOUCH: u8 = 128;
+pub const FLAG_NO_TOUCH: Flags = 128;
+/// Flag bit 8: the command is alone in its batch and blocks until it has data to return.
+pub const FLAG_BLOCK: Flags = 1 << 8;
+/// Flag bit 9: the sender reads the tags of outcomes.
+pub const FLAG_TAGGED: Flags = 1 << 9;
 
-/// The way a storage node runs a command.
-///
-/// The mode takes only one flag bit, because the command's table row tells the two special modes apart: only
-/// a blocking command can have [`Mode::Block`], and only another command can have [`Mode::AnySlots`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
-    /// The command replies at once and keeps to the slot of its keys, or to the slots announced for its proxy.
-    Normal,
-    /// The command is alone in its batch and blocks until it has data to return.
-    Block,
-    /// The command's client uses the plain listener and knows no slots. The command may access keys in any slot
-    /// of its group, and a command on an entire database covers all slots.
-    AnySlots,
+/// The bit of the id that announces the second byte of flags.
+const WIDE: u16 = 1 << 15;
+
+/// Returns the flags for a command of a client that knows no slots. A blocking command accesses only the keys in
+/// its arguments, so it needs none.
+#[inline]
+pub fn any_slots(spec: &Spec) -> Flags {
+    if spec.timeout.is_some() { 0 } else { FLAG_ANY_SLOTS }
 }
 
-impl Mode {
-    /// Returns the mode in which to send the command `spec` for a client of the plain listener. A blocking
-    /// command accesses only the keys in its arguments, so it needs no special mode.
-    #[inline]
-    pub fn for_plain_listener(spec: &Spec) -> Self {
-        if spec.timeout.is_some() { Self::Normal } else { Self::AnySlots }
+/// Returns the flags as a cluster of `format` can read them. With one byte, bit 2 of a blocking command stands for
+/// [`FLAG_BLOCK`].
+pub fn flags_in(format: Format, flags: Flags) -> Flags {
+    if format.allows(Feature::WideFlags) {
+        return flags;
     }
-
-    /// Returns the flag bits that encode this mode.
-    #[inline]
-    pub const fn flags(self) -> u8 {
-        match self {
-            Self::Normal => 0,
-            Self::Block | Self::AnySlots => FLAG_MODE,
-        }
-    }
+    flags & 0xFF | if flags & FLAG_BLOCK == 0 { 0 } else { FLAG_ANY_SLOTS }
 }
 
 /// Returns the flag bits that encode the client's protocol version.
 #[inline]
-pub fn flags(protocol: Protocol) -> u8 {
+pub fn flags(protocol: Protocol) -> Flags {
     match protocol {
         Protocol::Resp2 => 0,
         Protocol::Resp3 => FLAG_RESP3,
@@ -94,7 +91,7 @@ pub type ArgVec<'a> = SmallVec<[&'a [u8]; 8]>;
 #[derive(Debug, PartialEq, Eq)]
 pub struct WireCommand<'a> {
     pub id: u16,
-    pub flags: u8,
+    pub flags: Flags,
     pub db: u8,
     /// The id of the client that gets no invalidations for this command's writes ([`FLAG_WRITER`]), or 0.
     pub writer: u64,
@@ -102,16 +99,20 @@ pub struct WireCommand<'a> {
 }
 
 impl WireCommand<'_> {
-    /// Decodes the command's mode from its flags and its table row.
+    /// Returns true if the command blocks until it can be served.
     #[inline]
-    pub fn mode(&self) -> Mode {
-        if self.flags & FLAG_MODE == 0 {
-            Mode::Normal
-        } else if by_id(self.id).is_some_and(|spec| spec.timeout.is_some()) {
-            Mode::Block
-        } else {
-            Mode::AnySlots
-        }
+    pub fn blocks(&self) -> bool {
+        self.flags & FLAG_BLOCK != 0 || self.flags & FLAG_ANY_SLOTS != 0 && self.can_block()
+    }
+
+    /// Returns true if the command may access any slot of its group.
+    #[inline]
+    pub fn has_any_slots(&self) -> bool {
+        self.flags & FLAG_ANY_SLOTS != 0 && !self.can_block()
+    }
+
+    fn can_block(&self) -> bool {
+        by_id(self.id).is_some_and(|spec| spec.timeout.is_some())
     }
 }
 
@@ -121,16 +122,24 @@ impl WireCommand<'_> {
 pub struct Malformed;
 
 /// Appends the header of a command; the caller must then append `argc` arguments with [`put_bytes`].
-pub fn put_command_head(out: &mut Vec<u8>, id: u16, flags: u8, db: u8, argc: usize) {
-    out.extend_from_slice(&id.to_le_bytes());
-    out.push(flags);
-    out.push(db);
+pub fn put_command_head(out: &mut Vec<u8>, id: u16, flags: Flags, db: u8, argc: usize) {
+    put_start(out, id, flags, db);
     put_varint(out, argc);
+}
+
+#[inline]
+fn put_start(out: &mut Vec<u8>, id: u16, flags: Flags, db: u8) {
+    let [low, high] = flags.to_le_bytes();
+    out.extend_from_slice(&if high == 0 { id } else { id | WIDE }.to_le_bytes());
+    out.extend_from_slice(&[low, db]);
+    if high != 0 {
+        out.push(high);
+    }
 }
 
 /// Appends a command with its header and all its arguments to a batch.
 #[inline]
-pub fn put_command(out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]) {
+pub fn put_command(out: &mut Vec<u8>, id: u16, flags: Flags, db: u8, args: &[&[u8]]) {
     put_command_head(out, id, flags, db, args.len());
     for arg in args {
         put_bytes(out, arg);
@@ -140,13 +149,18 @@ pub fn put_command(out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]
 /// Appends a command like [`put_command`], together with the id `writer` of a client that must not get
 /// invalidations for its own writes. The id 0 is omitted.
 #[inline]
-pub fn put_command_with_writer(writer: u64, out: &mut Vec<u8>, id: u16, flags: u8, db: u8, args: &[&[u8]]) {
+pub fn put_command_with_writer(
+    writer: u64,
+    out: &mut Vec<u8>,
+    id: u16,
+    flags: Flags,
+    db: u8,
+    args: &[&[u8]],
+) {
     if writer == 0 {
         return put_command(out, id, flags, db, args);
     }
-    out.extend_from_slice(&id.to_le_bytes());
-    out.push(flags | FLAG_WRITER);
-    out.push(db);
+    put_start(out, id, flags | FLAG_WRITER, db);
     out.extend_from_slice(&writer.to_le_bytes());
     put_varint(out, args.len());
     args.iter().for_each(|arg| put_bytes(out, arg));
@@ -155,13 +169,13 @@ pub fn put_command_with_writer(writer: u64, out: &mut Vec<u8>, id: u16, flags: u
 /// Returns the id of the first command in an encoded batch.
 #[inline]
 pub fn first_id(batch: &[u8]) -> Option<u16> {
-    batch.first_chunk().copied().map(u16::from_le_bytes)
+    batch.first_chunk().map(|id| u16::from_le_bytes(*id) & !WIDE)
 }
 
 /// Returns true if an encoded command comes from a client that uses client-side caching.
 #[inline]
 pub fn is_tracked(command: &[u8]) -> bool {
-    command.get(2).is_some_and(|flags| flags & FLAG_TRACKED != 0)
+    command.get(2).is_some_and(|&low| Flags::from(low) & FLAG_TRACKED != 0)
 }
 
 /// Appends to the `reads` of a batch that the command with index `command` has read `key`.
@@ -183,19 +197,6 @@ pub fn reads(mut rest: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len());
     out.extend_from_slice(bytes);
-}
-
-/// Encodes the reply with which a storage node redirects a script that has changed nothing to the group of
-/// `slot`.
-pub fn encode_redirect(slot: Slot) -> [u8; 3] {
-    let [low, high] = slot.number().to_le_bytes();
-    [0, low, high]
-}
-
-/// Decodes the slot of a redirect encoded by [`encode_redirect`]; returns `None` for an ordinary reply.
-pub fn decode_redirect(reply: &[u8]) -> Option<Slot> {
-    let &[0, low, high] = reply else { return None };
-    Slot::new(u16::from_le_bytes([low, high]))
 }
 
 /// The third argument of a PUBLISH in a transaction if it stands for SPUBLISH. The channel of SPUBLISH would be
@@ -284,21 +285,23 @@ fn take_watched<'a>(input: &mut &'a [u8]) -> Result<Watched<'a>, Malformed> {
 }
 
 fn take_command<'a>(input: &mut &'a [u8]) -> Result<WireCommand<'a>, Malformed> {
-    let (head, rest) = input.split_at_checked(4).ok_or(Malformed)?;
-    *input = rest;
-    let writer = if head[2] & FLAG_WRITER == 0 { 0 } else { take_writer(input)? };
+    let [id_low, id_high, low, db] = take_array(input)?;
+    let id = u16::from_le_bytes([id_low, id_high]);
+    let [high] = if id & WIDE == 0 { [0] } else { take_array(input)? };
+    let flags = Flags::from_le_bytes([low, high]);
+    let writer = if flags & FLAG_WRITER == 0 { 0 } else { u64::from_le_bytes(take_array(input)?) };
     let argc = take_varint(input)?;
     let mut args = ArgVec::new();
     for _ in 0..argc {
         args.push(take_bytes(input)?);
     }
-    Ok(WireCommand { id: u16::from_le_bytes([head[0], head[1]]), flags: head[2], db: head[3], writer, args })
+    Ok(WireCommand { id: id & !WIDE, flags, db, writer, args })
 }
 
-fn take_writer(input: &mut &[u8]) -> Result<u64, Malformed> {
-    let (writer, rest) = input.split_first_chunk().ok_or(Malformed)?;
+fn take_array<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], Malformed> {
+    let (array, rest) = input.split_first_chunk().ok_or(Malformed)?;
     *input = rest;
-    Ok(u64::from_le_bytes(*writer))
+    Ok(*array)
 }
 
 #[cfg(test)]
@@ -334,26 +337,25 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_differs_from_every_reply() {
-        let slot = Slot::new(16_383).unwrap();
-        assert_eq!(decode_redirect(&encode_redirect(slot)), Some(slot));
-        for reply in [&b""[..], b"+OK\r\n", b":1\r\n", b"_\r\n", b"\0\0\0\0"] {
-            assert_eq!(decode_redirect(reply), None);
-        }
-    }
-
-    #[test]
-    fn both_special_modes_use_bit_two_and_the_row_tells_them_apart() {
-        let decoded = |id: Id, mode: Mode| {
-            WireCommand { id: id as u16, flags: mode.flags(), db: 0, writer: 0, args: ArgVec::new() }.mode()
-        };
-        assert_eq!([Mode::Normal, Mode::Block, Mode::AnySlots].map(Mode::flags), [0, 4, 4]);
-        assert_eq!(decoded(Id::Blpop, Mode::Block), Mode::Block);
-        for spec in crate::table::all() {
-            for mode in [Mode::Normal, Mode::for_plain_listener(spec)] {
-                assert_eq!(decoded(spec.id, mode), mode, "{}", spec.full_name);
+    fn blocking_and_any_slots_are_told_apart_in_every_format() {
+        for format in [Format(3), Format::NEWEST] {
+            let decoded = |id: Id, flags: Flags| {
+                let mut batch = Vec::new();
+                put_command_with_writer(7, &mut batch, id as u16, flags_in(format, flags), 1, &[b"k"]);
+                assert_eq!(first_id(&batch), Some(id as u16));
+                assert!(format == Format::NEWEST || batch.len() == 15, "one byte of flags");
+                let command = commands(&batch).next().unwrap().unwrap();
+                assert_eq!((command.id, command.db, command.writer), (id as u16, 1, 7));
+                (command.blocks(), command.has_any_slots())
+            };
+            assert_eq!(decoded(Id::Blpop, FLAG_BLOCK | FLAG_TAGGED), (true, false));
+            for spec in crate::table::all() {
+                assert_eq!(decoded(spec.id, FLAG_TAGGED), (false, false));
+                let expected = (false, spec.timeout.is_none());
+                assert_eq!(decoded(spec.id, any_slots(spec)), expected, "{}", spec.full_name);
             }
         }
+        assert_eq!([FLAG_BLOCK, FLAG_ANY_SLOTS].map(|flag| flags_in(Format(3), flag)), [4, 4]);
     }
 
     #[test]
