@@ -160,7 +160,13 @@ impl Engine {
         let options = self.options().map_err(io::Error::other)?;
         let db = DB::open_for_read_only(&options, dir.join(generation.to_string()), false)
             .map_err(io::Error::other)?;
-        Ok(GroupDb { db: Arc::new(db), read_options: Arc::default(), dir, generation })
+        Ok(GroupDb {
+            db: Arc::new(db),
+            read_options: Arc::default(),
+            fitted_to: Arc::default(),
+            dir,
+            generation,
+        })
     }
 
     fn group_dir(&self, group: u64) -> PathBuf {
@@ -175,7 +181,13 @@ impl Engine {
         let path = dir.join(generation.to_string());
         let options = self.options().map_err(io::Error::other)?;
         let db = DB::open(&options, &path).map_err(io::Error::other)?;
-        Ok(GroupDb { db: Arc::new(db), read_options: Arc::default(), dir: dir.to_owned(), generation })
+        Ok(GroupDb {
+            db: Arc::new(db),
+            read_options: Arc::default(),
+            fitted_to: Arc::default(),
+            dir: dir.to_owned(),
+            generation,
+        })
     }
 
     fn options(&self) -> Result<rocksdb::Options, rocksdb::Error> {
@@ -230,6 +242,8 @@ pub struct GroupDb {
     db: Arc<DB>,
     /// The read options shared by all lookups, because creating new ones allocates.
     read_options: Arc<ReadOptions>,
+    /// The argument of the last [`fit_files_to`](Self::fit_files_to).
+    fitted_to: Arc<parking_lot::Mutex<Option<u64>>>,
     dir: PathBuf,
     generation: u64,
 }
@@ -268,6 +282,25 @@ impl GroupDb {
     /// Returns the size in bytes of the files that hold the current data.
     pub fn file_bytes(&self) -> u64 {
         self.db.property_int_value("rocksdb.live-sst-files-size").ok().flatten().unwrap_or(0)
+    }
+
+    /// Keeps files and levels small beside data of `bytes`, so that no compaction rewrites most of it at once and
+    /// thereby doubles it on the disk. `None` restores RocksDB's sizes.
+    pub fn fit_files_to(&self, bytes: Option<u64>) -> Result<(), EngineError> {
+        let mut fitted_to = self.fitted_to.lock();
+        if *fitted_to != bytes {
+            let file_bytes = (bytes.unwrap_or(u64::MAX) / 32).clamp(1 << 19, 64 << 20);
+            self.db.set_options(&[
+                ("target_file_size_base", &file_bytes.to_string()),
+                ("max_bytes_for_level_base", &(4 * file_bytes).to_string()),
+            ])?;
+            *fitted_to = bytes;
+        }
+        Ok(())
+    }
+
+    pub fn is_fitted_to(&self, bytes: Option<u64>) -> bool {
+        *self.fitted_to.lock() == bytes
     }
 
     /// Compacts the files with keys from `from` to `to`, and blocks until that is done.

@@ -260,6 +260,15 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Sizes RocksDB's files for data of this many bytes, or for any amount.
+    pub async fn fit_files_to(&self, bytes: Option<u64>) -> io::Result<()> {
+        let db = self.shared.state.lock().db().clone();
+        if db.is_fitted_to(bytes) {
+            return Ok(());
+        }
+        self.blocking.run(move || db.fit_files_to(bytes)).await?.map_err(io::Error::other)
+    }
+
     /// Rewrites the files that hold a range of keys, which drops what was deleted or overwritten.
     pub async fn compact(&self, from: [u8; 2], to: [u8; 2]) -> io::Result<()> {
         let db = self.shared.state.lock().db().clone();

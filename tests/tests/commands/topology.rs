@@ -45,11 +45,10 @@ async fn cluster_nodes_is_the_same_everywhere() {
         let mine: Vec<&str> = nodes.lines().filter(|line| line.contains("myself,")).collect();
         assert_eq!(mine.len(), 1, "{nodes}");
         assert!(mine[0].contains(&format!(" {address}@")), "{nodes}");
-        assert_eq!(nodes.lines().next(), Some(mine[0]), "myself comes first");
         for line in nodes.lines() {
             check_line(line);
         }
-        views.insert(nodes.lines().map(|line| line.replace("myself,", "")).collect::<BTreeSet<_>>());
+        views.insert(nodes.replace("myself,", ""));
     }
     assert_eq!(views.len(), 1, "{views:#?}");
 }

@@ -74,7 +74,7 @@ async fn announced(cluster: &TestCluster) -> Vec<String> {
     let mut lines = Vec::new();
     for address in cluster.cluster_addresses() {
         let nodes = Connection::open(&address).await.unwrap().run("CLUSTER NODES").await.unwrap().text();
-        lines.push(nodes.lines().next().unwrap().to_owned());
+        lines.push(nodes.lines().find(|line| line.contains("myself")).unwrap().to_owned());
     }
     lines
 }

@@ -17,6 +17,8 @@ const FILES_PERCENT_MAX: u64 = 125;
 const FILE_BYTES_MIN: u64 = 2 << 20;
 /// The bytes of files that are compacted at once. A replica cannot stop meanwhile.
 const COMPACTION_BYTES: u64 = 64 << 20;
+/// The fewest pieces of a compaction. The old and the new files of one piece are on the disk together.
+const PIECES_MIN: u64 = 4;
 
 /// Runs until it is dropped.
 pub(super) async fn run(shared: Arc<Shared>, machine: StateMachine) {
@@ -45,14 +47,16 @@ async fn measure(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
 }
 
 async fn compact(shared: &Shared, machine: &StateMachine, compacted: &mut u64) -> io::Result<()> {
-    let Some(bytes_max) = shared.meta.desired().bytes_max() else { return Ok(()) };
+    let bytes_max = shared.meta.desired().bytes_max();
+    machine.fit_files_to(bytes_max).await?;
+    let Some(bytes_max) = bytes_max else { return Ok(()) };
     let file_bytes = || shared.state.lock().db().file_bytes();
     let (files, stored) = (file_bytes(), shared.state.lock().sizes.total().max(0).cast_unsigned());
     let allowed = (bytes_max.max(stored) / 100).saturating_mul(FILES_PERCENT_MAX).max(FILE_BYTES_MIN);
     if files <= allowed || files == *compacted {
         return Ok(());
     }
-    let pieces = files.div_ceil(COMPACTION_BYTES).min(SLOT_COUNT.into());
+    let pieces = files.div_ceil(COMPACTION_BYTES).clamp(PIECES_MIN, SLOT_COUNT.into());
     // The last piece includes the keys after the slots.
     let bound =
         |piece: u64| if piece < pieces { (piece * u64::from(SLOT_COUNT) / pieces) as u16 } else { u16::MAX };

@@ -12,7 +12,7 @@ use crate::group::store::{Direction, memory::Found, sizes::SizeChange};
 const CELLS: usize = 256;
 /// The most pairs that one command reads to measure the ranges that it deletes.
 const MEASURED_PAIRS: usize = 1 << 10;
-/// The same limit under `maxmemory`, where a slot should not count as empty even for a moment.
+/// The corresponding limit under `maxmemory`, where a slot should not count as empty even for a moment.
 const MEASURED_PAIRS_BOUNDED: usize = 1 << 18;
 /// The bytes of a long pair whose reading costs as much as reading one more pair.
 const BYTES_PER_PAIR: usize = 1 << 10;

@@ -36,7 +36,7 @@ async fn three_hosts_become_a_cluster_that_a_fourth_joins_and_one_is_replaced() 
     hosts.start(4);
     assert_eq!(run(&mut hosts.client(4).await, "GET greeting").await, "hello");
     wait::until_true("all four are announced", TIMEOUT, async || {
-        run(&mut client, "CLUSTER NODES").await.matches(" connected ").count() == 4
+        run(&mut client, "CLUSTER NODES").await.matches(" connected").count() == 4
     })
     .await;
     assert!(!hosts.data_dir(4).join("meta").exists(), "a spare runs no meta node");

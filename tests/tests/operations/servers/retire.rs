@@ -83,7 +83,7 @@ async fn a_running_founder_and_a_dead_server_are_retired() {
     retire(&hosts, 3, 2).unwrap();
     until_members(&hosts, &[1, 2, 4], &[]).await;
     until_healthy(&hosts, 1).await;
-    assert_eq!(announced(&hosts, 1).await.matches(" connected ").count(), 3);
+    assert_eq!(announced(&hosts, 1).await.matches(" connected").count(), 3);
     hosts.kill(2);
     keys.assert_there(&hosts.plain(1)).await;
 }

@@ -109,7 +109,7 @@ async fn a_refused_load_stores_nothing() {
         (&[0xFF, 0x01], b"{}"),
         (b"", b""),
         (&head, b""),
-        (&key::head(16, b"k"), &value),
+        (&key::head(topology::DATABASES_MAX, b"k"), &value),
         (&misplaced, &value),
     ];
     for pair in bad {

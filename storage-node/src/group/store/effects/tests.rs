@@ -58,12 +58,13 @@ fn only_the_marked_entry_sets_time() {
     let sets_time = |entry: &Bytes| {
         let effects = Effects::decode(entry).unwrap();
         assert_eq!(
-            (effects.names_slots(), effects.format()),
+            (effects.names_slots(), effects.format().0),
             (true, if effects.sets_time() { 2 } else { 1 })
         );
         effects.sets_time()
     };
     let mut b = EffectsBuilder::default();
+    b.omits_sizes = true;
     b.set_time();
     assert!(!b.is_empty(), "it is an entry of its own");
     let front = b.mark();

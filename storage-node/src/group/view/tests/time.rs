@@ -30,7 +30,7 @@ fn time_goes_back_on_followers_and_in_the_stored_state() {
                 assert_eq!(state.applied.index(), stored);
             }
         }
-        assert_eq!((state.applied.time_ms, state.applied.format), (5_000, 2));
+        assert_eq!((state.applied.time_ms, state.applied.format), (5_000, topology::Format(4)));
         let active = [1, 2, 3].map(|session| state.sessions.get(session).unwrap().active_ms);
         assert_eq!(active, [5_000; 3], "no session was active later than now");
     }
