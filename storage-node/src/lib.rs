@@ -1,30 +1,36 @@
 //! The storage node: hosts many Raft groups on one shared log, with one RocksDB database per group.
 //!
-//! - `group` is one replica: a small single-threaded Redis whose effects are replicated by Raft.
-//! - `node` starts the process and runs the replicas that meta placed here.
-//! - `engine` wraps RocksDB.
-//! - `data_service` receives commands from proxies; `events` handles their pub/sub, and `export` their
-//!   requests for an RDB file.
-//! - `backup` writes copies and log tails to the archive.
+//! Each module uses only those below it in this list:
+//!
+//! - `offline`: recovering a stopped node, and rebuilding a backup, for the command line.
+//! - `node`: the process. It opens the data directory, listens, and runs the replicas that meta placed here.
+//! - `services`: the gRPC services, through which all requests arrive.
+//! - `backup`: writes copies and log tails to the archive.
+//! - `transfer`: takes the data of slots out of a group, and puts it into another.
+//! - `replicas`: the running replicas, by group.
+//! - `group`: one replica, a small single-threaded Redis whose effects are replicated by Raft.
+//! - `events`: the subscriptions of pub/sub.
+//! - `engine`: RocksDB.
+//! - `paths`, `options`, `faults`: the data directory's layout, the configuration, and the bugs that tests inject.
 
 mod backup;
-mod contents;
-mod data_service;
 mod engine;
 mod events;
-mod export;
 mod faults;
 mod group;
-mod metrics;
 mod node;
+mod offline;
 mod options;
-mod proxy_stream;
-pub mod rebuild;
-pub mod recover;
-mod restore_service;
+mod paths;
+mod replicas;
+mod services;
+mod transfer;
 
-pub use contents::{GroupContents, contents};
 pub use faults::Faults;
 pub use group::Blocking;
 pub use node::{Addresses, TestSwitches, cluster_of};
+pub use offline::{
+    contents::{GroupContents, contents},
+    rebuild, recover,
+};
 pub use options::{Durability, Options, Reads};

@@ -22,6 +22,9 @@ pub enum StoreError {
     /// The command exceeded its memory or write limit, so the store refuses further reads.
     #[error("the command takes or writes too much")]
     LimitExceeded,
+    /// The data is not in memory, and the caller must not wait for the disk.
+    #[error("the data is not in memory")]
+    NotCached,
     /// The storage engine failed, for example with an I/O error.
     #[error("{0}")]
     Engine(#[source] Box<dyn Error + Send + Sync>),

@@ -239,7 +239,7 @@ mod tests {
 
     /// Returns a group of the voters 1 (the leader), 2 and 3 and the learner 4, all up to date.
     fn view() -> GroupView {
-        let members = BTreeMap::from([1, 2, 3, 4].map(|id| (id, format!("m{id}:1"))));
+        let members = std::collections::BTreeMap::from([1, 2, 3, 4].map(|id| (id, format!("m{id}:1"))));
         GroupView {
             own: 1,
             matched: members.keys().map(|&id| (id, INDEX)).collect(),

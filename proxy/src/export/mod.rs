@@ -10,11 +10,11 @@ mod error;
 use std::time::Duration;
 
 use bytes::Bytes;
-use commands::rdb_export::{Frame, Version};
+use commands::rdb_export::{Frame, Survey, Version};
 use daemon::env::Env;
 use futures::future::try_join_all;
 use moment::{GroupStream, Groups, Moment};
-use proto::v1::{ExportNamespace, ExportPurpose, export_reply::Answer, export_request::Step};
+use proto::v1::{ExportNamespace, ExportPurpose, ExportSurvey, export_reply::Answer, export_request::Step};
 
 pub use self::error::ExportError;
 use crate::routing::Topologies;
@@ -52,22 +52,17 @@ impl Export {
             Groups::new(&topology.routes.state, &topology.leaders)
         };
         let mut moment = Moment::take(env, groups, ExportPurpose::ForFile).await?;
-        let searches = request.keys && !request.version.is_some_and(Version::has_field_expiry);
+        let searches = request.keys && Survey::searches(request.version);
         let surveys =
             moment.groups.iter_mut().map(async |group| match group.ask(Step::Survey(searches)).await? {
-                Answer::Survey(survey) => Ok(survey),
+                Answer::Survey(ExportSurvey { libraries_version, libraries, has_field_expiry }) => {
+                    Ok(Survey { libraries_version, libraries, has_field_expiry })
+                }
                 _ => Err(group.unexpected()),
             });
-        let surveys = try_join_all(surveys).await?;
-        let version = match (request.version, surveys.iter().any(|survey| survey.has_field_expiry)) {
-            (Some(version), true) => return Err(ExportError::FieldExpiry(version as u8)),
-            (Some(version), false) => version,
-            (None, true) => Version::Redis74,
-            (None, false) => Version::Redis70,
-        };
-        // A change of the libraries reaches the groups one by one, and the first may have used it already.
-        let newest = surveys.into_iter().max_by_key(|survey| survey.libraries_version);
-        let libraries = newest.filter(|_| request.functions).unwrap_or_default().libraries;
+        let joined = Survey::join(try_join_all(surveys).await?, request.version);
+        let (version, libraries) = joined.map_err(|unfit| ExportError::FieldExpiry(unfit as u8))?;
+        let libraries = if request.functions { libraries } else { Vec::new() };
         Ok(Self { request, moment, version, libraries })
     }
 

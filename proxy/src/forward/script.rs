@@ -1,9 +1,8 @@
 //! Forwards the commands that a group executes as a unit: EVAL, EVALSHA, FCALL and their read-only forms.
 
-use bytes::Bytes;
 use commands::{
     GroupCommand, ScriptCommand,
-    wire::{FLAG_TRY, Flags, Outcome},
+    wire::{self, FLAG_TRY, Flags, Outcome},
 };
 use resp::Reply;
 use topology::slot_of;

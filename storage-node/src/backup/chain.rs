@@ -200,7 +200,7 @@ async fn archive_tail(
         };
         let answer = tokio::select! {
             answer = stream.answer() => answer?,
-            () = replaced => return Err(Failure::Passing(format!("the leader of group {group} has changed"))),
+            () = replaced => return Err(Failure::Transient(format!("the leader of group {group} has changed"))),
         };
         match answer {
             Answer::Archived(object) => objects.push(object_of(object)),

@@ -4,14 +4,20 @@
 //! coordinators at once only waste work. Moments go on while meta is away, but no copy begins.
 
 use std::{
+    collections::HashMap,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use archive::Area;
-use daemon::{env::Env, meta_client::MetaClient};
+use daemon::{env::Env, grpc, meta_client::MetaClient};
 use futures::FutureExt as _;
-use proto::v1::{ApplyRequest, BackupStatus, CopyProgress, ExportPurpose};
+use proto::{
+    OwnCluster,
+    v1::{
+        ApplyRequest, ArchivedRequest, BackupStatus, CopyProgress, ExportPurpose, backup_client::BackupClient,
+    },
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use topology::{BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, CopySummary, Feature};
@@ -19,12 +25,12 @@ use topology::{BackupEnd, BackupPolicy, BackupRequest, ClusterState, Command, Co
 use super::{
     Backups, Failure,
     chain::{AHEAD_MAX_MS, Chain, Taken},
-    copy::{make_copy, tidy},
-    service::announce_archived,
+    copy::{make_copy, prune},
     sharing,
 };
-use crate::node::Replicas;
+use crate::replicas::Replicas;
 
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(50);
 /// The pause after a command to meta, which keeps a refused one from being repeated at once.
 const APPLY_PAUSE: Duration = Duration::from_millis(200);
@@ -190,7 +196,7 @@ impl Coordinator {
             }
             Phase::Copying(copy) => {
                 if let Some(joined) = copy.now_or_never() {
-                    let outcome = joined.unwrap_or_else(|error| Err(Failure::Passing(error.to_string())));
+                    let outcome = joined.unwrap_or_else(|error| Err(Failure::Transient(error.to_string())));
                     self.end_attempt(&mut job, outcome);
                 }
             }
@@ -214,7 +220,7 @@ impl Coordinator {
             }
         }
         job.phase = match outcome {
-            Err(Failure::Passing(_)) if job.attempts < COPY_ATTEMPTS => Phase::Due,
+            Err(Failure::Transient(_)) if job.attempts < COPY_ATTEMPTS => Phase::Due,
             outcome => Phase::Ended(BackupEnd {
                 request: job.request.id,
                 began_ms: job.began_ms,
@@ -269,7 +275,7 @@ impl Coordinator {
         now_ms: u64,
     ) -> Result<(), Failure> {
         if let Some(check) = self.backups.status.lock().check.clone().filter(|check| !check.shared) {
-            return Err(Failure::Lasting(check.error + &check.refusal));
+            return Err(Failure::Permanent(check.error + &check.refusal));
         }
         let chain = self.load_chain(state, Duration::ZERO).await?;
         let mut restorable_ms = chain.catalog.copies.last().map_or(0, |id| id.time_ms);
@@ -348,7 +354,7 @@ impl Coordinator {
             let state = backups.state();
             let (policy, patience) = (state.backups.policy, target.patience(Area::Tail));
             let tidied =
-                target.run(&state.cluster_id, patience, move |archive, _| tidy(archive, policy, now_ms));
+                target.run(&state.cluster_id, patience, move |archive, _| prune(archive, policy, now_ms));
             let error = tidied.await.err().map(|failure| failure.to_string()).unwrap_or_default();
             if !error.is_empty() {
                 tracing::warn!(error, "cannot delete old backups; retrying later");
@@ -356,5 +362,18 @@ impl Coordinator {
             }
             backups.status.lock().deletion_error = error;
         })));
+    }
+}
+
+/// Tells all storage nodes, in the background, how far each group's log is archived. A node that misses this
+/// only keeps its log until the next call.
+fn announce_archived(env: &Env, state: &ClusterState, indexes: &HashMap<u64, u64>) {
+    for node in state.stores.values().filter(|node| node.is_member()) {
+        let Ok(channel) = grpc::channel(env, &node.rpc_addr) else { continue };
+        let request = tonic::Request::new(ArchivedRequest { indexes: indexes.clone() });
+        let request = OwnCluster::of(&state.cluster_id).signed(request);
+        tokio::spawn(tokio::time::timeout(ANNOUNCE_TIMEOUT, async {
+            BackupClient::new(channel).archived(request).await
+        }));
     }
 }

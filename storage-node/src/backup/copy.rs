@@ -85,7 +85,7 @@ async fn copy_group(
 }
 
 /// Deletes the backups that `policy` no longer keeps, and the data that failed attempts have left.
-pub fn tidy(archive: &Archive, policy: Option<BackupPolicy>, now_ms: u64) -> Result<(), Failure> {
+pub fn prune(archive: &Archive, policy: Option<BackupPolicy>, now_ms: u64) -> Result<(), Failure> {
     let catalog = archive.catalog()?;
     let deleted = policy.map_or(Ok(()), |policy| delete_expired(archive, &catalog, policy, now_ms));
     let newest = catalog.copies.iter().rfind(|id| id.time_ms <= now_ms);

@@ -4,16 +4,13 @@
 //! - `chain` records one moment after another, and `copy` a copy of all groups.
 //! - `upload` is a group leader's part: it writes a tail or a copy to the archive when the coordinator asks.
 //! - `sharing` proves that all storage nodes see the same archive.
-//! - `service` answers the calls to and from the coordinator that are not part of a moment.
 //!
 //! All work that reads data or waits for the archive runs on threads of its own.
 
 mod chain;
 mod coordinator;
 mod copy;
-mod service;
-mod sharing;
-pub(crate) mod tail;
+pub mod sharing;
 mod target;
 mod upload;
 
@@ -30,8 +27,7 @@ use topology::ClusterState;
 use self::target::Target;
 pub use self::{
     coordinator::coordinate,
-    service::BackupService,
-    upload::{Upload, place_of},
+    upload::{Replies, Upload, place_of},
 };
 use crate::{group::ArchivedIndexes, options::Options};
 
@@ -77,6 +73,12 @@ impl Backups {
         self.view.send_modify(|view| view.leaders = leaders.to_vec());
     }
 
+    /// Returns the status for an operator, with the error that the archive is retrying.
+    pub fn report(&self) -> BackupStatus {
+        let repeating = self.target.as_ref().and_then(|target| target.repeating()).unwrap_or_default();
+        BackupStatus { repeating, ..self.status.lock().clone() }
+    }
+
     fn state(&self) -> Arc<ClusterState> {
         self.view.borrow().state.clone()
     }
@@ -84,26 +86,26 @@ impl Backups {
     /// Returns the configured archive, or else a sentence for the operator.
     fn target(&self) -> Result<Arc<Target>, Failure> {
         let missing = "a storage node has no `archive`; set that option on all storage nodes";
-        self.target.clone().ok_or_else(|| Failure::Lasting(missing.to_owned()))
+        self.target.clone().ok_or_else(|| Failure::Permanent(missing.to_owned()))
     }
 }
 
 /// The reason why a moment or a copy was not recorded. Its text names the cause and the next step.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+pub enum Failure {
     /// A node, a connection or the server of the archive has failed, so another attempt may succeed.
     #[error("{0}")]
-    Passing(String),
+    Transient(String),
     /// The archive or the configuration needs the operator.
     #[error("{0}")]
-    Lasting(String),
+    Permanent(String),
 }
 
 impl From<moment::Error> for Failure {
     fn from(error: moment::Error) -> Self {
         match error {
-            moment::Error::Refused(_) | moment::Error::Outdated(_) => Self::Lasting(error.to_string()),
-            _ => Self::Passing(error.to_string()),
+            moment::Error::Refused(_) | moment::Error::Outdated(_) => Self::Permanent(error.to_string()),
+            _ => Self::Transient(error.to_string()),
         }
     }
 }
@@ -111,12 +113,12 @@ impl From<moment::Error> for Failure {
 impl From<archive::Error> for Failure {
     fn from(error: archive::Error) -> Self {
         match error {
-            archive::Error::Interrupted { .. } => Self::Passing(error.to_string()),
-            archive::Error::Missing(name) => Self::Lasting(format!(
+            archive::Error::Interrupted { .. } => Self::Transient(error.to_string()),
+            archive::Error::Missing(name) => Self::Permanent(format!(
                 "the object {name} was written but is not in the archive; give all storage nodes the same \
                  `archive`, and share a directory between their machines"
             )),
-            _ => Self::Lasting(error.to_string()),
+            _ => Self::Permanent(error.to_string()),
         }
     }
 }

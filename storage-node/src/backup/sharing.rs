@@ -169,9 +169,9 @@ fn judge(proofs: &[(String, Proof)], shared: bool) -> (ArchiveCheck, Result<(), 
         _ => format!("on the storage nodes {}, {cause}", names.join(" and ")),
     };
     let outcome = if !failed.is_empty() {
-        Err(Failure::Lasting(failed.iter().map(on).collect::<Vec<_>>().join("; ")))
+        Err(Failure::Permanent(failed.iter().map(on).collect::<Vec<_>>().join("; ")))
     } else if !shared {
-        Err(Failure::Passing(format!(
+        Err(Failure::Transient(format!(
             "no second storage node has ever seen the archive, so it may be on one machine alone; bring back one of \
              these: {}",
             unproven.join(", ")
@@ -183,22 +183,22 @@ fn judge(proofs: &[(String, Proof)], shared: bool) -> (ArchiveCheck, Result<(), 
     (ArchiveCheck { error: String::new(), refusal, shared, unproven }, outcome)
 }
 
-/// Does this node's part of a probe. A [`Failure::Passing`] proves nothing.
+/// Does this node's part of a probe. A [`Failure::Transient`] proves nothing.
 pub async fn answer(backups: &Backups, request: ProbeRequest) -> Result<(), Failure> {
     let unset =
-        |_| Failure::Lasting("the option `archive` is not set; set it on all storage nodes".to_owned());
+        |_| Failure::Permanent("the option `archive` is not set; set it on all storage nodes".to_owned());
     let (target, state) = (backups.target().map_err(unset)?, backups.state());
     target.check_encryption(request.encrypted)?;
-    let id: MomentId = request.probe.parse().map_err(|cause: &str| Failure::Passing(cause.to_owned()))?;
+    let id: MomentId = request.probe.parse().map_err(|cause: &str| Failure::Transient(cause.to_owned()))?;
     if state.cluster_id.is_empty() {
-        return Err(Failure::Passing("it has not heard from meta yet".to_owned()));
+        return Err(Failure::Transient("it has not heard from meta yet".to_owned()));
     }
-    let hangs = || Failure::Passing("its archive does not answer".to_owned());
+    let hangs = || Failure::Transient("its archive does not answer".to_owned());
     let permit = target.probes.clone().try_acquire_owned().map_err(|_| hangs())?;
     let work = move |archive: &Archive, _: &Target| {
         let _held_by_the_thread = permit;
         if !archive.has_probe(id, request.coordinator)? {
-            return Err(Failure::Lasting(ANOTHER_ARCHIVE.to_owned()));
+            return Err(Failure::Permanent(ANOTHER_ARCHIVE.to_owned()));
         }
         Ok(archive.put_probe(id, request.node)?)
     };

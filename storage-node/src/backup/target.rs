@@ -73,7 +73,7 @@ impl Target {
     pub fn check_encryption(&self, is_encrypted: bool) -> Result<(), Failure> {
         let cause = "only some storage nodes have `archive_recipients`; set the same keys on all of them";
         if is_encrypted == self.recipients.is_empty() {
-            Err(Failure::Lasting(cause.to_owned()))
+            Err(Failure::Permanent(cause.to_owned()))
         } else {
             Ok(())
         }
@@ -117,9 +117,9 @@ impl Target {
             let archive = target.open().map(|store| Archive::new(store.repeating(repeats), &cluster_id));
             let _ = result.send(archive.and_then(|archive| work(&archive, &target)));
         });
-        thread.map_err(|error| Failure::Passing(format!("cannot start a thread ({error}); try again")))?;
+        thread.map_err(|error| Failure::Transient(format!("cannot start a thread ({error}); try again")))?;
         done.await
-            .map_err(|_| Failure::Passing("a thread has failed; see the storage node's log".to_owned()))?
+            .map_err(|_| Failure::Transient("a thread has failed; see the storage node's log".to_owned()))?
     }
 
     fn open(&self) -> Result<Store, Failure> {

@@ -14,8 +14,11 @@ use tokio::{
 };
 use tonic::Status;
 
-use super::{Backups, Failure, tail, target::Target};
-use crate::{engine::Checkpoint, export::Replies};
+use super::{Backups, Failure, target::Target};
+use crate::{engine::Checkpoint, transfer::tail};
+
+/// The replies of one stream of the export service.
+pub type Replies = mpsc::Sender<Result<ExportReply, Status>>;
 
 /// The plain size, in bytes, at which an object ends. It ends with the entry or pair that reaches this size.
 const OBJECT_BYTES: usize = 8 << 20;
@@ -72,7 +75,7 @@ impl Upload {
                 writer.flush_if_full()?;
                 pairs.next();
             }
-            pairs.status().map_err(|error| Failure::Passing(format!("cannot read its data: {error}")))?;
+            pairs.status().map_err(|error| Failure::Transient(format!("cannot read its data: {error}")))?;
             writer.finish()
         })
         .await
@@ -130,8 +133,8 @@ pub fn place_of(id: LogId) -> LogPlace {
 
 fn status(failure: Failure) -> Status {
     match failure {
-        Failure::Passing(cause) => Status::aborted(cause),
-        Failure::Lasting(cause) => Status::failed_precondition(cause),
+        Failure::Transient(cause) => Status::aborted(cause),
+        Failure::Permanent(cause) => Status::failed_precondition(cause),
     }
 }
 
@@ -164,7 +167,7 @@ impl Writer<'_> {
         self.plain.clear();
         self.number += 1;
         let sent = self.stored.blocking_send(object);
-        sent.map_err(|_| Failure::Passing("the coordinator has ended the stream".to_owned()))
+        sent.map_err(|_| Failure::Transient("the coordinator has ended the stream".to_owned()))
     }
 
     fn finish(&mut self) -> Result<Answer, Failure> {

@@ -2,10 +2,9 @@
 
 use std::{fs, io, path::PathBuf};
 
-use bytes::Bytes;
-use rocksdb::{DB, ReadOptions};
+use rocksdb::DB;
 
-use super::{EngineError, StoredPairs};
+use super::{Reader, StoredPairs};
 
 /// A RocksDB checkpoint. It has its own block cache, does not depend on the database that it was made of, and
 /// is deleted when it is dropped.
@@ -27,21 +26,13 @@ impl Checkpoint {
         Ok(Self { db: db.map_err(io::Error::other)?, _directory: directory })
     }
 
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.db.get(key)?.map(Bytes::from))
+    pub fn reader(&self) -> Reader<'_> {
+        Reader(&self.db)
     }
 
     /// Returns an iterator over all keys, which has no position yet.
     pub fn pairs(&self) -> StoredPairs<'_> {
         self.db.raw_iterator()
-    }
-
-    /// Returns an iterator over the keys in `from <= key < to`, which has no position yet.
-    pub fn pairs_between(&self, from: &[u8], to: &[u8]) -> StoredPairs<'_> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(from);
-        options.set_iterate_upper_bound(to);
-        self.db.raw_iterator_opt(options)
     }
 }
 

@@ -8,6 +8,7 @@
 mod builder;
 mod checkpoint;
 mod pages;
+mod reader;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ pub use rocksdb::{DBRawIterator as StoredPairs, Error as EngineError, WriteBatch
 pub use builder::DbBuilder;
 pub use checkpoint::Checkpoint;
 pub use pages::Pages;
+pub use reader::Reader;
 
 const CURRENT: &str = "CURRENT";
 const REPLICA: &str = "REPLICA";
@@ -313,25 +315,8 @@ impl GroupDb {
         self.db.flush()
     }
 
-    /// Returns an iterator over the keys in `from <= key < to`, positioned at the first key.
-    pub fn range(&self, from: &[u8], to: &[u8]) -> StoredPairs<'_> {
-        let mut iterator = self.iterator(from, to);
-        iterator.seek(from);
-        iterator
-    }
-
-    /// Returns an iterator over the keys in `from <= key < to`, positioned at the last key.
-    pub fn range_back(&self, from: &[u8], to: &[u8]) -> StoredPairs<'_> {
-        let mut iterator = self.iterator(from, to);
-        iterator.seek_to_last();
-        iterator
-    }
-
-    fn iterator(&self, from: &[u8], to: &[u8]) -> StoredPairs<'_> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(from.to_vec());
-        options.set_iterate_upper_bound(to.to_vec());
-        self.db.raw_iterator_opt(options)
+    pub fn reader(&self) -> Reader<'_> {
+        Reader(&self.db)
     }
 
     /// Creates a RocksDB checkpoint (hard links) of the data written so far.

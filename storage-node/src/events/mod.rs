@@ -13,7 +13,6 @@
 mod changed_keys;
 mod keyspace;
 mod outbox;
-mod service;
 mod subscriptions;
 mod turns;
 
@@ -35,11 +34,10 @@ use tokio::{sync::Notify, time::Instant};
 
 pub use changed_keys::ChangedKeys;
 pub use keyspace::KeyspaceEvent;
-use outbox::Outbox;
-pub use service::{EventsService, watch_leadership};
+pub use outbox::Outbox;
 use subscriptions::Subscriptions;
 pub use subscriptions::{Full, Kind};
-use turns::{Deliver, Turns};
+pub use turns::{Deliver, Turns};
 
 /// The id of the proxy that published a message and the id that this proxy gave it, or else the message's turn.
 #[derive(Debug, Clone, Copy, Default)]
@@ -71,14 +69,14 @@ pub struct Hub {
     /// The messages that wait for their turns. This lock is taken before that of `state`.
     turns: Mutex<Turns>,
     /// Wakes the task that watches leadership when the first subscription is added, or a message has to wait.
-    in_use: Notify,
+    pub in_use: Notify,
     /// True while any stream subscribes to a key prefix (broadcast client tracking).
     broadcasts: AtomicBool,
 }
 
 impl Hub {
     /// Registers a new proxy stream. Returns its id and the queue of events to send on it.
-    fn join(&self) -> (u64, Arc<Outbox>) {
+    pub fn join(&self) -> (u64, Arc<Outbox>) {
         let mut state = self.state.lock();
         state.last_stream += 1;
         let (number, outbox) = (state.last_stream, Arc::new(Outbox::default()));
@@ -86,7 +84,7 @@ impl Hub {
         (number, outbox)
     }
 
-    fn leave(&self, stream: u64) {
+    pub fn leave(&self, stream: u64) {
         let mut state = self.state.lock();
         state.streams.remove(&stream);
         state.subscriptions.drop_stream(stream);
@@ -95,7 +93,7 @@ impl Hub {
 
     /// Sets the number of clients on the proxy stream `stream` that subscribe to a topic. Zero unsubscribes
     /// the stream.
-    fn subscribe(
+    pub fn subscribe(
         &self,
         stream: u64,
         group: u64,
@@ -134,14 +132,14 @@ impl Hub {
     }
 
     /// Sends a message to all subscribers of its channel after the messages before its turn.
-    fn publish_in_turn(&self, group: u64, turn: Turn, message: Publication) {
+    pub fn publish_in_turn(&self, group: u64, turn: Turn, message: Publication) {
         if self.with_turns(|turns, now, deliver| turns.accept(group, turn, message, now, deliver)) {
             self.in_use.notify_one();
         }
     }
 
     /// Runs `work` on the waiting messages. Returns true if any still wait afterwards.
-    fn with_turns(&self, work: impl FnOnce(&mut Turns, Instant, &mut Deliver<'_>)) -> bool {
+    pub fn with_turns(&self, work: impl FnOnce(&mut Turns, Instant, &mut Deliver<'_>)) -> bool {
         let mut turns = self.turns.lock();
         work(&mut turns, Instant::now(), &mut |group, turn, message| {
             let origin = Origin { publisher: turn.sequence, id: turn.number };
@@ -164,7 +162,7 @@ impl Hub {
 
     /// Answers a `PUBSUB` query about the subscriptions of `group`. Returns `None` for an unknown query from
     /// a newer proxy.
-    fn query(&self, group: u64, kind: Kind, name: &[u8], question: &EventQuestion) -> Option<EventTold> {
+    pub fn query(&self, group: u64, kind: Kind, name: &[u8], question: &EventQuestion) -> Option<EventTold> {
         let about = About::try_from(question.about).ok()?;
         let subscriptions = &self.state.lock().subscriptions;
         let counted = |count| EventTold { count, ..EventTold::default() };
@@ -232,7 +230,7 @@ impl Hub {
     }
 
     /// Returns the ids of the groups that have at least one subscription.
-    fn groups(&self) -> Vec<u64> {
+    pub fn groups(&self) -> Vec<u64> {
         self.state.lock().subscriptions.groups().collect()
     }
 }

@@ -108,10 +108,7 @@ impl StateMachine {
         // must not pile up in memory.
         drop(flushing);
         self.record_write(self.blocking.run(move || db.flush()).await?)?;
-        debug_assert!(
-            applied.index() <= self.shared.state.lock().stored_index(),
-            "durable ≤ stored must hold"
-        );
+        assert!(applied.index() <= self.shared.state.lock().stored_index(), "durable ≤ stored must hold");
         *self.durable.lock() = applied;
         Ok(())
     }
@@ -156,7 +153,9 @@ impl StateMachine {
         let job = self.shared.state.lock().start_flush();
         let running = job.clone();
         self.record_write(self.blocking.run(move || running.run()).await?)?;
-        self.shared.state.lock().finish_flush();
+        let mut state = self.shared.state.lock();
+        state.finish_flush();
+        self.shared.status.publish(&state);
         Ok(job.applied.clone())
     }
 
@@ -282,6 +281,10 @@ impl StateMachine {
 
     fn apply_one(&self, entry: raft_rocks::Entry) -> io::Result<()> {
         let mut state = self.shared.state.lock();
+        if let Some(last) = state.applied.log_id {
+            let next = entry.log_id;
+            assert!(next.index == last.index + 1 && next > last, "entry {next} is applied after {last}");
+        }
         match entry.payload {
             EntryPayload::Blank => state.apply_blank(entry.log_id, None),
             EntryPayload::Normal(payload) => {
@@ -292,6 +295,7 @@ impl StateMachine {
                 state.apply_blank(entry.log_id, Some(stored));
             }
         }
+        self.shared.status.publish(&state);
         Ok(())
     }
 
@@ -437,11 +441,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             builder = self.blocking.run(move || filled.add_page(page).map(|()| filled)).await??;
         }
         let db = self.blocking.run(move || builder.finish()).await??;
-        let state = GroupState::open(db).map_err(io::Error::other)?;
+        let mut state = GroupState::open(db).map_err(io::Error::other)?;
         if state.applied.log_id != meta.last_log_id {
             return Err(io::Error::other("the snapshot's data does not match its announced log id"));
         }
         *self.durable.lock() = state.applied.clone();
+        self.shared.status.attach(&mut state);
         *self.shared.state.lock() = state;
         self.shared.applied.notify_one();
         if let Err(error) = self.blocking.run(move || old.discard()).await? {

@@ -3,39 +3,36 @@
 //!
 //! Each module uses only those above it in this list:
 //!
-//! - `queues`: batches on their way in, and replies on their way out.
+//! - `queues`: batches and requests on their way in, batches that wait, and replies on their way out.
 //! - `store`: the replicated state, and the format of the log entries that change it.
 //! - `observers`: clients that watch keys, are blocked on them, or cache them.
 //! - `view`: the transaction of one command, over the state and the leader's uncommitted writes.
 //! - `assignment`: the slots, namespace rules and libraries that meta assigns.
-//! - `intake`: the writes by which a restore fills the group.
+//! - `slot_states`: the slots that are loading, and so serve no commands.
 //! - `shared`: the state, settings and handles that the tasks of a replica share.
 //! - `machine`: the state machine that Raft drives.
 //! - `execution`: the commands of one batch, including transactions and scripts.
 //! - `evaluator`: the leader's task, which turns batches into log entries and sends the replies.
-//! - `replica`: starting and stopping all of this, checkpoints, membership changes, and freezing for an export.
+//! - `replica`: starting and stopping all of this, checkpoints, and membership changes.
 
 mod assignment;
 mod evaluator;
 mod execution;
-pub mod intake;
 mod machine;
 mod observers;
 mod queues;
 mod replica;
 mod shared;
+pub mod slot_states;
 mod store;
 mod view;
 
-pub use assignment::{
-    AssignedLibraries, Desired, libraries as stored_libraries,
-    libraries::applied_version as libraries_version,
-};
-pub use execution::scripts::stored_scripts;
-pub use machine::Blocking;
-pub use queues::{Incoming, ReplyQueue};
-pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig};
-pub use shared::{CommitDelay, Shared, Thread};
+pub use assignment::{AssignedLibraries, Desired, libraries as stored_libraries};
+pub use execution::scripts::{store_scripts, stored_scripts};
+pub use machine::{Blocking, FlushPermit, FreezeResult};
+pub use queues::{HoldRequest, Incoming, LoadAnswer, LoadRequest, LoadTarget, ReplyQueue, Request};
+pub use replica::{ArchivedIndexes, CutOff, Replica, ReplicaConfig, Worker};
+pub use shared::{Shared, Thread};
 #[cfg(test)]
 pub use store::effects::EffectsBuilder;
 pub use store::{

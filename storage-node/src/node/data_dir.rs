@@ -20,16 +20,10 @@ use daemon::{env::Entropy, files};
 use raft_rocks::log::RealDisk;
 
 use super::identity::{self, Identity};
+use crate::paths::{GROUPS, LOG};
 
-pub const LOG: &str = "log";
-pub const GROUPS: &str = "groups";
 const REPLACED: &str = "replaced";
 const LOCK: &str = "LOCK";
-
-/// Returns the path of a group's directory inside a data directory.
-pub fn group_dir(data_dir: &Path, group: u64) -> PathBuf {
-    data_dir.join(GROUPS).join(group.to_string())
-}
 
 /// The result of inspecting the path of a data directory: an initialized directory, or none.
 pub enum Inspection {
@@ -285,7 +279,7 @@ mod tests {
     /// Creates the subdirectories that a running node would create in `dir`.
     fn create_content(dir: &Path) {
         fs::create_dir_all(dir.join(LOG)).expect("created");
-        fs::create_dir_all(group_dir(dir, 1)).expect("created");
+        fs::create_dir_all(crate::paths::group_dir(dir, 1)).expect("created");
     }
 
     #[test]

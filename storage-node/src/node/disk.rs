@@ -42,7 +42,7 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
         is_full = is_still_full(is_full, room) || config.disk_space.is_short();
         config.registry.health().set_disk_full(is_full);
         fitness.check(&replicas, is_full);
-        if config.log.unsynced_bytes() < BEHIND_MAX {
+        if config.worker.log.unsynced_bytes() < BEHIND_MAX {
             kept_up_at = Instant::now();
         } else if kept_up_at.elapsed() >= BEHIND_FOR {
             kept_up_at = Instant::now();
@@ -58,9 +58,11 @@ pub async fn guard(config: ReplicaConfig, replicas: Replicas) {
 /// read the data.
 fn hand_over_unreadable(replicas: &Replicas) {
     for replica in replicas.all() {
-        let shared = replica.shared();
-        if shared.state.lock().take_disk_failure() {
-            tracing::error!(group = shared.group, "disk read or write failed: transferring leadership");
+        if replica.take_disk_failure() {
+            tracing::error!(
+                group = replica.shared().group,
+                "disk read or write failed: transferring leadership"
+            );
             hand_over(replica);
         }
     }
@@ -83,8 +85,7 @@ fn hand_over(replica: Arc<Replica>) {
 /// that is not flushed yet counts as used. Half of the reserve is left for entries from other leaders.
 fn watch(config: &ReplicaConfig, replicas: &Replicas) -> u64 {
     let Ok(space) = space(&config.options.data_dir) else { return u64::MAX };
-    let taken: u64 =
-        replicas.all().iter().map(|replica| replica.shared().state.lock().bytes_to_flush()).sum();
+    let taken: u64 = replicas.all().iter().map(|replica| replica.summary().bytes_to_flush).sum();
     let left = space.free.saturating_sub(taken);
     let reserve = config.options.disk_reserve_bytes;
     config.registry.set_room(left.saturating_sub(reserve / 2));

@@ -20,12 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Addresses, setup::NodeState};
 use crate::{
-    backup::BackupService,
-    data_service::{DataService, LocalService},
-    events::EventsService,
-    export::ExportService,
     options::Options,
-    restore_service::RestoreService,
+    services::{BackupService, DataService, EventsService, ExportService, LocalService, RestoreService},
 };
 
 /// The listeners of a running node.
@@ -53,7 +49,7 @@ impl Listeners {
         let advertise = grpc::advertised(&options.advertise, rpc)?;
         let http = match &options.http_listen {
             Some(addr) => {
-                let registry = crate::metrics::registry(
+                let registry = super::metrics::registry(
                     state.replicas.clone(),
                     state.registry.clone(),
                     options.data_dir.clone(),

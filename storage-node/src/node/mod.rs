@@ -11,12 +11,12 @@
 mod admission;
 mod balance;
 mod data_dir;
-pub(crate) mod disk;
+mod disk;
 mod hand_over;
 mod identity;
 mod listeners;
+mod metrics;
 mod reconcile;
-mod replicas;
 mod report;
 mod running;
 mod setup;
@@ -34,16 +34,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     backup,
-    events::watch_leadership,
     faults::Faults,
     group::{Blocking, ReplicaConfig},
     options::Options,
+    replicas::Replicas,
+    services::watch_leadership,
 };
 use admission::{Admission, Approval};
-pub(crate) use data_dir::{GROUPS, LOG, Stopped, group_dir};
+pub(crate) use data_dir::Stopped;
 pub use identity::cluster_of;
 use listeners::Listeners;
-pub use replicas::Replicas;
 use running::Node;
 #[cfg(test)]
 pub(crate) use setup::replica_config;
@@ -164,6 +164,6 @@ fn start_watchdog(config: &ReplicaConfig, heartbeat: Duration) -> anyhow::Result
     if config.blocking == Blocking::Inline {
         return Ok(None);
     }
-    let started = HeartbeatWatchdog::start(config.registry.clone(), heartbeat, &config.peers);
+    let started = HeartbeatWatchdog::start(config.registry.clone(), heartbeat, &config.worker.peers);
     started.map(Some).context("cannot start a thread")
 }

@@ -7,7 +7,7 @@ use proto::v1::{Heartbeat, ReplicaReport, heartbeat};
 use raft_rocks::LogStore;
 
 use super::{Replicas, disk};
-use crate::group::{self, Replica, ReplicaConfig};
+use crate::group::{Replica, ReplicaConfig};
 
 /// The time without an answer after which a leader reports that it does not reach a member.
 const UNREACHED_AFTER: Duration = Duration::from_secs(3);
@@ -23,7 +23,7 @@ impl Reporter {
     /// Returns a heartbeat with the current state of all replicas and of the disk.
     pub fn heartbeat(&self) -> Heartbeat {
         let space = disk::space(&self.config.options.data_dir).unwrap_or_default();
-        let log = &self.config.log;
+        let log = &self.config.worker.log;
         Heartbeat {
             node: Some(heartbeat::Node::StoreId(self.store)),
             replicas: self.replicas.all().iter().map(|replica| report_of(replica, log)).collect(),
@@ -50,8 +50,7 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let shared = replica.shared();
     // Ask the log, because the Raft metrics of a replica that has just started are still empty.
     let has_formed = log.has_formed(shared.group);
-    let loading = replica.is_loading();
-    let state = shared.state.lock();
+    let summary = replica.summary();
     let membership = metrics.membership_config.membership();
     let leads = replica.is_serving();
     let namespaces = shared.meta.conflicts();
@@ -64,19 +63,19 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
         is_leader: leads,
         term: metrics.current_term,
         last_index: metrics.last_log_index.unwrap_or(0),
-        applied_index: state.applied.index(),
+        applied_index: summary.applied_index.unwrap_or(0),
         voters: if leads { membership.voter_ids().collect() } else { Vec::new() },
         learners: if leads { membership.learner_ids().collect() } else { Vec::new() },
         cut_off: if leads { shared.meta.desired().cut_off.clone() } else { Vec::new() },
         unreached: members.filter(|id| leads && !answering.contains(id)).collect(),
-        keys: state.applied.key_counts.sum(),
-        slots_version: state.applied.slots_version,
-        libraries_version: group::libraries_version(&state),
-        loading,
+        keys: summary.keys,
+        slots_version: summary.slots_version,
+        libraries_version: summary.libraries_version,
+        loading: summary.is_loading,
         failed: replica.has_failed(),
         namespaces_version: if leads { namespaces.version.0 } else { 0 },
         namespaces_in_use: namespaces.in_use.into_iter().collect(),
-        blank: !has_formed && state.applied.log_id.is_none(),
+        blank: !has_formed && summary.applied_index.is_none(),
     }
 }
 
@@ -129,7 +128,7 @@ mod tests {
             metrics.last_log_index.is_some() && metrics.last_applied.is_some() == is_alone
         };
         replica.raft().wait(Some(WAIT)).metrics(is_ready, "it is ready").await.expect("it is ready");
-        report_of(&replica, &config.log)
+        report_of(&replica, &config.worker.log)
     }
 
     #[tokio::test]

@@ -75,7 +75,7 @@ impl Node {
                 tokio::select! {
                     () = stop.cancelled() => break,
                     confirmed = admission.confirm(&mut data_dir) => is_accepted = confirmed?,
-                    () = failure_of(&config.log) => {}
+                    () = failure_of(&config.worker.log) => {}
                 }
                 self.check_log()?;
             }
@@ -157,7 +157,7 @@ impl Node {
 
     /// Returns an error if the Raft log has failed. The node cannot write again until the log is reopened.
     fn check_log(&self) -> anyhow::Result<()> {
-        let is_failed = self.reporter.config.log.is_failed();
+        let is_failed = self.reporter.config.worker.log.is_failed();
         anyhow::ensure!(!is_failed, "the log failed: check the disk and restart this node");
         Ok(())
     }

@@ -6,18 +6,16 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use daemon::{env::Env, grpc};
 use raft_rocks::{AdaptiveExecutor, LogOptions, LogStore, NodeHealth, Peers, Registry};
-use tokio::time::Instant;
 
-use super::{
-    Replicas, TestSwitches,
-    data_dir::{GROUPS, LOG},
-};
+use super::TestSwitches;
 use crate::{
     backup::Backups,
     engine::Engine,
     events::Hub,
-    group::{Budget, CommitDelay, ReplicaConfig},
+    group::{Budget, ReplicaConfig, Worker},
     options::{Durability, Options},
+    paths::{GROUPS, LOG},
+    replicas::Replicas,
 };
 
 /// The shared state that the listeners serve from. It is created empty, before the data directory is opened.
@@ -65,14 +63,12 @@ impl NodeState {
             options,
             env: env.clone(),
             engine: engine.context("cannot open the groups")?,
-            log,
-            peers: peers.with_slack(slack).with_health(registry.health().clone()),
+            worker: Worker::new(log, peers.with_slack(slack).with_health(registry.health().clone())),
             registry,
             blocking: switches.blocking,
             disk_space: Arc::default(),
             report: Arc::default(),
             events: self.events.clone(),
-            commit_delay: Arc::new(CommitDelay::new(Instant::now())),
             archived: self.backups.archived.clone(),
             faults: switches.faults,
         })

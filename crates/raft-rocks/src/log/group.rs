@@ -139,7 +139,11 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.check()?;
-        self.group.state.lock().vote = Some(*vote);
+        let earlier = self.group.state.lock().vote.replace(*vote);
+        assert!(
+            earlier.is_none_or(|it| it.leader_id.term <= vote.leader_id.term),
+            "the term of {vote} goes back"
+        );
         let (group, vote) = (self.group.id, *vote);
         self.store.run(|done| Op::Vote { group, vote, done }).await
     }

@@ -123,6 +123,12 @@ impl GroupState {
 
     /// Adds a new entry to the index and the cache, before it is written to disk.
     pub fn append(&mut self, entry: &Entry) -> io::Result<()> {
+        let last_term = self.slots.back().map(|last| last.leader.term);
+        assert!(
+            last_term <= Some(entry.log_id.leader_id.term),
+            "the term of entry {} goes back",
+            entry.log_id
+        );
         self.push(
             entry.log_id,
             IndexEntry { leader: entry.log_id.leader_id, location: Location::default() },

@@ -6,12 +6,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use raft_rocks::{Member, Membership, NodeId};
-use tokio::sync::{Notify, futures::Notified};
+use tokio::sync::Notify;
 use topology::{
     Classes, Format, Group, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet, namespace::ConflictCheck,
 };
 
 use super::libraries::AssignedLibraries;
+use crate::group::queues::{Control, Request};
 
 /// The configuration that meta wants the group to have, as this node last received it.
 #[derive(Debug, Default)]
@@ -64,8 +65,8 @@ impl Desired {
 /// The latest configuration that a replica has received from meta, and the results that it reports back.
 pub struct MetaLink {
     desired: ArcSwap<Desired>,
-    /// Notified whenever the leader should check `desired` again.
-    changed: Notify,
+    /// The queue through which the leader is asked to check `desired` again.
+    control: Arc<Control>,
     /// The result of the leader's last search for keys that conflict with a changing namespace rule.
     conflicts: Mutex<ConflictCheck>,
     /// Notified when the replica has something new to report to meta.
@@ -73,8 +74,8 @@ pub struct MetaLink {
 }
 
 impl MetaLink {
-    pub fn new(report: Arc<Notify>) -> Self {
-        Self { desired: ArcSwap::default(), changed: Notify::new(), conflicts: Mutex::default(), report }
+    pub fn new(control: Arc<Control>, report: Arc<Notify>) -> Self {
+        Self { desired: ArcSwap::default(), control, conflicts: Mutex::default(), report }
     }
 
     /// Returns the desired configuration, for brief use.
@@ -89,23 +90,12 @@ impl MetaLink {
 
     pub fn set_desired(&self, desired: Desired) {
         self.desired.store(Arc::new(desired));
-        self.changed.notify_one();
-    }
-
-    /// Waits until the desired configuration changes, or the search for conflicts should continue.
-    pub fn changed(&self) -> Notified<'_> {
-        self.changed.notified()
-    }
-
-    /// Waits like [`changed`](Self::changed), and leaves the change to the next caller of that method.
-    pub async fn pending(&self) {
-        self.changed.notified().await;
-        self.changed.notify_one();
+        self.control.push(Request::Adopt);
     }
 
     /// Wakes the evaluator, once it has done its other work, to continue the search for conflicts.
     pub(super) fn schedule_search(&self) {
-        self.changed.notify_one();
+        self.control.push(Request::Adopt);
     }
 
     /// Returns the result of the last completed search for keys that conflict with a namespace rule.

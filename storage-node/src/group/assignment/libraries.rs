@@ -34,7 +34,7 @@ impl AssignedLibraries {
     }
 }
 
-const VERSION_KEY: [u8; 3] = System::Libraries.key(0);
+pub(in crate::group) const VERSION_KEY: [u8; 3] = System::Libraries.key(0);
 const LIBRARIES_KEY: [u8; 3] = System::Libraries.key(1);
 
 /// Writes the libraries from meta into the state if they are newer than the stored ones. Returns true if it

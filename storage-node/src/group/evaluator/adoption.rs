@@ -8,10 +8,10 @@ use super::Evaluator;
 use crate::group::{EntrySeq, assignment::Desired, store::state::GroupState};
 
 impl Evaluator {
-    /// Adds meta's latest libraries, slots and namespace rules to the pending entry. Does nothing while a
+    /// Adds meta's latest libraries, slots and namespace rules to the pending entry. Does nothing on a follower or while a
     /// batch is suspended; the next tick tries again.
     pub(super) fn adopt(&mut self) {
-        if self.suspended.is_some() {
+        if !self.is_serving() || self.suspended.is_some() {
             return;
         }
         let shared = self.shared.clone();
@@ -50,7 +50,7 @@ impl Evaluator {
     fn reroute_blocked(&mut self, topology_version: u64, is_affected: impl Fn(&Bytes) -> bool) {
         let refusal = self.as_leader(Refusal::WrongGroup);
         let refusal = |heads: &[Bytes]| heads.iter().any(&is_affected).then_some(refusal);
-        self.observers.blocked.refuse_where(refusal, 0, topology_version);
+        self.observers.waiting.refuse_where(refusal, 0, topology_version);
     }
 
     /// Continues the adoption of whatever the entries up to `settled` have applied.

@@ -16,9 +16,9 @@ use crate::group::{
 pub(super) const ENTRY_BYTES_MAX: usize = 4 << 20;
 
 impl Evaluator {
-    /// Returns true if the evaluator is ready to take new batches from the inbox.
-    pub(super) fn takes_batches(&self) -> bool {
-        self.backlog.is_empty() && self.pending.len() < ENTRY_BYTES_MAX && self.may_evaluate()
+    /// Returns true if the pending entry can take more writes now.
+    pub(super) fn has_room(&self) -> bool {
+        self.pending.len() < ENTRY_BYTES_MAX && self.may_evaluate()
     }
 
     /// Returns true if batches may be evaluated: no batch is suspended, and no entry is queued behind the one
@@ -34,12 +34,12 @@ impl Evaluator {
 
     /// Returns true if a partly executed read batch can continue now.
     pub(super) fn can_continue_read(&self) -> bool {
-        self.has_partial_read() && self.pending.len() < ENTRY_BYTES_MAX && self.may_evaluate()
+        self.has_partial_read() && self.has_room()
     }
 
     /// Takes new batches from the inbox and evaluates as many as the pending entry has space for.
     pub(super) async fn evaluate_backlog(&mut self) {
-        if self.takes_batches() {
+        if self.backlog.is_empty() && self.has_room() {
             self.backlog.extend(self.shared.inbox.take());
         }
         if !self.backlog.is_empty() && self.may_evaluate() {
@@ -91,6 +91,8 @@ impl Evaluator {
         state: &'a GroupState,
         incoming: &'a Incoming,
     ) -> Execution<'a> {
+        assert!(self.is_serving(), "only a leader that has caught up executes commands");
+        assert!(self.suspended.is_none(), "no command runs between the slices of another batch");
         let (assignment, time_ms) = (self.assignment.in_force(&state.applied), self.time.now_ms());
         self.executor.begin(incoming, state, assignment, &mut self.pending, &mut self.observers, time_ms)
     }
@@ -102,10 +104,10 @@ impl Evaluator {
                 let side_effects = (side_effects != Aside::default()).then(|| Box::new(side_effects));
                 (Bytes::from(replies), seen, commands, reads.map(Bytes::from), side_effects, more)
             }
-            Executed::Blocked(heads) => {
+            Executed::Waits(reason) => {
                 // A blocked batch uses up its sequence number only when it is served.
                 self.session_seqs.remove(incoming.batch.session);
-                return self.observers.blocked.block(incoming, heads);
+                return self.observers.waiting.add(incoming, reason);
             }
             Executed::Refused(refusal) => return self.refuse_admitted(state, &incoming, refusal),
             Executed::Suspended(_) => unreachable!("a suspended batch is resumed, not finished"),
@@ -114,6 +116,13 @@ impl Evaluator {
         // A part of a batch's reply must not overtake the earlier parts.
         let mut due = seen.max(due);
         if batch.seq > 0 {
+            assert!(
+                self.session_seqs.get(batch.session) == Some(batch.seq)
+                    || self.shared.settings.faults.lost_session,
+                "batch {} of session {} was executed out of turn",
+                batch.seq,
+                batch.session
+            );
             self.proposals.count_commands(commands);
             self.shared.node.commit_delay.arrived(commands, Instant::now());
             let effects = self.pending.effects();

@@ -18,13 +18,14 @@ use commands::{Handler, flags::flag, wire};
 use parking_lot::Mutex;
 use proto::v1::Batch;
 
-use super::Evaluator;
+use super::{Evaluator, wait::Event};
 use crate::{
     group::{
         execution::Executed,
         observers::Notifications,
         queues::Incoming,
         shared::{DirectReads, Shared, Thread},
+        view::DiskReads,
     },
     options::Reads,
 };
@@ -47,23 +48,14 @@ impl Lender {
         lender
     }
 
-    /// Lends an idle evaluator until one of its queues has work, or until `other_work` resolves. Every event that
-    /// an idle evaluator handles must end this wait, or it is delayed until the next tick.
+    /// Lends an idle evaluator until `event` resolves.
     ///
     /// # Panics
     /// Panics after a direct read has panicked, so that the node restarts the replica.
-    pub async fn lend(&self, evaluator: Evaluator, other_work: impl Future<Output = ()>) -> Evaluator {
-        let shared = evaluator.shared.clone();
+    pub async fn lend(&self, evaluator: Evaluator, event: impl Future<Output = Event>) -> (Evaluator, Event) {
         *self.0.lock() = Some(evaluator);
-        tokio::select! {
-            biased;
-            () = shared.inbox.ready() => {}
-            () = shared.holds.pending() => {}
-            () = shared.meta.pending() => {}
-            () = shared.restore_steps.pending() => {}
-            () = other_work => {}
-        }
-        self.0.lock().take().expect("no direct read has panicked")
+        let event = event.await;
+        (self.0.lock().take().expect("no direct read has panicked"), event)
     }
 }
 
@@ -129,10 +121,11 @@ impl Evaluator {
         }
         let state = shared.state.try_lock()?;
         let lookups = self.pending.lookups();
-        self.pending.settings().memory_only = thread == Thread::Proxy;
+        self.pending.settings().disk =
+            if thread == Thread::Proxy { DiskReads::Forbidden } else { DiskReads::Allowed };
         let executed = self.execution(&state, incoming).run();
-        self.pending.settings().memory_only = false;
-        if matches!(executed, Executed::Done { seen: 0, more: false, .. }) {
+        let disk = std::mem::take(&mut self.pending.settings().disk);
+        if disk != DiskReads::Missed && matches!(executed, Executed::Done { seen: 0, more: false, .. }) {
             return Some(executed);
         }
         self.pending.restore_lookups(lookups);

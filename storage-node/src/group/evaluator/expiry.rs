@@ -1,4 +1,4 @@
-//! Active expiry: the leader deletes expired keys through the log.
+//! The deletions that no command asks for: the leader expires and evicts keys through the log.
 
 use std::{
     collections::VecDeque,
@@ -10,7 +10,9 @@ use datatypes::{expiry::Round, kv::Savepoints as _};
 use proto::v1::Batch;
 
 use super::Evaluator;
-use crate::group::{EntrySeq, queues::Incoming, store::state::GroupState, view::Pending};
+use crate::group::{
+    EntrySeq, execution::Execution, queues::Incoming, store::state::GroupState, view::Pending,
+};
 
 /// The most expired keys that one entry deletes. An entry that writes more keys may delete as many as it
 /// writes, so that expiry keeps up with any write rate.
@@ -46,6 +48,26 @@ impl Evaluator {
         }
     }
 
+    /// Adds a slice of evictions to the pending entry if the group exceeds its share of `maxmemory`. The next slice
+    /// follows when that entry is settled.
+    pub(super) fn evict_excess(&mut self) {
+        let is_due = self.shared.meta.desired().settings.maxmemory > 0
+            && self.is_serving()
+            && self.has_room()
+            && self.proposals.is_empty()
+            && self.hold.is_none();
+        if is_due {
+            let shared = self.shared.clone();
+            self.without_batch(&shared.state.lock(), |mut execution| execution.evict_slice());
+        }
+    }
+
+    /// Runs work that belongs to no batch, and holds the replies to the blocked commands that it serves.
+    fn without_batch(&mut self, state: &GroupState, work: impl FnOnce(Execution<'_>)) {
+        work(self.execution(state, &Incoming::new(Batch::default(), Arc::default())));
+        self.hold_served();
+    }
+
     /// Locks the state and adds the deletion of expired keys to the pending entry.
     pub(super) fn expire_keys(&mut self) {
         let shared = self.shared.clone();
@@ -56,7 +78,8 @@ impl Evaluator {
     pub(super) fn expire(&mut self, state: &GroupState) {
         self.expiry.overdue = None;
         let (entry_seq, now_ms) = (self.pending.entry_seq(), self.time.now_ms());
-        if self.executor.is_loading || self.expiry.quiet_for_ms(&self.pending, now_ms).is_some() {
+        if !self.executor.slot_states.all_serve() || self.expiry.quiet_for_ms(&self.pending, now_ms).is_some()
+        {
             return;
         }
         let before = self.pending.writes();
@@ -99,12 +122,10 @@ impl Evaluator {
 
     /// Retries the commands blocked on expired keys, so that XREADGROUP fails when its stream has expired.
     fn retry_blocked(&mut self, state: &GroupState, expired: Vec<Bytes>) {
-        let has_blocked = |head: &Bytes| self.observers.blocked.is_blocked_on(head);
+        let has_blocked = |head: &Bytes| self.observers.waiting.is_blocked_on(head);
         let expired: VecDeque<_> = expired.into_iter().filter(has_blocked).collect();
         if !expired.is_empty() {
-            let empty_batch = Incoming::new(Batch::default(), Arc::default());
-            self.execution(state, &empty_batch).serve(expired);
-            self.hold_served();
+            self.without_batch(state, |mut execution| execution.serve(expired));
         }
     }
 }

@@ -7,7 +7,7 @@
 use tokio::{sync::oneshot, time::timeout_at};
 
 use super::{Evaluator, Role};
-use crate::group::shared::HoldRequest;
+use crate::group::queues::HoldRequest;
 
 /// A hold that the evaluator has accepted.
 pub(super) struct Hold {

@@ -1,4 +1,4 @@
-//! Drops proxy sessions that have been idle for too long.
+//! Finds the proxy sessions that have been idle for too long.
 //!
 //! Group time can jump when a clock is set or the next leader's clock is ahead. Durations are therefore
 //! measured by this process's monotonic clock, and only since this replica became leader.
@@ -7,7 +7,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-use super::Evaluator;
+use crate::group::store::sessions::Sessions;
 
 /// The most idle sessions that one tick drops.
 const SESSIONS_PER_TICK: usize = 1000;
@@ -41,26 +41,17 @@ impl IdleSessions {
         }
         self.samples.front().filter(|(at, _)| since(*at) >= self.period).map(|(_, time_ms)| *time_ms)
     }
-}
 
-impl Evaluator {
-    /// Drops sessions that have been idle for too long. If a session is dropped too early, a retried batch
-    /// may be executed twice.
-    pub(super) fn drop_idle_sessions(&mut self) {
-        let horizon = self.idle_sessions.sample(Instant::now(), self.time.now_ms());
-        let Some(horizon) = horizon.filter(|&horizon| horizon > self.idle_sessions.cleared_ms) else {
-            return;
-        };
-        let state = self.shared.state.lock();
-        let idle: Vec<u64> = state.sessions.idle_since(horizon).take(SESSIONS_PER_TICK).collect();
+    /// Returns the next sessions that have been idle for too long at the group time `time_ms`. If a session is
+    /// dropped too early, a retried batch may be executed twice.
+    pub fn due(&mut self, sessions: &Sessions, time_ms: u64) -> Vec<u64> {
+        let horizon = self.sample(Instant::now(), time_ms).filter(|&horizon| horizon > self.cleared_ms);
+        let Some(horizon) = horizon else { return Vec::new() };
+        let idle: Vec<u64> = sessions.idle_since(horizon).take(SESSIONS_PER_TICK).collect();
         if idle.len() < SESSIONS_PER_TICK {
-            self.idle_sessions.cleared_ms = horizon;
+            self.cleared_ms = horizon;
         }
-        for id in idle {
-            if self.session_seqs.get(id).is_none() {
-                self.pending.effects().drop_session(id);
-            }
-        }
+        idle
     }
 }
 

@@ -8,10 +8,10 @@ use super::{Evaluator, Role, time::GroupTime};
 use crate::{
     group::{
         execution::Served,
-        intake,
         machine::{self, StateMachine, leader_hint},
         queues::refused,
         shared::Shared,
+        slot_states::SlotStates,
     },
     options::Reads,
 };
@@ -36,7 +36,7 @@ impl Evaluator {
         for Served { sink, id, .. } in self.executor.take_served() {
             sink.push(refused(id, refusal, hint, 0));
         }
-        self.observers.blocked.refuse_where(|_| Some(refusal), hint, 0);
+        self.observers.waiting.refuse_where(|_| Some(refusal), hint, 0);
         // Reset the evaluator, because none of its state is valid in another leadership.
         *self = Self::new(self.shared.clone(), self.raft.clone());
     }
@@ -65,8 +65,8 @@ impl Evaluator {
         let state = shared.state.lock();
         if state.applied.log_id.is_some_and(|id| id.committed_leader_id() == leader) {
             // After a failed read, the next tick tries again.
-            let Ok(is_loading) = intake::is_loading(&state) else { return };
-            self.executor.is_loading = is_loading;
+            let Ok(slot_states) = SlotStates::applied(&state) else { return };
+            self.executor.slot_states = slot_states;
             tracing::info!(group = shared.group, term = leader.term, "this replica now leads its group");
             self.role = Role::Serving(*leader);
             self.log_format = state.applied.format;

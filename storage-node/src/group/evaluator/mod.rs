@@ -16,25 +16,25 @@ mod admission;
 mod adoption;
 mod batches;
 mod direct;
-mod eviction;
 mod expiry;
 mod hold;
 mod idle_sessions;
 mod leadership;
+mod loads;
 mod notifications;
 mod proposals;
-mod restore;
 mod suspended;
 #[cfg(test)]
 mod tests;
 mod ticks;
 mod time;
+mod wait;
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use proto::v1::Refusal;
-use raft_rocks::{CommittedLeaderId, Raft, WatchReceiver as _};
-use tokio::time::Instant;
+use raft_rocks::{CommittedLeaderId, Raft};
+use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
 use topology::Format;
 
@@ -44,17 +44,18 @@ use self::{
     expiry::ExpirySchedule,
     hold::Hold,
     idle_sessions::IdleSessions,
+    loads::HeldAnswer,
     proposals::{Outcome, Proposals},
-    restore::HeldAnswer,
     suspended::{Suspended, yield_between_slices},
     time::GroupTime,
+    wait::{Event, Room, Sources},
 };
 use super::{
     assignment::Assignment,
     execution::Executor,
     machine::StateMachine,
     observers::Observers,
-    queues::Incoming,
+    queues::{Incoming, Request},
     shared::{Phase, Shared},
     view::{EntryHeader, Pending},
 };
@@ -88,7 +89,7 @@ pub struct Evaluator {
     proposals: Proposals,
     /// The hold of an export, during which the pending entry is not proposed.
     hold: Option<Hold>,
-    /// The answers to steps of a restore that wait for their entries, oldest first.
+    /// The answers to loads that wait for their entries, oldest first.
     held_answers: VecDeque<HeldAnswer>,
     observers: Observers,
     assignment: Assignment,
@@ -121,68 +122,54 @@ impl Evaluator {
 
     /// Runs the evaluator until `stop` is cancelled or the group's Raft has shut down.
     pub async fn run(mut self, stop: CancellationToken) {
-        let mut server = self.raft.server_metrics();
-        let mut tick = std::pin::pin!(tokio::time::sleep(TICK));
+        let mut sources = Sources::new(self.shared.clone(), stop.clone(), self.raft.server_metrics());
         let mut delay_timer = std::pin::pin!(tokio::time::sleep(TICK));
-        let mut ticks_slowly = false;
         self.follow_leadership();
-        let _guard = ExitGuard { shared: self.shared.clone(), stop: stop.clone() };
+        let _guard = ExitGuard { shared: self.shared.clone(), stop };
         let lender = Lender::of(&self.shared);
         loop {
+            let room = Room { batches: self.backlog.is_empty() && self.has_room(), loads: self.has_room() };
+            let event;
             if self.is_idle() {
-                // These waits consume nothing: the branches below handle what has ended them.
-                let mut server = server.clone();
-                let other_work = async {
-                    tokio::select! {
-                        biased;
-                        () = stop.cancelled() => {}
-                        _ = server.changed() => {}
-                        () = &mut tick => {}
-                    }
-                };
-                self = lender.lend(self, other_work).await;
+                (self, event) = lender.lend(self, sources.next(room, std::future::pending())).await;
+            } else {
+                event = sources.next(room, self.progress(delay_timer.as_mut())).await;
             }
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => break,
-                // This branch precedes proposal outcomes, so that repeated refusals cannot hide a change of
-                // leader.
-                changed = server.changed() => {
-                    if changed.is_err() {
-                        break;
-                    }
+            match event {
+                Event::Stop => return self.step_down(),
+                Event::Leadership => {
                     self.follow_leadership();
-                    tick.as_mut().reset(Instant::now() + TICK);
+                    sources.tick_in(TICK);
                 }
-                outcome = self.proposals.first_outcome(), if !self.is_held() => self.on_outcome(outcome),
-                release = hold::ended(&mut self.hold) => self.end_hold(release).await,
-                request = self.shared.holds.next() => self.begin_hold(request),
-                () = self.shared.meta.changed() => {
-                    if self.is_serving() {
-                        self.adopt();
-                    }
-                }
-                () = self.shared.applied.notified(), if matches!(self.role, Role::CatchingUp(_)) => {
-                    self.serve_if_caught_up();
-                }
-                () = self.shared.inbox.ready(), if self.takes_batches() => {}
-                () = self.shared.node.commit_delay.opened(delay_timer.as_mut()), if self.has_entry() => {}
-                () = yield_between_slices(), if self.suspended.is_some() || self.can_continue_read() => {}
-                () = &mut tick => {
+                Event::Proposal(outcome) => self.on_outcome(outcome),
+                Event::HoldEnded(release) => self.end_hold(release).await,
+                Event::Applied => self.serve_if_caught_up(),
+                Event::Request(Request::Adopt) => self.adopt(),
+                Event::Request(Request::Hold(request)) => self.begin_hold(request),
+                Event::Request(Request::Load(request)) => self.load(request).await,
+                Event::Work => {}
+                Event::Tick => {
                     self.on_tick();
-                    let interval = self.tick_interval();
-                    ticks_slowly = interval > TICK;
-                    tick.as_mut().reset(Instant::now() + interval);
+                    sources.tick_in(self.tick_interval());
                 }
-                step = self.shared.restore_steps.next(), if self.takes_steps() => self.take_step(step).await,
             }
             self.work().await;
-            if ticks_slowly && self.tick_interval() <= TICK {
-                ticks_slowly = false;
-                tick.as_mut().reset(Instant::now() + TICK);
+            if sources.ticks_slowly() && self.tick_interval() <= TICK {
+                sources.tick_in(TICK);
             }
         }
-        self.step_down();
+    }
+
+    /// Resolves when the work in progress can go on. An idle evaluator has none.
+    async fn progress(&mut self, delay_timer: Pin<&mut Sleep>) -> Event {
+        tokio::select! {
+            biased;
+            outcome = self.proposals.first_outcome(), if !self.is_held() => Event::Proposal(outcome),
+            release = hold::ended(&mut self.hold) => Event::HoldEnded(release),
+            () = self.shared.applied.notified(), if matches!(self.role, Role::CatchingUp(_)) => Event::Applied,
+            () = self.shared.node.commit_delay.opened(delay_timer), if self.has_entry() => Event::Work,
+            () = yield_between_slices(), if self.suspended.is_some() || self.can_continue_read() => Event::Work,
+        }
     }
 
     fn is_serving(&self) -> bool {
@@ -192,7 +179,7 @@ impl Evaluator {
     /// Evaluates the waiting batches and proposes the pending entry.
     async fn work(&mut self) {
         self.answer_hold();
-        self.answer_steps();
+        self.answer_loads();
         if self.suspended.is_some() {
             self.resume().await;
         }
@@ -246,6 +233,7 @@ impl Evaluator {
             // leader whose proposals are refused does not spin.
             return self.step_down();
         };
+        assert!(!self.is_held(), "an entry was committed during a hold");
         let Some(entry) = self.proposals.settle_first() else { return };
         let entry_seq = entry.entry_seq;
         self.pending.settle(entry_seq, &entry.written);

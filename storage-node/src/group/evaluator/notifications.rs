@@ -2,6 +2,8 @@
 
 use std::mem::take;
 
+use proto::v1::Refusal;
+
 use super::{
     Evaluator,
     proposals::{HeldReply, InFlight},
@@ -41,6 +43,14 @@ impl Evaluator {
             self.shared.node.events.announce(self.shared.group, take(events));
         }
         send_invalidations(self.shared.group, take(invalidations));
+    }
+
+    /// Tells the clients that cache keys or wait for them that any key may have changed. Blocked commands are resent.
+    pub(super) fn invalidate_everything(&mut self) {
+        let notifications = self.pending.notifications();
+        self.observers.tracking.invalidate_all(&mut notifications.invalidations);
+        notifications.changed.flushed |= self.shared.node.events.broadcasts();
+        self.observers.waiting.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
     }
 
     /// Clears the client tracking table and notifies every stream in it that all its keys may have changed.

@@ -112,6 +112,7 @@ impl Proposals {
     /// Sends a reply once the entry `due` is settled, which may be at once.
     pub fn send_after(&mut self, due: EntrySeq, reply: HeldReply) {
         if due <= self.settled {
+            assert_eq!(reply.seq, 0, "a write is answered only after its entry");
             return reply.send();
         }
         match self.in_flight.iter_mut().find(|entry| entry.entry_seq >= due) {
@@ -147,6 +148,7 @@ impl Proposals {
     /// Removes and returns the oldest entry in flight, which Raft has applied.
     pub fn settle_first(&mut self) -> Option<InFlight> {
         let entry = self.in_flight.pop_front()?;
+        assert!(entry.entry_seq > self.settled, "entries settle in order");
         self.settled = entry.entry_seq;
         Some(entry)
     }

@@ -13,6 +13,8 @@ impl Evaluator {
     /// Checks leadership and, on the leader, adopts meta's assignment and deletes expired keys and idle
     /// sessions.
     pub(super) fn on_tick(&mut self) {
+        // RocksDB writes its memtables without notice.
+        self.shared.status.publish(&self.shared.state.lock());
         self.follow_leadership();
         if !self.is_serving() {
             self.serve_if_caught_up();
@@ -28,10 +30,15 @@ impl Evaluator {
         }
         self.advance_time();
         self.adopt();
-        self.observers.blocked.remove_closed();
+        self.observers.waiting.remove_closed();
         self.expire_keys();
-        self.reserve_usage();
-        self.drop_idle_sessions();
+        let state = self.shared.state.lock();
+        self.pending.usage().reserve(state.applied.key_counts.sum());
+        for session in self.idle_sessions.due(&state.sessions, self.time.now_ms()) {
+            if self.session_seqs.get(session).is_none() {
+                self.pending.effects().drop_session(session);
+            }
+        }
     }
 
     /// Returns the time until the next tick.
@@ -48,14 +55,14 @@ impl Evaluator {
 
     /// Returns true if no entry is in flight, no batch is suspended and no command is blocked.
     fn is_at_rest(&self) -> bool {
-        self.proposals.is_empty() && self.suspended.is_none() && self.observers.blocked.is_empty()
+        self.proposals.is_empty() && self.suspended.is_none() && self.observers.waiting.is_empty()
     }
 
     /// Refuses all waiting batches after the quorum was lost, so that proxies look for another leader. The
     /// entries in flight and the pending entry stay, and a retried write batch can still receive its reply
     /// from them.
     fn release_stuck(&mut self) {
-        self.observers.blocked.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
+        self.observers.waiting.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
         self.proposals.refuse_held(0);
         self.held_answers.clear();
         self.backlog.extend(self.shared.inbox.take());

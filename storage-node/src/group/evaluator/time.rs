@@ -8,7 +8,6 @@
 //! If group time is far ahead, a wrong clock has advanced it. A log entry then sets it back on every replica;
 //! otherwise keys would expire early until the correct clock had caught up.
 
-use proto::v1::Refusal;
 use tokio::time::Instant;
 use topology::Feature;
 
@@ -73,10 +72,7 @@ impl Evaluator {
     fn set_time_back(&mut self, ms: u64, now: Instant) {
         self.time = GroupTime::new(ms, now);
         self.pending.effects().set_time();
-        let notifications = self.pending.notifications();
-        self.observers.tracking.invalidate_all(&mut notifications.invalidations);
-        notifications.changed.flushed |= self.shared.node.events.broadcasts();
-        self.observers.blocked.refuse_where(|_| Some(Refusal::NotLeader), 0, 0);
+        self.invalidate_everything();
         // Reset the idle times of sessions and keys, which were recorded in the wrong group time.
         self.idle_sessions = IdleSessions::new(self.shared.settings.session_idle);
         self.pending.usage().clear();

@@ -1,6 +1,5 @@
 //! The loop over the commands of a batch, and its suspension when a time slice is over.
 
-use bytes::Bytes;
 use commands::{
     CommandError,
     wire::{self, Outcome},
@@ -9,7 +8,7 @@ use proto::v1::{Aside, Refusal};
 use tokio::time::Instant;
 
 use super::{Execution, Interrupted, SLICE, Step, blocking::heads, protocol, reply_of, scripts};
-use crate::group::{EntrySeq, view::Extent};
+use crate::group::{EntrySeq, queues::Reason, view::Extent};
 
 /// The bytes of replies after which a read batch yields to other work before it continues.
 const SLICE_BYTES: usize = 4 << 20;
@@ -30,8 +29,8 @@ pub enum Executed {
         /// True if further commands remain to be executed.
         more: bool,
     },
-    /// The batch's command blocks until one of the keys with these head records changes.
-    Blocked(Vec<Bytes>),
+    /// The batch has changed nothing, and must wait.
+    Waits(Reason),
     /// The batch was refused before any command ran.
     Refused(Refusal),
     /// The batch has used up its time slice and must be resumed.
@@ -147,7 +146,7 @@ impl Execution<'_> {
             let (result, seen) = match step {
                 Step::Done((Err(error), _)) if command.blocks() && self.should_block(&error, &command) => {
                     self.tracking.end_command();
-                    return Executed::Blocked(heads(&command));
+                    return Executed::Waits(Reason::Key(heads(&command)));
                 }
                 // The proxy will resend the command as a blocking one.
                 Step::Done((Err(CommandError::WouldBlock(_)), seen))
@@ -166,7 +165,7 @@ impl Execution<'_> {
             done.seen = done.seen.max(seen);
             if command.blocks() {
                 // The same command may still be blocked from an earlier attempt over a connection that broke.
-                self.observers.blocked.remove_session(batch.session);
+                self.observers.waiting.remove_session(batch.session);
             }
             match result {
                 Ok(reply) => resp::encode(&reply, protocol(&command), &mut scratch),

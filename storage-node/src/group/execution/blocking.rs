@@ -17,7 +17,10 @@ use proto::v1::Batch;
 use resp::Reply;
 
 use super::{Execution, protocol, reply_of};
-use crate::group::{EntrySeq, observers::Position, queues::ReplyQueue};
+use crate::group::{
+    EntrySeq,
+    queues::{Position, ReplyQueue},
+};
 
 /// A blocked command that has been served. Its reply is sent once the pending entry is settled.
 pub struct Served {
@@ -52,7 +55,7 @@ impl Execution<'_> {
     pub fn serve(&mut self, mut changed: VecDeque<Bytes>) {
         while let Some(head) = changed.pop_front() {
             let (mut from, mut is_gone) = (0, false);
-            while let Some(position) = self.observers.blocked.next(&head, from, is_gone) {
+            while let Some(position) = self.observers.waiting.next(&head, from, is_gone) {
                 from = position + 1;
                 let before = self.pending.writes();
                 match self.attempt(position, &head) {
@@ -81,14 +84,14 @@ impl Execution<'_> {
         let mut ready = VecDeque::new();
         if changes.flushed {
             // Retry all blocked commands, so that XREADGROUP fails if its stream was flushed.
-            let mut heads = self.observers.blocked.heads();
+            let mut heads = self.observers.waiting.heads();
             heads.sort_unstable();
             seen.extend(heads.iter().cloned());
             ready.extend(heads);
         }
         for (at, head) in changes.heads.into_iter().enumerate() {
             self.observers.watches.changed(&head);
-            let may_serve = at < changes.written && self.observers.blocked.is_blocked_on(&head);
+            let may_serve = at < changes.written && self.observers.waiting.is_blocked_on(&head);
             if may_serve && seen.insert(head.clone()) {
                 ready.push_back(head);
             }
@@ -99,7 +102,7 @@ impl Execution<'_> {
     /// Executes the blocked command at `position` again, after the key with the head record `head` has
     /// changed.
     fn attempt(&mut self, position: Position, head: &[u8]) -> Attempt {
-        let Some(blocked) = self.observers.blocked.get(position) else { return Attempt::StillBlocked };
+        let Some(blocked) = self.observers.waiting.get(position) else { return Attempt::StillBlocked };
         let encoded = blocked.batch.commands.clone();
         let Some(Ok(command)) = wire::commands(&encoded).next() else { return Attempt::StillBlocked };
         let Some(spec) = commands::by_id(command.id) else { return Attempt::StillBlocked };
@@ -119,7 +122,7 @@ impl Execution<'_> {
 
     /// Unblocks the command at `position` and adds its reply to the pending entry.
     fn reply_to(&mut self, position: Position, reply: &Reply, protocol: resp::Protocol) {
-        let Some(blocked) = self.observers.blocked.remove(position) else { return };
+        let Some(blocked) = self.observers.waiting.remove(position) else { return };
         let mut encoded = Vec::new();
         resp::encode(reply, protocol, &mut encoded);
         let mut replies = Vec::with_capacity(encoded.len() + 5);

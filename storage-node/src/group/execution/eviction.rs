@@ -94,7 +94,7 @@ impl Execution<'_> {
     }
 
     fn evict_down_to(&mut self, goal: u64, keys_max: usize) {
-        if self.used_bytes() > goal && !self.is_loading {
+        if self.used_bytes() > goal && self.slot_states.all_serve() {
             let before = self.pending.writes();
             if let Err(error) = self.evict(goal, keys_max) {
                 tracing::error!(group = self.shared.group, %error, "cannot evict keys; retrying");

@@ -15,7 +15,7 @@ mod transaction;
 use std::{sync::Arc, time::Duration};
 
 use commands::{
-    Args, CommandError, Cx, GroupCommand, Handler, Id, ScriptCommand, Spec,
+    Args, CommandError, Cx, GroupCommand, Handler, Id, Spec,
     error::NamespaceError,
     namespace::Task,
     wire::{self, Outcome, WireCommand},
@@ -40,7 +40,7 @@ use self::{
 };
 use super::{
     EntrySeq, assignment::InForce, machine::StateMachine, observers::Observers, queues::Incoming,
-    shared::Shared, store::state::GroupState, view::Pending,
+    shared::Shared, slot_states::SlotStates, store::state::GroupState, view::Pending,
 };
 
 /// The time after which a batch or transaction yields to other work, so that the node keeps sending
@@ -103,15 +103,24 @@ pub struct Executor {
     random: Random,
     /// The blocked commands that were served and whose replies the evaluator has not taken yet.
     served: Vec<Served>,
-    /// True while a restore fills the group, so that commands on its data are refused.
-    pub is_loading: bool,
+    /// The states of the slots at the end of the log.
+    pub slot_states: SlotStates,
 }
 
 impl Executor {
     pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
         let random = Random::new(shared.node.entropy.next_u64());
         let (scripts, sequences, evictor) = Default::default();
-        Self { shared, raft, scripts, sequences, evictor, random, served: Vec::new(), is_loading: false }
+        Self {
+            shared,
+            raft,
+            scripts,
+            sequences,
+            evictor,
+            random,
+            served: Vec::new(),
+            slot_states: SlotStates::default(),
+        }
     }
 
     /// Prepares one time slice of a batch, at the group time `time_ms`.
@@ -145,7 +154,7 @@ impl Executor {
             pending,
             observers,
             time_ms,
-            is_loading: self.is_loading,
+            slot_states: &self.slot_states,
             routing: Routing::new(assignment, &desired, &incoming.batch),
             limits: commands::limits::from_numbers(&incoming.batch.limits),
             disk: DiskLimit(shared.node.disk_space.bytes()),
@@ -183,7 +192,7 @@ pub struct Execution<'a> {
     observers: &'a mut Observers,
     /// The group time, in milliseconds, that all commands of this slice see.
     time_ms: u64,
-    is_loading: bool,
+    slot_states: &'a SlotStates,
     routing: Routing<'a>,
     /// The size limits of the compact encodings of collections.
     limits: EncodingLimits,
@@ -211,7 +220,7 @@ impl Execution<'_> {
         if command.db >= DATABASES_MAX {
             return Step::Done((Err(CommandError::DatabaseOutOfRange), 0));
         }
-        if self.is_loading && !works_while_loading(spec) {
+        if !self.slot_states.all_serve() && routing::reaches_loading(self.slot_states, spec, command) {
             return Step::Done((Err(CommandError::Loading), 0));
         }
         if self.routing.violates_namespaces(spec, command) {
@@ -229,7 +238,7 @@ impl Execution<'_> {
             Some(GroupCommand::Transaction) => return self.transact(command),
             Some(GroupCommand::Watch) => self.watch(command),
             Some(GroupCommand::StopWaiting) => {
-                self.observers.blocked.remove_session(session);
+                self.observers.waiting.remove_session(session);
                 return Step::Declined(Outcome::Cancelled, 0);
             }
             Some(GroupCommand::Replication) => self.replication(command),
@@ -310,16 +319,6 @@ impl Execution<'_> {
         let mut view = self.pending.view(self.state);
         let result = task.run(&mut view, &cx);
         Step::Done(view.finish(result))
-    }
-}
-
-/// Returns true if the command neither reads keys nor changes the replicated state.
-fn works_while_loading(spec: &Spec) -> bool {
-    use ScriptCommand::{Call, Eval, EvalSha, Flush, Store};
-    match spec.group_command() {
-        Some(GroupCommand::Stats | GroupCommand::Replication | GroupCommand::StopWaiting) => true,
-        Some(GroupCommand::Script(what)) => !matches!(what, Eval | EvalSha | Call | Store | Flush),
-        Some(GroupCommand::Watch | GroupCommand::Transaction | GroupCommand::Spread) | None => false,
     }
 }
 

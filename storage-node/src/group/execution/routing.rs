@@ -1,7 +1,7 @@
 //! Checks that a proxy routed its commands by the slots and namespace rules that are in force in this group.
 
 use commands::{
-    GroupCommand, Id, Reach, Spec,
+    GroupCommand, Id, Reach, ScriptCommand, Spec,
     wire::{self, FLAG_SHARD, WireCommand},
 };
 use proto::v1::{Batch, Refusal, SlotRanges};
@@ -12,6 +12,7 @@ use topology::{
 
 use crate::group::{
     assignment::{Desired, InForce},
+    slot_states::{SlotState, SlotStates},
     view::{Scope, reach},
 };
 
@@ -19,6 +20,23 @@ use crate::group::{
 /// rule. SWAPDB could move keys from a database not yet searched into one already searched.
 pub fn evades_search(rules: &Namespaces, spec: &Spec) -> bool {
     spec.id == Id::Swapdb && rules.changing().next().is_some()
+}
+
+/// Returns true if the command may access a slot that is loading.
+pub fn reaches_loading(states: &SlotStates, spec: &Spec, command: &WireCommand<'_>) -> bool {
+    use ScriptCommand::{Call, Eval, EvalSha, Flush, Store};
+    match spec.group_command() {
+        Some(GroupCommand::Stats | GroupCommand::Replication | GroupCommand::StopWaiting) => false,
+        Some(GroupCommand::Script(what)) => matches!(what, Eval | EvalSha | Call | Store | Flush),
+        Some(GroupCommand::Watch | GroupCommand::Transaction | GroupCommand::Spread) => true,
+        // The patterns of SORT name further keys.
+        None if matches!(spec.id, Id::Sort | Id::SortRo) => true,
+        None => {
+            let state_of = |at: usize| states.of(topology::slot_of(command.args[at]));
+            let mut named = spec.key_positions(&command.args).map(state_of).peekable();
+            named.peek().is_none() || named.any(|state| state == SlotState::Loading)
+        }
+    }
 }
 
 /// The group's slots and namespace rules, compared with the topology by which the proxy routed one batch.
@@ -116,5 +134,26 @@ impl<'a> Routing<'a> {
     /// Returns true if `name` is covered by a namespace rule that is in force.
     pub fn is_namespace(&self, name: &[u8]) -> bool {
         self.group.namespaces.phase_of(name) == Some(Phase::Active)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_command_that_names_all_its_keys_passes_a_loading_slot() {
+        let states = SlotStates::loading(SlotSet::from_slots([topology::slot_of(b"loading")]));
+        let reaches = |id: Id, args: &[&str]| {
+            let args = args.iter().map(|arg| arg.as_bytes()).collect();
+            reaches_loading(
+                &states,
+                id.spec(),
+                &WireCommand { id: id as u16, flags: 0, db: 0, writer: 0, args },
+            )
+        };
+        assert!(!reaches(Id::Mget, &["a", "b"]));
+        assert!(reaches(Id::Mget, &["a", "loading"]));
+        assert!(reaches(Id::Dbsize, &[]) && reaches(Id::Sort, &["a"]) && reaches(Id::Eval, &["", "1", "a"]));
     }
 }

@@ -2,17 +2,16 @@
 //!
 //! None of this is replicated. It lives in the leader's memory and ends with the leadership.
 
-mod blocked;
 mod tracking;
 mod watches;
 
 use bytes::Bytes;
 
 pub use self::{
-    blocked::{BlockedCommands, Position},
     tracking::{Invalidation, Tracking, send_invalidations, send_lost_invalidations},
     watches::Watches,
 };
+use super::queues::Waiting;
 use crate::events::{Announcement, ChangedKeys};
 
 /// The number of ticks without a lease after which another replica may be leading. A single tick is not
@@ -45,7 +44,7 @@ pub struct Notifications {
 /// The leader's tables of watched keys, blocked commands and tracked keys.
 pub struct Observers {
     pub watches: Watches,
-    pub blocked: BlockedCommands,
+    pub waiting: Waiting,
     pub tracking: Tracking,
     /// The number of consecutive ticks at which keys were tracked and the lease was missing.
     ticks_without_lease: u32,
@@ -56,7 +55,7 @@ impl Observers {
     pub fn new(generation: u64) -> Self {
         Self {
             watches: Watches::new(generation),
-            blocked: BlockedCommands::default(),
+            waiting: Waiting::default(),
             tracking: Tracking::default(),
             ticks_without_lease: 0,
         }
@@ -64,7 +63,7 @@ impl Observers {
 
     /// Returns true if no client watches, tracks or is blocked on any key.
     pub fn is_empty(&self) -> bool {
-        self.watches.is_empty() && self.blocked.is_empty() && self.tracking.is_empty()
+        self.watches.is_empty() && self.waiting.is_empty() && self.tracking.is_empty()
     }
 
     /// Invalidates the cached copies and the watches of keys that expiry has deleted.

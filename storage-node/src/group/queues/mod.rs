@@ -1,9 +1,11 @@
-//! The queues between the streams of proxies and a group's evaluator: batches in, replies out.
+//! The queues around a group's evaluator: batches and requests in, batches that wait, replies out.
 
+mod control;
 mod inbox;
-mod intake;
 mod replies;
+mod waiting;
 
+pub use control::{Control, HoldRequest, LoadAnswer, LoadRequest, LoadTarget, Request};
 pub use inbox::{Inbox, Incoming, add_sink, refused};
-pub use intake::{RestoreStep, RestoreSteps, StepAnswer};
 pub use replies::ReplyQueue;
+pub use waiting::{Position, Reason, Waiting};

@@ -3,7 +3,6 @@
 mod archived;
 mod checkpoints;
 mod cut_off;
-mod freeze;
 mod membership;
 mod space;
 #[cfg(test)]
@@ -14,31 +13,26 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use anyhow::Context;
 use daemon::env::Env;
 use futures::FutureExt as _;
-use proto::v1::RestoreRequest;
 use raft_rocks::{GroupLog, LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
-use tokio::{
-    sync::{Notify, oneshot},
-    time::Instant,
-};
+use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use self::checkpoints::Checkpoints;
 pub use self::{archived::ArchivedIndexes, cut_off::CutOff};
 use super::{
-    assignment::{Desired, MetaLink},
+    assignment::Desired,
     evaluator::Evaluator,
-    intake,
-    machine::{self, Blocking, StateMachine},
-    queues::{Incoming, StepAnswer},
-    shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared},
+    machine::{self, Blocking, FlushPermit, StateMachine},
+    queues::{Incoming, Request},
+    shared::{CommitDelay, DiskSpace, NodeServices, Phase, Settings, Shared, Summary},
     store::{memory::Budget, state::GroupState},
 };
 use crate::{
     engine::Engine,
     events::Hub,
     faults::Faults,
-    node::group_dir,
     options::{Options, Reads},
+    paths::group_dir,
 };
 
 /// The number of entries that a replica may lag behind and still count as up to date.
@@ -49,6 +43,20 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time without a message from the leader after which a follower counts as disconnected.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
+/// The resources of the thread on which replicas run. Its groups share their syncs and messages.
+#[derive(Clone)]
+pub struct Worker {
+    pub log: LogStore,
+    pub peers: Peers,
+    pub commit_delay: Arc<CommitDelay>,
+}
+
+impl Worker {
+    pub fn new(log: LogStore, peers: Peers) -> Self {
+        Self { log, peers, commit_delay: Arc::new(CommitDelay::new(Instant::now())) }
+    }
+}
+
 /// The settings and services that all replicas of a node share.
 #[derive(Clone)]
 pub struct ReplicaConfig {
@@ -57,15 +65,13 @@ pub struct ReplicaConfig {
     pub engine: Engine,
     /// The node's memory budget for changes that are not in RocksDB yet.
     pub delta: Arc<Budget>,
-    pub log: LogStore,
-    pub peers: Peers,
+    pub worker: Worker,
     pub registry: Registry,
     pub blocking: Blocking,
     pub disk_space: Arc<DiskSpace>,
     /// Notified when a replica has something new to report to meta.
     pub report: Arc<Notify>,
     pub events: Arc<Hub>,
-    pub commit_delay: Arc<CommitDelay>,
     pub archived: Arc<ArchivedIndexes>,
     pub faults: Faults,
 }
@@ -79,7 +85,7 @@ impl ReplicaConfig {
             disk_space: self.disk_space.clone(),
             delta_share: self.delta.share(),
             events: self.events.clone(),
-            commit_delay: self.commit_delay.clone(),
+            commit_delay: self.worker.commit_delay.clone(),
         }
     }
 }
@@ -104,15 +110,22 @@ impl Replica {
         let db = config.engine.open(group).context("open the group's database")?;
         let state = GroupState::open(db)?;
         let cut_off = CutOff::load(&group_dir(&options.data_dir, group), replica)?;
-        let (meta, settings) = (MetaLink::new(config.report.clone()), Settings::new(options, config.faults));
-        let shared = Arc::new(Shared::new(group, replica, state, meta, settings, config.node_services()));
+        let settings = Settings::new(options, config.faults);
+        let shared = Arc::new(Shared::new(
+            group,
+            replica,
+            state,
+            config.report.clone(),
+            settings,
+            config.node_services(),
+        ));
         let stop = CancellationToken::new();
         let machine = StateMachine::new(shared.clone(), config.engine.clone(), config.blocking, stop.clone());
-        let log = config.log.group(group);
+        let log = config.worker.log.group(group);
         let voted_before = log.has_history();
         let timings = options.timings();
         let raft_config = raft_config(timings);
-        let raft = Raft::new(replica, raft_config, config.peers.network(group), log, machine.clone())
+        let raft = Raft::new(replica, raft_config, config.worker.peers.network(group), log, machine.clone())
             .await
             .context("start Raft")?;
         let quiet = timings.election_max;
@@ -128,7 +141,7 @@ impl Replica {
         tokio::spawn(checkpoints.run(stop.clone()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(machine.clone().ensure_slot_counts()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(space::run(shared.clone(), machine.clone())));
-        let (log, registry) = (config.log.clone(), config.registry.clone());
+        let (log, registry) = (config.worker.log.clone(), config.registry.clone());
         Ok(Self { shared, raft, machine, log, registry, stop, changing: Arc::default(), cut_off })
     }
 
@@ -140,15 +153,22 @@ impl Replica {
         self.shared.inbox.push(incoming);
     }
 
-    /// Queues a step of a restore. The channel closes unanswered if this replica does not lead until the step is
-    /// committed.
-    pub fn submit_step(&self, request: RestoreRequest) -> oneshot::Receiver<StepAnswer> {
-        self.shared.restore_steps.push(request)
+    pub fn request(&self, request: Request) {
+        self.shared.request(request);
     }
 
-    /// Returns true if the applied state says that a restore is filling the group.
-    pub fn is_loading(&self) -> bool {
-        intake::is_loading(&self.shared.state.lock()).unwrap_or(false)
+    pub fn summary(&self) -> Summary {
+        self.shared.status.summary()
+    }
+
+    /// Returns true if a RocksDB read or write has failed since the last call.
+    pub fn take_disk_failure(&self) -> bool {
+        self.shared.status.take_disk_failure()
+    }
+
+    /// Waits for a running flush and blocks further ones. Returns `None` if the last flush has failed.
+    pub async fn flush_permit(&self) -> Option<FlushPermit> {
+        self.machine.flush_permit().await
     }
 
     pub fn set_desired(&self, desired: Desired) {

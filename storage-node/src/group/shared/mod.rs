@@ -3,7 +3,6 @@
 
 mod commit_delay;
 mod disk_space;
-mod hold;
 mod settings;
 mod status;
 
@@ -14,14 +13,20 @@ use parking_lot::Mutex;
 use raft_rocks::NodeHealth;
 use tokio::sync::Notify;
 
+use self::status::Status;
 pub use self::{
-    commit_delay::CommitDelay, disk_space::DiskSpace, hold::HoldRequest, settings::Settings, status::Phase,
+    commit_delay::CommitDelay,
+    disk_space::DiskSpace,
+    settings::Settings,
+    status::{Phase, Summary},
 };
-use self::{hold::HoldRequests, status::Status};
 use super::{
     assignment::MetaLink,
-    queues::{Inbox, Incoming, RestoreSteps},
-    store::{memory::Share, state::GroupState},
+    queues::{Control, Inbox, Incoming, Request},
+    store::{
+        memory::Share,
+        state::{Applied, GroupState},
+    },
 };
 use crate::events::Hub;
 
@@ -66,15 +71,14 @@ pub struct Shared {
     pub replica: u64,
     /// The replicated state. The lock is held while a batch is evaluated or an entry is applied, never across
     /// an await. Besides the node's thread, only direct reads take it.
-    pub state: Mutex<GroupState>,
+    pub(super) state: Mutex<GroupState>,
     pub meta: MetaLink,
     pub stats: GroupStats,
     /// Notified whenever log entries have been applied to the state.
     pub(super) applied: Notify,
     pub(super) inbox: Inbox,
-    pub(super) restore_steps: RestoreSteps,
+    pub(super) control: Arc<Control>,
     pub(super) direct_reads: OnceLock<Weak<dyn DirectReads>>,
-    pub(super) holds: HoldRequests,
     pub(super) settings: Settings,
     pub(super) node: NodeServices,
     pub(super) status: Status,
@@ -84,23 +88,24 @@ impl Shared {
     pub(super) fn new(
         group: u64,
         replica: u64,
-        state: GroupState,
-        meta: MetaLink,
+        mut state: GroupState,
+        report: Arc<Notify>,
         settings: Settings,
         node: NodeServices,
     ) -> Self {
-        let (stats, applied, inbox, holds, status) = Default::default();
+        let control = Arc::<Control>::default();
+        let status = Status::default();
+        status.attach(&mut state);
         Self {
             group,
             replica,
             state: Mutex::new(state),
-            meta,
-            stats,
-            applied,
-            inbox,
-            restore_steps: RestoreSteps::default(),
+            meta: MetaLink::new(control.clone(), report),
+            stats: GroupStats::default(),
+            applied: Notify::new(),
+            inbox: Inbox::default(),
+            control,
             direct_reads: OnceLock::new(),
-            holds,
             settings,
             node,
             status,
@@ -121,6 +126,15 @@ impl Shared {
         if was_serving != is_serving {
             self.meta.request_report();
         }
+    }
+
+    pub fn request(&self, request: Request) {
+        self.control.push(request);
+    }
+
+    /// Returns the applied record. Waits for the state's lock.
+    pub fn applied(&self) -> Applied {
+        self.state.lock().applied.clone()
     }
 
     /// Executes and answers a short read on the calling thread if the evaluator is idle. Returns any other batch.

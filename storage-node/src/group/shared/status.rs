@@ -1,6 +1,34 @@
-//! The leadership status of a replica, which its evaluator publishes and other tasks read without a lock.
+//! The status that a replica publishes, so that other tasks and threads never wait for its state's lock.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
+};
+
+use parking_lot::Mutex;
+
+use crate::group::{
+    assignment::libraries,
+    slot_states::{MARKER_KEY, SlotStates},
+    store::state::GroupState,
+};
+
+/// The figures of a replica's applied state.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Summary {
+    /// The index of the last applied entry; `None` before the first.
+    pub applied_index: Option<u64>,
+    pub keys: u64,
+    pub sessions: u64,
+    /// The bytes that count towards `maxmemory`.
+    pub stored_bytes: u64,
+    /// The estimated bytes in memory that will be written to the disk.
+    pub bytes_to_flush: u64,
+    pub slots_version: u64,
+    pub libraries_version: u64,
+    /// True if a slot is loading.
+    pub is_loading: bool,
+}
 
 /// The phase of a replica's evaluator, as other tasks see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,14 +46,58 @@ impl Phase {
     const ALL: [Self; 3] = [Self::NotServing, Self::Serving, Self::Failed];
 }
 
-/// The published phase of a replica, and the last term in which it gave up leadership.
+/// The published status of a replica.
 #[derive(Default)]
 pub struct Status {
     phase: AtomicU8,
+    /// The last term in which the replica gave up leadership.
     handed_over_term: AtomicU64,
+    /// The mutex is held only to copy the value.
+    summary: Mutex<Summary>,
+    /// True if a RocksDB read or write has failed since the flag was last taken.
+    has_disk_failed: Arc<AtomicBool>,
 }
 
 impl Status {
+    pub fn summary(&self) -> Summary {
+        *self.summary.lock()
+    }
+
+    /// Begins to publish a state that was just opened.
+    pub fn attach(&self, state: &mut GroupState) {
+        state.has_disk_failed = self.has_disk_failed.clone();
+        self.update(state, true);
+    }
+
+    /// Publishes the state after a change. The caller holds its lock.
+    pub fn publish(&self, state: &GroupState) {
+        self.update(state, false);
+    }
+
+    fn update(&self, state: &GroupState, is_new: bool) {
+        let earlier = self.summary();
+        // A record that is not in memory has not changed, and is not worth a read for each entry.
+        let may_differ = |key| is_new || state.is_recent(key);
+        let libraries_version =
+            may_differ(&libraries::VERSION_KEY).then(|| libraries::applied_version(state));
+        let slot_states = may_differ(MARKER_KEY).then(|| SlotStates::applied(state).unwrap_or_default());
+        *self.summary.lock() = Summary {
+            applied_index: state.applied.log_id.map(|id| id.index),
+            keys: state.applied.key_counts.sum(),
+            sessions: state.sessions.len() as u64,
+            stored_bytes: state.sizes.total().max(0).cast_unsigned(),
+            bytes_to_flush: state.bytes_to_flush(),
+            slots_version: state.applied.slots_version,
+            libraries_version: libraries_version.unwrap_or(earlier.libraries_version),
+            is_loading: slot_states.map_or(earlier.is_loading, |states| !states.all_serve()),
+        };
+    }
+
+    /// Returns true if a RocksDB read or write has failed since the last call.
+    pub fn take_disk_failure(&self) -> bool {
+        self.has_disk_failed.swap(false, Relaxed)
+    }
+
     pub fn phase(&self) -> Phase {
         Phase::ALL[usize::from(self.phase.load(Relaxed))]
     }

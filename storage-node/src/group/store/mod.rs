@@ -11,7 +11,7 @@ pub mod memory;
 pub mod patch;
 mod range_cache;
 mod scan;
-mod sessions;
+pub mod sessions;
 pub mod sizes;
 pub mod state;
 

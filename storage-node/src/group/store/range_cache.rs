@@ -90,7 +90,7 @@ impl RangeCache {
 /// cache.
 fn load(db: &GroupDb, from: &[u8], to: &[u8]) -> Result<Option<(Pairs, usize)>, EngineError> {
     let (mut pairs, mut bytes) = (Pairs::new(), 0);
-    let mut stored = db.range(from, to);
+    let mut stored = db.reader().range(from, to);
     while let Some((key, value)) = stored.item() {
         bytes += PAIR_BYTES + key.len() + value.len();
         if bytes > RANGE_BYTES_MAX {
@@ -125,8 +125,8 @@ impl<'a> StoredCursor<'a> {
     ) -> Self {
         let Some(pairs) = cached else {
             return match direction {
-                Direction::Forward => Self::Disk(db.range(from, to), direction),
-                Direction::Backward => Self::Disk(db.range_back(from, to), direction),
+                Direction::Forward => Self::Disk(db.reader().range(from, to), direction),
+                Direction::Backward => Self::Disk(db.reader().range_back(from, to), direction),
             };
         };
         let mut rest = pairs.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)));

@@ -106,7 +106,7 @@ impl SlotSizes {
         let slots = usize::from(SLOT_COUNT);
         let (bytes, standings) = (vec![0; slots], vec![Standing::Exact; slots]);
         let mut sizes = Self { bytes, standings, total: 0, unmeasured: 0, dirty: 0 };
-        let mut pages = db.range(&PREFIX, &INDEX_KEY);
+        let mut pages = db.reader().range(&PREFIX, &INDEX_KEY);
         while let Some((&[_, _, page], value)) = pages.item() {
             let slots = (usize::from(page) * PAGE_SLOTS..slots).take(PAGE_SLOTS);
             for (slot, &[bytes @ .., unmeasured]) in slots.zip(value.as_chunks::<SLOT_BYTES>().0) {
@@ -220,7 +220,7 @@ impl<'a> Measurement<'a> {
     /// Begins to measure a RocksDB that holds the state of `applied_index`.
     pub fn begin(db: &'a GroupDb, applied_index: u64) -> Result<Self, EngineError> {
         let all = key::all_slots();
-        Ok(Self { pairs: db.range(&all.from, &all.to), stored: SlotSizes::load(db, applied_index)? })
+        Ok(Self { pairs: db.reader().range(&all.from, &all.to), stored: SlotSizes::load(db, applied_index)? })
     }
 
     /// Returns the actual size minus the stored one for each of `slots`, or nothing if it was stopped. Blocks the

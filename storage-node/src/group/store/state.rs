@@ -126,8 +126,8 @@ pub struct GroupState {
     /// The index of the last entry whose effects RocksDB holds.
     stored_index: u64,
     range_cache: RangeCache,
-    /// True if a RocksDB read or write has failed since the flag was last taken.
-    has_disk_failed: AtomicBool,
+    /// The flag that is set when a RocksDB read or write fails.
+    pub has_disk_failed: Arc<AtomicBool>,
     pub applied: Applied,
     pub sessions: Sessions,
     pub sizes: SlotSizes,
@@ -219,7 +219,7 @@ impl GroupState {
 
     /// Applies an entry that carries no effects (blank, membership).
     pub fn apply_blank(&mut self, log_id: LogId, membership: Option<StoredMembership>) {
-        debug_assert!(self.stored_index <= log_id.index, "stored ≤ applied must hold");
+        assert!(self.stored_index <= log_id.index, "stored ≤ applied must hold");
         self.applied.log_id = Some(log_id);
         if let Some(membership) = membership {
             self.applied.membership = membership;
@@ -230,7 +230,7 @@ impl GroupState {
     /// evaluated in another term is skipped.
     pub fn apply(&mut self, log_id: LogId, entry: &Bytes) -> Result<(), StateError> {
         let index = log_id.index;
-        debug_assert!(self.stored_index <= index, "stored ≤ applied must hold");
+        assert!(self.stored_index <= index, "stored ≤ applied must hold");
         let malformed = |source| StateError::Entry { index, source };
         let effects = Effects::decode(entry).map_err(malformed)?;
         let term = log_id.committed_leader_id().term;
@@ -370,11 +370,6 @@ impl GroupState {
         self.has_disk_failed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if a RocksDB read or write has failed since the last call.
-    pub fn take_disk_failure(&self) -> bool {
-        self.has_disk_failed.swap(false, Ordering::Relaxed)
-    }
-
     /// Returns the estimated bytes of state that are still in memory and will be written to the disk.
     pub fn bytes_to_flush(&self) -> u64 {
         let frozen = self.frozen.unflushed().map_or(0, Layer::bytes);
@@ -434,11 +429,11 @@ impl GroupState {
     /// Records that the frozen layer has been written to RocksDB.
     pub fn finish_flush(&mut self) {
         if let Frozen::Flushing(layer, job) = &self.frozen {
-            debug_assert!(self.stored_index <= job.applied.index(), "a flush must not move RocksDB back");
+            assert!(self.stored_index <= job.applied.index(), "a flush must not move RocksDB back");
             self.stored_index = job.applied.index();
             self.frozen = Frozen::Flushed(layer.clone());
         }
-        debug_assert!(self.stored_index <= self.applied.index(), "stored ≤ applied must hold");
+        assert!(self.stored_index <= self.applied.index(), "stored ≤ applied must hold");
         self.range_cache.clear();
     }
 
@@ -497,7 +492,7 @@ fn session_key(id: u64) -> Bytes {
 
 fn load_sessions(db: &GroupDb) -> Result<Sessions, StateError> {
     let mut sessions = Sessions::default();
-    let mut stored = db.range(&SESSION_PREFIX, &SESSION_END);
+    let mut stored = db.reader().range(&SESSION_PREFIX, &SESSION_END);
     while let Some((key, value)) = stored.item() {
         let id = key.get(2..).and_then(|id| id.try_into().ok()).map(u64::from_be_bytes);
         let id = id.ok_or_else(|| StateError::Record("session key".to_owned()))?;

@@ -28,6 +28,7 @@ use self::{
 };
 pub use self::{
     memory_quota::default_command_bytes,
+    overlay::DiskReads,
     overlay::{Lookups, ViewSettings},
     pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry, Written},
     scope::{Scope, reach},
@@ -220,7 +221,7 @@ impl<'a> View<'a> {
 
     /// Saves the view's state between two commands of a script.
     pub fn pause(self) -> Paused {
-        debug_assert!(self.marks.is_empty(), "within a command");
+        assert!(self.marks.is_empty(), "within a command");
         let Self { entry_seq, undo, counts, start, latest_before, overfull, .. } = self;
         let seen = self.seen.get();
         Paused { entry_seq, seen, undo, counts, start, latest_before, overfull }
@@ -336,8 +337,8 @@ impl<'a> View<'a> {
         if self.overfull {
             return self.fail_overfull();
         }
-        if self.overlay.settings.memory_only {
-            return self.fail_slow();
+        if self.overlay.settings.disk != DiskReads::Allowed {
+            return self.fail_not_cached();
         }
         if !self.overlay.layer.is_empty() {
             // Any uncommitted write may lie in the range, so the scan depends on the latest entry.
@@ -366,10 +367,10 @@ impl<'a> View<'a> {
         Err(StoreError::LimitExceeded)
     }
 
-    /// Fails a read that [`ViewSettings::memory_only`] forbids.
-    fn fail_slow<T>(&mut self) -> Result<T, StoreError> {
-        self.depend_on(self.entry_seq);
-        self.fail_overfull()
+    /// Fails a read that [`DiskReads`] forbids.
+    fn fail_not_cached<T>(&mut self) -> Result<T, StoreError> {
+        self.overlay.settings.disk = DiskReads::Missed;
+        Err(StoreError::NotCached)
     }
 
     fn unreadable(&self, error: EngineError) -> StoreError {
@@ -423,10 +424,12 @@ impl Kv for View<'_> {
                 self.depend_on(tag.entry_seq);
                 (value, Some(tag.position))
             }
-            Found::Below if self.overlay.settings.memory_only => match self.state.get_from_memory(key) {
-                Some(value) => (value, None),
-                None => return self.fail_slow(),
-            },
+            Found::Below if self.overlay.settings.disk != DiskReads::Allowed => {
+                match self.state.get_from_memory(key) {
+                    Some(value) => (value, None),
+                    None => return self.fail_not_cached(),
+                }
+            }
             Found::Below => (self.state.get(key).map_err(|error| self.unreadable(error))?, None),
         };
         self.overlay.lengths.replace(key, value.as_ref().map(Bytes::len));
@@ -445,8 +448,8 @@ impl Kv for View<'_> {
     }
 
     fn expect_scans(&mut self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
-        if self.overlay.settings.memory_only {
-            return self.fail_slow();
+        if self.overlay.settings.disk != DiskReads::Allowed {
+            return self.fail_not_cached();
         }
         self.state.expect_scans(from, to).map_err(|error| self.unreadable(error))
     }

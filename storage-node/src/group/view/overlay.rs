@@ -42,9 +42,19 @@ pub struct ViewSettings {
     pub is_bounded: bool,
     /// True if the current command does not update the idle time of its keys.
     pub no_touch: bool,
-    /// True if a read fails unless it is of one short value that is in memory. The command then counts as
-    /// depending on the pending entry.
-    pub memory_only: bool,
+    pub disk: DiskReads,
+}
+
+/// The permission of commands to wait for the disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum DiskReads {
+    #[default]
+    Allowed,
+    /// A read fails with [`StoreError::NotCached`](datatypes::StoreError::NotCached) unless it is of one short value
+    /// that is in memory.
+    Forbidden,
+    /// Disk reads are forbidden, and a read has failed for that reason. The replies since then are void.
+    Missed,
 }
 
 /// The numbers of key lookups that found a key and that found none, for INFO.

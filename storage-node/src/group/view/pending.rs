@@ -111,7 +111,7 @@ impl Pending {
 
     /// Begins a transaction: the commands that follow can be rolled back together.
     pub fn begin_transaction(&mut self, state: &GroupState) {
-        debug_assert!(!self.is_in_transaction(), "transactions do not nest");
+        assert!(!self.is_in_transaction(), "transactions do not nest");
         self.overlay.transaction = Some(self.view(state).pause());
     }
 

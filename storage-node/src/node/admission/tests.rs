@@ -111,7 +111,7 @@ impl Node {
         let admission = Admission::new(&options, &env, OwnCluster::default(), "h:1", Faults::default());
         let node = Self { meta, admission: Arc::new(admission.expect("options")), place };
         assert_eq!(node.admitted().await.approval, Approval::New);
-        fs::create_dir(node.dir().join(data_dir::LOG)).expect("created");
+        fs::create_dir(node.dir().join(crate::paths::LOG)).expect("created");
         assert!(node.meta.apply(&Command::Bootstrap { groups: 1 }));
         node
     }
@@ -152,7 +152,7 @@ async fn until_admitted(starting: JoinHandle<anyhow::Result<Admitted>>) -> Admit
 }
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to.join(data_dir::LOG)).expect("created");
+    fs::create_dir_all(to.join(crate::paths::LOG)).expect("created");
     fs::copy(from.join("identity.json"), to.join("identity.json")).expect("copied");
 }
 
@@ -198,8 +198,8 @@ async fn data_that_was_given_up_is_moved_aside() {
     assert!(node.meta.apply(&Command::GiveUpStore { store }));
     let admitted = node.admitted().await;
     assert!(admitted.approval == Approval::New && admitted.data_dir.identity().store_id != store.0);
-    assert!(!node.dir().join(data_dir::LOG).exists());
-    assert!(node.dir().join("replaced").join(data_dir::LOG).exists());
+    assert!(!node.dir().join(crate::paths::LOG).exists());
+    assert!(node.dir().join("replaced").join(crate::paths::LOG).exists());
     drop(admitted);
     assert_eq!(node.admitted().await.approval, Approval::Existing, "it keeps the new directory");
 }

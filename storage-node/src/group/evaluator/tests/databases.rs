@@ -47,7 +47,7 @@ impl Leader {
     }
 
     async fn call(&self, client: Client<'_>, via: Via, id: Id, args: &[&str]) -> String {
-        let flags = if matches!(client, Client::Plain) { FLAG_ANY_SLOTS } else { 0 };
+        let flags = if matches!(client, Client::Plain) { commands::wire::FLAG_ANY_SLOTS } else { 0 };
         let announced = if let Client::Cluster(slots) = client { Some(ranges(slots)) } else { None };
         let name = id.spec().full_name.to_uppercase();
         let script = format!("return redis.call('{name}', unpack(ARGV))");
@@ -80,7 +80,7 @@ impl Leader {
 
     /// Restricts the group to these slots and waits until that is applied.
     async fn restrict(&self, slots: SlotSet) {
-        self.replica.set_desired(Desired { version: 2, format: 1, slots, ..Desired::default() });
+        self.replica.set_desired(Desired { version: 2, format: Format(1), slots, ..Desired::default() });
         until(|| self.replica.shared().state.lock().applied.slots_version == 2).await;
     }
 }
@@ -213,13 +213,13 @@ async fn slots_are_counted_when_the_cluster_has_left_the_first_format() {
     let share = &shares()[1];
     let is_counted = || {
         let applied = &leader.replica.shared().state.lock().applied;
-        (applied.format, applied.slots_counted)
+        (applied.format.0, applied.slots_counted)
     };
     assert_eq!(is_counted(), (0, false), "the cluster still writes format 0");
     let scanned = leader.count(Client::Cluster(share), Via::Alone).await;
     leader.replica.set_desired(Desired {
         version: 2,
-        format: 1,
+        format: Format(1),
         slots: SlotSet::all(),
         ..Desired::default()
     });

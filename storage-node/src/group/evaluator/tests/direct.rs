@@ -71,7 +71,7 @@ async fn an_expired_key_is_left_to_the_log() {
 #[tokio::test]
 async fn a_lent_evaluator_still_holds_and_stops() {
     let leader = Leader::start().await;
-    let prepared = leader.replica.prepare_freeze().await.unwrap();
+    let prepared = crate::transfer::freeze::Prepared::to_freeze(&leader.replica).await.unwrap();
     leader.lent().await;
     assert!(prepared.hold(TIMEOUT).await.unwrap().release().await.is_some());
     leader.lent().await;

@@ -3,7 +3,7 @@
 mod databases;
 mod direct;
 mod hold;
-mod restore;
+mod loads;
 mod time;
 mod transactions;
 
@@ -461,7 +461,7 @@ async fn a_leader_flags_a_failed_database_write() {
     let data_dir = leader.dir.path();
     std::fs::rename(data_dir.join("groups"), data_dir.join("elsewhere")).unwrap();
     leader.write(5, Id::Set, &["k", "v"]).await;
-    until(|| leader.replica.shared().state.lock().take_disk_failure()).await;
+    until(|| leader.replica.take_disk_failure()).await;
 }
 
 /// A stream ends when its proxy is gone or has opened another stream; its queued batches must then be

@@ -74,5 +74,5 @@ async fn time_is_not_set_back_while_there_are_earlier_builds() {
     leader.clock.0.store(right_ms, Ordering::Relaxed);
     leader.write(6, Id::Set, &["k", "w"]).await;
     assert!(leader.time_ms() >= right_ms + HOUR_MS);
-    assert_eq!(leader.replica.shared().state.lock().applied.format, 1);
+    assert_eq!(leader.replica.shared().state.lock().applied.format.0, 1);
 }

@@ -48,7 +48,13 @@ async fn only_the_messages_of_committed_scripts_get_turns() {
     let (here, there) = (SlotSet::share(0, 2), SlotSet::share(1, 2));
     let groups = Arc::new(vec![(1, here.clone()), (2, there)]);
     let format = topology::FORMAT;
-    leader.replica.set_desired(Desired { version: 2, format, slots: here, groups, ..Desired::default() });
+    leader.replica.set_desired(Desired {
+        version: 2,
+        format: Format(format),
+        slots: here,
+        groups,
+        ..Desired::default()
+    });
     until(|| leader.replica.shared().state.lock().applied.slots_version == 2).await;
     leader.replica.shared().node.disk_space.set(128 << 10);
     // The key `b` is in this group, and the channel `a` in the other.

@@ -79,12 +79,16 @@ impl Scripts {
 }
 
 impl Executor {
-    /// Stores scripts from a backup, as SCRIPT LOAD does but without compiling them.
-    pub fn store_scripts(&mut self, view: &mut dyn KvMut, bodies: &[Bytes]) -> Result<(), StoreError> {
-        // The known digests are forgotten, because the caller may roll back, and storing may evict other scripts.
-        let mut digests = std::mem::take(&mut self.scripts.digests);
-        bodies.iter().try_for_each(|body| digests.store(view, &sha1_hex(body), body))
+    /// Forgets which scripts are stored, after others may have replaced them.
+    pub fn forget_stored_scripts(&mut self) {
+        self.scripts.digests = cache::StoredDigests::default();
     }
+}
+
+/// Stores scripts as SCRIPT LOAD does, but without compiling them.
+pub fn store_scripts(view: &mut dyn KvMut, bodies: &[Bytes]) -> Result<(), StoreError> {
+    let mut digests = cache::StoredDigests::default();
+    bodies.iter().try_for_each(|body| digests.store(view, &sha1_hex(body), body))
 }
 
 /// A script that is paused between two time slices.

@@ -243,7 +243,7 @@ impl SlotCounts {
     /// Loads the counts from RocksDB.
     pub fn load(db: &GroupDb) -> Result<Self, EngineError> {
         let mut counts = Self::default();
-        let mut stored = db.range(&PREFIX, &PREFIX_END);
+        let mut stored = db.reader().range(&PREFIX, &PREFIX_END);
         while let Some((key, value)) = stored.item() {
             if let &[_, _, db, page] = key
                 && let Some(page) = counts.0[index_of(db)].pages.get_mut(usize::from(page))

@@ -32,7 +32,7 @@ pub struct Recount<'a> {
 impl<'a> Recount<'a> {
     pub fn begin(db: &'a GroupDb) -> Result<Self, EngineError> {
         let all = key::all_slots();
-        Ok(Self { pairs: db.range(&all.from, &all.to), stored: SlotCounts::load(db)? })
+        Ok(Self { pairs: db.reader().range(&all.from, &all.to), stored: SlotCounts::load(db)? })
     }
 
     /// Returns, for each slot, the actual number of keys minus the stored count. Blocks the thread until all

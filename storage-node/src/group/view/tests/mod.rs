@@ -617,6 +617,9 @@ fn a_failed_disk_read_is_flagged() {
     let mut view = world.view();
     assert!(view.get(&key(1)).is_err());
     view.discard();
-    assert!(world.state.take_disk_failure());
-    assert!(!world.state.take_disk_failure(), "a failure is reported once");
+    assert!(world.state.has_disk_failed.swap(false, std::sync::atomic::Ordering::Relaxed));
+    assert!(
+        !world.state.has_disk_failed.swap(false, std::sync::atomic::Ordering::Relaxed),
+        "a failure is reported once"
+    );
 }

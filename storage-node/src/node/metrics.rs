@@ -12,11 +12,8 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::{
-    backup::Backups,
-    group::Replica,
-    node::{Replicas, disk},
-};
+use super::disk;
+use crate::{backup::Backups, group::Replica, replicas::Replicas};
 
 pub fn registry(
     replicas: Replicas,
@@ -123,13 +120,11 @@ const READINGS: [Reading; 9] = [
         |r| u64::from(r.votes()),
     ),
     gauge("miraft_storage_group_applied_index", "Index of the last entry applied", |r| {
-        r.shared().state.lock().applied.index()
+        r.summary().applied_index.unwrap_or(0)
     }),
-    gauge("miraft_storage_group_keys", "Keys of the group, all databases", |r| {
-        r.shared().state.lock().applied.key_counts.sum()
-    }),
+    gauge("miraft_storage_group_keys", "Keys of the group, all databases", |r| r.summary().keys),
     gauge("miraft_storage_group_sessions", "Proxy sessions in the exactly-once table", |r| {
-        r.shared().state.lock().sessions.len() as u64
+        r.summary().sessions
     }),
     gauge("miraft_storage_group_log_bytes", "Bytes of log that the group still needs", |r| r.log_bytes()),
     counter("miraft_storage_group_expired_keys", "Keys deleted because they had expired", |r| {
@@ -141,7 +136,7 @@ const READINGS: [Reading; 9] = [
     gauge(
         "miraft_storage_group_stored_bytes",
         "Bytes of keys and values that count towards maxmemory",
-        |r| r.shared().state.lock().sizes.total().max(0).cast_unsigned(),
+        |r| r.summary().stored_bytes,
     ),
 ];
 

@@ -10,7 +10,7 @@ use anyhow::Context;
 use crate::{
     engine::Engine,
     group::{applied_record, is_applied_record, is_size_record},
-    node::GROUPS,
+    paths::GROUPS,
 };
 
 /// A summary of the data of one replica. Replicas that applied the same log entries have equal summaries.
@@ -51,7 +51,7 @@ fn of_group(engine: &Engine, group: u64) -> anyhow::Result<GroupContents> {
     let (applied_index, applied) = applied_record(&db)?;
     let (mut pairs, mut digest) = (0, DefaultHasher::new());
     applied.hash(&mut digest);
-    let mut stored = db.range(&[], &[0xFF; 16]);
+    let mut stored = db.reader().range(&[], &[0xFF; 16]);
     while let Some(pair) = stored.item() {
         // Each replica measures sizes at its own pace.
         if !is_applied_record(pair.0) && !is_size_record(pair.0) {

@@ -17,10 +17,10 @@ use proto::{
 use tonic::{Request, Response, Status, Streaming};
 use topology::notifications;
 
-use super::{Hub, Kind, Origin, outbox::Outbox, turns::Turns};
 use crate::{
-    node::Replicas,
-    proxy_stream::{ProxyStream, StreamHandler},
+    events::{Hub, Kind, Origin, Outbox, Turns},
+    replicas::Replicas,
+    services::proxy_stream::{ProxyStream, StreamHandler},
 };
 
 /// The interval between checks that this node still leads the groups that have subscriptions here.

@@ -15,7 +15,7 @@ use tonic::Code;
 use topology::SlotSet;
 
 use super::{Leader, TIMEOUT, reply, until};
-use crate::{group::Desired, options::Options};
+use crate::{group::Desired, options::Options, transfer::load};
 
 const INSPECT: Step = Step::Inspect(RestoreSignal {});
 const FINISH: Step = Step::Finish(RestoreSignal {});
@@ -23,7 +23,7 @@ const ABORT: Step = Step::Abort(RestoreSignal {});
 
 impl Leader {
     async fn state_after(&self, attempt: u64, step: Step) -> Result<RestoreState, Code> {
-        let answer = self.replica.submit_step(RestoreRequest { group: 1, attempt, step: Some(step) });
+        let answer = load::submit(&self.replica, RestoreRequest { group: 1, attempt, step: Some(step) });
         timeout(TIMEOUT, answer).await.unwrap().unwrap().map_err(|status| status.code())
     }
 

@@ -16,8 +16,9 @@ use raft_rocks::{Member, NodeId};
 use tokio::time::Instant;
 use topology::{ClusterState, Group, GroupId, ReplicaId, StoreId};
 
-use super::{Replicas, balance::next_transfer, data_dir::group_dir};
+use super::{Replicas, balance::next_transfer};
 use crate::group::{AssignedLibraries, CutOff, Desired, Replica, ReplicaConfig};
+use crate::paths::group_dir;
 
 /// The delay between the attempts of a new group's replicas to initialize it. The first replica tries at
 /// once, and each further one this much later, in case the earlier ones are down.
@@ -102,7 +103,10 @@ impl Reconciler {
         let since = |id: GroupId| self.unformed.get(&id).copied().unwrap_or_else(Instant::now);
         self.unformed = unformed.map(|id| (id, since(id))).collect();
         let there = state.stores.iter().filter(|(_, node)| !node.gone);
-        self.config.peers.set_addresses(there.map(|(id, node)| (id.0, node.rpc_addr.clone())).collect());
+        self.config
+            .worker
+            .peers
+            .set_addresses(there.map(|(id, node)| (id.0, node.rpc_addr.clone())).collect());
         self.state = state;
     }
 
@@ -233,8 +237,7 @@ impl Reconciler {
 
     /// Returns true if this replica's log or state shows that the group may have committed an entry.
     fn has_formed(&self, replica: &Replica) -> bool {
-        let shared = replica.shared();
-        self.config.log.has_formed(shared.group) || shared.state.lock().applied.log_id.is_some()
+        self.config.worker.log.has_formed(replica.shared().group) || replica.summary().applied_index.is_some()
     }
 
     /// Stops and deletes the replica of a group that never formed. Peers that still call it are told that it
@@ -376,7 +379,7 @@ pub async fn remove_retired(config: &ReplicaConfig) -> io::Result<()> {
     let present = config.engine.groups()?;
     for group in config.engine.retired()? {
         if !present.contains(&group) {
-            config.log.remove_group(group).await?;
+            config.worker.log.remove_group(group).await?;
         }
         config.engine.remove_retired(group)?;
     }

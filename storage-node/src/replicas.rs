@@ -19,7 +19,7 @@ impl Replicas {
         self.0.load().values().cloned().collect()
     }
 
-    pub(super) fn insert(&self, group: u64, replica: Arc<Replica>) {
+    pub fn insert(&self, group: u64, replica: Arc<Replica>) {
         self.0.rcu(|map| {
             let mut map = BTreeMap::clone(map);
             map.insert(group, replica.clone());
@@ -27,7 +27,7 @@ impl Replicas {
         });
     }
 
-    pub(super) fn remove(&self, group: u64) {
+    pub fn remove(&self, group: u64) {
         self.0.rcu(|map| {
             let mut map = BTreeMap::clone(map);
             map.remove(&group);

@@ -4,19 +4,18 @@ use std::{collections::HashSet, io, ops::ControlFlow};
 
 use archive::{GroupPart, Object, Place};
 use bytes::Bytes;
-use commands::wire::put_bytes;
-use datatypes::{Kv, StoreError, key, kv::Visit};
+use datatypes::key;
 use raft_rocks::{LogId, committed_leader_id};
 use topology::{LibraryRecord, Namespaces, SlotSet};
 
 use super::{Error, Piece, Plan, Scratch, Stage};
 use crate::{
-    backup::tail::take_entry,
-    engine::{Engine, EngineError, StoredPairs},
-    group::{
-        GroupState,
-        intake::{Kind, Pair},
-        stored_libraries, stored_scripts,
+    engine::{Engine, EngineError},
+    group::{GroupState, stored_libraries, stored_scripts},
+    transfer::{
+        closed::{Closed, ClosedGroup},
+        pages::{Kind, Page, Pair},
+        tail::take_entry,
     },
 };
 
@@ -24,9 +23,6 @@ const CACHE_BYTES: usize = 32 << 20;
 const MEMTABLE_BYTES: usize = 32 << 20;
 /// The bytes of applied changes that are collected before they are written to RocksDB.
 const DELTA_BYTES: usize = 32 << 20;
-/// The bytes and the number of pairs at which a page ends. A leader evaluates a page without a pause.
-const PAGE_BYTES: usize = 1 << 20;
-const PAGE_PAIRS: usize = 8192;
 
 /// The state of one group at a moment. Dropping it deletes its scratch directory.
 pub struct Rebuilt {
@@ -35,16 +31,6 @@ pub struct Rebuilt {
     piece: Piece,
     /// The directory of the database. It is the last field, so that the database is closed first.
     scratch: Scratch,
-}
-
-/// Consecutive head records and parts, encoded for the `load` step of a restore.
-#[derive(Default)]
-pub struct Page {
-    pub pairs: Vec<u8>,
-    /// The number of head records among the pairs.
-    pub keys: u64,
-    /// The key at which the next page begins; `None` after the last page.
-    pub next: Option<Vec<u8>>,
 }
 
 impl Rebuilt {
@@ -136,7 +122,7 @@ impl Rebuilt {
     pub fn check_structure(&self) -> Result<(), Error> {
         let (mut heads, mut place, mut collections) = (0, None, HashSet::new());
         let all = key::all_slots();
-        let mut pairs = self.state.db().range(&all.from, &all.to);
+        let mut pairs = self.state.db().reader().range(&all.from, &all.to);
         while let Some((stored, value)) = pairs.item() {
             let pair = Pair::parse(stored, &Bytes::copy_from_slice(value));
             let Pair { slot, db, kind } = pair.map_err(|what| self.inconsistent(format!("it has {what}")))?;
@@ -168,32 +154,11 @@ impl Rebuilt {
 
     /// Returns the pairs of `slots`, beginning at the key `from`, which is empty for the first page.
     pub fn page(&self, slots: &SlotSet, from: &[u8]) -> Result<Page, Error> {
-        let (mut page, mut taken) = (Page::default(), 0);
-        for &(first, last) in slots.ranges() {
-            let range = key::slots(first, last + 1);
-            if from >= &range.to[..] {
-                continue;
-            }
-            let mut pairs = self.state.db().range(from.max(&range.from[..]), &range.to);
-            while let Some((stored, value)) = pairs.item() {
-                if taken == PAGE_PAIRS
-                    || taken > 0 && page.pairs.len() + stored.len() + value.len() > PAGE_BYTES
-                {
-                    return Ok(Page { next: Some(stored.to_vec()), ..page });
-                }
-                put_bytes(&mut page.pairs, stored);
-                put_bytes(&mut page.pairs, value);
-                page.keys += u64::from(key::parse_head(stored).is_some());
-                taken += 1;
-                pairs.next();
-            }
-            pairs.status().map_err(|error| self.unreadable(error))?;
-        }
-        Ok(page)
+        Page::read(self.state.db().reader(), slots, from).map_err(|error| self.unreadable(error))
     }
 
-    pub(super) fn slots(&self) -> &SlotSet {
-        &self.state.applied.slots
+    pub(super) fn closed(&self) -> ClosedGroup<'_> {
+        ClosedGroup { db: self.state.db().reader(), applied: &self.state.applied }
     }
 
     /// Returns the namespace rules that were in force in the group.
@@ -202,8 +167,9 @@ impl Rebuilt {
     }
 
     /// Returns the source code of the scripts in the group's script cache.
-    pub fn scripts(mut self: &Self) -> Result<Vec<Bytes>, Error> {
-        stored_scripts(&mut self).map_err(|error| self.inconsistent(error))
+    pub fn scripts(&self) -> Result<Vec<Bytes>, Error> {
+        let mut store = Closed { groups: &[self.closed()], is_stopped: &|| false };
+        stored_scripts(&mut store).map_err(|error| self.inconsistent(error))
     }
 
     /// Returns the group's function libraries, with their version.
@@ -224,38 +190,4 @@ fn objects_of<'a>(stages: impl IntoIterator<Item = &'a Stage>, group: u64) -> Ve
     let of_stage =
         |stage: &'a Stage| stage.groups[&group].objects.iter().map(move |object| (stage.piece, object));
     stages.into_iter().flat_map(of_stage).collect()
-}
-
-impl Kv for &Rebuilt {
-    fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.state.db().get(key).map_err(|error| StoreError::Engine(error.into()))
-    }
-
-    fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        visit_all(self.state.db().range(from, to), StoredPairs::next, visit)
-    }
-
-    fn scan_back(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        visit_all(self.state.db().range_back(from, to), StoredPairs::prev, visit)
-    }
-
-    fn key_count(&self, db: u8) -> u64 {
-        self.state.applied.key_counts.of(db)
-    }
-
-    fn key_counts(&self, db: u8) -> Option<Vec<u32>> {
-        self.state.key_counts(db)
-    }
-}
-
-/// Visits the pairs from the iterator's position on, and moves it with `advance`.
-fn visit_all<'a>(
-    mut pairs: StoredPairs<'a>,
-    advance: fn(&mut StoredPairs<'a>),
-    visit: &mut Visit<'_>,
-) -> Result<(), StoreError> {
-    while pairs.item().is_some_and(|(key, value)| visit(key, value).is_continue()) {
-        advance(&mut pairs);
-    }
-    pairs.status().map_err(|error| StoreError::Engine(error.into()))
 }

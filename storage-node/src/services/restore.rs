@@ -6,7 +6,7 @@ use proto::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::node::Replicas;
+use crate::{replicas::Replicas, transfer::load};
 
 /// The gRPC service through which a restore fills this node's groups.
 pub struct RestoreService {
@@ -22,7 +22,7 @@ impl Restore for RestoreService {
         let group = request.group;
         // The replica is not kept while waiting, because the node must be able to close its database.
         let serving = self.replicas.get(group).filter(|replica| replica.is_serving());
-        let answered = match serving.map(|replica| replica.submit_step(request)) {
+        let answered = match serving.map(|replica| load::submit(&replica, request)) {
             Some(answered) => answered.await.ok(),
             None => None,
         };

@@ -20,8 +20,9 @@ use topology::{LibraryRecord, Namespaces, SlotSet};
 use crate::{
     engine::Engine,
     group::{Applied, CutOff, GroupState, stored_applied, stored_libraries},
-    node::{GROUPS, LOG, Stopped, group_dir},
+    node::Stopped,
     options::Options,
+    paths::{GROUPS, LOG, group_dir},
 };
 use read_only_disk::ReadOnlyDisk;
 use replay::Replay;

@@ -1,5 +1,5 @@
-//! The commands that are blocked on keys, such as BLPOP. They are kept in the leader's memory for one
-//! leadership.
+//! The table of batches that have had their turn and wait for something, while other batches pass them. It is kept
+//! in the leader's memory for one leadership.
 //!
 //! A blocking command is alone in its batch, which has its own session and the sequence number 1, or 0 if it
 //! only reads. Nothing is logged for it until a write serves it; its reply is then part of that write's
@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use proto::v1::{Batch, Refusal};
 
-use crate::group::queues::{Incoming, ReplyQueue};
+use super::{Incoming, ReplyQueue};
 
 /// The most commands that may be blocked in one group.
 const BLOCKED_MAX: usize = 100_000;
@@ -24,15 +24,21 @@ const CHECKS_PER_TICK: usize = 1000;
 /// The position of a command in the order in which commands blocked.
 pub type Position = u64;
 
-/// A blocked command.
-pub struct BlockedCommand {
+/// The event for which a batch waits.
+pub enum Reason {
+    /// A blocking command waits until one of the keys with these head records changes.
+    Key(Vec<Bytes>),
+}
+
+/// A batch that waits.
+pub struct WaitingBatch {
     pub batch: Batch,
     pub sink: Arc<ReplyQueue>,
     /// The storage keys of the head records that the command is blocked on.
     heads: Vec<Bytes>,
 }
 
-impl BlockedCommand {
+impl WaitingBatch {
     /// Returns true if the command is XREADGROUP, which must also be woken when its stream is deleted.
     fn is_xreadgroup(&self) -> bool {
         let id = commands::wire::first_id(&self.batch.commands);
@@ -48,18 +54,18 @@ struct Queue {
     readers: BTreeSet<Position>,
 }
 
-/// All blocked commands of a group, indexed by key and by session.
+/// All waiting batches of a group, indexed by key and by session.
 #[derive(Default)]
-pub struct BlockedCommands {
+pub struct Waiting {
     next_position: Position,
-    waiting: BTreeMap<Position, BlockedCommand>,
+    waiting: BTreeMap<Position, WaitingBatch>,
     by_head: HashMap<Bytes, Queue>,
     by_session: HashMap<u64, Position>,
     /// The position at which the next check for closed streams continues.
     next_check: Position,
 }
 
-impl BlockedCommands {
+impl Waiting {
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -69,8 +75,8 @@ impl BlockedCommands {
         self.waiting.len()
     }
 
-    /// Blocks a command on the given keys. A command that is resent keeps its position in the queue.
-    pub fn block(&mut self, incoming: Incoming, heads: Vec<Bytes>) {
+    /// Lets a batch wait. A batch that is resent keeps its position.
+    pub fn add(&mut self, incoming: Incoming, Reason::Key(heads): Reason) {
         let Incoming { batch, sink, .. } = incoming;
         if let Some(command) = self.by_session.get(&batch.session).and_then(|at| self.waiting.get_mut(at)) {
             command.batch.id = batch.id;
@@ -83,7 +89,7 @@ impl BlockedCommands {
         let position = self.next_position;
         self.next_position += 1;
         self.by_session.insert(batch.session, position);
-        let command = BlockedCommand { batch, sink, heads };
+        let command = WaitingBatch { batch, sink, heads };
         for head in &command.heads {
             let queue = self.by_head.entry(head.clone()).or_default();
             queue.positions.insert(position);
@@ -110,7 +116,7 @@ impl BlockedCommands {
     }
 
     /// Returns the blocked command at `position`. If its stream is closed, removes it and returns `None`.
-    pub fn get(&mut self, position: Position) -> Option<&BlockedCommand> {
+    pub fn get(&mut self, position: Position) -> Option<&WaitingBatch> {
         if self.waiting.get(&position)?.sink.is_closed() {
             self.remove(position);
             return None;
@@ -118,7 +124,7 @@ impl BlockedCommands {
         self.waiting.get(&position)
     }
 
-    pub fn remove(&mut self, position: Position) -> Option<BlockedCommand> {
+    pub fn remove(&mut self, position: Position) -> Option<WaitingBatch> {
         let command = self.waiting.remove(&position)?;
         self.by_session.remove(&command.batch.session);
         for head in &command.heads {
@@ -149,7 +155,7 @@ impl BlockedCommands {
             .filter_map(|(&position, command)| refusal(&command.heads).map(|reason| (position, reason)))
             .collect();
         for (position, reason) in refused {
-            if let Some(BlockedCommand { batch, sink, .. }) = self.remove(position) {
+            if let Some(WaitingBatch { batch, sink, .. }) = self.remove(position) {
                 Incoming::new(batch, sink).refuse(reason, hint, version);
             }
         }
@@ -176,16 +182,16 @@ mod tests {
         Incoming::new(batch, Arc::default())
     }
 
-    fn heads(names: &[&'static str]) -> Vec<Bytes> {
-        names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect()
+    fn heads(names: &[&'static str]) -> Reason {
+        Reason::Key(names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect())
     }
 
     #[test]
     fn a_resent_command_keeps_its_position() {
-        let mut blocked = BlockedCommands::default();
-        blocked.block(incoming(1, 10), heads(&["a", "b"]));
-        blocked.block(incoming(2, 20), heads(&["a"]));
-        blocked.block(incoming(1, 11), heads(&["a", "b"]));
+        let mut blocked = Waiting::default();
+        blocked.add(incoming(1, 10), heads(&["a", "b"]));
+        blocked.add(incoming(2, 20), heads(&["a"]));
+        blocked.add(incoming(1, 11), heads(&["a", "b"]));
         let ids = [0, 1].map(|position| blocked.get(position).unwrap().batch.id);
         assert_eq!(ids, [11, 20]);
         let next = |from, is_gone| blocked.next(b"a", from, is_gone);
@@ -201,14 +207,14 @@ mod tests {
 
     #[test]
     fn commands_of_closed_streams_are_removed() {
-        let mut blocked = BlockedCommands::default();
+        let mut blocked = Waiting::default();
         let (gone, here) = (incoming(1, 1), incoming(2, 2));
         let sink = gone.sink.clone();
-        blocked.block(here, heads(&["b"]));
+        blocked.add(here, heads(&["b"]));
         for session in 3..2500 {
-            blocked.block(Incoming { sink: sink.clone(), ..incoming(session, 1) }, heads(&["c"]));
+            blocked.add(Incoming { sink: sink.clone(), ..incoming(session, 1) }, heads(&["c"]));
         }
-        blocked.block(gone, heads(&["a"]));
+        blocked.add(gone, heads(&["a"]));
         sink.close();
         assert!(blocked.get(1).is_none());
         (0..3).for_each(|_| blocked.remove_closed());
@@ -219,11 +225,11 @@ mod tests {
 
     #[test]
     fn refused_commands_are_removed() {
-        let mut blocked = BlockedCommands::default();
+        let mut blocked = Waiting::default();
         let refused = incoming(1, 1);
         let sink = refused.sink.clone();
-        blocked.block(refused, heads(&["a"]));
-        blocked.block(incoming(2, 2), heads(&["b"]));
+        blocked.add(refused, heads(&["a"]));
+        blocked.add(incoming(2, 2), heads(&["b"]));
         blocked.refuse_where(|heads| (heads[0] == "a").then_some(Refusal::WrongGroup), 0, 3);
         assert_eq!(blocked.len(), 1);
         assert_eq!(sink.take()[0].topology_version, 3);

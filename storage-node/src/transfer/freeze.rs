@@ -11,14 +11,9 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::Replica;
 use crate::{
     engine::Checkpoint,
-    group::{
-        machine::{FlushPermit, FreezeResult},
-        shared::{HoldRequest, Shared},
-        store::state::Applied,
-    },
+    group::{Applied, FlushPermit, FreezeResult, HoldRequest, Replica, Request, Shared},
 };
 
 /// A leader that can freeze its state without waiting for a flush. Its flushes are blocked meanwhile.
@@ -40,29 +35,27 @@ pub struct Held {
 /// A frozen state whose leader has led and held until the release.
 pub struct Released(Option<oneshot::Receiver<io::Result<Checkpoint>>>);
 
-impl Replica {
+impl Prepared {
     /// Waits for a running flush and blocks further ones. Returns `None` if the last flush has failed.
-    pub async fn prepare_freeze(&self) -> Option<Prepared> {
-        Some(Prepared { shared: self.shared.clone(), permit: Some(self.machine.flush_permit().await?) })
+    pub async fn to_freeze(replica: &Replica) -> Option<Self> {
+        Some(Self { shared: replica.shared().clone(), permit: Some(replica.flush_permit().await?) })
     }
 
     /// Prepares a hold that only finds the moment's place in the log, and freezes nothing.
-    pub fn prepare_hold(&self) -> Prepared {
-        Prepared { shared: self.shared.clone(), permit: None }
+    pub fn to_hold(replica: &Replica) -> Self {
+        Self { shared: replica.shared().clone(), permit: None }
     }
-}
 
-impl Prepared {
     /// Stops the group's commits for at most `limit`, and freezes its state. Returns `None` if this replica
     /// does not lead, or if its entries in flight were not committed in time.
     pub async fn hold(self, limit: Duration) -> Option<Held> {
         let until = Instant::now() + limit;
         let ((held, is_held), (release, released)) = (oneshot::channel(), oneshot::channel());
-        self.shared.holds.put(HoldRequest { until, held, release: released });
+        self.shared.request(Request::Hold(HoldRequest { until, held, release: released }));
         let time_ms = timeout_at(until, is_held).await.ok()?.ok()?;
         let (applied, keep) = match self.permit.map(FlushPermit::freeze) {
             Some((applied, keep)) => (applied, Some(keep)),
-            None => (self.shared.state.lock().applied.clone(), None),
+            None => (self.shared.applied(), None),
         };
         Some(Held { applied, time_ms, release, keep })
     }

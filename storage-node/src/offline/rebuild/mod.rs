@@ -16,11 +16,12 @@ use archive::MomentId;
 
 pub use self::{
     ahead::fetch_ahead,
-    group::{Page, Rebuilt},
+    group::Rebuilt,
     plan::{Piece, Plan, Stage},
     rdb::write_rdb,
     scratch::Scratch,
 };
+pub use crate::transfer::pages::Page;
 
 /// The reason why a group cannot be rebuilt.
 #[derive(Debug, thiserror::Error)]

@@ -18,8 +18,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     group::{Incoming, ReplyQueue, Thread},
-    node::Replicas,
-    proxy_stream::{ProxyStream, StreamHandler},
+    replicas::Replicas,
+    services::proxy_stream::{ProxyStream, StreamHandler},
 };
 
 /// The gRPC service that passes batches of commands from proxies to the replicas of this node.

@@ -1,9 +1,5 @@
-//! The writes by which a restore fills a group, and the marker that fences them. `restore.proto` describes the
-//! steps.
-//!
-//! ```text
-//! FF 07  →  attempt:u64be  phase:u8  source          phase: 0 aborted, 1 loading, 2 restored
-//! ```
+//! The steps by which slots are loaded into a group, fenced by the marker of their attempt. `restore.proto` describes
+//! them.
 //!
 //! Invariants:
 //! - Keys are only loaded or dropped while the marker says that the step's own attempt is loading. An attempt
@@ -11,28 +7,28 @@
 //! - A group only begins to load if it has no keys, so all keys of a loading group come from the marker's source.
 //! - Key counts and the expiry index are derived from the head records, and never taken from the sender.
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use commands::wire::take_bytes;
-use datatypes::{
-    Kv, KvMut, Slot, StoreError, System, database,
-    key::{self, HeadKey},
-    record::Record,
-    slot_of, slots,
+use datatypes::{Kv, KvMut, Slot, StoreError, database, key, slots};
+use proto::v1::{
+    RestoreBegin, RestoreMarker, RestorePhase, RestoreRequest, RestoreState, restore_request::Step,
 };
-use proto::v1::{RestoreBegin, RestoreMarker, RestorePhase, RestoreState};
-use topology::SlotSet;
+use tokio::sync::oneshot;
+use tonic::{Code, Status};
+use topology::{Feature, SlotSet};
 
-use super::store::state::GroupState;
-use crate::engine::EngineError;
+use super::pages::{Kind, Pair};
+use crate::group::{
+    LoadAnswer, LoadRequest, LoadTarget, Replica, Request,
+    slot_states::{marker, put_marker},
+    store_scripts,
+};
 
-const MARKER_KEY: &[u8] = &System::Restore.prefix();
-/// The phases, in the order of their stored numbers.
-const PHASES: [RestorePhase; 3] = [RestorePhase::NotRestored, RestorePhase::Loading, RestorePhase::Restored];
 const SOURCE_BYTES_MAX: usize = 256;
 
 /// The reason why a group refuses a step of a restore.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+enum Refused {
     #[error("it has keys")]
     HasKeys,
     #[error("another `miraft backup restore` has taken over or aborted this one")]
@@ -49,36 +45,56 @@ pub enum Refused {
     Store(#[from] StoreError),
 }
 
-/// Returns true if the applied state is that of a group that a restore has not finished.
-pub fn is_loading(state: &GroupState) -> Result<bool, EngineError> {
-    let stored = state.get(MARKER_KEY).inspect_err(|_| state.note_disk_failure())?;
-    Ok(stored.and_then(decode).is_some_and(|marker| marker.phase() == RestorePhase::Loading))
+impl From<Refused> for Status {
+    fn from(refused: Refused) -> Self {
+        let code = match refused {
+            Refused::HasKeys => Code::FailedPrecondition,
+            Refused::Superseded => Code::Aborted,
+            Refused::DiskFull => Code::ResourceExhausted,
+            Refused::Malformed(_) => Code::InvalidArgument,
+            Refused::OtherSlot(_) | Refused::EarlierFormat | Refused::Store(_) => Code::Unavailable,
+        };
+        Self::new(code, refused.to_string())
+    }
 }
 
-fn decode(mut stored: Bytes) -> Option<RestoreMarker> {
-    let attempt = stored.try_get_u64().ok()?;
-    let phase = *PHASES.get(usize::from(stored.try_get_u8().ok()?))?;
-    Some(RestoreMarker { attempt, phase: phase.into(), source: String::from_utf8(stored.into()).ok()? })
+/// Queues a step at a replica. The channel closes unanswered if the replica does not lead until the step is
+/// committed.
+pub fn submit(replica: &Replica, request: RestoreRequest) -> oneshot::Receiver<LoadAnswer> {
+    let (answer, answered) = oneshot::channel();
+    let step = Box::new(move |target: LoadTarget<'_>| Ok(run(target, &request)?));
+    replica.request(Request::Load(LoadRequest { step, answer }));
+    answered
 }
 
-fn marker(kv: &mut dyn Kv) -> Result<RestoreMarker, StoreError> {
-    let stored = kv.get(MARKER_KEY)?.map(decode);
-    stored.unwrap_or_else(|| Some(RestoreMarker::default())).ok_or(StoreError::Corrupt("restore marker"))
-}
-
-fn put_marker(kv: &mut dyn KvMut, attempt: u64, phase: RestorePhase, source: &str) {
-    let number = PHASES.iter().position(|known| *known == phase).expect("every phase has a number");
-    let stored = [&attempt.to_be_bytes()[..], &[number as u8], source.as_bytes()].concat();
-    kv.put(Bytes::from_static(MARKER_KEY), stored.into());
+fn run(target: LoadTarget<'_>, request: &RestoreRequest) -> Result<RestoreState, Refused> {
+    let LoadTarget { kv, slots, format, room_bytes } = target;
+    let attempt = request.attempt;
+    match request.step.as_ref().ok_or(Refused::Malformed("an unknown step"))? {
+        Step::Inspect(_) => {}
+        Step::Begin(_) if !format.allows(Feature::Backups) => return Err(Refused::EarlierFormat),
+        Step::Begin(step) => begin(kv, attempt, step)?,
+        Step::Load(step) => {
+            let bytes: usize = step.scripts.iter().chain([&step.pairs]).map(Bytes::len).sum();
+            if bytes as u64 >= room_bytes {
+                return Err(Refused::DiskFull);
+            }
+            load(kv, attempt, slots, &step.pairs)?;
+            store_scripts(kv, &step.scripts)?;
+        }
+        Step::Finish(_) => end(kv, attempt, RestorePhase::Restored)?,
+        Step::Abort(_) => end(kv, attempt, RestorePhase::NotRestored)?,
+    }
+    Ok(inspect(kv)?)
 }
 
 /// Returns the marker and the number of keys.
-pub fn inspect(kv: &mut dyn Kv) -> Result<RestoreState, StoreError> {
+fn inspect(kv: &mut dyn Kv) -> Result<RestoreState, StoreError> {
     Ok(RestoreState { marker: Some(marker(kv)?), keys: database::all().map(|db| kv.key_count(db)).sum() })
 }
 
 /// Makes `attempt` the one that loads.
-pub fn begin(kv: &mut dyn KvMut, attempt: u64, begin: &RestoreBegin) -> Result<(), Refused> {
+fn begin(kv: &mut dyn KvMut, attempt: u64, begin: &RestoreBegin) -> Result<(), Refused> {
     if attempt == 0 || begin.source.len() > SOURCE_BYTES_MAX {
         return Err(Refused::Malformed("an invalid attempt or source"));
     }
@@ -102,7 +118,7 @@ pub fn begin(kv: &mut dyn KvMut, attempt: u64, begin: &RestoreBegin) -> Result<(
 }
 
 /// Ends the loading of `attempt` with the phase `Restored`, or with `NotRestored` and no keys.
-pub fn end(kv: &mut dyn KvMut, attempt: u64, phase: RestorePhase) -> Result<(), Refused> {
+fn end(kv: &mut dyn KvMut, attempt: u64, phase: RestorePhase) -> Result<(), Refused> {
     let marker = marker(kv)?;
     if (marker.attempt, marker.phase()) == (attempt, phase) {
         return Ok(());
@@ -121,7 +137,7 @@ fn fence(marker: &RestoreMarker, attempt: u64) -> Result<(), Refused> {
 }
 
 /// Stores those of the encoded `pairs` that do not exist yet. The caller discards all writes after an error.
-pub fn load(kv: &mut dyn KvMut, attempt: u64, own: &SlotSet, pairs: &Bytes) -> Result<(), Refused> {
+fn load(kv: &mut dyn KvMut, attempt: u64, own: &SlotSet, pairs: &Bytes) -> Result<(), Refused> {
     fence(&marker(kv)?, attempt)?;
     let mut rest = &pairs[..];
     while !rest.is_empty() {
@@ -146,36 +162,4 @@ pub fn load(kv: &mut dyn KvMut, attempt: u64, own: &SlotSet, pairs: &Bytes) -> R
         kv.put(pairs.slice_ref(stored), value);
     }
     Ok(())
-}
-
-/// A stored key-value pair that belongs to a key of a client.
-pub struct Pair {
-    pub slot: Slot,
-    pub db: u8,
-    pub kind: Kind,
-}
-
-/// The role of a pair within its key.
-pub enum Kind {
-    Head(Record),
-    /// A part of the large collection with this id.
-    Part(u64),
-}
-
-impl Pair {
-    /// Checks a pair as far as that needs no other pair. The error names what the pair is instead.
-    pub fn parse(stored: &[u8], value: &Bytes) -> Result<Self, &'static str> {
-        let pair = match (key::parse_head(stored), key::parse_part(stored)) {
-            (Some(HeadKey { slot, key, .. }), _) if slot != slot_of(key) => {
-                return Err("a key under another slot than its own");
-            }
-            (Some(HeadKey { slot, db, .. }), _) => {
-                let record = Record::decode(value.clone()).map_err(|_| "an unreadable head record")?;
-                Self { slot, db, kind: Kind::Head(record) }
-            }
-            (_, Some(part)) => Self { slot: part.slot, db: part.db, kind: Kind::Part(part.id) },
-            (None, None) => return Err("a pair that belongs to no key"),
-        };
-        if database::all().any(|db| db == pair.db) { Ok(pair) } else { Err("a key of an unknown database") }
-    }
 }

@@ -1,0 +1,78 @@
+//! The one place in which an evaluator waits, and the events that end the wait.
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use raft_rocks::{ServerWatch, WatchReceiver as _};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, Sleep, sleep},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{TICK, proposals::Outcome};
+use crate::group::{queues::Request, shared::Shared};
+
+/// The reason why an evaluator has woken up.
+pub(super) enum Event {
+    /// The replica stops, or its Raft has shut down.
+    Stop,
+    /// Raft's view of who leads may have changed.
+    Leadership,
+    /// The oldest entry in flight has its outcome.
+    Proposal(Outcome),
+    /// The hold is over. Has the channel for the confirmation if it was released in time.
+    HoldEnded(Option<oneshot::Sender<()>>),
+    /// Entries were applied while a new leader catches up.
+    Applied,
+    Request(Request),
+    /// Batches have arrived, or work that had to pause can go on.
+    Work,
+    Tick,
+}
+
+/// The kinds of new work that an evaluator has room for.
+#[derive(Clone, Copy)]
+pub(super) struct Room {
+    pub batches: bool,
+    pub loads: bool,
+}
+
+/// The sources of events outside of the evaluator, which can be awaited while it is lent to direct reads.
+pub(super) struct Sources {
+    shared: Arc<Shared>,
+    stop: CancellationToken,
+    server: ServerWatch,
+    tick: Pin<Box<Sleep>>,
+    /// The interval with which `tick` was set.
+    tick_interval: Duration,
+}
+
+impl Sources {
+    pub fn new(shared: Arc<Shared>, stop: CancellationToken, server: ServerWatch) -> Self {
+        Self { shared, stop, server, tick: Box::pin(sleep(TICK)), tick_interval: TICK }
+    }
+
+    /// Waits for the next event, from outside or from the evaluator's `own` work in progress.
+    pub async fn next(&mut self, room: Room, own: impl Future<Output = Event>) -> Event {
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => Event::Stop,
+            // This branch precedes proposal outcomes, so that repeated refusals cannot hide a change of leader.
+            changed = self.server.changed() => changed.map_or(Event::Stop, |()| Event::Leadership),
+            event = own => event,
+            request = self.shared.control.next(room.loads) => Event::Request(request),
+            () = self.shared.inbox.ready(), if room.batches => Event::Work,
+            () = &mut self.tick => Event::Tick,
+        }
+    }
+
+    pub fn tick_in(&mut self, interval: Duration) {
+        self.tick_interval = interval;
+        self.tick.as_mut().reset(Instant::now() + interval);
+    }
+
+    /// Returns true if the next tick was set for an evaluator at rest.
+    pub fn ticks_slowly(&self) -> bool {
+        self.tick_interval > TICK
+    }
+}

@@ -1,0 +1,123 @@
+//! The queue of everything but batches that other tasks ask of a group's evaluator.
+
+use std::collections::VecDeque;
+
+use datatypes::KvMut;
+use parking_lot::Mutex;
+use proto::v1::RestoreState;
+use tokio::{
+    sync::{Notify, oneshot},
+    time::Instant,
+};
+use tonic::Status;
+use topology::{Format, SlotSet};
+
+/// The number of loads that may wait for one evaluator.
+const LOADS_MAX: usize = 16;
+
+/// A request to an evaluator. One that does not lead drops it, which closes its channels.
+pub enum Request {
+    /// Meta's assignment has changed, or its adoption can continue.
+    Adopt,
+    Hold(HoldRequest),
+    Load(LoadRequest),
+}
+
+/// A request to stop proposing entries for a short time, so that all groups can be frozen at one instant (ADR 39).
+pub struct HoldRequest {
+    /// The time at which the evaluator goes on without a release.
+    pub until: Instant,
+    /// Receives the group time, in milliseconds, as soon as no entry is in flight.
+    pub held: oneshot::Sender<u64>,
+    /// Ends the hold. The evaluator answers on the enclosed channel if it has led and held until then.
+    pub release: oneshot::Receiver<oneshot::Sender<()>>,
+}
+
+/// A request to write stored pairs directly, and not by commands. The writes enter the log unless `step` fails.
+pub struct LoadRequest {
+    pub step: Box<dyn FnOnce(LoadTarget<'_>) -> LoadAnswer + Send>,
+    /// Receives the result of `step` once its writes, and all that it has read, are committed.
+    pub answer: oneshot::Sender<LoadAnswer>,
+}
+
+pub type LoadAnswer = Result<RestoreState, Status>;
+
+/// The group that a load writes to, as of the end of its log.
+pub struct LoadTarget<'a> {
+    pub kv: &'a mut dyn KvMut,
+    pub slots: &'a SlotSet,
+    pub format: Format,
+    /// The bytes that the leader's disk has room for.
+    pub room_bytes: u64,
+}
+
+/// The requests that wait for an evaluator, oldest first. The mutex is never held across an await.
+#[derive(Default)]
+pub struct Control {
+    waiting: Mutex<VecDeque<Request>>,
+    arrived: Notify,
+}
+
+impl Control {
+    /// Queues a request. A hold or an adoption replaces a waiting one, and a load is refused if too many wait.
+    pub fn push(&self, request: Request) {
+        let mut waiting = self.waiting.lock();
+        waiting.retain(|earlier| match (earlier, &request) {
+            (Request::Adopt, Request::Adopt) | (Request::Hold(_), Request::Hold(_)) => false,
+            (Request::Load(load), _) => !load.answer.is_closed(),
+            _ => true,
+        });
+        match request {
+            Request::Load(load) if waiting.iter().filter(|it| it.is_load()).count() >= LOADS_MAX => {
+                let _ = load.answer.send(Err(Status::unavailable("its leader is overloaded")));
+            }
+            request => {
+                waiting.push_back(request);
+                self.arrived.notify_one();
+            }
+        }
+    }
+
+    /// Waits for the oldest request. Unless `takes_loads` is true, loads stay in the queue and others pass them.
+    pub async fn next(&self, takes_loads: bool) -> Request {
+        loop {
+            if let Some(request) = self.take(takes_loads) {
+                return request;
+            }
+            self.arrived.notified().await;
+        }
+    }
+
+    fn take(&self, takes_loads: bool) -> Option<Request> {
+        let mut waiting = self.waiting.lock();
+        let at = waiting.iter().position(|request| takes_loads || !request.is_load())?;
+        waiting.remove(at)
+    }
+}
+
+impl Request {
+    fn is_load(&self) -> bool {
+        matches!(self, Self::Load(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_pass_waiting_loads_and_the_queue_is_bounded() {
+        let control = Control::default();
+        let load = |_| {
+            let (answer, answered) = oneshot::channel();
+            control.push(Request::Load(LoadRequest { step: Box::new(|_| Ok(Default::default())), answer }));
+            answered
+        };
+        let mut answers: Vec<_> = (0..=LOADS_MAX).map(load).collect();
+        assert!(answers[LOADS_MAX].try_recv().unwrap().is_err());
+        (0..100).for_each(|_| control.push(Request::Adopt));
+        assert!(matches!(control.take(false), Some(Request::Adopt)));
+        assert!(control.take(false).is_none());
+        assert_eq!(std::iter::from_fn(|| control.take(true)).count(), LOADS_MAX);
+    }
+}

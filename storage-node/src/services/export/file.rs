@@ -1,0 +1,49 @@
+//! Sends the frozen state of one group as pieces of an RDB file. Everything here blocks its thread.
+
+use datatypes::rdb::export::{Piece, Survey, Version};
+use proto::v1::{
+    ExportNamespace, ExportReply, ExportSignal, ExportSurvey, export_reply::Answer, export_request::Step,
+};
+use tonic::Status;
+
+use super::out_of_order;
+use crate::{
+    backup::Replies,
+    transfer::closed::{Closed, ClosedGroup},
+};
+
+/// Executes a step on a group as of `time_ms`, sends the pieces that it asks for, and returns its last answer.
+pub fn answer(
+    group: ClosedGroup<'_>,
+    time_ms: u64,
+    step: &Step,
+    replies: &Replies,
+) -> Result<Answer, Status> {
+    let store = Closed { groups: &[group], is_stopped: &|| replies.is_closed() };
+    let version = |number| Version::of(number).ok_or_else(|| Status::unimplemented("unknown RDB version"));
+    let send = &mut |piece| send(replies, piece);
+    let copied = |()| Answer::Copied(ExportSignal {});
+    let surveyed = |Survey { libraries_version, libraries, has_field_expiry }| {
+        Answer::Survey(ExportSurvey { libraries_version, libraries, has_field_expiry })
+    };
+    let answer = match *step {
+        Step::Survey(searches) => store.survey(time_ms, searches).map(surveyed),
+        Step::CopyKeys(number) => store.exporter(time_ms).keys(version(number)?, send).map(copied),
+        Step::CopyNamespaces(number) => {
+            store.exporter(time_ms).namespaces(version(number)?, send).map(copied)
+        }
+        _ => return Err(out_of_order()),
+    };
+    answer.map_err(|error| Status::internal(error.to_string()))
+}
+
+/// Sends a piece, and waits while the proxy is behind. If the stream has ended, the next read fails.
+fn send(replies: &Replies, piece: Piece) {
+    let answer = match piece {
+        Piece::Bytes(bytes) => Answer::Bytes(bytes),
+        Piece::Namespace { db, name, fields } => {
+            Answer::Namespace(ExportNamespace { db: db.into(), name, fields })
+        }
+    };
+    let _ = replies.blocking_send(Ok(ExportReply { answer: Some(answer) }));
+}

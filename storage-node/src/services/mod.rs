@@ -1,0 +1,16 @@
+//! The gRPC services of a storage node. Each finds the replica of a request's group and passes the request on.
+
+mod backup;
+mod data;
+mod events;
+mod export;
+mod proxy_stream;
+mod restore;
+
+pub use self::{
+    backup::BackupService,
+    data::{DataService, LocalService},
+    events::{EventsService, watch_leadership},
+    export::ExportService,
+    restore::RestoreService,
+};

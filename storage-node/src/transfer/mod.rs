@@ -1,0 +1,13 @@
+//! Takes the data of slots out of a group, and puts it into another. Exports, backups and restores are made of these
+//! parts.
+//!
+//! - `freeze` fixes a leader's state at one instant.
+//! - `closed` reads such a state by keys, and `pages` as stored pairs.
+//! - `tail` encodes the log entries that follow it.
+//! - `load` writes pages into a group.
+
+pub mod closed;
+pub mod freeze;
+pub mod load;
+pub mod pages;
+pub mod tail;
