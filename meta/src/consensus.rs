@@ -1,7 +1,10 @@
 //! The interface to meta's own Raft group: proposes changes, confirms leadership, finds the leader, and
 //! changes members.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use proto::{
     OwnCluster,
@@ -14,9 +17,28 @@ use topology::FORMAT;
 use crate::{
     history::HistoryId,
     machine::{MetaMachine, Rosters},
-    membership::GroupView,
     proposal::{Proposal, ProposalResult},
 };
+
+/// The membership and replication progress of meta's group, as its leader sees them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct GroupView {
+    /// The id of this node, which is the leader.
+    pub own: u64,
+    /// The host:port of each member, by node id.
+    pub members: BTreeMap<u64, String>,
+    /// The ids of the voters. During joint consensus this includes the voters of both configurations.
+    pub voters: BTreeSet<u64>,
+    /// True while a change of voters is half done (joint consensus).
+    pub is_joint: bool,
+    pub last_index: u64,
+    /// The highest log index that each member is known to share with the leader, by node id.
+    pub matched: BTreeMap<u64, u64>,
+    /// The ids of the leader and of the members that have replied to it recently.
+    pub answering: BTreeSet<u64>,
+    /// The ids of all meta nodes that have ever been voters.
+    pub voted: BTreeSet<u64>,
+}
 
 /// The id of meta's own Raft group in the log store and in Raft messages.
 pub(crate) const META_GROUP: u64 = 0;

@@ -6,12 +6,9 @@
 //! cluster, and a node that learns of a newer history than its own stops taking part
 //! ([`member_status`](crate::member_status)).
 
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::fmt;
 
-use raft_rocks::{LogId, Registry};
-use tokio_util::sync::CancellationToken;
-
-use crate::{core::Core, identity};
+use raft_rocks::LogId;
 
 /// A history id: the id of a cluster together with the last recovery of its meta group. Later recoveries
 /// compare greater.
@@ -77,32 +74,6 @@ impl fmt::Display for HistoryId {
 /// entry.
 pub(crate) fn begins_recovery(before: &LogId, members: &LogId) -> bool {
     before.leader_id != members.leader_id
-}
-
-/// Waits until the node knows its history id, stores the id in the identity file, and from then on refuses
-/// Raft peers with a different one. A new node learns the id when it becomes a member, which is after any
-/// recovery of the group.
-pub(crate) async fn learn(core: Arc<Core>, registry: Registry, directory: PathBuf, stop: CancellationToken) {
-    let mut rosters = core.consensus.rosters.clone();
-    let known = async {
-        loop {
-            if let Some(history_id) = core.consensus.history_id() {
-                return history_id;
-            }
-            if rosters.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
-    };
-    tokio::select! {
-        history_id = known => {
-            core.consensus.refuse_other_histories(&registry);
-            if let Err(error) = identity::change(&directory, |identity| identity.history_id = history_id.to_string()) {
-                tracing::warn!("cannot store the cluster's history id in the data directory: {error:#}");
-            }
-        }
-        () = stop.cancelled() => {}
-    }
 }
 
 #[cfg(test)]

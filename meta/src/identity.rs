@@ -1,4 +1,4 @@
-//! The identity file in a meta node's data directory, which records the node that the directory belongs to.
+//! The files in a meta node's data directory, and the identity file, which records the node that they belong to.
 
 use std::{io, path::Path};
 
@@ -7,6 +7,10 @@ use daemon::files;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const FILE: &str = "node.json";
+/// The name of the Raft log's subdirectory in the data directory.
+pub(crate) const LOG: &str = "log";
+/// The name of the checkpoint file in the data directory.
+pub(crate) const CHECKPOINT: &str = "checkpoint";
 
 /// The content of a meta node's identity file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -35,6 +35,7 @@ mod peers;
 mod proposal;
 mod reachability;
 pub mod recover;
+mod seat;
 mod seats;
 mod server;
 mod service;

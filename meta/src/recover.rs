@@ -27,9 +27,10 @@ use crate::{
     consensus::META_GROUP,
     history::HistoryId,
     identity::{self, Identity},
+    identity::{CHECKPOINT, LOG},
     machine::{Document, MetaMachine, checkpoint},
     options::Options,
-    server::{CHECKPOINT, LOG, log_options},
+    server::log_options,
 };
 
 /// A description of the data directory of a stopped meta node.

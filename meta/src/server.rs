@@ -22,13 +22,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, service::interceptor::InterceptedService};
 
 use crate::{
-    combined::{Contacts, Seat},
     consensus::{Consensus, META_GROUP},
     core::Core,
     discovery::Discovery,
     formation::{self, Formation, Stale, Startup},
     formats,
-    history::{self, HistoryId, begins_recovery},
+    history::{HistoryId, begins_recovery},
+    identity::{self, CHECKPOINT, LOG},
     leadership::LeaderLoop,
     machine::{MetaMachine, Watches},
     member_status::StatusMonitor,
@@ -36,6 +36,7 @@ use crate::{
     metrics,
     options::{Bootstrap, Options},
     reachability,
+    seat::{Contacts, Seat},
     seats::Seats,
     service::{SeatsService, Service},
     tracker::Tracker,
@@ -44,10 +45,6 @@ use crate::{
 /// The number of applied log entries between two checkpoints.
 const CHECKPOINT_ENTRIES: u64 = 1_000;
 const LOG_SEGMENT_BYTES: u64 = 4 << 20;
-/// The name of the Raft log's subdirectory in the data directory.
-pub(crate) const LOG: &str = "log";
-/// The name of the checkpoint file in the data directory.
-pub(crate) const CHECKPOINT: &str = "checkpoint";
 
 /// The addresses on which a started meta node listens.
 #[derive(Debug, Clone)]
@@ -153,7 +150,7 @@ async fn run_node(
     tokio::spawn(formats::poll_formats(core.clone(), tasks.clone()));
     let reachability = reachability::watch(core.clone(), registry.health().clone());
     tokio::spawn(tasks.clone().run_until_cancelled_owned(reachability));
-    tokio::spawn(history::learn(core.clone(), registry, options.data_dir.clone(), tasks.clone()));
+    tokio::spawn(learn_history(core.clone(), registry, options.data_dir.clone(), tasks.clone()));
     let keep_seat = async {
         match &seat {
             Some(seat) => seat.keep(&core.consensus, &env, &options, identity).await,
@@ -255,6 +252,37 @@ async fn start_raft(
         peers,
     };
     Ok((consensus, watches))
+}
+
+/// Waits until the node knows its history id, stores the id in the identity file, and from then on refuses
+/// Raft peers with a different one. A new node learns the id when it becomes a member, which is after any
+/// recovery of the group.
+async fn learn_history(
+    core: Arc<Core>,
+    registry: Registry,
+    directory: std::path::PathBuf,
+    stop: CancellationToken,
+) {
+    let mut rosters = core.consensus.rosters.clone();
+    let known = async {
+        loop {
+            if let Some(history_id) = core.consensus.history_id() {
+                return history_id;
+            }
+            if rosters.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    };
+    tokio::select! {
+        history_id = known => {
+            core.consensus.refuse_other_histories(&registry);
+            if let Err(error) = identity::change(&directory, |identity| identity.history_id = history_id.to_string()) {
+                tracing::warn!("cannot store the cluster's history id in the data directory: {error:#}");
+            }
+        }
+        () = stop.cancelled() => {}
+    }
 }
 
 /// Builds the gRPC services. `seats` is given for the meta node of a server.

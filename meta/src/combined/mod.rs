@@ -14,52 +14,24 @@
 //!
 //! The leader's side is [`seats`](crate::seats).
 
-mod contacts;
-mod offer;
 mod referral;
-mod seat;
 mod standby;
 
-use std::{path::Path, sync::Arc};
+use std::path::Path;
 
 use daemon::{env::Env, process::block_on};
 use tokio_util::sync::CancellationToken;
 
-pub use contacts::{Contacts, StoredCluster};
-pub use offer::spares;
-pub(crate) use seat::Seat;
-
+pub use crate::seat::{Contacts, Server, StoredCluster, spares};
 use crate::{
     formation::Stale,
     history::HistoryId,
-    identity::{self, Identity},
+    identity::{self, Identity, LOG},
     member_status::Superseded,
     options::Options,
-    server::{self, LOG},
+    seat::{Entry, Seat},
+    server,
 };
-
-/// The facts about a `miraft server` that its meta role needs.
-#[derive(Clone)]
-pub struct Server {
-    pub contacts: Arc<Contacts>,
-    /// The host:port of the server's storage node, if it runs one.
-    pub storage_addr: Option<String>,
-    /// True if the configuration asks for a meta node on this host, by `join` or by `roles`.
-    pub is_required: bool,
-    /// True if the server has no `join`, so that no other host can belong to its cluster.
-    pub is_alone: bool,
-}
-
-/// The reason why a server runs a meta node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Entry {
-    /// The server has a meta directory.
-    Resume,
-    /// The server founds a new cluster.
-    Found,
-    /// The server joins an existing group with a new directory.
-    Join,
-}
 
 /// Runs the meta role of a server on the calling thread, until `stop` is cancelled. `options` must have the id 0.
 /// Each phase has its own runtime, whose end closes all connections of that phase.

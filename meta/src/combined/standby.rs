@@ -17,12 +17,13 @@ use daemon::{
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{Entry, Server, contacts::Survey, has_directory, offer::Offer, referral};
+use super::{has_directory, referral};
 use crate::{
     formation::{LATECOMER_TIMEOUT, new_id},
     identity::Identity,
     options::Options,
     peers::PeerReply,
+    seat::{Entry, Offer, Server, Survey},
 };
 
 /// The time for which a host listens for the calls of an existing cluster before it founds one. Running servers

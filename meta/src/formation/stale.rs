@@ -6,7 +6,7 @@ use anyhow::Context as _;
 
 use crate::{
     identity,
-    server::{CHECKPOINT, LOG},
+    identity::{CHECKPOINT, LOG},
 };
 
 /// The name of the subdirectory that keeps the last stale content.

@@ -19,10 +19,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use plan::{GroupView, MembershipChange, Refusal};
+pub(crate) use plan::{MembershipChange, Refusal};
 use plan::{Step, next_step};
 
 use crate::{
+    consensus::GroupView,
     consensus::ProposeError,
     core::{Core, Leadership},
     peers,

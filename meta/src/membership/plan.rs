@@ -2,32 +2,14 @@
 //! change to the next step, and is called until no step is left. A repeated or interrupted request therefore
 //! continues from the group's current state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use crate::consensus::GroupView;
 
 /// The maximum number of log entries by which a learner may lag and still become a voter. A lagging voter
 /// would reduce the number of failures that the group survives.
 const PROMOTION_LAG_MAX: u64 = 100;
 const MEMBERS_MAX: usize = 16;
-
-/// The membership and replication progress of meta's group, as its leader sees them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct GroupView {
-    /// The id of this node, which is the leader.
-    pub own: u64,
-    /// The host:port of each member, by node id.
-    pub members: BTreeMap<u64, String>,
-    /// The ids of the voters. During joint consensus this includes the voters of both configurations.
-    pub voters: BTreeSet<u64>,
-    /// True while a change of voters is half done (joint consensus).
-    pub is_joint: bool,
-    pub last_index: u64,
-    /// The highest log index that each member is known to share with the leader, by node id.
-    pub matched: BTreeMap<u64, u64>,
-    /// The ids of the leader and of the members that have replied to it recently.
-    pub answering: BTreeSet<u64>,
-    /// The ids of all meta nodes that have ever been voters.
-    pub voted: BTreeSet<u64>,
-}
 
 /// A requested change to the members of meta's group.
 #[derive(Debug, Clone, PartialEq, Eq)]

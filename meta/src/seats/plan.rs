@@ -9,10 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    formation::is_self_numbered,
-    membership::{GroupView, MembershipChange},
-};
+use crate::{consensus::GroupView, formation::is_self_numbered, membership::MembershipChange};
 
 /// The time that a member must be silent before a new node at its address replaces it.
 const LOST_AFTER: Duration = Duration::from_secs(1);

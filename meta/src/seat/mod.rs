@@ -1,13 +1,20 @@
 //! The running meta node of a server: it enters meta's group, repeats its offer to the leader, and notices when
 //! its directory has become stale.
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+mod contacts;
+mod offer;
+
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use daemon::{env::Env, reminder::Reminder};
 use raft_rocks::Member;
 use tokio::time::Instant;
 
-use super::{Entry, Server, offer::Offer};
+pub(crate) use self::{contacts::Survey, offer::Offer};
+pub use self::{
+    contacts::{Contacts, StoredCluster},
+    offer::spares,
+};
 use crate::{
     consensus::Consensus,
     formation::{self, Stale},
@@ -19,10 +26,33 @@ use crate::{
 /// The time after which a new node that has received no log goes back to standing by.
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The facts about a `miraft server` that its meta role needs.
+#[derive(Clone)]
+pub struct Server {
+    pub contacts: Arc<Contacts>,
+    /// The host:port of the server's storage node, if it runs one.
+    pub storage_addr: Option<String>,
+    /// True if the configuration asks for a meta node on this host, by `join` or by `roles`.
+    pub is_required: bool,
+    /// True if the server has no `join`, so that no other host can belong to its cluster.
+    pub is_alone: bool,
+}
+
+/// The reason why a server runs a meta node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Entry {
+    /// The server has a meta directory.
+    Resume,
+    /// The server founds a new cluster.
+    Found,
+    /// The server joins an existing group with a new directory.
+    Join,
+}
+
 /// The place of a server's meta node in meta's group.
 pub(crate) struct Seat {
     pub server: Server,
-    pub(super) entry: Entry,
+    pub entry: Entry,
 }
 
 impl Seat {

@@ -14,7 +14,7 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
 const SPARES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A server's offer of its meta node, which it sends again and again.
-pub(super) struct Offer {
+pub(crate) struct Offer {
     server: Server,
     env: Env,
     request: OfferRequest,
