@@ -9,7 +9,6 @@ use std::{
 
 use daemon::{
     config::Inspection,
-    grpc,
     meta_client::{dial_problem, listen_problems},
     tls::Role,
 };
@@ -124,7 +123,7 @@ impl Options {
             return Ok(None);
         }
         if self.peers.is_empty() {
-            let own_addr = grpc::advertised(&self.advertise, bound)?;
+            let own_addr = daemon::env::advertised(&self.advertise, bound)?;
             return Ok(Some(BTreeMap::from([member(self.id, &own_addr)])));
         }
         let members: Option<BTreeMap<u64, Member>> = self.peers.iter().map(|text| parse_peer(text)).collect();

@@ -113,7 +113,7 @@ impl Admin {
 
     /// Returns the build and the certificates of this command.
     pub fn own_process(&self) -> ProcessInfo {
-        daemon::build::process_info(&self.env).into()
+        self.env.process_info().into()
     }
 
     /// Returns the report of the backup coordinator, or `None` if no storage node answers in that role.

@@ -7,7 +7,12 @@ use commands::{
 };
 use smallvec::SmallVec;
 
-use crate::selector::grant;
+/// The permission bits of a key pattern.
+pub mod grant {
+    pub const READ: u8 = 1;
+    pub const WRITE: u8 = 2;
+    pub const ALL: u8 = READ | WRITE;
+}
 
 /// The keys of a command: each key's index among the arguments, and its `commands::keyspec::key_flag` bits.
 pub type Keys = SmallVec<[(usize, u16); 8]>;

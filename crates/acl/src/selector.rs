@@ -3,14 +3,12 @@
 
 use commands::glob;
 
-use crate::{RuleError, User, access, command_set::CommandSet, has_spaces};
-
-/// The permission bits of [`KeyPattern::access`].
-pub mod grant {
-    pub const READ: u8 = 1;
-    pub const WRITE: u8 = 2;
-    pub const ALL: u8 = READ | WRITE;
-}
+use crate::{
+    RuleError, User,
+    access::{self, grant},
+    command_set::CommandSet,
+    has_spaces,
+};
 
 /// A glob pattern for keys, with the permissions that it grants on matching keys.
 #[derive(Debug, Clone, PartialEq, Eq)]

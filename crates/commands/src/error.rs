@@ -1,9 +1,12 @@
 //! The errors of all commands, with the exact reply text that clients see.
 
 mod field;
+mod geo;
 mod json;
 mod namespace;
 mod sort;
+mod sorted_set;
+mod stream;
 
 use std::borrow::Cow;
 
@@ -18,10 +21,10 @@ pub use field::FieldError;
 pub use namespace::NamespaceError;
 pub use sort::SortError;
 
+pub use self::geo::GeoError;
+pub use self::sorted_set::SortedSetError;
+pub use self::stream::StreamError;
 use crate::blocking::TimeoutError;
-use crate::handler::geo::GeoError;
-use crate::handler::sorted_set::SortedSetError;
-use crate::handler::stream::StreamError;
 
 /// The reason why a command failed. A failed command has changed no data.
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,7 @@
 //! gRPC over the [`Net`](crate::env::Net) seam: the same client and server code runs on TCP and in
 //! the simulation.
 
-use std::{error::Error as _, future::Future, io, iter, net::SocketAddr, pin::Pin, task, time::Duration};
+use std::{error::Error as _, future::Future, io, iter, pin::Pin, task, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -53,16 +53,6 @@ type Layers = Stack<LayerFn<fn(Routes) -> Gate<Routes>>, Identity>;
 /// A [`server`] with its services.
 pub type Router = tonic::transport::server::Router<Layers>;
 
-/// Returns the host:port that a process advertises to others: the configured one, or else its listening
-/// address.
-pub fn advertised(configured: &str, bound: SocketAddr) -> anyhow::Result<String> {
-    anyhow::ensure!(
-        !configured.is_empty() || !bound.ip().is_unspecified(),
-        "advertise: this node listens on every address; set the host:port under which others reach it"
-    );
-    Ok(if configured.is_empty() { bound.to_string() } else { configured.to_owned() })
-}
-
 /// Creates a gRPC channel to the storage node at `addr` (host:port) that connects on first use and reconnects after a failure.
 pub fn channel(env: &Env, addr: &str) -> Result<Channel, tonic::transport::Error> {
     channel_with_ping_timeout(env, addr, KEEPALIVE_TIMEOUT)
@@ -102,7 +92,12 @@ fn channel_to(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let (env, target) = (env.clone(), target.clone());
-        async move { env.security.dial(&env, &target, role).await.map(|io| TokioIo::new(buffered(io))) }
+        async move {
+            env.security
+                .dial(&*env.net, &*env.entropy, &target, role)
+                .await
+                .map(|io| TokioIo::new(buffered(io)))
+        }
     })))
 }
 
@@ -177,7 +172,7 @@ pub async fn serve_in(
     let incoming = ReceiverStream::new(tls::handshakes(listener, move |accepted| {
         let env = env.clone();
         async move {
-            let (io, caller) = env.security.accept(&env, accepted).await?;
+            let (io, caller) = env.security.accept(&*env.entropy, accepted).await?;
             let is_refused = matches!(caller, Caller::Refused(_));
             let end = is_refused.then(|| Box::pin(tokio::time::sleep(REFUSED_LIFETIME)));
             Some(io::Result::Ok(ServerIo { io: buffered(io), caller, end }))

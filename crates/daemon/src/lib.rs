@@ -10,6 +10,7 @@ pub mod config;
 pub mod env;
 pub mod files;
 pub mod grpc;
+mod host;
 pub mod http;
 pub mod local;
 pub mod logging;

@@ -9,7 +9,7 @@ use daemon::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::layout::{MemberId, Role};
+use crate::member::{MemberId, Role};
 
 /// The way in which a local cluster's members run: as threads or as processes.
 #[derive(Debug, Clone, PartialEq, Eq)]

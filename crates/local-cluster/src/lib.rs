@@ -16,6 +16,7 @@ mod cluster;
 mod config;
 mod layout;
 mod manifest;
+mod member;
 mod os;
 mod ports;
 mod probe;

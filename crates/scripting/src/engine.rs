@@ -13,7 +13,6 @@ use crate::error::{ScriptError, Stopped, flatten};
 use crate::flags::ScriptFlags;
 use crate::host::{Call, Host, LogLevel};
 use crate::interrupt::Supervisor;
-use crate::libraries::Libraries;
 use crate::library::{FunctionInfo, Library};
 use crate::library_error::LibraryError;
 use crate::to_reply::{field, text};
@@ -278,18 +277,6 @@ impl Engine {
             self.functions = Some(Vm::new(VmKind::Functions, &self.limits)?);
         }
         Ok(self.functions.as_ref().expect("made above"))
-    }
-
-    /// Finds a function by name in any of the libraries, and runs it to completion.
-    pub fn call_function(
-        &mut self,
-        libraries: &Libraries,
-        host: &mut dyn Host,
-        name: &[u8],
-        request: &Request<'_>,
-    ) -> Result<Reply, ScriptError> {
-        let (library, info) = libraries.function(name).ok_or(ScriptError::NoFunction)?;
-        self.call_library(library, host, &info.name, request)
     }
 
     /// Runs a function of the given library to completion.

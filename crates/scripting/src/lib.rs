@@ -34,7 +34,6 @@ mod libraries;
 mod library;
 mod library_error;
 mod random;
-mod run_state;
 mod shebang;
 mod table_host;
 mod to_lua;

@@ -12,12 +12,12 @@ use mlua::{
 };
 use resp::Reply;
 
+use crate::api::run_state::{Registered, RunState};
 use crate::api::{self, API_CONSTANTS, CallSettings, LOG_CONSTANTS};
 use crate::dialect;
 use crate::error::StopReason;
 use crate::host::Host;
 use crate::interrupt::Supervisor;
-use crate::run_state::{Registered, RunState};
 use crate::to_reply;
 
 /// The resource limits of scripts.

@@ -1,6 +1,6 @@
 //! Loads a server's configuration from its command line, environment, TOML file and redis.conf.
 
-use std::{ffi::OsString, path::PathBuf, time::Duration};
+use std::{ffi::OsString, time::Duration};
 
 use daemon::{
     config::{self, Action, LoadError, Loaded, Options as _},
@@ -13,7 +13,7 @@ use crate::{
     hosts::{self, Host},
     options::Options,
     redis::{self, CommandLine, RedisSettings},
-    roles::{self, Roles},
+    roles::{self, ConfigSources, Roles},
 };
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,14 +25,6 @@ pub struct Config {
     pub logging: logging::Options,
     pub(crate) options: Options,
     pub(crate) given: ConfigSources,
-}
-
-/// The configuration file, environment variables and settings of Redis, from which each role's options are loaded.
-#[derive(Default)]
-pub(crate) struct ConfigSources {
-    pub file: Option<PathBuf>,
-    pub variables: Vec<(String, String)>,
-    pub redis: RedisSettings,
 }
 
 /// Returns the parser of the server's own flags.

@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::{
-    config::ConfigSources,
     hosts::Host,
     options::{Options, Role},
+    roles::ConfigSources,
     roles::Roles,
 };
 

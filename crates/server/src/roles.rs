@@ -10,7 +10,6 @@ use daemon::{
 };
 
 use crate::{
-    config::ConfigSources,
     hints,
     hosts::Host,
     options::{Options, Role},
@@ -21,9 +20,16 @@ use crate::{
 pub(crate) const TABLES: [&str; 3] = ["meta", "storage", "proxy"];
 
 const STORAGE_PORT: u16 = 7400;
-pub(crate) const PLAIN_PORT: u16 = 6380;
 /// The number of storage nodes that meta waits for before it creates groups, if `join` has that many hosts.
 const REPLICAS: usize = 3;
+
+/// The configuration file, environment variables and settings of Redis, from which each role's options are loaded.
+#[derive(Default)]
+pub(crate) struct ConfigSources {
+    pub file: Option<std::path::PathBuf>,
+    pub variables: Vec<(String, String)>,
+    pub redis: redis::RedisSettings,
+}
 
 /// The options of each role that this host runs; `None` for a role that it does not run.
 #[derive(Debug, Clone, PartialEq)]
@@ -84,7 +90,7 @@ impl Roles {
         let proxy = runs(Role::Proxy).then(|| proxy::Options {
             local_storage: storage.as_ref().map(|storage| storage.advertise.clone()).unwrap_or_default(),
             listen: listen(redis::PORT),
-            plain_listen: Some(listen(PLAIN_PORT)),
+            plain_listen: Some(listen(redis::PLAIN_PORT)),
             announce_host: own.name.clone(),
             meta: meta_addresses.clone(),
             settings_file: Some(options.data_dir.join("proxy.conf").display().to_string()),

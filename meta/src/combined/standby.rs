@@ -57,7 +57,7 @@ pub(super) async fn run(
     let env = env.secured(&options.security(), Role::Meta)?;
     let listener =
         env.net.bind(&options.listen).await.with_context(|| format!("listen: {}", options.listen))?;
-    let address = grpc::advertised(&options.advertise, listener.local_addr()?)?;
+    let address = daemon::env::advertised(&options.advertise, listener.local_addr()?)?;
     let identity = Identity { id: new_id(&*env.entropy), address, ..Identity::default() };
     let (peers, readiness) = (options.unnumbered_peers(), Readiness::default());
     if let Some(addr) = &options.http_listen {

@@ -8,7 +8,7 @@ mod stale;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use daemon::{env::Env, grpc};
+use daemon::env::Env;
 use raft_rocks::Member;
 
 use crate::{consensus::Consensus, identity::Identity, options::Options};
@@ -40,7 +40,7 @@ impl Startup {
     /// the node listens on.
     pub fn prepare(options: &Options, env: &Env, bound: SocketAddr) -> anyhow::Result<Self> {
         if options.id == 0 {
-            let own = grpc::advertised(&options.advertise, bound)?;
+            let own = daemon::env::advertised(&options.advertise, bound)?;
             let node = SelfNumberedNode::open(&options.data_dir, own.clone(), &*env.entropy)?;
             let identity = node.identity().clone();
             return Ok(Self { formation: Formation::ByAddress(node), identity, own_address: Some(own) });

@@ -37,7 +37,7 @@ impl MetaAdmin for Service {
     /// Returns the members of meta's group as this node sees them. Followers answer this call too.
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {
         let mut response = self.members_response();
-        response.get_mut().process = Some(daemon::build::process_info(&self.core.env));
+        response.get_mut().process = Some(self.core.env.process_info());
         Ok(response)
     }
 

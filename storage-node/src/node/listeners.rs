@@ -46,7 +46,7 @@ impl Listeners {
         let listener = env.net.bind(&options.listen).await;
         let listener = listener.map_err(|error| bind_error("listen", &options.listen, &error))?;
         let rpc = listener.local_addr()?;
-        let advertise = grpc::advertised(&options.advertise, rpc)?;
+        let advertise = daemon::env::advertised(&options.advertise, rpc)?;
         let http = match &options.http_listen {
             Some(addr) => {
                 let registry = super::metrics::registry(

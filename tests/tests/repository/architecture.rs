@@ -413,13 +413,17 @@ fn only_the_first_word_of_a_doc_comment_can_be_banned() {
 }
 
 #[test]
-fn the_modules_of_the_proxy_have_no_cycle() {
-    let imports = module_imports(&all_sources(), "proxy/src/");
-    assert!(imports.values().any(|used| !used.is_empty()), "no import was found in proxy/src");
-    expect_none(
-        "imports that are part of a cycle between the modules of proxy/src",
-        cyclic_imports(&imports),
-    );
+fn the_modules_of_no_crate_have_a_cycle() {
+    let sources = all_sources();
+    let mut offenders = Vec::new();
+    let mut imports_found = 0;
+    for dir in sources.iter().filter_map(|(path, _)| path.strip_suffix("lib.rs")) {
+        let imports = module_imports(&sources, dir);
+        imports_found += imports.values().flatten().count();
+        offenders.extend(cyclic_imports(&imports).iter().map(|import| format!("{dir}: {import}")));
+    }
+    assert!(imports_found > 0, "no import was found");
+    expect_none("imports that are part of a cycle between the top-level modules of a crate", offenders);
 }
 
 #[test]

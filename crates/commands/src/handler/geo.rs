@@ -2,13 +2,12 @@
 //! [geohashes](datatypes::geo).
 
 mod add;
-mod error;
 mod query;
 mod read;
 mod search;
 
+pub use crate::error::GeoError;
 pub use add::*;
-pub use error::GeoError;
 pub use read::*;
 pub use search::*;
 

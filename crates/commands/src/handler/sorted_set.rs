@@ -5,7 +5,6 @@
 
 mod add;
 mod algebra;
-mod error;
 mod operands;
 mod pop;
 mod query;
@@ -16,9 +15,9 @@ mod remove;
 mod scan;
 mod span;
 
+pub use crate::error::SortedSetError;
 pub use add::{zadd, zincrby};
 pub use algebra::*;
-pub use error::SortedSetError;
 pub use pop::*;
 pub use random::*;
 pub use range::*;

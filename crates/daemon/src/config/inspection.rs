@@ -87,7 +87,7 @@ impl Inspection {
     /// and even that may be forwarded, so a mismatch does not stop a start.
     pub fn advertised(&mut self, listen: &str, advertise: &str) {
         if advertise.is_empty() {
-            let refusal = listen.parse().ok().and_then(|bound| crate::grpc::advertised("", bound).err());
+            let refusal = listen.parse().ok().and_then(|bound| crate::host::advertised("", bound).err());
             return refusal.into_iter().for_each(|refusal| self.report("listen", refusal));
         }
         if !self.is_check || listen.ends_with(":0") {

@@ -11,7 +11,7 @@ use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Status, Streaming};
 
 use super::{Backoff, CALL_TIMEOUT, EVENTS_QUEUED, HEARTBEAT_INTERVAL, MetaClient, SILENCE_MAX, Update};
-use crate::{build, grpc};
+use crate::grpc;
 
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// The number of heartbeats sent per lease duration, so that one late heartbeat does not end the lease.
@@ -159,7 +159,7 @@ impl Watcher {
         let mut heartbeat = self.heartbeats.borrow_and_update().clone();
         heartbeat.number = sent.note(Instant::now());
         heartbeat.clock_ms = self.client.env.clock.now_ms();
-        heartbeat.process = Some(build::process_info(&self.client.env));
+        heartbeat.process = Some(self.client.env.process_info());
         heartbeat
     }
 

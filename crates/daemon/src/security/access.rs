@@ -11,7 +11,7 @@ use tonic::{Request, Status, body::Body};
 use tower::Service;
 
 use crate::{
-    env::BoxFuture,
+    host::BoxFuture,
     tls::{
         Peer,
         Role::{self, Admin, Meta, Proxy, Storage},

@@ -19,7 +19,7 @@ use secret::SecretError;
 use tokio::time::Instant;
 
 use crate::{
-    env::{Accepted, BoxIo, Env},
+    host::{Accepted, BoxIo, Clock, Entropy, Net},
     tls::{self, ClientAuth, Credentials, Expiry, Greeting, HandshakeError, Role},
 };
 
@@ -84,28 +84,25 @@ impl Failure {
     }
 }
 
-impl Env {
-    /// Returns this environment with the certificates and the secret that `options` name, for a process with
-    /// `role`. It must be called within a runtime, which then follows changes of the certificate files.
-    pub fn secured(self, options: &Options, role: Role) -> anyhow::Result<Self> {
+impl Security {
+    /// Loads the certificates and the secret that `options` name, for a process with `role`.
+    pub(crate) fn load(options: &Options, role: Role, clock: &Arc<dyn Clock>) -> anyhow::Result<Self> {
         if let Some((key, problem)) = options.problems().into_iter().next() {
             anyhow::bail!("{key} {problem}");
         }
         let (tls, http) = (options.cluster_files(), options.http_files());
-        let tls = tls.map(|files| Credentials::load_for(role, files, self.clock.clone())).transpose()?;
-        let http = http.map(|files| Credentials::load(files, self.clock.clone())).transpose()?;
-        let mut security = Security::default();
+        let tls = tls.map(|files| Credentials::load_for(role, files, clock.clone())).transpose()?;
+        let http = http.map(|files| Credentials::load(files, clock.clone())).transpose()?;
+        let mut security = Self::default();
         tls.iter().chain(&http).for_each(|credentials| security.watch(credentials));
         let tls = tls.map(|own| Means { own, is_required: options.tls_cluster == TlsMode::Yes });
         let secret = options.secret()?.map(|own| Means { own, is_required: options.cluster_secret_required });
         let has_any = tls.is_some() || secret.is_some() || http.is_some();
         security.inner =
             has_any.then(|| Arc::new(Inner { role, tls, secret, http, log_at: Default::default() }));
-        Ok(Self { security, ..self })
+        Ok(security)
     }
-}
 
-impl Security {
     /// Follows the changes of a certificate's files, and includes it in [`expiries`](Self::expiries).
     pub fn watch(&self, credentials: &Credentials) {
         credentials.watch();
@@ -135,17 +132,23 @@ impl Security {
     }
 
     /// Connects to the node at `addr`, which must have `role`, and authenticates both sides.
-    pub(crate) async fn dial(&self, env: &Env, addr: &str, role: Role) -> io::Result<BoxIo> {
-        let Some(own) = &self.inner else { return env.net.dial(addr).await };
+    pub(crate) async fn dial(
+        &self,
+        net: &dyn Net,
+        entropy: &dyn Entropy,
+        addr: &str,
+        role: Role,
+    ) -> io::Result<BoxIo> {
+        let Some(own) = &self.inner else { return net.dial(addr).await };
         let (mut tls, mut secret) = (own.tls.as_ref(), own.secret.as_ref());
         loop {
-            let mut io = env.net.dial(addr).await?;
+            let mut io = net.dial(addr).await?;
             let authenticated = async {
                 if let Some(tls) = tls {
                     io = tls.own.connect(io, role).await?.io;
                 }
                 if let Some(secret) = secret {
-                    secret.own.prove(&mut io, &*env.entropy).await?;
+                    secret.own.prove(&mut io, entropy).await?;
                 }
                 Ok(io)
             };
@@ -167,16 +170,16 @@ impl Security {
 
     /// Authenticates an accepted connection. Returns `None` if its handshake failed. A caller that attempts no
     /// required handshake is returned as refused, so that gRPC can tell it why.
-    pub(crate) async fn accept(&self, env: &Env, accepted: Accepted) -> Option<(BoxIo, Caller)> {
+    pub(crate) async fn accept(&self, entropy: &dyn Entropy, accepted: Accepted) -> Option<(BoxIo, Caller)> {
         let Some(own) = &self.inner else { return Some((accepted.io, Caller::Trusted)) };
         let peer = accepted.peer.to_string();
-        let authenticated = own.accept(env, accepted.io).await;
+        let authenticated = own.accept(entropy, accepted.io).await;
         authenticated.inspect_err(|failure| own.log(Direction::Incoming, &peer, failure)).ok()
     }
 }
 
 impl Inner {
-    async fn accept(&self, env: &Env, io: BoxIo) -> Result<(BoxIo, Caller), Failure> {
+    async fn accept(&self, entropy: &dyn Entropy, io: BoxIo) -> Result<(BoxIo, Caller), Failure> {
         const SECRET: Greeting = Greeting::Other(secret::FIRST_BYTE);
         let (greeting, mut io) = tls::greeting(io).await?;
         let mut caller = Caller::Trusted;
@@ -197,7 +200,7 @@ impl Inner {
         let Some(secret) = &self.secret else { return Ok((io, caller)) };
         let (greeting, mut io) = tls::greeting(io).await?;
         if greeting == SECRET {
-            secret.own.challenge(&mut io, &*env.entropy).await?;
+            secret.own.challenge(&mut io, entropy).await?;
         } else if secret.is_required {
             caller = Caller::Refused(NEEDS_SECRET);
         }

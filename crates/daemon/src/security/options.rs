@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Secret;
 use crate::{
     config::Inspection,
-    env::Env,
+    host::SystemClock,
     tls::{Credentials, Files, Role},
 };
 
@@ -125,7 +125,7 @@ impl Options {
 
     /// Loads the certificates and the secret as the start of a process with `role` will, and reports what fails.
     pub fn inspect(&self, role: Role, inspection: &mut Inspection) {
-        let clock = Env::real().clock;
+        let clock = std::sync::Arc::new(SystemClock);
         if let Some(files) = self.cluster_files() {
             inspection.certificate("tls_cluster", Credentials::load_for(role, files, clock.clone()));
         }

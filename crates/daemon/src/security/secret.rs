@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use crate::{
-    env::{BoxIo, Entropy},
+    host::{BoxIo, Entropy},
     tls::HANDSHAKE_TIMEOUT,
 };
 

@@ -27,7 +27,7 @@ use super::{
     pem::{self, Pem},
     provider,
 };
-use crate::env::BoxIo;
+use crate::host::BoxIo;
 
 /// An ordinary TLS client, which checks the server's host name. It reads its files once.
 #[derive(Debug, Clone)]

@@ -29,7 +29,7 @@ use super::{
     provider,
     verifier::RedisClients,
 };
-use crate::env::{BoxIo, Clock};
+use crate::host::{BoxIo, Clock};
 
 /// The interval at which the files are read again.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use tokio::{
 use tokio_rustls::TlsStream;
 
 use super::{Peer, Role, date};
-use crate::env::{Accepted, BoxIo, Listener};
+use crate::host::{Accepted, BoxIo, Listener};
 
 /// The time that a peer has to complete a handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,9 +5,9 @@ use resp::Reply;
 
 use super::params::number_of;
 use super::{Failure, Outcome, fail, nothing, one};
+use crate::api::run_state::RunState;
 use crate::format::argument;
 use crate::host::{Call, Host, LogLevel};
-use crate::run_state::RunState;
 use crate::to_lua;
 
 type Read<T> = std::result::Result<T, Failure>;

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::{Failure, Outcome, Params, RESULTS_MAX, check_growth, fail, native, one};
+use crate::api::run_state::RunState;
 use crate::format::to_integer;
 use crate::interrupt::Interrupter;
-use crate::run_state::RunState;
 use crate::to_reply::number;
 
 type Read<T> = std::result::Result<T, Failure>;

@@ -11,8 +11,8 @@ use std::rc::Rc;
 use mlua::{Lua, Result, Table, Value};
 
 use super::{Outcome, Params, native};
+use crate::api::run_state::RunState;
 use crate::interrupt::Interrupter;
-use crate::run_state::RunState;
 
 type Convert = fn(&Lua, &Params<'_>, &Settings, &Interrupter) -> Outcome;
 

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use mlua::{Lua, Result, Table, Value};
 
 use super::{Outcome, Params, fail, native, nothing, one};
+use crate::api::run_state::RunState;
 use crate::random::Random48;
-use crate::run_state::RunState;
 
 pub fn library(lua: &Lua, state: &Rc<RunState>) -> Result<Table> {
     let library = lua.create_table()?;

@@ -11,6 +11,7 @@ mod maths;
 mod params;
 mod redis;
 mod register;
+pub(crate) mod run_state;
 mod strings;
 mod structs;
 
@@ -24,8 +25,8 @@ use std::rc::Rc;
 
 use mlua::{Function, Lua, MultiValue, Result, Table, Value};
 
+use crate::api::run_state::RunState;
 use crate::error::StopReason;
-use crate::run_state::RunState;
 
 /// The maximum number of results of one native call, as for a C function in Lua 5.1.
 pub const RESULTS_MAX: usize = 7990;

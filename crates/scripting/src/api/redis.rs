@@ -7,8 +7,8 @@ use resp::Protocol;
 
 use super::params::number_of;
 use super::{Failure, Outcome, Params, native, nothing, one};
+use crate::api::run_state::RunState;
 use crate::error::flatten;
-use crate::run_state::RunState;
 
 /// The Redis version that scripts see as `redis.REDIS_VERSION`.
 pub const VERSION: &str = "7.2.6";

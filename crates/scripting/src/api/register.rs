@@ -5,8 +5,8 @@ use std::rc::Rc;
 use mlua::{Function, Lua, Result, Table, Value};
 
 use super::{Failure, Outcome, Params, native, nothing};
+use crate::api::run_state::{Registered, RunState};
 use crate::flags::ScriptFlags;
-use crate::run_state::{Registered, RunState};
 use crate::shebang::is_name;
 use crate::to_reply::text;
 

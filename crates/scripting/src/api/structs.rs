@@ -13,8 +13,8 @@ use std::rc::Rc;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::{Failure, Outcome, Params, RESULTS_MAX, check_growth, fail, native, one};
+use crate::api::run_state::RunState;
 use crate::format::{to_integer, to_unsigned};
-use crate::run_state::RunState;
 use crate::to_reply::number;
 
 type Read<T> = std::result::Result<T, Failure>;

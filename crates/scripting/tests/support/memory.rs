@@ -125,7 +125,9 @@ impl MemoryServer {
             match name {
                 "eval" | "eval_ro" => engine.eval(&mut host, args[0], &request),
                 "evalsha" | "evalsha_ro" => engine.eval_sha(&mut host, args[0], &request),
-                _ => engine.call_function(libraries, &mut host, args[0], &request),
+                _ => libraries.function(args[0]).ok_or(scripting::ScriptError::NoFunction).and_then(
+                    |(library, info)| engine.call_library(library, &mut host, &info.name, &request),
+                ),
             }
         })
     }

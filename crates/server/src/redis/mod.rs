@@ -20,6 +20,7 @@ use crate::{Options, hosts::Host};
 
 /// The port of redis-server, and of the cluster listener.
 pub(crate) const PORT: u16 = 6379;
+pub(crate) const PLAIN_PORT: u16 = 6380;
 
 /// The directives, translated. Those for the proxy override its table and its variables.
 #[derive(Debug, Default, Clone)]
@@ -128,7 +129,7 @@ impl RedisSettings {
         }
         // The default plain listener makes way for the ports that were asked for, and for other lone servers.
         let is_free = |plain: &u16| {
-            let is_default = *plain == crate::roles::PLAIN_PORT;
+            let is_default = *plain == PLAIN_PORT;
             *plain != port && Some(*plain) != self.tls_port && !(is_default && is_alone && port != PORT)
         };
         options.plain_listen =
