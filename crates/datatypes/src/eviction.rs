@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::kv::{Kv, StoreError};
 use crate::record::{self, Record};
 use crate::view::WriteView;
-use crate::{collection, database, event, expiry, key};
+use crate::{database, event, expiry, key, layout};
 
 /// The most pairs that are read for each key of a sample.
 const PAIRS_PER_KEY: usize = 32;
@@ -129,7 +129,7 @@ pub fn evict(kv: &mut dyn WriteView, Candidate { head, expiry_ms }: &Candidate) 
     if let Some(when_ms) = record.next_expiry() {
         kv.delete(key::expiry(when_ms, head));
     }
-    collection::drop_parts(kv, head, &record);
+    layout::drop_parts(kv, head, &record);
     expiry::remove_head(kv, head, at.db, &record);
     kv.notify(at.db, at.key, event::EVICTED);
     Ok(true)
@@ -141,8 +141,8 @@ mod tests {
 
     use super::*;
     use crate::check::check_invariants;
-    use crate::collection::EncodingLimits;
     use crate::keyspace::Keyspace;
+    use crate::limits::EncodingLimits;
     use crate::mem::MemKv;
 
     /// Returns a store with 100 strings, of which ten expire, a large sorted set, and a shard of a namespace.

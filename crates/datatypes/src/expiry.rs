@@ -4,20 +4,16 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::collection;
 use crate::database;
 use crate::event::{self, Event};
 use crate::key::{self, ExpiryKey};
 use crate::kv::{Kv, KvMut, StoreError};
+use crate::layout::{self, WRITTEN_BYTES_MAX};
 use crate::record::Record;
 use crate::view::WriteView;
 
 /// The number of bytes of long names and values whose reading costs as much as deleting one more key.
 const BYTES_PER_KEY: usize = 4 << 10;
-/// The approximate number of bytes that one round of active expiry may write, exceeded by at most one long
-/// name. Counts the names of deleted keys and fields, and rewritten small hashes. A round must fit in one log
-/// entry.
-pub(crate) const WRITTEN_BYTES_MAX: usize = 8 << 20;
 
 /// The result of one round of active expiry.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -93,12 +89,12 @@ fn expire(kv: &mut dyn WriteView, entry: &ExpiryKey, now_ms: u64, limit: usize) 
         return Ok(work);
     };
     if !record.is_live(now_ms) {
-        collection::drop_parts(kv, &entry.head, &record);
+        layout::drop_parts(kv, &entry.head, &record);
         remove_head(kv, &entry.head, entry.db, &record);
         notify(kv, entry, event::EXPIRED);
         return Ok(Work { expired: 1, ..work });
     }
-    let (left, removed, names) = collection::expire_fields(kv, &record, &entry.head, now_ms, limit)?;
+    let (left, removed, names) = layout::expire_fields(kv, &record, &entry.head, now_ms, limit)?;
     if removed > 0 {
         notify(kv, entry, event::HASH_EXPIRED);
     }

@@ -13,16 +13,13 @@
 
 use bytes::Bytes;
 
-use crate::collection::sorted::SortedEdit;
-use crate::collection::{Edit, Large, ListpackLimits, all_fields_expired, drop_parts};
 use crate::database;
 use crate::event::{self, Event};
 use crate::key;
 use crate::kv::StoreError;
-use crate::list::{ListEdit, ListLimit};
+use crate::layout::{Large, all_fields_expired, drop_parts};
 use crate::random::Random;
-use crate::record::{self, Record, Type};
-use crate::stream::StreamEdit;
+use crate::record::{self, Record};
 use crate::view::{ReadView, Usage, WriteView};
 
 /// Read-only access to the keys of one database, with expiry evaluated at a fixed time.
@@ -221,78 +218,6 @@ impl<'a> Keyspace<'a> {
         let id = record.collection_id();
         entry.stored = Some(record);
         self.put_encoded(entry, encoded, expiry, id);
-    }
-
-    /// Opens the hash or set at the entry's key for editing, or a new one of type `kind` if the key is
-    /// missing. The caller must have checked the type of an existing value.
-    pub fn edit(
-        &mut self,
-        entry: Entry,
-        kind: Type,
-        limits: ListpackLimits,
-    ) -> Result<Edit<'_, 'a>, StoreError> {
-        Edit::open(self, entry, kind, limits)
-    }
-
-    /// Starts a new, empty hash or set that replaces the value at the entry's key when it is saved.
-    pub fn create(
-        &mut self,
-        entry: Entry,
-        kind: Type,
-        limits: ListpackLimits,
-        expiry_ms: Option<u64>,
-    ) -> Edit<'_, 'a> {
-        Edit::create(self, entry, kind, limits, expiry_ms)
-    }
-
-    /// Opens the sorted set at the entry's key for editing, or a new one if the key is missing.
-    pub fn edit_sorted(
-        &mut self,
-        entry: Entry,
-        limits: ListpackLimits,
-    ) -> Result<SortedEdit<'_, 'a>, StoreError> {
-        SortedEdit::open(self, entry, limits)
-    }
-
-    /// Starts a new, empty sorted set that replaces the value at the entry's key when it is saved.
-    pub fn create_sorted(
-        &mut self,
-        entry: Entry,
-        limits: ListpackLimits,
-        expiry_ms: Option<u64>,
-    ) -> SortedEdit<'_, 'a> {
-        SortedEdit::create(self, entry, limits, expiry_ms)
-    }
-
-    /// Opens the list at the entry's key for editing, or a new one if the key is missing. The caller must
-    /// have checked that an existing value is a list.
-    pub fn edit_list(&mut self, entry: Entry, limit: ListLimit) -> Result<ListEdit<'_, 'a>, StoreError> {
-        ListEdit::open(self, entry, limit)
-    }
-
-    /// Starts a new, empty list that replaces the value at the entry's key when it is saved.
-    pub fn create_list(
-        &mut self,
-        entry: Entry,
-        limit: ListLimit,
-        expiry_ms: Option<u64>,
-    ) -> ListEdit<'_, 'a> {
-        ListEdit::create(self, entry, limit, expiry_ms)
-    }
-
-    /// Opens the stream at the entry's key for editing, or returns `None` if the key is missing. The caller
-    /// must have checked that an existing value is a stream.
-    pub fn stream(&mut self, entry: Entry) -> Result<Option<StreamEdit<'_, 'a>>, StoreError> {
-        StreamEdit::open(self, entry)
-    }
-
-    /// Starts a new, empty stream that replaces the value at the entry's key when it is saved.
-    pub fn create_stream(
-        &mut self,
-        entry: Entry,
-        expiry_ms: Option<u64>,
-    ) -> Result<StreamEdit<'_, 'a>, StoreError> {
-        StreamEdit::create(self, entry, expiry_ms)
     }
 
     /// Moves the value and expiry of the live key `source` to the key `target`, overwriting any value there.

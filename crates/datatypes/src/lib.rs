@@ -1,15 +1,20 @@
 //! Implements Redis's data types on top of an ordered key-value store: key layout, value records and expiry.
 //!
-//! The layers, lowest first:
-//! - [`kv`] is the storage interface, and [`view`] adds the hooks for events, statistics and scans.
-//! - [`key`], [`database`] and [`record`] define the layout of stored keys and values.
-//! - [`keyspace`] keeps a key's head record, its parts, the key counts and the expiry index consistent.
-//! - [`collection`] implements hashes, sets and sorted sets; [`list`], [`stream`] and [`json`] implement the
-//!   other types.
-//! - [`bits`] and [`hyperloglog`] interpret strings, [`geo`] encodes coordinates as scores, and [`number`]
-//!   parses and formats numbers as Redis does.
-//! - [`rdb`] is the serialization format of DUMP and RESTORE.
-//! - [`types`] lists the data types, and what each does for the commands that take a key of any type.
+//! The layers, lowest first. A module uses only its own layer and those before it, and there are no cycles.
+//! 1. Helpers that know no store: [`number`] parses and formats numbers as Redis does, [`bits`] and
+//!    [`hyperloglog`] interpret strings, and [`geo`] encodes coordinates as scores; also [`glob`], [`random`]
+//!    and [`varint`].
+//! 2. [`kv`] is the storage interface, [`view`] adds the hooks for [events](event), statistics and scans, and
+//!    [`mem`] implements both in memory.
+//! 3. [`key`], [`database`] and [`record`] define stored keys and head records. [`layout`] defines small and
+//!    large collections and the expiry of hash fields.
+//! 4. [`keyspace`] keeps a key's head record, its parts, the key counts and the expiry index consistent.
+//!    [`expiry`], [`eviction`], [`lifetime`], [`size`], [`slots`] and [`swap`] also work on keys of any type.
+//! 5. [`collection`] implements hashes, sets and sorted sets; [`stream`] and [`json`] implement their types.
+//! 6. `rdb_codec` has the RDB encodings of each type. [`list`] implements lists with its listpacks, and
+//!    [`limits`] gathers the encoding limits of all types.
+//! 7. [`types`] defines what each type does for the commands that take a key of any type.
+//! 8. [`rdb`] decodes DUMP payloads and reads and writes RDB files. [`check`] verifies the invariants in tests.
 //!
 //! The crate deliberately knows no wall clock, entropy, Raft or slot ownership. Callers pass in the time and
 //! random seeds.
@@ -30,12 +35,15 @@ pub mod json;
 pub mod key;
 pub mod keyspace;
 pub mod kv;
+pub mod layout;
 pub mod lifetime;
+pub mod limits;
 pub mod list;
 pub mod mem;
 pub mod number;
 pub mod random;
 pub mod rdb;
+mod rdb_codec;
 pub mod record;
 pub mod size;
 pub mod slots;
@@ -46,12 +54,13 @@ pub mod varint;
 pub mod view;
 
 pub use collection::sorted::{Boundary, Scored, SortedEdit, SortedSet};
-pub use collection::{Edit, Element, Elements, EncodingLimits, Field};
+pub use collection::{Edit, Element, Elements, Field};
 pub use event::Event;
 pub use expiry::{active_expire, next_expiry};
 pub use key::System;
 pub use keyspace::{Entry, Keyspace, Reader};
 pub use kv::{Kv, KvMut, Savepoints, StoreError};
+pub use limits::EncodingLimits;
 pub use list::{List, ListEdit, ListLimit};
 pub use random::Random;
 pub use record::{Record, StringForm, Type};

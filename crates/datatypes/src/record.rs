@@ -8,14 +8,48 @@
 //!          | if tag & 40: id:u64be  and the type-specific metadata of a large collection
 //! ```
 //!
-//! The parts of a large collection are stored under its id. [`crate::collection`] describes the payloads of
+//! The parts of a large collection are stored under its id. [`crate::layout`] describes the payloads of
 //! small and large collections.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::collection::next_field_expiry;
 use crate::kv::StoreError;
-pub use crate::types::Type;
+
+/// The Redis data type of a value. Its number is stored in the head record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Type {
+    String = 1,
+    List = 2,
+    Set = 3,
+    SortedSet = 4,
+    Hash = 5,
+    Stream = 6,
+    Json = 7,
+}
+
+impl Type {
+    pub const ALL: [Self; 7] =
+        [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream, Self::Json];
+
+    /// Returns the name of the type as the TYPE command replies it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::Hash => "hash",
+            Self::Stream => "stream",
+            Self::Json => "ReJSON-RL",
+        }
+    }
+
+    /// Returns true if a value may keep parts outside its head record.
+    fn can_be_large(self) -> bool {
+        !matches!(self, Self::String | Self::Json)
+    }
+}
 
 /// A hint for the OBJECT ENCODING of a string, for cases where its bytes alone do not determine the encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -58,13 +92,6 @@ impl Record {
         self.expiry_ms.is_none_or(|when| now_ms < when)
     }
 
-    /// Returns the earliest time at which the key or one of its fields may expire. The expiry index lists the
-    /// key under this time.
-    #[inline]
-    pub fn next_expiry(&self) -> Option<u64> {
-        [self.expiry_ms, next_field_expiry(self)].into_iter().flatten().min()
-    }
-
     /// Returns the id under which a large collection's parts are stored, or `None` for any other value.
     #[inline]
     pub fn collection_id(&self) -> Option<u64> {
@@ -92,7 +119,7 @@ impl Record {
             _ => return Err(corrupt()),
         };
         let large = tag & LARGE != 0;
-        if large && (!kind.implementation().can_be_large() || rest.len() < size_of::<u64>()) {
+        if large && (!kind.can_be_large() || rest.len() < size_of::<u64>()) {
             return Err(corrupt());
         }
         Ok(Self { kind, form, expiry_ms, large, payload: rest })
@@ -108,15 +135,6 @@ pub fn peek(stored: &[u8]) -> Result<(Type, Option<u64>), StoreError> {
         _ => Some(u64::from_be_bytes(*rest.first_chunk().ok_or_else(corrupt)?)),
     };
     Ok((kind, expiry_ms))
-}
-
-/// Returns the earliest expiry time ([`Record::next_expiry`]) of an encoded head record, without copying long
-/// values.
-pub fn peek_next_expiry(stored: &[u8]) -> Result<Option<u64>, StoreError> {
-    match peek(stored)? {
-        (Type::Hash, _) => Ok(Record::decode(Bytes::copy_from_slice(stored))?.next_expiry()),
-        (_, expiry_ms) => Ok(expiry_ms),
-    }
 }
 
 /// Encodes the head record of a string directly from a borrowed value.
@@ -174,7 +192,7 @@ mod tests {
         (0..Type::ALL.len(), form, any::<Option<u64>>(), any::<bool>(), any::<Vec<u8>>()).prop_map(
             |(kind, form, expiry_ms, large, payload)| {
                 let kind = Type::ALL[kind];
-                let large = large && kind.implementation().can_be_large() && payload.len() >= 8;
+                let large = large && kind.can_be_large() && payload.len() >= 8;
                 Record { kind, form, expiry_ms, large, payload: payload.into() }
             },
         )

@@ -2,9 +2,9 @@
 
 use std::ops::ControlFlow;
 
-use crate::collection::{Large, OTHER_PARTS};
 use crate::key;
 use crate::kv::{Kv, StoreError};
+use crate::layout::{Large, OTHER_PARTS};
 use crate::record::{Record, Type};
 
 /// The assumed overhead of each key: first in the node's memory, later in the store's indexes and filters.
@@ -61,9 +61,9 @@ fn measure(kv: &mut dyn Kv, from: &[u8], to: &[u8], samples: u64, len: u64) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::collection::EncodingLimits;
     use crate::counting::Counting;
     use crate::keyspace::{Keyspace, Reader};
+    use crate::limits::EncodingLimits;
 
     #[test]
     fn a_sample_estimates_the_total_size() {

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 
-use super::large::Large;
 use super::limits::ListpackLimits;
-use super::small::{Cursor, Small};
 use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
+use crate::layout::{Cursor, Large, Small};
 use crate::number::parse_i64;
 use crate::record::{Record, Type};
 
@@ -62,8 +61,32 @@ impl Body {
     }
 }
 
+impl<'a> Keyspace<'a> {
+    /// Opens the hash or set at the entry's key for editing, or a new one of type `kind` if the key is
+    /// missing. The caller must have checked the type of an existing value.
+    pub fn edit(
+        &mut self,
+        entry: Entry,
+        kind: Type,
+        limits: ListpackLimits,
+    ) -> Result<Edit<'_, 'a>, StoreError> {
+        Edit::open(self, entry, kind, limits)
+    }
+
+    /// Starts a new, empty hash or set that replaces the value at the entry's key when it is saved.
+    pub fn create(
+        &mut self,
+        entry: Entry,
+        kind: Type,
+        limits: ListpackLimits,
+        expiry_ms: Option<u64>,
+    ) -> Edit<'_, 'a> {
+        Edit::create(self, entry, kind, limits, expiry_ms)
+    }
+}
+
 impl<'a, 'kv> Edit<'a, 'kv> {
-    pub(crate) fn open(
+    fn open(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
         kind: Type,
@@ -82,7 +105,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
         Ok(Self { keyspace, entry, kind, expiry_ms, limits, body, dirty })
     }
 
-    pub(crate) fn create(
+    fn create(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
         kind: Type,

@@ -4,10 +4,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::large::Large;
-use super::small::{self, Cursor, Small};
 use crate::key;
 use crate::kv::{Kv, StoreError};
+use crate::layout::{self, Cursor, Large, Small};
 use crate::record::Record;
 
 /// The callback of a scan over a collection, called with the name and value of each element.
@@ -63,7 +62,9 @@ impl Elements {
     /// Hides the fields that have expired at `now_ms`. At least one field must still be live.
     pub fn at(self, now_ms: u64) -> Result<Self, StoreError> {
         match self {
-            Self::Small(payload) if small::next_expiry(&payload).is_some_and(|when| when <= now_ms) => {
+            Self::Small(payload)
+                if layout::next_small_expiry(&payload).is_some_and(|when| when <= now_ms) =>
+            {
                 let mut small = Small::decode(&payload)?;
                 small.remove_expired(now_ms)?;
                 Ok(if small.len() == 0 { Self::None } else { Self::Small(small.into_payload()) })

@@ -1,9 +1,5 @@
 //! The size limits up to which collections use their compact encoding.
 
-use crate::hyperloglog::SPARSE_BYTES_MAX;
-use crate::list::ListLimit;
-use crate::stream::StreamLimits;
-
 /// The size limits up to which a collection is stored inside its head record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListpackLimits {
@@ -17,42 +13,5 @@ impl ListpackLimits {
     /// Returns true if a name or value of `bytes` bytes is too long for the compact encoding.
     pub fn is_long(&self, bytes: usize) -> bool {
         bytes > self.value_bytes
-    }
-}
-
-/// The encoding limits of all data types. The defaults are those of Redis 7.2.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EncodingLimits {
-    /// The Redis settings `hash-max-listpack-entries` and `hash-max-listpack-value`.
-    pub hash: ListpackLimits,
-    /// The Redis settings `set-max-listpack-entries` and `set-max-listpack-value`.
-    pub set: ListpackLimits,
-    /// The Redis setting `set-max-intset-entries`.
-    pub intset_entries: u64,
-    /// The Redis settings `zset-max-listpack-entries` and `zset-max-listpack-value`.
-    pub sorted_set: ListpackLimits,
-    /// The Redis setting `list-max-listpack-size`.
-    pub list: ListLimit,
-    /// The Redis settings `stream-node-max-entries` and `stream-node-max-bytes`.
-    pub stream: StreamLimits,
-    /// The Redis setting `hll-sparse-max-bytes`.
-    pub hll_sparse_bytes: usize,
-}
-
-impl EncodingLimits {
-    pub const DEFAULT: Self = Self {
-        hash: ListpackLimits { entries: 512, value_bytes: 64 },
-        set: ListpackLimits { entries: 128, value_bytes: 64 },
-        intset_entries: 512,
-        sorted_set: ListpackLimits { entries: 128, value_bytes: 64 },
-        list: ListLimit::Bytes(8192),
-        stream: StreamLimits::DEFAULT,
-        hll_sparse_bytes: SPARSE_BYTES_MAX,
-    };
-}
-
-impl Default for EncodingLimits {
-    fn default() -> Self {
-        Self::DEFAULT
     }
 }

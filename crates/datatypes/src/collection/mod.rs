@@ -1,51 +1,17 @@
-//! Stores collections of named elements, the basis of hashes, sets and sorted sets.
+//! Implements hashes, sets and sorted sets as collections of named elements.
 //!
-//! An element has a unique name (a field or member) and a value (empty for a set member). A collection is
-//! **small** until it exceeds a limit of Redis's listpack encoding, and then **large**. A large collection
-//! becomes small again only if it is recreated.
-//!
-//! ```text
-//! small   payload of the head record := form:u8  element*
-//!         form 00: elements in order of insertion; 01: members that are integers, ascending
-//!         element := length name  length value                            length := LEB128, u32
-//! large   payload of the head record := id:u64be  len:u64be
-//!         part    := … id:u64be  position:u32be  name  →  form:u8 (00)  value
-//!                  | … id:u64be  FFFFFFFF  kind:u8  …     type-specific parts
-//! ```
-//!
-//! Any operation on a small collection costs one read and one write. In a large collection each element is
-//! one part, and the head record is written only when the number of elements changes. Hash fields can expire
-//! individually; see [`field_expiry`].
-//!
-//! `position` is a hash of the name ([`position`]), so the parts are in a pseudo-random order that depends
-//! only on their names. The cursor of HSCAN is a position, so concurrent inserts and deletes do not shift
-//! other elements. A random position gives a nearly uniform random element.
-//!
-//! When a collection becomes large, `id` is drawn at random until nothing is stored under it in that slot and
-//! database. A recreated key therefore never sees old elements, and parts do not contain their key: RENAME
-//! moves only the head record, and DEL deletes the head record and one key range. A type that can be both
-//! large and empty must keep at least one part, or its id could be drawn again.
-//!
-//! Other types ([`sorted`]) add their own parts under `id` (the index [`rank_index`]) and their own fields
-//! after the length in the head record. [`drop_parts`] and RENAME need not know about those additions, and
-//! COPY copies them.
+//! [`crate::layout`] defines the stored bytes. This module reads and edits a collection in either encoding, and
+//! converts a small collection to a large one.
 
 mod edit;
 mod elements;
-mod field_expiry;
-mod large;
 mod limits;
 mod pick;
 pub mod rank_index;
-mod small;
 pub mod sorted;
 #[cfg(test)]
 mod tests;
 
 pub use edit::Edit;
 pub use elements::{Element, Elements, Field, Page, VisitElement};
-pub use field_expiry::{all_fields_expired, check as check_field_expiry, expire_fields, next_field_expiry};
-pub(crate) use large::OTHER_PARTS;
-pub use large::{Large, Part, VisitPart, drop_parts, position};
-pub use limits::{EncodingLimits, ListpackLimits};
-pub use small::{is_expiring, is_intset};
+pub use limits::ListpackLimits;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use super::elements::{Element, Elements, element};
-use super::large::Large;
 use crate::kv::{Kv, StoreError};
+use crate::layout::Large;
 use crate::random::Random;
 
 /// The collection size up to which a random element is found by scanning to a random index.

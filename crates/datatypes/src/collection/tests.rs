@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::large::position;
-use super::small::{Cursor, Small};
 use super::{Elements, ListpackLimits};
 use crate::check::check_invariants;
 use crate::counting::Counting;
 use crate::key;
 use crate::keyspace::{Entry, Keyspace, Reader};
 use crate::kv::KvMut;
+use crate::layout::{Cursor, Small, position};
 use crate::mem::MemKv;
 use crate::random::Random;
 use crate::record::{Record, Type};

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{End, List, ListLimit, VisitItem};
-use crate::collection::Large;
 use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
+use crate::layout::Large;
 use crate::record::{Record, Type};
 
 /// An open edit of a list. The changes are complete only after [`Self::save`].
@@ -41,12 +41,26 @@ impl Change {
     }
 }
 
-impl<'a, 'kv> ListEdit<'a, 'kv> {
-    pub(crate) fn open(
-        keyspace: &'a mut Keyspace<'kv>,
+impl<'a> Keyspace<'a> {
+    /// Opens the list at the entry's key for editing, or a new one if the key is missing. The caller must
+    /// have checked that an existing value is a list.
+    pub fn edit_list(&mut self, entry: Entry, limit: ListLimit) -> Result<ListEdit<'_, 'a>, StoreError> {
+        ListEdit::open(self, entry, limit)
+    }
+
+    /// Starts a new, empty list that replaces the value at the entry's key when it is saved.
+    pub fn create_list(
+        &mut self,
         entry: Entry,
         limit: ListLimit,
-    ) -> Result<Self, StoreError> {
+        expiry_ms: Option<u64>,
+    ) -> ListEdit<'_, 'a> {
+        ListEdit::create(self, entry, limit, expiry_ms)
+    }
+}
+
+impl<'a, 'kv> ListEdit<'a, 'kv> {
+    fn open(keyspace: &'a mut Keyspace<'kv>, entry: Entry, limit: ListLimit) -> Result<Self, StoreError> {
         let list = match entry.live() {
             None => List::default(),
             Some(record) => List::decode(record, entry.head())?,
@@ -55,7 +69,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         Ok(Self { keyspace, entry, expiry_ms, limit, list, change: Change::None, grown: None })
     }
 
-    pub(crate) fn create(
+    fn create(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
         limit: ListLimit,

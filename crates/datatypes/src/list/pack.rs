@@ -6,8 +6,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::kv::StoreError;
 use crate::number::parse_i64;
-use crate::rdb::RdbError;
-use crate::rdb::listpack::{self, END, HEADER_BYTES};
+use crate::rdb_codec::RdbError;
+use crate::rdb_codec::listpack::{self, END, HEADER_BYTES};
 use crate::record::corrupt;
 
 /// The size in bytes of a listpack's header and end marker.

@@ -12,30 +12,16 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::library::{LIBRARY, LIBRARY_PRE_GA};
-use super::payload::{Dialect, crc64, seal};
-use super::read::Input;
-use super::template::{self, Templates};
 use super::{RdbError, unsupported, value};
 use crate::number::parse_i64;
-
-const ENTERPRISE_IDLE_TIME: u8 = 107;
-const ENTERPRISE_SLOT: u8 = 121;
-const NO_EVICTION: u8 = 241;
-const HASH_TEMPLATE: u8 = 242;
-/// The opcode of a slot migration in progress (Valkey), or of metadata that a module attached to a key
-/// (Redis).
-const SLOT_IMPORT_OR_KEY_METADATA: u8 = 243;
-const SLOT_SIZES: u8 = 244;
-const MODULE_DATA: u8 = 247;
-const IDLE_TIME: u8 = 248;
-const FREQUENCY: u8 = 249;
-pub(super) const AUXILIARY: u8 = 250;
-const DATABASE_SIZES: u8 = 251;
-pub(super) const EXPIRY_MS: u8 = 252;
-const EXPIRY_S: u8 = 253;
-pub(super) const SELECT: u8 = 254;
-pub(super) const END: u8 = 255;
+use crate::rdb_codec::library::{LIBRARY, LIBRARY_PRE_GA};
+use crate::rdb_codec::opcode::{
+    AUXILIARY, DATABASE_SIZES, END, ENTERPRISE_IDLE_TIME, ENTERPRISE_SLOT, EXPIRY_MS, EXPIRY_S, FREQUENCY,
+    HASH_TEMPLATE, IDLE_TIME, MODULE_DATA, NO_EVICTION, SELECT, SLOT_IMPORT_OR_KEY_METADATA, SLOT_SIZES,
+};
+use crate::rdb_codec::payload::{Dialect, crc64, seal};
+use crate::rdb_codec::read::Input;
+use crate::rdb_codec::template::{self, Templates};
 
 /// The length of the header of an RDB file, in bytes.
 pub const HEADER_BYTES: usize = 9;
@@ -251,8 +237,9 @@ fn skip_lengths(input: &mut Input<'_>, count: usize) -> Result<(), RdbError> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::{Value, listpack, restore};
+    use super::super::{Value, restore};
     use super::*;
+    use crate::rdb_codec::listpack;
 
     /// Decodes a file that arrives one byte at a time, and returns its items except metadata.
     fn items(header: &[u8; HEADER_BYTES], body: &[u8]) -> Result<Vec<Item>, FileError> {

@@ -1,67 +1,23 @@
-//! Encodes and decodes values in Redis's RDB format: the payloads that DUMP returns and RESTORE accepts.
+//! Decodes DUMP payloads of any type ([`restore`]), and reads ([`mod@file`]) and writes ([`export`]) RDB files.
 //!
-//! ```text
-//! payload := type:u8  value  footer
-//! footer  := version:u16le  crc:u64le          the CRC covers all preceding bytes
-//! length  := 00nnnnnn | 01nnnnnn n:u8 | 80 n:u32be | 81 n:u64be
-//! string  := length bytes | C0 i8 | C1 i16le | C2 i32le | C3 length(compressed) length bytes
-//! ```
-//!
-//! [`payload`] handles the footer, [`file`] the frame of an RDB file. [`value`] decodes a value of any type,
-//! with one module for the encodings of each type. [`read`], [`write`], [`listpack`], [`ziplist`], [`zipmap`] and [`lzf`] are
-//! building blocks that all types share.
-//!
-//! Memory is bounded: the decoder never allocates from a length that the payload merely declares, and LZF
-//! output stops at the declared length, at most [`read::STRING_BYTES_MAX`]. A few compressed megabytes can
-//! expand to hundreds of millions of elements, so their memory is counted and limited to
-//! [`read::VALUE_BYTES_MAX`]. No input makes the decoder panic.
-//!
-//! The decoder is stricter than Redis: it rejects bytes between the value and the footer. The encoder
-//! deliberately never compresses, because every reader accepts uncompressed strings.
+//! The module `rdb_codec` has the format of a value and the limits on the decoder's memory. Other crates use its
+//! items through this module.
 
 pub mod export;
 pub mod file;
-pub(crate) mod hash;
-pub(crate) mod json;
-mod library;
-pub(crate) mod list;
-pub(crate) mod listpack;
-mod lzf;
-pub(crate) mod payload;
-pub(crate) mod read;
-pub(crate) mod set;
-pub(crate) mod sorted;
-pub(crate) mod stream;
-pub(crate) mod template;
 #[cfg(test)]
 mod tests;
 mod unsupported;
-pub(crate) mod value;
-pub(crate) mod write;
-mod ziplist;
-mod zipmap;
+mod value;
 
-pub use hash::dump_hash;
-pub use library::{NotLibrary, dump_libraries, restore_libraries};
-pub use list::dump_list;
-pub use payload::{VERSION, VERSION_MAX, seal, unseal};
-pub use set::{Members, dump_set};
-pub use sorted::dump_sorted_set;
-pub use stream::dump_stream;
 pub use value::restore;
 
+pub use crate::rdb_codec::RdbError;
+pub use crate::rdb_codec::hash::dump_hash;
+pub use crate::rdb_codec::library::{NotLibrary, dump_libraries, restore_libraries};
+pub use crate::rdb_codec::list::dump_list;
+pub use crate::rdb_codec::payload::{VERSION, VERSION_MAX, seal, unseal};
+pub use crate::rdb_codec::set::{Members, dump_set};
+pub use crate::rdb_codec::sorted::dump_sorted_set;
+pub use crate::rdb_codec::stream::dump_stream;
 pub use crate::types::Value;
-
-/// An error from decoding an RDB payload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RdbError {
-    #[error("the RDB version is unknown, or the checksum is wrong")]
-    Footer,
-    #[error("the bytes are not an RDB value")]
-    Format,
-    #[error("the value takes too much memory")]
-    TooLarge,
-    /// The value has a Redis type that is not supported. Contains the name of the type.
-    #[error("values of type {0} are not supported yet")]
-    Unsupported(&'static str),
-}

@@ -5,8 +5,6 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
-use super::payload::Dialect;
-use super::read::Input;
 use super::{
     Members, RdbError, VERSION, VERSION_MAX, Value, dump_hash, dump_set, dump_sorted_set, dump_stream,
     restore, seal, unseal,
@@ -15,6 +13,8 @@ use crate::collection::sorted::Scored;
 use crate::collection::{Element, Field};
 use crate::kv::StoreError;
 use crate::mem::MemKv;
+use crate::rdb_codec::payload::Dialect;
+use crate::rdb_codec::read::Input;
 use crate::record::{Record, Type};
 use crate::stream::{ConsumerValue, GroupValue, LeafValue, StreamEntry, StreamId, StreamValue};
 use crate::types::Key;

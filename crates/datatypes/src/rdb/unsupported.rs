@@ -8,9 +8,9 @@
 //! 40  script:string  start:i64  interval:i64  2 × (count:length string*)        a cron job of KeyDB
 //! ```
 
-use super::payload::Dialect;
-use super::read::Input;
-use super::{RdbError, json};
+use crate::rdb_codec::payload::Dialect;
+use crate::rdb_codec::read::Input;
+use crate::rdb_codec::{RdbError, json};
 
 const ARRAY: u8 = 28;
 const CRON: u8 = 64;

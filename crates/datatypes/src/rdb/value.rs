@@ -1,18 +1,10 @@
 //! Decodes DUMP payloads of every type, by asking each [`Type`] whether the type byte is one of its own.
 
-use bytes::Bytes;
-
-use super::payload::{Dialect, open};
-use super::read::Input;
-use super::{RdbError, Value, hash, unsupported};
+use super::{RdbError, Value, unsupported};
 use crate::Type;
-
-/// Fails if a name occurs twice.
-pub(crate) fn distinct<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> Result<(), RdbError> {
-    let mut names: Vec<_> = names.into_iter().collect();
-    names.sort_unstable();
-    if names.is_sorted_by(|a, b| a < b) { Ok(()) } else { Err(RdbError::Format) }
-}
+use crate::rdb_codec::hash;
+use crate::rdb_codec::payload::{Dialect, open};
+use crate::rdb_codec::read::Input;
 
 /// Verifies the footer of a DUMP payload and decodes the value in the payload.
 pub fn restore(payload: &[u8]) -> Result<Value<'_>, RdbError> {

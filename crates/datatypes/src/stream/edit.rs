@@ -21,9 +21,26 @@ pub struct StreamEdit<'a, 'kv> {
     stored: Option<State>,
 }
 
+impl<'a> Keyspace<'a> {
+    /// Opens the stream at the entry's key for editing, or returns `None` if the key is missing. The caller
+    /// must have checked that an existing value is a stream.
+    pub fn stream(&mut self, entry: Entry) -> Result<Option<StreamEdit<'_, 'a>>, StoreError> {
+        StreamEdit::open(self, entry)
+    }
+
+    /// Starts a new, empty stream that replaces the value at the entry's key when it is saved.
+    pub fn create_stream(
+        &mut self,
+        entry: Entry,
+        expiry_ms: Option<u64>,
+    ) -> Result<StreamEdit<'_, 'a>, StoreError> {
+        StreamEdit::create(self, entry, expiry_ms)
+    }
+}
+
 impl<'a, 'kv> StreamEdit<'a, 'kv> {
     /// Opens the stream at the entry's key for editing. Returns `None` if the key is missing.
-    pub(crate) fn open(keyspace: &'a mut Keyspace<'kv>, entry: Entry) -> Result<Option<Self>, StoreError> {
+    fn open(keyspace: &'a mut Keyspace<'kv>, entry: Entry) -> Result<Option<Self>, StoreError> {
         let Some(record) = entry.live() else { return Ok(None) };
         let expiry_ms = record.expiry_ms;
         let Some(stream) = Stream::under(record, entry.head())? else { return Ok(None) };
@@ -31,7 +48,7 @@ impl<'a, 'kv> StreamEdit<'a, 'kv> {
     }
 
     /// Creates an empty stream that replaces the value at the entry's key when it is saved.
-    pub(crate) fn create(
+    fn create(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
         expiry_ms: Option<u64>,

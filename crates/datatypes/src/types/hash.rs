@@ -2,22 +2,18 @@
 
 use bytes::Bytes;
 
+use super::export::{Hash, HashForm};
 use super::{
     Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Type,
     Value, Version, check_elements, expect_new,
 };
-use crate::collection::{check_field_expiry, is_expiring};
-use crate::rdb::export::values::{Hash, HashForm};
-use crate::rdb::{hash, template};
+use crate::layout::{check_field_expiry, is_expiring};
+use crate::rdb_codec::{hash, template};
 use crate::{Element, Elements, Field, Kv, Record, StoreError};
 
 pub(super) struct Hashes;
 
 impl DataType for Hashes {
-    fn name(&self) -> &'static str {
-        "hash"
-    }
-
     fn encoding(&self, record: &Record) -> &'static str {
         if record.large {
             "hashtable"

@@ -7,20 +7,13 @@ use super::{
     Version,
 };
 use crate::json::{Document, Json};
-use crate::rdb::{VERSION, json, seal};
+use crate::rdb_codec::json;
+use crate::rdb_codec::payload::{VERSION, seal};
 use crate::{Kv, Record, StoreError};
 
 pub(super) struct Documents;
 
 impl DataType for Documents {
-    fn name(&self) -> &'static str {
-        "ReJSON-RL"
-    }
-
-    fn can_be_large(&self) -> bool {
-        false
-    }
-
     fn encoding(&self, _: &Record) -> &'static str {
         "raw"
     }

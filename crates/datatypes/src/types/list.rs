@@ -7,17 +7,13 @@ use super::{
     Version,
 };
 use crate::list::{End, check::check};
-use crate::rdb::list;
-use crate::rdb::write::put_string;
+use crate::rdb_codec::list;
+use crate::rdb_codec::write::put_string;
 use crate::{Kv, List, Record, StoreError};
 
 pub(super) struct Lists;
 
 impl DataType for Lists {
-    fn name(&self) -> &'static str {
-        "list"
-    }
-
     fn encoding(&self, record: &Record) -> &'static str {
         if record.large { "quicklist" } else { "listpack" }
     }

@@ -1,9 +1,10 @@
-//! The data types, and what each does for the code that handles a key of any type: TYPE, OBJECT ENCODING, DUMP,
+//! The data types, and what each does for the code that handles a key of any type: OBJECT ENCODING, DUMP,
 //! RESTORE, RDB files and the checks of invariants.
 //!
-//! A new type is a module that implements [`DataType`], and a variant of [`Type`] and of [`Value`] in this file.
+//! A new type is a module that implements [`DataType`], a variant of [`Type`], and one of [`Value`].
 //! The commands of a type do not go through the trait.
 
+pub(crate) mod export;
 mod hash;
 mod json;
 mod list;
@@ -16,35 +17,20 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::collection::Large;
+use self::export::Chunks;
 use crate::json::{Json, JsonError};
+use crate::layout::Large;
 use crate::mem::MemKv;
-use crate::rdb::export::Version;
-use crate::rdb::export::exporter::Chunks;
-use crate::rdb::payload::Dialect;
-use crate::rdb::read::Input;
-use crate::rdb::value::distinct;
-use crate::rdb::{Members, RdbError};
+use crate::rdb_codec::payload::Dialect;
+use crate::rdb_codec::read::{Input, distinct};
+use crate::rdb_codec::set::Members;
+use crate::rdb_codec::{RdbError, Version};
 use crate::stream::StreamValue;
-use crate::{Element, Elements, EncodingLimits, Entry, Field, Keyspace, Kv, Record, Scored, StoreError};
-
-/// The Redis data type of a value. Its number is stored in the head record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Type {
-    String = 1,
-    List = 2,
-    Set = 3,
-    SortedSet = 4,
-    Hash = 5,
-    Stream = 6,
-    Json = 7,
-}
+use crate::{
+    Element, Elements, EncodingLimits, Entry, Field, Keyspace, Kv, Record, Scored, StoreError, Type,
+};
 
 impl Type {
-    pub const ALL: [Self; 7] =
-        [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream, Self::Json];
-
     pub(crate) fn implementation(self) -> &'static dyn DataType {
         match self {
             Self::String => &string::Strings,
@@ -56,23 +42,10 @@ impl Type {
             Self::Json => &json::Documents,
         }
     }
-
-    /// Returns the name of the type as the TYPE command replies it.
-    pub fn name(self) -> &'static str {
-        self.implementation().name()
-    }
 }
 
 /// The operations that every data type provides.
 pub(crate) trait DataType {
-    /// Returns the reply of TYPE.
-    fn name(&self) -> &'static str;
-
-    /// Returns true if a value may keep parts outside its head record.
-    fn can_be_large(&self) -> bool {
-        true
-    }
-
     /// Returns the reply of OBJECT ENCODING.
     fn encoding(&self, record: &Record) -> &'static str;
 

@@ -6,18 +6,14 @@ use super::{
     Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Type,
     Value, Version, check_elements, expect_new,
 };
-use crate::collection::is_intset;
-use crate::rdb::write::put_string;
-use crate::rdb::{Members, set};
+use crate::layout::is_intset;
+use crate::rdb_codec::set::{self, Members};
+use crate::rdb_codec::write::put_string;
 use crate::{Elements, Kv, Record, StoreError};
 
 pub(super) struct Sets;
 
 impl DataType for Sets {
-    fn name(&self) -> &'static str {
-        "set"
-    }
-
     fn encoding(&self, record: &Record) -> &'static str {
         if record.large {
             "hashtable"

@@ -6,17 +6,13 @@ use super::{
     Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Value,
     Version, check_elements, expect_new,
 };
-use crate::rdb::sorted;
-use crate::rdb::write::put_string;
+use crate::rdb_codec::sorted;
+use crate::rdb_codec::write::put_string;
 use crate::{Boundary, Kv, Record, Scored, SortedSet, StoreError, key};
 
 pub(super) struct SortedSets;
 
 impl DataType for SortedSets {
-    fn name(&self) -> &'static str {
-        "zset"
-    }
-
     fn encoding(&self, record: &Record) -> &'static str {
         if record.large { "skiplist" } else { "listpack" }
     }

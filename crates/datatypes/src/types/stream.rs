@@ -6,8 +6,9 @@ use super::{
     Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Value,
     Version,
 };
-use crate::rdb::write::put_length;
-use crate::rdb::{VERSION, stream};
+use crate::rdb_codec::payload::VERSION;
+use crate::rdb_codec::stream;
+use crate::rdb_codec::write::put_length;
 use crate::record::corrupt;
 use crate::stream::{Stream, StreamValue, check};
 use crate::{Kv, Record, StoreError};
@@ -15,10 +16,6 @@ use crate::{Kv, Record, StoreError};
 pub(super) struct Streams;
 
 impl DataType for Streams {
-    fn name(&self) -> &'static str {
-        "stream"
-    }
-
     fn encoding(&self, _: &Record) -> &'static str {
         "stream"
     }

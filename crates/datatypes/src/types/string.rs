@@ -7,9 +7,8 @@ use super::{
     Version,
 };
 use crate::number::parse_i64;
-use crate::rdb::payload::FOOTER_BYTES;
-use crate::rdb::write::put_string;
-use crate::rdb::{VERSION, seal};
+use crate::rdb_codec::payload::{FOOTER_BYTES, VERSION, seal};
+use crate::rdb_codec::write::put_string;
 use crate::{Kv, Record, StoreError, StringForm};
 
 /// The RDB type byte of a string value.
@@ -22,14 +21,6 @@ const EMBSTR_BYTES_MAX: usize = 44;
 pub(super) struct Strings;
 
 impl DataType for Strings {
-    fn name(&self) -> &'static str {
-        "string"
-    }
-
-    fn can_be_large(&self) -> bool {
-        false
-    }
-
     fn encoding(&self, record: &Record) -> &'static str {
         match record.form {
             StringForm::Raw => "raw",

@@ -26,9 +26,9 @@ use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::large::{OTHER_PARTS, mixed};
 use crate::key::{self, KeyBuf, PART_PREFIX};
 use crate::kv::{Kv, KvMut, StoreError};
+use crate::layout::{OTHER_PARTS, mixed};
 use crate::record::corrupt;
 use crate::varint;
 

@@ -3,12 +3,11 @@
 use super::read::index_of;
 use super::{Boundary, Scored, index_value, score, weigh};
 use crate::collection::edit::{Contents, save};
-use crate::collection::large::Large;
 use crate::collection::limits::ListpackLimits;
 use crate::collection::rank_index::RankIndex;
-use crate::collection::small::Small;
 use crate::keyspace::{Entry, Keyspace};
 use crate::kv::StoreError;
+use crate::layout::{Large, Small};
 use crate::record::Type;
 
 /// The minimum number of consecutive elements that are deleted from the index with a range delete.
@@ -33,8 +32,29 @@ enum Body {
     Large(Large, RankIndex),
 }
 
+impl<'a> Keyspace<'a> {
+    /// Opens the sorted set at the entry's key for editing, or a new one if the key is missing.
+    pub fn edit_sorted(
+        &mut self,
+        entry: Entry,
+        limits: ListpackLimits,
+    ) -> Result<SortedEdit<'_, 'a>, StoreError> {
+        SortedEdit::open(self, entry, limits)
+    }
+
+    /// Starts a new, empty sorted set that replaces the value at the entry's key when it is saved.
+    pub fn create_sorted(
+        &mut self,
+        entry: Entry,
+        limits: ListpackLimits,
+        expiry_ms: Option<u64>,
+    ) -> SortedEdit<'_, 'a> {
+        SortedEdit::create(self, entry, limits, expiry_ms)
+    }
+}
+
 impl<'a, 'kv> SortedEdit<'a, 'kv> {
-    pub(crate) fn open(
+    fn open(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
         limits: ListpackLimits,
@@ -54,7 +74,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
         Ok(Self { keyspace, entry, expiry_ms, limits, body, replaces, changed: false })
     }
 
-    pub(crate) fn create(
+    fn create(
         keyspace: &'a mut Keyspace<'kv>,
         entry: Entry,
         limits: ListpackLimits,

@@ -7,11 +7,10 @@ use bytes::Bytes;
 use super::score::{self, BYTES};
 use super::{Boundary, Scored, weigh};
 use crate::collection::Elements;
-use crate::collection::large::Large;
 use crate::collection::rank_index::RankIndex;
-use crate::collection::small::Cursor;
 use crate::key;
 use crate::kv::{Kv, StoreError};
+use crate::layout::{Cursor, Large};
 use crate::record::{Record, corrupt};
 
 /// The callback of a sorted set scan, called with each member and score. Returns `Break` to stop the scan.

@@ -7,51 +7,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 use topology::namespace::{name_of, shard_key, shards};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
-use super::super::file::SELECT;
-use super::super::write::put_length;
 use super::Version;
-use super::values::{Hash, HashForm};
-use crate::collection::next_field_expiry;
 use crate::database::{self, DATABASES_MAX, shards_of};
 use crate::key;
 use crate::kv::{Kv, StoreError};
+use crate::layout::next_field_expiry;
+use crate::rdb_codec::opcode::SELECT;
+use crate::rdb_codec::write::put_length;
 use crate::record::{Record, corrupt};
 use crate::slots::{first_key_from, next_used_slot_of};
 use crate::types::Key;
-
-/// The most bytes in one [`Piece::Bytes`].
-pub const CHUNK_BYTES: usize = 128 << 10;
-
-/// A piece of one group's share of an RDB file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Piece {
-    /// Encoded bytes, which may end in the middle of a key.
-    Bytes(Bytes),
-    /// The start of this group's share of a namespace. The bytes up to the next such piece are its fields.
-    Namespace { db: u8, name: Bytes, fields: u64 },
-}
-
-/// The buffer that collects encoded bytes and emits them in chunks.
-pub(crate) struct Chunks<'a> {
-    pub bytes: BytesMut,
-    emit: &'a mut dyn FnMut(Piece),
-}
-
-impl Chunks<'_> {
-    /// Emits all full chunks.
-    pub fn spill(&mut self) {
-        while self.bytes.len() >= CHUNK_BYTES {
-            (self.emit)(Piece::Bytes(self.bytes.split_to(CHUNK_BYTES).freeze()));
-        }
-    }
-
-    fn flush(&mut self) {
-        self.spill();
-        if !self.bytes.is_empty() {
-            (self.emit)(Piece::Bytes(self.bytes.split().freeze()));
-        }
-    }
-}
+use crate::types::export::{Chunks, Hash, HashForm, Piece};
 
 /// A reader of one group's frozen state. To cancel an export, let the store return an error.
 pub struct Exporter<'a, K> {

@@ -3,12 +3,12 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::super::file::{AUXILIARY, END, SELECT};
-use super::super::library::LIBRARY;
-use super::super::payload::crc64;
-use super::super::write::{put_length, put_string};
 use super::Version;
-use super::values::HashForm;
+use crate::rdb_codec::library::LIBRARY;
+use crate::rdb_codec::opcode::{AUXILIARY, END, SELECT};
+use crate::rdb_codec::payload::crc64;
+use crate::rdb_codec::write::{put_length, put_string};
+use crate::types::export::HashForm;
 
 /// The frame of one RDB file. All bytes of the file must come from it or pass through it, in order.
 pub struct Frame {

@@ -70,7 +70,7 @@ fn expect(input: &mut Input<'_>, opcode: u64) -> Result<(), RdbError> {
 }
 
 /// Returns the name of the module type with this id, such as `MBbloom--`.
-pub(super) fn type_name(id: u64) -> String {
+pub(crate) fn type_name(id: u64) -> String {
     (0..9).rev().map(|at| char::from(LETTERS[(id >> (ENCODING_BITS + 6 * at)) as usize & 63])).collect()
 }
 
@@ -84,8 +84,8 @@ fn type_id() -> u64 {
 mod tests {
     use bytes::BytesMut;
 
-    use super::super::{VERSION, Value, restore, seal};
     use super::*;
+    use crate::rdb::{VERSION, Value, restore, seal};
 
     /// The module type id that the real ReJSON module writes: `ReJSON-RL` with encoding 3.
     const ID: u64 = 0x45e2_5238_df91_2c03;

@@ -21,7 +21,8 @@ use super::payload::{VERSION, VERSION_FIELD_EXPIRY, seal};
 use super::read::Input;
 use super::write::{put_length, put_string};
 use super::{RdbError, listpack, ziplist, zipmap};
-use crate::collection::{Element, Field, is_expiring};
+use crate::collection::{Element, Field};
+use crate::layout::is_expiring;
 use crate::number::parse_i64;
 use crate::record::Record;
 

@@ -13,27 +13,27 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::read::Input;
+use super::read::{Input, distinct};
 use super::write::{put_length, put_string};
-use super::{RdbError, hash, listpack, value};
+use super::{RdbError, hash, listpack};
 use crate::collection::Element;
 use crate::number::parse_i64;
 
 pub(crate) const LISTPACK: u8 = 29;
-pub(super) const LISTPACK_BY_ID: u8 = 30;
+pub(crate) const LISTPACK_BY_ID: u8 = 30;
 pub(crate) const ARRAY: u8 = 31;
-pub(super) const ARRAY_BY_ID: u8 = 32;
+pub(crate) const ARRAY_BY_ID: u8 = 32;
 
 /// The field names of each template that an RDB file has defined, by template id.
 #[derive(Debug, Default)]
-pub(super) struct Templates(BTreeMap<u64, Vec<Bytes>>);
+pub(crate) struct Templates(BTreeMap<u64, Vec<Bytes>>);
 
 impl Templates {
     /// Decodes the definition of a template and remembers it.
     pub fn define(&mut self, input: &mut Input<'_>) -> Result<(), RdbError> {
         let (id, count) = (input.length()?, input.length()?);
         let names = strings(input, count)?;
-        value::distinct(&names)?;
+        distinct(&names)?;
         self.0.insert(id, names);
         Ok(())
     }

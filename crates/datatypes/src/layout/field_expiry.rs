@@ -23,11 +23,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::large::{Large, OTHER_PARTS};
 use super::small::{self, Cursor, Small};
-use crate::expiry::WRITTEN_BYTES_MAX;
 use crate::key::{KeyBuf, PART_PREFIX};
 use crate::kv::{Kv, KvMut, StoreError};
-use crate::record::{Record, Type, corrupt};
+use crate::record::{Record, Type, corrupt, peek};
 
+/// The approximate number of bytes that one round of active expiry may write, exceeded by at most one long
+/// name. Counts the names of deleted keys and fields, and rewritten small hashes. A round must fit in one log
+/// entry.
+pub(crate) const WRITTEN_BYTES_MAX: usize = 8 << 20;
 /// The key byte that distinguishes the field expiry index from a collection's other non-element parts.
 const KIND: u8 = 0x02;
 const PREFIX: usize = PART_PREFIX + OTHER_PARTS.len() + 1;
@@ -60,6 +63,24 @@ impl FieldExpiry {
     pub(super) fn write(self, payload: &mut BytesMut) {
         payload.put_u64(self.next_ms);
         payload.put_u64(self.fields);
+    }
+}
+
+impl Record {
+    /// Returns the earliest time at which the key or one of its fields may expire. The expiry index lists the
+    /// key under this time.
+    #[inline]
+    pub fn next_expiry(&self) -> Option<u64> {
+        [self.expiry_ms, next_field_expiry(self)].into_iter().flatten().min()
+    }
+}
+
+/// Returns the earliest expiry time ([`Record::next_expiry`]) of an encoded head record, without copying long
+/// values.
+pub fn peek_next_expiry(stored: &[u8]) -> Result<Option<u64>, StoreError> {
+    match peek(stored)? {
+        (Type::Hash, _) => Ok(Record::decode(Bytes::copy_from_slice(stored))?.next_expiry()),
+        (_, expiry_ms) => Ok(expiry_ms),
     }
 }
 

@@ -37,7 +37,7 @@ pub struct Large {
     len: u64,
     /// The field expiry metadata of a hash in which a field has ever had an expiry; see
     /// [`super::field_expiry`].
-    pub(super) expiring: Option<FieldExpiry>,
+    pub(crate) expiring: Option<FieldExpiry>,
     /// The type-specific bytes that follow the length in the head record.
     rest: Bytes,
     pub(super) range: Range<PART_PREFIX>,
@@ -286,7 +286,7 @@ pub fn position(name: &[u8]) -> u32 {
 }
 
 /// Hashes `bytes` with FNV-1a, starting from `seed`, and mixes the result with the MurmurHash3 finalizer.
-pub(super) fn mixed(seed: u64, bytes: &[u8]) -> u64 {
+pub(crate) fn mixed(seed: u64, bytes: &[u8]) -> u64 {
     let hash = bytes.iter().fold(seed, |hash, &b| (hash ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     let hash = (hash ^ hash >> 33).wrapping_mul(0xff51_afd7_ed55_8ccd);
     let hash = (hash ^ hash >> 33).wrapping_mul(0xc4ce_b9fe_1a85_ec53);

@@ -48,7 +48,7 @@ pub fn unseal(payload: &[u8]) -> Result<&[u8], RdbError> {
 }
 
 /// Verifies the footer, and returns the payload without the footer and the dialect that the footer names.
-pub(super) fn open(payload: &[u8]) -> Result<(&[u8], Dialect), RdbError> {
+pub(crate) fn open(payload: &[u8]) -> Result<(&[u8], Dialect), RdbError> {
     let (summed, crc) = payload.split_last_chunk::<CRC_BYTES>().ok_or(RdbError::Footer)?;
     let (body, version) = summed.split_last_chunk().ok_or(RdbError::Footer)?;
     let dialect = Dialect::of(u16::from_le_bytes(*version)).ok_or(RdbError::Footer)?;
@@ -57,7 +57,7 @@ pub(super) fn open(payload: &[u8]) -> Result<(&[u8], Dialect), RdbError> {
 
 /// Returns the RDB checksum of the bytes whose checksum is `earlier`, followed by `bytes`. No bytes have the
 /// checksum 0.
-pub(super) fn crc64(earlier: u64, bytes: &[u8]) -> u64 {
+pub(crate) fn crc64(earlier: u64, bytes: &[u8]) -> u64 {
     static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
     // The algorithm is reflected, so the digest reverses the bits of its initial value.
     let mut digest = CRC.digest_with_initial(earlier.reverse_bits());

@@ -132,9 +132,17 @@ impl<'a> Input<'a> {
     }
 }
 
+/// Fails if a name occurs twice.
+pub(crate) fn distinct<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> Result<(), RdbError> {
+    let mut names: Vec<_> = names.into_iter().collect();
+    names.sort_unstable();
+    if names.is_sorted_by(|a, b| a < b) { Ok(()) } else { Err(RdbError::Format) }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::{NotLibrary, library, set};
+    use super::super::library::{self, NotLibrary};
+    use super::super::set;
     use super::*;
 
     /// An LZF-compressed listpack that contains the number 1, repeated 133 times.

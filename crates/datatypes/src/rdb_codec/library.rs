@@ -12,9 +12,9 @@ use super::read::Input;
 use super::write::put_string;
 
 /// The RDB opcode that precedes the source code of a library.
-pub(super) const LIBRARY: u8 = 245;
+pub(crate) const LIBRARY: u8 = 245;
 /// The opcode that release candidates of Redis 7 wrote before a library.
-pub(super) const LIBRARY_PRE_GA: u8 = 246;
+pub(crate) const LIBRARY_PRE_GA: u8 = 246;
 /// The RDB version of Redis 7.0, which every server that supports functions can read.
 const VERSION: u16 = 10;
 

@@ -3,21 +3,53 @@
 
 use std::ops::ControlFlow;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
-use super::super::file::EXPIRY_MS;
-use super::super::hash;
-use super::super::write::{put_length, put_string};
-use super::Version;
-use super::exporter::Chunks;
+use super::Key;
 use crate::Elements;
-use crate::collection::next_field_expiry;
 use crate::kv::{Kv, StoreError};
-use crate::types::Key;
+use crate::layout::next_field_expiry;
+use crate::rdb_codec::opcode::EXPIRY_MS;
+use crate::rdb_codec::write::{put_length, put_string};
+use crate::rdb_codec::{Version, hash};
+
+/// The most bytes in one [`Piece::Bytes`].
+pub const CHUNK_BYTES: usize = 128 << 10;
+
+/// A piece of one group's share of an RDB file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Piece {
+    /// Encoded bytes, which may end in the middle of a key.
+    Bytes(Bytes),
+    /// The start of this group's share of a namespace. The bytes up to the next such piece are its fields.
+    Namespace { db: u8, name: Bytes, fields: u64 },
+}
+
+/// The buffer that collects encoded bytes and emits them in chunks.
+pub(crate) struct Chunks<'a> {
+    pub bytes: BytesMut,
+    pub emit: &'a mut dyn FnMut(Piece),
+}
+
+impl Chunks<'_> {
+    /// Emits all full chunks.
+    pub fn spill(&mut self) {
+        while self.bytes.len() >= CHUNK_BYTES {
+            (self.emit)(Piece::Bytes(self.bytes.split_to(CHUNK_BYTES).freeze()));
+        }
+    }
+
+    pub fn flush(&mut self) {
+        self.spill();
+        if !self.bytes.is_empty() {
+            (self.emit)(Piece::Bytes(self.bytes.split().freeze()));
+        }
+    }
+}
 
 impl Key<'_> {
     /// Writes the key's expiry time, type, name and value.
-    pub(super) fn write(
+    pub(crate) fn write(
         &self,
         kv: &mut dyn Kv,
         version: Version,
@@ -28,7 +60,7 @@ impl Key<'_> {
         Ok(())
     }
 
-    pub(crate) fn put_expiry(&self, out: &mut BytesMut) {
+    pub(super) fn put_expiry(&self, out: &mut BytesMut) {
         if let Some(when_ms) = self.record.expiry_ms {
             out.put_u8(EXPIRY_MS);
             out.put_u64_le(when_ms);
@@ -36,14 +68,14 @@ impl Key<'_> {
     }
 
     /// Writes everything that precedes the value, and returns the buffer for the value.
-    pub(crate) fn start<'b>(&self, out: &'b mut Chunks<'_>, kind: u8) -> &'b mut BytesMut {
+    pub(super) fn start<'b>(&self, out: &'b mut Chunks<'_>, kind: u8) -> &'b mut BytesMut {
         self.put_expiry(&mut out.bytes);
         out.bytes.put_u8(kind);
         put_string(&mut out.bytes, self.name);
         &mut out.bytes
     }
 
-    pub(crate) fn start_collection<'b, 'c>(
+    pub(super) fn start_collection<'b, 'c>(
         &self,
         out: &'b mut Chunks<'c>,
         kind: u8,

@@ -12,7 +12,8 @@ use super::payload::{VERSION, seal};
 use super::read::Input;
 use super::write::{put_length, put_string};
 use super::{RdbError, listpack};
-use crate::collection::{Element, is_intset};
+use crate::collection::Element;
+use crate::layout::is_intset;
 use crate::number::parse_i64;
 use crate::record::Record;
 
