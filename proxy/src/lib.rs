@@ -55,7 +55,6 @@ mod transport;
 mod users;
 mod worker;
 
-pub use clients::TLS_REQUIRED;
 pub use options::{Options, PortTls};
 pub use server::Addresses;
 pub use settings::{Effect, check_parameter};

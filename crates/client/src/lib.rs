@@ -1,1 +1,7 @@
 //! The clients that Miraft itself uses: one for the leader of a group, and one for RESP.
+//!
+//! Both get the network and randomness from their callers, so they run in the simulation too.
+
+mod connection;
+
+pub use self::connection::{Connection, Limits, Reply, TLS_REQUIRED};

@@ -2,14 +2,12 @@
 
 use std::{io, time::Duration};
 
-use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::TcpStream,
-    time::timeout,
-};
+use client::{Connection, Limits, Reply};
+use daemon::env::Env;
+use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_BYTES_MAX: u64 = 4 << 10;
+const LIMITS: Limits = Limits::lines(4 << 10);
 
 /// Sends PING and returns the reply line: `+PONG`, or an error such as NOAUTH.
 pub(crate) async fn ping(address: &str) -> io::Result<String> {
@@ -17,19 +15,22 @@ pub(crate) async fn ping(address: &str) -> io::Result<String> {
 }
 
 async fn exchange(address: &str) -> io::Result<String> {
-    let mut stream = BufReader::new(TcpStream::connect(address).await?);
-    stream.write_all(b"PING\r\n").await?;
-    let mut line = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_line(&mut line).await?;
-    match line.starts_with(['+', '-']) {
-        true => Ok(line.trim_end().to_owned()),
-        false => Err(io::Error::other(format!("{address} answered {line:?} to PING"))),
+    let mut connection = Connection::open(&*Env::real().net, address, LIMITS).await?;
+    let text = String::from_utf8_lossy;
+    match &connection.call(&["PING"]).await? {
+        Reply::Status(status) => Ok(format!("+{}", text(status))),
+        Reply::Error(error) => Ok(format!("-{}", text(error))),
+        Reply::Foreign(line) => Err(io::Error::other(format!("{address} answered {:?} to PING", text(line)))),
+        other => Err(io::Error::other(format!("{address} answered {other:?} to PING"))),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
 
     use super::*;
 
@@ -38,7 +39,7 @@ mod tests {
         let address = listener.local_addr()?.to_string();
         let server = async {
             let (mut stream, _) = listener.accept().await?;
-            let mut request = [0; 6];
+            let mut request = [0; 14];
             stream.read_exact(&mut request).await?;
             stream.write_all(answer.as_bytes()).await
         };

@@ -15,7 +15,6 @@ mod tracking_status;
 pub use self::{
     activity::UnblockReason,
     info::{ClientInfo, Keyspace, ListenerKind},
-    refusals::TLS_REQUIRED,
     registry::Clients,
     subscriber::{OutputLimits, Pushed, Subscriber, SubscriptionCounts},
 };

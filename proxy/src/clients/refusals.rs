@@ -5,10 +5,6 @@ use parking_lot::Mutex;
 
 use super::ClientInfo;
 
-/// The error for a client that speaks plain text on a port that accepts only TLS.
-pub const TLS_REQUIRED: &str =
-    "ERR This port requires TLS: connect with TLS, for example with redis-cli --tls or a rediss:// URL";
-
 /// The time for which a cause is not logged again, in milliseconds.
 const QUIET_MS: u64 = 10_000;
 /// The maximum number of different causes that are logged within [`QUIET_MS`].

@@ -1,20 +1,17 @@
 //! Resolves the address given to CLUSTER MEET to a proxy id. If no proxy announces that address, the address
 //! is sent CLUSTER MYID, so that any address that reaches a proxy works.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
+use client::{Connection, Limits, TLS_REQUIRED};
 use daemon::env::Env;
 use resp::Reply;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::timeout,
-};
+use tokio::time::timeout;
 use topology::{ClusterState, ProxyId};
 
-use crate::clients::TLS_REQUIRED;
-
 const MYID_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_BYTES_MAX: usize = 1024;
+/// The limits of the reply to CLUSTER MYID, which is 40 hex digits or an error.
+const LIMITS: Limits = Limits { bulk_bytes: 40, ..Limits::lines(1024) };
 
 /// Returns the id of the live proxy that announces `host:port`.
 pub fn announced_at(state: &ClusterState, host: &str, port: u16) -> Option<ProxyId> {
@@ -31,7 +28,10 @@ pub fn announced_at(state: &ClusterState, host: &str, port: u16) -> Option<Proxy
 /// is sent, because the address is not trusted.
 pub async fn fetch_id(env: &Env, state: &ClusterState, host: &str, port: u16) -> Result<ProxyId, Reply> {
     let error = |text: String| Reply::error(format!("ERR {text}"));
-    let answer = timeout(MYID_TIMEOUT, my_id(env, host, port)).await;
+    let answer = timeout(MYID_TIMEOUT, async {
+        my_id(Connection::open(&*env.net, &address_of(host, port), LIMITS).await?).await
+    })
+    .await;
     let Ok(Ok(answer)) = answer else {
         return Err(error(format!("No node can be reached at {host}:{port}")));
     };
@@ -50,6 +50,7 @@ pub async fn fetch_id(env: &Env, state: &ClusterState, host: &str, port: u16) ->
 }
 
 /// The outcome of sending CLUSTER MYID to another node.
+#[derive(Debug, PartialEq, Eq)]
 enum MyId {
     Is(String),
     /// The node refused to reply, because it requires a password or TLS, or is in protected mode.
@@ -62,45 +63,41 @@ pub fn address_of(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-async fn my_id(env: &Env, host: &str, port: u16) -> std::io::Result<MyId> {
-    let mut io = env.net.dial(&address_of(host, port)).await?;
-    io.write_all(b"*2\r\n$7\r\nCLUSTER\r\n$4\r\nMYID\r\n").await?;
-    io.flush().await?;
-    let mut answer = Vec::new();
-    loop {
-        if let Some(id) = id_in(&answer) {
-            return Ok(MyId::Is(id));
+async fn my_id(mut connection: Connection) -> io::Result<MyId> {
+    const REFUSALS: [&str; 3] = ["NOAUTH", "DENIED", TLS_REQUIRED];
+    Ok(match connection.call(&["CLUSTER", "MYID"]).await {
+        Ok(client::Reply::Bulk(id)) => str::from_utf8(&id)
+            .ok()
+            .and_then(ProxyId::parse)
+            .map_or(MyId::None, |id| MyId::Is(id.to_string())),
+        // The error of protected mode may be longer than a line is allowed to be.
+        Ok(client::Reply::Foreign(line)) if line.starts_with(b"-DENIED") => MyId::Refused,
+        Ok(client::Reply::Error(text)) if REFUSALS.iter().any(|code| text.starts_with(code.as_bytes())) => {
+            MyId::Refused
         }
-        let is_error =
-            |text: &str| answer.strip_prefix(b"-").is_some_and(|rest| rest.starts_with(text.as_bytes()));
-        if ["NOAUTH", "DENIED", TLS_REQUIRED].into_iter().any(is_error) {
-            return Ok(MyId::Refused);
-        }
-        let failed = answer.starts_with(b"-") && answer.ends_with(b"\r\n");
-        if failed || answer.len() >= ANSWER_BYTES_MAX || io.read_buf(&mut answer).await? == 0 {
-            return Ok(MyId::None);
-        }
-    }
-}
-
-/// Extracts a node id (a bulk string of 40 hex digits) from the bytes received so far.
-fn id_in(answer: &[u8]) -> Option<String> {
-    let text = std::str::from_utf8(answer).ok()?;
-    let (_, rest) = text.split_once("$40\r\n")?;
-    let (id, _) = rest.split_once("\r\n")?;
-    ProxyId::parse(id).map(|id| id.to_string())
+        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+        _ => MyId::None,
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{join, sink};
+
     use super::*;
 
-    #[test]
-    fn an_id_is_found_once_it_is_whole() {
+    async fn id_in(answer: impl Into<Vec<u8>>) -> MyId {
+        let server = join(io::Cursor::new(answer.into()), sink());
+        my_id(Connection::new(Box::new(server), LIMITS)).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn an_id_is_found_once_it_is_whole() {
         let id = ProxyId::of_address("h", 1).to_string();
-        assert_eq!(id_in(format!("+OK\r\n$40\r\n{id}\r\n").as_bytes()), Some(id.clone()));
-        assert_eq!(id_in(format!("$40\r\n{id}").as_bytes()), None, "not complete");
-        assert_eq!(id_in(b"-NOAUTH\r\n"), None);
-        assert_eq!(id_in(&[0xff, b'$']), None);
+        assert_eq!(id_in(format!("$40\r\n{id}\r\n")).await, MyId::Is(id.clone()));
+        assert_eq!(id_in(format!("$40\r\n{id}")).await, MyId::None, "not complete");
+        assert_eq!(id_in("-NOAUTH\r\n").await, MyId::Refused);
+        assert_eq!(id_in(format!("-DENIED {}\r\n", "long ".repeat(300))).await, MyId::Refused);
+        assert_eq!(id_in([0xff, b'$']).await, MyId::None);
     }
 }

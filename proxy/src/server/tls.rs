@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::{
-    clients::{ClientInfo, TLS_REQUIRED},
+    clients::ClientInfo,
     connection::Transport,
     options::{Options, PortTls, UserField},
     worker::Worker,
@@ -96,7 +96,7 @@ impl ClientTls {
                 return Ok(Some((io, Transport::PlainText)));
             }
             shared.clients.refusals.log(client, PLAIN_TEXT, shared.now_ms());
-            say_farewell(io, &format!("-{TLS_REQUIRED}\r\n")).await;
+            say_farewell(io, &format!("-{}\r\n", client::TLS_REQUIRED)).await;
             return Ok(None);
         }
         let auth = *shared.settings.tls.auth.lock();

@@ -61,6 +61,8 @@ const SIMULATED: &[&str] = &[
     "storage-node/src",
     "meta/src",
     "crates/raft-rocks/src",
+    "crates/client/src",
+    "crates/moment/src",
     "crates/resp/src",
     "crates/datatypes/src",
     "crates/commands/src",

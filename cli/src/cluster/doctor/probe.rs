@@ -89,7 +89,7 @@ async fn ask_over(io: BoxIo, password: Option<&str>) -> io::Result<ProbeResult> 
     let mut stream = BufReader::new(io);
     let mut pong = ask(&mut stream, &["PING"]).await?;
     // PING comes first, so that the password is never sent in plain text to a port that requires TLS.
-    if matches!(&pong, Reply::Error(text) if text == proxy::TLS_REQUIRED) {
+    if matches!(&pong, Reply::Error(text) if text == client::TLS_REQUIRED) {
         return Ok(ProbeResult::TlsRequired("the doctor has no certificate".to_owned()));
     }
     if let Some(password) =

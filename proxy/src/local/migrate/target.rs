@@ -1,24 +1,15 @@
 //! The connection to the server to which MIGRATE sends keys.
 
-use std::{io, time::Duration};
-
-use bytes::{Bytes, BytesMut};
-use daemon::env::{BoxIo, Net};
-use resp::{
-    Protocol, Reply,
-    encode::{put_bulk, put_head},
-};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::timeout,
-};
+use bytes::Bytes;
+use client::{Connection, Limits};
+use daemon::env::Net;
+use resp::Reply;
 
 use super::MigrateArgs;
 use crate::cluster::address_of;
 
 /// The maximum size of a reply from the target server. Redis answers these commands with one short line.
-const REPLY_BYTES_MAX: usize = 64 << 10;
-const WRITE_BYTES_MAX: usize = 64 << 10;
+const REPLY_BYTES_MAX: u64 = 64 << 10;
 
 /// The arguments of one RESTORE command on the target server.
 pub struct Restore {
@@ -42,7 +33,7 @@ pub struct Destination<'a> {
     migration: &'a MigrateArgs,
     /// True to send RESTORE-ASKING and ASKING, as a Redis Cluster node does.
     asking: bool,
-    open: Option<TargetConnection>,
+    open: Option<Connection>,
 }
 
 impl<'a> Destination<'a> {
@@ -58,15 +49,18 @@ impl<'a> Destination<'a> {
 
     async fn restore_all(&mut self, restores: &[Restore], moved: &mut Vec<Bytes>) -> Result<(), Reply> {
         let mut open = self.begin().await?;
-        let mut out = Vec::new();
+        let name: &[u8] = if self.asking { b"RESTORE-ASKING" } else { b"RESTORE" };
         for restore in restores {
-            self.put(&mut out, restore);
+            let ttl = restore.ttl_ms.to_string();
+            let mut words = vec![name, &restore.key, ttl.as_bytes(), &restore.payload];
+            words.extend(restore.replaces.then_some(&b"REPLACE"[..]));
+            open.queue(&words);
         }
-        open.send(&out).await?;
+        send(&mut open).await?;
         // Read one reply for each key, also after a key was refused.
         let mut refused = Ok(());
         for restore in restores {
-            match open.read_status().await? {
+            match read_refusal(&mut open).await? {
                 None => moved.push(restore.key.clone()),
                 Some(refusal) => refused = refused.and(Err(refusal)),
             }
@@ -78,112 +72,57 @@ impl<'a> Destination<'a> {
     /// Deletes keys on the target server that were sent there and have since been deleted here.
     pub async fn delete(&mut self, keys: &[Bytes]) -> Result<(), Reply> {
         let mut open = self.begin().await?;
-        let mut out = Vec::new();
         if self.asking {
-            put(&mut out, b"ASKING", std::iter::empty());
+            open.queue(&["ASKING"]);
         }
-        put(&mut out, b"DEL", keys.iter().map(|key| &key[..]));
-        open.send(&out).await?;
-        for _ in 0..=usize::from(self.asking) {
-            if let Some(refusal) = open.read_status().await? {
-                return Err(refusal);
-            }
-        }
+        open.queue(&[&[Bytes::from("DEL")], keys].concat());
+        execute(&mut open, 1 + usize::from(self.asking)).await?;
         self.open = Some(open);
         Ok(())
     }
 
-    async fn begin(&mut self) -> Result<TargetConnection, Reply> {
+    async fn begin(&mut self) -> Result<Connection, Reply> {
         match self.open.take() {
             Some(open) => Ok(open),
             None => self.log_in().await,
         }
     }
 
-    async fn log_in(&self) -> Result<TargetConnection, Reply> {
+    async fn log_in(&self) -> Result<Connection, Reply> {
         let MigrateArgs { host, port, db, timeout, login, .. } = self.migration;
         let failed = || Reply::error("IOERR error or timeout connecting to the client");
         let address = port.parse().map(|port| address_of(host, port)).map_err(|_| failed())?;
-        let io = tokio::time::timeout(*timeout, self.net.dial(&address)).await;
-        let Ok(Ok(io)) = io else { return Err(failed()) };
-        let mut open = TargetConnection { io, received: BytesMut::new(), timeout: *timeout };
-        let mut out = Vec::new();
+        let limits = Limits { timeout: *timeout, ..Limits::lines(REPLY_BYTES_MAX) };
+        let mut open = Connection::open(self.net, &address, limits).await.map_err(|_| failed())?;
         if !login.is_empty() {
-            put(&mut out, &b"AUTH"[..], login.iter().map(|word| &word[..]));
+            open.queue(&[&[Bytes::from("AUTH")], &login[..]].concat());
         }
-        put(&mut out, &b"SELECT"[..], [db.to_string().as_bytes()].into_iter());
-        open.send(&out).await?;
-        for _ in 0..=usize::from(!login.is_empty()) {
-            if let Some(refusal) = open.read_status().await? {
-                return Err(refusal);
-            }
-        }
+        open.queue(&["SELECT", &db.to_string()]);
+        execute(&mut open, 1 + usize::from(!login.is_empty())).await?;
         Ok(open)
     }
+}
 
-    fn put(&self, out: &mut Vec<u8>, restore: &Restore) {
-        let name: &[u8] = if self.asking { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let ttl = restore.ttl_ms.to_string();
-        let args = [&restore.key[..], ttl.as_bytes(), &restore.payload];
-        put(out, name, args.into_iter().chain(restore.replaces.then_some(&b"REPLACE"[..])));
+/// Sends the `count` queued commands, and fails at the first one that the target server refuses.
+async fn execute(open: &mut Connection, count: usize) -> Result<(), Reply> {
+    send(open).await?;
+    for _ in 0..count {
+        read_refusal(open).await?.map_or(Ok(()), Err)?;
     }
+    Ok(())
 }
 
-fn put<'a>(out: &mut Vec<u8>, name: &[u8], args: impl Iterator<Item = &'a [u8]> + Clone) {
-    put_head(out, b'*', 1 + args.clone().count());
-    put_bulk(out, name);
-    args.for_each(|arg| put_bulk(out, arg));
+async fn send(open: &mut Connection) -> Result<(), Reply> {
+    open.send().await.map_err(|_| Reply::error("IOERR error or timeout writing to target instance"))
 }
 
-struct TargetConnection {
-    io: BoxIo,
-    received: BytesMut,
-    /// The timeout for each single write or read.
-    timeout: Duration,
-}
-
-impl TargetConnection {
-    async fn send(&mut self, bytes: &[u8]) -> Result<(), Reply> {
-        for piece in bytes.chunks(WRITE_BYTES_MAX) {
-            let sent = timeout(self.timeout, async {
-                self.io.write_all(piece).await?;
-                self.io.flush().await
-            });
-            if !matches!(sent.await, Ok(Ok(()))) {
-                return Err(Reply::error("IOERR error or timeout writing to target instance"));
-            }
+/// Reads the target server's next reply. Returns `None` on success, or else the error to pass on to the client.
+async fn read_refusal(open: &mut Connection) -> Result<Option<Reply>, Reply> {
+    match open.reply().await {
+        Ok(client::Reply::Status(_) | client::Reply::Int(_)) => Ok(None),
+        Ok(client::Reply::Error(text)) => {
+            Ok(Some(Reply::Error([b"ERR Target instance replied with error: ", &text[..]].concat().into())))
         }
-        Ok(())
+        _ => Err(Reply::error("IOERR error or timeout reading to target instance")),
     }
-
-    /// Reads the target server's next reply. Returns `None` on success, or else the error to pass on to the
-    /// client.
-    async fn read_status(&mut self) -> Result<Option<Reply>, Reply> {
-        let Ok(Ok(reply)) = timeout(self.timeout, self.read()).await else {
-            return Err(Reply::error("IOERR error or timeout reading to target instance"));
-        };
-        let Reply::Error(text) = reply else { return Ok(None) };
-        let text = [b"ERR Target instance replied with error: ", &text[..]].concat();
-        Ok(Some(Reply::Error(text.into())))
-    }
-
-    async fn read(&mut self) -> io::Result<Reply> {
-        loop {
-            let end = self.received.windows(2).position(|pair| pair == b"\r\n");
-            if let Some(end) = end {
-                let line = self.received.split_to(end + 2).freeze();
-                return match resp::parse(&line, Protocol::Resp2) {
-                    Ok(Some((reply, _))) if is_line(&reply) => Ok(reply),
-                    _ => Err(io::ErrorKind::InvalidData.into()),
-                };
-            }
-            if self.received.len() > REPLY_BYTES_MAX || self.io.read_buf(&mut self.received).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-    }
-}
-
-fn is_line(reply: &Reply) -> bool {
-    matches!(reply, Reply::Simple(_) | Reply::Status(_) | Reply::Error(_) | Reply::Int(_))
 }
