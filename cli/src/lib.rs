@@ -13,11 +13,11 @@ mod credentials;
 mod dev;
 mod import;
 mod manual;
-mod paint;
 mod progress;
 mod recover;
 mod server;
 mod server_file;
+mod styles;
 mod table;
 mod target;
 

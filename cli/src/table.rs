@@ -1,26 +1,28 @@
 //! Renders plain text tables with aligned columns.
 
-use crate::paint::{Paint, Tone};
+use console::Style;
 
-/// A table cell: its text, and the tone that decides its colour.
+use crate::styles;
+
+/// A table cell: its text, and its style.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cell {
     text: String,
-    tone: Tone,
+    style: Style,
 }
 
 impl Cell {
     pub fn of(text: impl ToString) -> Self {
-        Self { text: text.to_string(), tone: Tone::Plain }
+        Self { text: text.to_string(), style: styles::PLAIN }
     }
 
-    pub fn toned(tone: Tone, text: impl ToString) -> Self {
-        Self { text: text.to_string(), tone }
+    pub fn styled(style: Style, text: impl ToString) -> Self {
+        Self { text: text.to_string(), style }
     }
 
     /// Returns a cell with the value, or with `?` if the value is unknown.
     pub fn known(text: Option<impl ToString>) -> Self {
-        text.map_or_else(|| Self::toned(Tone::Faint, "?"), Self::of)
+        text.map_or_else(|| Self::styled(styles::FAINT, "?"), Self::of)
     }
 
     fn width(&self) -> usize {
@@ -36,7 +38,7 @@ pub(crate) struct Table {
 
 impl Table {
     pub fn new<const N: usize>(header: [&str; N]) -> Self {
-        let header = header.map(|name| Cell::toned(Tone::Heading, name)).into();
+        let header = header.map(|name| Cell::styled(styles::HEADING, name)).into();
         Self { header, rows: Vec::new() }
     }
 
@@ -44,23 +46,23 @@ impl Table {
         self.rows.push(cells.into());
     }
 
-    pub fn render(&self, paint: Paint) -> String {
+    pub fn render(&self) -> String {
         let lines = || std::iter::once(&self.header).chain(&self.rows);
         let width = |column: usize| lines().filter_map(|line| line.get(column)).map(Cell::width).max();
         let widths: Vec<usize> = (0..self.header.len()).map(|column| width(column).unwrap_or(0)).collect();
-        lines().map(|line| render_line(line, &widths, paint)).collect()
+        lines().map(|line| render_line(line, &widths)).collect()
     }
 }
 
 /// Renders one row, without padding after its last non-empty cell.
-fn render_line(cells: &[Cell], widths: &[usize], paint: Paint) -> String {
+fn render_line(cells: &[Cell], widths: &[usize]) -> String {
     let message = cells.iter().rposition(|cell| !cell.text.is_empty()).map_or(0, |last| last + 1);
     let mut line = String::new();
     for (column, (cell, width)) in cells.iter().zip(widths).take(message).enumerate() {
         if column > 0 {
             line.push_str("  ");
         }
-        line.push_str(&paint.apply(cell.tone, &cell.text));
+        line.push_str(&cell.style.apply_to(&cell.text).to_string());
         if column + 1 < message {
             line.extend(std::iter::repeat_n(' ', width - cell.width()));
         }
@@ -75,9 +77,10 @@ mod tests {
 
     #[test]
     fn columns_are_aligned() {
+        console::set_colors_enabled(false);
         let mut table = Table::new(["id", "name", "last"]);
         table.row([Cell::of(1), Cell::of("long cell"), Cell::default()]);
         table.row([Cell::of(22), Cell::known(None::<u8>), Cell::of("x")]);
-        assert_eq!(table.render(Paint::OFF), "id  name       last\n1   long cell\n22  ?          x\n");
+        assert_eq!(table.render(), "id  name       last\n1   long cell\n22  ?          x\n");
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
     consequences(&catalog, id).iter().for_each(|line| eprintln!("{line}"));
     ensure!(confirmed(args.yes)?, "nothing was deleted");
     archive.delete(&catalog, &Expired { moments: Vec::new(), copies: vec![id] })?;
-    cluster::print(&args.target, &json!({ "deleted": id }), |_| format!("deleted the copy {id}\n"))?;
+    cluster::print(&args.target, &json!({ "deleted": id }), || format!("deleted the copy {id}\n"))?;
     Ok(Outcome::Fine)
 }
 

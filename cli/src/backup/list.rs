@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Outcome,
     cluster::{self, names},
-    paint::{Paint, Tone},
+    styles,
     table::{Cell, Table},
     target::Target,
 };
@@ -82,7 +82,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
     if args.source.is_default() {
         report.problems = process::block_on(problems(&args.target))?.unwrap_or_default();
     }
-    cluster::print(&args.target, &report, |paint| report.text(paint))?;
+    cluster::print(&args.target, &report, || report.text())?;
     Ok(Outcome::Fine)
 }
 
@@ -117,19 +117,19 @@ impl Report {
         })
     }
 
-    fn text(&self, paint: Paint) -> String {
+    fn text(&self) -> String {
         let mut sections = vec![format!("cluster {} in {}\n", self.cluster, self.archive)];
         sections.push(match self.copies.is_empty() {
             true => "no copies yet; make one with `miraft backup now`\n".to_owned(),
-            false => self.copies_text(paint),
+            false => self.copies_text(),
         });
         if !self.ranges.is_empty() {
-            sections.push(self.ranges_text(paint));
+            sections.push(self.ranges_text());
         }
         if let Some(moments) = &self.moments {
             let mut table = Table::new(["MOMENT AT", "ID"]);
             moments.iter().for_each(|id| table.row([time_cell(*id), Cell::of(id)]));
-            sections.push(table.render(paint));
+            sections.push(table.render());
         }
         if !self.other_clusters.is_empty() {
             let others = self.other_clusters.join(", ");
@@ -141,7 +141,7 @@ impl Report {
         sections.join("\n")
     }
 
-    fn copies_text(&self, paint: Paint) -> String {
+    fn copies_text(&self) -> String {
         let mut table = Table::new(["COPY AT", "NAME", "KEYS", "SIZE", "ENCRYPTED", "STATE", "ID"]);
         for copy in &self.copies {
             table.row([
@@ -151,26 +151,30 @@ impl Report {
                 Cell::known(copy.bytes.map(names::bytes)),
                 Cell::known(copy.encrypted.map(|encrypted| if encrypted { "yes" } else { "no" })),
                 if copy.complete {
-                    Cell::toned(Tone::Good, "complete")
+                    Cell::styled(styles::GOOD, "complete")
                 } else {
-                    Cell::toned(Tone::Bad, "BROKEN")
+                    Cell::styled(styles::BAD, "BROKEN")
                 },
                 Cell::of(copy.id),
             ]);
         }
         let problems = self.copies.iter().filter_map(|copy| copy.problem.as_ref());
-        problems.fold(table.render(paint), |text, problem| text + problem + "\n")
+        problems.fold(table.render(), |text, problem| text + problem + "\n")
     }
 
-    fn ranges_text(&self, paint: Paint) -> String {
+    fn ranges_text(&self) -> String {
         let mut table = Table::new(["RESTORABLE FROM", "TO", "MOMENTS"]);
         for (index, range) in self.ranges.iter().enumerate() {
             table.row([time_cell(range.first), time_cell(range.last), Cell::of(range.moments)]);
             if let Some(gap) = self.gaps.get(index) {
-                table.row([time_cell(gap.after), time_cell(gap.before), Cell::toned(Tone::Warning, "gap")]);
+                table.row([
+                    time_cell(gap.after),
+                    time_cell(gap.before),
+                    Cell::styled(styles::WARNING, "gap"),
+                ]);
             }
         }
-        table.render(paint)
+        table.render()
     }
 }
 

@@ -58,13 +58,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
     })??;
     let Some(CopySummary { moment, keys, bytes, held_us }) = copy else {
         let text = "the copy has been asked for; `miraft backup list` shows it once it is complete\n";
-        cluster::print(&args.target, &json!({ "complete": false, "name": name }), |_| text.to_owned())?;
+        cluster::print(&args.target, &json!({ "complete": false, "name": name }), || text.to_owned())?;
         return Ok(Outcome::Fine);
     };
     let report = json!({
         "complete": true, "name": name, "moment": moment, "keys": keys, "bytes": bytes, "held_us": held_us
     });
-    cluster::print(&args.target, &report, |_| {
+    cluster::print(&args.target, &report, || {
         let time = moment.parse::<MomentId>().map(|id| time::format(id.time_ms)).unwrap_or_default();
         format!(
             "complete: {}, {}\nmoment {moment} ({time}); writes waited {:.1} ms\n",

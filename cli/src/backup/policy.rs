@@ -85,7 +85,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
         })??;
     }
     let report = json!({ "archive": state.backups.archive, "policy": state.backups.policy });
-    cluster::print(&args.target, &report, |_| text(&state.backups))?;
+    cluster::print(&args.target, &report, || text(&state.backups))?;
     Ok(Outcome::Fine)
 }
 

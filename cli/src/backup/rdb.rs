@@ -75,7 +75,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
         "wrote {name} ({bytes}, RDB version {}) as of {time} (moment {moment})\n",
         report.rdb_version
     );
-    cluster::print(&args.target, &report, |_| text)?;
+    cluster::print(&args.target, &report, || text)?;
     Ok(Outcome::Fine)
 }
 

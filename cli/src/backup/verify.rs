@@ -119,7 +119,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
         further_faults: count - findings.len(),
         faults: findings,
     };
-    cluster::print(&args.target, &report, |_| report.text())?;
+    cluster::print(&args.target, &report, || report.text())?;
     Ok(if count == 0 { Outcome::Fine } else { Outcome::Findings })
 }
 

@@ -43,7 +43,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         (false, true) => Masters::OneMaster,
         (false, false) => Masters::AllMasters,
     };
-    super::print(&args.target, &Report { announce }, |_| match announce {
+    super::print(&args.target, &Report { announce }, || match announce {
         Masters::OneMaster => {
             "one-master: every cluster listener serves all keys, to any kind of client\n".to_owned()
         }

@@ -6,13 +6,13 @@ use topology::{Group, GroupId, Replica};
 use super::{Outcome, Overview, Target, names, slots};
 use crate::{
     admin::ReplicaReport,
-    paint::{Paint, Tone},
+    styles,
     table::{Cell, Table},
 };
 
 pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     let report = Report::of(&Overview::ask(target).await?);
-    super::print(target, &report, |paint| report.text(paint))?;
+    super::print(target, &report, || report.text())?;
     Ok(Outcome::Fine)
 }
 
@@ -63,12 +63,12 @@ impl Report {
         Self { groups: groups.map(|(&id, group)| GroupRow::of(seen, id, group)).collect() }
     }
 
-    fn text(&self, paint: Paint) -> String {
+    fn text(&self) -> String {
         let mut table = Table::new(["GROUP", "SLOTS", "RANGES", "LEADER", "REPLICAS (LAG)", "KEYS"]);
         for row in &self.groups {
             let leader = match &row.leader {
                 Some(name) => Cell::of(name),
-                None => Cell::toned(Tone::Bad, if row.formed { "none" } else { "not formed" }),
+                None => Cell::styled(styles::BAD, if row.formed { "none" } else { "not formed" }),
             };
             let replicas: Vec<String> = row.replicas.iter().map(ReplicaRow::text).collect();
             table.row([
@@ -80,7 +80,7 @@ impl Report {
                 Cell::known(row.keys),
             ]);
         }
-        table.render(paint)
+        table.render()
     }
 }
 

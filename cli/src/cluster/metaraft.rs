@@ -9,7 +9,6 @@ use super::{
 };
 use crate::{
     admin::{Admin, Members},
-    paint::Paint,
     target::parse_address,
 };
 
@@ -83,11 +82,11 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
     match command {
         Command::Members(ListArgs { target }) => {
             let report = current(&super::admin(&target)?).await?;
-            super::print(&target, &report, |paint| meta_table(&report.members).render(paint))?;
+            super::print(&target, &report, || meta_table(&report.members).render())?;
         }
         Command::Status(ListArgs { target }) => {
             let report = current(&super::admin(&target)?).await?;
-            super::print(&target, &report, |paint| report.text(paint))?;
+            super::print(&target, &report, || report.text())?;
         }
         Command::AddLearner(AddLearner { id, addr, target }) => {
             let admin = super::admin(&target)?;
@@ -120,7 +119,7 @@ async fn current(admin: &Admin) -> anyhow::Result<Report> {
 /// Prints meta's members after a membership change.
 async fn done(target: &Target, admin: &Admin, members: Members) -> anyhow::Result<()> {
     let report = report(Overview { members, metas: admin.query_each().await, ..Overview::default() });
-    super::print(target, &report, |paint| meta_table(&report.members).render(paint))
+    super::print(target, &report, || meta_table(&report.members).render())
 }
 
 fn report(seen: Overview) -> Report {
@@ -130,13 +129,13 @@ fn report(seen: Overview) -> Report {
 }
 
 impl Report {
-    fn text(&self, paint: Paint) -> String {
+    fn text(&self) -> String {
         let leader = self.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
         let mut head = format!("leader {leader}, term {}", self.term);
         if self.last_index > 0 {
             head += &format!(", last index {}, applied {}", self.last_index, self.applied_index);
         }
-        format!("{head}\n\n{}", meta_table(&self.members).render(paint))
+        format!("{head}\n\n{}", meta_table(&self.members).render())
     }
 }
 

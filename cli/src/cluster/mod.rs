@@ -25,7 +25,6 @@ use topology::{GroupId, StoreId};
 use crate::{
     Outcome,
     admin::{Admin, AdminError, Health, Members, MetaNodeReply, Snapshot},
-    paint::Paint,
     target::Target,
 };
 
@@ -136,11 +135,11 @@ pub(crate) fn admin(target: &Target) -> anyhow::Result<Admin> {
 pub(crate) fn print(
     target: &Target,
     report: &impl Serialize,
-    text: impl FnOnce(Paint) -> String,
+    text: impl FnOnce() -> String,
 ) -> anyhow::Result<()> {
     match target.json {
         true => println!("{}", serde_json::to_string_pretty(report)?),
-        false => print!("{}", text(Paint::of_stdout())),
+        false => print!("{}", text()),
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use topology::{ClusterState, Command as Change, namespace::Phase};
 use super::{Outcome, Target};
 use crate::{
     admin::Admin,
-    paint::{Paint, Tone},
+    styles,
     table::{Cell, Table},
 };
 
@@ -69,17 +69,17 @@ impl Report {
         Self { namespaces: state.namespaces.rules().map(row).collect() }
     }
 
-    fn text(&self, paint: Paint) -> String {
+    fn text(&self) -> String {
         let mut table = Table::new(["NAMESPACES", "STATE"]);
         for row in &self.namespaces {
             let phase = match row.phase {
-                Phase::Active => Cell::toned(Tone::Good, "in force"),
-                Phase::Adding => Cell::toned(Tone::Warning, "being added (keys blocked)"),
-                Phase::Removing => Cell::toned(Tone::Warning, "being removed (keys blocked)"),
+                Phase::Active => Cell::styled(styles::GOOD, "in force"),
+                Phase::Adding => Cell::styled(styles::WARNING, "being added (keys blocked)"),
+                Phase::Removing => Cell::styled(styles::WARNING, "being removed (keys blocked)"),
             };
             table.row([Cell::of(&row.rule), phase]);
         }
-        table.render(paint)
+        table.render()
     }
 }
 
@@ -133,5 +133,5 @@ async fn settled(named: &RuleArgs, change: &Change) -> anyhow::Result<Option<Pha
 
 async fn show(target: &Target, admin: &Admin) -> anyhow::Result<()> {
     let report = Report::of(&admin.snapshot().await?.state);
-    super::print(target, &report, |paint| report.text(paint))
+    super::print(target, &report, || report.text())
 }

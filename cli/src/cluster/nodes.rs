@@ -5,13 +5,13 @@ use topology::{Announced, ClusterState, GroupId, ProxyId, StorageNode, StoreId, 
 
 use super::{Outcome, Overview, Target, names, roles};
 use crate::{
-    paint::{Paint, Tone},
+    styles,
     table::{Cell, Table},
 };
 
 pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     let report = Report::of(&Overview::ask(target).await?);
-    super::print(target, &report, |paint| report.text(paint))?;
+    super::print(target, &report, || report.text())?;
     Ok(Outcome::Fine)
 }
 
@@ -99,10 +99,10 @@ impl Report {
         }
     }
 
-    fn text(&self, paint: Paint) -> String {
+    fn text(&self) -> String {
         let tables = [meta_table(&self.meta), self.storage(), self.proxies()];
         let waiting: String = self.storage.iter().filter_map(StorageRow::reason).collect();
-        let [meta, storage, proxies] = tables.map(|table| table.render(paint));
+        let [meta, storage, proxies] = tables.map(|table| table.render());
         [meta, storage + &waiting, proxies].join("\n")
     }
 
@@ -151,8 +151,8 @@ pub(super) fn meta_table(nodes: &[MetaNode]) -> Table {
     let mut table = Table::new(["META", "ADDRESS", "ROLE", "STATE", "LAG"]);
     for node in nodes {
         let state = match node.reachable {
-            true => Cell::toned(Tone::Good, "up"),
-            false => Cell::toned(Tone::Bad, "down"),
+            true => Cell::styled(styles::GOOD, "up"),
+            false => Cell::styled(styles::BAD, "down"),
         };
         table.row([
             Cell::of(node.id),
@@ -217,18 +217,18 @@ impl StorageRow {
 
     fn state(&self) -> Cell {
         let holds_nothing = self.replicas == 0;
-        let (tone, text) = match (self.phase, self.is_up) {
-            (StorePhase::Removed, _) => (Tone::Warning, "removed, replicas moving"),
-            (StorePhase::GivenUp, _) => (Tone::Warning, "data lost, replicas rebuilding"),
-            (StorePhase::Waiting(_), _) => (Tone::Bad, "waiting"),
-            (_, Some(false)) => (Tone::Bad, "down"),
-            (StorePhase::Draining, _) if holds_nothing => (Tone::Warning, "drained"),
-            (StorePhase::Draining, _) => (Tone::Warning, "draining"),
-            (StorePhase::Active, Some(true)) if holds_nothing => (Tone::Good, "spare"),
-            (StorePhase::Active, Some(true)) => (Tone::Good, "connected"),
-            (StorePhase::Active, None) => (Tone::Plain, "unknown"),
+        let (style, text) = match (self.phase, self.is_up) {
+            (StorePhase::Removed, _) => (styles::WARNING, "removed, replicas moving"),
+            (StorePhase::GivenUp, _) => (styles::WARNING, "data lost, replicas rebuilding"),
+            (StorePhase::Waiting(_), _) => (styles::BAD, "waiting"),
+            (_, Some(false)) => (styles::BAD, "down"),
+            (StorePhase::Draining, _) if holds_nothing => (styles::WARNING, "drained"),
+            (StorePhase::Draining, _) => (styles::WARNING, "draining"),
+            (StorePhase::Active, Some(true)) if holds_nothing => (styles::GOOD, "spare"),
+            (StorePhase::Active, Some(true)) => (styles::GOOD, "connected"),
+            (StorePhase::Active, None) => (styles::PLAIN, "unknown"),
         };
-        Cell::toned(tone, text)
+        Cell::styled(style, text)
     }
 
     /// Returns a note for a storage node that waits because of a wrong data directory, with advice.
@@ -269,8 +269,8 @@ impl ProxyRow {
 
     fn state(&self) -> Cell {
         match self.live {
-            true => Cell::toned(Tone::Good, "live"),
-            false => Cell::toned(Tone::Bad, "dead"),
+            true => Cell::styled(styles::GOOD, "live"),
+            false => Cell::styled(styles::BAD, "dead"),
         }
     }
 }
@@ -294,6 +294,7 @@ mod tests {
 
     #[test]
     fn storage_nodes_show_their_state() {
+        console::set_colors_enabled(false);
         let mut seen = sample::seen();
         sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 4);
         sample::add_store(&mut seen.snapshot, seen.health.as_mut(), 5);
@@ -302,7 +303,7 @@ mod tests {
         (stores.get_mut(&StoreId(5)).unwrap().gone, stores.get_mut(&StoreId(5)).unwrap().removed) =
             (true, true);
         sample::replace_directory(&mut seen.snapshot, seen.health.as_mut(), 3);
-        let text = Report::of(&seen).text(Paint::OFF);
+        let text = Report::of(&seen).text();
         for (name, state) in
             [("1", "draining"), ("2", "connected"), ("3", "down"), ("3#103", "waiting"), ("4", "spare")]
         {

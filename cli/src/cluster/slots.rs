@@ -7,7 +7,7 @@ use topology::{ClusterState, Command, GroupId, SlotSet};
 use super::{Outcome, Target, names, roles};
 use crate::{
     admin::Snapshot,
-    paint::{Paint, Tone},
+    styles,
     table::{Cell, Table},
 };
 
@@ -27,7 +27,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         admin.apply(&Command::ShareEvenly {}).await?;
     }
     let report = Report::of(&admin.snapshot().await?);
-    super::print(&args.target, &report, |paint| report.text(paint))?;
+    super::print(&args.target, &report, || report.text())?;
     Ok(Outcome::Fine)
 }
 
@@ -84,7 +84,7 @@ impl Report {
         Self { ranges, assigned: SlotSet::all().len() - unassigned, unassigned }
     }
 
-    fn text(&self, paint: Paint) -> String {
+    fn text(&self) -> String {
         let mut table = Table::new(["SLOTS", "COUNT", "STATE", "PROXY", "GROUP", "LEADER"]);
         for range in &self.ranges {
             let owner = &range.owner;
@@ -97,7 +97,7 @@ impl Report {
                 Cell::of(owner.leader.as_deref().unwrap_or_default()),
             ]);
         }
-        table.render(paint)
+        table.render()
     }
 }
 
@@ -110,9 +110,9 @@ impl Range {
 impl State {
     fn cell(self) -> Cell {
         match self {
-            Self::Served => Cell::toned(Tone::Good, "served"),
-            Self::Unled => Cell::toned(Tone::Bad, "without a leader"),
-            Self::Unassigned => Cell::toned(Tone::Bad, "unassigned"),
+            Self::Served => Cell::styled(styles::GOOD, "served"),
+            Self::Unled => Cell::styled(styles::BAD, "without a leader"),
+            Self::Unassigned => Cell::styled(styles::BAD, "unassigned"),
         }
     }
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use console::Style;
 use serde::Serialize;
 use topology::{ClusterState, Group, Replica, SlotSet};
 
 use super::{Outcome, Overview, Target, doctor::processes, names, nodes::MetaNode, roles};
 use crate::{
     admin::{Health, Snapshot},
-    paint::{Paint, Tone},
+    styles,
 };
 
 #[derive(Debug, clap::Args)]
@@ -20,7 +21,7 @@ pub(crate) struct Args {
 pub(super) async fn run(target: &Target) -> anyhow::Result<Outcome> {
     let seen = Overview::ask(target).await?;
     let report = Report::of(&seen);
-    super::print(target, &report, |paint| report.text(paint))?;
+    super::print(target, &report, || report.text())?;
     Ok(report.summary.outcome())
 }
 
@@ -239,9 +240,9 @@ impl<'a> Report<'a> {
         }
     }
 
-    fn text(&self, paint: Paint) -> String {
-        let builds = self.builds().into_iter().map(|line| line.render(paint));
-        self.summary.text(paint) + &builds.collect::<String>()
+    fn text(&self) -> String {
+        let builds = self.builds().into_iter().map(|line| line.render());
+        self.summary.text() + &builds.collect::<String>()
     }
 
     /// Returns a line for each build that runs, with its processes by role.
@@ -254,14 +255,14 @@ impl<'a> Report<'a> {
             };
             builds.entry(build).or_default().push(process);
         }
-        let tone = if builds.len() > 1 { Tone::Warning } else { Tone::Plain };
+        let style = if builds.len() > 1 { styles::WARNING } else { styles::PLAIN };
         let of_role = |same: &[&Process]| {
             let names: Vec<&str> = same.iter().map(|process| process.name.as_str()).collect();
             format!("{} {}", same[0].role, names.join(", "))
         };
         let line = |(build, processes): (String, Vec<&Process>)| {
             let roles: Vec<String> = processes.chunk_by(|a, b| a.role == b.role).map(of_role).collect();
-            Line { name: "version", tone, text: format!("{build}: {}", roles.join("; ")) }
+            Line { name: "version", style, text: format!("{build}: {}", roles.join("; ")) }
         };
         builds.into_iter().map(line).collect()
     }
@@ -270,14 +271,14 @@ impl<'a> Report<'a> {
 /// One line of the status summary: a label and its text.
 struct Line {
     name: &'static str,
-    tone: Tone,
+    style: Style,
     text: String,
 }
 
 impl Line {
-    fn render(&self, paint: Paint) -> String {
-        let name = paint.apply(Tone::Heading, &format!("{:<8}", self.name));
-        format!("{name}  {}\n", paint.apply(self.tone, &self.text))
+    fn render(&self) -> String {
+        let name = styles::HEADING.apply_to(format!("{:<8}", self.name));
+        format!("{name}  {}\n", self.style.apply_to(&self.text))
     }
 }
 
@@ -287,18 +288,18 @@ impl Summary {
     }
 
     /// Renders the summary as text, which both `status` and `setup` print.
-    pub fn text(&self, paint: Paint) -> String {
-        self.lines().iter().map(|line| line.render(paint)).collect()
+    pub fn text(&self) -> String {
+        self.lines().iter().map(|line| line.render()).collect()
     }
 
     fn lines(&self) -> Vec<Line> {
-        let result = |good: bool| if good { Tone::Plain } else { Tone::Warning };
+        let result = |good: bool| if good { styles::PLAIN } else { styles::WARNING };
         let (slots, meta, storage) = (&self.slots, &self.meta, &self.storage);
         let (groups, proxies) = (&self.groups, &self.proxies);
-        let line = |name, good, text| Line { name, tone: result(good), text };
+        let line = |name, good, text| Line { name, style: result(good), text };
         vec![
             line("cluster", true, format!("{}, version {}", self.cluster_id, self.version)),
-            Line { name: "state", tone: self.tone(), text: self.state_text() },
+            Line { name: "state", style: self.style(), text: self.state_text() },
             line("slots", slots.served == SlotSet::all().len(), slots.text()),
             line("meta", meta.leader.is_some() && meta.reachable == meta.voters, meta.text()),
             line("storage", storage.connected.is_none_or(|n| n == storage.present), storage.text()),
@@ -308,8 +309,8 @@ impl Summary {
         ]
     }
 
-    fn tone(&self) -> Tone {
-        if self.cluster_state == "ok" { Tone::Good } else { Tone::Bad }
+    fn style(&self) -> Style {
+        if self.cluster_state == "ok" { styles::GOOD } else { styles::BAD }
     }
 
     /// Returns the text of the `state` line: `ok`, or `fail` with the reasons.

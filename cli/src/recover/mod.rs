@@ -28,8 +28,8 @@ use crate::{
     admin::{Admin, Members},
     cluster::names,
     credentials::Credentials,
-    paint::{Paint, Tone},
     server_file::{self, ServerFile},
+    styles,
     table::{Cell, Table},
     target::parse_address,
 };
@@ -138,7 +138,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
     report.next.extend(lacks_meta.then(|| running.meta_advice()));
     match args.json {
         true => println!("{}", serde_json::to_string_pretty(&report)?),
-        false => print!("{}", report.text(Paint::of_stdout())),
+        false => print!("{}", report.text()),
     }
     Ok(Outcome::Fine)
 }
@@ -291,11 +291,11 @@ impl Report {
         new_meta.chain(lost).collect()
     }
 
-    fn text(&self, paint: Paint) -> String {
-        let parts = self.parts.iter().map(|part| format!("{}\n", part.text(paint)));
+    fn text(&self) -> String {
+        let parts = self.parts.iter().map(|part| format!("{}\n", part.text()));
         let steps = self.next.iter().zip(1..);
         let steps =
-            steps.map(|(step, number)| format!("{} {number}. {step}\n", paint.apply(Tone::Faint, "next:")));
+            steps.map(|(step, number)| format!("{} {number}. {step}\n", styles::FAINT.apply_to("next:")));
         parts.chain([self.consequences()]).chain(steps).collect()
     }
 }
@@ -365,11 +365,11 @@ impl PartReport {
         }
     }
 
-    fn text(&self, paint: Paint) -> String {
+    fn text(&self) -> String {
         let name = self.group.map_or_else(|| "META".to_owned(), |group| format!("GROUP {group}"));
         let mut table = Table::new([name.as_str(), "TERM", "LAST ENTRY", "WRITTEN", "KEYS", ""]);
         for copy in &self.copies {
-            let best = if copy.best { Cell::toned(Tone::Good, "best") } else { Cell::default() };
+            let best = if copy.best { Cell::styled(styles::GOOD, "best") } else { Cell::default() };
             table.row([
                 Cell::of(copy.dir.display()),
                 Cell::of(copy.term),
@@ -379,7 +379,7 @@ impl PartReport {
                 best,
             ]);
         }
-        format!("{}{}\n", table.render(paint), self.verdict())
+        format!("{}{}\n", table.render(), self.verdict())
     }
 
     fn verdict(&self) -> String {
@@ -410,20 +410,22 @@ mod tests {
 
     #[test]
     fn the_best_copy_is_shown_with_what_it_may_lack() {
-        let text = Report::of(&found(vec![copy(2, 5, 20)]), &BTreeSet::new()).text(Paint::OFF);
+        console::set_colors_enabled(false);
+        let text = Report::of(&found(vec![copy(2, 5, 20)]), &BTreeSet::new()).text();
         assert!(text.contains("/data/2  5     20          2026-01-01 00:00:00 UTC  7     best"), "{text}");
         assert!(text.contains("10.0.0.1:7400 and 10.0.0.3:7400 had copies, too"), "{text}");
-        let text = Report::of(&found(vec![copy(1, 4, 9), copy(2, 5, 20)]), &BTreeSet::new()).text(Paint::OFF);
+        let text = Report::of(&found(vec![copy(1, 4, 9), copy(2, 5, 20)]), &BTreeSet::new()).text();
         assert!(text.contains("everything that was acknowledged"), "{text}");
     }
 
     #[test]
     fn working_groups_are_not_recovered() {
+        console::set_colors_enabled(false);
         let found = found(vec![copy(2, 5, 20)]);
         let serving = BTreeSet::from([Part::Meta]);
         let parts: Vec<Part> = chosen(&found, &serving).into_iter().map(|(part, _)| part).collect();
         assert_eq!(parts, [Part::Group(GroupId(1))]);
-        assert!(Report::of(&found, &serving).text(Paint::OFF).contains("still works without these copies"));
+        assert!(Report::of(&found, &serving).text().contains("still works without these copies"));
     }
 
     #[test]

@@ -145,7 +145,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
         }
     };
     let report = Report { origin, keys, duration_ms: started.elapsed().as_millis() as u64, kept_users };
-    crate::cluster::print(&args.target, &report, |_| report.text())?;
+    crate::cluster::print(&args.target, &report, || report.text())?;
     Ok(Outcome::Fine)
 }
 
@@ -242,7 +242,7 @@ async fn abort(target: &Target) -> anyhow::Result<Outcome> {
         true => "no restore is unfinished, so nothing was changed\n",
         false => "aborted the restore and deleted the keys that it had loaded\n",
     };
-    crate::cluster::print(target, &report, |_| text.to_owned())?;
+    crate::cluster::print(target, &report, || text.to_owned())?;
     Ok(Outcome::Fine)
 }
 

@@ -19,7 +19,7 @@ use self::{
     finding::{Finding, Severity},
 };
 use super::{Outcome, Target, names};
-use crate::paint::{Paint, Tone};
+use crate::styles;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -54,7 +54,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
         anyhow::bail!("cannot ask the meta node at {address}: {reason}");
     }
     let report = Report::of(checks::run(&collected));
-    super::print(&args.target, &report, |paint| report.text(paint))?;
+    super::print(&args.target, &report, || report.text())?;
     Ok(if report.healthy { Outcome::Fine } else { Outcome::Findings })
 }
 
@@ -69,15 +69,15 @@ impl Report {
         Self { healthy: errors + warnings == 0, errors, warnings, notices, unchecked, findings }
     }
 
-    fn text(&self, paint: Paint) -> String {
-        let findings: String = self.findings.iter().map(|finding| finding.text(paint)).collect();
-        format!("{findings}\n{}\n", self.sum(paint))
+    fn text(&self) -> String {
+        let findings: String = self.findings.iter().map(|finding| finding.text()).collect();
+        format!("{findings}\n{}\n", self.sum())
     }
 
     /// Returns the last line, which says "no problems found" only if every check was made and passed.
-    fn sum(&self, paint: Paint) -> String {
+    fn sum(&self) -> String {
         if self.findings.iter().all(|finding| finding.severity == Severity::Ok) {
-            return paint.apply(Tone::Good, "no problems found");
+            return styles::GOOD.apply_to("no problems found").to_string();
         }
         let mut sum =
             format!("{}, {}", names::count(self.errors, "error"), names::count(self.warnings, "warning"));
@@ -92,18 +92,18 @@ impl Report {
 }
 
 impl Finding {
-    fn text(&self, paint: Paint) -> String {
-        let (tone, word) = match self.severity {
-            Severity::Ok => (Tone::Good, "ok"),
-            Severity::Notice => (Tone::Warning, "notice"),
-            Severity::Unknown => (Tone::Faint, "?"),
-            Severity::Warning => (Tone::Warning, "warning"),
-            Severity::Error => (Tone::Bad, "ERROR"),
+    fn text(&self) -> String {
+        let (style, word) = match self.severity {
+            Severity::Ok => (styles::GOOD, "ok"),
+            Severity::Notice => (styles::WARNING, "notice"),
+            Severity::Unknown => (styles::FAINT, "?"),
+            Severity::Warning => (styles::WARNING, "warning"),
+            Severity::Error => (styles::BAD, "ERROR"),
         };
-        let mut text = format!("{}  {}\n", paint.apply(tone, &format!("{word:<7}")), self.what);
+        let mut text = format!("{}  {}\n", style.apply_to(format!("{word:<7}")), self.what);
         for (label, line) in [("why", &self.why), ("next", &self.next)] {
             if !line.is_empty() {
-                text += &format!("{:9}{} {line}\n", "", paint.apply(Tone::Faint, &format!("{label}:")));
+                text += &format!("{:9}{} {line}\n", "", styles::FAINT.apply_to(format!("{label}:")));
             }
         }
         text
@@ -126,18 +126,20 @@ mod tests {
 
     #[test]
     fn notices_and_unmade_checks_are_no_failure_and_no_all_clear() {
+        console::set_colors_enabled(false);
         for (severity, sum) in [
             (Severity::Ok, "no problems found"),
             (Severity::Notice, "0 errors, 0 warnings, 1 notice"),
             (Severity::Unknown, "0 errors, 0 warnings; 1 check could not be made"),
         ] {
             let report = Report::of(vec![finding("fine", Severity::Ok), finding("other", severity)]);
-            assert_eq!((report.healthy, report.sum(Paint::OFF).as_str()), (true, sum));
+            assert_eq!((report.healthy, report.sum().as_str()), (true, sum));
         }
     }
 
     #[test]
     fn the_worst_comes_first_and_checks_keep_their_order() {
+        console::set_colors_enabled(false);
         let report = Report::of(vec![
             finding("fine", Severity::Ok),
             finding("first", Severity::Error),
@@ -147,7 +149,7 @@ mod tests {
         let order: Vec<&str> = report.findings.iter().map(|finding| finding.what.as_str()).collect();
         assert_eq!(order, ["first", "second", "doubtful", "fine"]);
         assert!(!report.healthy);
-        let text = report.text(Paint::OFF);
+        let text = report.text();
         assert!(text.starts_with("ERROR    first\n         next: do this\n"), "{text}");
         assert!(text.ends_with("\n2 errors, 1 warning\n"), "{text}");
     }

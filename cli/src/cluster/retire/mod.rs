@@ -84,7 +84,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
         format!("take {host} out of the clients' addresses, and out of `join` or `meta` where they name it"),
     ];
     let report = Report { host, done, next };
-    super::print(target, &report, |paint| storage::outcome_text(&report.done, &report.next, paint))?;
+    super::print(target, &report, || storage::outcome_text(&report.done, &report.next))?;
     Ok(Outcome::Fine)
 }
 

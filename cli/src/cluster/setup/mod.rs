@@ -64,10 +64,10 @@ pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     drop(setup);
     let summary = Summary::of(&Overview::ask(&args.target).await?);
     let report = Report { changed: !steps.is_empty(), steps, summary };
-    super::print(&args.target, &report, |paint| {
+    super::print(&args.target, &report, || {
         let head =
             if report.changed { "the cluster is set up" } else { "nothing to do: the cluster is set up" };
-        format!("{head}\n\n{}", report.summary.text(paint))
+        format!("{head}\n\n{}", report.summary.text())
     })?;
     Ok(Outcome::Fine)
 }

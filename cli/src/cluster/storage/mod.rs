@@ -15,7 +15,7 @@ pub(super) use drain::waiting_for;
 use super::{Outcome, Target, names, replicas};
 use crate::{
     admin::{Admin, Health},
-    paint::{Paint, Tone},
+    styles,
 };
 
 #[derive(Debug, Subcommand)]
@@ -93,7 +93,7 @@ pub(super) async fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Drain(_) => drain::run(&cluster, store, target.json).await?,
         Command::Remove(args) => cluster.remove(store, args.lost).await?,
     };
-    super::print(target, &report, |paint| outcome_text(&report.done, &report.next, paint))?;
+    super::print(target, &report, || outcome_text(&report.done, &report.next))?;
     Ok(Outcome::Fine)
 }
 
@@ -110,8 +110,8 @@ struct Report {
 }
 
 /// Formats the outcome of a command and the next steps as lines of text.
-pub(super) fn outcome_text(done: &str, next: &[String], paint: Paint) -> String {
-    let next = next.iter().map(|line| format!("{} {line}\n", paint.apply(Tone::Faint, "next:")));
+pub(super) fn outcome_text(done: &str, next: &[String]) -> String {
+    let next = next.iter().map(|line| format!("{} {line}\n", styles::FAINT.apply_to("next:")));
     format!("{done}\n{}", next.collect::<String>())
 }
 
