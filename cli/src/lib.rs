@@ -4,7 +4,6 @@
 //! appear only on terminals; the exit status is 0 on success, 1 for problems found, refusals and failures,
 //! and 2 for an invalid command line.
 
-mod admin;
 mod backup;
 mod certs;
 mod cluster;

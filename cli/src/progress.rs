@@ -6,9 +6,8 @@ use std::{
     time::Duration,
 };
 
+use admin::names;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-
-use crate::cluster::names;
 
 /// The time between two lines about a transfer, in seconds.
 const LINE_INTERVAL_S: u64 = 5;

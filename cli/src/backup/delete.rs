@@ -1,5 +1,6 @@
 //! `miraft backup delete`: deletes one copy from the archive. Tails are left to the policy.
 
+use admin::names;
 use anyhow::{Context as _, ensure};
 use archive::{Catalog, Expired, MomentId};
 use serde_json::json;
@@ -8,12 +9,7 @@ use super::{
     source::{self, Source},
     time,
 };
-use crate::{
-    Outcome,
-    cluster::{self, names},
-    confirm::confirmed,
-    target::Target,
-};
+use crate::{Outcome, cluster, confirm::confirmed, target::Target};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

@@ -4,19 +4,17 @@
 
 use std::collections::BTreeSet;
 
+use admin::names;
 use archive::{Archive, Catalog, CopyRecord, Error, MomentId};
 use daemon::process;
 use serde::Serialize;
 
 use super::{
-    failures,
     source::{self, Source},
     time,
 };
 use crate::{
-    Outcome,
-    cluster::{self, names},
-    styles,
+    Outcome, cluster, styles,
     table::{Cell, Table},
     target::Target,
 };
@@ -90,7 +88,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<Outcome> {
 async fn problems(target: &Target) -> Option<Vec<String>> {
     let admin = cluster::admin(target).ok()?;
     let coordinator = admin.coordinator(&admin.snapshot().await.ok()?).await?;
-    Some(failures(&coordinator))
+    Some(coordinator.failures())
 }
 
 impl Report {

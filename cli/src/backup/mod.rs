@@ -18,18 +18,14 @@ mod verify;
 
 use std::time::Duration;
 
+use admin::{Admin, AdminError, Snapshot};
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use daemon::process;
 use tokio::time::{Instant, sleep};
 use topology::{ClusterState, FORMAT_WITH_BACKUPS};
 
-use crate::{
-    Outcome,
-    admin::{Admin, AdminError, Coordinator, Snapshot},
-    cluster,
-    target::Target,
-};
+use crate::{Outcome, cluster, target::Target};
 
 /// The time in which the coordinator of a cluster that has just started reports its archive.
 const ARCHIVE_REPORTED_WITHIN: Duration = Duration::from_secs(2);
@@ -68,18 +64,6 @@ pub(crate) fn run(command: Command) -> anyhow::Result<Outcome> {
         Command::Rdb(args) => rdb::run(&args),
         Command::Keygen(args) => keygen::run(&args),
     }
-}
-
-/// Returns a sentence for each failure in the coordinator's report.
-pub(crate) fn failures(coordinator: &Coordinator) -> Vec<String> {
-    let Coordinator { archive_error, error, deletion_error, .. } = coordinator;
-    let failures: [(&str, &str); 3] = [
-        ("no copy can be made", if error == archive_error { "" } else { archive_error }),
-        ("backups are not being recorded", error),
-        ("old backups are not being deleted", deletion_error),
-    ];
-    let present = failures.into_iter().filter(|(_, cause)| !cause.is_empty());
-    present.map(|(what, cause)| format!("{what}: {cause}")).collect()
 }
 
 /// Reads the cluster state from meta.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use admin::{Admin, AdminError, Snapshot, names};
 use anyhow::{anyhow, bail, ensure};
 use archive::{Archive, MomentId};
 use daemon::{env::Env, process};
@@ -17,13 +18,7 @@ use tokio::{
 use topology::{BackupRequest, ClusterState, Command, CopySummary, Refused};
 
 use super::{check_archive, refusal, snapshot_with_archive, source, time};
-use crate::{
-    Outcome,
-    admin::{Admin, AdminError, Snapshot},
-    cluster::{self, names},
-    progress::Transfer,
-    target::Target,
-};
+use crate::{Outcome, cluster, progress::Transfer, target::Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time without a report of progress after which the command says what it waits for.

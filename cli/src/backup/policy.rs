@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use admin::names;
 use anyhow::ensure;
 use archive::{Archive, MomentId};
 use daemon::{env::Env, process};
@@ -12,12 +13,7 @@ use super::{
     check_archive, cluster_state, refusal, source,
     time::{self, format_span, parse_span},
 };
-use crate::{
-    Outcome,
-    cluster::{self, names},
-    confirm::confirmed,
-    target::Target,
-};
+use crate::{Outcome, cluster, confirm::confirmed, target::Target};
 
 const SPANS: [&str; 4] = ["copy_every", "keep", "log", "moment_every"];
 

@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use admin::names;
 use anyhow::{Context as _, ensure};
 use archive::{Archive, Catalog, MomentId};
 use datatypes::rdb::export::Version;
@@ -20,12 +21,7 @@ use super::{
     source::{self, Source},
     time,
 };
-use crate::{
-    Outcome,
-    cluster::{self, names},
-    progress::Transfer,
-    target::Target,
-};
+use crate::{Outcome, cluster, progress::Transfer, target::Target};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

@@ -54,10 +54,13 @@ impl Reading {
         Ok(keys.map_err(|problem| anyhow!("{file} {problem}"))?.allowing_unencrypted(self.allow_unencrypted))
     }
 
+    pub fn scratch_parent(&self) -> PathBuf {
+        self.scratch.clone().unwrap_or_else(std::env::temp_dir)
+    }
+
     /// Creates a new directory in the scratch space.
     pub fn scratch(&self) -> Result<Scratch, rebuild::Error> {
-        let parent = self.scratch.clone().unwrap_or_else(std::env::temp_dir);
-        Scratch::new(&parent, Env::real().entropy.next_u64())
+        Scratch::new(&self.scratch_parent(), Env::real().entropy.next_u64())
     }
 
     /// Rebuilds one group in the scratch space, unless `stop` is cancelled first.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use admin::names;
 use anyhow::{Context as _, anyhow, bail};
 use archive::{Archive, Catalog, CopyRecord, Error, Location, MomentId, Store};
 use chrono::Local;
 use topology::ClusterState;
 
 use super::{cluster_state, reading::patient, time};
-use crate::{cluster::names, target::Target};
+use crate::target::Target;
 
 /// The flags that select an archive, and one cluster's backups in it.
 #[derive(Debug, clap::Args)]

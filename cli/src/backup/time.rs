@@ -1,5 +1,6 @@
 //! Reads and writes points in time and spans of time in the forms that people type.
 
+pub(super) use admin::names::time as format;
 use chrono::{DateTime, FixedOffset, MappedLocalTime, NaiveDate, NaiveDateTime, NaiveTime, TimeZone};
 
 /// The units of a span, longest first: their length in seconds, and their spellings.
@@ -14,12 +15,6 @@ const UNITS: [(u64, &[&str]); 5] = [
 const SPAN_S_MAX: u64 = 36_500 * 86_400;
 const NO_TIME: &str = "is neither the name of a copy, nor the id of a moment, nor a time such as \"2026-12-20 \
                        15:12:08\" or \"10m ago\"; `miraft backup list` shows what there is";
-
-/// Formats Unix milliseconds so that [`parse`] reads them back exactly: `2026-12-25 21:57:03.118 UTC`.
-pub(super) fn format(time_ms: u64) -> String {
-    let time = DateTime::from_timestamp_millis(time_ms.cast_signed()).unwrap_or_default();
-    time.format("%Y-%m-%d %H:%M:%S%.3f UTC").to_string()
-}
 
 /// Parses a point in time into Unix milliseconds. A time without a zone is in that of `now`, and one without a
 /// date is today. The error continues a sentence that begins with the text.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
+use admin::names;
 use archive::{Archive, Catalog, MomentId};
 use serde::Serialize;
 use storage_node::rebuild::{self, Piece, Plan};
@@ -12,12 +13,7 @@ use super::{
     source::{self, Source},
     time,
 };
-use crate::{
-    Outcome,
-    cluster::{self, names},
-    progress::Transfer,
-    target::Target,
-};
+use crate::{Outcome, cluster, progress::Transfer, target::Target};
 
 /// The most faults that are listed one by one.
 const LISTED_MAX: usize = 100;

@@ -1,16 +1,11 @@
 //! `miraft cluster metaraft`: lists and changes the members of meta's own Raft group.
 
+use admin::{Admin, Members, Overview, rows::nodes::MetaNode};
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::{
-    Outcome, Overview, Target,
-    nodes::{MetaNode, meta_table},
-};
-use crate::{
-    admin::{Admin, Members},
-    target::parse_address,
-};
+use super::{Outcome, Target, nodes::meta_table};
+use crate::target::parse_address;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -5,28 +5,19 @@ mod announce;
 pub(crate) mod doctor;
 mod groups;
 mod metaraft;
-pub(crate) mod names;
 mod namespaces;
 mod nodes;
-mod replicas;
 mod retire;
-mod roles;
-#[cfg(test)]
-mod sample;
 mod setup;
 mod slots;
 pub(crate) mod status;
 mod storage;
 
+use admin::{Admin, Overview};
 use clap::Subcommand;
 use serde::Serialize;
-use topology::{GroupId, StoreId};
 
-use crate::{
-    Outcome,
-    admin::{Admin, AdminError, Health, Members, MetaNodeReply, Snapshot},
-    target::Target,
-};
+use crate::{Outcome, target::Target};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -84,47 +75,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<Outcome> {
     }
 }
 
-/// The data fetched from meta, from which the listing commands build their tables.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Overview {
-    pub snapshot: Snapshot,
-    /// The nodes' health, or `None` if meta is too old to report it.
-    pub health: Option<Health>,
-    pub members: Members,
-    /// The outcome of querying each meta node directly.
-    pub metas: Vec<MetaNodeReply>,
-}
-
-impl Overview {
-    async fn ask(target: &Target) -> anyhow::Result<Self> {
-        Ok(Self::of(&admin(target)?).await?)
-    }
-
-    async fn of(admin: &Admin) -> Result<Self, AdminError> {
-        let (mut snapshot, mut health) = (admin.settled().await?, admin.health().await?);
-        if health.as_ref().is_some_and(|health| !health.is_settled()) {
-            // Meta's leader has changed between the two calls, and the new one takes running nodes for down.
-            (snapshot, health) = (admin.settled().await?, admin.health().await?);
-        }
-        let metas = admin.query_each().await;
-        Ok(Self { snapshot, health, members: admin.best_view(&metas)?, metas })
-    }
-
-    /// Returns true if the meta node at `address` replied to a direct query.
-    fn reached(&self, address: &str) -> bool {
-        self.metas.iter().any(|node| node.address == address && node.answer.is_ok())
-    }
-
-    /// Returns true if the group can currently serve reads and writes.
-    fn is_served(&self, group: GroupId) -> bool {
-        let leads = self.snapshot.leaders.contains_key(&group);
-        leads && self.health.as_ref().is_none_or(|health| health.is_served(group))
-    }
-
-    /// Returns whether the storage node is up according to meta, or `None` if meta reports no health.
-    fn is_up(&self, store: StoreId) -> Option<bool> {
-        self.health.as_ref().map(|health| health.is_up(store))
-    }
+async fn overview(target: &Target) -> anyhow::Result<Overview> {
+    Ok(Overview::of(&admin(target)?).await?)
 }
 
 pub(crate) fn admin(target: &Target) -> anyhow::Result<Admin> {

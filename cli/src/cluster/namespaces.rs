@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use admin::Admin;
 use anyhow::bail;
 use clap::Subcommand;
 use serde::Serialize;
@@ -10,7 +11,6 @@ use topology::{ClusterState, Command as Change, namespace::Phase};
 
 use super::{Outcome, Target};
 use crate::{
-    admin::Admin,
     styles,
     table::{Cell, Table},
 };

@@ -1,12 +1,11 @@
 //! `miraft cluster slots`: shows each slot range's master proxy and storage group, and can rebalance the
 //! slots among the proxies.
 
-use serde::Serialize;
-use topology::{ClusterState, Command, GroupId, SlotSet};
+use admin::rows::slots::{Report, State};
+use topology::Command;
 
-use super::{Outcome, Target, names, roles};
+use super::{Outcome, Target};
 use crate::{
-    admin::Snapshot,
     styles,
     table::{Cell, Table},
 };
@@ -27,162 +26,30 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         admin.apply(&Command::ShareEvenly {}).await?;
     }
     let report = Report::of(&admin.snapshot().await?);
-    super::print(&args.target, &report, || report.text())?;
+    super::print(&args.target, &report, || text(&report))?;
     Ok(Outcome::Fine)
 }
 
-/// The list of slot ranges, as `--json` prints it.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Report {
-    /// Ranges of slots with the same owner, in ascending order and covering all slots.
-    ranges: Vec<Range>,
-    assigned: usize,
-    unassigned: usize,
-}
-
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Range {
-    first: u16,
-    last: u16,
-    #[serde(flatten)]
-    owner: Owner,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-struct Owner {
-    state: State,
-    /// The group that stores the keys of the slots.
-    group: Option<GroupId>,
-    /// The name of the storage node that leads the group.
-    leader: Option<String>,
-    /// The address of the proxy that is announced as the master of the slots.
-    proxy: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum State {
-    Served,
-    /// The slots have a master, but their group has no leader.
-    Unled,
-    /// No proxy is announced as the master of the slots.
-    #[default]
-    Unassigned,
-}
-
-impl Report {
-    fn of(snapshot: &Snapshot) -> Self {
-        let mut ranges: Vec<Range> = Vec::new();
-        for (number, owner) in (0..).zip(owners(snapshot)) {
-            match ranges.last_mut() {
-                Some(range) if range.owner == owner => range.last = number,
-                _ => ranges.push(Range { first: number, last: number, owner }),
-            }
-        }
-        let unassigned = ranges.iter().filter(|range| range.owner.state == State::Unassigned);
-        let unassigned = unassigned.map(Range::len).sum();
-        Self { ranges, assigned: SlotSet::all().len() - unassigned, unassigned }
+fn text(report: &Report) -> String {
+    let mut table = Table::new(["SLOTS", "COUNT", "STATE", "PROXY", "GROUP", "LEADER"]);
+    for range in &report.ranges {
+        let owner = &range.owner;
+        table.row([
+            Cell::of(format!("{}-{}", range.first, range.last)),
+            Cell::of(range.slot_count()),
+            state_cell(owner.state),
+            Cell::of(owner.proxy.as_deref().unwrap_or_default()),
+            Cell::of(owner.group.map(|id| id.to_string()).unwrap_or_default()),
+            Cell::of(owner.leader.as_deref().unwrap_or_default()),
+        ]);
     }
-
-    fn text(&self) -> String {
-        let mut table = Table::new(["SLOTS", "COUNT", "STATE", "PROXY", "GROUP", "LEADER"]);
-        for range in &self.ranges {
-            let owner = &range.owner;
-            table.row([
-                Cell::of(format!("{}-{}", range.first, range.last)),
-                Cell::of(range.len()),
-                owner.state.cell(),
-                Cell::of(owner.proxy.as_deref().unwrap_or_default()),
-                Cell::of(owner.group.map(|id| id.to_string()).unwrap_or_default()),
-                Cell::of(owner.leader.as_deref().unwrap_or_default()),
-            ]);
-        }
-        table.render()
-    }
+    table.render()
 }
 
-impl Range {
-    fn len(&self) -> usize {
-        usize::from(self.last - self.first) + 1
-    }
-}
-
-impl State {
-    fn cell(self) -> Cell {
-        match self {
-            Self::Served => Cell::styled(styles::GOOD, "served"),
-            Self::Unled => Cell::styled(styles::BAD, "without a leader"),
-            Self::Unassigned => Cell::styled(styles::BAD, "unassigned"),
-        }
-    }
-}
-
-/// Returns the proxy, group and state of every slot, indexed by slot number.
-fn owners(snapshot: &Snapshot) -> Vec<Owner> {
-    let state = &snapshot.state;
-    let mut owners = vec![Owner::default(); SlotSet::all().len()];
-    for (&id, group) in &state.groups {
-        let leader = snapshot.leaders.get(&id).map(|&store| names::store(state, store));
-        for slot in group.slots.iter() {
-            let owner = &mut owners[usize::from(slot.number())];
-            (owner.group, owner.leader) = (Some(id), leader.clone());
-        }
-    }
-    for (id, role) in roles::all(state) {
-        let address = names::proxy(state, &id);
-        for slot in role.slots.iter() {
-            let owner = &mut owners[usize::from(slot.number())];
-            owner.state = if owner.leader.is_some() { State::Served } else { State::Unled };
-            owner.proxy = Some(address.clone());
-        }
-    }
-    owners
-}
-
-/// Returns the address of the proxy that is announced as the master of most of a group's slots.
-pub(super) fn front(state: &ClusterState, group: GroupId) -> Option<String> {
-    let slots = &state.groups.get(&group)?.slots;
-    let roles = roles::all(state);
-    let shares = roles.iter().map(|(id, role)| (role.slots.intersection(slots).len(), id));
-    let (_, id) =
-        shares.filter(|(share, _)| *share > 0).max_by_key(|(share, id)| (*share, std::cmp::Reverse(*id)))?;
-    Some(names::proxy(state, id))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use topology::{FORMAT, Group, Proxy, ProxyId, Slot, StoreId};
-
-    use super::*;
-
-    #[test]
-    fn ranges_are_maximal_and_cover_all_slots() {
-        let some = |first: u16, last: u16| SlotSet::from_slots((first..=last).filter_map(Slot::new));
-        let proxy = Proxy {
-            announce_host: "h".to_owned(),
-            announce_port: 7000,
-            slots: some(0, 119),
-            live: true,
-            ..Proxy::default()
-        };
-        let state = ClusterState {
-            format: FORMAT,
-            groups: BTreeMap::from([
-                (GroupId(1), Group::of(some(0, 99))),
-                (GroupId(2), Group::of(some(100, 16383))),
-            ]),
-            proxies: BTreeMap::from([(ProxyId::of_address("h", 7000), proxy)]),
-            ..ClusterState::default()
-        };
-        let report = Report::of(&Snapshot { state, leaders: BTreeMap::from([(GroupId(1), StoreId(4))]) });
-        let seen: Vec<_> = report.ranges.iter().map(|r| (r.first, r.last, r.owner.state)).collect();
-        let expected = [(0, 99, State::Served), (100, 119, State::Unled), (120, 16383, State::Unassigned)];
-        assert_eq!(seen, expected);
-        assert_eq!((report.assigned, report.unassigned), (120, 16264));
-        let owner = &report.ranges[0].owner;
-        assert_eq!((owner.leader.as_deref(), owner.proxy.as_deref()), (Some("4"), Some("h:7000")));
-        assert_eq!(report.ranges[2].owner.group, Some(GroupId(2)), "its keys are kept");
+fn state_cell(state: State) -> Cell {
+    match state {
+        State::Served => Cell::styled(styles::GOOD, "served"),
+        State::Unled => Cell::styled(styles::BAD, "without a leader"),
+        State::Unassigned => Cell::styled(styles::BAD, "unassigned"),
     }
 }

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use admin::{Admin, Members, names};
 use anyhow::{Context as _, bail, ensure};
 use daemon::process;
 use serde::Serialize;
@@ -25,8 +26,6 @@ use self::{
 };
 use crate::{
     Outcome,
-    admin::{Admin, Members},
-    cluster::names,
     credentials::Credentials,
     server_file::{self, ServerFile},
     styles,

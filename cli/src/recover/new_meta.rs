@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use admin::names;
 use anyhow::{Context as _, bail, ensure};
 use daemon::env::Env;
 use local_cluster::Role;
@@ -13,7 +14,7 @@ use super::{
     copies::{self, Found, Part, StoredCopy},
     rebuild::{self, Best},
 };
-use crate::{cluster::names, server_file::meta_address};
+use crate::server_file::meta_address;
 
 /// A meta node to be written, as the only member of a new meta group.
 pub(super) struct NewMeta {

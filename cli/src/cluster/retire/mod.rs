@@ -7,19 +7,16 @@ mod plan;
 
 use std::{io::IsTerminal as _, time::Duration};
 
+use admin::{Admin, AdminError, Overview, names};
 use anyhow::ensure;
 use daemon::env::Env;
+use plan::{Server, VOTERS_MIN, groups_left_on};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use topology::{Change as ClusterChange, Command as Change, Group, GroupId, ProxyId, StoreId, host_of};
 
-use super::{Outcome, Overview, Target, names, storage};
-use crate::{
-    admin::{Admin, AdminError},
-    confirm::confirmed,
-    progress::Progress,
-};
-use plan::{Server, VOTERS_MIN, groups_left_on};
+use super::{Outcome, Target, storage};
+use crate::{confirm::confirmed, progress::Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The time that a running server gets to hand over its vote, and later to end. One of an earlier build does
@@ -64,7 +61,7 @@ struct Retirement {
 
 pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     let target = &args.target;
-    let seen = Overview::ask(target).await?;
+    let seen = super::overview(target).await?;
     let host = plan::find_host(&seen, &args.host)?;
     let server = Server::on(&host, &seen);
     let (mut done, mut still_runs) = (format!("{host} is already retired"), false);

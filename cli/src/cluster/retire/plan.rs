@@ -2,13 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use admin::{Member, Overview, names, replicas};
 use anyhow::{bail, ensure};
 use topology::{ClusterState, GroupId, ProxyId, StoreId, host_of};
-
-use crate::{
-    admin::Member,
-    cluster::{Overview, names, replicas},
-};
 
 /// The number of meta voters that a retirement must leave, if there are that many before.
 pub(super) const VOTERS_MIN: usize = 3;
@@ -173,8 +169,9 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
+    use admin::sample;
+
     use super::*;
-    use crate::cluster::sample;
 
     fn with_spare() -> Overview {
         let mut seen = sample::seen();

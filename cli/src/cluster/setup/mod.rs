@@ -9,6 +9,7 @@ mod share;
 
 use std::time::Duration;
 
+use admin::{Admin, AdminError, Snapshot, names, rows::status::Summary};
 use anyhow::bail;
 use local_cluster::Role;
 use serde::Serialize;
@@ -16,8 +17,7 @@ use tokio::time::{Instant, sleep};
 use topology::{Change, ClusterState, Command, SlotSet};
 
 use self::plan::{Desired, Problem, plan};
-use super::{Outcome, Overview, Target, names, status::Summary};
-use crate::admin::{Admin, AdminError, Snapshot};
+use super::{Outcome, Target, status::summary_text};
 use crate::progress::Progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,12 +62,12 @@ pub(super) async fn run(args: Args) -> anyhow::Result<Outcome> {
     setup.run().await?;
     let steps = std::mem::take(&mut setup.steps);
     drop(setup);
-    let summary = Summary::of(&Overview::ask(&args.target).await?);
+    let summary = Summary::of(&super::overview(&args.target).await?);
     let report = Report { changed: !steps.is_empty(), steps, summary };
     super::print(&args.target, &report, || {
         let head =
             if report.changed { "the cluster is set up" } else { "nothing to do: the cluster is set up" };
-        format!("{head}\n\n{}", report.summary.text())
+        format!("{head}\n\n{}", summary_text(&report.summary))
     })?;
     Ok(Outcome::Fine)
 }

@@ -10,10 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin::{names, roles};
 use topology::{Announced, Change, ClusterState, Command, Proxy, ProxyId, SlotSet};
 
 use super::share::{Load, share_out};
-use crate::cluster::{names, roles};
 
 /// The numbers of masters and replicas that the operator requested.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

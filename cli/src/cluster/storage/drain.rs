@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
+use admin::{AdminError, Health, names, replicas};
 use anyhow::{bail, ensure};
 use tokio::time::sleep;
 use topology::{ClusterState, Command as Change, GroupId, StoreId};
 
 use super::{Cluster, Report};
-use crate::{
-    admin::{AdminError, Health},
-    cluster::{names, replicas},
-    progress::Progress,
-};
+use crate::progress::Progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -120,8 +117,10 @@ pub(in crate::cluster) fn waiting_for(
 
 #[cfg(test)]
 mod tests {
+    use admin::sample;
+
     use super::*;
-    use crate::cluster::{sample, storage::tests::cluster};
+    use crate::cluster::storage::tests::cluster;
 
     #[test]
     fn a_node_is_emptied_only_onto_others() {

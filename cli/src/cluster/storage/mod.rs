@@ -12,11 +12,10 @@ use topology::{ClusterState, Command as Change, GroupId, StorageNode, StoreId};
 
 pub(super) use drain::waiting_for;
 
-use super::{Outcome, Target, names, replicas};
-use crate::{
-    admin::{Admin, Health},
-    styles,
-};
+use admin::{Admin, Health, names, replicas};
+
+use super::{Outcome, Target};
+use crate::styles;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -331,8 +330,9 @@ impl Cluster {
 mod tests {
     use std::time::Duration;
 
+    use admin::{Overview, sample};
+
     use super::*;
-    use crate::cluster::{Overview, sample};
 
     /// Builds a `Cluster` from the sample cluster as modified by `change`, without a connection to meta.
     pub(super) fn cluster(change: impl FnOnce(&mut Overview)) -> Cluster {

@@ -1,0 +1,230 @@
+//! Summarises the cluster's state.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use topology::{ClusterState, Group, Replica, SlotSet};
+
+use super::nodes::MetaNode;
+use crate::{Health, Overview, Snapshot, names, processes, roles};
+
+/// The build of one process. It is null if the process is down, or if it or meta's leader is older than 0.2.0.
+#[derive(Debug, Serialize)]
+pub struct Process {
+    pub role: &'static str,
+    pub name: String,
+    pub version: Option<String>,
+    pub commit: Option<String>,
+}
+
+/// The cluster's status, as `--json` prints it. `state` is meta's complete `topology::ClusterState`.
+#[derive(Debug, Serialize)]
+pub struct Report<'a> {
+    pub summary: Summary,
+    pub meta: Vec<MetaNode>,
+    /// The store id of each group's leader, by group id.
+    pub leaders: BTreeMap<String, String>,
+    pub processes: Vec<Process>,
+    pub state: &'a ClusterState,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Summary {
+    pub cluster_id: String,
+    pub version: u64,
+    /// `ok` if every key can currently be read and written, or else `fail`.
+    pub cluster_state: &'static str,
+    pub slots: Slots,
+    pub meta: Meta,
+    pub storage: Storage,
+    pub groups: Groups,
+    pub proxies: Proxies,
+    /// The number of groups that each storage node leads, by node name.
+    pub leads: BTreeMap<String, usize>,
+    /// An obsolete list that is always empty, kept so that the JSON does not change.
+    pub moving: [(); 0],
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Slots {
+    /// The number of slots that have a proxy as their master.
+    pub assigned: usize,
+    pub unassigned: usize,
+    /// The number of slots whose master is live and whose group has a leader with a majority.
+    pub served: usize,
+    /// An obsolete slot count that is always 0, kept so that the JSON does not change.
+    #[serde(rename = "parked")]
+    pub detached: usize,
+    /// An obsolete slot count that is always 0, kept so that the JSON does not change.
+    pub moving: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Meta {
+    pub leader: Option<u64>,
+    pub term: u64,
+    pub voters: usize,
+    pub learners: usize,
+    /// The number of meta's voters that replied to a direct query.
+    pub reachable: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Storage {
+    pub present: usize,
+    /// The number of storage nodes that were removed or whose data was given up.
+    pub gone: usize,
+    /// The number of storage nodes that started with a different data directory and wait to replace the old
+    /// one.
+    pub waiting: usize,
+    /// The number of storage nodes that are up; `None` if meta reports no health.
+    pub connected: Option<usize>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Groups {
+    pub total: usize,
+    /// The number of groups that have a leader and a working majority.
+    pub led: usize,
+    /// The number of groups that have all their replicas on storage nodes that are up.
+    pub complete: usize,
+    /// The number of groups that refuse clients because a restore has not finished.
+    pub loading: usize,
+    pub replication: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Proxies {
+    pub total: usize,
+    pub live: usize,
+    /// The number of live proxies that own slots.
+    pub masters: usize,
+    pub replicas: usize,
+    /// The number of realms: separate sets of live proxies that know each other. A healthy cluster has one.
+    pub realms: usize,
+}
+
+impl Summary {
+    /// Returns true if every key can currently be read and written.
+    pub fn is_ok(&self) -> bool {
+        self.cluster_state == "ok"
+    }
+
+    pub fn of(seen: &Overview) -> Self {
+        let state = &seen.snapshot.state;
+        let slots = slots(seen);
+        let proxies = proxies(state);
+        let groups = groups(seen);
+        let whole = slots.served == SlotSet::all().len() && proxies.realms == 1 && groups.loading == 0;
+        Self {
+            cluster_id: state.cluster_id.clone(),
+            version: state.version.0,
+            cluster_state: if whole { "ok" } else { "fail" },
+            slots,
+            meta: meta(seen),
+            storage: storage(seen),
+            groups,
+            proxies,
+            leads: leads(&seen.snapshot),
+            moving: [],
+        }
+    }
+}
+
+fn slots(seen: &Overview) -> Slots {
+    let state = &seen.snapshot.state;
+    let led = state.groups.iter().filter(|(id, _)| seen.is_served(**id));
+    let led = SlotSet::union_of(led.map(|(_, group)| &group.slots));
+    let assigned = roles::assigned(state);
+    Slots {
+        assigned: assigned.len(),
+        unassigned: SlotSet::all().len() - assigned.len(),
+        served: roles::reachable(state).intersection(&led).len(),
+        detached: 0,
+        moving: 0,
+    }
+}
+
+fn meta(seen: &Overview) -> Meta {
+    let members = &seen.members;
+    let voters = members.voters().count();
+    Meta {
+        leader: members.leader,
+        term: members.term,
+        voters,
+        learners: members.members.len() - voters,
+        reachable: members.voters().filter(|voter| seen.reached(&voter.address)).count(),
+    }
+}
+
+fn storage(seen: &Overview) -> Storage {
+    let state = &seen.snapshot.state;
+    let present = state.present_stores().count();
+    let connected = |health: &Health| state.present_stores().filter(|id| health.is_up(*id)).count();
+    Storage {
+        present,
+        gone: state.stores.values().filter(|node| node.gone).count(),
+        waiting: state.stores.values().filter(|node| node.waits_for.is_some()).count(),
+        connected: seen.health.as_ref().map(connected),
+    }
+}
+
+fn groups(seen: &Overview) -> Groups {
+    let state = &seen.snapshot.state;
+    let is_there = |replica: &&Replica| {
+        let is_gone = state.stores.get(&replica.store).is_none_or(|node| node.gone);
+        !is_gone && seen.is_up(replica.store) != Some(false)
+    };
+    let complete =
+        |group: &&Group| group.replicas.iter().filter(is_there).count() >= state.replication as usize;
+    Groups {
+        total: state.groups.len(),
+        led: state.groups.keys().filter(|id| seen.is_served(**id)).count(),
+        complete: state.groups.values().filter(complete).count(),
+        loading: seen.health.as_ref().map_or(0, |health| health.loading().len()),
+        replication: state.replication,
+    }
+}
+
+fn proxies(state: &ClusterState) -> Proxies {
+    let roles = roles::all(state);
+    let live = || state.live_proxies();
+    let mut realms: Vec<u64> = live().map(|(_, proxy)| proxy.realm).collect();
+    realms.sort_unstable();
+    realms.dedup();
+    Proxies {
+        total: state.proxies.len(),
+        live: live().count(),
+        masters: live().filter(|(id, _)| !roles[*id].slots.is_empty()).count(),
+        replicas: live().filter(|(id, _)| roles[*id].master.is_some()).count(),
+        realms: realms.len(),
+    }
+}
+
+fn leads(snapshot: &Snapshot) -> BTreeMap<String, usize> {
+    let mut leads = BTreeMap::new();
+    for &store in snapshot.leaders.values() {
+        *leads.entry(names::store(&snapshot.state, store)).or_default() += 1;
+    }
+    leads
+}
+
+impl<'a> Report<'a> {
+    pub fn of(seen: &'a Overview) -> Self {
+        let leaders = seen.snapshot.leaders.iter();
+        let processes = processes::all(&seen.metas, Some(&seen.snapshot.state), seen.health.as_ref());
+        let processes = processes.into_iter().map(|process| Process {
+            role: process.role,
+            name: process.name,
+            version: process.info.map(|info| info.version.clone()),
+            commit: process.info.map(|info| info.commit.clone()),
+        });
+        Self {
+            processes: processes.collect(),
+            summary: Summary::of(seen),
+            meta: MetaNode::all(seen),
+            leaders: leaders.map(|(group, store)| (group.to_string(), store.to_string())).collect(),
+            state: &seen.snapshot.state,
+        }
+    }
+}
