@@ -260,6 +260,8 @@ pub struct StoreHealth {
     pub disk_free_bytes: u64,
     /// The size of the node's disk in bytes; 0 if it does not report one.
     pub disk_total_bytes: u64,
+    /// The free bytes below which the node refuses writes; `None` if it or meta is too old to report them.
+    pub disk_reserve_bytes: Option<u64>,
     pub replicas: Vec<ReplicaReport>,
     pub process: Option<ProcessInfo>,
 }
@@ -391,6 +393,7 @@ impl From<v1::StoreHealth> for StoreHealth {
             clock_skew_ms: store.clock_skew_ms,
             disk_free_bytes: store.disk_free_bytes,
             disk_total_bytes: store.disk_total_bytes,
+            disk_reserve_bytes: store.disk_reserve_bytes,
             replicas: store.replicas.into_iter().map(ReplicaReport::from).collect(),
             process: store.process.map(Into::into),
         }

@@ -14,6 +14,7 @@ pub(super) struct HealthSample {
     clock_skew_ms: i64,
     disk_free_bytes: u64,
     disk_total_bytes: u64,
+    disk_reserve_bytes: Option<u64>,
     replicas: Vec<ReplicaReport>,
     process: Option<ProcessInfo>,
     password_differs: bool,
@@ -27,6 +28,7 @@ impl HealthSample {
                 .unwrap_or(i64::MAX),
             disk_free_bytes: heartbeat.disk_free_bytes,
             disk_total_bytes: heartbeat.disk_total_bytes,
+            disk_reserve_bytes: heartbeat.disk_reserve_bytes,
             replicas: heartbeat.replicas.clone(),
             process: heartbeat.process.clone(),
             password_differs: heartbeat.password_differs,
@@ -64,6 +66,7 @@ impl Tracker {
             clock_skew_ms: health.clock_skew_ms,
             disk_free_bytes: health.disk_free_bytes,
             disk_total_bytes: health.disk_total_bytes,
+            disk_reserve_bytes: health.disk_reserve_bytes,
             replicas: health.replicas.clone(),
             process: health.process.clone(),
             ..unheard
@@ -121,6 +124,7 @@ mod tests {
                 clock_ms,
                 disk_free_bytes: free,
                 disk_total_bytes: 10,
+                disk_reserve_bytes: Some(3),
                 replicas: vec![ReplicaReport { group: free, ..ReplicaReport::default() }],
                 ..Heartbeat::default()
             };
@@ -131,6 +135,7 @@ mod tests {
         let [one, two] = <[StoreHealth; 2]>::try_from(tracker.store_health(&state, later)).unwrap();
         assert_eq!((one.store_id, one.connected, one.heard_ms_ago), (1, true, Some(1_500)));
         assert_eq!((one.clock_skew_ms, one.disk_free_bytes, one.disk_total_bytes), (-250, 5, 10));
+        assert_eq!((one.disk_reserve_bytes, two.disk_reserve_bytes), (Some(3), None));
         assert_eq!(one.replicas.iter().map(|r| r.group).collect::<Vec<_>>(), [5]);
         assert_eq!((two.store_id, two.connected, two.heard_ms_ago), (2, false, None));
         tracker.disconnected(&peer);

@@ -29,6 +29,7 @@ impl Reporter {
             replicas: self.replicas.all().iter().map(|replica| report_of(replica, log)).collect(),
             disk_free_bytes: space.free,
             disk_total_bytes: space.total,
+            disk_reserve_bytes: Some(self.config.options.disk_reserve_bytes),
             format: topology::FORMAT,
             ..Heartbeat::default()
         }

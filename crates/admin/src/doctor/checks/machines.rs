@@ -27,7 +27,9 @@ pub(super) fn disks(seen: &Collected) -> CheckResult {
 /// which means that no other replica had room to take over.
 fn full(state: &ClusterState, health: &Health, id: StoreId, store: &StoreHealth) -> Option<Fault> {
     let (free, total) = (store.disk_free_bytes, store.disk_total_bytes);
-    let (name, reserve) = (names::store(state, id), storage_node::Options::default().disk_reserve_bytes);
+    let name = names::store(state, id);
+    let reserve =
+        store.disk_reserve_bytes.unwrap_or_else(|| storage_node::Options::default().disk_reserve_bytes);
     let what = format!("the disk of {name} has {} free of {}", names::bytes(free), names::bytes(total));
     let leads = |report: &&ReplicaReport| {
         health.leader_of(report.group).is_some_and(|leader| leader.replica == report.replica)
@@ -114,6 +116,16 @@ mod tests {
         assert_eq!(severities(&seen), [Severity::Warning], "another leads");
         sample::store(&mut seen, 1).disk_total_bytes = 0;
         assert_eq!(disks(&seen), Ok(Vec::new()), "it does not tell");
+    }
+
+    #[test]
+    fn a_disk_is_full_below_the_reserve_of_its_own_node() {
+        let mut seen = sample::healthy();
+        sample::store(&mut seen, 1).disk_reserve_bytes = Some(70 << 30);
+        assert_eq!(disks(&seen).unwrap()[0].severity, Severity::Error);
+        sample::store(&mut seen, 1).disk_reserve_bytes = Some(0);
+        sample::store(&mut seen, 1).disk_free_bytes = 100 << 20;
+        assert_eq!(disks(&seen).unwrap()[0].severity, Severity::Warning);
     }
 
     #[test]
