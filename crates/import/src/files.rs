@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 
-use super::{
+use crate::{
     data_dir,
     input::{self, STDIN},
     manifest::{self, Manifest, PartName},
 };
 
 /// The files that hold the data of one server.
-pub(super) struct FileSet {
+pub struct FileSet {
     /// The single file, or the directory or manifest of several.
     pub path: PathBuf,
     /// The files, in the order in which they apply.
@@ -25,7 +25,7 @@ pub(super) struct FileSet {
 
 impl FileSet {
     /// Returns the set of one file, or of the files that a manifest lists.
-    pub fn of_file(path: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn of_file(path: &Path) -> anyhow::Result<Self> {
         let files = match manifest::is_manifest(path) {
             true => Manifest::read(path)?.files(path)?,
             false => vec![path.to_owned()],
@@ -34,7 +34,7 @@ impl FileSet {
     }
 
     /// Returns the set of an append-only directory, or `None` if `dir` has neither a manifest nor parts.
-    pub fn of_append_only_dir(dir: &Path) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn of_append_only_dir(dir: &Path) -> anyhow::Result<Option<Self>> {
         let entries = manifest::entries(dir)?;
         match manifest::manifests(&entries)[..] {
             [manifest] => Ok(Some(Self { path: dir.to_owned(), ..Self::of_file(manifest)? })),
@@ -51,7 +51,7 @@ impl FileSet {
 }
 
 /// Returns the data sets that `paths` name, each once and in the order of the paths.
-pub(super) fn sets(paths: &[PathBuf]) -> anyhow::Result<Vec<FileSet>> {
+pub fn sets(paths: &[PathBuf]) -> anyhow::Result<Vec<FileSet>> {
     let paths: Vec<&Path> = paths
         .iter()
         .map(|path| if path.as_os_str() == "-" { Path::new(STDIN) } else { path.as_path() })

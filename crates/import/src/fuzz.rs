@@ -10,7 +10,7 @@ use flate2::{Compression, write::GzEncoder};
 use resp::encode::{put_bulk, put_head};
 
 use self::fuzzer::{Fuzzer, Part, allocator::Watched, concat, part};
-use super::{files, manifest::Manifest, replay::Replay, source::Source, survey::Survey};
+use crate::{files, manifest::Manifest, replay::Replay, source::Source, survey::Survey};
 
 #[global_allocator]
 static ALLOCATOR: Watched = Watched;
@@ -28,7 +28,7 @@ fn command(text: &[u8]) -> Vec<u8> {
 
 /// Returns the keys that an import of `path` would write.
 fn keys(path: &Path) -> anyhow::Result<Vec<Key>> {
-    let source = Source::open(&files::sets(&[path.to_owned()])?[0], path)?;
+    let source = Source::open(&files::sets(&[path.to_owned()])?[0], path, |_, _| Box::new(|_, _| {}))?;
     let survey = Survey::of(&source)?;
     survey.check(&[])?;
     let (mut replay, mut keys) = (Replay::run(&source, survey, 1_800_000_000_000)?, Vec::new());

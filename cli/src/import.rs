@@ -1,35 +1,15 @@
 //! `miraft import`: loads RDB files and append-only files of Redis, Valkey or KeyDB into a cluster.
-//!
-//! Every file is read to its end and checked before the first write ([`survey`]). The commands of an append-only
-//! file are executed in this process ([`replay`]), so the cluster receives only RESTORE and FUNCTION LOAD, and
-//! an interrupted import can be repeated with `--replace`.
 
-mod data_dir;
-mod destination;
-mod files;
-mod foreign;
-#[cfg(test)]
-mod fuzz;
-mod input;
-mod manifest;
-mod overlap;
-mod replay;
-mod source;
-mod survey;
-
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use daemon::{env::Env, tls::Connector};
-use datatypes::rdb::file::Key;
+use import::{Destination, Import, Imported, Records as _, ShowPass, Source, Survey};
 use local_cluster::{Listener, Manifest};
 
-use self::{destination::Destination, replay::Replay, source::Source, survey::Survey};
 use crate::{
     Outcome,
+    progress::Transfer,
     target::{DEFAULT_DIR, parse_address},
 };
 
@@ -106,89 +86,47 @@ impl Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<Outcome> {
-    let now_ms = Env::real().clock.now_ms();
-    let sources = check(args, now_ms).context("nothing was imported")?;
+    let import = check(args).context("nothing was imported")?;
     if args.check {
         println!("the files can be imported");
         return Ok(Outcome::Fine);
     }
-    let mut destination = args.connect()?;
-    for db in sources.iter().flat_map(|(_, replay)| replay.databases()).collect::<BTreeSet<_>>() {
-        let keys = destination.key_count(db)?;
-        ensure!(
-            keys == 0 || args.replace,
-            "nothing was imported: database {db} of the cluster has {keys} keys; add --replace to import all the \
-             same, overwriting keys of the same names"
-        );
-    }
-    let libraries: BTreeMap<_, _> = sources.iter().flat_map(|(_, replay)| replay.libraries()).collect();
-    for (name, code) in &libraries {
-        destination.load_library(code).with_context(|| format!("cannot load the function library {name}"))?;
-    }
-    let library_count = libraries.len();
-    let expired = write(sources, &mut destination, now_ms).with_context(|| {
-        format!("stopped after {} keys; remove the cause and repeat with --replace", destination.restored())
-    })?;
-    println!(
-        "imported {} keys and {library_count} function libraries; {expired} keys had expired",
-        destination.restored()
-    );
+    let Imported { keys, libraries, expired } = import.write(args.connect()?)?;
+    println!("imported {keys} keys and {libraries} function libraries; {expired} keys had expired");
     Ok(Outcome::Fine)
 }
 
 /// Reads and checks all files, reports on each, and executes their commands in memory.
-fn check(args: &Args, now_ms: u64) -> anyhow::Result<Vec<(Source, Replay)>> {
-    let sets = files::sets(&args.paths)?;
+fn check(args: &Args) -> anyhow::Result<Import> {
+    let mut import = Import::new(Env::real().clock.now_ms());
+    let sets = import::sets(&args.paths)?;
     // A wrong address or password is reported before the files are read, which can take minutes.
     if !args.check {
         args.connect()?;
     }
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
-    let mut sources = Vec::new();
     for set in &sets {
         if let Some(choice) = &set.choice {
             println!("{choice}");
         }
-        let source = Source::open(set, &scratch)?;
+        let source = Source::open(set, &scratch, show_pass)?;
         let survey = Survey::of(&source)?;
         println!("{}: {survey}", source.name());
         survey.check(&args.skip)?;
-        let replay = Replay::run(&source, survey, now_ms)?;
-        sources.push((source, replay));
+        import.add(source, survey)?;
     }
-    if let Some(shared) = overlap::first(&mut sources, now_ms)? {
+    if let Some(shared) = import.first_shared_key()? {
         ensure!(
             args.replace,
             "{shared}; name only one copy of each server's data, or add --replace to let the later path win"
         );
         println!("{shared}; for such keys the later path wins");
     }
-    Ok(sources)
+    Ok(import)
 }
 
-/// Restores every key that has not expired at `now_ms`, and returns the number of those that have.
-fn write(sources: Vec<(Source, Replay)>, destination: &mut Destination, now_ms: u64) -> anyhow::Result<u64> {
-    let mut expired = 0;
-    for (source, mut replay) in sources {
-        replay.for_each_key(&source, "importing", |key| {
-            if has_expired(&key, now_ms) {
-                expired += 1;
-                return Ok(());
-            }
-            destination.restore(key)
-        })?;
-    }
-    destination.flush()?;
-    Ok(expired)
-}
-
-fn has_expired(key: &Key, now_ms: u64) -> bool {
-    key.expiry_ms.is_some_and(|when_ms| when_ms <= now_ms)
-}
-
-/// Formats a key or a name from a file for a message: escaped, and cut after 60 bytes.
-fn printable(bytes: &[u8]) -> String {
-    const BYTES_MAX: usize = 60;
-    let ellipsis = if bytes.len() > BYTES_MAX { "…" } else { "" };
-    format!("{}{ellipsis}", bytes[..bytes.len().min(BYTES_MAX)].escape_ascii())
+/// Starts a progress bar for one pass over a source.
+fn show_pass(activity: &'static str, total: u64) -> ShowPass {
+    let transfer = Transfer::new(activity, total);
+    Box::new(move |done, total| transfer.set(done, total))
 }

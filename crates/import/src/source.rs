@@ -9,17 +9,17 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use datatypes::rdb::{
     RdbError,
-    file::{FileError, HEADER_BYTES, Item, Key, Purpose, Reader},
+    file::{FileError, HEADER_BYTES, Item, Purpose, Reader},
 };
 use resp::{Decoded, Decoder, request::BULK_BYTES_MAX};
 
-use super::{
+use crate::{
+    Record, Records, Visit,
     files::FileSet,
     foreign,
     input::{self, Input},
     printable,
 };
-use crate::progress::Transfer;
 
 /// The least number of bytes that one read from a file asks for.
 const READ_BYTES_MIN: usize = 1 << 20;
@@ -30,56 +30,49 @@ const END_MARK_BYTES: usize = 40;
 const INCOMPLETE: &str = "the last command or transaction is incomplete and is left out, as Redis would";
 const ONLY_BASE: &str = "this is only the base of an appendonlydir: the later writes are in that directory, so import it if you have it";
 
-/// One unit of data from the files.
-pub(super) enum Record {
-    Key(Key),
-    /// The source code of a function library.
-    Library(Bytes),
-    /// A key whose type Miraft cannot store.
-    Unsupported {
-        kind: String,
-        key: Bytes,
-    },
-    /// A command of an append-only file, with its arguments, and the database that it ran in.
-    Command {
-        db: u64,
-        words: Vec<Bytes>,
-    },
-    /// A sentence for the user about data that is left out or may be missing.
-    Remark(String),
-}
+/// The receiver of the bytes that one pass has read, and of all bytes known so far. It is dropped when the pass ends.
+pub type ShowPass = Box<dyn Fn(u64, u64)>;
 
 /// The open files of one server.
-pub(super) struct Source {
+pub struct Source {
     name: String,
     /// The files, in the order in which they apply.
     inputs: Vec<Input>,
     has_manifest: bool,
+    begin_pass: Box<dyn Fn(&'static str, u64) -> ShowPass>,
 }
 
 impl Source {
-    /// Opens the files of `set`. The data of a pipe will be kept in the directory `scratch`.
-    pub fn open(set: &FileSet, scratch: &Path) -> anyhow::Result<Self> {
+    /// Opens the files of `set`. The data of a pipe will be kept in the directory `scratch`. Each pass calls
+    /// `begin_pass` with its activity and the bytes known so far.
+    pub fn open(
+        set: &FileSet,
+        scratch: &Path,
+        begin_pass: impl Fn(&'static str, u64) -> ShowPass + 'static,
+    ) -> anyhow::Result<Self> {
         let inputs =
             set.files.iter().map(|path| Input::open(path, scratch)).collect::<anyhow::Result<_>>()?;
-        Ok(Self { name: input::name(&set.path), inputs, has_manifest: set.files[0] != set.path })
+        Ok(Self {
+            name: input::name(&set.path),
+            inputs,
+            has_manifest: set.files[0] != set.path,
+            begin_pass: Box::new(begin_pass),
+        })
     }
+}
 
-    pub fn name(&self) -> &str {
+impl Records for Source {
+    fn name(&self) -> &str {
         &self.name
     }
 
-    /// Calls `visit` for each record in order, while a progress bar shows `activity`.
-    pub fn read(
-        &self,
-        activity: &'static str,
-        mut visit: impl FnMut(Record) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    fn read(&self, activity: &'static str, visit: &mut Visit<'_>) -> anyhow::Result<()> {
         let total = || self.inputs.iter().map(Input::known_bytes).sum();
-        let (bar, done) = (Transfer::new(activity, total()), Cell::new(0));
+        let show = (self.begin_pass)(activity, total());
+        let done = Cell::new(0);
         let progress = |bytes| {
             done.set(done.get() + bytes);
-            bar.set(done.get(), total());
+            show(done.get(), total());
         };
         let mut is_empty = true;
         for (number, input) in (1..).zip(&self.inputs) {
@@ -91,7 +84,7 @@ impl Source {
             let mut read = || {
                 let mut buffer = Buffer::new(input.content(&progress)?)?;
                 is_empty &= buffer.unconsumed().is_empty();
-                read_file(&mut buffer, place, &mut visit)
+                read_file(&mut buffer, place, visit)
             };
             read().with_context(|| input.name().to_owned())?;
         }
@@ -101,7 +94,7 @@ impl Source {
 }
 
 /// Returns the time of the snapshot in an RDB file, in Unix seconds, if the file states it.
-pub(super) fn saved_s(input: &Input) -> Option<u64> {
+pub(crate) fn saved_s(input: &Input) -> Option<u64> {
     let buffer = Buffer::new(input.content(&|_| {}).ok()?).ok()?;
     let (header, mut rest) = buffer.unconsumed().split_first_chunk()?;
     let mut reader = Reader::new(header).ok()?;
@@ -152,8 +145,6 @@ impl<'a> Buffer<'a> {
         Ok(read > 0)
     }
 }
-
-type Visit<'a> = dyn FnMut(Record) -> anyhow::Result<()> + 'a;
 
 /// The place of a file among those of its server.
 #[derive(Clone, Copy, PartialEq, Eq)]

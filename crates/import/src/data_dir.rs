@@ -12,7 +12,7 @@ use std::{
 use anyhow::{bail, ensure};
 use chrono::DateTime;
 
-use super::{
+use crate::{
     files::FileSet,
     input::Input,
     manifest::{self, plain_name},
@@ -23,7 +23,7 @@ use super::{
 const FILE_CLOCK_LAG_MS: u64 = 20;
 
 /// Returns the files in `dir` that have the server's latest data.
-pub(super) fn choose(dir: &Path) -> anyhow::Result<FileSet> {
+pub(crate) fn choose(dir: &Path) -> anyhow::Result<FileSet> {
     let (mut dumps, mut logs) = (Vec::new(), Vec::new());
     for path in manifest::entries(dir)?.into_iter().filter(|path| !manifest::is_unfinished(path)) {
         let name = plain_name(&path);

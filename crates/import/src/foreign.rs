@@ -1,6 +1,6 @@
 //! Recognises by their first bytes the files that people bring instead of an RDB or append-only file.
 
-use super::input::GZIP_MAGIC;
+use crate::input::GZIP_MAGIC;
 
 /// The offset and bytes by which each archive is recognised, its name, and the command that unpacks it.
 const ARCHIVES: &[(usize, &[u8], &str, &str)] = &[
@@ -40,7 +40,7 @@ const MISTAKES: &[(&[&[u8]], &str)] = &[
 ];
 
 /// Returns the cause and the next step for a file that begins with `start` and that Redis did not write.
-pub(super) fn explain(start: &[u8]) -> String {
+pub(crate) fn explain(start: &[u8]) -> String {
     let has = |offset: usize, magic: &[u8]| start.get(offset..).is_some_and(|rest| rest.starts_with(magic));
     if let Some((.., name, command)) = ARCHIVES.iter().find(|(offset, magic, ..)| has(*offset, magic)) {
         return format!(

@@ -20,16 +20,16 @@ use daemon::env::Env;
 use flate2::bufread::GzDecoder;
 
 /// The path that `-` stands for.
-pub(super) const STDIN: &str = "/dev/stdin";
-pub(super) const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+pub(crate) const STDIN: &str = "/dev/stdin";
+pub(crate) const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const GZIP_READ_BYTES: usize = 64 << 10;
 
 /// Returns the name by which messages call a path.
-pub(super) fn name(path: &Path) -> String {
+pub(crate) fn name(path: &Path) -> String {
     if path == Path::new(STDIN) { "standard input".to_owned() } else { path.display().to_string() }
 }
 
-pub(super) struct Input {
+pub(crate) struct Input {
     name: String,
     /// The file itself, or the scratch file of a pipe.
     file: File,

@@ -12,24 +12,24 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 
-use super::input::Input;
+use crate::input::Input;
 
 /// The most bytes of a manifest that are read. A real one has a few hundred.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the name of a file without `.gz`.
-pub(super) fn plain_name(path: &Path) -> String {
+pub(crate) fn plain_name(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.strip_suffix(".gz").unwrap_or(&name).to_owned()
 }
 
 /// Returns true if the file has the name of one that Redis has not finished writing.
-pub(super) fn is_unfinished(path: &Path) -> bool {
+pub(crate) fn is_unfinished(path: &Path) -> bool {
     plain_name(path).starts_with("temp-")
 }
 
 /// Returns the entries of a directory, sorted by name.
-pub(super) fn entries(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+pub(crate) fn entries(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let listed = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut paths: Vec<_> = listed.with_context(|| format!("cannot read {}", dir.display()))?;
     paths.sort();
@@ -37,17 +37,17 @@ pub(super) fn entries(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// Returns the directory that contains a file.
-pub(super) fn parent(path: &Path) -> &Path {
+pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-pub(super) fn is_manifest(path: &Path) -> bool {
+pub(crate) fn is_manifest(path: &Path) -> bool {
     plain_name(path).ends_with(".manifest")
 }
 
 /// Returns the manifests among the entries of a directory. An unfinished one counts only if it is alone, because
 /// `appendfilename` may begin with `temp-` too.
-pub(super) fn manifests(entries: &[PathBuf]) -> Vec<&PathBuf> {
+pub(crate) fn manifests(entries: &[PathBuf]) -> Vec<&PathBuf> {
     let all = entries.iter().filter(|path| is_manifest(path));
     let (unfinished, finished): (Vec<_>, Vec<_>) = all.partition(|path| is_unfinished(path));
     if finished.is_empty() { unfinished } else { finished }
@@ -55,7 +55,7 @@ pub(super) fn manifests(entries: &[PathBuf]) -> Vec<&PathBuf> {
 
 /// The meaning of a name that Redis gives to a part: `PREFIX.SEQ.base.rdb`, `PREFIX.SEQ.base.aof` or
 /// `PREFIX.SEQ.incr.aof`.
-pub(super) struct PartName {
+pub(crate) struct PartName {
     prefix: String,
     seq: u64,
     is_base: bool,
@@ -72,7 +72,7 @@ impl PartName {
 
 /// The names of the files that a manifest lists.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Manifest {
+pub(crate) struct Manifest {
     base: Option<String>,
     increments: Vec<String>,
     history: Vec<String>,

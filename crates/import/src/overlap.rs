@@ -10,10 +10,13 @@ use std::{
 
 use datatypes::slot_of;
 
-use super::{has_expired, printable, replay::Replay, source::Source};
+use crate::{Records, has_expired, printable, replay::Replay};
 
 /// Returns a sentence about the first key that two sources have and that has not expired at `now_ms`.
-pub(super) fn first(sources: &mut [(Source, Replay)], now_ms: u64) -> anyhow::Result<Option<String>> {
+pub(crate) fn first(
+    sources: &mut [(Box<dyn Records>, Replay)],
+    now_ms: u64,
+) -> anyhow::Result<Option<String>> {
     let mut used = HashSet::new();
     let all_slots = sources.iter().flat_map(|(_, replay)| replay.slots().iter().copied());
     let shared_slots: HashSet<u16> = all_slots.filter(|slot| !used.insert(*slot)).collect();
@@ -25,7 +28,7 @@ pub(super) fn first(sources: &mut [(Source, Replay)], now_ms: u64) -> anyhow::Re
         if shared.is_some() || replay.slots().is_disjoint(&shared_slots) {
             continue;
         }
-        replay.for_each_key(source, "comparing", |key| {
+        replay.for_each_key(&**source, "comparing", |key| {
             if shared.is_none()
                 && !has_expired(&key, now_ms)
                 && shared_slots.contains(&slot_of(&key.name).number())

@@ -9,12 +9,15 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use commands::{Args, Cx, DATABASES_MAX, Handler, Id, Reach, Spec, doc::Group};
-use datatypes::{EncodingLimits, Kv as _, mem::MemKv, rdb, rdb::file::Key};
+use datatypes::{
+    EncodingLimits, Kv as _,
+    mem::MemKv,
+    rdb::{self, file::Key},
+};
 use resp::{Protocol, Reply};
 
-use super::{
-    printable,
-    source::{Record, Source},
+use crate::{
+    Record, Records, printable,
     survey::{Survey, database},
 };
 
@@ -22,7 +25,7 @@ use super::{
 const RELATIVE_MS_MAX: u64 = 1_000_000_000_000;
 
 /// The treatment that a command of an append-only file gets.
-pub(super) enum Action {
+pub(crate) enum Action {
     Execute(&'static Spec),
     /// The command is a subcommand of FUNCTION.
     ChangeLibraries,
@@ -32,7 +35,7 @@ pub(super) enum Action {
 }
 
 /// Decides how to treat a command; `argv` begins with its name.
-pub(super) fn action(argv: &[&[u8]]) -> Action {
+pub(crate) fn action(argv: &[&[u8]]) -> Action {
     let Ok(spec) = commands::resolve(argv) else { return Action::Unsupported };
     match (spec.handler(), spec.full_name.split('|').next()) {
         (Some(_), _) => Action::Execute(spec),
@@ -43,7 +46,7 @@ pub(super) fn action(argv: &[&[u8]]) -> Action {
 }
 
 /// The keys and function libraries of a source after all of its commands.
-pub(super) struct Replay {
+pub(crate) struct Replay {
     survey: Survey,
     kv: MemKv,
     /// The source code of each function library, by its name.
@@ -55,11 +58,11 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    pub fn run(source: &Source, mut survey: Survey, now_ms: u64) -> anyhow::Result<Self> {
+    pub fn run(source: &dyn Records, mut survey: Survey, now_ms: u64) -> anyhow::Result<Self> {
         let libraries = std::mem::take(&mut survey.libraries).into_iter().map(named).collect();
         let mut replay = Self { survey, kv: MemKv::default(), libraries, now_ms, executed: 0 };
         if replay.survey.commands > 0 {
-            source.read("replaying", |record| replay.apply(record))?;
+            source.read("replaying", &mut |record| replay.apply(record))?;
         }
         Ok(replay)
     }
@@ -86,14 +89,14 @@ impl Replay {
     }
 
     /// Calls `visit` for each key in its final state: first those of `source` that no command uses, then those
-    /// that the commands have left in memory. A progress bar shows `activity`.
+    /// that the commands have left in memory. `activity` names the pass.
     pub fn for_each_key(
         &mut self,
-        source: &Source,
+        source: &dyn Records,
         activity: &'static str,
         mut visit: impl FnMut(Key) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        source.read(activity, |record| match record {
+        source.read(activity, &mut |record| match record {
             Record::Key(key) if !self.holds(&key) => visit(key),
             _ => Ok(()),
         })?;

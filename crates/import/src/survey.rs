@@ -10,23 +10,22 @@ use bytes::Bytes;
 use commands::{DATABASES_MAX, Id};
 use datatypes::slot_of;
 
-use super::{
-    printable,
+use crate::{
+    Record, Records, printable,
     replay::{self, Action},
-    source::{Record, Source},
 };
 
 /// The findings of the first pass.
 #[derive(Default)]
-pub(super) struct Survey {
+pub struct Survey {
     keys: u64,
-    pub commands: u64,
+    pub(crate) commands: u64,
     /// The databases that have keys in the RDB part.
-    pub databases: BTreeSet<u8>,
+    pub(crate) databases: BTreeSet<u8>,
     /// The slots of the keys that the RDB part has or that commands name.
-    pub slots: HashSet<u16>,
+    pub(crate) slots: HashSet<u16>,
     /// The source code of the function libraries in the RDB part.
-    pub libraries: Vec<Bytes>,
+    pub(crate) libraries: Vec<Bytes>,
     /// The names of the keys that commands use, in any database.
     used_keys: HashSet<Bytes>,
     /// True if a command uses keys that it does not name, as FLUSHALL does.
@@ -38,14 +37,14 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub fn of(source: &Source) -> anyhow::Result<Self> {
+    pub fn of(source: &dyn Records) -> anyhow::Result<Self> {
         let mut survey = Self::default();
-        source.read("checking", |record| survey.add(record))?;
+        source.read("checking", &mut |record| survey.add(record))?;
         Ok(survey)
     }
 
     /// Returns true if a command may use the key with this name.
-    pub fn is_used(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_used(&self, key: &[u8]) -> bool {
         self.uses_all_keys || self.used_keys.contains(key)
     }
 
@@ -102,7 +101,7 @@ impl Survey {
 }
 
 /// Checks that Miraft has a database with this number.
-pub(super) fn database(number: u64) -> anyhow::Result<u8> {
+pub(crate) fn database(number: u64) -> anyhow::Result<u8> {
     ensure!(
         number < DATABASES_MAX.into(),
         "it uses database {number}, and Miraft has at most 0 to {}; MOVE those keys, and save again",
