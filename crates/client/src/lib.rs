@@ -3,5 +3,11 @@
 //! Both get the network and randomness from their callers, so they run in the simulation too.
 
 mod connection;
+mod leader;
+mod search;
 
-pub use self::connection::{Connection, Limits, Reply, TLS_REQUIRED};
+pub use self::{
+    connection::{Connection, Limits, Reply, TLS_REQUIRED},
+    leader::{LeaderTracker, hinted_leader, replica_after},
+    search::LeaderSearch,
+};

@@ -9,7 +9,11 @@ mod stream;
 
 use std::time::Duration;
 
-use daemon::env::Env;
+use client::LeaderSearch;
+use daemon::{
+    backoff::{Backoff, DelayRange},
+    env::Env,
+};
 use futures::future::try_join_all;
 use proto::{
     OwnCluster,
@@ -26,8 +30,7 @@ pub use self::{error::Error, stream::GroupStream};
 
 /// The time after which no further attempt is started. It allows for an election.
 const RETRY_FOR: Duration = Duration::from_secs(10);
-/// The first and the longest pause between attempts, in milliseconds. The pause doubles.
-const PAUSES_MS: (u64, u64) = (20, 2000);
+const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 2000 };
 /// The first and the longest time for which the groups hold at most, in milliseconds. The limit doubles with each
 /// void attempt, for slow disks and distant nodes.
 const HOLD_LIMITS_MS: (u32, u32) = (50, 800);
@@ -35,23 +38,17 @@ const HOLD_LIMITS_MS: (u32, u32) = (50, 800);
 /// The groups that store slots, and the addresses of their replicas.
 pub struct Groups {
     cluster: OwnCluster,
-    /// The replicas of each group, the probable leader first.
-    replicas: Vec<(GroupId, Vec<(StoreId, String)>)>,
+    searches: Vec<(GroupId, LeaderSearch)>,
 }
 
 impl Groups {
     pub fn new(state: &ClusterState, leaders: &[LeaderHint]) -> Self {
         let serving = state.groups.iter().filter(|(_, group)| !group.slots.is_empty());
-        let replicas = serving.map(|(&id, group)| {
-            let stores = group.replicas.iter().chain(&group.leaving).map(|replica| replica.store);
-            let address = |store| Some((store, state.stores.get(&store)?.rpc_addr.clone()));
-            let mut stores: Vec<_> = stores.filter_map(address).collect();
-            let leads =
-                |store: StoreId| leaders.iter().any(|hint| (hint.group, hint.store_id) == (id.0, store.0));
-            stores.sort_by_key(|&(store, _)| !leads(store));
-            (id, stores)
+        let searches = serving.map(|(&id, _)| {
+            let hint = leaders.iter().find(|hint| hint.group == id.0);
+            (id, LeaderSearch::new(state, id, hint.map(|hint| StoreId(hint.store_id))))
         });
-        Self { cluster: OwnCluster::of(&state.cluster_id), replicas: replicas.collect() }
+        Self { cluster: OwnCluster::of(&state.cluster_id), searches: searches.collect() }
     }
 }
 
@@ -71,10 +68,11 @@ impl Moment {
     /// succeeds in time.
     pub async fn take(env: &Env, groups: impl Fn() -> Groups, purpose: ExportPurpose) -> Result<Self, Error> {
         let open = ExportOpen { export: env.entropy.next_u64(), group: 0, purpose: purpose.into() };
-        let (mut pause_ms, mut limit_ms) = (PAUSES_MS.0, HOLD_LIMITS_MS.0);
+        let mut backoff = Backoff::new(RETRY_DELAYS);
+        let mut limit_ms = HOLD_LIMITS_MS.0;
         let deadline = Instant::now() + RETRY_FOR;
         loop {
-            let attempt = match open_all(env, &groups(), open).await {
+            let attempt = match open_all(env, groups(), open).await {
                 Ok(streams) => {
                     let attempt = Self::freeze(streams, limit_ms).await;
                     limit_ms = HOLD_LIMITS_MS.1.min(2 * limit_ms);
@@ -88,8 +86,7 @@ impl Moment {
                 Err(error) => tracing::debug!(%error, "cannot take a moment; retrying"),
             }
             // The random part separates two coordinators that void each other's attempts.
-            sleep(Duration::from_millis(pause_ms / 2 + env.entropy.next_u64() % (pause_ms / 2))).await;
-            pause_ms = PAUSES_MS.1.min(2 * pause_ms);
+            sleep(Duration::from_millis(backoff.next_jittered_ms(env.entropy.next_u64()))).await;
         }
     }
 
@@ -119,9 +116,9 @@ impl Moment {
     }
 }
 
-async fn open_all(env: &Env, groups: &Groups, open: ExportOpen) -> Result<Vec<GroupStream>, Error> {
-    let each = groups.replicas.iter().map(|(group, replicas)| {
-        GroupStream::open(env, &groups.cluster, replicas, ExportOpen { group: group.0, ..open })
+async fn open_all(env: &Env, groups: Groups, open: ExportOpen) -> Result<Vec<GroupStream>, Error> {
+    let each = groups.searches.into_iter().map(|(group, search)| {
+        GroupStream::open(env, &groups.cluster, search, ExportOpen { group: group.0, ..open })
     });
     try_join_all(each).await
 }

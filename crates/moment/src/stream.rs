@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client::LeaderSearch;
 use daemon::{env::Env, grpc};
 use proto::{
     OwnCluster,
@@ -13,7 +14,7 @@ use proto::{
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Streaming};
-use topology::{GroupId, StoreId};
+use topology::GroupId;
 
 use crate::Error;
 
@@ -36,15 +37,14 @@ impl GroupStream {
     pub(crate) async fn open(
         env: &Env,
         cluster: &OwnCluster,
-        replicas: &[(StoreId, String)],
+        mut search: LeaderSearch,
         open: ExportOpen,
     ) -> Result<Self, Error> {
         let mut error = Error::NoLeader(GroupId(open.group));
-        let mut unasked: Vec<_> = replicas.iter().rev().collect();
-        while let Some((_, address)) = unasked.pop() {
-            match timeout(STEP_TIMEOUT, Self::open_at(env, cluster, address, open)).await {
+        while let Some((_, address)) = search.next() {
+            match timeout(STEP_TIMEOUT, Self::open_at(env, cluster, &address, open)).await {
                 Ok(Ok((stream, Answer::Opened(_)))) => return Ok(stream),
-                Ok(Ok((_, Answer::NotLeader(leader)))) => unasked.sort_by_key(|(store, _)| store.0 == leader),
+                Ok(Ok((_, Answer::NotLeader(leader)))) => search.redirect(leader),
                 Ok(Ok((stream, _))) => return Err(stream.unexpected()),
                 Ok(Err(refusal @ (Error::Busy | Error::Refused(_)))) => return Err(refusal),
                 Ok(Err(failure)) => error = failure,

@@ -11,16 +11,15 @@
 //! parameter. The users differ in their delays, and in what their protocols do about a refusal. A store
 //! that falls silent refuses nothing, so both also follow [`Contacts`], which names the leader that answers.
 
-mod backoff;
 mod contact;
-mod leader;
 mod stream;
 mod window;
 
+pub use client::{LeaderTracker, hinted_leader, replica_after};
+pub use daemon::backoff::{Backoff, DelayRange};
+
 pub use self::{
-    backoff::{Backoff, DelayRange},
     contact::{Contact, Contacts},
-    leader::{LeaderTracker, hinted_leader, replica_after},
     stream::{Linger, Requests, SendSignal, StreamError, receive_all},
     window::{Pending, Window},
 };

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{bail, ensure};
+use client::LeaderSearch;
 use daemon::grpc;
 use futures::future::try_join_all;
 use proto::{
@@ -20,7 +21,7 @@ use proto::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, transport::Channel};
-use topology::{ClusterState, Command, FORMAT_WITH_BACKUPS, GroupId, SlotSet, StoreId};
+use topology::{ClusterState, Command, FORMAT_WITH_BACKUPS, GroupId, SlotSet};
 
 use crate::{Admin, AdminError, Snapshot};
 
@@ -137,14 +138,15 @@ impl Cluster {
         let request = RestoreRequest { group: group.0, attempt, step: Some(step) };
         let mut deadline = None;
         loop {
-            let (mut unasked, mut cause) = (self.replicas(group), "it has no leader".to_owned());
-            while let Some((store, address)) = unasked.pop() {
+            let mut search = self.search(group);
+            let mut cause = "it has no leader".to_owned();
+            while let Some((store, address)) = search.next() {
                 match self.send(&address, request.clone()).await {
                     Ok(Answer::State(state)) => {
                         self.known.borrow_mut().leaders.insert(group, store);
                         return Ok(state);
                     }
-                    Ok(Answer::NotLeader(leader)) => unasked.sort_by_key(|(store, _)| store.0 == leader),
+                    Ok(Answer::NotLeader(leader)) => search.redirect(leader),
                     Err(status) => cause = format!("{address}: {}", transient_cause(group, &status)?),
                 }
             }
@@ -158,16 +160,9 @@ impl Cluster {
         }
     }
 
-    /// Returns the stores and addresses of a group's replicas, the probable leader last.
-    fn replicas(&self, group: GroupId) -> Vec<(StoreId, String)> {
+    fn search(&self, group: GroupId) -> LeaderSearch {
         let Snapshot { state, leaders } = &*self.known.borrow();
-        let replicas =
-            state.groups.get(&group).into_iter().flat_map(|it| it.replicas.iter().chain(&it.leaving));
-        let mut found: Vec<_> = replicas
-            .filter_map(|it| Some((it.store, state.stores.get(&it.store)?.rpc_addr.clone())))
-            .collect();
-        found.sort_by_key(|(store, _)| leaders.get(&group) == Some(store));
-        found
+        LeaderSearch::new(state, group, leaders.get(&group).copied())
     }
 
     async fn send(&self, address: &str, request: RestoreRequest) -> Result<Answer, Status> {

@@ -35,7 +35,12 @@ use tonic::{Status, service::interceptor::InterceptedService, transport::Channel
 
 pub use address::{dial_problem, listen_problems};
 
-use crate::{env::Env, grpc, reminder::Reminder};
+use crate::{
+    backoff::{Backoff, DelayRange},
+    env::Env,
+    grpc,
+    reminder::Reminder,
+};
 use leader::{LeaderTracker, is_permanent, leader_named_by};
 use watch::Watcher;
 
@@ -47,8 +52,7 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const BACKOFF_MIN_MS: u64 = 20;
-const BACKOFF_MAX_MS: u64 = 250;
+const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 250 };
 /// The maximum number of consecutive redirects to a leader that are followed without backoff.
 const REDIRECTS_MAX: u32 = 2;
 const EVENTS_QUEUED: usize = 16;
@@ -225,14 +229,14 @@ impl MetaClient {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::new();
         loop {
             match self.call_once(&call).await {
                 Ok(answer) => return Ok(answer),
                 Err(status) if is_permanent(&status) => return Err(Refused(Box::new(status))),
                 Err(status) => {
                     tracing::debug!(%status, "meta did not answer");
-                    backoff.wait(&self.env, &status).await;
+                    retries.wait(&self.env, &status).await;
                 }
             }
         }
@@ -260,14 +264,17 @@ impl MetaClient {
     }
 }
 
-/// The state of the retry backoff towards meta: exponential, capped and jittered.
-#[derive(Default)]
-struct Backoff {
-    failures: u32,
+/// The pacing of the retries of one call to meta.
+struct Retries {
+    backoff: Backoff,
     redirects: u32,
 }
 
-impl Backoff {
+impl Retries {
+    fn new() -> Self {
+        Self { backoff: Backoff::new(RETRY_DELAYS), redirects: 0 }
+    }
+
     /// Sleeps before the next retry, or returns at once if `status` redirects to the leader.
     async fn wait(&mut self, env: &Env, status: &Status) {
         if leader_named_by(status).is_some() && self.redirects < REDIRECTS_MAX {
@@ -275,9 +282,7 @@ impl Backoff {
             return;
         }
         self.redirects = 0;
-        let longest = (BACKOFF_MIN_MS << self.failures.min(10)).min(BACKOFF_MAX_MS);
-        self.failures += 1;
-        let delay_ms = longest / 2 + env.entropy.next_u64() % (longest / 2 + 1);
+        let delay_ms = self.backoff.next_jittered_ms(env.entropy.next_u64());
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
     }
 }

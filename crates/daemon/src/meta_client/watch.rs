@@ -10,7 +10,7 @@ use tokio::{
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Status, Streaming};
 
-use super::{Backoff, CALL_TIMEOUT, EVENTS_QUEUED, HEARTBEAT_INTERVAL, MetaClient, SILENCE_MAX, Update};
+use super::{CALL_TIMEOUT, EVENTS_QUEUED, HEARTBEAT_INTERVAL, MetaClient, Retries, SILENCE_MAX, Update};
 use crate::grpc;
 
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -63,16 +63,16 @@ impl Watcher {
     }
 
     pub async fn run(mut self) {
-        let mut backoff = Backoff::default();
+        let mut retries = Retries::new();
         loop {
             let opened = Instant::now();
             let Ended::Broken(status) = self.stream().await else { return };
             tracing::debug!(%status, "the watch stream of meta ended");
             if opened.elapsed() > SILENCE_MAX {
-                backoff = Backoff::default();
+                retries = Retries::new();
             }
             tokio::select! {
-                () = backoff.wait(&self.client.env, &status) => {}
+                () = retries.wait(&self.client.env, &status) => {}
                 () = self.events.closed() => return,
             }
         }

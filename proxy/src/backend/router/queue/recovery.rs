@@ -57,7 +57,7 @@ impl<S: Recipient> Queue<S> {
                 self.leader.skip_first_delay();
                 if matches!(self.reroute, None | Some(Reroute::SlotsMoved)) {
                     let version = Version(reply.topology_version.max(routes.version.0 + 1));
-                    let retry_at_ms = now_ms + self.reroute_backoff.next_jittered_ms(rng);
+                    let retry_at_ms = now_ms + self.reroute_backoff.next_jittered_ms(rng.next_u64());
                     self.reroute = Some(Reroute::Refused { version, retry_at_ms });
                 }
             }
@@ -133,7 +133,7 @@ impl<S: Recipient> Queue<S> {
     /// Enters the recovery phase and starts a backoff delay.
     fn start_recovery(&mut self, now_ms: u64, rng: &mut Random) {
         self.phase = Phase::Recovering { since_ms: now_ms };
-        self.leader.failed(now_ms, Some(rng));
+        self.leader.failed(now_ms, Some(rng.next_u64()));
         self.stream_woken = false;
     }
 

@@ -1,10 +1,9 @@
 //! Finds the leader of a group: follows leader hints, and otherwise tries the replicas in turn, with backoff.
+//! This module is pure: time and randomness are parameters.
 
-use commands::Random;
+use daemon::backoff::{Backoff, DelayRange};
 use smallvec::SmallVec;
 use topology::StoreId;
-
-use super::{Backoff, DelayRange};
 
 /// Tracks which replica of one group to send to, and from when on.
 #[derive(Debug)]
@@ -73,8 +72,8 @@ impl LeaderTracker {
         self.backoff.reset();
     }
 
-    /// Records a failed attempt and starts the next backoff delay, with jitter if a generator is given.
-    pub fn failed(&mut self, now_ms: u64, jitter: Option<&mut Random>) {
+    /// Records a failed attempt and starts the next backoff delay, with jitter if a random number is given.
+    pub fn failed(&mut self, now_ms: u64, jitter: Option<u64>) {
         let delay_ms = match jitter {
             Some(random) => self.backoff.next_jittered_ms(random),
             None => self.backoff.next_delay_ms(),

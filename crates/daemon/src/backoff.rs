@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use commands::Random;
-
 /// The shortest and the longest delay of a backoff, in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct DelayRange {
@@ -45,11 +43,11 @@ impl Backoff {
         Duration::from_millis(self.next_delay_ms())
     }
 
-    /// Records a failure, and returns a random number of milliseconds between half of the next delay and all
-    /// of it. The jitter keeps the workers of many proxies from retrying at a new leader all at once.
-    pub fn next_jittered_ms(&mut self, random: &mut Random) -> u64 {
+    /// Records a failure, and returns a number of milliseconds between half of the next delay and all of it, chosen
+    /// by `random`. The jitter keeps many callers from retrying at a new leader all at once.
+    pub fn next_jittered_ms(&mut self, random: u64) -> u64 {
         let half_ms = self.next_delay_ms() / 2;
-        half_ms + random.next_u64() % (half_ms + 1)
+        half_ms + random % (half_ms + 1)
     }
 }
 
@@ -69,13 +67,13 @@ mod tests {
 
     #[test]
     fn jittered_delays_grow_and_are_bounded() {
-        let (mut backoff, mut random) = (Backoff::new(RANGE), Random::new(7));
+        let mut backoff = Backoff::new(RANGE);
         for attempt in 1..100 {
-            let delay = backoff.next_jittered_ms(&mut random);
+            let delay = backoff.next_jittered_ms(attempt * 7919);
             assert!((1..=RANGE.max_ms).contains(&delay), "attempt {attempt}: {delay}");
         }
-        assert!(backoff.next_jittered_ms(&mut random) >= RANGE.max_ms / 2);
+        assert!(backoff.next_jittered_ms(0) >= RANGE.max_ms / 2);
         backoff.reset();
-        assert!(backoff.next_jittered_ms(&mut random) <= RANGE.first_ms);
+        assert!(backoff.next_jittered_ms(u64::MAX) <= RANGE.first_ms);
     }
 }
