@@ -2,11 +2,11 @@
 
 use std::{convert::Infallible, future::pending, path::PathBuf, time::Duration};
 
+use client::{Connection, Limits, Reply};
 use daemon::{env::Env, meta_client::MetaClient, reminder::Reminder};
 use proto::v1::GetStateRequest;
 use proxy::PortTls;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     sync::oneshot,
     time::{sleep, timeout},
 };
@@ -115,9 +115,7 @@ fn missing(state: &ClusterState) -> String {
 /// Sends EXISTS to the proxy and returns true unless it replies CLUSTERDOWN. Other errors, such as NOAUTH,
 /// count as ready.
 async fn is_served(env: &Env, proxy: &str) -> std::io::Result<bool> {
-    let mut stream = env.net.dial(proxy).await?;
-    stream.write_all(b"EXISTS ready\r\n").await?;
-    let mut line = String::new();
-    BufReader::new(stream.take(REPLY_BYTES_MAX)).read_line(&mut line).await?;
-    Ok(!line.is_empty() && !line.starts_with("-CLUSTERDOWN"))
+    let mut connection = Connection::open(&*env.net, proxy, Limits::lines(REPLY_BYTES_MAX)).await?;
+    let reply = connection.call(&["EXISTS", "ready"]).await?;
+    Ok(!matches!(reply, Reply::Error(text) if text.starts_with(b"CLUSTERDOWN")))
 }
