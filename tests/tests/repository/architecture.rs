@@ -21,19 +21,18 @@ const MAY_USE: &[(&str, &str)] = &[
     ("raft-rocks", "proto"),
     ("daemon", "proto"),
     ("archive", "topology"),
-    ("client", "daemon proto resp topology"),
+    ("client", "daemon resp topology"),
     ("moment", "client daemon proto topology"),
     ("proxy", "acl client commands daemon moment proto resp topology"),
     ("storage-node", "acl archive commands daemon datatypes moment proto raft-rocks resp scripting topology"),
     ("meta", "daemon proto raft-rocks topology"),
-    ("admin", "archive client commands daemon datatypes meta proto resp storage-node topology"),
-    ("import", "client commands daemon datatypes resp topology"),
+    ("admin", "archive client daemon proto storage-node topology"),
+    ("import", "client commands daemon datatypes resp"),
     ("server", "admin client commands daemon meta proto proxy resp storage-node topology"),
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",
-        "admin archive client commands daemon datatypes import local-cluster meta proto proxy resp server \
-         storage-node topology",
+        "admin archive daemon datatypes import local-cluster meta proxy server storage-node topology",
     ),
 ];
 const TESTS: &str = "miraft-tests";
