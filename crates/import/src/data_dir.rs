@@ -13,7 +13,7 @@ use anyhow::{bail, ensure};
 use chrono::DateTime;
 
 use crate::{
-    files::FileSet,
+    file_set::FileSet,
     input::Input,
     manifest::{self, plain_name},
     source,

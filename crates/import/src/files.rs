@@ -5,50 +5,14 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 
 use crate::{
     data_dir,
+    file_set::FileSet,
     input::{self, STDIN},
     manifest::{self, Manifest, PartName},
 };
-
-/// The files that hold the data of one server.
-pub struct FileSet {
-    /// The single file, or the directory or manifest of several.
-    pub path: PathBuf,
-    /// The files, in the order in which they apply.
-    pub files: Vec<PathBuf>,
-    /// The sentence that says which files of a data directory were chosen, and why.
-    pub choice: Option<String>,
-}
-
-impl FileSet {
-    /// Returns the set of one file, or of the files that a manifest lists.
-    pub(crate) fn of_file(path: &Path) -> anyhow::Result<Self> {
-        let files = match manifest::is_manifest(path) {
-            true => Manifest::read(path)?.files(path)?,
-            false => vec![path.to_owned()],
-        };
-        Ok(Self { path: path.to_owned(), files, choice: None })
-    }
-
-    /// Returns the set of an append-only directory, or `None` if `dir` has neither a manifest nor parts.
-    pub(crate) fn of_append_only_dir(dir: &Path) -> anyhow::Result<Option<Self>> {
-        let entries = manifest::entries(dir)?;
-        match manifest::manifests(&entries)[..] {
-            [manifest] => Ok(Some(Self { path: dir.to_owned(), ..Self::of_file(manifest)? })),
-            [] if entries.iter().all(|path| PartName::of(path).is_none()) => Ok(None),
-            [] => bail!("{} has parts but no .manifest file; copy the whole directory again", dir.display()),
-            _ => bail!("{} has several .manifest files: name the one to import", dir.display()),
-        }
-    }
-
-    /// Returns the files under names that are equal for every way to reach them.
-    fn identity(&self) -> Vec<PathBuf> {
-        self.files.iter().map(|file| canonical(file)).collect()
-    }
-}
 
 /// Returns the data sets that `paths` name, each once and in the order of the paths.
 pub fn sets(paths: &[PathBuf]) -> anyhow::Result<Vec<FileSet>> {
@@ -60,7 +24,7 @@ pub fn sets(paths: &[PathBuf]) -> anyhow::Result<Vec<FileSet>> {
     let mut sets: Vec<FileSet> = Vec::new();
     for path in paths {
         let set = set_of(path, &named)?;
-        if sets.iter().all(|earlier| earlier.identity() != set.identity()) {
+        if sets.iter().all(|earlier| identity(earlier) != identity(&set)) {
             sets.push(set);
         }
     }
@@ -108,6 +72,11 @@ fn owner(file: &Path) -> Option<PathBuf> {
     listing
         .or_else(|| manifests.iter().find(|path| is_left_over && shares_name(path)))
         .map(|path| path.to_path_buf())
+}
+
+/// Returns the files of a set under names that are equal for every way to reach them.
+fn identity(set: &FileSet) -> Vec<PathBuf> {
+    set.files.iter().map(|file| canonical(file)).collect()
 }
 
 /// Resolves the links in a path. A pipe has no such form, and keeps its path.

@@ -8,8 +8,10 @@
 //! executed in this process, so the cluster receives only RESTORE and FUNCTION LOAD, and an interrupted import can be
 //! repeated with `replace`. Every call blocks, and must not be made inside a runtime.
 
+mod action;
 mod data_dir;
 mod destination;
+mod file_set;
 mod files;
 mod foreign;
 #[cfg(test)]
@@ -30,7 +32,8 @@ use datatypes::rdb::file::Key;
 use self::replay::Replay;
 pub use self::{
     destination::Destination,
-    files::{FileSet, sets},
+    file_set::FileSet,
+    files::sets,
     records::{Record, Records, Visit},
     source::{ShowPass, Source},
     survey::Survey,

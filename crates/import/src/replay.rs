@@ -17,33 +17,14 @@ use datatypes::{
 use resp::{Protocol, Reply};
 
 use crate::{
-    Record, Records, printable,
+    Record, Records,
+    action::{Action, action},
+    printable,
     survey::{Survey, database},
 };
 
 /// An expiry time before this one (September 2001) comes from a time to live that was added to time 0.
 const RELATIVE_MS_MAX: u64 = 1_000_000_000_000;
-
-/// The treatment that a command of an append-only file gets.
-pub(crate) enum Action {
-    Execute(&'static Spec),
-    /// The command is a subcommand of FUNCTION.
-    ChangeLibraries,
-    /// The command changes no data.
-    Ignore,
-    Unsupported,
-}
-
-/// Decides how to treat a command; `argv` begins with its name.
-pub(crate) fn action(argv: &[&[u8]]) -> Action {
-    let Ok(spec) = commands::resolve(argv) else { return Action::Unsupported };
-    match (spec.handler(), spec.full_name.split('|').next()) {
-        (Some(_), _) => Action::Execute(spec),
-        (_, Some("function")) => Action::ChangeLibraries,
-        (_, Some("script" | "publish" | "spublish" | "ping")) => Action::Ignore,
-        _ => Action::Unsupported,
-    }
-}
 
 /// The keys and function libraries of a source after all of its commands.
 pub(crate) struct Replay {

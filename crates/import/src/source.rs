@@ -15,7 +15,7 @@ use resp::{Decoded, Decoder, request::BULK_BYTES_MAX};
 
 use crate::{
     Record, Records, Visit,
-    files::FileSet,
+    file_set::FileSet,
     foreign,
     input::{self, Input},
     printable,

@@ -11,8 +11,9 @@ use commands::{DATABASES_MAX, Id};
 use datatypes::slot_of;
 
 use crate::{
-    Record, Records, printable,
-    replay::{self, Action},
+    Record, Records,
+    action::{Action, action},
+    printable,
 };
 
 /// The findings of the first pass.
@@ -79,7 +80,7 @@ impl Survey {
 
     fn add_command(&mut self, words: &[Bytes]) {
         let argv: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
-        match replay::action(&argv) {
+        match action(&argv) {
             Action::Execute(spec) => {
                 self.uses_all_keys |= spec.is_database_wide() || spec.id == Id::Sort;
                 for key in spec.key_positions(&argv[1..]).map(|at| &words[1 + at]) {
