@@ -73,15 +73,19 @@ pub(crate) fn announce(
     }
 }
 
-/// Waits until the proxy serves keys, and periodically logs what is still missing. Without a port
-/// for plain text to ask, it waits until every group has formed.
+/// Waits until the proxy serves keys, and periodically logs what is still missing. If it cannot ask the proxy,
+/// because that wants TLS or a password, it waits until every group has formed.
 async fn until_served(env: &Env, proxy: Option<&ClientPort>, meta: &MetaClient) {
     let mut reminder = Reminder::default();
-    let is_ready = async || match proxy {
-        Some(proxy) => is_served(env, &proxy.address).await.unwrap_or(false),
-        None => state(meta)
-            .await
-            .is_some_and(|state| !state.groups.is_empty() && state.groups.values().all(|group| group.formed)),
+    let is_ready = async || {
+        if let Some(proxy) = proxy
+            && let Some(is_served) = is_served(env, &proxy.address).await
+        {
+            return is_served;
+        }
+        let has_formed =
+            |state: ClusterState| !state.groups.is_empty() && state.groups.values().all(|group| group.formed);
+        state(meta).await.is_some_and(has_formed)
     };
     while !is_ready().await {
         if reminder.is_due() {
@@ -112,10 +116,15 @@ fn missing(state: &ClusterState) -> String {
     }
 }
 
-/// Sends EXISTS to the proxy and returns true unless it replies CLUSTERDOWN. Other errors, such as NOAUTH,
-/// count as ready.
-async fn is_served(env: &Env, proxy: &str) -> std::io::Result<bool> {
-    let mut connection = Connection::open(&*env.net, proxy, Limits::lines(REPLY_BYTES_MAX)).await?;
-    let reply = connection.call(&["EXISTS", "ready"]).await?;
-    Ok(!matches!(reply, Reply::Error(text) if text.starts_with(b"CLUSTERDOWN")))
+/// Sends EXISTS to the proxy, and returns whether it is served. Returns `None` after an error that says nothing about
+/// that, such as NOAUTH.
+async fn is_served(env: &Env, proxy: &str) -> Option<bool> {
+    let ask = async {
+        let mut connection = Connection::open(&*env.net, proxy, Limits::lines(REPLY_BYTES_MAX)).await.ok()?;
+        connection.call(&["EXISTS", "ready"]).await.ok()
+    };
+    match ask.await {
+        Some(Reply::Error(text)) => text.starts_with(b"CLUSTERDOWN").then_some(false),
+        reply => Some(reply.is_some()),
+    }
 }
