@@ -12,7 +12,7 @@ use proto::{
 };
 use raft_rocks::{ChangeMembers, LogId, Member, Payload, Raft, RaftMetrics, Registry};
 use tokio::time::{Instant, timeout};
-use topology::FORMAT;
+use topology::{FORMAT, GroupId};
 
 use crate::{
     history::HistoryId,
@@ -41,7 +41,7 @@ pub(crate) struct GroupView {
 }
 
 /// The id of meta's own Raft group in the log store and in Raft messages.
-pub(crate) const META_GROUP: u64 = 0;
+pub(crate) const META_GROUP: GroupId = GroupId(0);
 
 /// The longest time to wait for a quorum to confirm this node's leadership.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1_500);

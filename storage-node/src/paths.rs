@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use topology::GroupId;
+
 pub const LOG: &str = "log";
 pub const GROUPS: &str = "groups";
 
-pub fn group_dir(data_dir: &Path, group: u64) -> PathBuf {
+pub fn group_dir(data_dir: &Path, group: GroupId) -> PathBuf {
     data_dir.join(GROUPS).join(group.to_string())
 }

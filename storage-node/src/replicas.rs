@@ -3,15 +3,16 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::ArcSwap;
+use topology::GroupId;
 
 use crate::group::Replica;
 
 /// The replicas that run on this node, by group id. Reads take no lock.
 #[derive(Clone, Default)]
-pub struct Replicas(Arc<ArcSwap<BTreeMap<u64, Arc<Replica>>>>);
+pub struct Replicas(Arc<ArcSwap<BTreeMap<GroupId, Arc<Replica>>>>);
 
 impl Replicas {
-    pub fn get(&self, group: u64) -> Option<Arc<Replica>> {
+    pub fn get(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.0.load().get(&group).cloned()
     }
 
@@ -19,7 +20,7 @@ impl Replicas {
         self.0.load().values().cloned().collect()
     }
 
-    pub fn insert(&self, group: u64, replica: Arc<Replica>) {
+    pub fn insert(&self, group: GroupId, replica: Arc<Replica>) {
         self.0.rcu(|map| {
             let mut map = BTreeMap::clone(map);
             map.insert(group, replica.clone());
@@ -27,7 +28,7 @@ impl Replicas {
         });
     }
 
-    pub fn remove(&self, group: u64) {
+    pub fn remove(&self, group: GroupId) {
         self.0.rcu(|map| {
             let mut map = BTreeMap::clone(map);
             map.remove(&group);

@@ -8,14 +8,14 @@ use super::{Outcome, Target};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The masters to announce from now on. No key moves.
-    masters: Option<Masters>,
+    masters: Option<Mode>,
     #[command(flatten)]
     target: Target,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-enum Masters {
+enum Mode {
     /// The proxy next to the leader has all slots, and every cluster listener also serves plain clients.
     OneMaster,
     /// The proxies share the slots, and plain clients must use the plain listener.
@@ -27,7 +27,7 @@ enum Masters {
 /// The result, as `--json` prints it.
 #[derive(Serialize)]
 struct Report {
-    announce: Masters,
+    announce: Mode,
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
@@ -35,20 +35,20 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<Outcome> {
         "clients that know nothing of clusters must use the plain listener (port 6380 of a server)";
     let admin = super::admin(&args.target)?;
     if let Some(masters) = args.masters {
-        admin.apply(&Command::Announce { one_master: masters == Masters::OneMaster }).await?;
+        admin.apply(&Command::Announce { one_master: masters == Mode::OneMaster }).await?;
     }
     let state = admin.snapshot().await?.state;
     let announce = match (state.slots_by_hand, state.one_master) {
-        (true, _) => Masters::ByHand,
-        (false, true) => Masters::OneMaster,
-        (false, false) => Masters::AllMasters,
+        (true, _) => Mode::ByHand,
+        (false, true) => Mode::OneMaster,
+        (false, false) => Mode::AllMasters,
     };
     super::print(&args.target, &Report { announce }, || match announce {
-        Masters::OneMaster => {
+        Mode::OneMaster => {
             "one-master: every cluster listener serves all keys, to any kind of client\n".to_owned()
         }
-        Masters::AllMasters => format!("all-masters: the proxies share the slots; {NEED_PLAIN}\n"),
-        Masters::ByHand => format!("by-hand: CLUSTER commands have assigned the slots; {NEED_PLAIN}\n"),
+        Mode::AllMasters => format!("all-masters: the proxies share the slots; {NEED_PLAIN}\n"),
+        Mode::ByHand => format!("by-hand: CLUSTER commands have assigned the slots; {NEED_PLAIN}\n"),
     })?;
     Ok(Outcome::Fine)
 }

@@ -255,6 +255,8 @@ impl AsyncWrite for ServerIo {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use proto::v1::{
         DataReply, DataRequest, MembersRequest,
         data_client::DataClient,
@@ -265,7 +267,7 @@ mod tests {
     use tonic::{Request, Response, Streaming};
 
     use super::*;
-    use crate::env::{Accepted, BoxFuture};
+    use crate::env::{Accepted, BoxFuture, advertised};
 
     #[test]
     fn the_advertised_address_can_be_dialled() {

@@ -209,7 +209,7 @@ mod tests {
     async fn idle_connections_get_tcp_keepalive() {
         const NO_TIMER: &str = "00:";
         const KEEPALIVE: &str = "02:";
-        let net = Env::real().net;
+        let net = Tcp;
         let mut listener = net.bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let addr = format!("127.0.0.1:{port}");
@@ -226,7 +226,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_has_one_of_the_addresses_of_its_listener() {
-        let net = Env::real().net;
+        let net = Tcp;
         let mut listener = net.bind("0.0.0.0:0").await.unwrap();
         let addr = format!("127.0.0.1:{}", listener.local_addr().unwrap().port());
         let (_dialled, accepted) = tokio::join!(net.dial(&addr), listener.accept());

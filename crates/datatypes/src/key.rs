@@ -8,7 +8,7 @@
 //!
 //! Each slot is one contiguous range of keys. So are the head records of one database in a slot, and the
 //! parts of one large collection. Parts are stored under a collection id and not under the user key, so that
-//! RENAME moves only the head record; see [`crate::collection`].
+//! RENAME moves only the head record; see [`crate::layout`].
 
 use bytes::Bytes;
 use smallvec::SmallVec;

@@ -13,6 +13,7 @@ use common::{append, entry};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use openraft::storage::RaftLogStorage;
 use raft_rocks::*;
+use topology::GroupId;
 
 /// The payload size of one entry in bytes, which corresponds to 50 commands of 120 bytes.
 const PAYLOAD_BYTES: usize = 50 * 120;
@@ -21,7 +22,7 @@ const GROUPS: u64 = 16;
 async fn round(store: &LogStore, groups: u64, index: u64) {
     let payload = [7u8; PAYLOAD_BYTES];
     let appends = (1..=groups).map(|group| {
-        let mut log = store.group(group);
+        let mut log = store.group(GroupId(group));
         async move {
             append(&mut log, vec![entry(1, index, &payload)]).await.expect("appended");
             if index % 1000 == 999 {

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use openraft::{Config, SnapshotPolicy, storage::RaftStateMachine};
+use topology::GroupId;
 
 use crate::{
     network::Registry,
@@ -77,7 +78,7 @@ pub fn raft_config(timings: RaftTimings) -> Arc<Config> {
 pub async fn elect_after<SM: RaftStateMachine<TypeConfig>>(
     raft: Raft<SM>,
     registry: Registry,
-    group: u64,
+    group: GroupId,
     quiet: Duration,
 ) {
     tokio::time::sleep(quiet).await;

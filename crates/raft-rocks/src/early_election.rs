@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use openraft::{errors::Fatal, storage::RaftStateMachine, type_config::TypeConfigExt};
+use topology::GroupId;
 
 use crate::{
     network::Registry,
@@ -19,7 +20,11 @@ const ATTEMPTS_MS: [u64; 5] = [5, 25, 60, 120, 240];
 
 /// Stands for election early whenever the leader's connection to the replica of `group` closes. Call this once the
 /// replica may lead. Returns when it stops.
-pub async fn elect_early<SM: RaftStateMachine<TypeConfig>>(raft: Raft<SM>, registry: Registry, group: u64) {
+pub async fn elect_early<SM: RaftStateMachine<TypeConfig>>(
+    raft: Raft<SM>,
+    registry: Registry,
+    group: GroupId,
+) {
     let Some(contact) = registry.leader_contact(group) else { return };
     loop {
         contact.disconnected().await;

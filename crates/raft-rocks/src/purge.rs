@@ -1,6 +1,7 @@
 //! Purges the log of a group even if slow followers still need its entries.
 
 use openraft::{errors::Fatal, storage::RaftStateMachine};
+use topology::GroupId;
 
 use crate::{
     network::Peers,
@@ -19,7 +20,7 @@ use crate::{
 pub async fn purge_log<SM: RaftStateMachine<TypeConfig>>(
     raft: &Raft<SM>,
     peers: &Peers,
-    group: u64,
+    group: GroupId,
     upto: u64,
 ) -> Result<(), Fatal<TypeConfig>> {
     raft.trigger().purge_log(upto).await?;

@@ -26,6 +26,7 @@ use proto::{
 };
 use raft_rocks::*;
 use tokio::time::Instant;
+use topology::GroupId;
 
 #[tokio::test]
 async fn three_nodes_elect_write_and_survive_their_leader() {
@@ -201,7 +202,7 @@ async fn a_slow_follower_does_not_keep_the_log() {
         while metrics(raft).purged <= acknowledged() {
             let in_snapshot = metrics(raft).snapshot.map_or(0, |last| last.index);
             let upto = in_snapshot.saturating_sub(timings().log_keep_entries);
-            purge_log(raft, nodes[0].peers(), GROUP, upto).await.expect("triggered");
+            purge_log(raft, nodes[0].peers(), GroupId(GROUP), upto).await.expect("triggered");
             raft.trigger().snapshot().await.expect("triggered");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -277,7 +278,7 @@ async fn the_watchdog_dials_each_follower_once_at_its_current_address() {
     let leader = cluster.leader().await;
     let registry = Registry::default();
     let raft = cluster.nodes[leader as usize - 1].raft().clone();
-    registry.insert(GROUP, leader, raft_handle(raft), None);
+    registry.insert(GroupId(GROUP), leader, raft_handle(raft), None);
     let dialled = Arc::new(Mutex::new(Vec::new()));
     let (noted, dial) = (dialled.clone(), dial());
     let noting: Dial = Arc::new(move |addr: &str| {
@@ -342,8 +343,13 @@ async fn a_just_restarted_replica_refuses_votes() {
     cluster.write("first").await;
     let raft = cluster.nodes[0].raft();
     let registry = Registry::default();
-    registry.insert(GROUP, 1, raft_handle(raft.clone()), Some(Instant::now() + Duration::from_secs(3600)));
-    registry.insert(GROUP + 1, 1, raft_handle(raft.clone()), None);
+    registry.insert(
+        GroupId(GROUP),
+        1,
+        raft_handle(raft.clone()),
+        Some(Instant::now() + Duration::from_secs(3600)),
+    );
+    registry.insert(GroupId(GROUP + 1), 1, raft_handle(raft.clone()), None);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let addr = listener.local_addr().expect("address").to_string();
     let server = tonic::transport::Server::builder().add_service(PeerService::server(registry));
@@ -354,18 +360,18 @@ async fn a_just_restarted_replica_refuses_votes() {
     let option = || RPCOption::new(Duration::from_secs(5));
     let peers = Peers::new(dial(), OwnCluster::default());
     let member = Member { store: 1, addr };
-    let mut quiet = peers.network(GROUP).new_client(1, &member).await;
+    let mut quiet = peers.network(GroupId(GROUP)).new_client(1, &member).await;
     assert!(quiet.pre_vote(request(), option()).await.is_err());
     assert!(quiet.vote(request(), option()).await.is_err());
-    let mut other = peers.network(GROUP + 1).new_client(1, &member).await;
+    let mut other = peers.network(GroupId(GROUP + 1)).new_client(1, &member).await;
     let response = other.pre_vote(request(), option()).await.expect("answered");
     assert!(!response.vote_granted, "a leader with a lease grants nothing");
-    let mut unknown = peers.network(GROUP + 2).new_client(1, &member).await;
+    let mut unknown = peers.network(GroupId(GROUP + 2)).new_client(1, &member).await;
     assert!(unknown.pre_vote(request(), option()).await.is_err());
 }
 
 async fn client_of(cluster: &str, member: &Member) -> PeerNetwork {
-    Peers::new(dial(), OwnCluster::of(cluster)).network(GROUP).new_client(1, member).await
+    Peers::new(dial(), OwnCluster::of(cluster)).network(GroupId(GROUP)).new_client(1, member).await
 }
 
 async fn is_heard(client: &mut PeerNetwork) -> bool {

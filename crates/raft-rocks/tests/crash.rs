@@ -7,6 +7,7 @@ use std::{io, sync::Arc};
 use common::{append, entry, id};
 use openraft::{RaftLogReader, storage::RaftLogStorage};
 use raft_rocks::*;
+use topology::GroupId;
 
 fn open_with(disk: &SimDisk, options: LogOptions) -> io::Result<LogStore> {
     LogStore::open_on(Arc::new(disk.clone()), options, InlineExecutor::immediate())
@@ -30,7 +31,7 @@ const FIRST: &str = "00000001.log";
 async fn a_log_cut_anywhere_recovers_a_prefix() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     log.save_vote(&Vote::new_committed(3, 1)).await.expect("saved");
     append(&mut log, vec![entry(3, 0, b"zero")]).await.expect("appended");
     let intact = disk.contents(FIRST).expect("a segment").len();
@@ -44,7 +45,7 @@ async fn a_log_cut_anywhere_recovers_a_prefix() {
         let disk = disk.copy();
         disk.set_contents(FIRST, &full[..cut]);
         let store = open(&disk);
-        let mut log = store.group(1);
+        let mut log = store.group(GroupId(1));
         let found = entries(&mut log).await;
         for (n, entry) in found.iter().enumerate() {
             assert_eq!(entry.log_id.index, n as u64);
@@ -55,7 +56,7 @@ async fn a_log_cut_anywhere_recovers_a_prefix() {
         let next = found.len() as u64;
         append(&mut log, vec![entry(4, next, b"new")]).await.expect("appended");
         drop((log, store));
-        let mut log = open(&disk).group(1);
+        let mut log = open(&disk).group(GroupId(1));
         assert_eq!(entries(&mut log).await.last().map(|entry| entry.log_id), Some(id(4, next)));
     }
     assert!(counts.is_sorted());
@@ -66,7 +67,7 @@ async fn a_log_cut_anywhere_recovers_a_prefix() {
 async fn damage_before_synced_records_is_reported_with_file_and_offset() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     let mut starts = Vec::new();
     for n in 0..4 {
         starts.push(disk.contents(FIRST).expect("a segment").len());
@@ -91,7 +92,7 @@ async fn damage_before_synced_records_is_reported_with_file_and_offset() {
 async fn a_damaged_entry_is_not_served() {
     let disk = SimDisk::default();
     let store = open_with(&disk, LogOptions { cache_bytes: 0, ..small() }).expect("opened");
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     append(&mut log, vec![entry(1, 0, &[b'x'; 300_000])]).await.expect("appended");
     append(&mut log, vec![entry(1, 1, b"next")]).await.expect("appended");
     let segment = "00000002.log";
@@ -106,20 +107,20 @@ async fn a_damaged_entry_is_not_served() {
 async fn truncation_survives_a_power_loss_right_after_it() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     append(&mut log, (0..10).map(|n| entry(1, n, b"old")).collect()).await.expect("appended");
     log.truncate_after(Some(id(1, 4))).await.expect("truncated");
     disk.power_loss();
     drop((log, store));
 
     let store = open(&disk);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     assert_eq!(log.get_log_state().await.expect("state").last_log_id, Some(id(1, 4)));
     append(&mut log, (5..8).map(|n| entry(2, n, b"new")).collect()).await.expect("appended");
     disk.power_loss();
     drop((log, store));
 
-    let mut log = open(&disk).group(1);
+    let mut log = open(&disk).group(GroupId(1));
     let found = entries(&mut log).await;
     let terms: Vec<u64> = found.iter().map(|entry| entry.log_id.leader_id.term).collect();
     assert_eq!(terms, [1, 1, 1, 1, 1, 2, 2, 2]);
@@ -131,11 +132,11 @@ async fn power_loss_keeps_what_was_acknowledged_unless_syncs_lie() {
         let disk = SimDisk::default();
         let store = open(&disk);
         disk.lie_about_sync(lie);
-        let mut log = store.group(1);
+        let mut log = store.group(GroupId(1));
         append(&mut log, vec![entry(1, 0, b"acknowledged")]).await.expect("appended");
         disk.power_loss();
         drop((log, store));
-        let mut log = open(&disk).group(1);
+        let mut log = open(&disk).group(GroupId(1));
         assert_eq!(entries(&mut log).await.len(), usize::from(!lie));
     }
 }
@@ -145,7 +146,7 @@ async fn a_torn_write_of_any_length_is_cut() {
     for torn in 0..700 {
         let disk = SimDisk::default();
         let store = open(&disk);
-        let mut log = store.group(1);
+        let mut log = store.group(GroupId(1));
         append(&mut log, vec![entry(1, 0, b"acknowledged")]).await.expect("appended");
         // Write entries without a real sync, and let only a part of them survive the power loss.
         disk.lie_about_sync(true);
@@ -153,7 +154,7 @@ async fn a_torn_write_of_any_length_is_cut() {
         disk.power_loss_keeping(torn);
         disk.lie_about_sync(false);
         drop((log, store));
-        let mut log = open(&disk).group(1);
+        let mut log = open(&disk).group(GroupId(1));
         let found = entries(&mut log).await;
         assert!(!found.is_empty() && found.len() <= 5);
     }
@@ -162,7 +163,7 @@ async fn a_torn_write_of_any_length_is_cut() {
 #[tokio::test]
 async fn records_in_a_value_are_not_taken_for_those_of_the_log() {
     let other = SimDisk::default();
-    let mut log = open(&other).group(1);
+    let mut log = open(&other).group(GroupId(1));
     for n in 0..60 {
         append(&mut log, vec![entry(1, n, &[1; 90])]).await.expect("appended");
     }
@@ -171,14 +172,14 @@ async fn records_in_a_value_are_not_taken_for_those_of_the_log() {
     for torn in (0..records.len()).step_by(100) {
         let disk = SimDisk::default();
         let store = open_with(&disk, options.clone()).expect("opened");
-        let mut log = store.group(1);
+        let mut log = store.group(GroupId(1));
         append(&mut log, vec![entry(1, 0, b"acknowledged")]).await.expect("appended");
         disk.lie_about_sync(true);
         append(&mut log, vec![entry(1, 1, &records)]).await.expect("a lie");
         disk.power_loss_keeping(torn);
         disk.lie_about_sync(false);
         drop((log, store));
-        let mut log = open_with(&disk, options.clone()).expect("a torn write is no damage").group(1);
+        let mut log = open_with(&disk, options.clone()).expect("a torn write is no damage").group(GroupId(1));
         assert_eq!(entries(&mut log).await.len(), 1);
     }
 }
@@ -190,7 +191,7 @@ async fn records_of_a_failed_sync_are_rewritten_at_restart() {
     for bytes in [10, 5_000] {
         let disk = SimDisk::default();
         let store = open(&disk);
-        let mut log = store.group(1);
+        let mut log = store.group(GroupId(1));
         append(&mut log, vec![entry(1, 0, b"acknowledged")]).await.expect("appended");
         disk.fail_next_sync(io::ErrorKind::Other);
         assert!(append(&mut log, vec![entry(1, 1, &vec![7; bytes])]).await.is_err());
@@ -198,12 +199,12 @@ async fn records_of_a_failed_sync_are_rewritten_at_restart() {
 
         // Restart the process without a power loss, so that the unsynced data is still readable.
         let store = open(&disk);
-        let mut log = store.group(1);
+        let mut log = store.group(GroupId(1));
         let next = entries(&mut log).await.len() as u64;
         append(&mut log, vec![entry(2, next, b"acknowledged")]).await.expect("appended");
         disk.power_loss();
         drop((log, store));
-        let mut log = open(&disk).group(1);
+        let mut log = open(&disk).group(GroupId(1));
         assert_eq!(entries(&mut log).await.len() as u64, next + 1);
     }
 }
@@ -212,7 +213,7 @@ async fn records_of_a_failed_sync_are_rewritten_at_restart() {
 async fn a_failed_sync_fails_the_store_for_good() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let (mut log, mut other) = (store.group(1), store.group(2));
+    let (mut log, mut other) = (store.group(GroupId(1)), store.group(GroupId(2)));
     append(&mut log, vec![entry(1, 0, b"acknowledged")]).await.expect("appended");
     disk.fail_next_sync(io::ErrorKind::Other);
     assert!(append(&mut log, vec![entry(1, 1, b"lost")]).await.is_err());
@@ -223,7 +224,7 @@ async fn a_failed_sync_fails_the_store_for_good() {
     assert_eq!(entries(&mut log).await[0].log_id, id(1, 0));
     disk.power_loss();
     drop((log, other, store));
-    let mut log = open(&disk).group(1);
+    let mut log = open(&disk).group(GroupId(1));
     assert_eq!(entries(&mut log).await.len(), 1);
 }
 
@@ -232,7 +233,7 @@ async fn a_full_disk_fails_the_append_and_keeps_what_was_acknowledged() {
     let disk = SimDisk::default();
     let store = open(&disk);
     disk.set_capacity(Some(10 << 10));
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     let mut acknowledged = 0;
     let error = loop {
         match append(&mut log, vec![entry(1, acknowledged, &[7; 500])]).await {
@@ -245,7 +246,7 @@ async fn a_full_disk_fails_the_append_and_keeps_what_was_acknowledged() {
     disk.power_loss();
     disk.set_capacity(None);
     drop((log, store));
-    let mut log = open(&disk).group(1);
+    let mut log = open(&disk).group(GroupId(1));
     assert_eq!(entries(&mut log).await.len() as u64, acknowledged);
 }
 
@@ -253,7 +254,7 @@ async fn a_full_disk_fails_the_append_and_keeps_what_was_acknowledged() {
 async fn a_failed_write_is_reported_to_the_caller() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     disk.fail_next_write(io::ErrorKind::Other);
     assert!(log.save_vote(&Vote::new(1, 1)).await.is_err());
     assert!(store.is_failed());
@@ -263,7 +264,7 @@ async fn a_failed_write_is_reported_to_the_caller() {
 async fn segments_are_freed_when_no_group_needs_them() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let (mut busy, mut lagging) = (store.group(1), store.group(2));
+    let (mut busy, mut lagging) = (store.group(GroupId(1)), store.group(GroupId(2)));
     lagging.save_vote(&Vote::new_committed(5, 1)).await.expect("saved");
     append(&mut lagging, vec![entry(5, 0, b"pins the first segment")]).await.expect("appended");
     for n in 0..100 {
@@ -275,21 +276,24 @@ async fn segments_are_freed_when_no_group_needs_them() {
     }
     let usage = store.usage();
     assert!(usage.segments > 4 && usage.bytes >= 4 * usage.segments as u64 * 1024);
-    assert_eq!((store.last_before(2, 0), store.last_before(2, usage.bytes / 2)), (Some(0), Some(0)));
-    assert_eq!((store.last_before(2, usage.bytes), store.last_before(1, 0)), (None, None));
-    assert!(store.group_bytes(2) > 0 && store.group_bytes(1) == 0);
+    assert_eq!(
+        (store.last_before(GroupId(2), 0), store.last_before(GroupId(2), usage.bytes / 2)),
+        (Some(0), Some(0))
+    );
+    assert_eq!((store.last_before(GroupId(2), usage.bytes), store.last_before(GroupId(1), 0)), (None, None));
+    assert!(store.group_bytes(GroupId(2)) > 0 && store.group_bytes(GroupId(1)) == 0);
 
     lagging.purge(id(5, 0)).await.expect("purged");
     append(&mut busy, vec![entry(1, 100, b"last")]).await.expect("appended");
     assert_eq!(store.usage().segments, 1);
-    assert_eq!(store.last_before(1, 0), None, "it is in the open segment");
+    assert_eq!(store.last_before(GroupId(1), 0), None, "it is in the open segment");
     disk.power_loss();
     drop((busy, lagging, store));
 
     // The vote and the purge position must survive the deletion of the segments that they were first written
     // to.
     let store = open(&disk);
-    let (mut busy, mut lagging) = (store.group(1), store.group(2));
+    let (mut busy, mut lagging) = (store.group(GroupId(1)), store.group(GroupId(2)));
     assert_eq!(lagging.read_vote().await.expect("read"), Some(Vote::new_committed(5, 1)));
     assert_eq!(lagging.get_log_state().await.expect("state").last_purged_log_id, Some(id(5, 0)));
     let state = busy.get_log_state().await.expect("state");
@@ -302,7 +306,7 @@ async fn a_segment_is_freed_once_what_replaces_it_is_synced() {
     let disk = SimDisk::default();
     let options = LogOptions { durability: Durability::Os, ..small() };
     let store = open_with(&disk, options.clone()).expect("opened");
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     log.save_vote(&Vote::new_committed(5, 1)).await.expect("saved");
     for n in 0..30 {
         append(&mut log, vec![entry(5, n, &[1; 200])]).await.expect("appended");
@@ -312,7 +316,7 @@ async fn a_segment_is_freed_once_what_replaces_it_is_synced() {
     assert_eq!(store.usage().segments, 1);
     disk.power_loss();
     drop((log, store));
-    let mut log = open_with(&disk, options).expect("opened").group(1);
+    let mut log = open_with(&disk, options).expect("opened").group(GroupId(1));
     assert_eq!(log.read_vote().await.expect("read"), Some(Vote::new_committed(5, 1)));
     assert_eq!(log.get_log_state().await.expect("state").last_purged_log_id, Some(id(5, 29)));
 }
@@ -321,17 +325,17 @@ async fn a_segment_is_freed_once_what_replaces_it_is_synced() {
 async fn a_removed_group_is_forgotten() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     append(&mut log, vec![entry(1, 0, b"gone")]).await.expect("appended");
-    append(&mut store.group(2), vec![entry(1, 0, b"stays")]).await.expect("appended");
+    append(&mut store.group(GroupId(2)), vec![entry(1, 0, b"stays")]).await.expect("appended");
     log.save_committed(Some(id(1, 0))).await.expect("saved");
     drop(log);
-    store.remove_group(1).await.expect("removed");
-    append(&mut store.group(2), vec![entry(1, 1, b"stays")]).await.expect("appended");
+    store.remove_group(GroupId(1)).await.expect("removed");
+    append(&mut store.group(GroupId(2)), vec![entry(1, 1, b"stays")]).await.expect("appended");
     drop(store);
     let store = open(&disk);
-    assert_eq!(store.recovered_groups(), [2]);
-    let mut log = store.group(1);
+    assert_eq!(store.recovered_groups(), [GroupId(2)]);
+    let mut log = store.group(GroupId(1));
     assert!(!log.has_history());
     assert!(entries(&mut log).await.is_empty());
 }
@@ -342,7 +346,7 @@ async fn one_sync_covers_all_groups() {
     let store = open_with(&disk, LogOptions::default()).expect("opened");
     let before = disk.syncs();
     let appends = (1..=50).map(|group| {
-        let mut log = store.group(group);
+        let mut log = store.group(GroupId(group));
         async move { append(&mut log, vec![entry(1, 0, b"one of many")]).await }
     });
     for result in futures::future::join_all(appends).await {
@@ -358,7 +362,7 @@ async fn a_real_directory_is_reopened_and_locked() {
     for round in 0..5 {
         let store = open().expect("opened");
         assert_eq!(open().err().map(|error| error.kind()), Some(io::ErrorKind::ResourceBusy));
-        let mut log = store.group(1);
+        let mut log = store.group(GroupId(1));
         assert_eq!(entries(&mut log).await.len(), round * 20);
         for n in 0..20 {
             append(&mut log, vec![entry(1, (round * 20 + n) as u64, &[9; 300])]).await.expect("appended");

@@ -16,6 +16,7 @@ use raft_rocks::{
     log::{Disk, DiskFile, RealDisk},
     *,
 };
+use topology::GroupId;
 
 /// A disk that can delay its syncs and records the thread on which each one ran.
 struct Watched {
@@ -103,7 +104,7 @@ async fn slow_syncs_leave_the_runtime_and_fast_ones_return() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let watch = Arc::new(Watch::default());
     let store = open(dir.path(), &watch);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     taken(&watch);
     for term in 1..=5 {
         vote(&mut log, term).await;
@@ -128,8 +129,9 @@ async fn slow_syncs_leave_the_runtime_and_fast_ones_return() {
         assert!(term < 100_000, "fast again: back on the runtime");
     }
     drop((log, store));
-    let mut again =
-        LogStore::open(dir.path(), LogOptions::default(), AdaptiveExecutor).expect("opened").group(1);
+    let mut again = LogStore::open(dir.path(), LogOptions::default(), AdaptiveExecutor)
+        .expect("opened")
+        .group(GroupId(1));
     use openraft::RaftLogReader;
     assert_eq!(again.read_vote().await.expect("read"), Some(Vote::new(term, 1)));
 }
@@ -140,13 +142,13 @@ async fn concurrent_operations_share_a_sync_on_a_slow_disk() {
     let watch = Arc::new(Watch::default());
     let store = open(dir.path(), &watch);
     watch.slow.store(true, Ordering::Relaxed);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     vote(&mut log, 1).await;
     vote(&mut log, 2).await;
     taken(&watch);
     for term in 1..=5 {
         let voting = (2..=5).map(|group| {
-            let mut log = store.group(group);
+            let mut log = store.group(GroupId(group));
             tokio::spawn(async move { vote(&mut log, term).await })
         });
         for voted in voting.collect::<Vec<_>>() {
@@ -162,7 +164,7 @@ async fn a_stuck_sync_does_not_block_the_runtime() {
     let watch = Arc::new(Watch::default());
     let store = open(dir.path(), &watch);
     watch.slow.store(true, Ordering::Relaxed);
-    let mut other = store.group(2);
+    let mut other = store.group(GroupId(2));
     vote(&mut other, 1).await;
     vote(&mut other, 2).await;
     watch.stuck.store(true, Ordering::Relaxed);

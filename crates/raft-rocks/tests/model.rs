@@ -8,6 +8,7 @@ use common::{append, entry, id};
 use openraft::{RaftLogReader, storage::RaftLogStorage};
 use proptest::prelude::*;
 use raft_rocks::*;
+use topology::GroupId;
 
 const GROUPS: u64 = 3;
 
@@ -61,7 +62,7 @@ fn open(disk: &SimDisk, cache_bytes: usize) -> LogStore {
 
 async fn check(store: &LogStore, models: &BTreeMap<u64, Model>) {
     for (group, model) in models {
-        let mut log = store.group(*group);
+        let mut log = store.group(GroupId(*group));
         let state = log.get_log_state().await.expect("state");
         assert_eq!(state.last_log_id, model.last(), "group {group}");
         assert_eq!(state.last_purged_log_id, model.purged, "group {group}");
@@ -79,17 +80,17 @@ async fn step(store: &LogStore, model: &mut Model, op: Op) {
             let new: Vec<Entry> = (next..next + count)
                 .map(|index| entry(model.term, index, &vec![index as u8; bytes]))
                 .collect();
-            append(&mut store.group(group), new.clone()).await.expect("appended");
+            append(&mut store.group(GroupId(group)), new.clone()).await.expect("appended");
             model.entries.extend(new.into_iter().map(|entry| (entry.log_id.index, entry)));
         }
         Op::Vote { group } => {
             model.term += 1;
             model.vote = Some(Vote::new(model.term, 1));
-            store.group(group).save_vote(&Vote::new(model.term, 1)).await.expect("saved");
+            store.group(GroupId(group)).save_vote(&Vote::new(model.term, 1)).await.expect("saved");
         }
         Op::Commit { group } => {
             model.committed = model.last();
-            store.group(group).save_committed(model.committed).await.expect("saved");
+            store.group(GroupId(group)).save_committed(model.committed).await.expect("saved");
         }
         Op::Truncate { group, back } => {
             // Raft never truncates committed or purged entries.
@@ -97,7 +98,7 @@ async fn step(store: &LogStore, model: &mut Model, op: Op) {
             let keep = model.next().saturating_sub(back).max(fixed);
             model.entries.split_off(&keep);
             model.term += 1;
-            store.group(group).truncate_after(model.last()).await.expect("truncated");
+            store.group(GroupId(group)).truncate_after(model.last()).await.expect("truncated");
         }
         Op::Purge { group, keep } => {
             let upto = model.next() as i64 - 1 - keep;
@@ -108,13 +109,13 @@ async fn step(store: &LogStore, model: &mut Model, op: Op) {
             let upto = model.entries.get(&upto).map_or(id(model.term, upto), |entry| entry.log_id);
             model.entries = model.entries.split_off(&(upto.index + 1));
             model.purged = Some(upto);
-            let mut log = store.group(group);
+            let mut log = store.group(GroupId(group));
             log.purge(upto).await.expect("purged");
             // A purge is not acknowledged, so wait for an empty append that is queued after it.
             append(&mut log, Vec::new()).await.expect("written");
         }
         Op::Remove { group } => {
-            store.remove_group(group).await.expect("removed");
+            store.remove_group(GroupId(group)).await.expect("removed");
             *model = Model::default();
         }
         Op::Restart { .. } => {}

@@ -11,6 +11,7 @@ use common::{
 };
 use openraft::{Membership, RaftLogReader, storage::RaftLogStorage};
 use raft_rocks::*;
+use topology::GroupId;
 
 #[tokio::test]
 async fn the_only_voter_keeps_all_its_entries() {
@@ -21,7 +22,7 @@ async fn the_only_voter_keeps_all_its_entries() {
     cluster.converge(100).await;
     (1..=3).for_each(|id| cluster.node(id).kill());
     let store = cluster.node(2).log().await;
-    let mut log = store.group(GROUP);
+    let mut log = store.group(GroupId(GROUP));
     let last = log.get_log_state().await.expect("read").last_log_id.expect("an entry");
     // Append an entry that no other replica has received.
     append(&mut log, vec![entry(last.leader_id.term + 1, last.index + 1, b"not committed")])
@@ -54,7 +55,7 @@ fn members(ids: &[u64]) -> StoredMembership {
 async fn log(purged: u64) -> GroupLog {
     let disk = Arc::new(SimDisk::default());
     let store = LogStore::open_on(disk, LogOptions::default(), InlineExecutor::immediate()).expect("opened");
-    let mut log = store.group(GROUP);
+    let mut log = store.group(GroupId(GROUP));
     append(&mut log, (0..10).map(|index| entry(1, index, b"value")).collect()).await.expect("appended");
     if purged > 0 {
         log.purge(id(1, purged - 1)).await.expect("purged");

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use common::cluster::{Cluster, GROUP, Gate, Node, WAIT, small_log, timings, until};
 use raft_rocks::*;
+use topology::GroupId;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const HOUR_MS: i64 = 3_600_000;
@@ -187,7 +188,7 @@ async fn a_closed_connection_starts_an_election_once_the_lease_has_ended() {
     let old = cluster.leader().await;
     for node in cluster.nodes.iter().filter(|node| node.id != old) {
         node.raft().runtime_config().elect(false);
-        node.spawn(elect_early(node.raft().clone(), node.registry().clone(), GROUP));
+        node.spawn(elect_early(node.raft().clone(), node.registry().clone(), GroupId(GROUP)));
     }
     let written = tokio::time::Instant::now();
     cluster.write("second").await;

@@ -11,6 +11,7 @@ use openraft::{
 };
 use raft_rocks::*;
 use tempfile::TempDir;
+use topology::GroupId;
 
 struct OnDisk;
 
@@ -21,7 +22,7 @@ impl StoreBuilder<TypeConfig, GroupLog, MemoryMachine, (TempDir, LogStore)> for 
         let dir = tempfile::tempdir().expect("temporary directory");
         let options = LogOptions { segment_bytes: 1 << 16, ..LogOptions::default() };
         let store = LogStore::open(dir.path(), options, AdaptiveExecutor).expect("opened");
-        let log = store.group(7);
+        let log = store.group(GroupId(7));
         Ok(((dir, store), log, MemoryMachine::default()))
     }
 }
@@ -32,7 +33,7 @@ impl StoreBuilder<TypeConfig, GroupLog, MemoryMachine> for Simulated {
     async fn build(&self) -> Result<((), GroupLog, MemoryMachine), StorageError<TypeConfig>> {
         let options = LogOptions { segment_bytes: 1 << 12, cache_bytes: 0, ..LogOptions::default() };
         let store = LogStore::open_on(Arc::new(SimDisk::default()), options, InlineExecutor::immediate());
-        Ok(((), store.expect("opened").group(7), MemoryMachine::default()))
+        Ok(((), store.expect("opened").group(GroupId(7)), MemoryMachine::default()))
     }
 }
 

@@ -8,6 +8,7 @@ use common::{append, cluster::until, entry};
 use openraft::{RaftLogReader, storage::RaftLogStorage, type_config::TypeConfigExt};
 use parking_lot::Mutex;
 use raft_rocks::*;
+use topology::GroupId;
 
 fn open(disk: &SimDisk) -> LogStore {
     let disk = Arc::new(disk.clone());
@@ -18,7 +19,7 @@ fn open(disk: &SimDisk) -> LogStore {
 async fn appends_and_votes_are_synced_at_once() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let (mut log, mut other) = (store.group(1), store.group(2));
+    let (mut log, mut other) = (store.group(GroupId(1)), store.group(GroupId(2)));
     for index in 0..100 {
         let before = disk.syncs();
         append(&mut log, vec![entry(1, index, b"value")]).await.expect("appended");
@@ -27,7 +28,7 @@ async fn appends_and_votes_are_synced_at_once() {
     }
     disk.power_loss();
     drop((log, other, store));
-    assert_eq!(open(&disk).group(1).try_get_log_entries(..).await.expect("read").len(), 100);
+    assert_eq!(open(&disk).group(GroupId(1)).try_get_log_entries(..).await.expect("read").len(), 100);
 }
 
 #[tokio::test]
@@ -38,7 +39,7 @@ async fn a_sync_acknowledges_nothing_that_was_written_after_it() {
     let of_disk = delays.clone();
     let executor = InlineExecutor::new(move || *of_disk.lock());
     let store = LogStore::open_on(Arc::new(disk.clone()), LogOptions::default(), executor).expect("opened");
-    let (mut log, mut other) = (store.group(1), store.group(2));
+    let (mut log, mut other) = (store.group(GroupId(1)), store.group(GroupId(2)));
     let syncs = disk.syncs();
     *delays.lock() = (Duration::ZERO, Duration::from_millis(100));
     let (flushed, _outcome) = TypeConfig::oneshot();
@@ -48,14 +49,14 @@ async fn a_sync_acknowledges_nothing_that_was_written_after_it() {
     other.save_vote(&Vote::new(7, 1)).await.expect("saved");
     disk.power_loss();
     drop((log, other, store));
-    assert_eq!(open(&disk).group(2).read_vote().await.expect("read"), Some(Vote::new(7, 1)));
+    assert_eq!(open(&disk).group(GroupId(2)).read_vote().await.expect("read"), Some(Vote::new(7, 1)));
 }
 
 #[tokio::test]
 async fn entries_count_until_they_are_synced() {
     let disk = SimDisk::default();
     let store = open(&disk);
-    let mut log = store.group(1);
+    let mut log = store.group(GroupId(1));
     for (index, fails) in [(0, false), (1, true)] {
         if fails {
             disk.fail_next_sync(io::ErrorKind::Other);

@@ -11,10 +11,11 @@ use openraft::{
 };
 use proto::OwnCluster;
 use raft_rocks::*;
+use topology::GroupId;
 
 /// Sends the node a pre-vote and a vote request, and returns for each whether the node replied.
 async fn answers_candidates(node: &Node) -> [bool; 2] {
-    let mut network = Peers::new(dial(), OwnCluster::default()).network(GROUP);
+    let mut network = Peers::new(dial(), OwnCluster::default()).network(GroupId(GROUP));
     let (id, member) = node.member();
     let mut client = network.new_client(id, &member).await;
     // The request has a low term and an empty log, so it cannot win an election.

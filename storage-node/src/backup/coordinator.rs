@@ -83,7 +83,7 @@ async fn coordinate_when_leading(env: &Env, meta: &MetaClient, backups: &Arc<Bac
     let coordinates = || {
         let state = backups.state();
         let lowest = state.groups.iter().find(|(_, group)| !group.slots.is_empty());
-        has_work(&state) && lowest.and_then(|(id, _)| replicas.get(id.0)).is_some_and(|own| own.is_serving())
+        has_work(&state) && lowest.and_then(|(id, _)| replicas.get(*id)).is_some_and(|own| own.is_serving())
     };
     let until = async |wanted: bool| {
         while coordinates() != wanted {

@@ -26,6 +26,7 @@ use rocksdb::{
     perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats},
 };
 pub use rocksdb::{DBRawIterator as StoredPairs, Error as EngineError, WriteBatch};
+use topology::{GroupId, ReplicaId};
 
 pub use builder::DbBuilder;
 pub use checkpoint::Checkpoint;
@@ -79,23 +80,23 @@ impl Engine {
     }
 
     /// Returns the ids of the groups that have a directory on this node, in ascending order.
-    pub fn groups(&self) -> io::Result<Vec<u64>> {
+    pub fn groups(&self) -> io::Result<Vec<GroupId>> {
         self.directories("")
     }
 
     /// Returns the ids of the [retired](Self::retire) groups whose directories are not deleted yet, in
     /// ascending order.
-    pub fn retired(&self) -> io::Result<Vec<u64>> {
+    pub fn retired(&self) -> io::Result<Vec<GroupId>> {
         self.directories(RETIRED)
     }
 
     /// Returns the sorted ids of the groups that have a directory named `<id><suffix>`.
-    fn directories(&self, suffix: &str) -> io::Result<Vec<u64>> {
+    fn directories(&self, suffix: &str) -> io::Result<Vec<GroupId>> {
         let mut groups = Vec::new();
         for entry in fs::read_dir(&self.root)? {
             let name = entry?.file_name();
             let number = name.to_str().and_then(|name| name.strip_suffix(suffix));
-            groups.extend(number.and_then(|number| number.parse::<u64>().ok()));
+            groups.extend(number.and_then(|number| number.parse().ok()).map(GroupId));
         }
         groups.sort_unstable();
         Ok(groups)
@@ -103,24 +104,24 @@ impl Engine {
 
     /// Marks a group's directory for deletion by renaming it durably. The group then counts as absent, even
     /// after a crash.
-    pub fn retire(&self, group: u64) -> io::Result<()> {
+    pub fn retire(&self, group: GroupId) -> io::Result<()> {
         fs::rename(self.group_dir(group), self.retired_dir(group))?;
         fs::File::open(&self.root)?.sync_all()
     }
 
     /// Deletes the renamed directory of a retired group.
-    pub fn remove_retired(&self, group: u64) -> io::Result<()> {
+    pub fn remove_retired(&self, group: GroupId) -> io::Result<()> {
         fs::remove_dir_all(self.retired_dir(group))
     }
 
     /// Returns the replica id recorded in a group's directory, or `None` if none is recorded.
-    pub fn replica_of(&self, group: u64) -> io::Result<Option<u64>> {
+    pub fn replica_of(&self, group: GroupId) -> io::Result<Option<ReplicaId>> {
         let path = self.group_dir(group).join(REPLICA);
         match fs::read_to_string(&path) {
             Ok(text) => text
                 .trim()
                 .parse()
-                .map(Some)
+                .map(|id| Some(ReplicaId(id)))
                 .map_err(|_| io::Error::other(format!("{}: not a replica id", path.display()))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e),
@@ -129,15 +130,15 @@ impl Engine {
 
     /// Creates a group's directory and records the replica id in it. Call this before storing anything else
     /// of the group.
-    pub fn set_replica(&self, group: u64, replica: u64) -> io::Result<()> {
+    pub fn set_replica(&self, group: GroupId, replica: ReplicaId) -> io::Result<()> {
         let dir = self.group_dir(group);
         fs::create_dir_all(&dir)?;
-        replace_number(&dir.join(REPLICA), replica)
+        replace_number(&dir.join(REPLICA), replica.0)
     }
 
     /// Opens the current generation of a group's database, or creates an empty one. Deletes all other
     /// generations.
-    pub fn open(&self, group: u64) -> io::Result<GroupDb> {
+    pub fn open(&self, group: GroupId) -> io::Result<GroupDb> {
         let dir = self.group_dir(group);
         fs::create_dir_all(&dir)?;
         let generation = match fs::read_to_string(dir.join(CURRENT)) {
@@ -155,7 +156,7 @@ impl Engine {
     }
 
     /// Opens the current generation of a group's database read-only. Works on a read-only file system, too.
-    pub fn open_to_read(&self, group: u64) -> io::Result<GroupDb> {
+    pub fn open_to_read(&self, group: GroupId) -> io::Result<GroupDb> {
         let dir = self.group_dir(group);
         let current = fs::read_to_string(dir.join(CURRENT))?;
         let generation: u64 = current.trim().parse().map_err(io::Error::other)?;
@@ -171,11 +172,11 @@ impl Engine {
         })
     }
 
-    fn group_dir(&self, group: u64) -> PathBuf {
+    fn group_dir(&self, group: GroupId) -> PathBuf {
         self.root.join(group.to_string())
     }
 
-    fn retired_dir(&self, group: u64) -> PathBuf {
+    fn retired_dir(&self, group: GroupId) -> PathBuf {
         self.root.join(format!("{group}{RETIRED}"))
     }
 

@@ -1,6 +1,7 @@
 //! Tests the compression and filters of data installed from a snapshot, and lookups that avoid the disk.
 
 use commands::wire::put_bytes;
+use topology::GroupId;
 
 use super::*;
 
@@ -11,7 +12,7 @@ const VALUE: [u8; 1000] = [7; 1000];
 fn snapshot_data_is_compressed_and_has_filters() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "lz4").unwrap();
-    let mut builder = engine.open(1).unwrap().next_generation(&engine).unwrap();
+    let mut builder = engine.open(GroupId(1)).unwrap().next_generation(&engine).unwrap();
     let mut page = Vec::new();
     for key in (0..KEYS).step_by(2) {
         put_bytes(&mut page, &key.to_be_bytes());
@@ -35,7 +36,7 @@ fn snapshot_data_is_compressed_and_has_filters() {
 #[test]
 fn a_cached_lookup_tells_a_missing_key_from_one_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let db = Engine::new(dir.path().to_owned(), 8 << 20, 1 << 20, "lz4").unwrap().open(1).unwrap();
+    let db = Engine::new(dir.path().to_owned(), 8 << 20, 1 << 20, "lz4").unwrap().open(GroupId(1)).unwrap();
     let mut batch = WriteBatch::default();
     batch.put(b"k", VALUE);
     db.write(batch).unwrap();

@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use proto::v1::EventChanged;
+use topology::GroupId;
 
 /// The keys that one log entry changed.
 #[derive(Debug, Default)]
@@ -34,14 +35,20 @@ impl ChangedKeys {
 
     /// Builds the invalidation event for the changed keys that start with `prefix`. Returns `None` if there
     /// are none.
-    pub fn event(&self, group: u64, prefix: &Bytes) -> Option<EventChanged> {
+    pub fn event(&self, group: GroupId, prefix: &Bytes) -> Option<EventChanged> {
         let from_there = self.keys.range::<[u8], _>((Included(&prefix[..]), Unbounded));
         let (keys, writers): (Vec<Bytes>, Vec<u64>) = from_there
             .take_while(|(key, _)| key.starts_with(prefix))
             .map(|(key, &writer)| (key.clone(), writer))
             .unzip();
         let has_keys = !keys.is_empty();
-        has_keys.then(|| EventChanged { group, prefix: prefix.clone(), keys, writers, everything: false })
+        has_keys.then(|| EventChanged {
+            group: group.0,
+            prefix: prefix.clone(),
+            keys,
+            writers,
+            everything: false,
+        })
     }
 }
 
@@ -60,8 +67,8 @@ mod tests {
         for (key, writer) in [("a", 1), ("b", 1), ("a", 2), ("b", 1)] {
             changed.add(Bytes::from(key), writer);
         }
-        let event = changed.event(3, &Bytes::new()).unwrap();
+        let event = changed.event(GroupId(3), &Bytes::new()).unwrap();
         assert_eq!((event.keys.len(), &event.writers[..]), (2, &[0, 1][..]));
-        assert!(changed.event(3, &Bytes::from("c")).is_none());
+        assert!(changed.event(GroupId(3), &Bytes::from("c")).is_none());
     }
 }

@@ -37,6 +37,7 @@ pub use keyspace::KeyspaceEvent;
 pub use outbox::Outbox;
 use subscriptions::Subscriptions;
 pub use subscriptions::{Full, Kind};
+use topology::GroupId;
 pub use turns::{Deliver, Turns};
 
 /// The id of the proxy that published a message and the id that this proxy gave it, or else the message's turn.
@@ -96,7 +97,7 @@ impl Hub {
     pub fn subscribe(
         &self,
         stream: u64,
-        group: u64,
+        group: GroupId,
         kind: Kind,
         name: &[u8],
         subscribers: u64,
@@ -114,13 +115,13 @@ impl Hub {
     }
 
     /// Sends a message to all subscribers of its channel and returns the number of receiving clients.
-    pub fn publish(&self, group: u64, kind: Kind, channel: Bytes, payload: Bytes, origin: Origin) -> u64 {
+    pub fn publish(&self, group: GroupId, kind: Kind, channel: Bytes, payload: Bytes, origin: Origin) -> u64 {
         let state = self.state.lock();
         let recipients = state.subscriptions.recipients(group, kind, &channel);
         for stream in &recipients.streams {
             let Some(outbox) = state.streams.get(stream) else { continue };
             outbox.push(event::Event::Message(EventMessage {
-                group,
+                group: group.0,
                 kind: kind.to_proto().into(),
                 channel: channel.clone(),
                 payload: payload.clone(),
@@ -132,7 +133,7 @@ impl Hub {
     }
 
     /// Sends a message to all subscribers of its channel after the messages before its turn.
-    pub fn publish_in_turn(&self, group: u64, turn: Turn, message: Publication) {
+    pub fn publish_in_turn(&self, group: GroupId, turn: Turn, message: Publication) {
         if self.with_turns(|turns, now, deliver| turns.accept(group, turn, message, now, deliver)) {
             self.in_use.notify_one();
         }
@@ -149,20 +150,26 @@ impl Hub {
     }
 
     /// Notes that this node has begun to lead a group, whose subscribers are about to arrive.
-    pub fn open(&self, group: u64) {
+    pub fn open(&self, group: GroupId) {
         self.turns.lock().open(group, Instant::now());
     }
 
     /// Counts the clients that would receive a message on `channel`, from this node's subscriptions only. The
     /// leader of every group knows all patterns, but only the leader of a channel's slot knows that channel's
     /// subscribers.
-    pub fn receivers(&self, group: u64, kind: Kind, channel: &[u8]) -> u64 {
+    pub fn receivers(&self, group: GroupId, kind: Kind, channel: &[u8]) -> u64 {
         self.state.lock().subscriptions.receivers(group, kind, channel)
     }
 
     /// Answers a `PUBSUB` query about the subscriptions of `group`. Returns `None` for an unknown query from
     /// a newer proxy.
-    pub fn query(&self, group: u64, kind: Kind, name: &[u8], question: &EventQuestion) -> Option<EventTold> {
+    pub fn query(
+        &self,
+        group: GroupId,
+        kind: Kind,
+        name: &[u8],
+        question: &EventQuestion,
+    ) -> Option<EventTold> {
         let about = About::try_from(question.about).ok()?;
         let subscriptions = &self.state.lock().subscriptions;
         let counted = |count| EventTold { count, ..EventTold::default() };
@@ -177,7 +184,7 @@ impl Hub {
     }
 
     /// Publishes the keyspace notifications and messages of `group` to their subscribers.
-    pub fn announce(&self, group: u64, announcements: Vec<Announcement>) {
+    pub fn announce(&self, group: GroupId, announcements: Vec<Announcement>) {
         let has_subscribers = self.state.lock().subscriptions.has_group(group);
         for announcement in announcements {
             match announcement {
@@ -199,7 +206,7 @@ impl Hub {
 
     /// Sends invalidations for the keys that one log entry changed: one event for each subscribed key prefix
     /// that matches.
-    pub fn announce_changes(&self, group: u64, changed: &ChangedKeys) {
+    pub fn announce_changes(&self, group: GroupId, changed: &ChangedKeys) {
         let state = self.state.lock();
         let mut flushed = BTreeSet::new();
         for (prefix, streams) in state.subscriptions.prefixes(group) {
@@ -207,7 +214,8 @@ impl Hub {
             for stream in streams {
                 let Some(outbox) = state.streams.get(&stream) else { continue };
                 if changed.flushed && flushed.insert(stream) {
-                    let everything = EventChanged { group, everything: true, ..EventChanged::default() };
+                    let everything =
+                        EventChanged { group: group.0, everything: true, ..EventChanged::default() };
                     outbox.push(event::Event::Changed(everything));
                 }
                 if let Some(event) = &event {
@@ -218,19 +226,19 @@ impl Hub {
     }
 
     /// Drops all subscriptions of a group that this node no longer leads, and notifies their streams.
-    pub fn close(&self, group: u64) {
+    pub fn close(&self, group: GroupId) {
         let mut state = self.state.lock();
         let streams = state.subscriptions.drop_group(group);
         self.broadcasts.store(state.subscriptions.has_prefixes(), Relaxed);
         for stream in streams {
             if let Some(outbox) = state.streams.get(&stream) {
-                outbox.push(event::Event::ClosedGroup(group));
+                outbox.push(event::Event::ClosedGroup(group.0));
             }
         }
     }
 
     /// Returns the ids of the groups that have at least one subscription.
-    pub fn groups(&self) -> Vec<u64> {
+    pub fn groups(&self) -> Vec<GroupId> {
         self.state.lock().subscriptions.groups().collect()
     }
 }
@@ -256,7 +264,7 @@ mod tests {
 
     use super::*;
 
-    const GROUP: u64 = 7;
+    const GROUP: GroupId = GroupId(7);
 
     fn drained(outbox: &Outbox) -> Vec<event::Event> {
         let waker = noop_waker();
@@ -314,7 +322,7 @@ mod tests {
         let ((one, first), (_, second)) = (hub.join(), hub.join());
         hub.subscribe(one, GROUP, Kind::Shard, b"news", 1).unwrap();
         hub.close(GROUP);
-        assert_eq!(drained(&first), [event::Event::ClosedGroup(GROUP)]);
+        assert_eq!(drained(&first), [event::Event::ClosedGroup(GROUP.0)]);
         assert!(drained(&second).is_empty(), "it did not subscribe there");
         assert!(hub.groups().is_empty());
     }
@@ -333,7 +341,7 @@ mod tests {
             changed.add(Bytes::from(key), writer);
         }
         hub.announce_changes(GROUP, &changed);
-        hub.announce_changes(GROUP + 1, &changed);
+        hub.announce_changes(GroupId(GROUP.0 + 1), &changed);
         let told = |outbox: &Outbox| {
             let events = drained(outbox).into_iter().map(|event| match event {
                 event::Event::Changed(changed) => (changed.prefix, changed.keys, changed.writers),

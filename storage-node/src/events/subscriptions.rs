@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use proto::v1::TopicKind;
+use topology::GroupId;
 
 /// The maximum number of subscribed topics in one group. Subscriptions to further topics are refused.
 const TOPICS_MAX: usize = 1 << 20;
@@ -126,7 +127,7 @@ impl Recipients {
 /// The subscriptions of all groups that this node leads.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    groups: BTreeMap<u64, Group>,
+    groups: BTreeMap<GroupId, Group>,
 }
 
 impl Subscriptions {
@@ -135,12 +136,12 @@ impl Subscriptions {
     }
 
     /// Returns true if the group has at least one subscription.
-    pub fn has_group(&self, group: u64) -> bool {
+    pub fn has_group(&self, group: GroupId) -> bool {
         self.groups.contains_key(&group)
     }
 
     /// Returns the ids of the groups that have at least one subscription.
-    pub fn groups(&self) -> impl Iterator<Item = u64> {
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.groups.keys().copied()
     }
 
@@ -149,7 +150,7 @@ impl Subscriptions {
     pub fn subscribe(
         &mut self,
         stream: u64,
-        number: u64,
+        number: GroupId,
         kind: Kind,
         name: &[u8],
         subscribers: u64,
@@ -175,7 +176,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    fn unsubscribe(&mut self, stream: u64, number: u64, kind: Kind, name: &[u8]) {
+    fn unsubscribe(&mut self, stream: u64, number: GroupId, kind: Kind, name: &[u8]) {
         let Some(group) = self.groups.get_mut(&number) else { return };
         let topics = group.topics(kind);
         if let Some(streams) = topics.get_mut(name) {
@@ -190,7 +191,7 @@ impl Subscriptions {
         }
     }
 
-    pub fn recipients(&self, group: u64, kind: Kind, channel: &[u8]) -> Recipients {
+    pub fn recipients(&self, group: GroupId, kind: Kind, channel: &[u8]) -> Recipients {
         let mut recipients = Recipients::default();
         let Some(group) = self.groups.get(&group) else { return recipients };
         if kind == Kind::Shard {
@@ -212,14 +213,14 @@ impl Subscriptions {
     }
 
     /// Returns each subscribed key prefix of a group, with the ids of the streams that subscribe to it.
-    pub fn prefixes(&self, group: u64) -> impl Iterator<Item = (&Bytes, impl Iterator<Item = u64>)> {
+    pub fn prefixes(&self, group: GroupId) -> impl Iterator<Item = (&Bytes, impl Iterator<Item = u64>)> {
         let prefixes = self.groups.get(&group).into_iter().flat_map(|group| &group.prefixes);
         prefixes.map(|(prefix, streams)| (prefix, streams.keys().copied()))
     }
 
     /// Counts the clients that subscribe to `channel` by name in any group, plus those whose patterns in
     /// `group` match it.
-    pub fn receivers(&self, group: u64, kind: Kind, channel: &[u8]) -> u64 {
+    pub fn receivers(&self, group: GroupId, kind: Kind, channel: &[u8]) -> u64 {
         let is_shard = kind == Kind::Shard;
         let named = self.groups.values().filter_map(|group| match is_shard {
             true => group.shards.get(channel),
@@ -232,19 +233,25 @@ impl Subscriptions {
     }
 
     /// Returns the number of clients that subscribe to exactly this topic name in a group.
-    pub fn subscribers(&self, group: u64, kind: Kind, name: &[u8]) -> u64 {
+    pub fn subscribers(&self, group: GroupId, kind: Kind, name: &[u8]) -> u64 {
         let streams = self.groups.get(&group).and_then(|group| group.of_kind(kind).get(name));
         streams.into_iter().flat_map(Streams::values).sum()
     }
 
     /// Returns the number of subscribed topics of one kind in a group.
-    pub fn count(&self, group: u64, kind: Kind) -> usize {
+    pub fn count(&self, group: GroupId, kind: Kind) -> usize {
         self.groups.get(&group).map_or(0, |group| group.of_kind(kind).len())
     }
 
     /// Returns one page of the topic names that match `pattern`, starting at the name `from`, and the name at
     /// which the next page starts (`None` after the last page).
-    pub fn names(&self, group: u64, kind: Kind, pattern: &[u8], from: &[u8]) -> (Vec<Bytes>, Option<Bytes>) {
+    pub fn names(
+        &self,
+        group: GroupId,
+        kind: Kind,
+        pattern: &[u8],
+        from: &[u8],
+    ) -> (Vec<Bytes>, Option<Bytes>) {
         let (mut names, mut compared) = (Vec::new(), 0);
         let Some(group) = self.groups.get(&group) else { return (names, None) };
         for (name, _) in group.of_kind(kind).range::<[u8], _>((Included(from), Unbounded)) {
@@ -275,7 +282,7 @@ impl Subscriptions {
     }
 
     /// Removes all subscriptions of a group and returns the ids of the streams that had any.
-    pub fn drop_group(&mut self, group: u64) -> BTreeSet<u64> {
+    pub fn drop_group(&mut self, group: GroupId) -> BTreeSet<u64> {
         let mut group = self.groups.remove(&group).unwrap_or_default();
         let streams = group.all().into_iter().flat_map(|topics| topics.values()).flat_map(|s| s.keys());
         streams.copied().collect()
@@ -289,18 +296,18 @@ mod tests {
     #[test]
     fn groups_and_kinds_are_separate() {
         let mut subscriptions = Subscriptions::default();
-        subscriptions.subscribe(1, 5, Kind::Channel, b"a", 1).unwrap();
-        subscriptions.subscribe(2, 5, Kind::Shard, b"a", 4).unwrap();
-        subscriptions.subscribe(3, 5, Kind::Pattern, b"?", 8).unwrap();
-        subscriptions.subscribe(4, 6, Kind::Channel, b"a", 16).unwrap();
+        subscriptions.subscribe(1, GroupId(5), Kind::Channel, b"a", 1).unwrap();
+        subscriptions.subscribe(2, GroupId(5), Kind::Shard, b"a", 4).unwrap();
+        subscriptions.subscribe(3, GroupId(5), Kind::Pattern, b"?", 8).unwrap();
+        subscriptions.subscribe(4, GroupId(6), Kind::Channel, b"a", 16).unwrap();
         let recipients = |group, kind| {
             let found = subscriptions.recipients(group, kind, b"a");
             (found.streams.into_iter().collect::<Vec<_>>(), found.receivers)
         };
-        assert_eq!(recipients(5, Kind::Channel), (vec![1, 3], 9));
-        assert_eq!(recipients(5, Kind::Shard), (vec![2], 4));
-        assert_eq!(recipients(6, Kind::Channel), (vec![4], 16));
-        assert_eq!(recipients(7, Kind::Channel), (vec![], 0));
+        assert_eq!(recipients(GroupId(5), Kind::Channel), (vec![1, 3], 9));
+        assert_eq!(recipients(GroupId(5), Kind::Shard), (vec![2], 4));
+        assert_eq!(recipients(GroupId(6), Kind::Channel), (vec![4], 16));
+        assert_eq!(recipients(GroupId(7), Kind::Channel), (vec![], 0));
     }
 
     #[test]
@@ -308,25 +315,29 @@ mod tests {
         let mut subscriptions = Subscriptions::default();
         let all: Vec<String> = (10..30).map(|number| format!("a{number}")).collect();
         for (stream, name) in (1..).zip(&all) {
-            subscriptions.subscribe(stream, 5, Kind::Channel, name.as_bytes(), 2).unwrap();
-            subscriptions.subscribe(1, 5, Kind::Channel, name.as_bytes(), 3).unwrap();
+            subscriptions.subscribe(stream, GroupId(5), Kind::Channel, name.as_bytes(), 2).unwrap();
+            subscriptions.subscribe(1, GroupId(5), Kind::Channel, name.as_bytes(), 3).unwrap();
         }
-        subscriptions.subscribe(1, 5, Kind::Pattern, b"a*", 9).unwrap();
-        assert_eq!(subscriptions.subscribers(5, Kind::Channel, b"a10"), 3);
-        assert_eq!(subscriptions.subscribers(5, Kind::Channel, b"a11"), 5);
-        assert_eq!([5, 6].map(|group| subscriptions.subscribers(group, Kind::Shard, b"a11")), [0, 0]);
-        let counts = [Kind::Channel, Kind::Pattern, Kind::Shard].map(|kind| subscriptions.count(5, kind));
-        assert_eq!((counts, subscriptions.count(6, Kind::Channel)), ([20, 1, 0], 0));
+        subscriptions.subscribe(1, GroupId(5), Kind::Pattern, b"a*", 9).unwrap();
+        assert_eq!(subscriptions.subscribers(GroupId(5), Kind::Channel, b"a10"), 3);
+        assert_eq!(subscriptions.subscribers(GroupId(5), Kind::Channel, b"a11"), 5);
+        assert_eq!(
+            [5, 6].map(|group| subscriptions.subscribers(GroupId(group), Kind::Shard, b"a11")),
+            [0, 0]
+        );
+        let counts =
+            [Kind::Channel, Kind::Pattern, Kind::Shard].map(|kind| subscriptions.count(GroupId(5), kind));
+        assert_eq!((counts, subscriptions.count(GroupId(6), Kind::Channel)), ([20, 1, 0], 0));
 
         let (mut told, mut from, mut answers) = (Vec::new(), Some(Bytes::new()), 0);
         while let Some(first) = from {
-            let (names, next) = subscriptions.names(5, Kind::Channel, b"a?[02468]", &first);
+            let (names, next) = subscriptions.names(GroupId(5), Kind::Channel, b"a?[02468]", &first);
             told.extend(names);
             (from, answers) = (next, answers + 1);
         }
         assert!(told.iter().eq(all.iter().step_by(2)), "{told:?}");
         assert!(answers > 5, "an answer is short");
-        assert_eq!(subscriptions.names(6, Kind::Channel, b"*", b""), (Vec::new(), None));
+        assert_eq!(subscriptions.names(GroupId(6), Kind::Channel, b"*", b""), (Vec::new(), None));
     }
 
     #[test]
@@ -334,16 +345,16 @@ mod tests {
         let mut subscriptions = Subscriptions::default();
         let kinds = [Kind::Channel, Kind::Pattern, Kind::Shard, Kind::Prefix];
         for kind in kinds {
-            subscriptions.subscribe(1, 5, kind, b"a", 1).unwrap();
-            subscriptions.subscribe(2, 5, kind, b"a", 1).unwrap();
+            subscriptions.subscribe(1, GroupId(5), kind, b"a", 1).unwrap();
+            subscriptions.subscribe(2, GroupId(5), kind, b"a", 1).unwrap();
         }
-        subscriptions.subscribe(1, 6, Kind::Channel, b"b", 1).unwrap();
-        assert_eq!(subscriptions.drop_group(6), BTreeSet::from([1]));
+        subscriptions.subscribe(1, GroupId(6), Kind::Channel, b"b", 1).unwrap();
+        assert_eq!(subscriptions.drop_group(GroupId(6)), BTreeSet::from([1]));
         subscriptions.drop_stream(1);
-        assert_eq!(subscriptions.prefixes(5).map(|(_, streams)| streams.count()).sum::<usize>(), 1);
+        assert_eq!(subscriptions.prefixes(GroupId(5)).map(|(_, streams)| streams.count()).sum::<usize>(), 1);
         for kind in kinds {
-            subscriptions.subscribe(2, 5, kind, b"a", 0).unwrap();
-            subscriptions.subscribe(2, 5, kind, b"never", 0).unwrap();
+            subscriptions.subscribe(2, GroupId(5), kind, b"a", 0).unwrap();
+            subscriptions.subscribe(2, GroupId(5), kind, b"never", 0).unwrap();
         }
         assert!(subscriptions.is_empty() && !subscriptions.has_prefixes());
     }
@@ -353,18 +364,20 @@ mod tests {
         let mut subscriptions = Subscriptions::default();
         let name = |letter: u8| vec![letter; NAMES_BYTES_MAX / 2];
         assert_eq!(
-            subscriptions.subscribe(1, 5, Kind::Channel, &vec![b'x'; NAMES_BYTES_MAX + 1], 1),
+            subscriptions.subscribe(1, GroupId(5), Kind::Channel, &vec![b'x'; NAMES_BYTES_MAX + 1], 1),
             Err(Full)
         );
         assert!(subscriptions.is_empty());
-        subscriptions.subscribe(1, 5, Kind::Channel, &name(b'a'), 1).unwrap();
-        (1..=2).for_each(|stream| subscriptions.subscribe(stream, 5, Kind::Pattern, &name(b'b'), 1).unwrap());
-        assert_eq!(subscriptions.subscribe(1, 5, Kind::Shard, b"c", 1), Err(Full));
-        subscriptions.subscribe(1, 6, Kind::Shard, b"c", 1).unwrap();
+        subscriptions.subscribe(1, GroupId(5), Kind::Channel, &name(b'a'), 1).unwrap();
+        (1..=2).for_each(|stream| {
+            subscriptions.subscribe(stream, GroupId(5), Kind::Pattern, &name(b'b'), 1).unwrap()
+        });
+        assert_eq!(subscriptions.subscribe(1, GroupId(5), Kind::Shard, b"c", 1), Err(Full));
+        subscriptions.subscribe(1, GroupId(6), Kind::Shard, b"c", 1).unwrap();
         subscriptions.drop_stream(1);
-        subscriptions.subscribe(1, 5, Kind::Channel, &name(b'c'), 1).unwrap();
-        assert_eq!(subscriptions.subscribe(1, 5, Kind::Shard, b"c", 1), Err(Full));
-        subscriptions.subscribe(1, 5, Kind::Channel, &name(b'c'), 0).unwrap();
-        subscriptions.subscribe(1, 5, Kind::Shard, b"c", 1).unwrap();
+        subscriptions.subscribe(1, GroupId(5), Kind::Channel, &name(b'c'), 1).unwrap();
+        assert_eq!(subscriptions.subscribe(1, GroupId(5), Kind::Shard, b"c", 1), Err(Full));
+        subscriptions.subscribe(1, GroupId(5), Kind::Channel, &name(b'c'), 0).unwrap();
+        subscriptions.subscribe(1, GroupId(5), Kind::Shard, b"c", 1).unwrap();
     }
 }

@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use proto::v1::{Publication, Turn};
 use tokio::time::Instant;
+use topology::GroupId;
 
 /// The time that messages wait for a missing one before them, which may have been lost with its proxy.
 const GAP_WAIT: Duration = Duration::from_secs(2);
@@ -22,15 +23,15 @@ const SEQUENCES_MAX: usize = 4096;
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The callback that delivers a message to the subscribers of a group.
-pub type Deliver<'a> = dyn FnMut(u64, Turn, Publication) + 'a;
+pub type Deliver<'a> = dyn FnMut(GroupId, Turn, Publication) + 'a;
 
 /// The messages that wait for their turns, and the progress of each sequence.
 #[derive(Default)]
 pub struct Turns {
     /// The sequences, by the group of their channels and their id.
-    sequences: BTreeMap<(u64, u64), Sequence>,
+    sequences: BTreeMap<(GroupId, u64), Sequence>,
     /// The time until which each group's messages are held back.
-    opens_at: BTreeMap<u64, Instant>,
+    opens_at: BTreeMap<GroupId, Instant>,
     waiting_bytes: usize,
 }
 
@@ -45,7 +46,7 @@ struct Sequence {
 
 impl Turns {
     /// Notes that this node has begun to lead `group`.
-    pub fn open(&mut self, group: u64, now: Instant) {
+    pub fn open(&mut self, group: GroupId, now: Instant) {
         self.opens_at.insert(group, now + OPENING_WAIT);
     }
 
@@ -56,7 +57,7 @@ impl Turns {
     /// Accepts a message for a channel of `group`, and delivers the messages whose turn has come.
     pub fn accept(
         &mut self,
-        group: u64,
+        group: GroupId,
         turn: Turn,
         message: Publication,
         now: Instant,
@@ -87,7 +88,7 @@ impl Turns {
         }
     }
 
-    fn advance(&mut self, (group, id): (u64, u64), now: Instant, deliver: &mut Deliver<'_>) {
+    fn advance(&mut self, (group, id): (GroupId, u64), now: Instant, deliver: &mut Deliver<'_>) {
         let Some(sequence) = self.sequences.get_mut(&(group, id)) else { return };
         let is_open = self.opens_at.get(&group).is_none_or(|&at| now >= at);
         // Skip all gaps at once: a proxy that dies may take many messages with it.
@@ -114,12 +115,12 @@ fn memory_bytes(message: &Publication) -> usize {
 mod tests {
     use super::*;
 
-    const GROUP: u64 = 7;
+    const GROUP: GroupId = GroupId(7);
 
     /// Passes messages of `bytes` bytes with these numbers to `turns`, ticks, and returns the delivered numbers.
     fn delivered(turns: &mut Turns, sequence: u64, numbers: &[u64], bytes: usize, now: Instant) -> Vec<u64> {
         let mut delivered = Vec::new();
-        let mut deliver = |_: u64, turn: Turn, _: Publication| delivered.push(turn.number);
+        let mut deliver = |_: GroupId, turn: Turn, _: Publication| delivered.push(turn.number);
         for &number in numbers {
             let message = Publication { payload: vec![0; bytes].into(), ..Publication::default() };
             turns.accept(GROUP, Turn { sequence, number }, message, now, &mut deliver);

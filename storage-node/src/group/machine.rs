@@ -201,7 +201,7 @@ impl StateMachine {
     /// Logs the error of a failed flush. Returns true if the flush succeeded.
     fn log_flush(&self, flushed: io::Result<Applied>) -> bool {
         if let Err(error) = &flushed {
-            tracing::error!(group = self.shared.group, %error, "cannot write the state to RocksDB; retrying");
+            tracing::error!(group = self.shared.group.0, %error, "cannot write the state to RocksDB; retrying");
         }
         flushed.is_ok()
     }
@@ -212,7 +212,7 @@ impl StateMachine {
             if self.shared.meta.desired().format.allows(Feature::CountsBySlot)
                 && let Err(error) = self.count_slots().await
             {
-                tracing::warn!(group = self.shared.group, %error, "cannot count the keys per slot; retrying");
+                tracing::warn!(group = self.shared.group.0, %error, "cannot count the keys per slot; retrying");
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
@@ -450,7 +450,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         *self.shared.state.lock() = state;
         self.shared.applied.notify_one();
         if let Err(error) = self.blocking.run(move || old.discard()).await? {
-            tracing::warn!(group = self.shared.group, %error, "cannot remove the database that a snapshot has replaced");
+            tracing::warn!(group = self.shared.group.0, %error, "cannot remove the database that a snapshot has replaced");
         }
         Ok(())
     }

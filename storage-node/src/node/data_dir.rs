@@ -243,6 +243,8 @@ fn unusable(dir: &Path, error: &io::Error) -> anyhow::Error {
 
 #[cfg(test)]
 mod tests {
+    use topology::GroupId;
+
     use daemon::env::Env;
 
     use super::*;
@@ -279,7 +281,7 @@ mod tests {
     /// Creates the subdirectories that a running node would create in `dir`.
     fn create_content(dir: &Path) {
         fs::create_dir_all(dir.join(LOG)).expect("created");
-        fs::create_dir_all(crate::paths::group_dir(dir, 1)).expect("created");
+        fs::create_dir_all(crate::paths::group_dir(dir, GroupId(1))).expect("created");
     }
 
     #[test]

@@ -60,7 +60,7 @@ fn hand_over_unreadable(replicas: &Replicas) {
     for replica in replicas.all() {
         if replica.take_disk_failure() {
             tracing::error!(
-                group = replica.shared().group,
+                group = replica.shared().group.0,
                 "disk read or write failed: transferring leadership"
             );
             hand_over(replica);

@@ -61,7 +61,7 @@ impl Fitness {
                 replica.hand_over_if(|member| reason.allows(member, &health)).await;
                 if reason == Unfit::Unreachable && !replica.keeps_leading() {
                     tracing::warn!(
-                        group = replica.shared().group,
+                        group = replica.shared().group.0,
                         "gave up leading, because proxies cannot connect to this node: check the firewall and `advertise`"
                     );
                 }

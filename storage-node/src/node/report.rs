@@ -56,11 +56,11 @@ fn report_of(replica: &Replica, log: &LogStore) -> ReplicaReport {
     let leads = replica.is_serving();
     let namespaces = shared.meta.conflicts();
     let answering: Vec<u64> =
-        raft_rocks::answering(&metrics, UNREACHED_AFTER).chain([shared.replica]).collect();
+        raft_rocks::answering(&metrics, UNREACHED_AFTER).chain([shared.replica.0]).collect();
     let members = membership.nodes().map(|(id, _)| *id);
     ReplicaReport {
-        group: shared.group,
-        replica: shared.replica,
+        group: shared.group.0,
+        replica: shared.replica.0,
         is_leader: leads,
         term: metrics.current_term,
         last_index: metrics.last_log_index.unwrap_or(0),

@@ -196,7 +196,7 @@ pub(super) async fn start_known_replicas(config: &ReplicaConfig, replicas: &Repl
         match Replica::start(config, group, replica).await {
             Ok(started) => replicas.insert(group, Arc::new(started)),
             Err(error) => {
-                tracing::error!(group, error = format!("{error:#}"), "cannot start the replica");
+                tracing::error!(group = group.0, error = format!("{error:#}"), "cannot start the replica");
             }
         }
     }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
+use topology::GroupId;
 
 use crate::{
     engine::Engine,
@@ -42,12 +43,12 @@ pub fn contents(data_dir: &Path) -> anyhow::Result<Vec<GroupContents>> {
     let groups = engine.groups()?;
     groups
         .into_iter()
-        .map(|group| of_group(&engine, group).with_context(|| format!("group {group}")))
+        .map(|group| of_group(&engine, group.0).with_context(|| format!("group {group}")))
         .collect()
 }
 
 fn of_group(engine: &Engine, group: u64) -> anyhow::Result<GroupContents> {
-    let db = engine.open(group)?;
+    let db = engine.open(GroupId(group))?;
     let (applied_index, applied) = applied_record(&db)?;
     let (mut pairs, mut digest) = (0, DefaultHasher::new());
     applied.hash(&mut digest);

@@ -15,6 +15,7 @@ use proto::{
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Request, Response, Status, Streaming};
+use topology::GroupId;
 
 use crate::{
     group::{Incoming, ReplyQueue, Thread},
@@ -104,7 +105,7 @@ impl StreamHandler for DataHandler {
     fn handle(&mut self, message: DataRequest) {
         for batch in message.batches {
             let incoming = Incoming::new(batch, self.queue.clone());
-            let Some(replica) = self.replicas.get(incoming.batch.group) else {
+            let Some(replica) = self.replicas.get(GroupId(incoming.batch.group)) else {
                 incoming.refuse(Refusal::UnknownGroup, 0, 0);
                 continue;
             };

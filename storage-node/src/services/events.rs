@@ -15,7 +15,7 @@ use proto::{
     },
 };
 use tonic::{Request, Response, Status, Streaming};
-use topology::notifications;
+use topology::{GroupId, notifications};
 
 use crate::{
     events::{Hub, Kind, Origin, Outbox, Turns},
@@ -134,19 +134,23 @@ impl EventsHandler {
         let kind = Kind::from_proto(item.kind());
         match item.action {
             Some(Action::Subscribers(count)) => {
-                let subscribed = self.hub.subscribe(self.number, group, kind, &item.name, count);
+                let subscribed = self.hub.subscribe(self.number, GroupId(group), kind, &item.name, count);
                 subscribed.map(|()| Accepted::default()).map_err(|_full| Refusal::Overloaded.into())
             }
             Some(Action::Payload(payload)) => {
                 let receivers = match item.turn {
-                    None => {
-                        self.hub.publish(group, kind, item.name, payload, Origin { publisher, id: item.id })
-                    }
+                    None => self.hub.publish(
+                        GroupId(group),
+                        kind,
+                        item.name,
+                        payload,
+                        Origin { publisher, id: item.id },
+                    ),
                     Some(turn) => {
-                        let receivers = self.hub.receivers(group, kind, &item.name);
+                        let receivers = self.hub.receivers(GroupId(group), kind, &item.name);
                         let (shard, channel) = (kind == Kind::Shard, item.name);
                         self.hub.publish_in_turn(
-                            group,
+                            GroupId(group),
                             turn,
                             Publication { shard, channel, payload, turn: None },
                         );
@@ -156,7 +160,7 @@ impl EventsHandler {
                 Ok(Accepted { receivers, told: None })
             }
             Some(Action::Question(question)) => {
-                let told = self.hub.query(group, kind, &item.name, &question);
+                let told = self.hub.query(GroupId(group), kind, &item.name, &question);
                 Ok(Accepted { receivers: 0, told })
             }
             // An unknown action from a newer proxy is acknowledged and ignored.
@@ -165,7 +169,7 @@ impl EventsHandler {
     }
 
     fn check_accept(&self, item: &EventItem) -> Result<(), Refused> {
-        let replica = self.replicas.get(item.group).ok_or(Refusal::UnknownGroup)?;
+        let replica = self.replicas.get(GroupId(item.group)).ok_or(Refusal::UnknownGroup)?;
         if !replica.leads_alone() {
             return Err(Refused { reason: Refusal::NotLeader, leader_hint: replica.leader_hint() });
         }
@@ -199,7 +203,7 @@ impl Drop for EventsHandler {
 pub async fn watch_leadership(hub: Arc<Hub>, replicas: Replicas) {
     loop {
         hub.in_use.notified().await;
-        let mut without_lease_before: Vec<u64> = Vec::new();
+        let mut without_lease_before: Vec<GroupId> = Vec::new();
         loop {
             tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
             let has_waiting = hub.with_turns(Turns::tick);
@@ -207,14 +211,14 @@ pub async fn watch_leadership(hub: Arc<Hub>, replicas: Replicas) {
             if groups.is_empty() && !has_waiting {
                 break;
             }
-            let leads = |group: &u64| replicas.get(*group).is_some_and(|replica| replica.leads_alone());
-            let without_lease: Vec<u64> = groups.into_iter().filter(|group| !leads(group)).collect();
+            let leads = |group: &GroupId| replicas.get(*group).is_some_and(|replica| replica.leads_alone());
+            let without_lease: Vec<GroupId> = groups.into_iter().filter(|group| !leads(group)).collect();
             // Close a group only after two failed checks in a row, because a lease may lapse briefly on a
             // busy machine.
             without_lease
                 .iter()
                 .filter(|group| without_lease_before.contains(group))
-                .for_each(|&group| hub.close(group));
+                .for_each(|&group| hub.close(GroupId(group.0)));
             without_lease_before = without_lease;
         }
     }

@@ -5,6 +5,7 @@ use proto::{
     v1::{RestoreReply, RestoreRequest, restore_reply::Answer, restore_server::Restore},
 };
 use tonic::{Request, Response, Status};
+use topology::GroupId;
 
 use crate::{replicas::Replicas, transfer::load};
 
@@ -21,14 +22,16 @@ impl Restore for RestoreService {
         let request = request.into_inner();
         let group = request.group;
         // The replica is not kept while waiting, because the node must be able to close its database.
-        let serving = self.replicas.get(group).filter(|replica| replica.is_serving());
+        let serving = self.replicas.get(GroupId(group)).filter(|replica| replica.is_serving());
         let answered = match serving.map(|replica| load::submit(&replica, request)) {
             Some(answered) => answered.await.ok(),
             None => None,
         };
         let answer = match answered {
             Some(state) => Answer::State(state?),
-            None => Answer::NotLeader(self.replicas.get(group).map_or(0, |replica| replica.leader_hint())),
+            None => Answer::NotLeader(
+                self.replicas.get(GroupId(group)).map_or(0, |replica| replica.leader_hint()),
+            ),
         };
         Ok(Response::new(RestoreReply { answer: Some(answer) }))
     }

@@ -18,7 +18,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("acl", "commands resp"),
     ("scripting", "commands datatypes resp"),
     ("proto", ""),
-    ("raft-rocks", "proto"),
+    ("raft-rocks", "proto topology"),
     ("daemon", "proto"),
     ("archive", "topology"),
     ("client", "daemon resp topology"),
@@ -28,7 +28,7 @@ const MAY_USE: &[(&str, &str)] = &[
     ("meta", "daemon proto raft-rocks topology"),
     ("admin", "archive client daemon proto storage-node topology"),
     ("import", "client commands daemon datatypes resp"),
-    ("server", "admin client commands daemon meta proto proxy resp storage-node topology"),
+    ("server", "client commands daemon meta proto proxy resp storage-node topology"),
     ("local-cluster", "client daemon meta proto proxy server storage-node topology"),
     (
         "miraft-cli",

@@ -64,7 +64,7 @@ impl Server {
             let names: Vec<&str> = scenarios.iter().map(|scenario| scenario.name.as_str()).collect();
             let reason = "MIRAFT_RECENT_REDIS names no redis-server 8.8";
             // The test harness captures `eprintln!` of a test that passes, but not this.
-            writeln!(std::io::stderr(), "skipped, because {reason}: {}", names.join("; ")).unwrap();
+            let _ = writeln!(std::io::stderr(), "skipped, because {reason}: {}", names.join("; "));
             return None;
         };
         Some(Self::start_program(&program).expect("MIRAFT_RECENT_REDIS names a program"))

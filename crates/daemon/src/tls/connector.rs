@@ -1,14 +1,9 @@
 //! The client's side of a TLS connection: to a server known by its host name, or to a Miraft process.
 
-use std::{
-    io::{Read, Write},
-    path::Path,
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use rustls::{
-    ClientConfig, ClientConnection, ConfigBuilder, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    StreamOwned, WantsVerifier,
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, SignatureScheme, WantsVerifier,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -47,21 +42,6 @@ impl Connector {
     pub async fn connect(&self, io: BoxIo, host: &str) -> Result<Secured, HandshakeError> {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| HandshakeError::WrongHost)?;
         connect(self.0.clone(), name, io).await
-    }
-
-    /// Performs the handshake of [`Self::connect`] on a blocking socket, within the socket's own timeouts.
-    /// Written bytes may stay in a buffer until the returned stream is flushed.
-    pub fn connect_blocking<S: Read + Write>(
-        &self,
-        mut socket: S,
-        host: &str,
-    ) -> Result<impl Read + Write + use<S>, HandshakeError> {
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| HandshakeError::WrongHost)?;
-        let mut session = ClientConnection::new(self.0.clone(), name).map_err(HandshakeError::Protocol)?;
-        while session.is_handshaking() {
-            session.complete_io(&mut socket)?;
-        }
-        Ok(StreamOwned::new(session, socket))
     }
 }
 

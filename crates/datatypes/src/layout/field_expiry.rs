@@ -25,7 +25,7 @@ use super::large::{Large, OTHER_PARTS};
 use super::small::{self, Cursor, Small};
 use crate::key::{KeyBuf, PART_PREFIX};
 use crate::kv::{Kv, KvMut, StoreError};
-use crate::record::{Record, Type, corrupt, peek};
+use crate::record::{Record, Type, corrupt};
 
 /// The approximate number of bytes that one round of active expiry may write, exceeded by at most one long
 /// name. Counts the names of deleted keys and fields, and rewritten small hashes. A round must fit in one log
@@ -72,15 +72,6 @@ impl Record {
     #[inline]
     pub fn next_expiry(&self) -> Option<u64> {
         [self.expiry_ms, next_field_expiry(self)].into_iter().flatten().min()
-    }
-}
-
-/// Returns the earliest expiry time ([`Record::next_expiry`]) of an encoded head record, without copying long
-/// values.
-pub fn peek_next_expiry(stored: &[u8]) -> Result<Option<u64>, StoreError> {
-    match peek(stored)? {
-        (Type::Hash, _) => Ok(Record::decode(Bytes::copy_from_slice(stored))?.next_expiry()),
-        (_, expiry_ms) => Ok(expiry_ms),
     }
 }
 

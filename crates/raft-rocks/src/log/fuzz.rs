@@ -6,6 +6,7 @@
 use std::{io, sync::Arc};
 
 use openraft::{RaftLogReader as _, storage::RaftLogStorage as _};
+use topology::GroupId;
 
 use super::{
     Disk as _, InlineExecutor, LogOptions, LogStore, SimDisk,
@@ -18,7 +19,7 @@ use crate::fuzzer::{Fuzzer, Part, part};
 
 const SALT: u64 = 0x0123_4567_89ab_cdef;
 
-fn encoded(kind: Kind, group: u64, index: u64, payload: &[u8]) -> Vec<u8> {
+fn encoded(kind: Kind, group: GroupId, index: u64, payload: &[u8]) -> Vec<u8> {
     let (header, mut bytes) = (Header { term: 1, node: 1, index, ..Header::new(kind, group) }, Vec::new());
     record::encode(&mut bytes, SALT, &header, payload);
     bytes
@@ -30,33 +31,37 @@ fn samples() -> Vec<Vec<Part>> {
     };
     let members = br#"{"configs":[[1]],"nodes":{"1":{"store":1,"addr":"h:1"}}}"#;
     let start = [
-        record(Kind::Vote, 1, 0, b""),
-        record(Kind::Membership, 1, 0, members),
-        record(Kind::Blank, 1, 1, b""),
-        record(Kind::Normal, 1, 2, b"effects"),
-        record(Kind::Normal, 2, 5, b"of another group"),
-        record(Kind::Committed, 1, 2, b""),
+        record(Kind::Vote, GroupId(1), 0, b""),
+        record(Kind::Membership, GroupId(1), 0, members),
+        record(Kind::Blank, GroupId(1), 1, b""),
+        record(Kind::Normal, GroupId(1), 2, b"effects"),
+        record(Kind::Normal, GroupId(2), 5, b"of another group"),
+        record(Kind::Committed, GroupId(1), 2, b""),
     ];
     let changed = [
-        record(Kind::Seal, 0, 0, b""),
-        record(Kind::LeaderVote, 1, 0, b""),
-        record(Kind::Truncate, 1, 1, b""),
-        record(Kind::Normal, 1, 2, b"again"),
-        record(Kind::Purge, 1, 1, b""),
-        record(Kind::TruncateAll, 2, 0, b""),
-        record(Kind::Removed, 2, 0, b""),
+        record(Kind::Seal, GroupId(0), 0, b""),
+        record(Kind::LeaderVote, GroupId(1), 0, b""),
+        record(Kind::Truncate, GroupId(1), 1, b""),
+        record(Kind::Normal, GroupId(1), 2, b"again"),
+        record(Kind::Purge, GroupId(1), 1, b""),
+        record(Kind::TruncateAll, GroupId(2), 0, b""),
+        record(Kind::Removed, GroupId(2), 0, b""),
     ];
     let torn = [
-        part('r', encoded(Kind::Normal, 1, 3, b"whole")),
-        part('r', &encoded(Kind::Normal, 1, 4, b"torn")[..50]),
+        part('r', encoded(Kind::Normal, GroupId(1), 3, b"whole")),
+        part('r', &encoded(Kind::Normal, GroupId(1), 4, b"torn")[..50]),
     ];
     vec![[&start[..], &changed].concat(), [&start[..], &torn].concat()]
 }
 
 fn disk_of(parts: &[Part]) -> SimDisk {
     let begin = |number: usize| {
-        let header =
-            Header { term: FORMAT, node: SALT, index: number as u64, ..Header::new(Kind::Segment, 0) };
+        let header = Header {
+            term: FORMAT,
+            node: SALT,
+            index: number as u64,
+            ..Header::new(Kind::Segment, GroupId(0))
+        };
         let mut bytes = Vec::new();
         record::encode(&mut bytes, SALT, &header, &[]);
         bytes

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use topology::GroupId;
 
 use super::index::{GroupState, memory_bytes};
 use crate::types::{Entry, IOFlushed, LogId, Vote};
@@ -11,7 +12,7 @@ use crate::types::{Entry, IOFlushed, LogId, Vote};
 /// The log state of one group, shared between the group's tasks and the log writer.
 #[derive(Debug)]
 pub(super) struct GroupShared {
-    pub id: u64,
+    pub id: GroupId,
     /// The group's log index. The lock is held briefly and never across an await.
     pub state: Mutex<GroupState>,
 }
@@ -20,10 +21,10 @@ pub(super) type Done = oneshot::Sender<std::io::Result<()>>;
 
 pub(super) enum Op {
     Append { group: Arc<GroupShared>, entries: Vec<Entry>, done: IOFlushed },
-    Vote { group: u64, vote: Vote, done: Done },
-    Truncate { group: u64, last: Option<LogId>, done: Done },
-    Purge { group: u64, upto: LogId },
-    Remove { group: u64, done: Done },
+    Vote { group: GroupId, vote: Vote, done: Done },
+    Truncate { group: GroupId, last: Option<LogId>, done: Done },
+    Purge { group: GroupId, upto: LogId },
+    Remove { group: GroupId, done: Done },
 }
 
 impl Op {

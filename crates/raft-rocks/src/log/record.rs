@@ -23,6 +23,7 @@
 use std::io;
 
 use bytes::Bytes;
+use topology::GroupId;
 
 use crate::types::{EntryPayload, LogId, Payload, Vote, committed_leader_id};
 
@@ -82,24 +83,24 @@ pub(super) struct Header {
     pub kind: Kind,
     pub len: u32,
     pub durable: u32,
-    pub group: u64,
+    pub group: GroupId,
     pub term: u64,
     pub node: u64,
     pub index: u64,
 }
 
 impl Header {
-    pub fn new(kind: Kind, group: u64) -> Self {
+    pub fn new(kind: Kind, group: GroupId) -> Self {
         Self { kind, len: 0, durable: 0, group, term: 0, node: 0, index: 0 }
     }
 
-    pub fn with_log_id(kind: Kind, group: u64, id: &LogId) -> Self {
+    pub fn with_log_id(kind: Kind, group: GroupId, id: &LogId) -> Self {
         let mut header = Self::new(kind, group);
         (header.term, header.node, header.index) = (id.leader_id.term, id.leader_id.node_id, id.index);
         header
     }
 
-    pub fn of_vote(group: u64, vote: &Vote) -> Self {
+    pub fn of_vote(group: GroupId, vote: &Vote) -> Self {
         let kind = if vote.committed { Kind::LeaderVote } else { Kind::Vote };
         let mut header = Self::new(kind, group);
         (header.term, header.node) = (vote.leader_id.term, vote.leader_id.node_id);
@@ -152,7 +153,7 @@ pub(super) fn encode(buf: &mut Vec<u8>, salt: u64, header: &Header, payload: &[u
     head[8..12].copy_from_slice(&header.durable.to_le_bytes());
     head[12] = header.kind as u8;
     head[13..16].copy_from_slice(&mark(salt));
-    head[16..24].copy_from_slice(&header.group.to_le_bytes());
+    head[16..24].copy_from_slice(&header.group.0.to_le_bytes());
     head[24..32].copy_from_slice(&header.term.to_le_bytes());
     head[32..40].copy_from_slice(&header.node.to_le_bytes());
     head[40..48].copy_from_slice(&header.index.to_le_bytes());
@@ -185,7 +186,7 @@ pub(super) fn parse(bytes: &[u8; HEADER_BYTES], salt: u64) -> Option<Header> {
         kind: Kind::of(bytes[12])?,
         len: u32_at(bytes, 4),
         durable: u32_at(bytes, 8),
-        group: u64_at(bytes, 16),
+        group: GroupId(u64_at(bytes, 16)),
         term: u64_at(bytes, 24),
         node: u64_at(bytes, 32),
         index: u64_at(bytes, 40),

@@ -5,6 +5,8 @@ use std::{
     io,
 };
 
+use topology::GroupId;
+
 use super::{
     disk::Disk,
     index::{GroupState, Location},
@@ -63,7 +65,7 @@ impl LoggedState {
 
 /// The recovered state from which the log writer resumes.
 pub(super) struct WriterStart {
-    pub logged: BTreeMap<u64, LoggedState>,
+    pub logged: BTreeMap<GroupId, LoggedState>,
     /// The file size of each segment in bytes, by segment number.
     pub sizes: BTreeMap<u32, u64>,
     /// The number that the next new segment gets.
@@ -73,7 +75,7 @@ pub(super) struct WriterStart {
 }
 
 pub(super) struct Recovered {
-    pub groups: BTreeMap<u64, GroupState>,
+    pub groups: BTreeMap<GroupId, GroupState>,
     pub segments: Segments,
     pub writer: WriterStart,
 }
@@ -130,8 +132,8 @@ pub(super) struct SegmentEnd {
 
 #[derive(Default)]
 struct Replay {
-    groups: BTreeMap<u64, GroupState>,
-    logged: BTreeMap<u64, LoggedState>,
+    groups: BTreeMap<GroupId, GroupState>,
+    logged: BTreeMap<GroupId, LoggedState>,
 }
 
 impl Replay {

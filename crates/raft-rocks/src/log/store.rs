@@ -13,6 +13,7 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use topology::GroupId;
 
 use super::{
     disk::{Disk, RealDisk},
@@ -73,7 +74,7 @@ pub struct LogUsage {
 pub(super) struct Shared {
     pub options: LogOptions,
     pub queue: Queue,
-    pub groups: Mutex<BTreeMap<u64, Arc<GroupShared>>>,
+    pub groups: Mutex<BTreeMap<GroupId, Arc<GroupShared>>>,
     pub segments: Segments,
     /// The memory size in bytes of the appended entries that are not acknowledged yet.
     pub unsynced_bytes: AtomicU64,
@@ -137,7 +138,8 @@ impl LogStore {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "segment_bytes out of range"));
         }
         let recovered = recovery::recover(&*disk)?;
-        let group = |(id, state): (u64, GroupState)| (id, Arc::new(GroupShared { id, state: state.into() }));
+        let group =
+            |(id, state): (GroupId, GroupState)| (id, Arc::new(GroupShared { id, state: state.into() }));
         let shared = Arc::new(Shared {
             segment_bytes: AtomicU64::new(options.segment_bytes),
             options,
@@ -153,7 +155,7 @@ impl LogStore {
     }
 
     /// Returns the log of one group, which is empty if the store does not know the group yet.
-    pub fn group(&self, group: u64) -> GroupLog {
+    pub fn group(&self, group: GroupId) -> GroupLog {
         let mut groups = self.0.shared.groups.lock();
         let new = || Arc::new(GroupShared { id: group, state: Mutex::default() });
         let shared = groups.entry(group).or_insert_with(new).clone();
@@ -161,17 +163,17 @@ impl LogStore {
     }
 
     /// Returns the ids of the groups that the store knows: those found on disk and those opened since.
-    pub fn recovered_groups(&self) -> Vec<u64> {
+    pub fn recovered_groups(&self) -> Vec<GroupId> {
         self.0.shared.groups.lock().keys().copied().collect()
     }
 
     /// Returns true if the group's log shows that the group may have committed an entry.
-    pub fn has_formed(&self, group: u64) -> bool {
+    pub fn has_formed(&self, group: GroupId) -> bool {
         self.of_group(group, GroupState::has_formed)
     }
 
     /// Durably deletes the entries and the vote of a group. The group's replica must be stopped.
-    pub async fn remove_group(&self, group: u64) -> io::Result<()> {
+    pub async fn remove_group(&self, group: GroupId) -> io::Result<()> {
         self.0.shared.groups.lock().remove(&group);
         self.0.run(|done| Op::Remove { group, done }).await
     }
@@ -191,7 +193,7 @@ impl LogStore {
 
     /// Returns the index of the group's last entry that lies before the newest `bytes` bytes of the shared
     /// log. Until that entry is purged, no segment written after it can be freed.
-    pub fn last_before(&self, group: u64, bytes: u64) -> Option<u64> {
+    pub fn last_before(&self, group: GroupId, bytes: u64) -> Option<u64> {
         let segment = self.0.shared.segments.last_before(bytes)?;
         self.of_group(group, |state| state.last_within(segment))
     }
@@ -209,17 +211,17 @@ impl LogStore {
     }
 
     /// Returns the size on disk of the group's entries that are not purged, in bytes.
-    pub fn group_bytes(&self, group: u64) -> u64 {
+    pub fn group_bytes(&self, group: GroupId) -> u64 {
         self.of_group(group, GroupState::live_bytes)
     }
 
     /// Returns the total size in bytes of the group's entries found at opening and written since. The value
     /// only grows.
-    pub fn group_written_bytes(&self, group: u64) -> u64 {
+    pub fn group_written_bytes(&self, group: GroupId) -> u64 {
         self.of_group(group, GroupState::written_bytes)
     }
 
-    fn of_group<T: Default>(&self, group: u64, read: impl FnOnce(&GroupState) -> T) -> T {
+    fn of_group<T: Default>(&self, group: GroupId, read: impl FnOnce(&GroupState) -> T) -> T {
         let shared = self.0.shared.groups.lock().get(&group).cloned();
         shared.map_or_else(T::default, |shared| read(&shared.state.lock()))
     }

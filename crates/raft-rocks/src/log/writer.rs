@@ -10,6 +10,8 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use topology::GroupId;
+
 use super::{
     disk::{Disk, DiskFile},
     index::Location,
@@ -59,7 +61,7 @@ pub struct LogWriter {
     current: Option<OpenSegment>,
     next: u32,
     sizes: BTreeMap<u32, u64>,
-    logged: BTreeMap<u64, LoggedState>,
+    logged: BTreeMap<GroupId, LoggedState>,
     ops: Vec<Op>,
     committed: Vec<Arc<GroupShared>>,
     buffer: Vec<u8>,
@@ -331,7 +333,7 @@ impl LogWriter {
         if self.current.is_none() {
             return Ok(());
         }
-        self.put_here(Header::new(Kind::Seal, 0), &[])?;
+        self.put_here(Header::new(Kind::Seal, GroupId(0)), &[])?;
         self.write_buffer()?;
         self.sync_current()?;
         self.current = None;
@@ -357,7 +359,7 @@ impl LogWriter {
         let salt = self.disk.salt();
         self.shared.segments.insert(number, Segment { file: file.clone(), bytes, salt });
         self.current = Some(OpenSegment { number, file, bytes, salt, end: 0, durable: 0 });
-        let mut header = Header::new(Kind::Segment, 0);
+        let mut header = Header::new(Kind::Segment, GroupId(0));
         (header.term, header.node, header.index) = (FORMAT, salt, number.into());
         self.put_here(header, &[])?;
         // Sync the first record before writing others, because they cannot be verified without its salt.

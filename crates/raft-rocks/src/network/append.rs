@@ -18,6 +18,7 @@ use tokio::{
     sync::mpsc,
     time::{Instant, Sleep},
 };
+use topology::GroupId;
 
 use super::{
     ack_filter::AckFilter,
@@ -26,6 +27,7 @@ use super::{
     mux::{Disconnected, Mux, Reply},
     standby::Pace,
 };
+use crate::NodeId;
 use crate::types::{LogId, TypeConfig};
 
 /// The maximum number of unanswered requests on one append stream. The server accepts more than this.
@@ -49,13 +51,13 @@ pub(super) fn unreachable(reason: impl ToString) -> RpcError {
 #[derive(Clone)]
 pub(super) struct Target {
     pub mux: Arc<Mux>,
-    pub group: u64,
-    pub replica: u64,
+    pub group: GroupId,
+    pub replica: NodeId,
 }
 
 impl Target {
     pub fn item(&self, stream: u64, kind: RaftKind, payload: Bytes) -> RaftItem {
-        RaftItem { group: self.group, to_replica: self.replica, stream, kind: kind.into(), payload }
+        RaftItem { group: self.group.0, to_replica: self.replica, stream, kind: kind.into(), payload }
     }
 }
 

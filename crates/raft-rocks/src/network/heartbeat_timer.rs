@@ -82,6 +82,8 @@ async fn tick(hosted: &LocalReplica) {
 
 #[cfg(test)]
 mod tests {
+    use topology::GroupId;
+
     use std::sync::{Arc, atomic::AtomicBool};
 
     use futures::{
@@ -177,8 +179,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_replica_without_leader_contact_ticks() {
         let (replica, registry) = (Arc::new(Replica::default()), Registry::default());
-        registry.insert(7, 1, replica.clone(), None);
-        let hosted = registry.get(7, 1).expect("hosted");
+        registry.insert(GroupId(7), 1, replica.clone(), None);
+        let hosted = registry.get(GroupId(7), 1).expect("hosted");
         let is_ticking_after_a_tick = async || {
             tick(&hosted).await;
             replica.is_ticking.load(Ordering::Relaxed)

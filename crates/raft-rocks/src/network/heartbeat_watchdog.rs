@@ -21,6 +21,7 @@ use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
 };
+use topology::GroupId;
 
 use super::{
     codec::Append,
@@ -95,7 +96,7 @@ impl MainThread {
 
 /// A follower to which the watchdog sends heartbeats, with the vote of its leader.
 struct Follower {
-    group: u64,
+    group: GroupId,
     replica: NodeId,
     vote: Vote,
     network: PeerNetwork,
@@ -132,7 +133,7 @@ async fn watch(main_thread: MainThread, registry: Registry, heartbeat: Duration,
     }
 }
 
-async fn followers_of(leaders: Vec<(u64, Leadership)>, peers: &Peers) -> Vec<Follower> {
+async fn followers_of(leaders: Vec<(GroupId, Leadership)>, peers: &Peers) -> Vec<Follower> {
     let mut all = Vec::new();
     for (group, Leadership { vote, followers }) in leaders {
         for (replica, node) in followers {
@@ -149,6 +150,6 @@ async fn send_heartbeat(follower: &mut Follower) {
         Append { vote: follower.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     if let Err(error) = follower.network.append_entries(heartbeat, RPCOption::new(STALL_MAX)).await {
         let Follower { group, replica, .. } = *follower;
-        tracing::debug!(group, replica, %error, "cannot send a heartbeat to a follower");
+        tracing::debug!(group = group.0, replica, %error, "cannot send a heartbeat to a follower");
     }
 }

@@ -21,6 +21,7 @@ use tokio::{
     time::Instant,
 };
 use tonic::{Request, transport::Channel};
+use topology::GroupId;
 
 use super::{
     MESSAGE_BYTES_MAX,
@@ -299,7 +300,7 @@ pub struct Peers {
     addresses: watch::Sender<BTreeMap<u64, String>>,
     muxes: Arc<Mutex<Muxes>>,
     /// The limit on follower lag of each group, by group id.
-    lag_limits: Arc<Mutex<BTreeMap<u64, Arc<LagLimit>>>>,
+    lag_limits: Arc<Mutex<BTreeMap<GroupId, Arc<LagLimit>>>>,
 }
 
 impl Peers {
@@ -347,11 +348,11 @@ impl Peers {
     }
 
     /// Returns the openraft network factory for one group.
-    pub fn network(&self, group: u64) -> GroupNetwork {
+    pub fn network(&self, group: GroupId) -> GroupNetwork {
         GroupNetwork::new(self.clone(), group)
     }
 
-    pub(crate) fn lag_limit(&self, group: u64) -> Arc<LagLimit> {
+    pub(crate) fn lag_limit(&self, group: GroupId) -> Arc<LagLimit> {
         self.lag_limits.lock().entry(group).or_default().clone()
     }
 

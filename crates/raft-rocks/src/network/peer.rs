@@ -15,6 +15,7 @@ use openraft::{
     },
 };
 use proto::v1::RaftKind;
+use topology::GroupId;
 
 use super::{
     append::{AppendStream, OpenStream, Target, unreachable},
@@ -35,13 +36,13 @@ const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The factory that creates openraft's network clients for one group.
 pub struct GroupNetwork {
     peers: Peers,
-    group: u64,
+    group: GroupId,
     lag_limit: Arc<LagLimit>,
     followers: Arc<Followers>,
 }
 
 impl GroupNetwork {
-    pub(super) fn new(peers: Peers, group: u64) -> Self {
+    pub(super) fn new(peers: Peers, group: GroupId) -> Self {
         let lag_limit = peers.lag_limit(group);
         Self { peers, group, lag_limit, followers: Arc::default() }
     }

@@ -12,16 +12,18 @@ use std::{
 use parking_lot::RwLock;
 use proto::OwnCluster;
 use tokio::{sync::watch, time::Instant};
+use topology::GroupId;
 
 use super::{
     handle::RaftHandle, heartbeat_timer::LeaderContact, node_health::NodeHealth, vote_gate::VoteGate,
 };
+use crate::NodeId;
 
 /// A replica that runs on this node, with its state for heartbeats and voting.
 #[derive(Clone)]
 pub(super) struct LocalReplica {
-    pub group: u64,
-    pub replica: u64,
+    pub group: GroupId,
+    pub replica: NodeId,
     pub raft: Arc<dyn RaftHandle>,
     pub leader_contact: Arc<LeaderContact>,
     /// Withholds the votes of a restarted replica whose data may be outdated. `None` for a new replica.
@@ -44,7 +46,7 @@ impl LocalReplica {
 
 struct Inner {
     /// The local replicas by group id. The map is ordered so that simulations are deterministic.
-    groups: RwLock<BTreeMap<u64, LocalReplica>>,
+    groups: RwLock<BTreeMap<GroupId, LocalReplica>>,
     spool: PathBuf,
     room: AtomicU64,
     ticks: AtomicU64,
@@ -126,8 +128,8 @@ impl Registry {
     /// forgotten the leases that it granted. `None` marks a new replica, which may always vote.
     pub fn insert(
         &self,
-        group: u64,
-        replica: u64,
+        group: GroupId,
+        replica: NodeId,
         raft: Arc<dyn RaftHandle>,
         refuse_votes_until: Option<Instant>,
     ) {
@@ -143,20 +145,20 @@ impl Registry {
         self.inner.groups.write().insert(group, hosted);
     }
 
-    pub fn remove(&self, group: u64) {
+    pub fn remove(&self, group: GroupId) {
         self.inner.groups.write().remove(&group);
     }
 
-    pub(super) fn get(&self, group: u64, replica: u64) -> Option<LocalReplica> {
+    pub(super) fn get(&self, group: GroupId, replica: NodeId) -> Option<LocalReplica> {
         self.hosted(group).filter(|hosted| hosted.replica == replica)
     }
 
     /// Returns the local replica of `group`, whatever its replica id.
-    pub(super) fn hosted(&self, group: u64) -> Option<LocalReplica> {
+    pub(super) fn hosted(&self, group: GroupId) -> Option<LocalReplica> {
         self.inner.groups.read().get(&group).cloned()
     }
 
-    pub(crate) fn leader_contact(&self, group: u64) -> Option<Arc<LeaderContact>> {
+    pub(crate) fn leader_contact(&self, group: GroupId) -> Option<Arc<LeaderContact>> {
         self.hosted(group).map(|hosted| hosted.leader_contact)
     }
 
@@ -180,7 +182,7 @@ impl Registry {
     }
 
     /// Waits until the local replica of `group` is allowed to lead.
-    pub(crate) async fn may_lead(&self, group: u64) {
+    pub(crate) async fn may_lead(&self, group: GroupId) {
         if let Some(hosted) = self.hosted(group)
             && let Some(vote_gate) = &hosted.vote_gate
         {

@@ -20,6 +20,7 @@ use proto::{
 };
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
+use topology::GroupId;
 
 use super::{
     MESSAGE_BYTES_MAX,
@@ -29,6 +30,7 @@ use super::{
     registry::{LocalReplica, Registry},
     snapshot, vote_gate,
 };
+use crate::NodeId;
 use crate::types::{EntryPayload, Vote};
 
 /// The capacity of the queue of requests on one append stream. It is larger than the sender's window.
@@ -80,8 +82,8 @@ impl RaftPeer for PeerService {
 
 /// The queue of requests from one open append stream to its local replica.
 struct AppendQueue {
-    group: u64,
-    replica: u64,
+    group: GroupId,
+    replica: NodeId,
     requests: mpsc::Sender<Append>,
 }
 
@@ -113,7 +115,7 @@ impl Connection {
             }
         }
         self.outbox.close();
-        let groups: BTreeSet<u64> = self.streams.values().map(|queue| queue.group).collect();
+        let groups: BTreeSet<GroupId> = self.streams.values().map(|queue| queue.group).collect();
         for contact in groups.into_iter().filter_map(|group| self.registry.leader_contact(group)) {
             contact.disconnect();
         }
@@ -131,7 +133,7 @@ impl Connection {
     /// item's group.
     fn identify_peer(&mut self, item: &RaftItem, vote: &Vote) {
         if self.peer.is_none() {
-            let hosted = self.registry.get(item.group, item.to_replica);
+            let hosted = self.registry.get(GroupId(item.group), item.to_replica);
             self.peer = hosted.and_then(|hosted| hosted.raft.store_of(vote.leader_id.node_id));
         }
     }
@@ -163,7 +165,7 @@ impl Connection {
             return Ok(());
         }
         let Some(queue) = self.streams.get(&item.stream) else { return Err(Malformed) };
-        if queue.group != item.group || queue.replica != item.to_replica {
+        if queue.group != GroupId(item.group) || queue.replica != item.to_replica {
             return Err(Malformed);
         }
         match queue.requests.try_send(request) {
@@ -182,13 +184,13 @@ impl Connection {
     /// Opens an append stream to its local replica. Returns false if the replica is not here or there are too
     /// many streams.
     fn open(&mut self, item: &RaftItem) -> bool {
-        let Some(hosted) = self.registry.get(item.group, item.to_replica) else { return false };
+        let Some(hosted) = self.registry.get(GroupId(item.group), item.to_replica) else { return false };
         if self.streams.len() >= STREAMS_MAX {
             return false;
         }
         let (requests, queued) = mpsc::channel(STREAM_QUEUE);
         tokio::spawn(serve_append(hosted, queued, self.outbox.clone(), closed(item)));
-        let queue = AppendQueue { group: item.group, replica: item.to_replica, requests };
+        let queue = AppendQueue { group: GroupId(item.group), replica: item.to_replica, requests };
         self.streams.insert(item.stream, queue);
         true
     }
@@ -196,7 +198,7 @@ impl Connection {
     fn vote(&mut self, item: RaftItem, kind: RaftKind) -> Result<(), Malformed> {
         let request = codec::get_vote_request(item.payload.clone())?;
         self.identify_peer(&item, &request.vote);
-        let hosted = self.registry.get(item.group, item.to_replica).filter(LocalReplica::may_vote);
+        let hosted = self.registry.get(GroupId(item.group), item.to_replica).filter(LocalReplica::may_vote);
         let reply_kind = match kind {
             RaftKind::PreVote => RaftKind::PreVoteReply,
             _ => RaftKind::VoteReply,
@@ -213,7 +215,7 @@ impl Connection {
 
     fn transfer_leader(&self, item: RaftItem) -> Result<(), Malformed> {
         let request = codec::get_transfer(item.payload.clone())?;
-        let hosted = self.registry.get(item.group, item.to_replica).filter(LocalReplica::may_lead);
+        let hosted = self.registry.get(GroupId(item.group), item.to_replica).filter(LocalReplica::may_lead);
         self.answer(item, RaftKind::TransferLeaderReply, hosted, |hosted| async move {
             let response = hosted.raft.transfer_leader(request).await;
             response.ok().map(|response| codec::put_transfer_response(&response))

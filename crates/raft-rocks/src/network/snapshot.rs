@@ -21,6 +21,7 @@ use proto::{
 };
 use tokio::{sync::Notify, time::Instant};
 use tonic::{Request, Status, Streaming};
+use topology::GroupId;
 
 use super::{MESSAGE_BYTES_MAX, append::Target, codec, registry::Registry, spool::Spool};
 use crate::types::{Snapshot, SnapshotData, SnapshotMeta, TypeConfig, Vote};
@@ -99,7 +100,7 @@ impl Progress {
 
 /// The stream of gRPC chunks of an outgoing snapshot, produced as the transport asks for them.
 struct Chunks {
-    group: u64,
+    group: GroupId,
     to_replica: u64,
     /// The leader's vote and the announced snapshot metadata. `None` once the header has been sent.
     announced: Option<(Vote, SnapshotMeta)>,
@@ -109,7 +110,7 @@ struct Chunks {
 
 impl Chunks {
     fn chunk(&self) -> SnapshotChunk {
-        SnapshotChunk { group: self.group, to_replica: self.to_replica, ..SnapshotChunk::default() }
+        SnapshotChunk { group: self.group.0, to_replica: self.to_replica, ..SnapshotChunk::default() }
     }
 
     /// Polls for the snapshot's header. Waits for the first chunk, because only then is the snapshot's actual
@@ -204,7 +205,7 @@ pub(super) async fn receive(
     let (vote, meta) = codec::get_snapshot_header(first.header)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     let (group, replica) = (first.group, first.to_replica);
-    let hosted = registry.get(group, replica).filter(|_| !caller.is_foreign());
+    let hosted = registry.get(GroupId(group), replica).filter(|_| !caller.is_foreign());
     let hosted = hosted.ok_or_else(|| Status::not_found("the replica is not hosted here"))?;
     let mut spool = Spool::new();
     loop {

@@ -25,6 +25,7 @@ use tokio::{
     time::Instant,
 };
 use tonic::transport::{Endpoint, Server, server::TcpIncoming};
+use topology::GroupId;
 
 use super::MemoryMachine;
 
@@ -220,14 +221,14 @@ async fn serve(
 
 async fn replica(id: u64, group: u64, store: &LogStore, peers: &Peers, registry: &Registry) -> Replica {
     let machine = MemoryMachine::default();
-    let log = store.group(group);
+    let log = store.group(GroupId(group));
     let ran_before = log.has_history();
     let quiet = if ran_before { timings().election_max } else { Duration::ZERO };
-    let network = peers.network(group);
+    let network = peers.network(GroupId(group));
     let raft = Raft::new(id, raft_config(timings()), network, log, machine.clone()).await.expect("started");
     let refuse = ran_before.then(|| Instant::now() + quiet);
-    registry.insert(group, id, raft_handle(raft.clone()), refuse);
-    tokio::spawn(elect_after(raft.clone(), registry.clone(), group, quiet));
+    registry.insert(GroupId(group), id, raft_handle(raft.clone()), refuse);
+    tokio::spawn(elect_after(raft.clone(), registry.clone(), GroupId(group), quiet));
     Replica { raft, machine }
 }
 

@@ -64,13 +64,15 @@ fn failure<'a>(mut replies: impl Iterator<Item = &'a Reply> + Clone, writes: boo
     Some(Reply::Error(if has_written { partly_executed(error) } else { error.clone() }))
 }
 
+type OutcomeFuture = LocalBoxFuture<'static, Result<Outcome, RouteError>>;
+
 /// A command on one key whose requests to the groups are in flight.
 struct KeyRequest {
     backend: Rc<dyn Submit>,
     caller: Caller,
     spec: &'static Spec,
     args: Vec<Bytes>,
-    in_flight: Vec<(Vec<Slot>, LocalBoxFuture<'static, Result<Outcome, RouteError>>)>,
+    in_flight: Vec<(Vec<Slot>, OutcomeFuture)>,
 }
 
 impl KeyRequest {

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use raft_rocks::{Member, Membership, NodeId};
 use tokio::sync::Notify;
 use topology::{
-    Classes, Format, Group, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet, namespace::ConflictCheck,
+    Classes, Format, Group, GroupId, Namespaces, ReplicaId, SLOT_COUNT, Settings, SlotSet,
+    namespace::ConflictCheck,
 };
 
 use super::libraries::AssignedLibraries;
@@ -22,7 +23,7 @@ pub struct Desired {
     pub format: Format,
     pub slots: SlotSet,
     /// The ids and slots of all groups of the cluster.
-    pub groups: Arc<Vec<(u64, SlotSet)>>,
+    pub groups: Arc<Vec<(GroupId, SlotSet)>>,
     /// The group's replicas, in meta's order. Empty if the node of any replica is unknown.
     pub members: Vec<(NodeId, Member)>,
     /// The number of replicas that the group should have once there are enough nodes.

@@ -23,7 +23,7 @@ impl Evaluator {
             // The libraries do not fit into the pending entry; the next tick tries again.
             Ok(false) => return,
             Err(error) => {
-                tracing::error!(group = shared.group, %error, "cannot store the function libraries; retrying");
+                tracing::error!(group = shared.group.0, %error, "cannot store the function libraries; retrying");
                 return;
             }
         }
@@ -74,7 +74,7 @@ impl Evaluator {
         if let Err(error) = self.assignment.search_conflicts(meta, desired, state, &mut self.pending, now_ms)
         {
             let group = self.shared.group;
-            tracing::error!(group, %error, "cannot search for keys that conflict with a namespace rule; retrying");
+            tracing::error!(group = group.0, %error, "cannot search for keys that conflict with a namespace rule; retrying");
         }
     }
 }

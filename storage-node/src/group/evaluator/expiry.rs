@@ -114,7 +114,7 @@ impl Evaluator {
                 }
             }
             Err(error) => {
-                tracing::error!(group = self.shared.group, %error, "cannot delete expired keys; retrying");
+                tracing::error!(group = self.shared.group.0, %error, "cannot delete expired keys; retrying");
                 view.discard();
             }
         }

@@ -67,7 +67,7 @@ impl Evaluator {
             // After a failed read, the next tick tries again.
             let Ok(slot_states) = SlotStates::applied(&state) else { return };
             self.executor.slot_states = slot_states;
-            tracing::info!(group = shared.group, term = leader.term, "this replica now leads its group");
+            tracing::info!(group = shared.group.0, term = leader.term, "this replica now leads its group");
             self.role = Role::Serving(*leader);
             self.log_format = state.applied.format;
             self.time = GroupTime::new(state.applied.time_ms, Instant::now());
@@ -97,7 +97,7 @@ impl Evaluator {
         match tokio::time::timeout(self.shared.settings.lease, confirm).await {
             Ok(Ok(_)) => true,
             Ok(Err(error)) => {
-                tracing::debug!(group = self.shared.group, %error, "the quorum did not confirm leadership");
+                tracing::debug!(group = self.shared.group.0, %error, "the quorum did not confirm leadership");
                 false
             }
             Err(_) => false,

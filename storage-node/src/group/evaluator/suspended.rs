@@ -13,6 +13,7 @@ use commands::{
 use proto::v1::{BatchReply, Refusal, RunningScript};
 use resp::{Protocol, Reply};
 use tokio::time::{Duration, Instant};
+use topology::GroupId;
 
 use super::{Evaluator, Role};
 use crate::group::{
@@ -53,10 +54,10 @@ impl Suspended {
     }
 
     /// Notifies the waiting streams that the batch's script is still running, or is `over`.
-    fn notify(&self, group: u64, over: bool) {
+    fn notify(&self, group: GroupId, over: bool) {
         let Some(script) = self.batch.script() else { return };
         let running = RunningScript {
-            group,
+            group: group.0,
             ran_ms: script.ran().as_millis() as u64,
             function: script.is_function,
             over,
@@ -126,7 +127,7 @@ impl Evaluator {
         {
             *reads = None;
         }
-        let over = RunningScript { group: shared.group, function: is_function, over: true, ran_ms: 0 };
+        let over = RunningScript { group: shared.group.0, function: is_function, over: true, ran_ms: 0 };
         sinks.iter().for_each(|sink| sink.push_running(over));
         // The lease may have expired while the batch was suspended.
         if incoming.batch.seq == 0 && !self.leads_now().await {

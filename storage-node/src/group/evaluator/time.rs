@@ -56,7 +56,7 @@ impl Evaluator {
         let ahead_ms = self.time.advance(clock_ms, now) - clock_ms;
         if ahead_ms > AHEAD_MAX_MS && self.format().allows(Feature::SettingTime) {
             tracing::warn!(
-                group = shared.group,
+                group = shared.group.0,
                 ahead_ms,
                 "setting group time back, because a wrong clock had advanced it"
             );

@@ -97,7 +97,7 @@ impl Execution<'_> {
         if self.used_bytes() > goal && self.slot_states.all_serve() {
             let before = self.pending.writes();
             if let Err(error) = self.evict(goal, keys_max) {
-                tracing::error!(group = self.shared.group, %error, "cannot evict keys; retrying");
+                tracing::error!(group = self.shared.group.0, %error, "cannot evict keys; retrying");
             }
             if self.pending.settings().observed {
                 self.tracking.writer = 0;

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proto::v1::{Publication, Turn};
 use resp::Reply;
-use topology::slot_of;
+use topology::{GroupId, slot_of};
 
 use super::Execution;
 use crate::events::{Announcement, Kind};
 
 /// The turn of the last message for each group's channels, within one leadership.
 #[derive(Default)]
-pub struct Sequences(BTreeMap<u64, Turn>);
+pub struct Sequences(BTreeMap<GroupId, Turn>);
 
 /// Creates a message that has no turn yet.
 pub fn message(shard: bool, channel: &[u8], payload: &[u8]) -> Publication {
@@ -65,7 +65,7 @@ impl Execution<'_> {
         Some(message)
     }
 
-    fn next_turn(&mut self, group: u64) -> Turn {
+    fn next_turn(&mut self, group: GroupId) -> Turn {
         let first = || Turn { sequence: self.random.next_u64().max(1), number: 0 };
         let turn = self.sequences.0.entry(group).or_insert_with(first);
         turn.number += 1;

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use datatypes::{database, key};
 use smallvec::SmallVec;
-use topology::namespace::name_of;
+use topology::{GroupId, namespace::name_of};
 
 use super::{Changes, Notifications};
 use crate::group::queues::ReplyQueue;
@@ -131,7 +131,7 @@ fn distinct(streams: impl Iterator<Item = Arc<ReplyQueue>>) -> Streams {
 }
 
 /// Queues each invalidation on its stream.
-pub fn send_invalidations(group: u64, invalidations: Vec<Invalidation>) {
+pub fn send_invalidations(group: GroupId, invalidations: Vec<Invalidation>) {
     for Invalidation { stream, key } in invalidations {
         match key {
             Some((key, writer)) => stream.invalidate_key(group, key, writer),
@@ -142,7 +142,7 @@ pub fn send_invalidations(group: u64, invalidations: Vec<Invalidation>) {
 
 /// Invalidates all keys on the streams of these unsent invalidations. Used when the leader cannot know
 /// whether their entries will be committed.
-pub fn send_lost_invalidations(group: u64, invalidations: impl Iterator<Item = Invalidation>) {
+pub fn send_lost_invalidations(group: GroupId, invalidations: impl Iterator<Item = Invalidation>) {
     distinct(invalidations.map(|invalidation| invalidation.stream))
         .iter()
         .for_each(|stream| stream.invalidate_group(group));
@@ -182,7 +182,7 @@ mod tests {
         tracking.track(b"b", &two, &mut notifications.invalidations);
         tracking.invalidate(&changes(&[b"a", b"c"]), 9, false, &mut notifications);
         tracking.invalidate(&changes(&[b"a"]), 0, false, &mut notifications);
-        send_invalidations(5, notifications.invalidations);
+        send_invalidations(GroupId(5), notifications.invalidations);
         assert_eq!(keys(&one), [(Bytes::from_static(b"a"), 9)]);
         assert_eq!(keys(&two), [(Bytes::from_static(b"a"), 9)]);
         assert!(!tracking.is_empty() && notifications.changed.is_empty());
@@ -196,7 +196,7 @@ mod tests {
         tracking.track(b"b", &stream, &mut notifications.invalidations);
         tracking.invalidate(&Changes { flushed: true, ..Changes::default() }, 0, true, &mut notifications);
         assert!(tracking.is_empty() && tracking.bytes == 0 && notifications.changed.flushed);
-        send_invalidations(5, notifications.invalidations);
+        send_invalidations(GroupId(5), notifications.invalidations);
         assert_eq!(stream.take_changes().iter().filter(|changed| changed.everything).count(), 1);
     }
 

@@ -11,6 +11,7 @@ use commands::wire;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use proto::v1::{BatchReply, Changed, DataReply, RunningScript};
+use topology::GroupId;
 
 /// The bytes of invalidated keys that may be queued for one stream. Beyond that, all keys of their groups are
 /// invalidated at once.
@@ -90,7 +91,7 @@ impl ReplyQueue {
 
     /// Queues the invalidation of a key that was read through this stream. The client `writer` changed the
     /// key and is not notified; 0 excludes no client.
-    pub fn invalidate_key(&self, group: u64, key: Bytes, writer: u64) {
+    pub fn invalidate_key(&self, group: GroupId, key: Bytes, writer: u64) {
         if self.is_closed() {
             return;
         }
@@ -99,13 +100,14 @@ impl ReplyQueue {
         let after = queues.end();
         match queues.changes.back_mut() {
             Some(QueuedInvalidation { after: last, changed })
-                if *last == after && changed.group == group && !changed.everything =>
+                if *last == after && changed.group == group.0 && !changed.everything =>
             {
                 changed.keys.push(key);
                 changed.writers.push(writer);
             }
             _ => {
-                let changed = Changed { group, keys: vec![key], writers: vec![writer], everything: false };
+                let changed =
+                    Changed { group: group.0, keys: vec![key], writers: vec![writer], everything: false };
                 queues.changes.push_back(QueuedInvalidation { after, changed });
             }
         }
@@ -117,7 +119,7 @@ impl ReplyQueue {
     }
 
     /// Queues the invalidation of all keys of `group` that were read through this stream.
-    pub fn invalidate_group(&self, group: u64) {
+    pub fn invalidate_group(&self, group: GroupId) {
         if !self.is_closed() {
             self.queues.lock().invalidate_group(group);
             self.waker.wake();
@@ -222,9 +224,9 @@ impl Queues {
         taken
     }
 
-    fn invalidate_group(&mut self, group: u64) {
+    fn invalidate_group(&mut self, group: GroupId) {
         let after = self.end();
-        let changed = Changed { group, everything: true, ..Changed::default() };
+        let changed = Changed { group: group.0, everything: true, ..Changed::default() };
         self.changes.push_back(QueuedInvalidation { after, changed });
     }
 
@@ -237,7 +239,7 @@ impl Queues {
             }
             changed.everything
         });
-        groups.into_iter().for_each(|group| self.invalidate_group(group));
+        groups.into_iter().for_each(|group| self.invalidate_group(GroupId(group)));
         self.changes_bytes = 0;
     }
 }
@@ -295,7 +297,7 @@ mod tests {
         let sizes = [CHUNK_BYTES / 2; 9];
         queue.push(reply(1, &sizes));
         queue.push(reply(2, &[10]));
-        queue.invalidate_key(1, Bytes::from_static(b"a"), 0);
+        queue.invalidate_key(GroupId(1), Bytes::from_static(b"a"), 0);
         let whole = reply(1, &sizes).replies;
         let (mut messages, mut long) = (0, Vec::new());
         while let Some(message) = next(&queue) {
@@ -318,7 +320,7 @@ mod tests {
         let two_chunks = || queue.push(reply(1, &[CHUNK_BYTES; 2]));
         for key in ["a", "b"] {
             two_chunks();
-            queue.invalidate_key(1, Bytes::from(key), 0);
+            queue.invalidate_key(GroupId(1), Bytes::from(key), 0);
         }
         // Keep pushing replies, so that the queue is never empty.
         let queued = (0..6).map(|_| {
@@ -366,17 +368,17 @@ mod tests {
     #[test]
     fn changes_of_a_group_travel_together_and_are_bounded() {
         let queue = ReplyQueue::default();
-        queue.invalidate_key(1, Bytes::from_static(b"a"), 0);
-        queue.invalidate_key(1, Bytes::from_static(b"b"), 7);
-        queue.invalidate_group(2);
+        queue.invalidate_key(GroupId(1), Bytes::from_static(b"a"), 0);
+        queue.invalidate_key(GroupId(1), Bytes::from_static(b"b"), 7);
+        queue.invalidate_group(GroupId(2));
         let changes = queue.take_changes();
         assert_eq!((changes.len(), changes[0].keys.len(), &changes[0].writers[..]), (2, 2, &[0, 7][..]));
         let large = Bytes::from(vec![b'x'; 1 << 20]);
-        (0..20).for_each(|_| queue.invalidate_key(1, large.clone(), 0));
+        (0..20).for_each(|_| queue.invalidate_key(GroupId(1), large.clone(), 0));
         let changes = queue.take_changes();
         assert!(changes[0].everything && changes.iter().map(|c| c.keys.len()).sum::<usize>() < 20);
         queue.close();
-        queue.invalidate_key(1, large, 0);
+        queue.invalidate_key(GroupId(1), large, 0);
         assert!(queue.take_changes().is_empty());
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
+use topology::GroupId;
 
 /// The index of each group's last archived entry, or `None` if logs are not archived.
 #[derive(Default)]
@@ -27,7 +28,7 @@ impl ArchivedIndexes {
     }
 
     /// Returns true if the archive does not need the group's entries up to `index` from the log.
-    pub fn covers(&self, group: u64, index: u64) -> bool {
-        self.0.lock().as_ref().is_none_or(|indexes| indexes.get(&group).is_some_and(|&last| index <= last))
+    pub fn covers(&self, group: GroupId, index: u64) -> bool {
+        self.0.lock().as_ref().is_none_or(|indexes| indexes.get(&group.0).is_some_and(|&last| index <= last))
     }
 }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use raft_rocks::{LogStore, Peers, Raft};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use topology::GroupId;
 
 use super::{ArchivedIndexes, ReplicaConfig};
 use crate::group::{
@@ -33,7 +34,7 @@ pub(super) struct Checkpoints {
     raft: Raft<StateMachine>,
     log: LogStore,
     peers: Peers,
-    group: u64,
+    group: GroupId,
     log_bytes: u64,
     disk_space: Arc<DiskSpace>,
     archived: Arc<ArchivedIndexes>,
@@ -80,7 +81,7 @@ impl Checkpoints {
             match self.purge(is_due, too_old, &mut is_snapshot_due).await {
                 Ok(()) if is_due => covered = written,
                 Ok(()) => {}
-                Err(error) => tracing::error!(group = self.group, %error, "checkpoint failed"),
+                Err(error) => tracing::error!(group = self.group.0, %error, "checkpoint failed"),
             }
             if self.machine.is_stuck() {
                 // Shut Raft down, which makes the node restart the replica and reopen RocksDB.

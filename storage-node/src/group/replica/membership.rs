@@ -79,9 +79,9 @@ impl Replica {
             return Ok(());
         }
         let metrics = raft_rocks::metrics(&self.raft);
-        let step = next_step(self.id(), members, &desired, |id| has_caught_up(&metrics, id));
+        let step = next_step(self.id().0, members, &desired, |id| has_caught_up(&metrics, id));
         let Some(step) = step else { return Ok(()) };
-        tracing::info!(group = self.shared.group, ?step, "changing the group's members");
+        tracing::info!(group = self.shared.group.0, ?step, "changing the group's members");
         match step {
             Step::Add(new) => self.change_members(&present, ChangeMembers::AddNodes(new), true).await,
             Step::Remove(ids) => self.change_members(&present, ChangeMembers::RemoveNodes(ids), true).await,

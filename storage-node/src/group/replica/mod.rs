@@ -16,6 +16,7 @@ use futures::FutureExt as _;
 use raft_rocks::{GroupLog, LogId, LogStore, Member, Peers, Raft, Registry, raft_config, raft_handle};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
+use topology::{GroupId, ReplicaId};
 
 use self::checkpoints::Checkpoints;
 pub use self::{archived::ArchivedIndexes, cut_off::CutOff};
@@ -105,11 +106,11 @@ pub struct Replica {
 
 impl Replica {
     /// Opens the replica's state and starts its Raft and its evaluator on the current runtime.
-    pub async fn start(config: &ReplicaConfig, group: u64, replica: u64) -> anyhow::Result<Self> {
+    pub async fn start(config: &ReplicaConfig, group: GroupId, replica: ReplicaId) -> anyhow::Result<Self> {
         let options = &config.options;
         let db = config.engine.open(group).context("open the group's database")?;
         let state = GroupState::open(db)?;
-        let cut_off = CutOff::load(&group_dir(&options.data_dir, group), replica)?;
+        let cut_off = CutOff::load(&group_dir(&options.data_dir, group), replica.0)?;
         let settings = Settings::new(options, config.faults);
         let shared = Arc::new(Shared::new(
             group,
@@ -125,12 +126,13 @@ impl Replica {
         let voted_before = log.has_history();
         let timings = options.timings();
         let raft_config = raft_config(timings);
-        let raft = Raft::new(replica, raft_config, config.worker.peers.network(group), log, machine.clone())
-            .await
-            .context("start Raft")?;
+        let raft =
+            Raft::new(replica.0, raft_config, config.worker.peers.network(group), log, machine.clone())
+                .await
+                .context("start Raft")?;
         let quiet = timings.election_max;
         let refuse_votes_until = voted_before.then(|| Instant::now() + quiet);
-        config.registry.insert(group, replica, raft_handle(raft.clone()), refuse_votes_until);
+        config.registry.insert(group, replica.0, raft_handle(raft.clone()), refuse_votes_until);
         let quiet = if voted_before { quiet } else { Duration::ZERO };
         let elections = raft_rocks::elect_after(raft.clone(), config.registry.clone(), group, quiet);
         let early = raft_rocks::elect_early(raft.clone(), config.registry.clone(), group);
@@ -145,7 +147,7 @@ impl Replica {
         Ok(Self { shared, raft, machine, log, registry, stop, changing: Arc::default(), cut_off })
     }
 
-    pub fn id(&self) -> u64 {
+    pub fn id(&self) -> ReplicaId {
         self.shared.replica
     }
 
@@ -252,7 +254,7 @@ impl Replica {
         let is_joint = members.get_joint_config().len() > 1;
         let is_settled =
             members.learner_ids().next().is_none() || self.shared.meta.desired().is_settled(members);
-        !is_joint && is_settled && members.voter_ids().any(|id| id == self.id())
+        !is_joint && is_settled && members.voter_ids().any(|id| id == self.id().0)
     }
 
     /// Returns the bytes of the log that the group still needs.
@@ -277,7 +279,7 @@ impl Replica {
         if self.raft.is_initialized().await? {
             return Ok(());
         }
-        tracing::info!(group = self.shared.group, members = members.len(), "initializing the Raft group");
+        tracing::info!(group = self.shared.group.0, members = members.len(), "initializing the Raft group");
         self.raft.initialize(members).await?;
         Ok(())
     }
@@ -287,7 +289,7 @@ impl Replica {
         self.stop.cancel();
         self.registry.remove(self.shared.group);
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(group = self.shared.group, %error, "Raft did not stop cleanly");
+            tracing::warn!(group = self.shared.group.0, %error, "Raft did not stop cleanly");
         }
         if checkpoint { self.machine.checkpoint().await } else { Ok(()) }
     }

@@ -27,10 +27,10 @@ pub(super) async fn run(shared: Arc<Shared>, machine: StateMachine) {
     loop {
         sleep(INTERVAL).await;
         if let Err(error) = measure(&shared, &machine).await {
-            tracing::warn!(group = shared.group, %error, "cannot measure the stored data; retrying");
+            tracing::warn!(group = shared.group.0, %error, "cannot measure the stored data; retrying");
         }
         if let Err(error) = compact(&shared, &machine, &mut compacted).await {
-            tracing::warn!(group = shared.group, %error, "cannot compact the files; retrying");
+            tracing::warn!(group = shared.group.0, %error, "cannot compact the files; retrying");
         }
     }
 }

@@ -7,7 +7,7 @@ use raft_rocks::{
     ApplyItem, Entry, EntryPayload, InlineExecutor, LogId, Payload, RaftSnapshotBuilder, RaftStateMachine,
     SimDisk, Snapshot, SnapshotData, committed_leader_id,
 };
-use topology::Slot;
+use topology::{GroupId, ReplicaId, Slot};
 
 use super::{checkpoints::LOG_KEPT, *};
 use crate::{
@@ -39,8 +39,8 @@ fn effects(term: u64, key: u64, value_bytes: usize) -> Payload {
 }
 
 /// Starts a replica as the only member of its group, and waits until it leads.
-async fn alone(config: &ReplicaConfig, group: u64) -> Replica {
-    let replica = Replica::start(config, group, 1).await.expect("started");
+async fn alone(config: &ReplicaConfig, group: GroupId) -> Replica {
+    let replica = Replica::start(config, group, ReplicaId(1)).await.expect("started");
     replica.initialize(BTreeMap::from([(1, Member::default())])).await.expect("formed");
     let leads = |metrics: &raft_rocks::RaftMetrics| metrics.current_leader == Some(1);
     replica.raft.wait(Some(WAIT)).metrics(leads, "it leads").await.expect("it leads");
@@ -56,7 +56,7 @@ async fn write(replica: &Replica, key: u64) {
 async fn an_idle_group_does_not_keep_the_shared_log_from_being_purged() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let config = config(dir.path());
-    let (quiet, busy) = (alone(&config, 1).await, alone(&config, 2).await);
+    let (quiet, busy) = (alone(&config, GroupId(1)).await, alone(&config, GroupId(2)).await);
     write(&quiet, 0).await;
     for key in 0..200 {
         write(&busy, key).await;
@@ -80,7 +80,7 @@ async fn an_idle_group_does_not_keep_the_shared_log_from_being_purged() {
 #[tokio::test]
 async fn a_replica_stops_when_its_database_keeps_refusing_writes() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let replica = alone(&config(dir.path()), 1).await;
+    let replica = alone(&config(dir.path()), GroupId(1)).await;
     write(&replica, 0).await;
     let (groups, elsewhere) = (dir.path().join("groups"), dir.path().join("elsewhere"));
     std::fs::rename(&groups, &elsewhere).expect("moved");
@@ -115,7 +115,7 @@ async fn purgeable(machine: &mut StateMachine) -> Option<LogId> {
 #[tokio::test]
 async fn the_log_is_kept_after_a_snapshot_that_is_being_sent() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let replica = Replica::start(&config(dir.path()), 1, 1).await.expect("started");
+    let replica = Replica::start(&config(dir.path()), GroupId(1), ReplicaId(1)).await.expect("started");
     let mut machine = replica.machine.clone();
     assert!(machine.get_current_snapshot().await.expect("asked").is_none(), "there is nothing");
     apply(&mut machine, 1..=5).await;
@@ -136,8 +136,8 @@ async fn the_log_is_kept_after_a_snapshot_that_is_being_sent() {
 async fn a_snapshot_is_frozen_when_its_data_is_read() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let config = config(dir.path());
-    let sender = Replica::start(&config, 1, 1).await.expect("started");
-    let receiver = Replica::start(&config, 2, 1).await.expect("started");
+    let sender = Replica::start(&config, GroupId(1), ReplicaId(1)).await.expect("started");
+    let receiver = Replica::start(&config, GroupId(2), ReplicaId(1)).await.expect("started");
     let (mut from, mut to) = (sender.machine.clone(), receiver.machine.clone());
     apply(&mut from, 1..=5).await;
     from.checkpoint().await.expect("flushed");
@@ -157,7 +157,7 @@ async fn a_snapshot_is_frozen_when_its_data_is_read() {
 #[tokio::test]
 async fn a_failed_replica_refuses_further_batches() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let replica = alone(&config(dir.path()), 1).await;
+    let replica = alone(&config(dir.path()), GroupId(1)).await;
     replica.raft.shutdown().await.expect("stopped");
     let sink = Arc::new(ReplyQueue::default());
     for id in 1..=3 {

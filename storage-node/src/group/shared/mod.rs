@@ -12,6 +12,7 @@ use daemon::env::Entropy;
 use parking_lot::Mutex;
 use raft_rocks::NodeHealth;
 use tokio::sync::Notify;
+use topology::{GroupId, ReplicaId};
 
 use self::status::Status;
 pub use self::{
@@ -67,8 +68,8 @@ pub(super) trait DirectReads: Send + Sync {
 
 /// The state, settings and handles that the tasks of one replica share.
 pub struct Shared {
-    pub group: u64,
-    pub replica: u64,
+    pub group: GroupId,
+    pub replica: ReplicaId,
     /// The replicated state. The lock is held while a batch is evaluated or an entry is applied, never across
     /// an await. Besides the node's thread, only direct reads take it.
     pub(super) state: Mutex<GroupState>,
@@ -86,8 +87,8 @@ pub struct Shared {
 
 impl Shared {
     pub(super) fn new(
-        group: u64,
-        replica: u64,
+        group: GroupId,
+        replica: ReplicaId,
         mut state: GroupState,
         report: Arc<Notify>,
         settings: Settings,

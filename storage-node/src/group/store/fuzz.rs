@@ -12,6 +12,7 @@ use bytes::Bytes;
 use commands::wire::put_bytes;
 use raft_rocks::{LogId, committed_leader_id};
 use tikv_jemalloc_ctl::thread::allocatedp;
+use topology::GroupId;
 
 use self::fuzzer::{Fuzzer, Part, allocator, part};
 use super::{
@@ -97,7 +98,7 @@ fn model_after(effects: &Effects, mut model: Model) -> Option<Model> {
 #[test]
 fn fuzz_log_entries() {
     let dir = tempfile::tempdir().unwrap();
-    let db = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "none").unwrap().open(1).unwrap();
+    let db = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "none").unwrap().open(GroupId(1)).unwrap();
     let mut batch = WriteBatch::default();
     STORED.iter().for_each(|(key, value)| batch.put(key, value));
     db.write(batch).unwrap();

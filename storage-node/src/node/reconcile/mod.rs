@@ -120,9 +120,9 @@ impl Reconciler {
 
     fn assign(&self) {
         let groups =
-            Arc::new(self.state.groups.iter().map(|(id, group)| (id.0, group.slots.clone())).collect());
+            Arc::new(self.state.groups.iter().map(|(id, group)| (*id, group.slots.clone())).collect());
         for (id, group) in &self.state.groups {
-            let Some(replica) = self.replicas.get(id.0) else { continue };
+            let Some(replica) = self.replicas.get(*id) else { continue };
             // Skip the group if this fails: a recovered replica could otherwise mistake cut-off replicas for
             // members.
             if let Err(error) = replica.cut_off().learn(self.state.next_id) {
@@ -172,7 +172,7 @@ impl Reconciler {
         let Some((group, store)) = next_transfer(&self.state, &self.leaders, self.store, may_lead) else {
             return;
         };
-        if let Some(replica) = self.replicas.get(group.0) {
+        if let Some(replica) = self.replicas.get(group) {
             tracing::info!(group = group.0, store = store.0, "transferring leadership to a less loaded node");
             tokio::spawn(async move { replica.hand_over_if(|member| member.store == store.0).await });
         }
@@ -186,7 +186,7 @@ impl Reconciler {
         }
         for (id, group) in &self.state.groups {
             let Some(mine) = group.replicas.iter().find(|r| r.store == self.store) else { continue };
-            let running = self.replicas.get(id.0).filter(|running| running.id() == mine.id.0);
+            let running = self.replicas.get(*id).filter(|running| running.id() == mine.id);
             let Some(running) = running.filter(|running| !running.has_failed()) else { return false };
             if !running.is_up_to_date().await {
                 return false;
@@ -199,7 +199,7 @@ impl Reconciler {
     /// desired one.
     async fn drive(&self) {
         for (id, group) in &self.state.groups {
-            let Some(replica) = self.replicas.get(id.0) else { continue };
+            let Some(replica) = self.replicas.get(*id) else { continue };
             if group.formed {
                 if replica.is_serving() {
                     spawn_membership(replica, *id);
@@ -219,7 +219,7 @@ impl Reconciler {
     /// a group whose id is at least the state's `next_id` is only newer than that state, and is kept.
     async fn remove_replaced(&mut self) {
         for replica in self.replicas.all() {
-            let id = GroupId(replica.shared().group);
+            let id = GroupId(replica.shared().group.0);
             if id.0 >= self.state.next_id || self.state.groups.contains_key(&id) {
                 continue;
             }
@@ -244,7 +244,7 @@ impl Reconciler {
     /// is absent.
     async fn remove(&self, replica: &Replica) -> anyhow::Result<()> {
         let group = replica.shared().group;
-        tracing::info!(group, "the group never formed and was replaced: its replica is removed");
+        tracing::info!(group = group.0, "the group never formed and was replaced: its replica is removed");
         self.replicas.remove(group);
         replica.stop(false).await?;
         anyhow::ensure!(!self.has_formed(replica), "the group has formed meanwhile: its data is kept");
@@ -253,7 +253,7 @@ impl Reconciler {
 
     /// Deletes a group's directory and then its log. In the other order, a crash in between would restart the
     /// replica under its old id without the votes that it has cast.
-    async fn delete(&self, group: u64) -> anyhow::Result<()> {
+    async fn delete(&self, group: GroupId) -> anyhow::Result<()> {
         self.config.engine.retire(group)?;
         Ok(remove_retired(&self.config).await?)
     }
@@ -263,7 +263,7 @@ impl Reconciler {
         for (id, group) in &self.state.groups {
             let left = group.left.iter().find(|replica| replica.store == self.store);
             if let Some(left) = left
-                && let Err(error) = self.delete_left(id.0, left.id.0).await
+                && let Err(error) = self.delete_left(*id, left.id.0).await
             {
                 let error = format!("{error:#}");
                 tracing::warn!(
@@ -275,8 +275,8 @@ impl Reconciler {
         }
     }
 
-    async fn delete_left(&self, group: u64, replica: NodeId) -> anyhow::Result<()> {
-        if self.config.engine.replica_of(group)? != Some(replica) {
+    async fn delete_left(&self, group: GroupId, replica: NodeId) -> anyhow::Result<()> {
+        if self.config.engine.replica_of(group)? != Some(ReplicaId(replica)) {
             return Ok(());
         }
         // Keep a replica that was recovered as the group's only copy: meta did not know of that when it
@@ -287,7 +287,7 @@ impl Reconciler {
         if is_needed || running.as_ref().is_some_and(|running| running.is_serving()) {
             return Ok(());
         }
-        tracing::info!(group, replica, "deleting a replica that left its group");
+        tracing::info!(group = group.0, replica, "deleting a replica that left its group");
         if let Some(running) = running {
             self.replicas.remove(group);
             running.stop(false).await?;
@@ -302,19 +302,19 @@ impl Reconciler {
             let is_departing = |replica: NodeId| {
                 group.leaving.iter().chain(&group.left).any(|departing| departing.id.0 == replica)
             };
-            match self.replicas.get(id.0) {
+            match self.replicas.get(*id) {
                 Some(running) if running.has_failed() => self.stop_failed(*id, &running).await,
-                Some(running) if running.id() == mine.id.0 || is_departing(running.id()) => {}
+                Some(running) if running.id() == mine.id || is_departing(running.id().0) => {}
                 Some(running) => {
                     tracing::error!(
                         group = id.0,
-                        running = running.id(),
+                        running = running.id().0,
                         desired = mine.id.0,
                         "cannot start the replica: another replica of its group runs on this node"
                     );
                 }
                 None => {
-                    if let Err(error) = self.start(*id, mine.id.0).await {
+                    if let Err(error) = self.start(*id, mine.id).await {
                         tracing::error!(
                             group = id.0,
                             error = format!("{error:#}"),
@@ -331,7 +331,7 @@ impl Reconciler {
     fn own_replica<'a>(&self, id: GroupId, group: &'a Group) -> Option<&'a topology::Replica> {
         let is_own = |replica: &&topology::Replica| replica.store == self.store;
         let is_here = |replica: &&topology::Replica| {
-            self.config.engine.replica_of(id.0).is_ok_and(|here| here == Some(replica.id.0))
+            self.config.engine.replica_of(id).is_ok_and(|here| here == Some(replica.id))
         };
         let leaving = || group.leaving.iter().find(is_own).filter(is_here);
         group.replicas.iter().find(is_own).or_else(leaving)
@@ -341,16 +341,16 @@ impl Reconciler {
     /// temporary.
     async fn stop_failed(&self, group: GroupId, failed: &Replica) {
         tracing::error!(group = group.0, "replica failed: it will be restarted");
-        self.replicas.remove(group.0);
+        self.replicas.remove(group);
         if let Err(error) = failed.stop(false).await {
             tracing::warn!(group = group.0, %error, "cannot stop the failed replica");
         }
     }
 
-    async fn start(&self, group: GroupId, replica: u64) -> anyhow::Result<()> {
-        self.config.engine.set_replica(group.0, replica)?;
-        let started = Replica::start(&self.config, group.0, replica).await?;
-        self.replicas.insert(group.0, Arc::new(started));
+    async fn start(&self, group: GroupId, replica: ReplicaId) -> anyhow::Result<()> {
+        self.config.engine.set_replica(group, replica)?;
+        let started = Replica::start(&self.config, group, replica).await?;
+        self.replicas.insert(group, Arc::new(started));
         Ok(())
     }
 

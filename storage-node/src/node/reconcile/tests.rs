@@ -4,7 +4,7 @@ use std::path::Path;
 
 use daemon::env::Env;
 use raft_rocks::{InlineExecutor, Payload, RaftMetrics, SimDisk};
-use topology::Command;
+use topology::{Command, GroupId, ReplicaId};
 
 use super::*;
 use crate::{
@@ -62,7 +62,7 @@ fn configured(dir: &Path, disk: &SimDisk) -> ReplicaConfig {
 }
 
 fn groups(replicas: &Replicas) -> Vec<u64> {
-    replicas.all().iter().map(|replica| replica.shared().group).collect()
+    replicas.all().iter().map(|replica| replica.shared().group.0).collect()
 }
 
 async fn until_applied(replica: &Replica) {
@@ -110,10 +110,10 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
     let successor = group_of(&state).0;
     reconciler.take_update(&update(&state)).await;
     assert_eq!(groups(&replicas), [successor]);
-    assert_eq!(config.worker.log.recovered_groups(), [successor]);
-    assert_eq!(config.engine.groups().expect("listed"), [successor]);
+    assert_eq!(config.worker.log.recovered_groups(), [GroupId(successor)]);
+    assert_eq!(config.engine.groups().expect("listed"), [GroupId(successor)]);
 
-    let replica = replicas.get(successor).expect("it runs");
+    let replica = replicas.get(GroupId(successor)).expect("it runs");
     until_applied(&replica).await;
     for key in 0..20 {
         let mut effects = EffectsBuilder::default();
@@ -142,7 +142,7 @@ async fn nothing_is_left_of_a_group_that_never_formed() {
     };
     tokio::time::timeout(WAIT, restarted).await.expect("started again");
     assert_eq!(groups(&replicas), [successor]);
-    assert_eq!(config.worker.log.recovered_groups(), [successor]);
+    assert_eq!(config.worker.log.recovered_groups(), [GroupId(successor)]);
 }
 
 #[tokio::test]
@@ -167,13 +167,13 @@ async fn deleting_a_retired_group_keeps_the_log_of_a_live_group_with_its_id() {
     let mut reconciler = Reconciler::new(config.clone(), replicas.clone(), STORE);
     let state = state(&[STORE]);
     let group = group_of(&state).0;
-    config.engine.set_replica(group, 1).expect("it was here");
-    config.engine.retire(group).expect("retired");
+    config.engine.set_replica(GroupId(group), ReplicaId(1)).expect("it was here");
+    config.engine.retire(GroupId(group)).expect("retired");
     reconciler.take_update(&update(&state)).await;
     until_applied(&replicas.all().pop().expect("it runs")).await;
     remove_retired(&config).await.expect("removed");
     assert!(config.engine.retired().expect("listed").is_empty());
-    assert!(config.worker.log.has_formed(group), "the log stays");
+    assert!(config.worker.log.has_formed(GroupId(group)), "the log stays");
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn a_group_with_data_stays_though_meta_does_not_know_it() {
     // Simulate a meta that was restored from a backup without this group and has allocated higher ids since.
     state.groups.clear();
     reconciler.take_update(&update(&state)).await;
-    assert_eq!(groups(&replicas), [replica.shared().group]);
+    assert_eq!(groups(&replicas), [replica.shared().group.0]);
     assert!(!replica.has_failed());
 }
 

@@ -6,7 +6,7 @@ use archive::{GroupPart, Object, Place};
 use bytes::Bytes;
 use datatypes::key;
 use raft_rocks::{LogId, committed_leader_id};
-use topology::{LibraryRecord, Namespaces, SlotSet};
+use topology::{GroupId, LibraryRecord, Namespaces, SlotSet};
 
 use super::{Error, Piece, Plan, Scratch, Stage};
 use crate::{
@@ -48,7 +48,8 @@ impl Rebuilt {
         let failure = |cause| scratch.failure(cause);
         let engine =
             Engine::new(scratch.dir().to_owned(), CACHE_BYTES, MEMTABLE_BYTES, "lz4").map_err(failure)?;
-        let mut builder = engine.open(group).and_then(|db| db.next_generation(&engine)).map_err(failure)?;
+        let mut builder =
+            engine.open(GroupId(group)).and_then(|db| db.next_generation(&engine)).map_err(failure)?;
         plan.fetch(&objects_of([copy], group), |_, object, pages| {
             builder.add_page(pages.into()).map_err(failure)?;
             advance(object)

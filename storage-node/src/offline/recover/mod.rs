@@ -15,7 +15,7 @@ use raft_rocks::{
     AdaptiveExecutor, LogOptions, LogStore, Peers, Raft,
     log::{Disk, RealDisk},
 };
-use topology::{LibraryRecord, Namespaces, SlotSet};
+use topology::{GroupId, LibraryRecord, Namespaces, SlotSet};
 
 use crate::{
     engine::Engine,
@@ -87,7 +87,7 @@ pub fn inspect(data_dir: &Path) -> anyhow::Result<StoredNode> {
         let mut groups = Vec::new();
         for group in engine.groups()? {
             if let Some(replica) = engine.replica_of(group)? {
-                let described = describe_group(&engine, &log, group, replica).await;
+                let described = describe_group(&engine, &log, group.0, replica.0).await;
                 groups.push(described.with_context(|| format!("group {group}"))?);
             }
         }
@@ -110,14 +110,20 @@ async fn describe_group(
     group: u64,
     replica: u64,
 ) -> anyhow::Result<StoredGroup> {
-    let state = Arc::new(Mutex::new(GroupState::open(engine.open_to_read(group)?)?));
+    let state = Arc::new(Mutex::new(GroupState::open(engine.open_to_read(GroupId(group))?)?));
     let config = raft_rocks::raft_config(Options::default().timings());
     let peers = Peers::new(
         Arc::new(grpc::dialer(&Env::real(), daemon::tls::Role::Storage)),
         proto::OwnCluster::default(),
     );
-    let raft =
-        Raft::new(replica, config, peers.network(group), log.group(group), Replay(state.clone())).await?;
+    let raft = Raft::new(
+        replica,
+        config,
+        peers.network(GroupId(group)),
+        log.group(GroupId(group)),
+        Replay(state.clone()),
+    )
+    .await?;
     let stored = raft.with_raft_state(|raft| {
         (raft.log_ids.last().copied(), raft.membership_state.effective().membership().clone())
     });
@@ -125,7 +131,7 @@ async fn describe_group(
     raft.shutdown().await?;
 
     let applied = state.lock().applied.clone();
-    Replay(state.clone()).apply_rest(&log.group(group))?;
+    Replay(state.clone()).apply_rest(&log.group(GroupId(group)))?;
     let assigned = assigned(&state.lock())?;
     let nodes = applied.membership.membership().nodes().chain(members.nodes());
     let last = last.max(applied.log_id);
@@ -164,18 +170,18 @@ fn assigned(state: &GroupState) -> anyhow::Result<Assigned> {
 pub fn make_only_member(data_dir: &Path, group: u64) -> anyhow::Result<()> {
     let _stopped = Stopped::find(data_dir)?;
     let engine = engine(data_dir)?;
-    let Some(replica) = engine.replica_of(group)? else {
+    let Some(replica) = engine.replica_of(GroupId(group))? else {
         bail!(
             "there is no copy of group {group} in {}: `miraft recover` lists the copies in it",
             data_dir.display()
         );
     };
-    let Applied { log_id, membership, .. } = stored_applied(&engine.open(group)?)?;
+    let Applied { log_id, membership, .. } = stored_applied(&engine.open(GroupId(group))?)?;
     // Record the cut-off first, or the old replicas would be added to the group again.
-    CutOff::load(&group_dir(data_dir, group), replica)?.begin()?;
+    CutOff::load(&group_dir(data_dir, GroupId(group)), replica.0)?.begin()?;
     block_on_new_thread(async || {
         let log = open_log(Arc::new(RealDisk::open(&data_dir.join(LOG))?))?;
-        raft_rocks::make_only_voter(log.group(group), replica, (log_id, membership)).await
+        raft_rocks::make_only_voter(log.group(GroupId(group)), replica.0, (log_id, membership)).await
     })
     .with_context(|| format!("cannot recover group {group} from {}", data_dir.display()))?;
     Ok(())
@@ -184,7 +190,7 @@ pub fn make_only_member(data_dir: &Path, group: u64) -> anyhow::Result<()> {
 /// Marks the replica of `group` in a stopped node's data directory as deleted. The node removes it when it starts.
 pub fn discard(data_dir: &Path, group: u64) -> anyhow::Result<()> {
     let _stopped = Stopped::find(data_dir)?;
-    Ok(engine(data_dir)?.retire(group)?)
+    Ok(engine(data_dir)?.retire(GroupId(group))?)
 }
 
 fn engine(data_dir: &Path) -> io::Result<Engine> {

@@ -4,6 +4,7 @@ use std::{fs, time::Duration};
 
 use raft_rocks::{ChangeMembers, Member, Payload};
 use tempfile::TempDir;
+use topology::{GroupId, ReplicaId};
 
 use super::*;
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const GROUP: u64 = 5;
+const GROUP: GroupId = GroupId(5);
 const REPLICA: u64 = 7;
 
 fn member(id: u64) -> Member {
@@ -26,8 +27,8 @@ async fn start(dir: &TempDir) -> Replica {
     let config = replica_config(options, &Env::real(), TestSwitches::default()).expect("configured");
     let heartbeat = config.options.timings().heartbeat;
     tokio::spawn(raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat));
-    config.engine.set_replica(GROUP, REPLICA).expect("written");
-    Replica::start(&config, GROUP, REPLICA).await.expect("started")
+    config.engine.set_replica(GROUP, ReplicaId(REPLICA)).expect("written");
+    Replica::start(&config, GROUP, ReplicaId(REPLICA)).await.expect("started")
 }
 
 async fn until_leading(replica: &Replica) {
@@ -80,12 +81,12 @@ fn a_replica_is_inspected_and_made_the_only_member() {
     let described = inspect(dir.path()).expect("shown");
     assert_eq!((described.store, described.cluster_id.as_str(), described.start_number), (3, "c", 2));
     let [group] = &described.groups[..] else { panic!("{described:?}") };
-    assert_eq!((group.group, group.replica, group.time_ms), (GROUP, REPLICA, 1234));
+    assert_eq!((group.group, group.replica, group.time_ms), (GROUP.0, REPLICA, 1234));
     assert_eq!(group.voters.keys().copied().collect::<Vec<_>>(), [7, 8, 9]);
     assert_eq!(group.voters[&8], "127.0.0.1:8");
     assert_eq!(inspect(dir.path()).expect("shown"), described, "it was only looked at");
 
-    make_only_member(dir.path(), GROUP).expect("written");
+    make_only_member(dir.path(), GROUP.0).expect("written");
     let alone = inspect(dir.path()).expect("shown");
     assert_eq!(alone.groups[0].voters.keys().copied().collect::<Vec<_>>(), [REPLICA]);
     assert!(alone.groups[0].term > group.term && alone.groups[0].last_index > group.last_index);
@@ -104,7 +105,7 @@ fn only_directories_of_stopped_nodes_are_inspected() {
     assert!(error_text(&dir).contains("is no data directory of a storage node"));
     fs::write(dir.path().join("identity.json"), r#"{"store_id": 3, "cluster_id": "c"}"#).expect("written");
     assert_eq!(inspect(dir.path()).expect("shown").groups, []);
-    assert!(make_only_member(dir.path(), GROUP).is_err());
+    assert!(make_only_member(dir.path(), GROUP.0).is_err());
     let running = fs::File::create(dir.path().join("LOCK")).expect("created");
     running.try_lock().expect("locked");
     assert!(error_text(&dir).contains("in use by another process"));

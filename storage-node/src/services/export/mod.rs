@@ -24,6 +24,7 @@ use proto::{
 };
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tonic::{Request, Response, Status, Streaming};
+use topology::GroupId;
 
 use crate::{
     backup::{Backups, Replies, Upload, place_of},
@@ -71,7 +72,7 @@ impl ExportService {
         } else {
             call.caller.require(&[Role::Storage], "make a backup")?;
         }
-        let replica = self.replicas.get(open.group);
+        let replica = self.replicas.get(GroupId(open.group));
         let leader_hint = replica.as_ref().map_or(0, |replica| replica.leader_hint());
         let Some(replica) = replica.filter(|replica| replica.is_serving()) else {
             return call.send(Answer::NotLeader(leader_hint)).await;

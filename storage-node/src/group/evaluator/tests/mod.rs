@@ -27,7 +27,7 @@ use proto::v1::{Batch, BatchReply, DataReply, Refusal};
 use raft_rocks::{ChangeMembers, Member};
 use tempfile::TempDir;
 use tokio::time::timeout;
-use topology::{ClusterState, Format, Namespaces, SlotSet};
+use topology::{ClusterState, Format, GroupId, Namespaces, ReplicaId, SlotSet};
 
 use crate::{
     group::{Desired, Incoming, Replica, ReplyQueue},
@@ -69,7 +69,7 @@ impl Leader {
         let config = replica_config(options, &env, TestSwitches::default()).unwrap();
         let heartbeat = config.options.timings().heartbeat;
         tokio::spawn(raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat));
-        let replica = Replica::start(&config, 1, 1).await.unwrap();
+        let replica = Replica::start(&config, GroupId(1), ReplicaId(1)).await.unwrap();
         replica.set_desired(Desired {
             version: 1,
             format: Format(format),

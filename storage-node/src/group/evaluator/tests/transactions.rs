@@ -1,5 +1,7 @@
 //! Tests the rollback of transactions, and what happens to the messages of scripts.
 
+use topology::GroupId;
+
 use super::*;
 
 fn transaction(commands: &[Command<'_>]) -> Vec<u8> {
@@ -46,11 +48,10 @@ async fn a_transaction_that_does_not_fit_on_the_disk_is_rolled_back_alone() {
 async fn only_the_messages_of_committed_scripts_get_turns() {
     let leader = Leader::start().await;
     let (here, there) = (SlotSet::share(0, 2), SlotSet::share(1, 2));
-    let groups = Arc::new(vec![(1, here.clone()), (2, there)]);
-    let format = topology::FORMAT;
+    let groups = Arc::new(vec![(GroupId(1), here.clone()), (GroupId(2), there)]);
     leader.replica.set_desired(Desired {
         version: 2,
-        format: Format(format),
+        format: Format::NEWEST,
         slots: here,
         groups,
         ..Desired::default()

@@ -25,7 +25,7 @@ use datatypes::{KvMut, StoreError};
 use proto::v1::{Aside, Publication};
 use resp::Reply;
 use scripting::{ScriptContext, ScriptError, ServerInfo, TableHost, sha1_hex};
-use topology::Namespaces;
+use topology::{GroupId, Namespaces};
 
 pub use self::cache::{all as stored_scripts, count as stored_count};
 use self::{
@@ -275,7 +275,7 @@ struct Environment<'a> {
     hub: &'a Hub,
     meta: &'a MetaLink,
     used_bytes: u64,
-    group: u64,
+    group: GroupId,
     /// True if the commands that the script calls are to be reported for MONITOR.
     shows_calls: bool,
     /// True if the disk is full, so that commands that need more space fail.

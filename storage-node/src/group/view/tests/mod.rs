@@ -11,6 +11,7 @@ use datatypes::kv::{Kv, KvMut, Savepoints};
 use datatypes::{EncodingLimits, Keyspace, Slot};
 use proptest::prelude::*;
 use resp::{Protocol, Reply};
+use topology::GroupId;
 
 use super::{Extent, Overlay, View, Written};
 use crate::{
@@ -112,7 +113,7 @@ struct World {
 impl World {
     fn new(dir: &std::path::Path) -> Self {
         let engine = Engine::new(dir.to_owned(), 1 << 20, 1 << 20, "none").unwrap();
-        let state = GroupState::open(engine.open(1).unwrap()).unwrap();
+        let state = GroupState::open(engine.open(GroupId(1)).unwrap()).unwrap();
         Self {
             engine,
             state,
@@ -271,9 +272,9 @@ impl World {
         self.settle();
         self.flushing = None;
         // Closing the database drops its memtable, so the entries that it held are applied again.
-        let empty = self.engine.open(2).unwrap();
+        let empty = self.engine.open(GroupId(2)).unwrap();
         drop(std::mem::replace(&mut self.state, GroupState::open(empty).unwrap()));
-        self.state = GroupState::open(self.engine.open(1).unwrap()).unwrap();
+        self.state = GroupState::open(self.engine.open(GroupId(1)).unwrap()).unwrap();
         let applied = self.state.applied.index() as usize;
         for (at, entry) in self.log.iter().enumerate().skip(applied) {
             self.state.apply(log_id(at as u64 + 1), entry).unwrap();
@@ -520,7 +521,7 @@ fn a_view_may_pause_while_an_entry_settles() {
     for (clears, keeps) in [(false, false), (false, true), (true, false), (true, true)] {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::new(dir.path().to_owned(), 1 << 20, 1 << 20, "none").unwrap();
-        let state = GroupState::open(engine.open(1).unwrap()).unwrap();
+        let state = GroupState::open(engine.open(GroupId(1)).unwrap()).unwrap();
         let (mut overlay, mut effects) = (Overlay::default(), EffectsBuilder::default());
         let text = Bytes::from_static;
         // Entry 1 is in flight and writes three keys. The pending entry 2 writes one of them again.

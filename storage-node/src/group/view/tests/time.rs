@@ -1,5 +1,7 @@
 //! Tests of applying an entry that sets group time back.
 
+use topology::GroupId;
+
 use super::*;
 
 fn entry(time_ms: u64, sets_time: bool, session: u64) -> Bytes {
@@ -18,7 +20,7 @@ fn time_goes_back_on_followers_and_in_the_stored_state() {
     let log = [entry(9_000, false, 1), entry(5_000, true, 2), entry(4_000, false, 3)];
     // Restart the replica after `stored` entries, which is also the state that a snapshot would give it.
     for stored in 0..=3 {
-        let open = || GroupState::open(engine.open(stored + 1).unwrap()).unwrap();
+        let open = || GroupState::open(engine.open(GroupId(stored + 1)).unwrap()).unwrap();
         let mut state = open();
         for (index, entry) in (1..).zip(&log) {
             state.apply(log_id(index), entry).unwrap();
