@@ -293,9 +293,12 @@ impl GroupDb {
         let mut fitted_to = self.fitted_to.lock();
         if *fitted_to != bytes {
             let file_bytes = (bytes.unwrap_or(u64::MAX) / 32).clamp(1 << 19, 64 << 20);
+            // This limit also keeps a flushed file, which spans all keys, from moving down a level uncut.
+            let compaction_bytes = (bytes.unwrap_or(u64::MAX) / 4).clamp(4 << 20, 1600 << 20);
             self.db.set_options(&[
                 ("target_file_size_base", &file_bytes.to_string()),
                 ("max_bytes_for_level_base", &(4 * file_bytes).to_string()),
+                ("max_compaction_bytes", &compaction_bytes.to_string()),
             ])?;
             *fitted_to = bytes;
         }
