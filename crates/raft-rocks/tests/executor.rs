@@ -105,28 +105,26 @@ async fn slow_syncs_leave_the_runtime_and_fast_ones_return() {
     let watch = Arc::new(Watch::default());
     let store = open(dir.path(), &watch);
     let mut log = store.group(GroupId(1));
-    taken(&watch);
-    for term in 1..=5 {
-        vote(&mut log, term).await;
-    }
-    assert_eq!(taken(&watch), (0, 5), "fast: on the runtime");
-    watch.slow.store(true, Ordering::Relaxed);
-    vote(&mut log, 6).await;
-    taken(&watch);
-    for term in 7..=10 {
-        vote(&mut log, term).await;
-    }
-    assert_eq!(taken(&watch), (4, 4), "slow: on a thread");
-    watch.slow.store(false, Ordering::Relaxed);
-    // Keep writing until the average sync time has dropped below the threshold.
-    let mut term = 10;
-    loop {
-        term += 1;
-        vote(&mut log, term).await;
-        if taken(&watch).0 == 0 {
-            break;
+    let mut term = 0;
+    let mut syncs_of = async |votes| {
+        taken(&watch);
+        for _ in 0..votes {
+            term += 1;
+            vote(&mut log, term).await;
         }
-        assert!(term < 100_000, "fast again: back on the runtime");
+        taken(&watch)
+    };
+    // On a busy machine any write can be slow, so fast ones get many tries.
+    let mut tries = 0..20_000;
+    while syncs_of(5).await != (0, 5) {
+        assert!(tries.next().is_some(), "fast: on the runtime");
+    }
+    watch.slow.store(true, Ordering::Relaxed);
+    syncs_of(1).await;
+    assert_eq!(syncs_of(4).await, (4, 4), "slow: on a thread");
+    watch.slow.store(false, Ordering::Relaxed);
+    while syncs_of(1).await != (0, 1) {
+        assert!(tries.next().is_some(), "fast again: back on the runtime");
     }
     drop((log, store));
     let mut again = LogStore::open(dir.path(), LogOptions::default(), AdaptiveExecutor)

@@ -55,10 +55,9 @@ fn nodes_text_as_redis_writes_it() {
     let myself = format!("{a} 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-10921\n");
     let master = format!("{b} 10.0.0.1:7001@17001 master - 0 0 2 connected 10922-16383\n");
     let replica = format!("{c} 10.0.0.1:7002@17002,p3.example slave {a} 0 0 1 connected\n");
-    let mut rest = [(b, master), (c, replica)];
-    rest.sort();
-    let expected = format!("{myself}{}{}", rest[0].1, rest[1].1);
-    assert_eq!(view(&state, &me).nodes_text(), expected);
+    let mut lines = [myself, master, replica];
+    lines.sort();
+    assert_eq!(view(&state, &me).nodes_text(), lines.concat());
 }
 
 // covers: T14
@@ -218,8 +217,7 @@ proptest! {
             let text = View::new(&state, me, proxy).nodes_text();
             prop_assert!(text.ends_with('\n') && !text.contains("\n\n"));
             prop_assert_eq!(text.matches("myself,").count(), 1);
-            let first = text.lines().next().expect("at least myself");
-            prop_assert!(first.starts_with(me.as_str()) && first.contains(" myself,"));
+            prop_assert!(text.lines().any(|line| line.starts_with(me.as_str()) && line.contains(" myself,")));
             for line in text.lines() {
                 let fields: Vec<_> = line.split(' ').collect();
                 prop_assert!(fields.len() >= 8 && fields.iter().all(|f| !f.is_empty()), "{}", line);
@@ -229,8 +227,7 @@ proptest! {
                 prop_assert!(fields[3] == "-" || text.contains(&master_line));
                 prop_assert_eq!(fields[7], "connected");
             }
-            let mut plain: Vec<_> = text.lines().map(|l| l.replace("myself,", "")).collect();
-            plain.sort();
+            let plain: Vec<_> = text.lines().map(|l| l.replace("myself,", "")).collect();
             prop_assert_eq!(&plain, agreed.get_or_insert_with(|| plain.clone()));
         }
     }
