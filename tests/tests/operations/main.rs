@@ -1,7 +1,8 @@
-//! Tests of the programs as an operator uses them: servers, command lines and upgrades.
+//! Tests of the programs as an operator uses them: servers, command lines, deployments and upgrades.
 
 mod binaries;
 mod cli;
+mod deploy;
 mod dev;
 mod formats;
 mod servers;

@@ -175,13 +175,14 @@ async fn a_denial_is_logged_on_the_proxy_that_denied() {
         "redis.pcall('incr', KEYS[1]); redis.pcall('get', 'other'); return redis.pcall('incr', KEYS[1])";
     let refused = client.call(["EVAL", script, "1", "own"]).await.unwrap();
     assert!(refused.error().is_some(), "{refused}");
-    let log = admin.run("ACL LOG").await.unwrap();
+    let log = admin.run("ACL LOG 128").await.unwrap();
     let field = |entry: &Value, name: &str| {
         let at = entry.items().iter().position(|item| item.text() == name).unwrap();
         entry.items()[at + 1].to_string()
     };
-    let told: Vec<String> = log
-        .items()
+    // Other tests share the proxy.
+    let own: Vec<&Value> = log.items().iter().filter(|entry| field(entry, "username") == "logged").collect();
+    let told: Vec<String> = own
         .iter()
         .map(|entry| {
             ["context", "reason", "object", "count", "username"].map(|name| field(entry, name)).join(" ")
@@ -199,7 +200,7 @@ async fn a_denial_is_logged_on_the_proxy_that_denied() {
         ]
     );
     for at in [0, 5] {
-        assert!(field(&log.items()[at], "client-info").contains(" user=logged "));
+        assert!(field(own[at], "client-info").contains(" user=logged "));
     }
     expect(&mut admin, "ACL DELUSER logged", "1").await;
 }
