@@ -33,7 +33,7 @@ pub use openraft::{
 };
 pub use purge::purge_log;
 pub use status::{answering, follows, holds_lease, leader_member, leads_as, metrics};
-pub use transfer::{has_majority_without_leader, transfer_leadership};
+pub use transfer::{has_majority_without_leader, successor, transfer_leadership};
 pub use types::*;
 
 /// The receiver of a Raft's state and leader.

@@ -68,7 +68,7 @@ pub fn has_majority_without_leader<SM: RaftStateMachine<TypeConfig>>(
 }
 
 /// Returns the recently reachable voter with the longest log among those for which `may_lead` returns true.
-fn successor(metrics: &RaftMetrics, fresh: Duration, may_lead: impl Fn(&Member) -> bool) -> Option<u64> {
+pub fn successor(metrics: &RaftMetrics, fresh: Duration, may_lead: impl Fn(&Member) -> bool) -> Option<u64> {
     if metrics.current_leader != Some(metrics.id) || !metrics.state.is_leader() {
         return None;
     }

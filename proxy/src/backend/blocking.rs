@@ -12,7 +12,7 @@
 //! command's keys are then in different groups, it fails.
 //!
 //! A read-only blocking command has no sequence number: it may be served twice, and leaves no state in the
-//! group.
+//! group. Urgent commands, such as SCRIPT KILL while a script blocks the group's queue, travel in the same way.
 
 use std::{rc::Rc, time::Duration};
 
@@ -41,6 +41,39 @@ const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 20, max_ms: 500 };
 /// unknown. Extended while the group runs a script.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 1000 } else { 10_000 });
 
+/// The timeout of an urgent command. It can be short, because a group without a leader runs no script.
+const URGENT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Sends a read-only command, in `commands::wire` encoding, past the queue of `group` and returns the reply.
+pub(super) async fn send_urgent(
+    driver: Rc<Driver>,
+    group: GroupId,
+    command: Bytes,
+) -> Result<Bytes, RouteError> {
+    if driver.router.borrow().is_cut_off(group) {
+        return Err(RouteError::CUT_OFF);
+    }
+    let mut urgent = BlockingCommand::new(driver, Owner::Group(group), false);
+    timeout(URGENT_TIMEOUT, urgent.send_until_answered(&command)).await.unwrap_or(Err(RouteError::Timeout))
+}
+
+/// The group that executes a command.
+#[derive(Clone, Copy)]
+pub(super) enum Owner {
+    /// The group that has this slot at the time.
+    Slot(Slot),
+    Group(GroupId),
+}
+
+impl Owner {
+    fn group(self, driver: &Driver) -> Option<GroupId> {
+        match self {
+            Self::Slot(slot) => driver.router.borrow().routes().group_of(slot),
+            Self::Group(group) => Some(group),
+        }
+    }
+}
+
 /// The extent to which storage nodes may know of a blocking command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Delivery {
@@ -55,7 +88,7 @@ enum Delivery {
 /// The state of one blocking command.
 pub(super) struct BlockingCommand {
     driver: Rc<Driver>,
-    slot: Slot,
+    owner: Owner,
     session: SessionId,
     /// The sequence number of the batch: 1, or 0 if the command only reads.
     seq: Seq,
@@ -66,10 +99,10 @@ pub(super) struct BlockingCommand {
 }
 
 impl BlockingCommand {
-    pub fn new(driver: Rc<Driver>, slot: Slot, writes: bool) -> Self {
+    pub fn new(driver: Rc<Driver>, owner: Owner, writes: bool) -> Self {
         let (session, seq) = (driver.env.entropy.next_u64(), Seq::from(writes));
         let backoff = Backoff::new(RETRY_DELAYS);
-        Self { driver, slot, session, seq, target: None, delivery: Delivery::Unsent, backoff }
+        Self { driver, owner, session, seq, target: None, delivery: Delivery::Unsent, backoff }
     }
 
     /// Sends `command` (in `commands::wire` encoding) and retries until it is served, or cancels it when
@@ -98,7 +131,7 @@ impl BlockingCommand {
     /// in the background: otherwise the command could pop an element that no client receives.
     async fn cancel_with_timeout(self) -> Result<BlockingOutcome, RouteError> {
         let error = if self.seq > 0 { RouteError::Unknown } else { RouteError::Timeout };
-        let time_is_up = cancel_timeout(self.driver.clone(), self.slot);
+        let time_is_up = cancel_timeout(self.driver.clone(), self.owner);
         let mut cancelling = Box::pin(self.cancel());
         tokio::select! {
             outcome = &mut cancelling => outcome,
@@ -200,7 +233,8 @@ impl BlockingCommand {
     /// Returns the destination of the next attempt: the store that the last attempt or refusal chose, else
     /// the presumed leader of the slot's group.
     fn choose_target(&mut self) -> Option<(GroupId, StoreId)> {
-        let found = self.driver.router.borrow().leader_of(self.slot);
+        let group = self.owner.group(&self.driver);
+        let found = group.and_then(|group| Some((group, self.driver.router.borrow().target_of(group)?)));
         let stays = |(group, _): &(GroupId, _)| self.seq > 0 || found.is_some_and(|found| found.0 == *group);
         self.target = self.target.filter(stays).or(found);
         self.target
@@ -222,17 +256,17 @@ impl BlockingCommand {
 
     /// Returns true if the command's keys are no longer all in the group of its first key.
     fn is_scattered(&self, command: &[u8]) -> bool {
-        let router = self.driver.router.borrow();
-        let group = router.routes().group_of(self.slot);
-        group.is_some_and(|group| !router.has_keys(group, command))
+        let group = self.owner.group(&self.driver);
+        group.is_some_and(|group| !self.driver.router.borrow().has_keys(group, command))
     }
 }
 
-/// Sleeps for `CANCEL_TIMEOUT`, and again for as long as the group that serves `slot` runs a script.
-async fn cancel_timeout(driver: Rc<Driver>, slot: Slot) {
+/// Sleeps for `CANCEL_TIMEOUT`, and again for as long as the command's group runs a script.
+async fn cancel_timeout(driver: Rc<Driver>, owner: Owner) {
     loop {
         sleep(CANCEL_TIMEOUT).await;
-        if !driver.router.borrow().runs_script(driver.clock.now_ms(), slot) {
+        let runs_script = |group| driver.router.borrow().runs_script(driver.clock.now_ms(), group);
+        if !owner.group(&driver).is_some_and(runs_script) {
             return;
         }
     }

@@ -18,7 +18,6 @@ mod prober;
 mod router;
 #[cfg(test)]
 mod tests;
-mod urgent;
 
 use std::{rc::Rc, sync::Arc};
 
@@ -28,7 +27,11 @@ use tokio::time::Instant;
 use topology::{Format, GroupId, Namespaces, Slot};
 
 pub use self::router::Limits;
-use self::{blocking::BlockingCommand, driver::Driver, router::Recipient};
+use self::{
+    blocking::{BlockingCommand, Owner},
+    driver::Driver,
+    router::Recipient,
+};
 use crate::{
     backend_api::{
         BlockingFuture, CancelFuture, ClientId, Outgoing, ReplyFuture, ScriptEvents, Sink, Submit,
@@ -138,11 +141,11 @@ impl Submit for Backend {
         writes: bool,
         cancel: CancelFuture,
     ) -> BlockingFuture {
-        Box::pin(BlockingCommand::new(self.driver.clone(), slot, writes).run(command, cancel))
+        Box::pin(BlockingCommand::new(self.driver.clone(), Owner::Slot(slot), writes).run(command, cancel))
     }
 
     fn send_urgent(&self, group: GroupId, command: Bytes) -> ReplyFuture {
-        Box::pin(urgent::send(self.driver.clone(), group, command))
+        Box::pin(blocking::send_urgent(self.driver.clone(), group, command))
     }
 
     fn is_congested(&self, waits: bool) -> bool {

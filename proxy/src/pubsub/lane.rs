@@ -104,7 +104,7 @@ impl<W> Item<W> {
             id: self.id,
             group: group.0,
             attempt,
-            kind: self.topic.kind.to_proto().into(),
+            kind: self.topic.kind.into(),
             name: self.topic.name.clone(),
             action: Some(action),
             turn: self.turn,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use commands::glob;
 use resp::{Protocol, Reply, encode};
 
-use super::topic::{Kind, Topic};
+use super::topic::{Kind, Topic, message_name};
 use crate::{
     backend_api::ClientId,
     clients::{ClientInfo, ListenerKind, OutputLimits, Pushed, Subscriber, SubscriptionCounts},
@@ -251,7 +251,7 @@ impl<'a> Frames<'a> {
         let Self { message, pattern, encoded } = self;
         encoded[usize::from(resp3)].get_or_insert_with(|| {
             let kind = if pattern.is_some() { Kind::Pattern } else { message.kind };
-            let mut items = vec![Reply::bulk(kind.message())];
+            let mut items = vec![Reply::bulk(message_name(kind))];
             items.extend(pattern.map(|pattern| Reply::Bulk(pattern.clone())));
             items.push(Reply::Bulk(message.channel.clone()));
             items.push(Reply::Bulk(message.payload.clone()));

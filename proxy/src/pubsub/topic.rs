@@ -1,38 +1,17 @@
 //! Topics: the channels, patterns, shard channels and key prefixes that can be subscribed to.
 
 use bytes::Bytes;
-use proto::v1::TopicKind;
+pub use proto::v1::TopicKind as Kind;
 use topology::{Slot, notifications::announces_events, slot_of};
 
-/// The kind of a topic. Patterns match channels but not shard channels. Prefixes are key prefixes, for CLIENT
-/// TRACKING BCAST.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    Channel,
-    Pattern,
-    Shard,
-    Prefix,
-}
-
-impl Kind {
-    pub fn to_proto(self) -> TopicKind {
-        match self {
-            Self::Channel => TopicKind::Channel,
-            Self::Pattern => TopicKind::Pattern,
-            Self::Shard => TopicKind::Shard,
-            Self::Prefix => TopicKind::Prefix,
-        }
-    }
-
-    /// Returns the first element of the push message that subscribers of this kind receive.
-    pub fn message(self) -> &'static str {
-        match self {
-            Self::Channel => "message",
-            Self::Pattern => "pmessage",
-            Self::Shard => "smessage",
-            // Not used for delivery: client tracking builds its invalidation messages itself.
-            Self::Prefix => "invalidate",
-        }
+/// Returns the first element of the push message that subscribers of this kind receive.
+pub fn message_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Channel => "message",
+        Kind::Pattern => "pmessage",
+        Kind::Shard => "smessage",
+        // Not used for delivery: client tracking builds its invalidation messages itself.
+        Kind::Prefix => "invalidate",
     }
 }
 

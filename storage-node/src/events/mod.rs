@@ -36,7 +36,7 @@ pub use changed_keys::ChangedKeys;
 pub use keyspace::KeyspaceEvent;
 pub use outbox::Outbox;
 use subscriptions::Subscriptions;
-pub use subscriptions::{Full, Kind};
+pub use subscriptions::{Full, Kind, channel_kind};
 use topology::GroupId;
 pub use turns::{Deliver, Turns};
 
@@ -122,7 +122,7 @@ impl Hub {
             let Some(outbox) = state.streams.get(stream) else { continue };
             outbox.push(event::Event::Message(EventMessage {
                 group: group.0,
-                kind: kind.to_proto().into(),
+                kind: kind.into(),
                 channel: channel.clone(),
                 payload: payload.clone(),
                 publisher: origin.publisher,
@@ -144,7 +144,7 @@ impl Hub {
         let mut turns = self.turns.lock();
         work(&mut turns, Instant::now(), &mut |group, turn, message| {
             let origin = Origin { publisher: turn.sequence, id: turn.number };
-            self.publish(group, Kind::of_channel(message.shard), message.channel, message.payload, origin);
+            self.publish(group, channel_kind(message.shard), message.channel, message.payload, origin);
         });
         turns.has_waiting()
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::v1::TopicKind;
+pub use proto::v1::TopicKind as Kind;
 use topology::GroupId;
 
 /// The maximum number of subscribed topics in one group. Subscriptions to further topics are refused.
@@ -20,41 +20,9 @@ const NAMES_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
 /// slow and blocks all other subscribers and publishers.
 const COMPARED_BYTES_MAX: usize = if cfg!(test) { 64 } else { 64 << 10 };
 
-/// The kind of topic that a client subscribes to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    Channel,
-    Pattern,
-    /// A channel of sharded pub/sub. Patterns do not match it.
-    Shard,
-    /// A key prefix of broadcast client tracking: subscribers are notified when a key with this prefix
-    /// changes.
-    Prefix,
-}
-
-impl Kind {
-    /// Returns the kind of a channel of SPUBLISH (`is_shard`) or PUBLISH.
-    pub fn of_channel(is_shard: bool) -> Self {
-        if is_shard { Self::Shard } else { Self::Channel }
-    }
-
-    pub fn from_proto(kind: TopicKind) -> Self {
-        match kind {
-            TopicKind::Channel => Self::Channel,
-            TopicKind::Pattern => Self::Pattern,
-            TopicKind::Shard => Self::Shard,
-            TopicKind::Prefix => Self::Prefix,
-        }
-    }
-
-    pub fn to_proto(self) -> TopicKind {
-        match self {
-            Self::Channel => TopicKind::Channel,
-            Self::Pattern => TopicKind::Pattern,
-            Self::Shard => TopicKind::Shard,
-            Self::Prefix => TopicKind::Prefix,
-        }
-    }
+/// Returns the kind of a channel of SPUBLISH (`is_shard`) or PUBLISH.
+pub fn channel_kind(is_shard: bool) -> Kind {
+    if is_shard { Kind::Shard } else { Kind::Channel }
 }
 
 /// The error for a subscription to a new topic when the group has reached its limit of topics.

@@ -25,9 +25,7 @@ enum Unfit {
 impl Unfit {
     fn allows(self, successor: &Member, health: &NodeHealth) -> bool {
         match self {
-            Self::Full | Self::Unreachable => {
-                health.has_room(successor.store) && health.was_reachable(successor.store)
-            }
+            Self::Full | Self::Unreachable => health.can_take_over(successor.store),
             Self::WrongTime => health.is_fit(successor.store),
         }
     }

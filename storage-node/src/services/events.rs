@@ -10,7 +10,7 @@ use std::{
 use proto::{
     OwnCluster,
     v1::{
-        EventAnswer, EventItem, EventReply, EventRequest, EventTold, Publication, Refusal, TopicKind, event,
+        EventAnswer, EventItem, EventReply, EventRequest, EventTold, Publication, Refusal, event,
         event_item::Action, event_question::About, events_server::Events,
     },
 };
@@ -131,7 +131,7 @@ impl EventsHandler {
             self.refused.insert(group, attempt);
             return Err(refused);
         }
-        let kind = Kind::from_proto(item.kind());
+        let kind = item.kind();
         match item.action {
             Some(Action::Subscribers(count)) => {
                 let subscribed = self.hub.subscribe(self.number, GroupId(group), kind, &item.name, count);
@@ -184,10 +184,10 @@ impl EventsHandler {
 fn is_routed_by_slot(item: &EventItem) -> bool {
     match (item.kind(), &item.action) {
         (_, Some(Action::Question(question))) => question.about() == About::Subscribers,
-        (TopicKind::Pattern | TopicKind::Prefix, _) => false,
-        (TopicKind::Channel, Some(Action::Subscribers(_))) => !notifications::announces_events(&item.name),
+        (Kind::Pattern | Kind::Prefix, _) => false,
+        (Kind::Channel, Some(Action::Subscribers(_))) => !notifications::announces_events(&item.name),
         // Unsubscribing is allowed even after the group has given the slot away.
-        (TopicKind::Channel | TopicKind::Shard, _) => item.action != Some(Action::Subscribers(0)),
+        (Kind::Channel | Kind::Shard, _) => item.action != Some(Action::Subscribers(0)),
     }
 }
 

@@ -75,6 +75,11 @@ impl NodeHealth {
         known.last_frames.get(&store).is_none_or(|last| !last.disk_full || now - last.at > FRAME_KEPT_MS)
     }
 
+    /// Returns true if `store` has room and takes connections, so that a leader without either may hand over to it.
+    pub fn can_take_over(&self, store: u64) -> bool {
+        self.has_room(store) && self.was_reachable(store)
+    }
+
     /// Returns true if a frame of `store` has arrived within the duration `within`.
     pub fn has_heard(&self, store: u64, within: Duration) -> bool {
         let (now, known) = (self.monotonic_ms(), self.0.known.lock());
@@ -120,7 +125,7 @@ impl NodeHealth {
 
     /// Returns true if nothing that is known of `store` would make it give up a leadership.
     pub fn is_fit(&self, store: u64) -> bool {
-        self.has_room(store) && self.has_right_time(store) && self.was_reachable(store)
+        self.can_take_over(store) && self.has_right_time(store)
     }
 
     fn monotonic_ms(&self) -> i64 {

@@ -170,13 +170,6 @@ impl<S: Recipient> BatchRouter<S> {
         &self.routes
     }
 
-    /// Returns the group that serves `slot`, and the store that is presumed to lead it.
-    pub fn leader_of(&self, slot: Slot) -> Option<(GroupId, StoreId)> {
-        let index = self.routes.index_of(slot)?;
-        let queue = &self.queues[self.by_route[index]];
-        Some((queue.group, queue.target()?))
-    }
-
     /// Queues a command for its group. If it fails immediately, its error is added to the effects.
     pub fn submit(&mut self, now_ms: u64, command: &Outgoing<'_>, sink: S) {
         if self.queued_bytes >= self.limits.queued_bytes_max {
@@ -254,10 +247,9 @@ impl<S: Recipient> BatchRouter<S> {
         }
     }
 
-    /// Returns true if the group that serves `slot` recently reported a running script.
-    pub fn runs_script(&self, now_ms: u64, slot: Slot) -> bool {
-        let index = self.routes.index_of(slot);
-        index.is_some_and(|index| self.queues[self.by_route[index]].activity.runs_script(now_ms))
+    /// Returns true if `group` recently reported a running script.
+    pub fn runs_script(&self, now_ms: u64, group: GroupId) -> bool {
+        self.by_group.get(&group).is_some_and(|&at| self.queues[at].activity.runs_script(now_ms))
     }
 
     /// Returns the store that is presumed to lead `group`.

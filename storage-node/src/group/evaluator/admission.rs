@@ -3,6 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use proto::v1::{Batch, BatchReply, Refusal};
+use raft_rocks::Member;
 
 use super::Evaluator;
 use crate::group::{execution::disk_bytes, queues::Incoming, store::state::GroupState};
@@ -88,11 +89,8 @@ impl Evaluator {
         if node.disk_space.bytes() > needed || node.disk_space.note_shortage(needed) >= HAND_OVER_WAIT {
             return false;
         }
-        let metrics = raft_rocks::metrics(&self.raft);
-        let members = metrics.membership_config.membership();
-        raft_rocks::answering(&metrics, self.shared.settings.lease).any(|id| {
-            let has_room = members.get_node(&id).is_some_and(|member| node.health.has_room(member.store));
-            id != metrics.id && has_room && members.voter_ids().any(|voter| voter == id)
-        })
+        let may_lead = |member: &Member| node.health.can_take_over(member.store);
+        raft_rocks::successor(&raft_rocks::metrics(&self.raft), self.shared.settings.lease, may_lead)
+            .is_some()
     }
 }

@@ -12,7 +12,7 @@ use resp::Reply;
 use topology::{GroupId, slot_of};
 
 use super::Execution;
-use crate::events::{Announcement, Kind};
+use crate::events::{Announcement, channel_kind};
 
 /// The turn of the last message for each group's channels, within one leadership.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Execution<'_> {
     /// Publishes the message of a PUBLISH in a transaction, and returns the reply that
     /// [`commands::wire::SHARD_CHANNEL`] describes.
     pub(super) fn publish_for_transaction(&mut self, message: Publication) -> Reply {
-        let kind = Kind::of_channel(message.shard);
+        let kind = channel_kind(message.shard);
         let receivers = self.shared.node.events.receivers(self.shared.group, kind, &message.channel);
         match self.publish(message).map(|message| message.turn) {
             None => Reply::Int(receivers.cast_signed()),

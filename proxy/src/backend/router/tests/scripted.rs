@@ -82,10 +82,10 @@ fn chunks(batch: &Batch, lengths: &[usize]) -> Vec<BatchReply> {
 #[test]
 fn a_script_report_is_valid_for_the_grace_period() {
     let mut router = router();
-    let slot = Slot::new(1).expect("valid");
-    assert!(!router.runs_script(0, slot));
-    router.script_running(5, GroupId(7));
-    assert!(router.runs_script(SCRIPT_GRACE_MS, slot) && !router.runs_script(5 + SCRIPT_GRACE_MS, slot));
+    let group = GroupId(7);
+    assert!(!router.runs_script(0, group));
+    router.script_running(5, group);
+    assert!(router.runs_script(SCRIPT_GRACE_MS, group) && !router.runs_script(5 + SCRIPT_GRACE_MS, group));
 }
 
 #[test]

@@ -37,7 +37,7 @@ use self::{
 };
 use super::{Execution, Executor, Interrupted, Step, messages::message};
 use crate::{
-    events::{Hub, Kind},
+    events::{Hub, channel_kind},
     group::{
         assignment::MetaLink,
         view::{self, Scope, View},
@@ -381,7 +381,7 @@ impl ActiveScript {
         let side_effects = RefCell::new(&mut self.side_effects);
         let mut publish = |shard: bool, channel: &[u8], payload: &[u8]| {
             let kept = side_effects.borrow_mut().publish(message(shard, channel, payload));
-            kept.then(|| env.hub.receivers(env.group, Kind::of_channel(shard), channel))
+            kept.then(|| env.hub.receivers(env.group, channel_kind(shard), channel))
         };
         let note_read = |key: &[u8]| {
             if let Some(reads) = reads {
