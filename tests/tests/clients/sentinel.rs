@@ -42,10 +42,15 @@ async fn sentinel_clients_outlive_each_machine() {
     let mut left = HOSTS.to_vec();
     while !left.is_empty() {
         applications.pause_jobs().await;
-        let master = named_master(&hosts).await;
+        let master = named_master(&hosts, None).await;
         let victim = left.remove(left.iter().position(|&host| host == master).unwrap_or(0));
         eprintln!("host {victim} dies while host {master} is the master");
         hosts.kill(victim);
+        // After the first death, a worker may have connections to several servers. It can then take a job on one
+        // and lose it by an error on another, so only the first failover has jobs enqueued in its middle.
+        if left.len() < HOSTS.len() - 1 {
+            named_master(&hosts, Some(victim)).await;
+        }
         applications.resume_jobs();
         if victim == 1 {
             run_examples(&hosts).await;
@@ -89,17 +94,18 @@ async fn wait_until_back(hosts: &Hosts, host: u8) {
     eprintln!("host {host} is up");
 }
 
-/// Returns the host that all Sentinels name as the master.
-async fn named_master(hosts: &Hosts) -> u8 {
+/// Returns the host that the Sentinels of all hosts but `dead` name as the master, which is not `dead`.
+async fn named_master(hosts: &Hosts, dead: Option<u8>) -> u8 {
+    let live = || HOSTS.into_iter().filter(|&host| Some(host) != dead);
     wait::until("the Sentinels agree", TIMEOUT, async || {
         let mut named = Vec::new();
-        for host in HOSTS {
+        for host in live() {
             let mut connection = Connection::open(&sentinel(hosts, host)).await?;
             let reply = connection.run("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").await?;
             let Value::Array(address) = reply else { anyhow::bail!("host {host} names {reply}") };
             named.push(format!("{}:{}", address[0].text(), address[1].text()));
         }
-        let master = HOSTS.into_iter().find(|&host| named.iter().all(|name| *name == hosts.plain(host)));
+        let master = live().find(|&host| named.iter().all(|name| *name == hosts.plain(host)));
         master.ok_or_else(|| anyhow::anyhow!("they name {named:?}"))
     })
     .await
@@ -124,7 +130,7 @@ async fn stop_the_master_in_order(hosts: &mut Hosts) {
     let mut command = program::command("python");
     command.arg(program::path("python", "redis_py_orderly_stop.py"));
     command.args(HOSTS.map(|host| hosts.address(host))).stdin(Stdio::piped());
-    let master = named_master(hosts).await;
+    let master = named_master(hosts, None).await;
     let client = ready("redis_py_orderly_stop", launch(command)).await;
     hosts.stop(master).await;
     let output = timeout(TIMEOUT, client.end()).await.unwrap();
