@@ -122,7 +122,6 @@ fn notify(kv: &mut dyn WriteView, entry: &ExpiryKey, event: Event) {
 
 /// Deletes a head record and takes it out of the key counts.
 pub(crate) fn remove_head(kv: &mut dyn KvMut, head: &Bytes, db: u8, record: &Record) {
-    crate::displaced::remove(kv, record);
     kv.delete(head.clone());
     let slot = key::slot_of_head(head);
     kv.add_key_count(slot, db, -1);

@@ -113,14 +113,6 @@ pub struct Vm {
     loading: Option<LibraryGlobals>,
     /// The Lua coroutine of the last completed run, kept for reuse.
     spare_thread: Cell<Option<Thread>>,
-    names: Names,
-}
-
-/// The table keys that every run sets, as Lua strings.
-struct Names {
-    keys: mlua::String,
-    argv: mlua::String,
-    dispatch: mlua::String,
 }
 
 /// The two sets of globals between which a function VM switches: one for loading libraries, one for calling
@@ -190,8 +182,7 @@ impl Vm {
     fn set_globals(&self, keys: Value, args: Value) -> Result<()> {
         let globals = &self.environment;
         globals.set_readonly(false);
-        let result =
-            globals.raw_set(&self.names.keys, keys).and_then(|()| globals.raw_set(&self.names.argv, args));
+        let result = globals.raw_set("KEYS", keys).and_then(|()| globals.raw_set("ARGV", args));
         globals.set_readonly(true);
         globals.set_safeenv(true);
         result
@@ -251,9 +242,9 @@ impl Vm {
                 let args = args.into_vec();
                 api::settle(lua, api::dispatch(lua, state, host, settings, &args))
             })?;
-            self.bridge.raw_set(&self.names.dispatch, dispatch)?;
+            self.bridge.raw_set("dispatch", dispatch)?;
             let results = work();
-            self.bridge.raw_set(&self.names.dispatch, Value::Nil)?;
+            self.bridge.raw_set("dispatch", Value::Nil)?;
             results
         })
     }
@@ -398,11 +389,6 @@ impl<'a> Builder<'a> {
             environment,
             loading,
             spare_thread: Cell::default(),
-            names: Names {
-                keys: self.lua.create_string("KEYS")?,
-                argv: self.lua.create_string("ARGV")?,
-                dispatch: self.lua.create_string("dispatch")?,
-            },
         })
     }
 

@@ -40,10 +40,6 @@ pub enum Feature {
     SlotSizes,
     /// Commands may have a second byte of flags, and outcomes that are not replies have tags.
     WideFlags,
-    /// Long strings and JSON documents are stored in parts.
-    ValueParts,
-    /// A renamed value may keep its parts in another slot or database than its head record.
-    DisplacedParts,
 }
 
 impl Feature {
@@ -53,7 +49,7 @@ impl Feature {
             Self::AnnouncedSlots | Self::CountsBySlot => 1,
             Self::StoreLifeCycle | Self::SettingTime | Self::CheckedHeader => 2,
             Self::Backups => 3,
-            Self::Settings | Self::SlotSizes | Self::WideFlags | Self::ValueParts | Self::DisplacedParts => 4,
+            Self::Settings | Self::SlotSizes | Self::WideFlags => 4,
         })
     }
 }

@@ -21,7 +21,6 @@ use daemon::env::BoxIo;
 use resp::{Protocol, Reply, encode};
 use tokio::io::AsyncWrite;
 
-use super::window::Window;
 use crate::{stats::slowlog::SavedArgs, worker::Call};
 
 /// The capacity in bytes up to which an empty output buffer stays allocated.
@@ -83,7 +82,6 @@ pub struct Output {
     /// The number of bytes in `queue` and `messages`.
     held: usize,
     socket: Socket,
-    window: Window,
     /// True if a flush has been requested and has not happened yet.
     flush_requested: bool,
     /// True if the connection's task must be woken for every reply, even one that leaves nothing to write.
@@ -94,16 +92,6 @@ impl Output {
     /// Returns the length of the reply queue: the oldest unanswered command and all commands after it.
     pub fn queue_len(&self) -> usize {
         self.queue.len()
-    }
-
-    /// Returns true if the replies that are under way may take enough memory already.
-    pub fn is_window_full(&self) -> bool {
-        self.window.is_full(self.queue.len())
-    }
-
-    /// Returns true if the socket took no more bytes at the last write.
-    pub fn is_socket_full(&self) -> bool {
-        self.socket == Socket::Full
     }
 
     /// Returns the token of the oldest unanswered command, or the next token if there is none.
@@ -220,7 +208,6 @@ impl Output {
         let pending = self.pending(token)?;
         let completed = Completed { call: pending.call, args: pending.args.take() };
         let bytes = if pending.silent { Bytes::new() } else { bytes };
-        self.window.record(bytes.len());
         if token > self.first {
             self.held += bytes.len();
             self.queue[(token - self.first) as usize] = Entry::Ready(bytes);

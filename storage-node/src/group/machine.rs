@@ -312,8 +312,7 @@ impl StateMachine {
     async fn copy_database(&self) -> io::Result<Checkpoint> {
         let db = self.shared.state.lock().db().clone();
         let name = format!("{:016x}", self.shared.node.entropy.next_u64());
-        let engine = self.engine.clone();
-        self.blocking.run(move || db.checkpoint(&engine, &name)).await?
+        self.blocking.run(move || db.checkpoint(&name)).await?
     }
 
     /// Waits until no flush is running and returns the permit for the next one, or `None` if the last flush has

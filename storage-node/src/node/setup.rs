@@ -4,13 +4,13 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use daemon::{env::Env, grpc, memory};
+use daemon::{env::Env, grpc};
 use raft_rocks::{AdaptiveExecutor, LogOptions, LogStore, NodeHealth, Peers, Registry};
 
 use super::TestSwitches;
 use crate::{
     backup::Backups,
-    engine::{Engine, Fetcher},
+    engine::Engine,
     events::Hub,
     group::{Budget, ReplicaConfig, Worker},
     options::{Durability, Options},
@@ -48,21 +48,18 @@ impl NodeState {
         log: LogStore,
         switches: &TestSwitches,
     ) -> anyhow::Result<ReplicaConfig> {
-        let memory = memory::Budget::of_process();
-        let cache_bytes = options.block_cache_bytes.unwrap_or(memory.block_cache);
-        let memtable_bytes = options.memtable_bytes.unwrap_or(memory.memtable);
-        tracing::debug!(budget_bytes = memory.total, cache_bytes, "shares out the memory");
-        let engine =
-            Engine::new(options.data_dir.join(GROUPS), cache_bytes, memtable_bytes, &options.compression)
-                .map(|engine| engine.with_memtables_within(memory.memtables));
+        let engine = Engine::new(
+            options.data_dir.join(GROUPS),
+            options.block_cache_bytes,
+            options.memtable_bytes,
+            &options.compression,
+        );
         let registry = self.registry.clone();
         let peers =
             Peers::new(Arc::new(grpc::dialer(env, daemon::tls::Role::Storage)), registry.cluster().clone());
         let slack = if switches.faults.old_leases { Duration::MAX } else { options.slack() };
         Ok(ReplicaConfig {
-            delta: Budget::new(options.delta_bytes.unwrap_or(memory.delta)),
-            scan_cache: Budget::new(memory.scan_cache),
-            fetcher: Fetcher::default(),
+            delta: Budget::new(options.delta_bytes),
             options,
             env: env.clone(),
             engine: engine.context("cannot open the groups")?,

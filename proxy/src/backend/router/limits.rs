@@ -2,8 +2,6 @@
 
 use std::sync::{Arc, atomic::AtomicI64};
 
-use daemon::memory::Budget;
-
 /// The limits on the size, number and age of the commands and batches that one worker queues.
 #[derive(Debug, Clone)]
 pub struct Limits {
@@ -30,14 +28,13 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        let queue_bytes = Budget::of_process().queue;
         Self {
             write_batches_in_flight_max: 64,
-            read_batches_in_flight_max: 32,
+            read_batches_in_flight_max: 4,
             batch_bytes_max: 1 << 20,
             message_bytes_max: 4 << 20,
-            queued_bytes_congested: (queue_bytes / 4).min(64 << 20),
-            queued_bytes_max: queue_bytes.min(256 << 20),
+            queued_bytes_congested: 64 << 20,
+            queued_bytes_max: 256 << 20,
             deadline_ms: 10_000,
             late_us: Arc::new(AtomicI64::new(-1)),
         }

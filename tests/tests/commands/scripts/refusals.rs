@@ -86,24 +86,19 @@ async fn a_script_or_transaction_that_is_refused_halfway_leaves_nothing() {
     })
     .await;
     let mut client = cluster.connect().await;
-    play(&mut client, "RPUSH from a b c => 3\nSETRANGE large 9999999 x => 10000000\nSETRANGE sparse 99999999 x => 100000000").await;
+    play(&mut client, "RPUSH from a b c => 3\nSETRANGE large 9999999 x => 10000000").await;
     let mut jobs = Jobs::on(&cluster).await;
     let too_much = "-ERR too much would be written";
     for (code, error) in [
-        ("redis.call('BITOP', 'NOT', 'to', 'sparse')", too_much),
-        ("redis.pcall('BITOP', 'NOT', 'to', 'sparse') return 1", too_much),
+        ("redis.call('SETRANGE', 'to', 100000000, job)", too_much),
+        ("redis.pcall('SETRANGE', 'to', 100000000, job) return 1", too_much),
         ("return string.rep(job, 1e9)", "-ERR not enough memory"),
         ("pcall(string.rep, job, 1e9) return 1", "-ERR not enough memory"),
         ("while true do end", "-ERR Script stopped: it ran for too long"),
     ] {
         jobs.script_is_undone(code, error).await;
     }
-    jobs.transaction_is_undone(&["BITOP", "NOT", "to", "sparse"], too_much).await;
-    let refused = call(&mut client, &["GET", "sparse"]).await;
-    assert!(
-        refused.contains("may use 33554432 bytes") && refused.contains("`command_memory_bytes`"),
-        "{refused}"
-    );
+    jobs.transaction_is_undone(&["SETRANGE", "to", "100000000", "x"], too_much).await;
 
     cluster.kill(STORAGE).unwrap();
     cluster.reconfigure(|config| config.option(Role::Storage, "disk_reserve_bytes", 1u64 << 60)).unwrap();

@@ -307,6 +307,7 @@ impl RankIndex {
         kv: &mut dyn Kv,
         advances: impl Fn(&[u8], u64) -> bool,
     ) -> Result<Vec<Step>, StoreError> {
+        self.cache_separators(kv)?;
         let mut path = Vec::with_capacity(self.starts.len());
         let (mut key, mut rank) = (None::<KeyBuf>, 0);
         for (level, &start) in (1..).zip(&self.starts).collect::<Vec<_>>().into_iter().rev() {
@@ -334,6 +335,7 @@ impl RankIndex {
 
     /// Returns the last separator before `key` on each level, using one backward seek for each level.
     fn last_before(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<Vec<Separator>, StoreError> {
+        self.cache_separators(kv)?;
         let last = |(level, &start)| {
             let mut found = Ok(Separator { key: None, weight: start });
             kv.scan_back(&self.stored(level, &[]), &self.stored(level, key), &mut |stored, weight| {
@@ -355,6 +357,15 @@ impl RankIndex {
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(rank)
+    }
+
+    /// Hints to the store that the separators are worth caching: they are few, and every index change scans
+    /// some.
+    fn cache_separators(&self, kv: &mut dyn Kv) -> Result<(), StoreError> {
+        if self.starts.is_empty() {
+            return Ok(());
+        }
+        kv.expect_scans(&self.stored(ENTRIES + 1, &[]), &self.stored(LEVELS_MAX as u8 + 1, &[]))
     }
 
     /// Visits the pairs of one skip list level with `from <= key < to`; without `to`, up to the end of the
