@@ -31,7 +31,7 @@ use std::{collections::HashMap, sync::Arc};
 use bytes::Bytes;
 use commands::Random;
 use proto::v1::{Aside, Batch, DeniedCall, LeaderHint};
-use topology::{GroupId, Slot, StoreId};
+use topology::{GroupId, StoreId};
 
 pub use self::limits::Limits;
 use self::{
