@@ -144,6 +144,10 @@ daemon::server_options! {
         /// Maximum number of unsent reply bytes per client. A client that exceeds it is closed.
         #[advanced]
         pub output_buffer_bytes: usize = 1 << 30,
+        /// Maximum number of bytes of unfinished requests and unread replies of all clients together. Beyond it, the
+        /// clients that hold the most are closed. Unset: a quarter of the memory budget.
+        #[advanced]
+        pub clients_memory_bytes: Option<usize> = None,
         /// Maximum number of commands in flight per client. Further commands stay unread until replies
         /// arrive.
         #[advanced]

@@ -60,15 +60,16 @@ daemon::server_options! {
         /// use the same value on all storage nodes, and change it node by node in steps of at most a quarter.
         #[advanced]
         pub election_max_ms: u64 = ELECTION_MAX_MS,
-        /// Size of the RocksDB block cache that all groups share, bytes.
-        pub block_cache_bytes: usize = 256 << 20,
+        /// Size of the RocksDB block cache that all groups share, bytes. Unset: a fifth of the memory budget.
+        pub block_cache_bytes: Option<usize> = None,
         /// Memory in which all groups together buffer changes before writing them to RocksDB, bytes. The most
-        /// recently written changes stay there as a read cache.
+        /// recently written changes stay there as a read cache. Unset: 128 MiB, or less within a small
+        /// memory budget.
         #[advanced]
-        pub delta_bytes: usize = 128 << 20,
-        /// RocksDB memtable size per group, bytes.
+        pub delta_bytes: Option<usize> = None,
+        /// RocksDB memtable size per group, bytes. Unset: 32 MiB, or less within a small memory budget.
         #[advanced]
-        pub memtable_bytes: usize = 32 << 20,
+        pub memtable_bytes: Option<usize> = None,
         /// Amount of log that one group writes before its state is flushed so that its log can be purged,
         /// bytes. The log of all groups together may grow to eight times this size.
         #[advanced]
@@ -89,7 +90,7 @@ daemon::server_options! {
         #[advanced]
         pub script_limit_ms: u64 = 60_000,
         /// Most memory that one command may use, bytes; a command that needs more is refused. 0 means a
-        /// quarter of the machine's memory, or of the limit of the node's container or systemd unit.
+        /// quarter of the memory budget.
         #[advanced]
         pub command_memory_bytes: usize = 0,
         /// Free disk space below which writes are refused, bytes. Data that is not flushed yet counts as used

@@ -2,6 +2,7 @@
 
 import argparse
 import contextlib
+import io
 import signal
 import socket
 import subprocess
@@ -35,7 +36,7 @@ class Client:
     def __init__(self, address: Address) -> None:
         self.socket = socket.create_connection(address, TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.replies = self.socket.makefile("rb", 1 << 16)
+        self.replies = io.BufferedReader(socket.SocketIO(self.socket, "rb"), 1 << 16)
 
     def close(self) -> None:
         self.replies.close()

@@ -338,6 +338,12 @@ impl Health {
         reports.filter(is_behind).map(|report| report.replica).collect()
     }
 
+    /// Returns true if a leader has no recent answer from a replica whose node is up.
+    pub fn has_unreached(&self) -> bool {
+        let reports = || self.stores.values().filter(|store| store.is_up()).flat_map(|store| &store.replicas);
+        reports().flat_map(|leader| &leader.unreached).any(|&id| reports().any(|report| report.replica == id))
+    }
+
     /// Returns the groups whose leaders report an unfinished restore, in ascending order.
     pub fn loading(&self) -> Vec<GroupId> {
         let groups: BTreeSet<_> =

@@ -80,6 +80,8 @@ pub enum CommandError {
     Specific(&'static str),
     /// The command's writes or reply would not fit into one log entry or one message.
     TooMuchAtOnce,
+    /// The command needs more memory than this many bytes.
+    OverMemoryLimit(u64),
     /// The databases of SWAPDB hold too much data to be swapped in one log entry.
     TooMuchToSwap,
     /// The disk of the group's leader is nearly full.
@@ -248,6 +250,7 @@ impl CommandError {
                 | Self::Loading
                 | Self::Store(_)
                 | Self::TooMuchAtOnce
+                | Self::OverMemoryLimit(_)
                 | Self::TooMuchToSwap
                 | Self::Payload(RdbError::TooLarge)
                 | Self::Json(TooDeep | TooLarge | TooMuchMemory | TooMuchWork)
@@ -286,6 +289,12 @@ impl CommandError {
             Self::NotBetween(least, most) => {
                 let text = format!("ERR value is out of range, value must between {least} and {most}");
                 return Cow::Owned(text.into_bytes());
+            }
+            Self::OverMemoryLimit(bytes) => {
+                let limit = format!(
+                    ": a command may use {bytes} bytes, so do less at once or raise `command_memory_bytes`"
+                );
+                return one_line([&Self::TooMuchAtOnce.text(), limit.as_bytes(), b""]);
             }
             Self::Function(error) => return error.text(),
             Self::Sort(error) => error.text(),

@@ -19,8 +19,8 @@ pub mod string;
 
 use bytes::Bytes;
 use datatypes::{
-    Edit, Elements, Entry, Keyspace, ReadView, Reader, Record, Type, WriteView, collection::ListpackLimits,
-    event,
+    Edit, Elements, Entry, Keyspace, ReadView, Reader, Record, Text, TextEdit, Type, WriteView,
+    collection::ListpackLimits, event,
 };
 use resp::Reply;
 
@@ -92,10 +92,35 @@ fn expect_string(record: Option<&Record>) -> Result<Option<&Record>, CommandErro
     }
 }
 
-/// Returns the string in `record`: `None` for a missing key, and WRONGTYPE for a value of another type.
-fn string_bytes(record: Option<Record>) -> Result<Option<Bytes>, CommandError> {
+/// Opens the string at `key`: `None` for a missing key, and WRONGTYPE for a value of another type.
+#[inline]
+fn string_at(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Text>, CommandError> {
+    let record = reader(kv, cx).lookup(key)?;
     expect_string(record.as_ref())?;
-    Ok(record.map(|record| record.payload))
+    Ok(record.map(|record| Text::of(record, cx.db, key)).transpose()?)
+}
+
+/// Returns the whole string at `key`, like [`string_at`].
+#[inline]
+fn string_bytes(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Bytes>, CommandError> {
+    Ok(string_at(kv, key, cx)?.map(|text| text.all(kv)).transpose()?)
+}
+
+/// Returns the whole string at the entry's key: `None` for a missing key, and WRONGTYPE for another type.
+fn old_string(keyspace: &mut Keyspace<'_>, entry: &Entry) -> Result<Option<Bytes>, CommandError> {
+    expect_string(entry.live())?;
+    Ok(keyspace.string(entry)?)
+}
+
+/// Opens the string at `key` for editing, or an empty one if the key is missing; fails with WRONGTYPE for another
+/// type.
+fn edit_string<'a, 'kv>(
+    keyspace: &'a mut Keyspace<'kv>,
+    key: &[u8],
+) -> Result<TextEdit<'a, 'kv>, CommandError> {
+    let entry = keyspace.entry(key)?;
+    expect_string(entry.live())?;
+    Ok(keyspace.edit_string(entry)?)
 }
 
 fn bulk_or_null(bytes: Option<Bytes>) -> Reply {

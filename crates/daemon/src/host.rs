@@ -142,11 +142,17 @@ impl TcpListener {
     }
 }
 
+/// The unsent bytes at which the kernel takes no more for an accepted connection. By default it would take megabytes
+/// for each peer that does not read, and they count towards the memory limit of a container.
+pub const UNSENT_BYTES_MAX: usize = 128 << 10;
+
 impl Listener for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let (stream, peer) = self.socket.accept().await?;
             stream.set_nodelay(true)?;
+            #[cfg(target_os = "linux")]
+            SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX as u32)?;
             if let Some(keepalive) = self.keepalive() {
                 SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
             }

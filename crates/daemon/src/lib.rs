@@ -15,6 +15,7 @@ mod host;
 pub mod http;
 pub mod local;
 pub mod logging;
+pub mod memory;
 pub mod meta_client;
 pub mod process;
 pub mod reminder;
@@ -22,3 +23,5 @@ pub mod security;
 pub mod service;
 pub mod tls;
 pub mod unix_socket;
+
+pub use host::UNSENT_BYTES_MAX;

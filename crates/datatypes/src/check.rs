@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::displaced::Displaced;
 use crate::mem::MemKv;
 use crate::record::Record;
 use crate::{database, key};
@@ -15,6 +16,7 @@ type Collection = (u16, u8, u64);
 pub fn check_invariants(kv: &MemKv) {
     let mut counts: BTreeMap<(u8, u16), u64> = BTreeMap::new();
     let (mut indexed, mut expiring) = (Vec::new(), Vec::new());
+    let (mut listed, mut displaced) = (Vec::new(), Vec::new());
     let mut named: BTreeMap<Collection, u64> = BTreeMap::new();
     let mut stored_parts: BTreeMap<Collection, u64> = BTreeMap::new();
     for (stored, value) in kv.pairs() {
@@ -27,16 +29,22 @@ pub fn check_invariants(kv: &MemKv) {
             expiring.extend(record.next_expiry().map(|when| key::expiry(when, stored)));
             let parts = record.kind.implementation().check(kv, stored, &record);
             if let Some(id) = record.collection_id() {
-                let other = named.insert((head.slot.number(), head.db, id), parts);
+                let [high, low, db] = record.place_of_parts(stored);
+                let other = named.insert((u16::from_be_bytes([high, low]), db, id), parts);
+                displaced.extend(record.place.map(|place| (key::parts(&place, id).from, stored.clone())));
                 assert!(other.is_none(), "two keys share one collection id");
             }
         } else if let Some(part) = key::parse_part(stored) {
             *stored_parts.entry((part.slot.number(), part.db, part.id)).or_default() += 1;
+        } else if let Some(Displaced { parts, head }) = Displaced::parse(stored, value) {
+            listed.push((parts.from, head));
         } else {
             assert!(key::parse_expiry(stored).is_some(), "a stray key {stored:?}");
             indexed.push(stored.clone());
         }
     }
+    displaced.sort();
+    assert_eq!(listed, displaced, "the list of displaced values");
     expiring.sort();
     assert_eq!(indexed, expiring);
     assert_eq!(stored_parts, named, "the stored parts differ from those that the head records declare");

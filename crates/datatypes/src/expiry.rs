@@ -122,6 +122,7 @@ fn notify(kv: &mut dyn WriteView, entry: &ExpiryKey, event: Event) {
 
 /// Deletes a head record and takes it out of the key counts.
 pub(crate) fn remove_head(kv: &mut dyn KvMut, head: &Bytes, db: u8, record: &Record) {
+    crate::displaced::remove(kv, record);
     kv.delete(head.clone());
     let slot = key::slot_of_head(head);
     kv.add_key_count(slot, db, -1);
@@ -170,6 +171,7 @@ mod tests {
     #[test]
     fn long_values_shorten_an_expiry_round() {
         let mut kv = MemKv::default();
+        kv.format = Some(topology::Format(3));
         for n in 0..10 {
             let mut keyspace = Keyspace::new(&mut kv, 0, 1000, 1);
             let entry = keyspace.entry(&[n]).unwrap();

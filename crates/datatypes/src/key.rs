@@ -8,7 +8,7 @@
 //!
 //! Each slot is one contiguous range of keys. So are the head records of one database in a slot, and the
 //! parts of one large collection. Parts are stored under a collection id and not under the user key, so that
-//! RENAME moves only the head record; see [`crate::layout`].
+//! RENAME moves only the head record; see [`crate::layout`] and [`crate::displaced`].
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -46,6 +46,8 @@ pub enum System {
     Restore = 7,
     /// `FF 08 …`: the pages of the sizes of slots.
     SlotSizes = 8,
+    /// `FF 09 prefix-of-parts`: the store key of the head record of [displaced](crate::displaced) parts.
+    Displaced = 9,
 }
 
 impl System {
@@ -67,11 +69,14 @@ impl System {
 }
 
 /// A half-open range of store keys: `from <= key < to`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Range<const N: usize> {
     pub from: [u8; N],
     pub to: [u8; N],
 }
+
+/// The store keys of all parts of one large value.
+pub type Parts = Range<PART_PREFIX>;
 
 /// Returns the store key of the head record of `key` in a stack buffer, for a lookup.
 #[inline]
@@ -160,9 +165,12 @@ pub fn slot_of_stored(stored: &[u8]) -> Option<Slot> {
     Slot::new(u16::from_be_bytes(*stored.first_chunk()?))
 }
 
-/// Returns the prefix of a head record's store key that encodes the slot and the database.
-pub fn place(head: &[u8]) -> &[u8] {
-    &head[..HEAD_PREFIX - 1]
+/// The first bytes of a store key, which encode the slot and the database.
+pub type Place = [u8; HEAD_PREFIX - 1];
+
+/// Returns the place of a head record or part.
+pub fn place(stored: &[u8]) -> Place {
+    [stored[0], stored[1], stored[2]]
 }
 
 /// Returns the store key of a head record or part with its database number replaced by `db`.
@@ -175,10 +183,10 @@ pub fn in_database(stored: &[u8], db: u8) -> Bytes {
 }
 
 /// Returns the range of store keys that contains all parts of collection `id` in the slot and database of
-/// `head`.
-pub fn parts(head: &[u8], id: u64) -> Range<PART_PREFIX> {
+/// `head`, which is a store key or a [`Place`].
+pub fn parts(head: &[u8], id: u64) -> Parts {
     let mut from = [0; PART_PREFIX];
-    from[..HEAD_PREFIX].copy_from_slice(&head[..HEAD_PREFIX]);
+    from[..HEAD_PREFIX - 1].copy_from_slice(&place(head));
     from[HEAD_PREFIX - 1] = KIND_PART;
     from[HEAD_PREFIX..].copy_from_slice(&id.to_be_bytes());
     let mut to = from;

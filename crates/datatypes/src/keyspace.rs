@@ -8,24 +8,25 @@
 //! - Each head record that expires, or has a field that expires, has exactly one entry in the expiry index,
 //!   at the time [`Record::next_expiry`].
 //! - Each index entry points to such a record, or is a leftover from a large [flush](crate::slots::flush).
-//! - Each part belongs to the one head record in its slot and database that carries its collection id, and
-//!   that record contains the number of elements.
+//! - Each part belongs to the one head record that names its slot, database and collection id, and that record
+//!   contains the number of elements. A record that names another place than its own is [listed](crate::displaced).
 
 use bytes::Bytes;
+use topology::Feature;
 
-use crate::database;
 use crate::event::{self, Event};
-use crate::key;
+use crate::key::{self, Parts};
 use crate::kv::StoreError;
 use crate::layout::{Large, all_fields_expired, drop_parts};
 use crate::random::Random;
-use crate::record::{self, Record};
+use crate::record::Record;
 use crate::view::{ReadView, Usage, WriteView};
+use crate::{database, displaced};
 
 /// Read-only access to the keys of one database, with expiry evaluated at a fixed time.
 pub struct Reader<'a> {
-    kv: &'a mut dyn ReadView,
-    db: u8,
+    pub(crate) kv: &'a mut dyn ReadView,
+    pub(crate) db: u8,
     now_ms: u64,
 }
 
@@ -112,6 +113,11 @@ impl Entry {
         &self.head
     }
 
+    /// Returns the stored record, even if it has expired.
+    pub(crate) fn stored(&self) -> Option<&Record> {
+        self.stored.as_ref()
+    }
+
     /// Returns true if the stored record is that of the large collection `id`.
     pub(crate) fn is_of(&self, id: u64) -> bool {
         self.stored_id() == Some(id)
@@ -185,54 +191,54 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Stores `record` under the entry's key, replacing any old value. If the record has already expired,
-    /// deletes the key instead.
+    /// deletes the key instead. A record with the collection id of the stored one keeps the place of its parts.
     pub fn put(&mut self, entry: Entry, record: &Record) {
+        let same = entry.stored.as_ref().filter(|stored| stored.collection_id() == record.collection_id());
+        match same.and_then(|stored| stored.place) {
+            None => self.put_in_place(entry, record),
+            place => self.put_in_place(entry, &Record { place, ..record.clone() }),
+        }
+    }
+
+    /// Stores the record of a large value whose parts have changed, or only reports the change if the live record
+    /// is the same.
+    pub(crate) fn put_unless_same(&mut self, entry: Entry, record: &Record) {
+        if entry.live().is_some_and(|live| live.large && live.payload == record.payload) {
+            self.kv.signal_modified(&entry.head);
+        } else {
+            self.put(entry, record);
+        }
+    }
+
+    fn put_in_place(&mut self, entry: Entry, record: &Record) {
         let expiry = Expiry { key_ms: record.expiry_ms, next_ms: record.next_expiry() };
-        self.put_encoded(entry, record.encode(), expiry, record.collection_id());
-    }
-
-    /// Stores a string value from a borrowed slice under the entry's key, replacing any old value.
-    pub fn put_string(&mut self, entry: Entry, value: &[u8], expiry_ms: Option<u64>) {
-        self.put_encoded(entry, record::encode_string(value, expiry_ms), expiry_ms.into(), None);
-    }
-
-    /// Stores a string of `len` bytes that `fill` writes directly into a zeroed buffer, so that a large
-    /// edited string is not copied a second time.
-    pub fn put_edited(
-        &mut self,
-        entry: Entry,
-        expiry_ms: Option<u64>,
-        len: usize,
-        fill: impl FnOnce(&mut [u8]),
-    ) {
-        self.put_encoded(entry, record::encode_edited(expiry_ms, len, fill), expiry_ms.into(), None);
+        let parts = record.parts(&entry.head);
+        self.put_encoded(entry, record.encode(), expiry, parts);
     }
 
     /// Sets or removes the expiry time of a live key. A time in the past deletes the key.
-    pub fn set_expiry(&mut self, mut entry: Entry, expiry_ms: Option<u64>) {
-        let Some(mut record) = entry.stored.take_if(|_| entry.live) else { return };
-        let old_expiry = std::mem::replace(&mut record.expiry_ms, expiry_ms);
-        let (encoded, expiry) =
-            (record.encode(), Expiry { key_ms: expiry_ms, next_ms: record.next_expiry() });
-        record.expiry_ms = old_expiry;
-        let id = record.collection_id();
-        entry.stored = Some(record);
-        self.put_encoded(entry, encoded, expiry, id);
+    pub fn set_expiry(&mut self, entry: Entry, expiry_ms: Option<u64>) {
+        if let Some(record) = entry.live() {
+            let record = Record { expiry_ms, ..record.clone() };
+            self.put_in_place(entry, &record);
+        }
     }
 
-    /// Moves the value and expiry of the live key `source` to the key `target`, overwriting any value there.
-    ///
-    /// Within one slot and database this takes two writes, regardless of the size of the value.
+    /// Moves the value and expiry of the live key `source` to the key `target`, overwriting any value there. The
+    /// parts of a large value stay where they are, unless the store's format requires a copy.
     pub fn rename(&mut self, source: Entry, target: Entry) -> Result<(), StoreError> {
-        let Some(record) = source.live().cloned() else { return Ok(()) };
-        if !share_id_space(&source, &target) {
+        let Some(mut record) = source.live().cloned() else { return Ok(()) };
+        let place = record.place_of_parts(&source.head);
+        record.place = (record.large && place != key::place(&target.head)).then_some(place);
+        if record.place.is_some() && !self.kv.format().allows(Feature::DisplacedParts) {
             self.copy(&source, target)?;
             self.remove(source);
             return Ok(());
         }
         self.remove_head(source);
         self.notify_replaced(&target);
-        self.put(target, &record);
+        displaced::add(self.kv, &record, &target.head);
+        self.put_in_place(target, &record);
         Ok(())
     }
 
@@ -242,9 +248,9 @@ impl<'a> Keyspace<'a> {
         let copy = match Large::of(record, &source.head)? {
             None => record.clone(),
             Some(large) => {
-                let id = self.fresh_id(&target.head)?;
+                let id = self.fresh_id(&target)?;
                 let copy = large.copy_parts(self.kv, &target.head, id)?;
-                Record { payload: copy.payload(), ..record.clone() }
+                Record { payload: copy.payload(), place: None, ..record.clone() }
             }
         };
         self.notify_replaced(&target);
@@ -254,15 +260,16 @@ impl<'a> Keyspace<'a> {
 
     /// Deletes the key and all its parts, if the key is stored.
     pub fn remove(&mut self, entry: Entry) {
-        self.drop_parts_unless(&entry, None);
+        if let Some(record) = &entry.stored {
+            drop_parts(self.kv, &entry.head, record);
+        }
         self.remove_head(entry);
     }
 
     /// Deletes only the head record of a key whose parts are already deleted or now belong to another key.
     pub(crate) fn remove_head(&mut self, entry: Entry) {
-        if entry.stored.is_none() {
-            return;
-        }
+        let Some(record) = &entry.stored else { return };
+        displaced::remove(self.kv, record);
         self.notify_expired(&entry);
         self.reindex(&entry, None);
         self.count_expiring(&entry, false);
@@ -275,24 +282,29 @@ impl<'a> Keyspace<'a> {
         self.random.next_u64()
     }
 
-    /// Returns a random collection id under which nothing is stored in the slot and database of `head`.
-    pub(crate) fn fresh_id(&mut self, head: &[u8]) -> Result<u64, StoreError> {
+    /// Returns a random collection id under which nothing is stored in the slot and database of the entry's key.
+    pub(crate) fn fresh_id(&mut self, entry: &Entry) -> Result<u64, StoreError> {
         loop {
             let id = self.random.next_u64();
-            if Large::is_vacant(self.kv, head, id)? {
+            if !entry.is_of(id) && Large::is_vacant(self.kv, &entry.head, id)? {
                 return Ok(id);
             }
         }
     }
 
-    fn put_encoded(&mut self, entry: Entry, encoded: Bytes, expiry: Expiry, id: Option<u64>) {
+    /// Stores an encoded head record, whose value has the range `parts` if it is large.
+    pub(crate) fn put_encoded(&mut self, entry: Entry, encoded: Bytes, expiry: Expiry, parts: Option<Parts>) {
+        let stored_parts = entry.stored.as_ref().and_then(|stored| stored.parts(&entry.head));
         if expiry.key_ms.is_some_and(|when| when <= self.now_ms) {
-            if let Some(id) = id.filter(|_| entry.stored_id() != id) {
-                Large::drop_id(self.kv, &entry.head, id);
+            if let Some(parts) = parts.filter(|_| stored_parts != parts) {
+                self.kv.delete_range(Bytes::copy_from_slice(&parts.from), Bytes::copy_from_slice(&parts.to));
             }
             return self.remove(entry);
         }
-        self.drop_parts_unless(&entry, id);
+        if let Some(replaced) = entry.stored.as_ref().filter(|_| stored_parts != parts) {
+            drop_parts(self.kv, &entry.head, replaced);
+            displaced::remove(self.kv, replaced);
+        }
         self.reindex(&entry, expiry.next_ms);
         self.count_expiring(&entry, expiry.key_ms.is_some());
         if entry.stored.is_none() {
@@ -327,15 +339,6 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Deletes the parts of the stored collection, unless the new value is the same collection (id `kept`).
-    fn drop_parts_unless(&mut self, entry: &Entry, kept: Option<u64>) {
-        if let Some(record) = &entry.stored
-            && record.collection_id() != kept
-        {
-            drop_parts(self.kv, &entry.head, record);
-        }
-    }
-
     fn count_expiring(&mut self, entry: &Entry, expires: bool) {
         let stored = entry.stored.as_ref().is_some_and(|record| record.expiry_ms.is_some());
         if stored != expires {
@@ -360,7 +363,7 @@ impl<'a> Keyspace<'a> {
 
 /// The expiry time of a key, and the earliest expiry time of the key or any of its fields.
 #[derive(Debug, Clone, Copy)]
-struct Expiry {
+pub(crate) struct Expiry {
     key_ms: Option<u64>,
     next_ms: Option<u64>,
 }
@@ -369,9 +372,4 @@ impl From<Option<u64>> for Expiry {
     fn from(key_ms: Option<u64>) -> Self {
         Self { key_ms, next_ms: key_ms }
     }
-}
-
-/// Returns true if both keys are in the same slot and database, and so share one space of collection ids.
-fn share_id_space(a: &Entry, b: &Entry) -> bool {
-    key::place(&a.head) == key::place(&b.head)
 }

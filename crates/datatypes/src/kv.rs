@@ -11,7 +11,7 @@ use std::error::Error;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use topology::Slot;
+use topology::{Format, Slot};
 
 /// The reason why a read from the store failed. The command fails and changes nothing.
 #[derive(Debug, thiserror::Error)]
@@ -44,12 +44,6 @@ pub trait Kv {
     /// Visits the key-value pairs with `from <= key < to` in descending key order until `visit` breaks.
     fn scan_back(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError>;
 
-    /// Hints that many scans within `from <= key < to` will follow, so the store may want to cache that
-    /// range.
-    fn expect_scans(&mut self, _from: &[u8], _to: &[u8]) -> Result<(), StoreError> {
-        Ok(())
-    }
-
     /// Returns the exact number of keys in database `db`, including expired keys that are not yet deleted.
     /// Pass [`crate::database::expiring_of`] to count only keys that have an expiry.
     fn key_count(&self, db: u8) -> u64;
@@ -77,6 +71,11 @@ pub trait KvMut: Kv {
     /// Sets the key count of `db` to zero in the inclusive range `slots`, where the counts totalled
     /// `removed`.
     fn clear_key_count(&mut self, slots: (u16, u16), db: u8, removed: u64);
+
+    /// Returns the newest format in which values may be written.
+    fn format(&self) -> Format {
+        Format::NEWEST
+    }
 }
 
 /// A store with nested savepoints, so that a command inside a script can fail and be undone while the

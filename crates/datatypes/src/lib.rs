@@ -7,10 +7,10 @@
 //! 2. [`kv`] is the storage interface, [`view`] adds the hooks for [events](event), statistics and scans, and
 //!    [`mem`] implements both in memory.
 //! 3. [`key`], [`database`] and [`record`] define stored keys and head records. [`layout`] defines small and
-//!    large collections and the expiry of hash fields.
+//!    large collections and the expiry of hash fields, and [`displaced`] lists the values that were renamed.
 //! 4. [`keyspace`] keeps a key's head record, its parts, the key counts and the expiry index consistent.
 //!    [`expiry`], [`eviction`], [`lifetime`], [`size`], [`slots`] and [`swap`] also work on keys of any type.
-//! 5. [`collection`] implements hashes, sets and sorted sets; [`stream`] and [`json`] implement their types.
+//! 5. [`collection`] implements hashes, sets and sorted sets; [`string`], [`stream`] and [`json`] their types.
 //! 6. `rdb_codec` has the RDB encodings of each type. [`list`] implements lists with its listpacks, and
 //!    [`limits`] gathers the encoding limits of all types.
 //! 7. [`types`] defines what each type does for the commands that take a key of any type.
@@ -25,6 +25,7 @@ pub mod collection;
 #[cfg(test)]
 mod counting;
 pub mod database;
+pub mod displaced;
 pub mod event;
 pub mod eviction;
 pub mod expiry;
@@ -48,6 +49,7 @@ pub mod record;
 pub mod size;
 pub mod slots;
 pub mod stream;
+pub mod string;
 pub mod swap;
 pub mod types;
 pub mod varint;
@@ -64,5 +66,6 @@ pub use limits::EncodingLimits;
 pub use list::{List, ListEdit, ListLimit};
 pub use random::Random;
 pub use record::{Record, StringForm, Type};
+pub use string::{Text, TextEdit};
 pub use topology::{SLOT_COUNT, Slot, slot_of};
 pub use view::{Observer, ReadView, ScanContext, TransactionView, Usage, WriteView};

@@ -26,6 +26,8 @@ pub struct MemKv {
     events: Option<Vec<RecordedEvent>>,
     /// The slots that database-wide commands apply to; `None` means all slots.
     pub scope: Option<SlotSet>,
+    /// The format in which values are written; `None` means the newest.
+    pub format: Option<topology::Format>,
 }
 
 /// A keyspace event together with the database and key that it concerns.
@@ -174,6 +176,10 @@ impl Observer for MemKv {
 }
 
 impl KvMut for MemKv {
+    fn format(&self) -> topology::Format {
+        self.format.unwrap_or(topology::Format::NEWEST)
+    }
+
     fn put(&mut self, key: Bytes, value: Bytes) {
         let old = self.map.insert(key.clone(), value);
         self.remember(key, old);

@@ -2,17 +2,18 @@
 //! payload.
 //!
 //! ```text
-//! record  := tag  [expiry_ms:u64be if tag & 80]  payload
-//! tag     := bits 0–3 type, bits 4–5 form of a string, bit 6 large, bit 7 has expiry
+//! record  := tag  [expiry_ms:u64be if tag & 80]  [slot:u16be db:u8 if displaced]  payload
+//! tag     := bits 0–3 type, bits 4–5 form of a short string or 3 if displaced, bit 6 large, bit 7 has expiry
 //! payload := a string's bytes, a document's text, or an entire small collection
-//!          | if tag & 40: id:u64be  and the type-specific metadata of a large collection
+//!          | if tag & 40: id:u64be  and the type-specific metadata of a large value
 //! ```
 //!
-//! The parts of a large collection are stored under its id. [`crate::layout`] describes the payloads of
+//! The parts of a large value are stored under its id. [`crate::layout`] describes the payloads of
 //! small and large collections.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::key::{self, Parts, Place};
 use crate::kv::StoreError;
 
 /// The Redis data type of a value. Its number is stored in the head record.
@@ -44,11 +45,6 @@ impl Type {
             Self::Json => "ReJSON-RL",
         }
     }
-
-    /// Returns true if a value may keep parts outside its head record.
-    fn can_be_large(self) -> bool {
-        !matches!(self, Self::String | Self::Json)
-    }
 }
 
 /// A hint for the OBJECT ENCODING of a string, for cases where its bytes alone do not determine the encoding.
@@ -66,6 +62,8 @@ pub enum StringForm {
 }
 
 const FORM_SHIFT: u8 = 4;
+/// The value of the form bits that marks a record with a place.
+const DISPLACED: u8 = 3;
 const LARGE: u8 = 0x40;
 const EXPIRES: u8 = 0x80;
 
@@ -77,14 +75,23 @@ pub struct Record {
     pub form: StringForm,
     /// The group time, in Unix milliseconds, at which the key expires.
     pub expiry_ms: Option<u64>,
-    /// True for a collection whose elements are stored as separate parts instead of in the payload.
+    /// True for a value that is stored as separate parts instead of in the payload.
     pub large: bool,
+    /// The slot and database of the parts, if the value is [displaced](crate::displaced).
+    pub place: Option<Place>,
     pub payload: Bytes,
 }
 
 impl Record {
     pub fn string(payload: Bytes) -> Self {
-        Self { kind: Type::String, form: StringForm::Natural, expiry_ms: None, large: false, payload }
+        Self {
+            kind: Type::String,
+            form: StringForm::Natural,
+            expiry_ms: None,
+            large: false,
+            place: None,
+            payload,
+        }
     }
 
     #[inline]
@@ -96,6 +103,24 @@ impl Record {
     #[inline]
     pub fn collection_id(&self) -> Option<u64> {
         self.payload.first_chunk().filter(|_| self.large).map(|id| u64::from_be_bytes(*id))
+    }
+
+    /// Returns the slot and database of the parts of this record, which is stored under `head`.
+    #[inline]
+    pub fn place_of_parts(&self, head: &[u8]) -> Place {
+        self.place.unwrap_or_else(|| key::place(head))
+    }
+
+    /// Returns the store keys of the parts of this record, which is stored under `head`, if it is large.
+    #[inline]
+    pub fn parts(&self, head: &[u8]) -> Option<Parts> {
+        self.collection_id().map(|id| key::parts(&self.place_of_parts(head), id))
+    }
+
+    /// Returns the bytes of a string that may be a number. A large string is none, and gives no bytes.
+    #[inline]
+    pub fn digits(&self) -> &[u8] {
+        if self.large { b"" } else { &self.payload }
     }
 
     pub fn encode(&self) -> Bytes {
@@ -112,17 +137,18 @@ impl Record {
             0 => None,
             _ => Some(u64::from_be_bytes(take(&mut rest)?)),
         };
-        let form = match tag >> FORM_SHIFT & 3 {
-            0 => StringForm::Natural,
-            1 => StringForm::Text,
-            2 => StringForm::Raw,
+        let large = tag & LARGE != 0;
+        let (form, place) = match tag >> FORM_SHIFT & 3 {
+            0 => (StringForm::Natural, None),
+            1 => (StringForm::Text, None),
+            2 => (StringForm::Raw, None),
+            _ if large => (StringForm::Natural, Some(take(&mut rest)?)),
             _ => return Err(corrupt()),
         };
-        let large = tag & LARGE != 0;
-        if large && (!kind.can_be_large() || rest.len() < size_of::<u64>()) {
+        if large && rest.len() < size_of::<u64>() {
             return Err(corrupt());
         }
-        Ok(Self { kind, form, expiry_ms, large, payload: rest })
+        Ok(Self { kind, form, expiry_ms, large, place, payload: rest })
     }
 }
 
@@ -138,20 +164,9 @@ pub fn peek(stored: &[u8]) -> Result<(Type, Option<u64>), StoreError> {
 }
 
 /// Encodes the head record of a string directly from a borrowed value.
-pub fn encode_string(value: &[u8], expiry_ms: Option<u64>) -> Bytes {
-    let head = Record { expiry_ms, ..Record::string(Bytes::new()) };
+pub fn encode_string(value: &[u8], form: StringForm, expiry_ms: Option<u64>) -> Bytes {
+    let head = Record { form, expiry_ms, ..Record::string(Bytes::new()) };
     encode(&head, value)
-}
-
-/// Encodes the head record of an edited string of `len` bytes, which `fill` writes into a zeroed buffer.
-pub fn encode_edited(expiry_ms: Option<u64>, len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
-    let head = encode(&Record { form: StringForm::Raw, expiry_ms, ..Record::string(Bytes::new()) }, &[]);
-    // A zeroed allocation uses no physical memory until it is written to.
-    let mut out = BytesMut::zeroed(head.len() + len);
-    let (start, payload) = out.split_at_mut(head.len());
-    start.copy_from_slice(&head);
-    fill(payload);
-    out.freeze()
 }
 
 fn encode(head: &Record, payload: &[u8]) -> Bytes {
@@ -159,9 +174,13 @@ fn encode(head: &Record, payload: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(1 + expiry_len + payload.len());
     let expires = if head.expiry_ms.is_some() { EXPIRES } else { 0 };
     let large = if head.large { LARGE } else { 0 };
-    out.put_u8(head.kind as u8 | (head.form as u8) << FORM_SHIFT | large | expires);
+    let form = if head.place.is_some() { DISPLACED } else { head.form as u8 };
+    out.put_u8(head.kind as u8 | form << FORM_SHIFT | large | expires);
     if let Some(when) = head.expiry_ms {
         out.put_u64(when);
+    }
+    if let Some(place) = &head.place {
+        out.put_slice(place);
     }
     out.put_slice(payload);
     out.freeze()
@@ -192,8 +211,10 @@ mod tests {
         (0..Type::ALL.len(), form, any::<Option<u64>>(), any::<bool>(), any::<Vec<u8>>()).prop_map(
             |(kind, form, expiry_ms, large, payload)| {
                 let kind = Type::ALL[kind];
-                let large = large && kind.can_be_large() && payload.len() >= 8;
-                Record { kind, form, expiry_ms, large, payload: payload.into() }
+                let large = large && payload.len() >= 8;
+                let place =
+                    (large && form == StringForm::Natural).then(|| [payload[0], payload[1], payload[2]]);
+                Record { kind, form, expiry_ms, large, place, payload: payload.into() }
             },
         )
     }
@@ -214,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_string_costs_one_byte_more_than_its_value() {
-        assert_eq!(encode_string(b"value", None).len(), 6);
-        assert_eq!(encode_string(b"value", Some(7)).len(), 14);
+        assert_eq!(encode_string(b"value", StringForm::Natural, None).len(), 6);
+        assert_eq!(encode_string(b"value", StringForm::Natural, Some(7)).len(), 14);
     }
 }

@@ -31,8 +31,9 @@ pub fn stored_bytes(
     let indexed = record.next_expiry().map_or(0, |when| key::expiry(when, &head).len());
     let own = (KEY_OVERHEAD_BYTES + head.len() + record.encode().len() + indexed) as u64;
     let Some(large) = Large::of(record, &head)? else { return Ok(own) };
-    let range = key::parts(&head, large.id());
+    let range = large.parts();
     let parts = match record.kind {
+        Type::String | Type::Json => large.len(),
         Type::List => measure(kv, &range.from, &range.to, u64::MAX, large.len())?,
         // Each member of a sorted set also has an entry in the score index.
         Type::SortedSet => {

@@ -7,7 +7,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::database;
-use crate::key::{self, HeadKey, KeyBuf};
+use crate::displaced::{self, Displaced};
+use crate::key::{self, HeadKey, KeyBuf, System};
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Type};
 use topology::{SLOT_COUNT, Slot, SlotSet};
@@ -51,6 +52,70 @@ pub fn keys_of_slot_from(
         }
     })?;
     failed.map_or(Ok(()), Err)
+}
+
+/// The number of consecutive pairs of other kinds at which a walk seeks past them.
+const OTHER_PAIRS_MAX: usize = 8;
+/// The most slots in one scan of a walk, and the most consecutive ones without keys among them.
+const RUN_SLOTS_MAX: u16 = 512;
+const GAP_SLOTS_MAX: u16 = 4;
+
+/// The callback of a walk, called with each key and its type, or `None` if it has expired.
+pub type VisitStored<'a> = dyn FnMut(HeadKey<'_>, Option<Type>) -> ControlFlow<()> + 'a;
+
+/// Visits the keys of `db` in those of `slots` that are in `range`, in stored order. In the range's first slot it
+/// begins at the key `first`. Slots without keys, and whatever was deleted in them, are not read.
+pub fn walk(
+    kv: &mut dyn Kv,
+    slots: &SlotSet,
+    (range, first): (std::ops::Range<u16>, &[u8]),
+    db: u8,
+    now_ms: u64,
+    visit: &mut VisitStored<'_>,
+) -> Result<(), StoreError> {
+    let (counts, end) = (kv.key_counts(db), range.end.min(SLOT_COUNT));
+    let used = |number: u16| {
+        let has_keys = counts.as_ref().is_none_or(|counts| counts[usize::from(number)] > 0);
+        Slot::new(number).filter(|&slot| has_keys && slots.contains(slot))
+    };
+    let mut next = range.start;
+    while let Some(slot) = (next..end).find_map(used) {
+        let mut from = KeyBuf::from_slice(&key::heads_of_slot(slot, db).from);
+        from.extend_from_slice(if slot.number() == range.start { first } else { b"" });
+        let (mut last, run_end) = (slot, end.min(slot.number() + RUN_SLOTS_MAX));
+        while let Some(near) =
+            (last.number() + 1..run_end.min(last.number() + 2 + GAP_SLOTS_MAX)).find_map(used)
+        {
+            last = near;
+        }
+        next = last.number() + 1;
+        let (mut others, mut outcome) = (0, None);
+        kv.scan(&from, &key::heads_of_slot(last, db).to, &mut |stored, value| {
+            let Some(head) =
+                key::parse_head(stored).filter(|head| head.db == db && slots.contains(head.slot))
+            else {
+                others += 1;
+                let Some(at) = key::slot_of_stored(stored).filter(|_| others >= OTHER_PAIRS_MAX) else {
+                    return ControlFlow::Continue(());
+                };
+                next = at.number() + u16::from(stored >= &key::heads_of_slot(at, db).from[..]);
+                return ControlFlow::Break(());
+            };
+            others = 0;
+            outcome = match record::peek(value) {
+                Ok((kind, expiry_ms)) => {
+                    let live = expiry_ms.is_none_or(|when| now_ms < when).then_some(kind);
+                    visit(head, live).break_value().map(Ok)
+                }
+                Err(error) => Some(Err(error)),
+            };
+            if outcome.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        if let Some(outcome) = outcome {
+            return outcome;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the first key of `db` in `slot` that is greater than or equal to `from`, even if it has expired.
@@ -184,7 +249,7 @@ pub fn flush_all(kv: &mut dyn KvMut, slots: &SlotSet) -> Result<(), StoreError> 
     flush(kv, slots, &database::all().collect::<Vec<_>>())
 }
 
-/// Deletes all keys of the databases `flushed` in `slots`. If that empties the store, it takes two range
+/// Deletes all keys of the databases `flushed` in `slots`. If that empties the store, it takes three range
 /// deletes. Otherwise it takes one for each range of slots, or one for each slot if other databases have keys
 /// in the range.
 pub fn flush(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), StoreError> {
@@ -204,19 +269,40 @@ pub fn flush(kv: &mut dyn KvMut, slots: &SlotSet, flushed: &[u8]) -> Result<(), 
         remove_everything(kv);
     } else if removed > 0 {
         remove_from_index(kv, slots, flushed)?;
-        remove_pairs(kv, used, flushed)?;
+        let kept = remove_displaced(kv, slots, flushed)?;
+        remove_pairs(kv, used, flushed, &kept)?;
     }
     emptied.into_iter().for_each(|(range, db, count)| kv.clear_key_count(range, db, count));
     Ok(())
 }
 
 fn remove_everything(kv: &mut dyn KvMut) {
-    let (data, index) = (key::all_slots(), key::expiry_all());
-    kv.delete_range(Bytes::copy_from_slice(&data.from), Bytes::copy_from_slice(&data.to));
-    kv.delete_range(Bytes::copy_from_slice(&index.from), Bytes::copy_from_slice(&index.to));
+    for range in [key::all_slots(), key::expiry_all(), System::Displaced.range()] {
+        kv.delete_range(Bytes::copy_from_slice(&range.from), Bytes::copy_from_slice(&range.to));
+    }
 }
 
-fn remove_pairs(kv: &mut dyn KvMut, ranges: BTreeSet<(u16, u16)>, flushed: &[u8]) -> Result<(), StoreError> {
+/// Deletes the parts of the displaced values that a flush deletes. Returns the other displaced values.
+fn remove_displaced(
+    kv: &mut dyn KvMut,
+    slots: &SlotSet,
+    flushed: &[u8],
+) -> Result<Vec<Displaced>, StoreError> {
+    let is_flushed = |head: HeadKey<'_>| flushed.contains(&head.db) && slots.contains(head.slot);
+    let mut kept = displaced::all(kv)?;
+    for value in kept.extract_if(.., |value| key::parse_head(&value.head).is_some_and(is_flushed)) {
+        kv.delete_range(Bytes::copy_from_slice(&value.parts.from), Bytes::copy_from_slice(&value.parts.to));
+        kv.delete(value.key());
+    }
+    Ok(kept)
+}
+
+fn remove_pairs(
+    kv: &mut dyn KvMut,
+    ranges: BTreeSet<(u16, u16)>,
+    flushed: &[u8],
+    kept: &[Displaced],
+) -> Result<(), StoreError> {
     let others: Vec<u8> = database::all().filter(|db| !flushed.contains(db)).collect();
     for (first, last) in ranges {
         let mut is_shared = false;
@@ -225,19 +311,33 @@ fn remove_pairs(kv: &mut dyn KvMut, ranges: BTreeSet<(u16, u16)>, flushed: &[u8]
         }
         if !is_shared {
             let range = key::slots(first, last + 1);
-            kv.delete_range(Bytes::copy_from_slice(&range.from), Bytes::copy_from_slice(&range.to));
+            displaced::delete_around(kv, &range.from, &range.to, kept);
             continue;
         }
         for &db in flushed {
-            let mut from = first;
-            while let Some(slot) = next_used_slot(kv, from, last + 1, db)? {
+            for slot in used_slots(kv, (first, last), db)? {
                 let range = key::database_in_slot(slot, db);
-                kv.delete_range(Bytes::copy_from_slice(&range.from), Bytes::copy_from_slice(&range.to));
-                from = slot.number() + 1;
+                displaced::delete_around(kv, &range.from, &range.to, kept);
             }
         }
     }
     Ok(())
+}
+
+/// Returns the slots of an inclusive range that have keys of `db`.
+fn used_slots(kv: &mut dyn Kv, (first, last): (u16, u16), db: u8) -> Result<Vec<Slot>, StoreError> {
+    if let Some(counts) = kv.key_counts(db) {
+        return Ok((first..=last)
+            .filter(|&slot| counts[usize::from(slot)] > 0)
+            .filter_map(Slot::new)
+            .collect());
+    }
+    let (mut used, mut from) = (Vec::new(), first);
+    while let Some(slot) = next_used_slot(kv, from, last + 1, db)? {
+        used.push(slot);
+        from = slot.number() + 1;
+    }
+    Ok(used)
 }
 
 /// The maximum number of expiry index entries that a flush examines. The index is ordered by time, so entries

@@ -1,11 +1,13 @@
 //! Implements SWAPDB. The database number is part of every store key, so a swap rewrites all data of both
-//! databases. A size limit keeps the resulting Raft log entry from becoming too large.
+//! databases, except for [displaced] parts, which stay where they are. A size limit keeps the resulting
+//! Raft log entry from becoming too large.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use crate::database;
+use crate::displaced::{self, Displaced};
 use crate::key;
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::{self, Record};
@@ -34,13 +36,13 @@ struct SlotCounts {
 
 impl Contents {
     /// Reads all data of `db` into memory. Returns `None` if the data exceeds the limits of SWAPDB.
-    fn read(kv: &mut dyn Kv, db: u8) -> Result<Option<Self>, StoreError> {
+    fn read(kv: &mut dyn Kv, db: u8, kept: &[Displaced]) -> Result<Option<Self>, StoreError> {
         let mut contents = Self::default();
         let mut from = 0;
         while let Some(slot) = next_used_slot(kv, from, SLOT_COUNT, db)? {
             let range = key::database_in_slot(slot, db);
             let (mut counted, mut failed) = (SlotCounts { slot, keys: 0, expiring: 0 }, None);
-            kv.scan(&range.from, &range.to, &mut |stored, value| {
+            let mut visit = |stored: &[u8], value: &[u8]| {
                 if key::parse_head(stored).is_some() {
                     counted.keys += 1;
                     match record::peek(value) {
@@ -51,7 +53,10 @@ impl Contents {
                 contents.bytes += stored.len() + value.len();
                 contents.pairs.push((Bytes::copy_from_slice(stored), Bytes::copy_from_slice(value)));
                 if contents.exceeds_limits() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })?;
+            };
+            for (from, to) in displaced::around(&range.from, &range.to, kept) {
+                kv.scan(from, to, &mut visit)?;
+            }
             if let Some(error) = failed {
                 return Err(error);
             }
@@ -68,10 +73,10 @@ impl Contents {
         self.pairs.len() > SWAP_PAIRS_MAX || self.bytes > SWAP_BYTES_MAX
     }
 
-    fn remove(&self, kv: &mut dyn KvMut, db: u8) -> Result<(), StoreError> {
+    fn remove(&self, kv: &mut dyn KvMut, db: u8, kept: &[Displaced]) -> Result<(), StoreError> {
         for &SlotCounts { slot, keys, expiring } in &self.slots {
             let range = key::database_in_slot(slot, db);
-            kv.delete_range(Bytes::copy_from_slice(&range.from), Bytes::copy_from_slice(&range.to));
+            displaced::delete_around(kv, &range.from, &range.to, kept);
             let slots = (slot.number(), slot.number());
             kv.clear_key_count(slots, db, keys);
             kv.clear_key_count(slots, database::expiring_of(db), expiring);
@@ -114,11 +119,19 @@ pub fn swap_databases(kv: &mut dyn KvMut, a: u8, b: u8) -> Result<bool, StoreErr
     if a == b {
         return Ok(true);
     }
-    let (Some(of_a), Some(of_b)) = (Contents::read(kv, a)?, Contents::read(kv, b)?) else {
+    let kept = displaced::all(kv)?;
+    let (Some(of_a), Some(of_b)) = (Contents::read(kv, a, &kept)?, Contents::read(kv, b, &kept)?) else {
         return Ok(false);
     };
-    of_a.remove(kv, a)?;
-    of_b.remove(kv, b)?;
+    of_a.remove(kv, a, &kept)?;
+    of_b.remove(kv, b, &kept)?;
+    for value in &kept {
+        match key::place(&value.head) {
+            [_, _, db] if db == a => kv.put(value.key(), key::in_database(&value.head, b)),
+            [_, _, db] if db == b => kv.put(value.key(), key::in_database(&value.head, a)),
+            _ => {}
+        }
+    }
     of_a.write(kv, b)?;
     of_b.write(kv, a)?;
     Ok(true)
@@ -177,7 +190,8 @@ mod tests {
             let entry = keyspace.entry(key.as_bytes()).unwrap();
             keyspace.put_string(entry, &vec![b'x'; SWAP_BYTES_MAX / 2], None);
         }
+        let pairs = kv.len();
         assert!(!swap_databases(&mut kv, 3, 4).unwrap());
-        assert_eq!((kv.key_count(3), kv.len()), (2, 2));
+        assert_eq!((kv.key_count(3), kv.len()), (2, pairs));
     }
 }

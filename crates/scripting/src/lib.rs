@@ -56,5 +56,5 @@ pub use vm::Limits;
 /// Returns the SHA1 digest of `text` in lower-case hex, which is how scripts are identified.
 pub fn sha1_hex(text: &[u8]) -> String {
     use sha1::Digest;
-    sha1::Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("{:x}", sha1::Sha1::digest(text))
 }

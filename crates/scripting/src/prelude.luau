@@ -70,10 +70,14 @@ end
 
 -- The functions of `redis` that call the server: call, pcall, acl_check_cmd and log.
 
+-- This repeats `guard`, because every Lua call on the way to a command costs a call of the interrupt handler.
 local function host(wanted)
-	return guard(function(...)
-		return bridge.dispatch(wanted, ...)
-	end)
+	return function(...)
+		if select("#", ...) > ARGUMENTS_MAX then
+			error("stack overflow (too many arguments)", 2)
+		end
+		return settle(bridge.dispatch(wanted, ...))
+	end
 end
 
 api.call = host(HOST_CALL)

@@ -358,12 +358,15 @@ impl<'a> TableHost<'a> {
         self.cx.seed = next_seed(self.cx.seed);
         // SCAN's handler expects a slot bound from the proxy after the cursor; a script scans all of the
         // group's slots.
-        let every_slot = SLOT_COUNT.to_string();
-        let mut args = args.to_vec();
-        if spec.id == Id::Scan && !args.is_empty() {
-            args.insert(1, every_slot.as_bytes());
-        }
-        let args = Args::new(&args);
+        let (every_slot, bounded);
+        let args = Args::new(match args {
+            [cursor, options @ ..] if spec.id == Id::Scan => {
+                every_slot = SLOT_COUNT.to_string();
+                bounded = [&[*cursor, every_slot.as_bytes()], options].concat();
+                &bounded
+            }
+            args => args,
+        });
         self.kv.savepoint();
         let result = match handler {
             Handler::Read(read) => read(self.kv, &args, &self.cx),

@@ -100,6 +100,8 @@ const PRELUDE: &str = include_str!("prelude.luau");
 /// no other limit covers.
 const SOURCE_BYTES_MAX: usize = 8 << 20;
 const SOURCE_TOO_LONG: &str = "the source is too long";
+/// The most bytes of arguments that a script gets without a check of the memory limit.
+const UNLIMITED_BYTES_MAX: usize = 16 << 10;
 
 pub struct Vm {
     lua: Lua,
@@ -113,6 +115,14 @@ pub struct Vm {
     loading: Option<LibraryGlobals>,
     /// The Lua coroutine of the last completed run, kept for reuse.
     spare_thread: Cell<Option<Thread>>,
+    names: Names,
+}
+
+/// The table keys that every run sets, as Lua strings.
+struct Names {
+    keys: mlua::String,
+    argv: mlua::String,
+    dispatch: mlua::String,
 }
 
 /// The two sets of globals between which a function VM switches: one for loading libraries, one for calling
@@ -170,19 +180,31 @@ impl Vm {
 
     /// Sets the globals `KEYS` and `ARGV` for a script.
     pub fn set_arguments(&self, keys: &[&[u8]], args: &[&[u8]]) -> Result<()> {
-        self.set_globals(Value::Table(self.strings(keys)?), Value::Table(self.strings(args)?))
+        let set = || self.set_globals(Value::Table(self.strings(keys)?), Value::Table(self.strings(args)?));
+        let bytes: usize = keys.iter().chain(args).map(|word| word.len() + size_of::<Value>()).sum();
+        if bytes <= UNLIMITED_BYTES_MAX { self.without_limit(set) } else { set() }
     }
 
     /// Removes the globals `KEYS` and `ARGV`. They must be unset while a script is compiled, or Luau would
     /// cache their values.
     pub fn clear_arguments(&self) -> Result<()> {
-        self.set_globals(Value::Nil, Value::Nil)
+        self.without_limit(|| self.set_globals(Value::Nil, Value::Nil))
+    }
+
+    /// Lifts the memory limit for `work`, which allocates little and runs no Lua code. Under a limit, mlua makes a
+    /// protected call for each string and each write to a table, which costs more than a short script.
+    fn without_limit<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let limit = self.lua.set_memory_limit(0)?;
+        let result = work();
+        self.lua.set_memory_limit(limit)?;
+        result
     }
 
     fn set_globals(&self, keys: Value, args: Value) -> Result<()> {
         let globals = &self.environment;
         globals.set_readonly(false);
-        let result = globals.raw_set("KEYS", keys).and_then(|()| globals.raw_set("ARGV", args));
+        let result =
+            globals.raw_set(&self.names.keys, keys).and_then(|()| globals.raw_set(&self.names.argv, args));
         globals.set_readonly(true);
         globals.set_safeenv(true);
         result
@@ -238,14 +260,14 @@ impl Vm {
     ) -> Result<MultiValue> {
         let state = &self.state;
         self.lua.scope(|scope| {
-            let dispatch = scope.create_function_mut(|lua, args: MultiValue| {
+            let dispatch = |lua: &Lua, args: MultiValue| {
                 let args = args.into_vec();
                 api::settle(lua, api::dispatch(lua, state, host, settings, &args))
+            };
+            self.without_limit(|| {
+                self.bridge.raw_set(&self.names.dispatch, scope.create_function_mut(dispatch)?)
             })?;
-            self.bridge.raw_set("dispatch", dispatch)?;
-            let results = work();
-            self.bridge.raw_set("dispatch", Value::Nil)?;
-            results
+            work()
         })
     }
 
@@ -389,6 +411,11 @@ impl<'a> Builder<'a> {
             environment,
             loading,
             spare_thread: Cell::default(),
+            names: Names {
+                keys: self.lua.create_string("KEYS")?,
+                argv: self.lua.create_string("ARGV")?,
+                dispatch: self.lua.create_string("dispatch")?,
+            },
         })
     }
 

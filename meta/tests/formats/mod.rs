@@ -92,7 +92,7 @@ async fn a_process_that_cannot_read_the_format_is_refused() {
     let proxy = meta_service.register_proxy(old).await.unwrap_err();
     for refused in [store, proxy] {
         assert_eq!(refused.code(), Code::PermissionDenied);
-        assert!(refused.message().contains("start it with Miraft 0.3.0 or newer"), "{refused}");
+        assert!(refused.message().contains("start it with Miraft 0.4.0 or newer"), "{refused}");
     }
     meta_service.register_storage(store_of(FORMAT)).await.expect("welcome");
     metas.kill(1);

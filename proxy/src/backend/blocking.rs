@@ -53,7 +53,7 @@ pub(super) async fn send_urgent(
     if driver.router.borrow().is_cut_off(group) {
         return Err(RouteError::CUT_OFF);
     }
-    let mut urgent = BlockingCommand::new(driver, Owner::Group(group), false);
+    let mut urgent = LoneCommand::new(driver, Owner::Group(group), false);
     timeout(URGENT_TIMEOUT, urgent.send_until_answered(&command)).await.unwrap_or(Err(RouteError::Timeout))
 }
 
@@ -85,8 +85,8 @@ enum Delivery {
     InDoubt,
 }
 
-/// The state of one blocking command.
-pub(super) struct BlockingCommand {
+/// The state of a blocking or urgent command, which travels in a batch of its own.
+pub(super) struct LoneCommand {
     driver: Rc<Driver>,
     owner: Owner,
     session: SessionId,
@@ -98,7 +98,7 @@ pub(super) struct BlockingCommand {
     backoff: Backoff,
 }
 
-impl BlockingCommand {
+impl LoneCommand {
     pub fn new(driver: Rc<Driver>, owner: Owner, writes: bool) -> Self {
         let (session, seq) = (driver.env.entropy.next_u64(), Seq::from(writes));
         let backoff = Backoff::new(RETRY_DELAYS);
@@ -231,7 +231,7 @@ impl BlockingCommand {
     }
 
     /// Returns the destination of the next attempt: the store that the last attempt or refusal chose, else
-    /// the presumed leader of the slot's group.
+    /// the presumed leader of the command's group.
     fn choose_target(&mut self) -> Option<(GroupId, StoreId)> {
         let group = self.owner.group(&self.driver);
         let found = group.and_then(|group| Some((group, self.driver.router.borrow().target_of(group)?)));

@@ -258,7 +258,8 @@ impl Driver {
                 if old.is_some_and(|old| old != *leader) {
                     self.invalidate_caches();
                 }
-                let signals = self.superseded.borrow();
+                let mut signals = self.superseded.borrow_mut();
+                signals.retain(|_, signal| Rc::strong_count(signal) > 1);
                 let of_group = signals.range((group, None)..).take_while(|((of, _), _)| *of == group);
                 let elsewhere = of_group.filter(|((_, store), _)| *store != Some(*leader));
                 elsewhere.for_each(|(_, signal)| signal.notify_waiters());

@@ -28,7 +28,7 @@ use topology::{Format, GroupId, Namespaces, Slot};
 
 pub use self::router::Limits;
 use self::{
-    blocking::{BlockingCommand, Owner},
+    blocking::{LoneCommand, Owner},
     driver::Driver,
     router::Recipient,
 };
@@ -141,7 +141,7 @@ impl Submit for Backend {
         writes: bool,
         cancel: CancelFuture,
     ) -> BlockingFuture {
-        Box::pin(BlockingCommand::new(self.driver.clone(), Owner::Slot(slot), writes).run(command, cancel))
+        Box::pin(LoneCommand::new(self.driver.clone(), Owner::Slot(slot), writes).run(command, cancel))
     }
 
     fn send_urgent(&self, group: GroupId, command: Bytes) -> ReplyFuture {

@@ -89,6 +89,12 @@ pub struct BufferSizes {
     pub message_bytes: AtomicUsize,
     /// The number of commands in the reply queue.
     pub pending: AtomicUsize,
+    /// The bytes of the commands that are queued in a transaction.
+    pub transaction_bytes: AtomicUsize,
+    /// The bytes with which the client counts towards the limit of all clients.
+    pub charged_bytes: AtomicUsize,
+    /// True while the client's commands are held back because it does not read its replies.
+    pub is_stalled: AtomicBool,
 }
 
 /// The numbers of channels, patterns and shard channels that a client subscribes to, readable by any thread.
@@ -214,6 +220,15 @@ impl ClientInfo {
             return 0;
         }
         now_ms.saturating_sub(self.active_ms.load(Relaxed))
+    }
+
+    /// Returns the milliseconds for which the client's commands have been held back while it neither read nor sent.
+    pub fn stalled_ms(&self, now_ms: u64) -> u64 {
+        if self.buffers.is_stalled.load(Relaxed) {
+            now_ms.saturating_sub(self.active_ms.load(Relaxed))
+        } else {
+            0
+        }
     }
 
     pub fn set_subscriptions(&self, counts: SubscriptionCounts) {

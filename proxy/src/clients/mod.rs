@@ -5,6 +5,7 @@ mod activity;
 mod blocked_keys;
 mod info;
 mod login;
+mod memory;
 pub mod monitor;
 pub mod pause;
 mod refusals;

@@ -10,7 +10,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{ClientInfo, blocked_keys::BlockedKeys, monitor::Monitors, pause::Pause, refusals::RefusalLog};
+use super::{
+    ClientInfo, blocked_keys::BlockedKeys, memory::ClientMemory, monitor::Monitors, pause::Pause,
+    refusals::RefusalLog,
+};
 
 /// The mask for the random first client id: a multiple of 2^32 below 2^52, so that JavaScript clients can
 /// represent every id.
@@ -21,6 +24,7 @@ pub struct Clients {
     next_id: AtomicU64,
     count: AtomicUsize,
     by_id: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
+    pub(super) memory: ClientMemory,
     pub blocked_keys: BlockedKeys,
     pub monitors: Monitors,
     pub pause: Pause,
@@ -35,11 +39,17 @@ impl Clients {
             next_id: AtomicU64::new(random & FIRST_ID_MASK),
             count: AtomicUsize::new(0),
             by_id: Mutex::default(),
+            memory: ClientMemory::new(usize::MAX),
             blocked_keys: BlockedKeys::default(),
             monitors: Monitors::default(),
             pause: Pause::default(),
             refusals: RefusalLog::default(),
         }
+    }
+
+    /// Limits the bytes that all clients together may hold.
+    pub fn within(self, bytes: usize) -> Self {
+        Self { memory: ClientMemory::new(bytes), ..self }
     }
 
     /// Reserves a place for a new client and returns its id, or `None` if `max` clients are connected

@@ -11,12 +11,12 @@ use std::{
     time::Duration,
 };
 
-use daemon::{env::BoxIo, tls};
+use daemon::{env::BoxIo, memory::Budget, tls};
 use resp::{Decoded, Decoder, Reply};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf, copy, sink},
     task::yield_now,
-    time::{Sleep, sleep},
+    time::{Sleep, sleep, timeout},
 };
 
 use super::{ClientContext, ClientSession, Connection, input::Input, turn::Turn};
@@ -33,6 +33,10 @@ use crate::{
 const INPUT_BYTES_AHEAD: usize = 1024 * 1024;
 /// The approximate number of reply bytes produced before they are written and the output limit is checked.
 const REPLY_BYTES_AHEAD: usize = 256 * 1024;
+/// The bytes by which a client's unread replies may exceed their requests before its commands are held back.
+const UNREAD_BYTES_MAX: usize = 4 << 20;
+/// The time for which the rest of a refused request is read, so that its sender gets to read the error.
+const LINGER: Duration = Duration::from_secs(10);
 /// The approximate number of bytes of push messages moved to the output buffer at a time.
 const MESSAGES_BYTES_READY: usize = 64 * 1024;
 /// The size in bytes above which an idle connection frees its decoder's memory.
@@ -81,6 +85,8 @@ pub async fn serve(
         has_backlog: false,
         pause: None,
         eof: false,
+        requested: 0,
+        lingers: false,
     };
     if let Transport::Tls { user: Some(name) } = &transport {
         driver.ctx.log_in_by_certificate(name);
@@ -89,7 +95,13 @@ pub async fn serve(
     if transport != Transport::PlainText {
         driver.send_close_notify();
     }
-    driver.close();
+    if let Some(mut io) = driver.close().filter(|_| driver.lingers) {
+        let discard = async {
+            io.shutdown().await?;
+            copy(&mut io, &mut sink()).await
+        };
+        let _ = timeout(LINGER, discard).await;
+    }
 }
 
 struct Driver<E> {
@@ -106,6 +118,10 @@ struct Driver<E> {
     pause: Option<Pin<Box<Sleep>>>,
     /// True once the client has closed its side of the socket.
     eof: bool,
+    /// The bytes of the requests that were executed since the client last had no unread reply.
+    requested: usize,
+    /// True if a request was refused before its end had arrived.
+    lingers: bool,
 }
 
 /// The signal that the connection must be closed.
@@ -175,6 +191,9 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         if conn.is_busy() && written.is_ready() {
             conn.drained.notify_waiters();
         }
+        if output.is_done() {
+            self.requested = 0;
+        }
         let ended = (self.ctx.session.closing || self.eof && !self.has_backlog) && output.is_done();
         let limit = conn.worker.shared.settings.limit(Number::OutputBytesMax);
         if output.bytes() > limit {
@@ -195,20 +214,26 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
 
     /// Reads ahead from a blocked client in order to notice a disconnect. Stops at [`INPUT_BYTES_AHEAD`];
     /// beyond that, a disconnect goes unnoticed.
+    ///
+    /// Also reads from a stalled client, which may only begin to read once it has sent its whole pipeline.
     fn read_ahead(&mut self, cx: &mut Context<'_>) -> Result<(), Closed> {
-        if !self.ctx.conn.info.activity.is_blocked() || self.eof {
+        let is_blocked = self.ctx.conn.info.activity.is_blocked();
+        if !is_blocked && !self.is_stalled() || self.eof {
             return Ok(());
         }
         let worker = self.ctx.worker.clone();
         let mut buffer = worker.read_buffer.take();
         let mut result = Ok(());
-        while result.is_ok() && self.input.len() < INPUT_BYTES_AHEAD {
+        while result.is_ok() && !self.eof && (!is_blocked || self.input.len() < INPUT_BYTES_AHEAD) {
             match self.poll_read(&mut buffer, cx) {
                 Poll::Pending => break,
+                Poll::Ready(Ok(0)) if !is_blocked => self.eof = true,
                 Poll::Ready(Err(_) | Ok(0)) => result = Err(Closed),
                 Poll::Ready(Ok(count)) => {
                     self.input.push(&buffer[..count]);
                     self.has_backlog = true;
+                    self.ctx.conn.info.active_ms.store(worker.shared.now_ms(), Relaxed);
+                    result = self.check_input_limit();
                 }
             }
         }
@@ -241,8 +266,19 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
 
     fn is_full(&self) -> bool {
         let conn = &self.ctx.conn;
-        conn.output.borrow().queue_len() >= conn.worker.shared.settings.pipeline_depth
+        let output = conn.output.borrow();
+        output.queue_len() >= conn.worker.shared.settings.pipeline_depth
+            || output.is_window_full(conn.worker.shared.clients.are_short_of_memory())
             || conn.deferred.borrow().is_full()
+            || self.is_stalled()
+    }
+
+    /// Returns true if the client has so many unread replies that its commands are held back.
+    fn is_stalled(&self) -> bool {
+        let output = self.ctx.conn.output.borrow();
+        let unread_max =
+            || if self.ctx.worker.shared.clients.are_short_of_memory() { 0 } else { UNREAD_BYTES_MAX };
+        output.is_socket_full() && output.bytes() > unread_max() + self.requested
     }
 
     /// Reads from the socket once and executes the requests received. Returns false if there was nothing to
@@ -290,12 +326,26 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
             self.input.push(received);
             self.process_input();
         }
+        self.check_input_limit().map(|()| true)
+    }
+
+    fn check_input_limit(&self) -> Result<(), Closed> {
         let limit = self.ctx.worker.shared.settings.limit(Number::QueryBytesMax);
         if self.input.len() > limit {
             tracing::warn!(client = %self.ctx.conn.info.peer, limit, "closed a client over the query buffer limit");
             return Err(Closed);
         }
-        Ok(true)
+        Ok(())
+    }
+
+    /// Refuses a request that the memory budget has no room for, and closes the client.
+    fn refuse_too_long(&mut self) {
+        let Budget { request, total, .. } = Budget::of_process();
+        self.ctx.reply_and_close(&Reply::error(format!(
+            "ERR the request exceeds the {request} bytes that this server's memory budget of {total} bytes allows: \
+             send less at once, or give the server more memory"
+        )));
+        self.lingers = true;
     }
 
     /// Closes a client that began a TLS handshake. The decoder would wait for the end of an inline command.
@@ -336,6 +386,12 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         while self.may_execute(reply_bytes_max) {
             self.decoder.set_authenticated(!self.ctx.session.access.needs_login());
             match self.decoder.decode(&buf[at..]) {
+                Ok(Decoded::Incomplete { need_hint })
+                    if buf.len() - at + need_hint > Budget::of_process().request =>
+                {
+                    self.refuse_too_long();
+                    at = buf.len();
+                }
                 Ok(Decoded::Incomplete { .. }) => {
                     self.has_backlog = false;
                     break;
@@ -348,6 +404,7 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
                     count += u64::from(!self.decoder.is_empty());
                     self.turn.count_command(|| shared.now_us());
                     at += consumed;
+                    self.requested += consumed;
                 }
                 Err(error) => {
                     Counters::add(&self.ctx.worker.recorder.counters().protocol_errors, 1);
@@ -439,6 +496,9 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         info.buffers.query_bytes.store(self.input.len(), Relaxed);
         let messages = self.ctx.session.subscriber.as_ref().map_or(0, |subscriber| subscriber.bytes());
         info.buffers.message_bytes.store(messages, Relaxed);
+        let queued = self.ctx.session.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
+        info.buffers.transaction_bytes.store(queued, Relaxed);
+        info.buffers.is_stalled.store(self.has_backlog && self.is_stalled(), Relaxed);
         self.ctx.conn.publish_sizes(&self.ctx.conn.output.borrow());
     }
 
@@ -459,13 +519,16 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         let _ = pin!(shutdown).poll(&mut Context::from_waker(Waker::noop()));
     }
 
-    fn close(&mut self) {
+    /// Ends the client's session, and returns its socket.
+    fn close(&mut self) -> Option<BoxIo> {
         self.ctx.stop_tracking();
         self.ctx.unsubscribe_all();
         self.ctx.conn.mark_disconnected();
         self.ctx.stop_monitoring();
         let conn = &self.ctx.conn;
         conn.output.borrow_mut().close();
-        *conn.io.borrow_mut() = None;
+        conn.publish_sizes(&conn.output.borrow());
+        self.input = Input::default();
+        conn.io.take()
     }
 }

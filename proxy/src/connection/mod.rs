@@ -23,6 +23,7 @@ mod session;
 mod transaction;
 mod turn;
 mod watched_keys;
+mod window;
 
 use std::{
     cell::{Cell, RefCell},
@@ -59,6 +60,9 @@ use crate::{
     stats::{Counters, error_in, slowlog::SavedArgs},
     worker::{Call, Worker},
 };
+
+/// The memory, in bytes, that the kernel holds for a socket that takes no more.
+const FULL_SOCKET_BYTES: usize = 2 * daemon::UNSENT_BYTES_MAX;
 
 /// The part of a connection that is shared with the backend and background tasks: the socket and the reply
 /// queue.
@@ -330,10 +334,16 @@ impl Connection {
         }
     }
 
-    /// Publishes the size of the reply queue for CLIENT LIST.
+    /// Publishes the size of the reply queue for CLIENT LIST, and charges the client with all that it holds.
     fn publish_sizes(&self, output: &Output) {
-        self.info.buffers.output_bytes.store(output.bytes(), Relaxed);
-        self.info.buffers.pending.store(output.queue_len(), Relaxed);
+        let buffers = &self.info.buffers;
+        buffers.output_bytes.store(output.bytes(), Relaxed);
+        buffers.pending.store(output.queue_len(), Relaxed);
+        let others = [&buffers.query_bytes, &buffers.transaction_bytes, &buffers.message_bytes];
+        let kernel = if output.is_socket_full() { FULL_SOCKET_BYTES } else { 0 };
+        let held = output.memory() + kernel + others.iter().map(|bytes| bytes.load(Relaxed)).sum::<usize>();
+        let shared = &self.worker.shared;
+        shared.clients.charge(&self.info, if self.is_disconnected() { 0 } else { held }, || shared.now_ms());
     }
 }
 
@@ -350,6 +360,10 @@ impl ReplyTarget for Connection {
         }
         self.publish_sizes(&output);
         let first = output.first_token();
+        if self.info.is_killed() {
+            // The connection's task may not run before many more replies have arrived.
+            output.close();
+        }
         drop(output);
         self.run_due(first);
         if let Some(completed) = completed {

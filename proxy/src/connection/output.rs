@@ -21,6 +21,7 @@ use daemon::env::BoxIo;
 use resp::{Protocol, Reply, encode};
 use tokio::io::AsyncWrite;
 
+use super::window::Window;
 use crate::{stats::slowlog::SavedArgs, worker::Call};
 
 /// The capacity in bytes up to which an empty output buffer stays allocated.
@@ -82,6 +83,7 @@ pub struct Output {
     /// The number of bytes in `queue` and `messages`.
     held: usize,
     socket: Socket,
+    window: Window,
     /// True if a flush has been requested and has not happened yet.
     flush_requested: bool,
     /// True if the connection's task must be woken for every reply, even one that leaves nothing to write.
@@ -94,6 +96,16 @@ impl Output {
         self.queue.len()
     }
 
+    /// Returns true if the replies that are under way may take enough memory already.
+    pub fn is_window_full(&self, is_tight: bool) -> bool {
+        self.window.is_full(self.queue.len(), is_tight)
+    }
+
+    /// Returns true if the socket took no more bytes at the last write.
+    pub fn is_socket_full(&self) -> bool {
+        self.socket == Socket::Full
+    }
+
     /// Returns the token of the oldest unanswered command, or the next token if there is none.
     pub fn first_token(&self) -> u64 {
         self.first
@@ -102,6 +114,11 @@ impl Output {
     /// Returns the number of reply and message bytes not yet written to the socket.
     pub fn bytes(&self) -> usize {
         self.buffer.len() - self.written + self.held
+    }
+
+    /// Returns the bytes of memory that the unwritten replies and messages take.
+    pub fn memory(&self) -> usize {
+        if self.is_written() { self.held } else { self.buffer.capacity() + self.held }
     }
 
     /// Returns true if no reply is pending and everything has been written.
@@ -208,6 +225,7 @@ impl Output {
         let pending = self.pending(token)?;
         let completed = Completed { call: pending.call, args: pending.args.take() };
         let bytes = if pending.silent { Bytes::new() } else { bytes };
+        self.window.record(bytes.len());
         if token > self.first {
             self.held += bytes.len();
             self.queue[(token - self.first) as usize] = Entry::Ready(bytes);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use commands::{Spec, flags::flag};
+use daemon::memory::Budget;
 use resp::Reply;
 use topology::Slot;
 
@@ -12,7 +13,7 @@ use crate::{cluster::TopologyRequest, requests::args::copy_args};
 /// The maximum number of commands queued in one transaction.
 const QUEUED_MAX: usize = 1 << 20;
 
-/// The maximum size in bytes of the commands queued in one transaction.
+/// The maximum size in bytes of the commands queued in one transaction, unless the memory budget allows less.
 const QUEUED_BYTES_MAX: usize = 512 << 20;
 
 /// The state of a client's transaction between MULTI and EXEC.
@@ -35,7 +36,7 @@ pub struct Transaction {
     /// announced for this proxy.
     pub announced: bool,
     /// The memory in bytes that the queued commands take.
-    bytes: usize,
+    pub bytes: usize,
     /// The database selected after the commands queued so far.
     pub db: u8,
     /// The SHA1 digests of the scripts that queued EVALSHA commands call.
@@ -105,7 +106,9 @@ impl Transaction {
         if self.dirty {
             return Ok(answer);
         }
-        if self.queued.len() >= QUEUED_MAX || self.bytes + bytes > QUEUED_BYTES_MAX {
+        if self.queued.len() >= QUEUED_MAX
+            || self.bytes + bytes > QUEUED_BYTES_MAX.min(Budget::of_process().request)
+        {
             return Err(Reply::error("ERR too many commands inside MULTI"));
         }
         let encoded = self.commands.len();

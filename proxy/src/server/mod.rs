@@ -283,17 +283,22 @@ async fn follow_readiness(
     }
 }
 
-/// Periodically closes clients that have been idle for longer than the `timeout` setting.
+/// Periodically closes clients that have been idle for longer than the `timeout` setting, or stalled for too long.
 async fn close_idle(shared: Arc<Shared>) {
+    /// The time for which a client whose commands are held back may neither read nor send.
+    const STALLED_MS_MAX: u64 = 60_000;
     loop {
         sleep(IDLE_CHECK_INTERVAL).await;
-        let timeout_ms = shared.settings.number(Number::TimeoutS).saturating_mul(1000);
-        if timeout_ms <= 0 {
+        let (timeout_ms, now_ms) =
+            (shared.settings.number(Number::TimeoutS).saturating_mul(1000), shared.now_ms());
+        if timeout_ms <= 0 && !shared.clients.hold_memory() {
             continue;
         }
-        let now_ms = shared.now_ms();
         for client in shared.clients.all() {
-            if client.idle_ms(now_ms) > timeout_ms as u64 {
+            if client.stalled_ms(now_ms) > STALLED_MS_MAX {
+                tracing::warn!(client = %client.peer, "closed a client that has not read its replies for a minute");
+                client.kill();
+            } else if timeout_ms > 0 && client.idle_ms(now_ms) > timeout_ms as u64 {
                 client.kill();
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::AtomicBool};
 
 use bytes::Bytes;
-use daemon::env::Env;
+use daemon::{env::Env, memory::Budget};
 use parking_lot::Mutex;
 
 use super::busy_scripts::BusyScripts;
@@ -47,7 +47,8 @@ impl Shared {
         let digits: String = (0..3).map(|_| format!("{:016x}", env.entropy.next_u64())).collect();
         let uptime = Uptime::start();
         let settings = Arc::new(Settings::new(options));
-        let clients = Arc::new(Clients::new(env.entropy.next_u64()));
+        let clients_bytes = options.clients_memory_bytes.unwrap_or(Budget::of_process().clients);
+        let clients = Arc::new(Clients::new(env.entropy.next_u64()).within(clients_bytes));
         let pubsub = Arc::new(Hub::new(env.entropy.next_u64(), options.deadline_ms));
         let tracking = Arc::new(Tracking::new(clients.clone(), settings.clone(), pubsub.clone(), uptime));
         Self {

@@ -2,12 +2,11 @@
 
 use std::{fs, io, path::PathBuf};
 
-use rocksdb::DB;
+use rocksdb::{DB, ReadOptions};
 
 use super::{Reader, StoredPairs};
 
-/// A RocksDB checkpoint. It has its own block cache, does not depend on the database that it was made of, and
-/// is deleted when it is dropped.
+/// A RocksDB checkpoint. It does not depend on the database that it was made of, and is deleted when it is dropped.
 pub struct Checkpoint {
     db: DB,
     /// Declared after `db`, so that the database is closed first.
@@ -15,24 +14,26 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    pub(super) fn create(db: &DB, path: PathBuf) -> io::Result<Self> {
+    pub(super) fn create(db: &DB, options: &rocksdb::Options, path: PathBuf) -> io::Result<Self> {
         if path.exists() {
             fs::remove_dir_all(&path)?;
         }
         let checkpoint = rocksdb::checkpoint::Checkpoint::new(db).map_err(io::Error::other)?;
         checkpoint.create_checkpoint(&path).map_err(io::Error::other)?;
         let directory = Directory(path);
-        let db = DB::open_for_read_only(&rocksdb::Options::default(), &directory.0, false);
+        let db = DB::open_for_read_only(options, &directory.0, false);
         Ok(Self { db: db.map_err(io::Error::other)?, _directory: directory })
     }
 
     pub fn reader(&self) -> Reader<'_> {
-        Reader(&self.db)
+        Reader::of(&self.db).once()
     }
 
     /// Returns an iterator over all keys, which has no position yet.
     pub fn pairs(&self) -> StoredPairs<'_> {
-        self.db.raw_iterator()
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        self.db.raw_iterator_opt(options)
     }
 }
 

@@ -3,10 +3,11 @@
 //! - RocksDB's write-ahead log is off. Changes that were not flushed are replayed from the Raft log.
 //! - A replica's directory holds numbered generations of its database. The file `CURRENT` names the current
 //!   one and is replaced atomically, so installing a snapshot is all or nothing.
-//! - All databases share one block cache.
+//! - All databases and checkpoints share one block cache, which also holds their filters and indexes.
 
 mod builder;
 mod checkpoint;
+mod fetch;
 mod pages;
 mod reader;
 #[cfg(test)]
@@ -22,7 +23,8 @@ use std::{
 use bytes::Bytes;
 use daemon::files;
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, ReadOptions, ReadTier, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, ReadOptions, ReadTier,
+    WriteBufferManager, WriteOptions,
     perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats},
 };
 pub use rocksdb::{DBRawIterator as StoredPairs, Error as EngineError, WriteBatch};
@@ -30,6 +32,7 @@ use topology::{GroupId, ReplicaId};
 
 pub use builder::DbBuilder;
 pub use checkpoint::Checkpoint;
+pub use fetch::{Fetch, Fetcher, Miss, has_read_disk};
 pub use pages::Pages;
 pub use reader::Reader;
 
@@ -37,6 +40,8 @@ const CURRENT: &str = "CURRENT";
 const REPLICA: &str = "REPLICA";
 /// The suffix of a group's directory name once the directory is marked for deletion.
 const RETIRED: &str = ".retired";
+/// The most memtables of one database.
+const MEMTABLES: usize = 3;
 
 thread_local! {
     static COUNTERS: PerfContext = {
@@ -58,6 +63,8 @@ pub struct Engine {
     root: PathBuf,
     cache: Cache,
     memtable_bytes: usize,
+    /// The limit of the memtables of all databases together.
+    memtables: Option<WriteBufferManager>,
     compression: DBCompressionType,
 }
 
@@ -76,7 +83,19 @@ impl Engine {
             other => return Err(io::Error::other(format!("unknown compression '{other}'"))),
         };
         fs::create_dir_all(&root)?;
-        Ok(Self { root, cache: Cache::new_lru_cache(cache_bytes), memtable_bytes, compression })
+        Ok(Self {
+            root,
+            cache: Cache::new_lru_cache(cache_bytes),
+            memtable_bytes,
+            memtables: None,
+            compression,
+        })
+    }
+
+    /// Makes databases flush early once all their memtables together take `bytes`, or those of one full database.
+    pub fn with_memtables_within(self, bytes: usize) -> Self {
+        let bytes = bytes.max(self.memtable_bytes.saturating_mul(MEMTABLES));
+        Self { memtables: Some(WriteBufferManager::new_write_buffer_manager(bytes, false)), ..self }
     }
 
     /// Returns the ids of the groups that have a directory on this node, in ascending order.
@@ -200,6 +219,9 @@ impl Engine {
         table.set_bloom_filter(10.0, false);
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        // In partitions, only the used parts of a file's filter and index take room in the cache.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(true);
         table.set_format_version(5);
         // The node flushes explicitly when it needs durability. Dropping a database keeps no more data than a
         // crash would.
@@ -208,7 +230,8 @@ impl Engine {
         options.create_if_missing(true);
         options.set_block_based_table_factory(&table);
         options.set_write_buffer_size(self.memtable_bytes);
-        options.set_max_write_buffer_number(3);
+        options.set_max_write_buffer_number(MEMTABLES as i32);
+        self.memtables.iter().for_each(|limit| options.set_write_buffer_manager(limit));
         // There is one writer and its batches are sorted, so each memtable insert can start where the last
         // one ended.
         options.set_allow_concurrent_memtable_write(false);
@@ -320,12 +343,16 @@ impl GroupDb {
     }
 
     pub fn reader(&self) -> Reader<'_> {
-        Reader(&self.db)
+        Reader::of(&self.db)
     }
 
     /// Creates a RocksDB checkpoint (hard links) of the data written so far.
-    pub fn checkpoint(&self, name: &str) -> io::Result<Checkpoint> {
-        Checkpoint::create(&self.db, self.dir.join(format!("snapshot-{name}")))
+    pub fn checkpoint(&self, engine: &Engine, name: &str) -> io::Result<Checkpoint> {
+        Checkpoint::create(
+            &self.db,
+            &engine.options().map_err(io::Error::other)?,
+            self.dir.join(format!("snapshot-{name}")),
+        )
     }
 
     /// Closes and deletes this database generation after a newer one has become current. All other handles to

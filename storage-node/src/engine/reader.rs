@@ -1,17 +1,42 @@
 //! Reads a group's database or a checkpoint of it.
 
 use bytes::Bytes;
-use rocksdb::{DB, ReadOptions};
+use rocksdb::{DB, ReadOptions, ReadTier};
 
 use super::{EngineError, StoredPairs};
 
 /// Read access to a RocksDB database.
 #[derive(Clone, Copy)]
-pub struct Reader<'a>(pub(super) &'a DB);
+pub struct Reader<'a> {
+    db: &'a DB,
+    scans: Scans,
+}
+
+/// The use that scans make of the block cache.
+#[derive(Clone, Copy)]
+enum Scans {
+    Fill,
+    Bypass,
+    CachedOnly,
+}
 
 impl<'a> Reader<'a> {
+    pub(super) fn of(db: &'a DB) -> Self {
+        Self { db, scans: Scans::Fill }
+    }
+
+    /// Returns a reader whose scans do not displace other blocks from the cache.
+    pub fn once(self) -> Self {
+        Self { scans: Scans::Bypass, ..self }
+    }
+
+    /// Returns a reader whose scans fail at the first block that is not in memory.
+    pub fn cached_only(self) -> Self {
+        Self { scans: Scans::CachedOnly, ..self }
+    }
+
     pub fn get(self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.0.get(key)?.map(Bytes::from))
+        Ok(self.db.get(key)?.map(Bytes::from))
     }
 
     /// Returns an iterator over the keys in `from <= key < to`, positioned at the first key.
@@ -32,6 +57,11 @@ impl<'a> Reader<'a> {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
-        self.0.raw_iterator_opt(options)
+        match self.scans {
+            Scans::Fill => {}
+            Scans::Bypass => options.fill_cache(false),
+            Scans::CachedOnly => options.set_read_tier(ReadTier::BlockCache),
+        }
+        self.db.raw_iterator_opt(options)
     }
 }

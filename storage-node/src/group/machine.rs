@@ -312,7 +312,8 @@ impl StateMachine {
     async fn copy_database(&self) -> io::Result<Checkpoint> {
         let db = self.shared.state.lock().db().clone();
         let name = format!("{:016x}", self.shared.node.entropy.next_u64());
-        self.blocking.run(move || db.checkpoint(&name)).await?
+        let engine = self.engine.clone();
+        self.blocking.run(move || db.checkpoint(&engine, &name)).await?
     }
 
     /// Waits until no flush is running and returns the permit for the next one, or `None` if the last flush has

@@ -110,7 +110,7 @@ const fn counter(name: &'static str, help: &'static str, read: fn(&Replica) -> u
     Reading { name, help, kind: MetricType::Counter, read }
 }
 
-const READINGS: [Reading; 9] = [
+const READINGS: [Reading; 10] = [
     gauge("miraft_storage_group_leader", "1 while this replica leads its group and answers", |r| {
         u64::from(r.is_serving())
     }),
@@ -129,6 +129,9 @@ const READINGS: [Reading; 9] = [
     gauge("miraft_storage_group_log_bytes", "Bytes of log that the group still needs", |r| r.log_bytes()),
     counter("miraft_storage_group_expired_keys", "Keys deleted because they had expired", |r| {
         r.shared().stats.expired_keys.load(Ordering::Relaxed)
+    }),
+    counter("miraft_storage_group_fetches", "Records and ranges read from the disk ahead of commands", |r| {
+        r.shared().stats.fetches.load(Ordering::Relaxed)
     }),
     counter("miraft_storage_group_evicted_keys", "Keys deleted to stay within maxmemory", |r| {
         r.shared().stats.evicted_keys.load(Ordering::Relaxed)

@@ -9,6 +9,7 @@
 //! If meta rejects the directory while the node runs, the node returns to the second step.
 
 mod admission;
+mod allocator;
 mod balance;
 mod data_dir;
 mod disk;

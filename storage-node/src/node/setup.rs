@@ -4,13 +4,13 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use daemon::{env::Env, grpc};
+use daemon::{env::Env, grpc, memory};
 use raft_rocks::{AdaptiveExecutor, LogOptions, LogStore, NodeHealth, Peers, Registry};
 
-use super::TestSwitches;
+use super::{TestSwitches, allocator};
 use crate::{
     backup::Backups,
-    engine::Engine,
+    engine::{Engine, Fetcher},
     events::Hub,
     group::{Budget, ReplicaConfig, Worker},
     options::{Durability, Options},
@@ -48,18 +48,22 @@ impl NodeState {
         log: LogStore,
         switches: &TestSwitches,
     ) -> anyhow::Result<ReplicaConfig> {
-        let engine = Engine::new(
-            options.data_dir.join(GROUPS),
-            options.block_cache_bytes,
-            options.memtable_bytes,
-            &options.compression,
-        );
+        let memory = memory::Budget::of_process();
+        allocator::fit_to(memory);
+        let cache_bytes = options.block_cache_bytes.unwrap_or(memory.block_cache);
+        let memtable_bytes = options.memtable_bytes.unwrap_or(memory.memtable);
+        tracing::debug!(budget_bytes = memory.total, cache_bytes, "shares out the memory");
+        let engine =
+            Engine::new(options.data_dir.join(GROUPS), cache_bytes, memtable_bytes, &options.compression)
+                .map(|engine| engine.with_memtables_within(memory.memtables));
         let registry = self.registry.clone();
         let peers =
             Peers::new(Arc::new(grpc::dialer(env, daemon::tls::Role::Storage)), registry.cluster().clone());
         let slack = if switches.faults.old_leases { Duration::MAX } else { options.slack() };
         Ok(ReplicaConfig {
-            delta: Budget::new(options.delta_bytes),
+            delta: Budget::new(options.delta_bytes.unwrap_or(memory.delta)),
+            scan_cache: Budget::new(memory.scan_cache),
+            fetcher: Fetcher::default(),
             options,
             env: env.clone(),
             engine: engine.context("cannot open the groups")?,

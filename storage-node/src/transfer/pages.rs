@@ -81,6 +81,9 @@ impl Pair {
             }
             (Some(HeadKey { slot, db, .. }), _) => {
                 let record = Record::decode(value.clone()).map_err(|_| "an unreadable head record")?;
+                if record.place.is_some() {
+                    return Err("a key whose parts are in another slot or database");
+                }
                 Self { slot, db, kind: Kind::Head(record) }
             }
             (_, Some(part)) => Self { slot: part.slot, db: part.db, kind: Kind::Part(part.id) },

@@ -30,13 +30,14 @@ fn is_slow_wanted() -> bool {
     std::env::var_os("MIRAFT_SLOW_TESTS").is_some()
 }
 
-/// Stores and returns a value of `mib` MiB that cannot be compressed.
+/// Stores and returns a value of `mib` MiB that cannot be compressed. In a hash it stays one record.
 async fn set_large(cluster: &TestCluster, mib: usize) -> Vec<u8> {
     let mut random = Rng::new(0, "large");
     // The block is longer than the distance over which zstd finds repetitions.
     let block: Vec<u8> = (0..(4 << 20) / 8).flat_map(|_| random.u64().to_le_bytes()).collect();
     let value = block.repeat(mib / 4);
-    assert_eq!(cluster.connect().await.call([&b"SET"[..], b"large", &value]).await.unwrap().error(), None);
+    let stored = cluster.connect().await.call([&b"HSET"[..], b"large", b"field", &value]).await;
+    assert_eq!(stored.unwrap().error(), None);
     value
 }
 
@@ -46,7 +47,7 @@ async fn assert_restores_large(source: &TestCluster, setup: &Setup, value: &[u8]
         Setup::without_archive().option(Role::Proxy, "deadline_ms", DEADLINE_MS).start_beside(source).await;
     let restore = Running::start(Some(&target), &format!("restore --archive {}", setup.archive()));
     restore.end_within(SLOW_TIMEOUT).await.ok();
-    assert!(target.connect().await.run("GET large").await.unwrap().bytes() == Some(value));
+    assert!(target.connect().await.run("HGET large field").await.unwrap().bytes() == Some(value));
 }
 
 // covers: R7

@@ -114,12 +114,19 @@ async fn everything_comes_back_in_fewer_groups_in_more_groups_and_as_a_file() {
     repeat(&mut client, 200, "HSET wide f# v#").await;
     assert_eq!(client.call(["FUNCTION", "LOAD", LIBRARY]).await.unwrap().text(), "lib");
     let digest = client.call(["SCRIPT", "LOAD", "return 7"]).await.unwrap().text();
+    // A renamed value keeps its parts in the slot of its old name, which a restore may give to another group.
+    for key in ["copied:largex", "copied:largel"] {
+        let mut names = 0..;
+        while run(&mut client, &format!("RENAME {key} {key}{}", names.next().unwrap())).await != "OK" {}
+    }
     let changes = [
         "ACL SETUSER app on >secret ~* +@all",
         "ACL SETUSER both on >old ~* +@all",
         "CONFIG SET notify-keyspace-events Ex",
         "APPEND copied:long more",
         "DEL copied:larges",
+        // The parts of a moved value stay in its old database.
+        "MOVE copied:largez 3",
         "SELECT 9",
         "JSON.SET document $ [1,2]",
         "SELECT 15",

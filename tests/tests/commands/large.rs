@@ -26,7 +26,8 @@ async fn large_values() {
     assert_eq!(connection.run("DEL large:k").await.unwrap().int(), Some(1));
     // These commands stall the nodes for so long that leases expire.
     for _ in 0..4 {
-        let grown = connection.run("SETRANGE large:k 100000000 x").await.unwrap();
+        assert_eq!(resp::run(&mut connection, "SETRANGE large:k 100000000 x").await, "100000001");
+        let grown = connection.run("BITOP NOT large:k large:k").await.unwrap();
         assert_eq!(grown.to_string(), "100000001", "a slow reply, no error");
         assert_eq!(connection.run("DEL large:k").await.unwrap().int(), Some(1));
     }

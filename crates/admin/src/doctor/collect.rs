@@ -55,6 +55,8 @@ pub(crate) struct Probe {
 
 /// The time within which a healthy replica has applied, and reported, what its leader had applied.
 const CATCH_UP_TIME: Duration = Duration::from_secs(3);
+/// The time within which a healthy member has answered a new leader.
+const FIRST_ANSWER_TIME: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const NO_STATE: Unknown = Unknown("the cluster state is not available from meta");
@@ -64,7 +66,7 @@ impl Collected {
     /// Collects the data from meta, the proxies and the storage nodes. Health is fetched last, to give
     /// lagging nodes time to catch up.
     pub async fn ask(admin: &Admin, access: &ProxyAccess) -> Self {
-        let (metas, snapshot) = tokio::join!(admin.query_each(), admin.settled());
+        let (metas, snapshot) = tokio::join!(watch_metas(admin), admin.settled());
         let snapshot = snapshot.ok();
         let addresses = announced(snapshot.as_ref(), access);
         let nodes = node_addresses(&metas, snapshot.as_ref());
@@ -112,14 +114,26 @@ impl Collected {
     }
 }
 
+/// Asks each meta node. Asks again if a member runs but has not answered its leader, which may have just been elected.
+async fn watch_metas(admin: &Admin) -> Vec<MetaNodeReply> {
+    let metas = admin.query_each().await;
+    let runs = |address: &str| metas.iter().any(|node| node.address == address && node.answer.is_ok());
+    let mut members = best_view(&metas).into_iter().flat_map(|view| &view.members);
+    if !members.any(|member| member.unreached && runs(&member.address)) {
+        return metas;
+    }
+    sleep(FIRST_ANSWER_TIME).await;
+    admin.query_each().await
+}
+
 /// Returns the nodes' health, and the replicas that stay behind. One sample cannot tell these from replicas whose
-/// heartbeats are merely older than their leaders'.
+/// heartbeats are merely older than their leaders', nor an unreachable replica from one whose leader is new.
 async fn watch_health(admin: &Admin) -> Option<(Health, BTreeSet<ReplicaId>)> {
     let first = admin.health().await.ok()??;
     let (mut health, deadline) = (first.clone(), Instant::now() + CATCH_UP_TIME);
     loop {
         let behind = health.behind(&first);
-        if behind.is_empty() || Instant::now() >= deadline {
+        if behind.is_empty() && !health.has_unreached() || Instant::now() >= deadline {
             return Some((health, behind));
         }
         sleep(POLL_INTERVAL).await;

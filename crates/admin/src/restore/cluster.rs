@@ -21,7 +21,7 @@ use proto::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Status, transport::Channel};
-use topology::{ClusterState, Command, FORMAT_WITH_BACKUPS, GroupId, SlotSet};
+use topology::{ClusterState, Command, FORMAT, GroupId, SlotSet};
 
 use crate::{Admin, AdminError, Snapshot};
 
@@ -193,10 +193,10 @@ fn check_ready(state: &ClusterState) -> anyhow::Result<()> {
         bail!("the cluster has no groups yet; start its storage nodes, and see `miraft doctor`");
     }
     ensure!(
-        state.format >= FORMAT_WITH_BACKUPS,
-        "the cluster keeps an older data format, which has no restores; upgrade the processes that `miraft doctor` \
-         names to {}",
-        topology::version_for(FORMAT_WITH_BACKUPS)
+        state.format >= FORMAT,
+        "the cluster keeps an older data format, which may not hold what the backup has; upgrade the processes that \
+         `miraft doctor` names to {}",
+        topology::version_for(FORMAT)
     );
     // The first proxy stores the users of its configuration, but only if the cluster has none by then.
     ensure!(!state.proxies.is_empty(), "no proxy has joined the cluster yet; start one, and try again");

@@ -1,10 +1,10 @@
 //! The handlers of the HyperLogLog commands.
 
 use datatypes::hyperloglog::{self, HyperLogLog, REGISTERS, Registers, Sketch};
-use datatypes::{Entry, Event, Keyspace, Record, StringForm, WriteView};
+use datatypes::{Entry, Event, Keyspace, StringForm, WriteView};
 use resp::Reply;
 
-use super::{Outcome, expect_string, flag, keyspace, reader, string_bytes};
+use super::{Outcome, flag, keyspace, old_string, string_bytes};
 use crate::args::is;
 use crate::error::HllDebugError;
 use crate::{Args, CommandError, Cx};
@@ -15,8 +15,8 @@ const PFADD: Event = Event::string("pfadd");
 pub fn pfadd(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
-    let (mut log, mut changed) = match expect_string(entry.live())? {
-        Some(record) => (Sketch::parse(&record.payload)?.edit(), false),
+    let (mut log, mut changed) = match old_string(&mut keyspace, &entry)? {
+        Some(value) => (Sketch::parse(&value)?.edit(), false),
         None => (HyperLogLog::default(), true),
     };
     for element in args.from(1) {
@@ -38,8 +38,8 @@ pub fn pfcount(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
-    let Some(record) = expect_string(entry.live())? else { return Ok(Reply::Int(0)) };
-    let sketch = Sketch::parse(&record.payload)?;
+    let Some(value) = old_string(&mut keyspace, &entry)? else { return Ok(Reply::Int(0)) };
+    let sketch = Sketch::parse(&value)?;
     if let Some(estimate) = sketch.cached() {
         return Ok(integer(estimate));
     }
@@ -56,8 +56,8 @@ pub fn pfmerge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let union = union(kv, args.all(), cx)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
-    let mut log = match expect_string(entry.live())? {
-        Some(record) => Sketch::parse(&record.payload)?.edit(),
+    let mut log = match old_string(&mut keyspace, &entry)? {
+        Some(value) => Sketch::parse(&value)?.edit(),
         None => HyperLogLog::default(),
     };
     if union.any_dense {
@@ -76,8 +76,8 @@ pub fn pfdebug(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (subcommand, key) = (args.at(0)?, args.at(1)?);
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(key)?;
-    let Some(record) = expect_string(entry.live())? else { return Err(HllDebugError::NoKey.into()) };
-    let sketch = Sketch::parse(&record.payload)?;
+    let Some(value) = old_string(&mut keyspace, &entry)? else { return Err(HllDebugError::NoKey.into()) };
+    let sketch = Sketch::parse(&value)?;
     let is_dense = sketch.is_dense();
     if is(subcommand, "ENCODING") {
         return Ok(Reply::Simple(if is_dense { "dense" } else { "sparse" }));
@@ -110,7 +110,7 @@ struct Union {
 fn union(kv: &mut dyn WriteView, keys: &[&[u8]], cx: &Cx) -> Result<Union, CommandError> {
     let mut union = Union { registers: [0; REGISTERS], any_dense: false };
     for key in keys {
-        let Some(value) = string_bytes(reader(kv, cx).lookup(key)?)? else { continue };
+        let Some(value) = string_bytes(kv, key, cx)? else { continue };
         let sketch = Sketch::parse(&value)?;
         union.any_dense |= sketch.is_dense();
         sketch.merge_into(&mut union.registers)?;
@@ -120,8 +120,7 @@ fn union(kv: &mut dyn WriteView, keys: &[&[u8]], cx: &Cx) -> Result<Union, Comma
 
 fn put(keyspace: &mut Keyspace<'_>, entry: Entry, log: HyperLogLog) {
     let expiry_ms = entry.live().and_then(|record| record.expiry_ms);
-    let record = Record { form: StringForm::Raw, expiry_ms, ..Record::string(log.into_value().into()) };
-    keyspace.put(entry, &record);
+    keyspace.put_string_as(entry, &log.into_value(), StringForm::Raw, expiry_ms);
 }
 
 fn integer(estimate: u64) -> Reply {

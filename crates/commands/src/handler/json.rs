@@ -26,28 +26,35 @@ pub use set::*;
 pub use string::*;
 pub use types::*;
 
-use bytes::Bytes;
 use datatypes::json::{
-    DOCUMENT_BYTES_MAX, Document, Json, JsonError, Location, MemoryBudget, Path, deepest_first,
+    DOCUMENT_BYTES_MAX, Document, DocumentError, Json, JsonError, Location, MemoryBudget, Need, Path,
+    deepest_first,
 };
 use datatypes::number::parse_i64;
-use datatypes::{Entry, Event, Keyspace, ReadView, Type, WriteView};
+use datatypes::{Entry, Event, Keyspace, ReadView, Record, Type, WriteView};
 use resp::Reply;
 
 use super::{Outcome, keyspace, reader};
 use crate::{Args, CommandError, Cx};
 
-/// Returns the stored JSON text of the document at `key`, or `None` if the key is missing.
-fn text(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Bytes>, CommandError> {
+/// Returns the record of the document at `key`, or `None` if the key is missing.
+fn record(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Record>, CommandError> {
     match reader(kv, cx).lookup(key)? {
         Some(record) if record.kind != Type::Json => Err(JsonError::NotJson.into()),
-        record => Ok(record.map(|record| record.payload)),
+        record => Ok(record),
     }
 }
 
-/// Returns the parsed JSON document at `key`, or `None` if the key is missing.
-fn document(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Document>, CommandError> {
-    Ok(text(kv, key, cx)?.map(|text| Document::read(&text)).transpose()?)
+/// Returns as much of the JSON document at `key` as `path` needs, or `None` if the key is missing.
+fn document(
+    kv: &mut dyn ReadView,
+    key: &[u8],
+    path: &Path<'_>,
+    need: Need,
+    cx: &Cx,
+) -> Result<Option<Document>, CommandError> {
+    let record = record(kv, key, cx)?;
+    Ok(record.map(|record| Document::open(kv, &record, cx.db, key, Some((path, need)))).transpose()?)
 }
 
 /// Parses the path argument at `index`; a missing argument means the root as a legacy path.
@@ -105,14 +112,21 @@ struct Opened {
 }
 
 impl Opened {
-    fn new(keyspace: &mut Keyspace<'_>, key: &[u8]) -> Result<Self, CommandError> {
+    /// Looks up `key` and loads as much of its document as `path` needs.
+    fn new(keyspace: &mut Keyspace<'_>, key: &[u8], path: &Path<'_>) -> Result<Self, CommandError> {
+        Self::with(keyspace, key, Some((path, Need::Whole)))
+    }
+
+    fn with(
+        keyspace: &mut Keyspace<'_>,
+        key: &[u8],
+        wanted: Option<(&Path<'_>, Need)>,
+    ) -> Result<Self, CommandError> {
         let entry = keyspace.entry(key)?;
-        let document = match entry.live() {
-            None => None,
-            Some(record) if record.kind != Type::Json => return Err(JsonError::NotJson.into()),
-            Some(record) => Some(Document::read(&record.payload)?),
-        };
-        Ok(Self { entry, document })
+        if entry.live().is_some_and(|record| record.kind != Type::Json) {
+            return Err(JsonError::NotJson.into());
+        }
+        Ok(Self { document: keyspace.document(&entry, wanted)?, entry })
     }
 
     /// Returns the key's entry and document, or an error if the key is missing.
@@ -123,10 +137,12 @@ impl Opened {
 }
 
 /// Stores the document at the entry's key and keeps the key's expiry.
-fn put(keyspace: &mut Keyspace<'_>, entry: Entry, document: &Document) -> Result<(), CommandError> {
-    let record = document.record(entry.live().and_then(|record| record.expiry_ms))?;
-    keyspace.put(entry, &record);
-    Ok(())
+fn put(keyspace: &mut Keyspace<'_>, entry: Entry, document: Document) -> Result<(), CommandError> {
+    let expiry_ms = entry.live().and_then(|record| record.expiry_ms);
+    keyspace.put_document(entry, document, expiry_ms).map_err(|error| match error {
+        DocumentError::Json(error) => error.into(),
+        DocumentError::Store(error) => error.into(),
+    })
 }
 
 /// The order in which the values that match a path are changed.
@@ -154,6 +170,8 @@ struct Changed<T> {
     results: Vec<Option<T>>,
     /// The index of the result for the value that was changed last.
     last: Option<usize>,
+    /// The number of leading elements that were left out of the one matched array.
+    hidden: usize,
 }
 
 impl Change<'_> {
@@ -162,10 +180,22 @@ impl Change<'_> {
         self,
         kv: &mut dyn WriteView,
         cx: &Cx,
+        change: impl FnMut(&mut Json) -> Result<T, JsonError>,
+    ) -> Result<Changed<T>, CommandError> {
+        self.apply_to(Need::Whole, kv, cx, change)
+    }
+
+    /// Applies a change that may need only the end of an array.
+    fn apply_to<T>(
+        self,
+        need: Need,
+        kv: &mut dyn WriteView,
+        cx: &Cx,
         mut change: impl FnMut(&mut Json) -> Result<T, JsonError>,
     ) -> Result<Changed<T>, CommandError> {
         let mut keyspace = keyspace(kv, cx);
-        let (entry, mut document) = Opened::new(&mut keyspace, self.key)?.existing()?;
+        let (entry, mut document) =
+            Opened::with(&mut keyspace, self.key, Some((self.path, need)))?.existing()?;
         let places = document.locations(self.path, self.wanted)?;
         let mut results: Vec<Option<T>> = places.iter().map(|_| None).collect();
         let mut ordered: Vec<(usize, Location)> =
@@ -183,12 +213,12 @@ impl Change<'_> {
             results[*at] = Some(change(value)?);
             document.spend(moved)?;
         }
-        let last = ordered.last().map(|(at, _)| *at);
+        let (last, hidden) = (ordered.last().map(|(at, _)| *at), document.hidden());
         if last.is_some() {
-            put(&mut keyspace, entry, &document)?;
+            put(&mut keyspace, entry, document)?;
             keyspace.notify(self.key, Event::module(self.name));
         }
-        Ok(Changed { results, last })
+        Ok(Changed { results, last, hidden })
     }
 }
 

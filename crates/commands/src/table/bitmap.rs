@@ -65,11 +65,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     )
     .variable_key_flags(bitfield_key_flags)
     .flags(DENYOOM)
-    .doc(
-        "3.2.0",
-        "O(1) for each operation, and O(N) in the length of the string if any of them writes",
-        "Reads and writes integers of any width inside a string.",
-    )
+    .doc("3.2.0", "O(1) for each operation", "Reads and writes integers of any width inside a string.")
     .args(&[key_arg("key", 0), one_of("operation", &[GET_FIELD, WRITE_FIELD]).multiple().optional()]),
     read(Id::BitfieldRo, "bitfield_ro", at_least(2), &[key(1, RO | ACCESS)], bitmap::bitfield_ro)
         .flags(FAST)
@@ -113,7 +109,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(DENYOOM)
         .doc(
             "2.2.0",
-            "O(N) in the length of the resulting value",
+            "O(1)",
             "Sets or clears one bit of a string and returns the one before; creates the key \
              if it is missing.",
         )

@@ -10,16 +10,16 @@ use crate::spec::{Family, at_least, container, exactly, local, read, write};
 use crate::{Id, Merge, Spec};
 
 const KEY_AND_PATH: &[Arg] = &[key_arg("key", 0), string("path").optional()];
-const OF_EACH_VALUE: &str =
-    "O(N) where N is the size of the document if the path may lead to several values, else O(1)";
-const OF_DOCUMENT: &str = "O(N) where N is the size of the document";
+const OF_EACH_VALUE: &str = "O(N) where N is the size of the value at the path's leading names and indices";
+const AT_THE_END: &str =
+    "O(1) at the end of one array or object, else O(N) in the size of the value at the path";
 
 const FAMILY: Family = Family { group: Group::Json, categories: category::JSON };
 
 pub static ROWS: &[Spec] = &FAMILY.rows([
     write(Id::JsonArrappend, "json.arrappend", at_least(4), &[key(1, RW | UPDATE | INSERT)], json::arrappend)
         .flags(DENYOOM)
-        .doc("1.0.0", OF_EACH_VALUE, "Appends values to arrays.")
+        .doc("1.0.0", AT_THE_END, "Appends values to arrays.")
         .args(&[key_arg("key", 0), string("path"), string("value").multiple()]),
     read(Id::JsonArrindex, "json.arrindex", at_least(4), &[key(1, RO | ACCESS)], json::arrindex)
         .doc(
@@ -39,12 +39,12 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc("1.0.0", OF_EACH_VALUE, "Inserts values into arrays, before an index.")
         .args(&[key_arg("key", 0), string("path"), integer("index"), string("value").multiple()]),
     read(Id::JsonArrlen, "json.arrlen", at_least(2), &[key(1, RO)], json::arrlen)
-        .doc("1.0.0", OF_EACH_VALUE, "Returns the lengths of arrays.")
+        .doc("1.0.0", AT_THE_END, "Returns the lengths of arrays.")
         .args(KEY_AND_PATH),
     write(Id::JsonArrpop, "json.arrpop", at_least(2), &[key(1, RW | ACCESS | DELETE)], json::arrpop)
         .doc(
             "1.0.0",
-            OF_EACH_VALUE,
+            AT_THE_END,
             "Removes an element from arrays and returns it, the last one unless an index is given.",
         )
         .args(&[key_arg("key", 0), block("path", &[string("path"), integer("index").optional()]).optional()]),
@@ -79,7 +79,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
     read(Id::JsonGet, "json.get", at_least(2), &[key(1, RO | ACCESS)], json::get)
         .doc(
             "1.0.0",
-            OF_DOCUMENT,
+            OF_EACH_VALUE,
             "Returns the values that one or more paths lead to, as JSON text unless FORMAT says otherwise.",
         )
         .args(&[
@@ -107,7 +107,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .split(Merge::ByKeyOrder)
         .doc(
             "1.0.0",
-            "O(M*N) where M is the number of keys and N the size of a document",
+            "O(M*N) where M is the number of keys and N the size of the value at the path",
             "Returns the values that a path leads to in several documents.",
         )
         .args(&[key_arg("key", 0).multiple(), string("path")]),
@@ -134,12 +134,12 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         )
         .args(KEY_AND_PATH),
     read(Id::JsonObjlen, "json.objlen", at_least(2), &[key(1, RO)], json::objlen)
-        .doc("1.0.0", OF_EACH_VALUE, "Returns the number of fields of objects.")
+        .doc("1.0.0", AT_THE_END, "Returns the number of fields of objects.")
         .args(KEY_AND_PATH),
     read(Id::JsonResp, "json.resp", at_least(2), &[key(1, RO | ACCESS)], json::resp)
         .doc(
             "1.0.0",
-            OF_DOCUMENT,
+            OF_EACH_VALUE,
             "Returns values in the types of RESP2; arrays and objects begin with their bracket.",
         )
         .args(KEY_AND_PATH),
@@ -147,7 +147,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(DENYOOM)
         .doc(
             "1.0.0",
-            "O(M+N) where M is the size of the document and N that of the value",
+            "O(M+N) where M is the size of the old value and N that of the new one",
             "Sets values, or adds a field to an object; creates the key if the path is the root.",
         )
         .args(&[
@@ -168,6 +168,6 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .doc("2.0.0", OF_EACH_VALUE, "Negates booleans.")
         .args(&[key_arg("key", 0), string("path")]),
     read(Id::JsonType, "json.type", at_least(2), &[key(1, RO)], json::type_of)
-        .doc("1.0.0", OF_EACH_VALUE, "Returns the types of values.")
+        .doc("1.0.0", AT_THE_END, "Returns the types of values.")
         .args(KEY_AND_PATH),
 ]);

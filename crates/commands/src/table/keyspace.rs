@@ -20,7 +20,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(DENYOOM)
         .doc(
             "6.2.0",
-            "O(1) for strings, else O(N) in the number of elements",
+            "O(N) in the size of the value",
             "Copies the value and the expiry of a key to another key.",
         )
         .args(&[
@@ -146,11 +146,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         ]),
     write(Id::Move, "move", exactly(3), &[key(1, RW | ACCESS | UPDATE)], keyspace::move_to_database)
         .flags(FAST)
-        .doc(
-            "1.0.0",
-            "O(1) for small values, else O(N) in the number of elements",
-            "Moves a key to another database.",
-        )
+        .doc("1.0.0", "O(1)", "Moves a key to another database.")
         .args(&[key_arg("key", 0), integer("db")]),
     container(
         Id::Object,

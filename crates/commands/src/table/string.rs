@@ -22,7 +22,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(DENYOOM | FAST)
         .doc(
             "2.0.0",
-            "O(N) in the length of the joined value",
+            "O(N) in the length of the appended value",
             "Appends bytes to a string; creates the key if it is missing.",
         )
         .args(&[key_arg("key", 0), string("value")]),
@@ -210,7 +210,7 @@ pub static ROWS: &[Spec] = &FAMILY.rows([
         .flags(DENYOOM)
         .doc(
             "2.2.0",
-            "O(N) in the length of the resulting value",
+            "O(N) in the length of the written value",
             "Overwrites part of a string from an offset on; creates the key if it is missing.",
         )
         .args(&[key_arg("key", 0), integer("offset"), string("value")]),

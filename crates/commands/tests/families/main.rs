@@ -7,6 +7,7 @@ mod hashes;
 mod json;
 mod lists;
 mod namespaces;
+mod parts;
 mod sets;
 mod sorted_sets;
 mod streams;

@@ -38,6 +38,18 @@ impl BitRange {
         })
     }
 
+    /// Returns the bytes that contain the range.
+    pub fn bytes(self) -> std::ops::Range<usize> {
+        self.first_byte()..self.last_byte() + 1
+    }
+
+    /// Returns the part of the range that lies in the `len` bytes from byte `at` on, counted from there. The two
+    /// must overlap.
+    pub fn within(self, at: usize, len: usize) -> Self {
+        let start = at as u64 * 8;
+        Self { first: self.first.saturating_sub(start), last: (self.last - start).min(len as u64 * 8 - 1) }
+    }
+
     pub(super) fn first_byte(self) -> usize {
         (self.first / 8) as usize
     }

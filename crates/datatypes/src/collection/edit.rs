@@ -229,7 +229,7 @@ impl<'a, 'kv> Edit<'a, 'kv> {
     /// Converts a small collection to a large one by writing its elements as parts under a new id.
     pub fn convert_to_large(&mut self) -> Result<(), StoreError> {
         let Body::Small(small) = &self.body else { return Ok(()) };
-        let id = self.keyspace.fresh_id(self.entry.head())?;
+        let id = self.keyspace.fresh_id(&self.entry)?;
         let mut large = Large::new(self.entry.head(), id);
         let mut cursor: Cursor<'_> = small.cursor();
         while let Some(found) = cursor.next()? {

@@ -1,20 +1,22 @@
-//! Loads a JSON document from its head record, queries it, and serializes it for storage.
+//! Parses a JSON document, queries it, and serializes it for storage.
 
 use std::cell::RefCell;
 
 use bytes::Bytes;
 
+use super::focus::Focus;
 use super::location::Location;
-use super::query::Step;
+use super::query::{Query, Step};
 use super::select::{Budget, Found, found_max, select};
 use super::{DEPTH_MAX, Json, JsonError, MemoryBudget, Path, memory};
 use crate::kv::StoreError;
-use crate::record::{Record, Type};
 
 /// A parsed JSON document, loaded from a head record or about to be stored in one.
 #[derive(Debug)]
 pub struct Document {
+    /// The document or, with a focus, the excerpt that one path needs. No other path may then be used.
     pub root: Json,
+    pub(super) focus: Option<Focus>,
     /// The length in bytes of the stored text, which determines the work limit of path queries.
     bytes: usize,
     /// The work budget that is left for this command's path queries and for processing their matches.
@@ -33,7 +35,7 @@ impl Document {
     }
 
     fn of(root: Json, bytes: usize) -> Self {
-        Self { root, bytes, budget: RefCell::new(Budget::for_document(bytes)) }
+        Self { root, focus: None, bytes, budget: RefCell::new(Budget::for_document(bytes)) }
     }
 
     /// Serializes the document as compact text for storage. Fails if the document is too deep or too large.
@@ -46,9 +48,22 @@ impl Document {
         Ok(Bytes::from(text))
     }
 
-    /// Serializes the document as a head record with the given expiry time.
-    pub fn record(&self, expiry_ms: Option<u64>) -> Result<Record, JsonError> {
-        Ok(Record { kind: Type::Json, expiry_ms, ..Record::string(self.payload()?) })
+    /// Returns the number of leading members that [`Need::End`](super::Need) has left out of the matched array or
+    /// object.
+    pub fn hidden(&self) -> usize {
+        self.focus.as_ref().map_or(0, Focus::hidden)
+    }
+
+    /// Returns true if the whole document is an array or object without members.
+    pub fn is_empty(&self) -> bool {
+        self.root.is_empty() && self.focus.as_ref().is_none_or(Focus::is_all)
+    }
+
+    /// Compiles a path into the steps that begin at `root`.
+    pub(super) fn query(&self, path: &Path<'_>) -> Result<Query, JsonError> {
+        let mut query = path.compile()?;
+        self.focus.iter().for_each(|focus| focus.rebase(&mut query.steps));
+        Ok(query)
     }
 
     /// Charges the work of processing one matched value, which a path may have matched many times. The charge
@@ -60,7 +75,7 @@ impl Document {
     /// Returns all values that `path` matches.
     pub fn values(&self, path: &Path<'_>) -> Result<Vec<&Json>, JsonError> {
         let mut values = Vec::new();
-        self.select(&path.compile()?.steps, &mut |value, _| {
+        self.select(&self.query(path)?.steps, &mut |value, _| {
             values.push(value);
             self.check_match_count(values.len())
         })?;
@@ -80,7 +95,7 @@ impl Document {
         path: &Path<'_>,
         wanted: impl Fn(&Json) -> bool,
     ) -> Result<Vec<Option<Location>>, JsonError> {
-        self.locations_of(&path.compile()?.steps, wanted, &mut MemoryBudget::default())
+        self.locations_of(&self.query(path)?.steps, wanted, &mut MemoryBudget::default())
     }
 
     /// Returns the locations that compiled path steps match, with `None` for values that fail the test

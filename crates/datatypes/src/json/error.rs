@@ -59,3 +59,18 @@ pub struct PathError {
     /// A description of the tokens that were expected at the offset of the error.
     pub expected: &'static str,
 }
+
+/// The reason why a document cannot be stored.
+#[derive(Debug, thiserror::Error)]
+pub enum DocumentError {
+    #[error("the document exceeds a limit")]
+    Json(JsonError),
+    #[error(transparent)]
+    Store(#[from] crate::StoreError),
+}
+
+impl From<JsonError> for DocumentError {
+    fn from(error: JsonError) -> Self {
+        Self::Json(error)
+    }
+}

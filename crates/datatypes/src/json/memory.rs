@@ -35,6 +35,11 @@ pub fn parsed_bytes(text: &[u8]) -> usize {
     bytes
 }
 
+/// Estimates the memory, in bytes, that a member takes besides its value. `name` is quoted, or empty in an array.
+pub(super) fn member_bytes(name: &[u8]) -> usize {
+    ELEMENT_BYTES + name.len() + if name.is_empty() { 0 } else { FIELD_BYTES }
+}
+
 /// Returns an error if parsing the JSON `text` would by itself exceed the memory limit.
 pub(super) fn check(text: &[u8]) -> Result<(), JsonError> {
     if text.len() < TEXT_BYTES_MIN { Ok(()) } else { MemoryBudget::default().add(parsed_bytes(text)) }

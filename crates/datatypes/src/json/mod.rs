@@ -11,10 +11,11 @@
 //! location   the location of a value; update finds the locations that a write changes
 //! memory     limits the memory that a command uses
 //! edit       edits of a single value
-//! document   loads and stores a document
+//! tree       the parts of a large document; focus loads and writes those that a path names
+//! document   a document or an excerpt in memory; stored loads and stores it
 //! ```
 //!
-//! An entire document is stored in its head record, as compact JSON text.
+//! A short document is stored in its head record, as compact JSON text.
 //!
 //! Resources are bounded. A document nests at most [`DEPTH_MAX`] levels, so recursion over it is safe, and
 //! has at most [`DOCUMENT_BYTES_MAX`] bytes. The memory that a command uses is counted ([`MemoryBudget`]).
@@ -32,24 +33,30 @@ mod edit;
 mod error;
 mod expression;
 mod filter;
+mod focus;
 mod location;
 mod memory;
 mod parse;
 mod path;
 mod query;
 mod select;
+mod stored;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod update;
 mod value;
 mod write;
 
 pub use document::Document;
 pub use edit::{Arithmetic, arithmetic, clear, first_index, insert, is_clearable, merge, pop, trim};
-pub use error::{JsonError, PathError};
+pub use error::{DocumentError, JsonError, PathError};
+pub use focus::Need;
 pub use location::{Location, Part, deepest_first, outermost};
 pub use memory::{MemoryBudget, parsed_bytes};
 pub use path::Path;
+pub(crate) use stored::check;
+pub use stored::{stored_memory, text_of};
 pub use update::{Condition, Target, apply, merge_targets, targets};
 pub use value::{Fields, Json};
 pub use write::{Layout, Writer};

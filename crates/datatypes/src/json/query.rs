@@ -101,7 +101,7 @@ impl Query {
 
 impl Step {
     /// Returns true if this step matches at most one location.
-    fn is_static(&self) -> bool {
+    pub fn is_static(&self) -> bool {
         let single = match &self.select {
             Selector::Names(names) => names.len() == 1,
             Selector::Indices(indices) => indices.len() == 1,

@@ -191,7 +191,7 @@ fn for_each<'j>(
 }
 
 /// Resolves a possibly negative array index and clamps it to `0..=len`.
-fn from_start(index: i64, len: usize) -> usize {
+pub(super) fn from_start(index: i64, len: usize) -> usize {
     match usize::try_from(index) {
         Ok(at) => at.min(len),
         Err(_) => len.saturating_sub(usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX)),

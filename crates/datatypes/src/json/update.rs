@@ -33,7 +33,7 @@ pub fn targets(
     condition: Condition,
     memory: &mut MemoryBudget,
 ) -> Result<Vec<Target>, JsonError> {
-    let query = path.compile()?;
+    let query = document.query(path)?;
     if condition != Condition::Missing {
         let locations = document.locations_of(&query.steps, |_| true, memory)?;
         if !locations.is_empty() {
@@ -62,7 +62,7 @@ pub fn merge_targets(
     path: &Path<'_>,
     memory: &mut MemoryBudget,
 ) -> Result<Vec<Target>, JsonError> {
-    let found = document.locations_of(&path.compile()?.steps, |_| true, memory)?;
+    let found = document.locations_of(&document.query(path)?.steps, |_| true, memory)?;
     if found.is_empty() {
         return targets(document, path, Condition::None, memory);
     }

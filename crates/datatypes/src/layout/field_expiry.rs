@@ -121,7 +121,7 @@ pub fn expire_fields(
 ) -> Result<(Option<Record>, usize, usize), StoreError> {
     let (left, payload, (removed, names)) = match Large::of(record, head)? {
         Some(large) if large.all_fields_expired(kv, now_ms)? => {
-            Large::drop_id(kv, head, large.id());
+            Large::drop_id(kv, &large.parts().from, large.id());
             return Ok((None, usize::try_from(large.len()).unwrap_or(usize::MAX), 0));
         }
         Some(mut large) => {

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::Chunked;
 use super::field_expiry::FieldExpiry;
 use crate::key::{self, KeyBuf, PART_PREFIX, Range};
 use crate::kv::{Kv, KvMut, StoreError};
@@ -63,7 +64,8 @@ impl Large {
         let rest = record.payload.slice(16..);
         let expiring = FieldExpiry::read(&rest).filter(|_| record.kind == Type::Hash);
         let rest = if expiring.is_some() { Bytes::new() } else { rest };
-        Ok(Some(Self { id, len, expiring, rest, range: key::parts(head, id), now_ms: 0, expired: 0 }))
+        let range = key::parts(&record.place_of_parts(head), id);
+        Ok(Some(Self { id, len, expiring, rest, range, now_ms: 0, expired: 0 }))
     }
 
     /// Returns a handle that hides the fields which have expired at `now_ms`.
@@ -98,6 +100,11 @@ impl Large {
 
     pub fn id(&self) -> u64 {
         self.id
+    }
+
+    /// Returns the store keys of the collection's parts.
+    pub fn parts(&self) -> &Range<PART_PREFIX> {
+        &self.range
     }
 
     pub fn len(&self) -> u64 {
@@ -272,8 +279,10 @@ impl Large {
 
 /// Deletes the parts of the record stored under `head`, if the record is a large collection.
 pub fn drop_parts(kv: &mut dyn KvMut, head: &[u8], record: &Record) {
-    if let Some(id) = record.collection_id() {
-        Large::drop_id(kv, head, id);
+    if let Some(chunks) = Chunked::of(record, head).filter(Chunked::is_short) {
+        chunks.truncate(kv, 0);
+    } else if let Some(id) = record.collection_id() {
+        Large::drop_id(kv, &record.place_of_parts(head), id);
     }
 }
 

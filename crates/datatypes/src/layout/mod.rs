@@ -30,10 +30,12 @@
 //! and their own fields after the length in the head record. [`drop_parts`] and RENAME need not know about
 //! those additions, and COPY copies them.
 
+mod chunked;
 mod field_expiry;
 mod large;
 mod small;
 
+pub use chunked::{CHUNK_BYTES, Chunked, VisitChunk};
 pub(crate) use field_expiry::{WRITTEN_BYTES_MAX, check as check_field_expiry};
 pub use field_expiry::{all_fields_expired, expire_fields, next_field_expiry};
 pub use large::{Large, Part, VisitPart, drop_parts, position};

@@ -219,7 +219,7 @@ impl<'a, 'kv> ListEdit<'a, 'kv> {
         if self.list.id().is_some() {
             return Ok(());
         }
-        let id = self.keyspace.fresh_id(self.entry.head())?;
+        let id = self.keyspace.fresh_id(&self.entry)?;
         self.change = self.change.max(Change::Modified);
         self.grown = Some(id);
         self.list.convert_to_large(self.keyspace.kv, self.entry.head(), id)

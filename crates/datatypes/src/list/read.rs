@@ -66,7 +66,7 @@ impl List {
         }
         let (front, back) = (Pack::decode(payload.split_to(front_bytes))?, Pack::decode(payload)?);
         let elements = len.checked_sub(front.len() + back.len()).ok_or_else(corrupt)?;
-        let tree = Tree::open(head, id, height, next, Weight { elements, bytes })?;
+        let tree = Tree::open(&record.place_of_parts(head), id, height, next, Weight { elements, bytes })?;
         Ok(Self { front, large: Some(LargeBody { id, tree, back }) })
     }
 

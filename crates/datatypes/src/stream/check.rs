@@ -8,14 +8,13 @@ use super::leaf::Leaf;
 use super::parts::PartName;
 use super::pending::Pending;
 use super::{codec::Source, state::State};
-use crate::key;
 use crate::mem::MemKv;
 use crate::record::Record;
 
 /// Panics unless a stream's head record, stored under `head`, matches its parts. Returns the number of parts.
 pub(crate) fn check(kv: &MemKv, head: &[u8], record: &Record) -> u64 {
     let state = State::decode(&record.payload).expect("a readable stream");
-    let prefix = record.collection_id().map(|id| key::parts(head, id).from).expect("the id of a stream");
+    let prefix = record.parts(head).expect("the id of a stream").from;
     let parts = kv.pairs().filter(|(stored, _)| stored.starts_with(&prefix));
     let parse = |stored: &[u8]| PartName::parse(&stored[prefix.len()..]).expect("a known part");
     let parts: BTreeMap<_, _> = parts.map(|(stored, value)| (parse(stored), &value[..])).collect();

@@ -53,7 +53,7 @@ impl<'a, 'kv> StreamEdit<'a, 'kv> {
         entry: Entry,
         expiry_ms: Option<u64>,
     ) -> Result<Self, StoreError> {
-        let id = keyspace.fresh_id(entry.head())?;
+        let id = keyspace.fresh_id(&entry)?;
         let parts = Parts::new(entry.head(), id);
         keyspace.kv.put(owned(&parts.anchor()), Bytes::new());
         let stream = Stream { state: State::default(), parts, id };

@@ -73,7 +73,8 @@ impl Stream {
         let Some(id) = record.collection_id().filter(|_| record.kind == Type::Stream) else {
             return Ok(None);
         };
-        Ok(Some(Self { state: State::decode(&record.payload)?, parts: Parts::new(head, id), id }))
+        let parts = Parts::new(&record.place_of_parts(head), id);
+        Ok(Some(Self { state: State::decode(&record.payload)?, parts, id }))
     }
 
     pub fn state(&self) -> &State {

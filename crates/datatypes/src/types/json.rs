@@ -6,7 +6,7 @@ use super::{
     Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Value,
     Version,
 };
-use crate::json::{Document, Json};
+use crate::json::{Document, DocumentError, Json, check, text_of};
 use crate::rdb_codec::json;
 use crate::rdb_codec::payload::{VERSION, seal};
 use crate::{Kv, Record, StoreError};
@@ -18,21 +18,19 @@ impl DataType for Documents {
         "raw"
     }
 
-    fn check(&self, _: &MemKv, _: &[u8], record: &Record) -> u64 {
-        let document = Document::read(&record.payload).expect("a readable document");
-        assert_eq!(document.payload().expect("a document within bounds"), record.payload);
-        0
+    fn check(&self, kv: &MemKv, head: &[u8], record: &Record) -> u64 {
+        check(&mut kv.clone(), record, head)
     }
 
-    fn dump(&self, _: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
+    fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
         let mut out = BytesMut::new();
-        json::write(&mut out, &key.record.payload);
+        json::write(&mut out, &text_of(kv, &key.record, key.db, key.name)?);
         seal(&mut out, VERSION);
         Ok(out.freeze())
     }
 
-    fn export(&self, _: &mut dyn Kv, key: &Key<'_>, _: Version, out: &mut Chunks<'_>) -> Exported {
-        json::put_document(key.start(out, json::MODULE), &key.record.payload);
+    fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, _: Version, out: &mut Chunks<'_>) -> Exported {
+        json::put_document(key.start(out, json::MODULE), &text_of(kv, &key.record, key.db, key.name)?);
         Ok(())
     }
 
@@ -42,7 +40,9 @@ impl DataType for Documents {
 }
 
 pub(super) fn store(root: Json, target: Target<'_, '_>) -> Result<(), RestoreError> {
-    let record = Document::new(root).record(target.expiry_ms).map_err(RestoreError::Json)?;
-    target.keyspace.put(target.entry, &record);
-    Ok(())
+    match target.keyspace.put_document(target.entry, Document::new(root), target.expiry_ms) {
+        Ok(()) => Ok(()),
+        Err(DocumentError::Json(error)) => Err(RestoreError::Json(error)),
+        Err(DocumentError::Store(error)) => Err(error.into()),
+    }
 }

@@ -126,6 +126,24 @@ impl<S: Recipient> Backlog<S> {
         batch.push(entry, payload)
     }
 
+    /// Cuts the next read batch into at most `parts_max` batches, between the commands of different clients.
+    pub fn divide_reads(&mut self, parts_max: usize) {
+        let Some(pair) = self.pairs.front_mut().filter(|pair| parts_max > 1 && pair.reads.entries.len() > 1)
+        else {
+            return;
+        };
+        let (mut parts, mut last_client) = (Vec::new(), None);
+        std::mem::take(&mut pair.reads).each(|entry, encoded| {
+            let client = entry.sink.as_ref().map(Recipient::client);
+            if parts.len() + 1 < parts_max && client != last_client && !pair.reads.is_empty() {
+                parts.push(Pair { reads: std::mem::take(&mut pair.reads), writes: OpenBatch::default() });
+            }
+            last_client = client;
+            pair.reads.push(entry, &Payload::Encoded(encoded));
+        });
+        parts.into_iter().rev().for_each(|part| self.pairs.push_front(part));
+    }
+
     /// Returns the kind of the batch that `pop` would return.
     pub fn next_kind(&self) -> Option<BatchKind> {
         self.pairs

@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, atomic::AtomicI64};
 
+use daemon::memory::Budget;
+
 /// The limits on the size, number and age of the commands and batches that one worker queues.
 #[derive(Debug, Clone)]
 pub struct Limits {
@@ -11,6 +13,8 @@ pub struct Limits {
     pub write_batches_in_flight_max: usize,
     /// The maximum number of read-only batches in flight per group.
     pub read_batches_in_flight_max: usize,
+    /// The maximum number of read-only batches in flight while the group reads from its disk.
+    pub disk_batches_in_flight_max: usize,
     /// The size in bytes at which a batch accepts no further command.
     pub batch_bytes_max: usize,
     /// The size in bytes at which a message accepts no further batch.
@@ -28,13 +32,15 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
+        let queue_bytes = Budget::of_process().queue;
         Self {
             write_batches_in_flight_max: 64,
             read_batches_in_flight_max: 4,
+            disk_batches_in_flight_max: 128,
             batch_bytes_max: 1 << 20,
             message_bytes_max: 4 << 20,
-            queued_bytes_congested: 64 << 20,
-            queued_bytes_max: 256 << 20,
+            queued_bytes_congested: (queue_bytes / 4).min(64 << 20),
+            queued_bytes_max: queue_bytes.min(256 << 20),
             deadline_ms: 10_000,
             late_us: Arc::new(AtomicI64::new(-1)),
         }

@@ -110,6 +110,8 @@ pub(super) struct Queue<S> {
     pub activity: Activity,
     /// True while new commands are refused, because no leader is within reach.
     pub is_cut_off: bool,
+    /// True if the group's last reply said that it reads from its disk.
+    pub uses_disk: bool,
     session: WriteSession,
     leader: LeaderTracker,
     /// The Raft term of the newest leader that meta has reported.
@@ -132,6 +134,7 @@ impl<S: Recipient> Queue<S> {
             unanswered: Window::default(),
             activity: Activity::default(),
             is_cut_off: false,
+            uses_disk: false,
             session: WriteSession::new(session),
             leader: LeaderTracker::new(RETRY_DELAYS),
             leader_term: 0,
@@ -193,6 +196,7 @@ impl<S: Recipient> Queue<S> {
     fn can_send_new(&self, limits: &Limits) -> bool {
         let Some(kind) = self.backlog.next_kind().filter(|_| self.reroute.is_none()) else { return false };
         let (max, are_writes) = match kind {
+            BatchKind::Reads if self.uses_disk => (limits.disk_batches_in_flight_max, false),
             BatchKind::Reads => (limits.read_batches_in_flight_max, false),
             BatchKind::Writes => (limits.write_batches_in_flight_max, true),
         };
@@ -230,6 +234,10 @@ impl<S: Recipient> Queue<S> {
             if self.unanswered[at].needs_sending() {
                 self.send(at, acked_seq, message);
             }
+        }
+        if self.uses_disk {
+            let free = message.limits.disk_batches_in_flight_max.saturating_sub(self.unanswered.in_flight());
+            self.backlog.divide_reads(free);
         }
         while self.can_send_new(message.limits)
             && !message.is_full()

@@ -21,6 +21,7 @@ impl<S: Recipient> BatchRouter<S> {
             queue.refused(now_ms, position, &reply, &self.routes, &mut self.rng);
             self.effects.reset_timer = true;
         } else if queue.accept_reply(now_ms, position, reply.replies.is_empty()) {
+            queue.uses_disk = reply.uses_disk;
             self.executed(now_ms, at, position, reply);
         }
         self.advance(now_ms, at);

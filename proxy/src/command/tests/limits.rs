@@ -363,3 +363,50 @@ fn resting_connections_own_no_large_buffers() {
         assert!(list.contains(" qbuf=0 ") && list.contains(" obl=0 "), "{list}");
     });
 }
+
+/// Stores a value of 100 KB under `k`.
+async fn store_long_value(fixture: &Fixture) -> String {
+    let value = "x".repeat(100_000);
+    let set = format!("*3\r\n$3\r\nset\r\n$1\r\nk\r\n$100000\r\n{value}");
+    fixture.connect(ListenerKind::Plain).ask(&set, "+OK\r\n").await;
+    format!("$100000\r\n{value}\r\n")
+}
+
+#[test]
+fn the_commands_of_a_client_that_does_not_read_wait_until_it_does() {
+    with_worker(Options::default(), async |fixture| {
+        let reply = store_long_value(&fixture).await;
+        let mut late = fixture.connect(ListenerKind::Plain);
+        let info = fixture.worker.shared.clients.get(late.id).unwrap();
+        late.send("get k\r\n".repeat(300)).await;
+        until(|| info.buffers.is_stalled.load(Relaxed)).await;
+        // The client may send all of its pipeline before it reads.
+        late.send("ping\r\n".repeat(300_000)).await;
+        settle().await;
+        assert!(fixture.backend.received.get() < 100 && info.buffers.output_bytes.load(Relaxed) < 8 << 20);
+        assert!(info.stalled_ms(fixture.worker.shared.now_ms() + 5) >= 5);
+        late.expect(&(reply.repeat(300) + &"+PONG\r\n".repeat(300_000))).await;
+    });
+}
+
+#[test]
+fn clients_that_do_not_read_are_closed_when_together_they_hold_too_much() {
+    let options = Options { clients_memory_bytes: Some(20 << 20), ..Options::default() };
+    with_worker(options, async |fixture| {
+        let reply = store_long_value(&fixture).await;
+        let (clients, mut good, mut deaf) =
+            (&fixture.worker.shared.clients, fixture.connect(ListenerKind::Plain), Vec::new());
+        for _ in 0..100 {
+            deaf.push(fixture.connect(ListenerKind::Plain));
+            deaf.last_mut().unwrap().send("get k\r\n".repeat(100)).await;
+            settle().await;
+            good.ask("get k", &reply).await;
+            let held: usize =
+                clients.all().iter().map(|client| client.buffers.output_bytes.load(Relaxed)).sum();
+            assert!(held <= 20 << 20, "{held}");
+        }
+        assert!((2..80).contains(&clients.len()), "{}", clients.len());
+        drop(deaf);
+        until(|| !clients.hold_memory()).await;
+    });
+}

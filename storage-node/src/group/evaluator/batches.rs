@@ -28,13 +28,13 @@ impl Evaluator {
     }
 
     /// Returns true if the next batch is partly executed. The node's other tasks run before it continues.
-    fn has_partial_read(&self) -> bool {
+    pub(super) fn has_partial_read(&self) -> bool {
         self.backlog.front().is_some_and(|incoming| incoming.done > 0)
     }
 
     /// Returns true if a partly executed read batch can continue now.
     pub(super) fn can_continue_read(&self) -> bool {
-        self.has_partial_read() && self.has_room()
+        self.has_partial_read() && self.has_room() && !self.is_throttled
     }
 
     /// Takes new batches from the inbox and evaluates as many as the pending entry has space for.
@@ -42,14 +42,15 @@ impl Evaluator {
         if self.backlog.is_empty() && self.has_room() {
             self.backlog.extend(self.shared.inbox.take());
         }
-        if !self.backlog.is_empty() && self.may_evaluate() {
+        self.is_throttled = false;
+        if self.may_evaluate() && (!self.backlog.is_empty() || self.parked.first_ready().is_some()) {
             self.drain_backlog().await;
         }
     }
 
-    /// Refuses all batches of the backlog, because this replica does not lead or cannot prove that it does.
+    /// Refuses all parked batches and those of the backlog, because this replica does not lead or cannot prove that it does.
     pub(super) fn refuse_backlog(&mut self, leader_hint: u64, topology_version: u64) {
-        for incoming in self.backlog.drain(..) {
+        for incoming in self.parked.drain().chain(self.backlog.drain(..)) {
             incoming.refuse(Refusal::NotLeader, leader_hint, topology_version);
         }
     }
@@ -68,7 +69,7 @@ impl Evaluator {
         let shared = self.shared.clone();
         let state = shared.state.lock();
         while self.pending.len() < ENTRY_BYTES_MAX && self.suspended.is_none() {
-            let Some(incoming) = self.backlog.pop_front() else { break };
+            let Some(incoming) = self.next_batch(&state) else { break };
             self.admit(&state, incoming);
             if self.has_partial_read() {
                 break;
@@ -141,8 +142,18 @@ impl Evaluator {
         }
         self.hold_served();
         let Batch { id, session, seq, .. } = batch;
-        let reply =
-            HeldReply { sink: Some(sink.clone()), id, session, seq, replies, reads, side_effects, more };
+        let uses_disk = self.parked.is_disk_used();
+        let reply = HeldReply {
+            sink: Some(sink.clone()),
+            id,
+            session,
+            seq,
+            replies,
+            reads,
+            side_effects,
+            more,
+            uses_disk,
+        };
         if more {
             self.backlog.push_front(Incoming { batch, sink, done: commands, due });
         }

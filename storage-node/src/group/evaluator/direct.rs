@@ -5,7 +5,7 @@
 //! runs the same code on the same state as any other. Invariants:
 //!
 //! - A direct read never overtakes a batch in the inbox, and needs the lease.
-//! - It never waits for a quorum or a log entry, and on a proxy's thread not for the disk. A batch that would have
+//! - It never waits for a quorum or a log entry, and for the disk only on the node's thread, while it is not in use. A batch that would have
 //!   to wait is declined without a trace, and goes to the inbox.
 //! - It leaves the evaluator idle, or else is declined, so the evaluator's task misses no work.
 
@@ -101,6 +101,7 @@ impl Evaluator {
     pub(super) fn is_idle(&self) -> bool {
         self.is_serving()
             && self.backlog.is_empty()
+            && self.parked.is_empty()
             && self.suspended.is_none()
             && self.pending.is_empty()
             && self.proposals.is_empty()
@@ -121,8 +122,8 @@ impl Evaluator {
         }
         let state = shared.state.try_lock()?;
         let lookups = self.pending.lookups();
-        self.pending.settings().disk =
-            if thread == Thread::Proxy { DiskReads::Forbidden } else { DiskReads::Allowed };
+        let may_wait = thread == Thread::Node && !self.uses_disk();
+        self.pending.settings().disk = if may_wait { DiskReads::Allowed } else { DiskReads::Forbidden };
         let executed = self.execution(&state, incoming).run();
         let disk = std::mem::take(&mut self.pending.settings().disk);
         if disk != DiskReads::Missed && matches!(executed, Executed::Done { seen: 0, more: false, .. }) {

@@ -81,7 +81,7 @@ impl Evaluator {
     /// Returns true if the batches in the backlog may read, confirming leadership first if necessary.
     pub(super) async fn may_read(&mut self) -> bool {
         // A write batch needs no confirmation: its replies wait for its commit, which proves leadership.
-        let only_writes = self.backlog.iter().all(|incoming| incoming.batch.seq > 0);
+        let only_writes = self.parked.iter().chain(&self.backlog).all(|incoming| incoming.batch.seq > 0);
         only_writes || self.leads_now().await
     }
 

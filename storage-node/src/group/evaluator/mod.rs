@@ -22,6 +22,7 @@ mod idle_sessions;
 mod leadership;
 mod loads;
 mod notifications;
+mod parked;
 mod proposals;
 mod suspended;
 #[cfg(test)]
@@ -45,6 +46,7 @@ use self::{
     hold::Hold,
     idle_sessions::IdleSessions,
     loads::HeldAnswer,
+    parked::Parked,
     proposals::{Outcome, Proposals},
     suspended::{Suspended, yield_between_slices},
     time::GroupTime,
@@ -82,6 +84,9 @@ pub struct Evaluator {
     time: GroupTime,
     /// The batches that were taken from the inbox and are not evaluated yet.
     backlog: VecDeque<Incoming>,
+    parked: Parked,
+    /// True if the next batch waits until its stream has taken earlier replies.
+    is_throttled: bool,
     suspended: Option<Suspended>,
     session_seqs: SessionSeqs,
     executor: Executor,
@@ -104,6 +109,8 @@ impl Evaluator {
             log_format: Format::default(),
             time: GroupTime::new(0, Instant::now()),
             backlog: VecDeque::new(),
+            parked: Parked::default(),
+            is_throttled: false,
             suspended: None,
             session_seqs: SessionSeqs::default(),
             executor: Executor::new(shared.clone(), raft.clone()),
@@ -168,6 +175,8 @@ impl Evaluator {
             release = hold::ended(&mut self.hold) => Event::HoldEnded(release),
             () = self.shared.applied.notified(), if matches!(self.role, Role::CatchingUp(_)) => Event::Applied,
             () = self.shared.node.commit_delay.opened(delay_timer), if self.has_entry() => Event::Work,
+            () = self.parked.fetched.notified(), if !self.parked.is_empty() => Event::Work,
+            () = throttle(), if self.is_throttled => Event::Work,
             () = yield_between_slices(), if self.suspended.is_some() || self.can_continue_read() => Event::Work,
         }
     }
@@ -243,6 +252,11 @@ impl Evaluator {
         self.send_settled(entry);
         self.on_assignment_settled(entry_seq);
     }
+}
+
+/// Waits before a throttled batch is tried again. Unlike a bare `sleep`, it costs nothing unless it is polled.
+async fn throttle() {
+    tokio::time::sleep(Duration::from_millis(1)).await;
 }
 
 /// A guard that closes the inbox when the evaluator ends. Unless the evaluator was asked to stop, the guard

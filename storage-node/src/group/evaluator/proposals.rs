@@ -26,6 +26,7 @@ const LEASE_PAUSE: Duration = Duration::from_millis(20);
 pub type Outcome = Option<Instant>;
 
 /// A reply that is held back until the log entry that it depends on is settled.
+#[derive(Clone)]
 pub struct HeldReply {
     /// The stream to send the reply to; `None` once the proxy has been asked to retry.
     pub sink: Option<Arc<ReplyQueue>>,
@@ -39,14 +40,16 @@ pub struct HeldReply {
     pub side_effects: Option<Box<Aside>>,
     /// True if the replies to further commands of the batch follow.
     pub more: bool,
+    /// True if commands have recently waited for the disk.
+    pub uses_disk: bool,
 }
 
 impl HeldReply {
     pub fn send(self) {
-        let Self { id, replies, reads, more, .. } = self;
+        let Self { id, replies, reads, more, uses_disk, .. } = self;
         if let Some(sink) = self.sink {
             let aside = self.side_effects.map(|side_effects| *side_effects);
-            sink.push(BatchReply { id, replies, reads, aside, more, ..BatchReply::default() });
+            sink.push(BatchReply { id, replies, reads, aside, more, uses_disk, ..BatchReply::default() });
         }
     }
 
@@ -59,7 +62,17 @@ impl HeldReply {
 
 impl From<Served> for HeldReply {
     fn from(Served { sink, id, session, seq, replies }: Served) -> Self {
-        Self { sink: Some(sink), id, session, seq, replies, reads: None, side_effects: None, more: false }
+        Self {
+            sink: Some(sink),
+            id,
+            session,
+            seq,
+            replies,
+            reads: None,
+            side_effects: None,
+            more: false,
+            uses_disk: false,
+        }
     }
 }
 
@@ -171,17 +184,8 @@ impl Proposals {
             if first.sink.is_none() {
                 (first.sink, first.id, first.reads) = (sink, id, None);
             } else {
-                let (replies, side_effects) = (first.replies.clone(), first.side_effects.clone());
-                held.push(HeldReply {
-                    sink,
-                    id,
-                    session,
-                    seq,
-                    replies,
-                    reads: None,
-                    side_effects,
-                    more: false,
-                });
+                let second = HeldReply { sink, id, reads: None, ..first.clone() };
+                held.push(second);
             }
             return true;
         }

@@ -154,7 +154,7 @@ impl Evaluator {
         let sinks = &mut suspended.sinks;
         sinks.retain(|sink| !sink.is_closed());
         add_sink(sinks, &suspended.incoming.sink);
-        self.backlog.iter().for_each(|incoming| add_sink(sinks, &incoming.sink));
+        self.parked.iter().chain(&self.backlog).for_each(|incoming| add_sink(sinks, &incoming.sink));
         self.shared.inbox.add_sinks(sinks);
         suspended.notify(self.shared.group, false);
     }

@@ -4,8 +4,10 @@ mod batch;
 mod blocking;
 mod disk_limit;
 mod eviction;
+mod footprint;
 mod info;
 mod messages;
+mod prefetch;
 mod replication;
 mod routing;
 pub mod scripts;
@@ -33,6 +35,7 @@ pub use self::{
     batch::{Executed, SuspendedBatch},
     blocking::Served,
     disk_limit::disk_bytes,
+    footprint::Footprint,
 };
 use self::{
     disk_limit::DiskLimit, eviction::Evictor, messages::Sequences, routing::Routing, scripts::Scripts,
@@ -138,8 +141,10 @@ impl Executor {
         let settings = pending.settings();
         settings.event_classes = desired.notifications;
         settings.command_bytes = shared.settings.command_bytes;
+        settings.format = desired.format;
         let bytes_max = desired.bytes_max();
         settings.is_bounded = bytes_max.is_some();
+        pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&desired.settings);
         Execution {
             shared,
@@ -269,11 +274,7 @@ impl Execution<'_> {
     fn context(&mut self, command: &WireCommand<'_>) -> Cx {
         Cx {
             now_ms: self.time_ms,
-            db: if command.flags & wire::FLAG_SHARD == 0 {
-                command.db
-            } else {
-                database::shards_of(command.db)
-            },
+            db: database_of(command),
             databases: self.settings.databases,
             seed: self.random.next_u64(),
             protocol: protocol(command),
@@ -329,6 +330,11 @@ fn reply_of(result: Result<Reply, CommandError>) -> Reply {
         Err(CommandError::WouldBlock(null)) => null.into(),
         Err(error) => error.into(),
     }
+}
+
+/// Returns the stored database of a command's keys.
+fn database_of(command: &WireCommand<'_>) -> u8 {
+    if command.flags & wire::FLAG_SHARD == 0 { command.db } else { database::shards_of(command.db) }
 }
 
 fn protocol(command: &WireCommand<'_>) -> Protocol {

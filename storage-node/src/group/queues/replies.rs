@@ -4,13 +4,16 @@ use std::{
     collections::{BTreeSet, VecDeque},
     sync::atomic::{AtomicBool, Ordering},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use commands::wire;
+use daemon::memory::Budget;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use proto::v1::{BatchReply, Changed, DataReply, RunningScript};
+use tokio::time::Instant;
 use topology::GroupId;
 
 /// The bytes of invalidated keys that may be queued for one stream. Beyond that, all keys of their groups are
@@ -24,8 +27,14 @@ const CHANGE_OVERHEAD_BYTES: usize = 48;
 const CHUNK_BYTES: usize = 1 << 20;
 /// The most batches per stream that are tracked as partly answered. A stream normally has far fewer.
 const UNFINISHED_MAX: usize = 4096;
-/// The bytes of replies that may be queued for one stream before its read batches are refused.
+/// The bytes of replies that may be queued for one stream, unless the memory budget allows fewer.
 const REPLIES_BYTES_MAX: usize = 1 << 30;
+/// The time for which reads wait for a stream with too many queued replies, before they are refused.
+const BACKLOG_WAIT: Duration = Duration::from_secs(1);
+
+fn replies_bytes_max() -> usize {
+    REPLIES_BYTES_MAX.min(Budget::of_process().queue)
+}
 
 /// An invalidation that is sent only after the replies that were queued before it.
 struct QueuedInvalidation {
@@ -42,6 +51,8 @@ struct Queues {
     long: VecDeque<BatchReply>,
     /// The total bytes of the short and long replies.
     bytes: usize,
+    /// The time since which `bytes` exceeds its limit.
+    backlogged_at: Option<Instant>,
     /// The numbers of short and long replies sent so far.
     sent: [u64; 2],
     /// The ids of batches whose last part has not been queued yet.
@@ -68,6 +79,9 @@ impl ReplyQueue {
         }
         let mut queues = self.queues.lock();
         queues.bytes += reply.replies.len();
+        if queues.bytes > replies_bytes_max() {
+            queues.backlogged_at.get_or_insert_with(Instant::now);
+        }
         let is_part = queues.is_part(&reply);
         match reply.replies.len() > CHUNK_BYTES {
             true => queues.long.extend(chunks(reply)),
@@ -80,7 +94,12 @@ impl ReplyQueue {
 
     /// Returns true if so many reply bytes are queued that reads for this stream should be refused.
     pub fn is_backlogged(&self) -> bool {
-        self.queues.lock().bytes > REPLIES_BYTES_MAX
+        self.queues.lock().backlogged_at.is_some()
+    }
+
+    /// Returns true if the stream has only just become backlogged, so that its reads should wait instead.
+    pub fn is_catching_up(&self) -> bool {
+        self.queues.lock().backlogged_at.is_some_and(|at| at.elapsed() < BACKLOG_WAIT) && !self.is_closed()
     }
 
     /// Queues a notification that a long script is running, or has ended.
@@ -138,7 +157,7 @@ impl ReplyQueue {
     #[cfg(test)]
     pub fn take(&self) -> Vec<BatchReply> {
         let mut queues = self.queues.lock();
-        (queues.bytes, queues.sent) = (0, queues.end());
+        (queues.bytes, queues.backlogged_at, queues.sent) = (0, None, queues.end());
         let Queues { short, long, .. } = &mut *queues;
         short.drain(..).chain(long.drain(..)).collect()
     }
@@ -202,6 +221,7 @@ impl Queues {
             self.sent[1] += 1;
         }
         self.bytes -= bytes;
+        self.backlogged_at.take_if(|_| self.bytes <= replies_bytes_max());
         taken
     }
 

@@ -29,7 +29,7 @@ use super::{
     store::{memory::Budget, state::GroupState},
 };
 use crate::{
-    engine::Engine,
+    engine::{Engine, Fetcher},
     events::Hub,
     faults::Faults,
     options::{Options, Reads},
@@ -66,6 +66,9 @@ pub struct ReplicaConfig {
     pub engine: Engine,
     /// The node's memory budget for changes that are not in RocksDB yet.
     pub delta: Arc<Budget>,
+    /// The node's memory budget for the leaders' caches of scanned ranges.
+    pub scan_cache: Arc<Budget>,
+    pub fetcher: Fetcher,
     pub worker: Worker,
     pub registry: Registry,
     pub blocking: Blocking,
@@ -85,6 +88,8 @@ impl ReplicaConfig {
             health: self.registry.health().clone(),
             disk_space: self.disk_space.clone(),
             delta_share: self.delta.share(),
+            scan_share: self.scan_cache.share(),
+            fetcher: (self.blocking == Blocking::Threads).then(|| self.fetcher.clone()),
             events: self.events.clone(),
             commit_delay: self.worker.commit_delay.clone(),
         }

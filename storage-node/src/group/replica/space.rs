@@ -1,12 +1,12 @@
-//! The task that measures a group's unmeasured slots, and keeps the files of a bounded group near the size of its
-//! data.
+//! The task that measures a group's unmeasured slots, returns the disk space of deleted data, and keeps the files of
+//! a bounded group near the size of its data.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, ops::Range, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 use topology::{Feature, SLOT_COUNT};
 
-use crate::group::{machine::StateMachine, shared::Shared};
+use crate::group::{machine::StateMachine, shared::Shared, store::garbage::BUCKET_SLOTS};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a measurement, as a multiple of its duration.
@@ -19,15 +19,32 @@ const FILE_BYTES_MIN: u64 = 2 << 20;
 const COMPACTION_BYTES: u64 = 64 << 20;
 /// The fewest pieces of a compaction. The old and the new files of one piece are on the disk together.
 const PIECES_MIN: u64 = 4;
+/// The number of intervals between two searches for deleted data, and between two while deletions go on.
+const RECLAIM_EVERY: u64 = 5;
+const RECLAIM_BUSY_EVERY: u64 = 40;
+/// The deleted bytes that are never worth a compaction.
+const GARBAGE_BYTES_MIN: u64 = 1 << 20;
+/// The most live bytes that are rewritten to drop one deleted byte.
+const LIVE_PER_GARBAGE: u64 = 3;
 
 /// Runs until it is dropped.
 pub(super) async fn run(shared: Arc<Shared>, machine: StateMachine) {
     // The size of the files after the last compaction. Another is useless until they have changed.
     let mut compacted = 0;
-    loop {
+    let mut garbage = 0;
+    for round in 1u64.. {
         sleep(INTERVAL).await;
         if let Err(error) = measure(&shared, &machine).await {
             tracing::warn!(group = shared.group.0, %error, "cannot measure the stored data; retrying");
+        }
+        if round.is_multiple_of(RECLAIM_EVERY) {
+            let now = shared.state.lock().sizes.garbage.of(0..SLOT_COUNT.into());
+            let has_grown = now > std::mem::replace(&mut garbage, now);
+            if (!has_grown || round.is_multiple_of(RECLAIM_BUSY_EVERY))
+                && let Err(error) = reclaim(&shared, &machine).await
+            {
+                tracing::warn!(group = shared.group.0, %error, "cannot return the space of deleted data; retrying");
+            }
         }
         if let Err(error) = compact(&shared, &machine, &mut compacted).await {
             tracing::warn!(group = shared.group.0, %error, "cannot compact the files; retrying");
@@ -56,13 +73,55 @@ async fn compact(shared: &Shared, machine: &StateMachine, compacted: &mut u64) -
     if files <= allowed || files == *compacted {
         return Ok(());
     }
-    let pieces = files.div_ceil(COMPACTION_BYTES).clamp(PIECES_MIN, SLOT_COUNT.into());
-    // The last piece includes the keys after the slots.
-    let bound =
-        |piece: u64| if piece < pieces { (piece * u64::from(SLOT_COUNT) / pieces) as u16 } else { u16::MAX };
-    for piece in 0..pieces {
-        machine.compact(bound(piece).to_be_bytes(), bound(piece + 1).to_be_bytes()).await?;
+    for slots in pieces(files) {
+        compact_slots(machine, slots).await?;
     }
     *compacted = file_bytes();
     Ok(())
+}
+
+/// Compacts the pieces of which a quarter or more was deleted.
+async fn reclaim(shared: &Shared, machine: &StateMachine) -> io::Result<()> {
+    if !shared.meta.desired().format.allows(Feature::SlotSizes) {
+        return Ok(());
+    }
+    let (garbage, due) = {
+        let mut state = shared.state.lock();
+        let (garbage, held) =
+            (state.sizes.garbage.clone(), state.db().file_bytes() + state.db().memtable_bytes());
+        if held < FILE_BYTES_MIN {
+            state.sizes.garbage = Default::default();
+            return Ok(());
+        }
+        let is_due = |slots: &Range<usize>| {
+            let live = state.sizes.of(slots.start as u16, slots.end as u16 - 1).max(0).cast_unsigned();
+            garbage.of(slots.clone()) > live / LIVE_PER_GARBAGE
+        };
+        let due: Vec<_> = pieces(held).filter(is_due).collect();
+        (garbage, due)
+    };
+    if due.iter().map(|slots| garbage.of(slots.clone())).sum::<u64>() < GARBAGE_BYTES_MIN {
+        return Ok(());
+    }
+    // On an idle server, the deletions would stay in memory.
+    machine.checkpoint().await?;
+    for slots in due {
+        compact_slots(machine, slots.clone()).await?;
+        shared.state.lock().sizes.garbage.remove(&garbage, slots);
+    }
+    Ok(())
+}
+
+/// Divides the slots into the ranges that are compacted at once, given the size of the files.
+fn pieces(file_bytes: u64) -> impl Iterator<Item = Range<usize>> {
+    let buckets = usize::from(SLOT_COUNT) / BUCKET_SLOTS;
+    let count = file_bytes.div_ceil(COMPACTION_BYTES).clamp(PIECES_MIN, buckets as u64) as usize;
+    let bound = move |piece: usize| piece * buckets / count * BUCKET_SLOTS;
+    (0..count).map(move |piece| bound(piece)..bound(piece + 1))
+}
+
+async fn compact_slots(machine: &StateMachine, slots: Range<usize>) -> io::Result<()> {
+    // The last piece includes the keys after the slots.
+    let end = if slots.end < SLOT_COUNT.into() { slots.end as u16 } else { u16::MAX };
+    machine.compact((slots.start as u16).to_be_bytes(), end.to_be_bytes()).await
 }

@@ -29,13 +29,15 @@ use super::{
         state::{Applied, GroupState},
     },
 };
-use crate::events::Hub;
+use crate::{engine::Fetcher, events::Hub};
 
 /// The counters of one replica.
 #[derive(Debug, Default)]
 pub struct GroupStats {
     pub expired_keys: AtomicU64,
     pub evicted_keys: AtomicU64,
+    /// The records and ranges that were read ahead of commands.
+    pub fetches: AtomicU64,
 }
 
 /// The services of the storage node that a replica uses.
@@ -46,6 +48,10 @@ pub struct NodeServices {
     pub disk_space: Arc<DiskSpace>,
     /// This group's share of the memory for changes that are not in RocksDB yet.
     pub delta_share: Share,
+    /// This group's share of the memory for scanned ranges.
+    pub scan_share: Share,
+    /// The threads that read from the disk ahead of commands; `None` in the simulation.
+    pub fetcher: Option<Fetcher>,
     /// The node's Pub/Sub hub, which delivers published messages to subscribers.
     pub events: Arc<Hub>,
     pub commit_delay: Arc<CommitDelay>,

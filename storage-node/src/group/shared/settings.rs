@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use daemon::memory::Budget;
+
 use crate::{
     faults::Faults,
-    group::view::default_command_bytes,
     options::{Durability, Options, Reads},
 };
 
@@ -37,7 +38,7 @@ impl Settings {
             session_idle: Duration::from_secs(options.session_idle_s),
             script_limit: Duration::from_millis(options.script_limit_ms),
             command_bytes: match options.command_memory_bytes {
-                0 => default_command_bytes(),
+                0 => Budget::of_process().command as u64,
                 bytes => bytes as u64,
             },
             faults,

@@ -7,12 +7,12 @@ pub mod counts;
 pub mod effects;
 #[cfg(test)]
 mod fuzz;
+pub mod garbage;
 pub mod memory;
 pub mod patch;
-mod range_cache;
 mod scan;
 pub mod sessions;
 pub mod sizes;
 pub mod state;
 
-pub use scan::Direction;
+pub use scan::{Direction, Span};

@@ -1,16 +1,53 @@
 //! Merges the in-memory layers and RocksDB into one ordered scan.
 
-use bytes::Bytes;
 use datatypes::kv::Visit;
 
-use super::{
-    memory::{Layer, Point, SortedIndex},
-    range_cache::{RangeCache, StoredCursor},
-};
-use crate::engine::{self, EngineError, GroupDb};
+use super::memory::{Layer, Point, SortedIndex};
+use crate::engine::{self, EngineError, Reader, StoredPairs};
 
-/// The number of deleted keys that a scan must skip before it reports the empty range for caching.
-const SKIPPED_MIN: u64 = if cfg!(test) { 1 } else { 64 };
+/// The number of consecutive keys under a deleted range after which a scan seeks to the end of that range.
+const HIDDEN_MAX: u64 = if cfg!(test) { 1 } else { 8 };
+
+/// The direction of a scan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Backward,
+}
+
+/// The keys `from <= key < to`, in the order of a scan.
+#[derive(Debug, Clone, Copy)]
+pub struct Span<'a> {
+    pub direction: Direction,
+    pub from: &'a [u8],
+    pub to: &'a [u8],
+}
+
+impl<'a> Span<'a> {
+    pub fn forward(from: &'a [u8], to: &'a [u8]) -> Self {
+        Self { direction: Direction::Forward, from, to }
+    }
+
+    pub fn backward(from: &'a [u8], to: &'a [u8]) -> Self {
+        Self { direction: Direction::Backward, from, to }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.from >= self.to
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.from <= key && key < self.to
+    }
+
+    /// Returns what the scan has left after the keys `from <= key < to`.
+    pub fn after(self, (from, to): (&'a [u8], &'a [u8])) -> Self {
+        match self.direction {
+            Direction::Forward => Self { from: to.clamp(self.from, self.to), ..self },
+            Direction::Backward => Self { to: from.clamp(self.from, self.to), ..self },
+        }
+    }
+}
 
 /// The in-memory layers that lie on top of RocksDB in a scan, newest first.
 pub struct Layers<'a, T> {
@@ -20,109 +57,92 @@ pub struct Layers<'a, T> {
 }
 
 impl<T: Copy> Layers<'_, T> {
-    /// Visits the keys in `from <= key < to` of these layers and of RocksDB. If a forward scan skipped many
-    /// deleted keys before its first live key, returns the end of that empty range.
-    pub fn scan(
-        self,
-        db: &GroupDb,
-        cache: &RangeCache,
-        direction: Direction,
-        (from, to): (&[u8], &[u8]),
-        visit: &mut Visit<'_>,
-    ) -> Result<Option<Bytes>, EngineError> {
+    /// Visits the live keys of these layers and of RocksDB. Returns the number of deleted or overwritten records
+    /// that it passed.
+    pub fn scan(self, db: Reader<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Result<u64, EngineError> {
         let Self { upper, delta, frozen } = self;
-        let (mut above, mut middle, mut below) = (upper.order(), delta.order(), frozen.order());
-        let mut layers = [
-            LayerCursor::new(upper, &mut above, direction, from, to),
-            LayerCursor::new(delta, &mut middle, direction, from, to),
-            LayerCursor::new(frozen, &mut below, direction, from, to),
-        ];
-        let cached = cache.covering(from, to);
-        let skipped_before = engine::passed_deletions();
-        let (mut skipped, mut found_live, mut deleted_until) = (0, false, None);
-        let mut stored = StoredCursor::open(db, cached.as_deref(), direction, from, to);
+        let orders = [upper.order(span.from), delta.order(span.from), frozen.order(span.from)];
+        let open = |layer: usize, span: Span<'_>| match layer {
+            0 => LayerCursor::new(upper, &orders[0], span),
+            1 => LayerCursor::new(delta, &orders[1], span),
+            _ => LayerCursor::new(frozen, &orders[2], span),
+        };
+        let deleted_range = |layer: usize, key: &[u8]| match layer {
+            0 => upper.cleared_around(key),
+            1 => delta.cleared_around(key),
+            _ => frozen.cleared_around(key),
+        };
+        let mut layers = [0, 1, 2].map(|layer| open(layer, span));
+        let (passed_before, mut passed, mut hidden) = (engine::passed_deletions(), 0, 0);
+        let mut stored = open_stored(db, span);
         loop {
             let in_memory = layers.iter().filter_map(|layer| layer.next.map(|(key, _)| &key[..]));
             let keys = in_memory.chain(stored.key());
-            let next = if direction == Direction::Forward { keys.min() } else { keys.max() };
+            let next = if span.direction == Direction::Forward { keys.min() } else { keys.max() };
             let Some(key) = next else { break };
-            // The newest layer that contains the key determines its value.
-            let decision = layers.iter().find_map(|layer| layer.lookup(key));
-            let value = decision.unwrap_or_else(|| stored.value());
-            if value.is_none() {
-                skipped += 1;
-            } else if !found_live {
-                found_live = true;
-                deleted_until = deleted_range_end(key, skipped, skipped_before);
+            // The newest layer that has the key, or a deleted range around it, decides.
+            let decision = (0..layers.len()).find_map(|at| match layers[at].value_of(key) {
+                Some(value) => Some((value, None)),
+                None => deleted_range(at, key).map(|range| (None, Some((at, range)))),
+            });
+            let (value, range) = decision.unwrap_or_else(|| (stored.value(), None));
+            hidden = if range.is_some() { hidden + 1 } else { 0 };
+            passed += u64::from(value.is_none());
+            if let Some((at, range)) = range.filter(|_| hidden >= HIDDEN_MAX) {
+                let rest = span.after(range);
+                (at + 1..layers.len()).for_each(|below| layers[below] = open(below, rest));
+                stored.status()?;
+                stored = open_stored(db, rest);
+                continue;
             }
             if value.is_some_and(|value| visit(key, value).is_break()) {
                 break;
             }
             let in_stored = stored.key() == Some(key);
             layers.iter_mut().for_each(|layer| layer.advance(key));
-            if in_stored {
-                stored.advance();
+            match span.direction {
+                Direction::Forward if in_stored => stored.next(),
+                Direction::Backward if in_stored => stored.prev(),
+                _ => {}
             }
-        }
-        if !found_live {
-            deleted_until = deleted_range_end(to, skipped, skipped_before);
         }
         // An iterator that failed looks like one that has ended, so check its status.
         stored.status()?;
-        Ok(deleted_until.filter(|_| direction == Direction::Forward))
+        Ok(passed + engine::passed_deletions().saturating_sub(passed_before))
     }
 }
 
-/// Returns a copy of `key` if the scan skipped many deleted keys to reach it: `skipped` in memory, plus the
-/// growth of RocksDB's counter since `before`.
-fn deleted_range_end(key: &[u8], skipped: u64, before: u64) -> Option<Bytes> {
-    let skipped = skipped + engine::passed_deletions().saturating_sub(before);
-    (skipped >= SKIPPED_MIN).then(|| Bytes::copy_from_slice(key))
+fn open_stored<'a>(db: Reader<'a>, span: Span<'_>) -> StoredPairs<'a> {
+    match span.direction {
+        Direction::Forward => db.range(span.from, span.to),
+        Direction::Backward => db.range_back(span.from, span.to),
+    }
 }
 
-type Clears<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
-
-/// The direction of a scan.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
-    Forward,
-    Backward,
-}
-
-/// A cursor over a key range of one in-memory layer.
+/// A cursor over the points of one in-memory layer.
 struct LayerCursor<'a> {
     next: Option<Point<'a>>,
     rest: Box<dyn Iterator<Item = Point<'a>> + 'a>,
-    clears: Clears<'a>,
 }
 
 impl<'a> LayerCursor<'a> {
-    fn new<T: Copy>(
-        layer: &'a Layer<T>,
-        order: &'a mut SortedIndex,
-        direction: Direction,
-        from: &[u8],
-        to: &[u8],
-    ) -> Self {
-        let points = layer.scan(order, from, to);
-        let mut rest: Box<dyn Iterator<Item = Point<'a>> + 'a> = match direction {
+    fn new<T: Copy>(layer: &'a Layer<T>, order: &'a SortedIndex, span: Span<'_>) -> Self {
+        let points = layer.scan(order, span.from, span.to);
+        let mut rest: Box<dyn Iterator<Item = Point<'a>> + 'a> = match span.direction {
             Direction::Forward => Box::new(points),
             Direction::Backward => Box::new(points.rev()),
         };
-        Self { next: rest.next(), rest, clears: Box::new(|key| layer.clearing(key).is_some()) }
+        Self { next: rest.next(), rest }
     }
 
     /// Returns the layer's value for a key that the cursor has not passed: `Some(None)` if the layer deletes
-    /// the key, `None` if it does not contain it.
-    fn lookup(&self, key: &[u8]) -> Option<Option<&'a [u8]>> {
-        match self.next {
-            Some((next, value)) if **next == *key => Some(value),
-            _ => (self.clears)(key).then_some(None),
-        }
+    /// the key, `None` if it has no such point.
+    fn value_of(&self, key: &[u8]) -> Option<Option<&'a [u8]>> {
+        self.next.filter(|(next, _)| ***next == *key).map(|(_, value)| value)
     }
 
     fn advance(&mut self, key: &[u8]) {
-        if self.next.is_some_and(|(next, _)| **next == *key) {
+        if self.value_of(key).is_some() {
             self.next = self.rest.next();
         }
     }

@@ -22,7 +22,10 @@
 use datatypes::{System, key, size::pair_bytes};
 use topology::{SLOT_COUNT, Slot, SlotSet};
 
-use super::effects::{Malformed, put_signed, take_signed};
+use super::{
+    effects::{Malformed, put_signed, take_signed},
+    garbage::Garbage,
+};
 use crate::engine::{EngineError, GroupDb, StoredPairs};
 
 const PREFIX: [u8; 2] = System::SlotSizes.prefix();
@@ -98,6 +101,8 @@ pub struct SlotSizes {
     unmeasured: usize,
     /// A bit mask of the pages that have changed since the last flush.
     dirty: u64,
+    /// The bytes by which the slots have shrunk.
+    pub garbage: Garbage,
 }
 
 impl SlotSizes {
@@ -105,7 +110,8 @@ impl SlotSizes {
     pub fn load(db: &GroupDb, applied_index: u64) -> Result<Self, EngineError> {
         let slots = usize::from(SLOT_COUNT);
         let (bytes, standings) = (vec![0; slots], vec![Standing::Exact; slots]);
-        let mut sizes = Self { bytes, standings, total: 0, unmeasured: 0, dirty: 0 };
+        let mut sizes =
+            Self { bytes, standings, total: 0, unmeasured: 0, dirty: 0, garbage: Garbage::default() };
         let mut pages = db.reader().range(&PREFIX, &INDEX_KEY);
         while let Some((&[_, _, page], value)) = pages.item() {
             let slots = (usize::from(page) * PAGE_SLOTS..slots).take(PAGE_SLOTS);
@@ -166,6 +172,9 @@ impl SlotSizes {
         }
         (self.bytes[slot], self.standings[slot]) = (bytes, standing);
         self.total = self.total.wrapping_add(bytes.wrapping_sub(before.0));
+        if bytes < before.0 {
+            self.garbage.add(slot, before.0.saturating_sub(bytes));
+        }
         self.unmeasured += usize::from(standing != Standing::Exact);
         self.unmeasured -= usize::from(before.1 != Standing::Exact);
         self.dirty |= 1 << (slot / PAGE_SLOTS);
@@ -187,6 +196,8 @@ impl SlotSizes {
             let slot = usize::from(slot.number());
             if self.standings[slot] == Standing::Measuring {
                 self.set(slot, self.bytes[slot].wrapping_add(bytes), Standing::Exact);
+                // These bytes were counted as deleted when the slot started again from 0.
+                self.garbage.add(slot, -bytes.max(0));
             }
         }
     }
@@ -220,7 +231,10 @@ impl<'a> Measurement<'a> {
     /// Begins to measure a RocksDB that holds the state of `applied_index`.
     pub fn begin(db: &'a GroupDb, applied_index: u64) -> Result<Self, EngineError> {
         let all = key::all_slots();
-        Ok(Self { pairs: db.reader().range(&all.from, &all.to), stored: SlotSizes::load(db, applied_index)? })
+        Ok(Self {
+            pairs: db.reader().once().range(&all.from, &all.to),
+            stored: SlotSizes::load(db, applied_index)?,
+        })
     }
 
     /// Returns the actual size minus the stored one for each of `slots`, or nothing if it was stopped. Blocks the

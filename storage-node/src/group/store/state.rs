@@ -17,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use datatypes::{System, kv::Visit};
+use datatypes::{System, key, kv::Visit, size::pair_bytes};
 use parking_lot::Mutex;
 use raft_rocks::{LogId, StoredMembership};
 use serde::{Deserialize, Serialize};
@@ -27,20 +27,19 @@ use super::{
     counts::{ChangeKind, CountChange, KeyCounts, SlotCounts},
     effects::{Effects, Malformed, Op},
     memory::{Found, Layer, Value},
-    range_cache::RangeCache,
-    scan::{Direction, Layers},
+    scan::{Layers, Span},
     sessions::Sessions,
     sizes::SlotSizes,
 };
-use crate::engine::{EngineError, GroupDb, WriteBatch};
+use crate::engine::{EngineError, GroupDb, Reader, WriteBatch};
 
 const APPLIED_KEY: &[u8] = &System::Applied.prefix();
 const SESSION_PREFIX: [u8; 2] = System::Session.prefix();
 const SESSION_END: [u8; 2] = System::Session.range().to;
 
 /// The number of keys at which the delta is flushed to RocksDB regardless of its size. It is below 7/8 of
-/// 2^17, where the delta's hash table would double.
-const DELTA_KEYS: usize = 104 << 10;
+/// 2^18, where the delta's hash table would double.
+const DELTA_KEYS: usize = 216 << 10;
 
 /// The applied record: the last applied log id and the group's metadata as of that entry. It is stored in the
 /// same RocksDB batch as the data.
@@ -125,7 +124,6 @@ pub struct GroupState {
     frozen: Frozen,
     /// The index of the last entry whose effects RocksDB holds.
     stored_index: u64,
-    range_cache: RangeCache,
     /// The flag that is set when a RocksDB read or write fails.
     pub has_disk_failed: Arc<AtomicBool>,
     pub applied: Applied,
@@ -146,13 +144,12 @@ impl GroupState {
         let sessions = load_sessions(&db)?;
         let (slot_counts, uncounted_at) = (SlotCounts::load(&db)?, applied.index());
         let sizes = SlotSizes::load(&db, applied.index())?;
-        let (delta, frozen, range_cache, has_disk_failed) = Default::default();
+        let (delta, frozen, has_disk_failed) = Default::default();
         let mut state = Self {
             db,
             delta,
             frozen,
             stored_index: applied.index(),
-            range_cache,
             has_disk_failed,
             applied,
             sessions,
@@ -173,11 +170,11 @@ impl GroupState {
         self.get_unflushed(key).map_or_else(|| self.db.get(key), Ok)
     }
 
-    /// Looks up a key like [`get`](Self::get). Returns `None` if that needs the disk or the value is long.
-    pub fn get_from_memory(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        const BYTES_MAX: usize = 16 << 10;
-        let found = self.get_unflushed(key).or_else(|| self.db.get_cached(key, BYTES_MAX));
-        found.filter(|value| value.as_ref().is_none_or(|value| value.len() <= BYTES_MAX))
+    /// Looks up a key like [`get`](Self::get). Returns `None` if that needs the disk, or if the value is longer than
+    /// `bytes_max`.
+    pub fn get_from_memory(&self, key: &[u8], bytes_max: usize) -> Option<Option<Bytes>> {
+        let found = self.get_unflushed(key).or_else(|| self.db.get_cached(key, bytes_max));
+        found.filter(|value| value.as_ref().is_none_or(|value| value.len() <= bytes_max))
     }
 
     /// Looks up a key in the changes that are not in RocksDB yet. Returns `None` if they do not affect it.
@@ -191,30 +188,32 @@ impl GroupState {
         }
     }
 
-    /// Visits the keys in `from <= key < to` in order, with the changes of `upper` on top. If a forward scan
-    /// skipped many deleted keys before its first live key, returns the end of that empty range.
+    /// Visits the keys of `span`, with the changes of `upper` on top. Returns the number of deleted or overwritten
+    /// records that it passed.
     pub fn scan<T: Copy>(
         &self,
         upper: &Layer<T>,
-        direction: Direction,
-        from: &[u8],
-        to: &[u8],
+        span: Span<'_>,
         visit: &mut Visit<'_>,
-    ) -> Result<Option<Bytes>, EngineError> {
-        if from >= to {
-            return Ok(None);
+    ) -> Result<u64, EngineError> {
+        self.scan_with(self.db.reader(), upper, span, visit)
+    }
+
+    /// Scans like [`scan`](Self::scan), through a given reader of this state's database.
+    pub fn scan_with<T: Copy>(
+        &self,
+        db: Reader<'_>,
+        upper: &Layer<T>,
+        span: Span<'_>,
+        visit: &mut Visit<'_>,
+    ) -> Result<u64, EngineError> {
+        if span.is_empty() {
+            return Ok(0);
         }
         // Skip the frozen layer once it is flushed, because the RocksDB iterator then has the same keys.
         let empty = Layer::default();
         let frozen = self.frozen.unflushed().unwrap_or(&empty);
-        let layers = Layers { upper, delta: &self.delta, frozen };
-        layers.scan(&self.db, &self.range_cache, direction, (from, to), visit)
-    }
-
-    /// Records that the range `from <= key < to` is about to be scanned, so that a range that is scanned
-    /// often gets cached.
-    pub fn expect_scans(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
-        self.range_cache.record_scan(&self.db, from, to)
+        Layers { upper, delta: &self.delta, frozen }.scan(db, span, visit)
     }
 
     /// Applies an entry that carries no effects (blank, membership).
@@ -280,7 +279,7 @@ impl GroupState {
                 // Copy the value, so that the entry's buffer can be freed. Short values are stored inline.
                 Op::Put(key, value) => drop(self.delta.set(key, Value::copy_of(value), ())),
                 Op::Patch(key, patch) => self.delta.patch(key, &patch),
-                Op::Delete(key) => drop(self.delta.set(key, Value::DELETED, ())),
+                Op::Delete(key) => self.delete(key),
                 Op::DeleteRange(from, to) => {
                     let [from, to] = [from, to].map(Bytes::copy_from_slice);
                     drop(self.delta.clear_range(from, to, ()));
@@ -316,6 +315,26 @@ impl GroupState {
             self.applied.namespaces_version = version;
         }
         Ok(())
+    }
+
+    /// Deletes a key. One that has only been in the delta leaves no tombstone, so short-lived keys never reach
+    /// RocksDB or a scan.
+    fn delete(&mut self, key: &[u8]) {
+        let Some((old, ())) = self.delta.set(key, Value::DELETED, ()).filter(|(old, ())| old.get().is_some())
+        else {
+            return;
+        };
+        let is_absent_below = self.delta.clearing(key).is_some()
+            || match self.frozen.layer().map_or(Found::Below, |frozen| frozen.get(key)) {
+                Found::Here(value, ()) => value.is_none(),
+                Found::Below => self.db.get_cached(key, 0) == Some(None),
+            };
+        if is_absent_below {
+            self.delta.remove(key);
+            key::slot_of_stored(key).into_iter().for_each(|slot| {
+                self.sizes.garbage.add(slot.number().into(), -pair_bytes(key, old.len()));
+            });
+        }
     }
 
     /// Marks the key counts per slot as known, and all zero, if the group has no keys.
@@ -434,7 +453,6 @@ impl GroupState {
             self.frozen = Frozen::Flushed(layer.clone());
         }
         assert!(self.stored_index <= self.applied.index(), "stored ≤ applied must hold");
-        self.range_cache.clear();
     }
 
     /// Returns the index of the last entry whose effects RocksDB holds, though perhaps only in its memtable.

@@ -2,17 +2,19 @@
 //! uncommitted writes on top.
 
 mod cursor_cache;
-mod deleted_ranges;
+mod dry_run;
 mod memory_quota;
 mod overlay;
 mod pending;
+mod scan_cache;
+mod scans;
 mod scope;
 mod sizes;
 #[cfg(test)]
 mod tests;
 mod usage;
 
-use std::{cell::Cell, ops::ControlFlow};
+use std::cell::Cell;
 
 use bytes::Bytes;
 use commands::CommandError;
@@ -20,24 +22,24 @@ use datatypes::kv::{Kv, KvMut, Savepoints, StoreError, Visit};
 use datatypes::{Event, Observer, ScanContext, Usage};
 use resp::Reply;
 use smallvec::SmallVec;
-use topology::{Slot, SlotSet};
+use topology::{Format, Slot, SlotSet};
 
-use self::{
-    memory_quota::MemoryQuota,
-    overlay::{Overlay, Tag},
-};
 pub use self::{
-    memory_quota::default_command_bytes,
+    dry_run::DryRun,
     overlay::DiskReads,
     overlay::{Lookups, ViewSettings},
     pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry, Written},
     scope::{Scope, reach},
     usage::UsageTable,
 };
+use self::{
+    memory_quota::MemoryQuota,
+    overlay::{Overlay, Tag},
+};
 use super::{
     EntrySeq,
     store::{
-        Direction,
+        Span,
         counts::{self, index_of},
         effects::{EffectsBuilder, Mark},
         memory::{Found, Hidden, Key, Value},
@@ -55,6 +57,8 @@ const PATCHED_MIN: usize = 512;
 /// The smallest value, in bytes, that is logged as a patch when other replicas may have to read the old value
 /// from disk.
 const PATCHED_OLD_MIN: usize = if cfg!(test) { 1 << 10 } else { 64 << 10 };
+/// The most bytes that a command may read while disk reads are forbidden.
+const MEMORY_BYTES_MAX: usize = 16 << 10;
 /// The capacity of the undo log that is kept for reuse by the next command.
 const UNDO_KEPT_MAX: usize = 64;
 
@@ -81,9 +85,13 @@ pub struct View<'a> {
     last_read: Option<LastRead>,
     /// The number of pairs that were read to measure deleted ranges.
     measured_pairs: usize,
+    /// The bytes that may still be read while disk reads are forbidden.
+    memory_bytes_left: usize,
     scope: Scope<'a>,
     /// True if the command's writes do not fit into the entry, or it has exceeded its memory quota.
     overfull: bool,
+    /// True if the memory quota was used up when the command became overfull.
+    is_over_quota: bool,
 }
 
 /// The saved state of a view while its script is paused, or while the commands of its transaction run. Meanwhile
@@ -204,8 +212,10 @@ impl<'a> View<'a> {
             quota: MemoryQuota::new(overlay.settings.command_bytes),
             last_read: None,
             measured_pairs: 0,
+            memory_bytes_left: MEMORY_BYTES_MAX,
             scope: Scope::Group,
             overfull: false,
+            is_over_quota: false,
             state,
             overlay,
             effects,
@@ -250,7 +260,13 @@ impl<'a> View<'a> {
     /// onto the disk, or else discards them. A command that would block keeps its writes, since XREADGROUP
     /// may have created a consumer.
     pub fn finish(mut self, result: Result<Reply, CommandError>) -> (Result<Reply, CommandError>, EntrySeq) {
-        let result = if self.overfull { Err(CommandError::TooMuchAtOnce) } else { result };
+        let result = match self.overfull {
+            true if self.is_over_quota => {
+                Err(CommandError::OverMemoryLimit(self.overlay.settings.command_bytes))
+            }
+            true => Err(CommandError::TooMuchAtOnce),
+            false => result,
+        };
         let result = result.and_then(|reply| self.reserve_reply(reply));
         let keeps = match &result {
             Ok(_) => true,
@@ -310,11 +326,14 @@ impl<'a> View<'a> {
         for undo in self.undo.drain(point.undo..).rev() {
             match undo {
                 Undo::Point(key, previous) => {
-                    self.overlay.deleted_ranges.exclude(&key);
+                    match &previous {
+                        Some((value, _)) => self.overlay.scan_cache.write(&key, value.get()),
+                        None => self.overlay.scan_cache.forget(&key, &scans::successor(&key)),
+                    }
                     self.overlay.layer.restore(&key, previous);
                 }
                 Undo::Range(from, to, hidden) => {
-                    self.overlay.deleted_ranges.clear();
+                    self.overlay.scan_cache.forget(&from, &to);
                     self.overlay.layer.restore_range(&from, &to, hidden);
                 }
             }
@@ -327,44 +346,16 @@ impl<'a> View<'a> {
         self.effects.release_reply(self.effects.reserved_bytes().saturating_sub(point.replies));
     }
 
-    fn scan_in(
-        &mut self,
-        direction: Direction,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut Visit<'_>,
-    ) -> Result<(), StoreError> {
-        if self.overfull {
-            return self.fail_overfull();
-        }
-        if self.overlay.settings.disk != DiskReads::Allowed {
-            return self.fail_not_cached();
-        }
-        if !self.overlay.layer.is_empty() {
-            // Any uncommitted write may lie in the range, so the scan depends on the latest entry.
-            self.depend_on(self.overlay.latest);
-        }
-        // Skip a leading range that is known to contain only deleted keys.
-        let start = self.overlay.deleted_ranges.end(from);
-        let from = start.as_deref().unwrap_or(from);
-        let (quota, mut over_quota) = (&self.quota, false);
-        let scanned = self.state.scan(&self.overlay.layer, direction, from, to, &mut |key, value| {
-            over_quota = quota.is_used_up();
-            if over_quota { ControlFlow::Break(()) } else { visit(key, value) }
-        });
-        if over_quota {
-            return self.fail_overfull();
-        }
-        let deleted_until = scanned.map_err(|error| self.unreadable(error))?;
-        deleted_until.into_iter().for_each(|end| self.overlay.deleted_ranges.add(from, end));
-        Ok(())
-    }
-
     /// Fails a read because the command has exceeded its memory quota or the entry's size, and will be rolled
     /// back anyway.
     fn fail_overfull<T>(&mut self) -> Result<T, StoreError> {
-        self.overfull = true;
+        self.become_overfull();
         Err(StoreError::LimitExceeded)
+    }
+
+    fn become_overfull(&mut self) {
+        self.overfull = true;
+        self.is_over_quota |= self.quota.is_used_up();
     }
 
     /// Fails a read that [`DiskReads`] forbids.
@@ -402,6 +393,7 @@ impl<'a> View<'a> {
     /// the operation does not depend on the old value, and so supersedes the previous operation on the key.
     fn set(&mut self, key: &[u8], value: Value, tag: Tag, supersedes: bool) {
         self.overlay.latest = self.entry_seq;
+        self.overlay.scan_cache.write(key, value.get());
         let key = Key::from(key);
         let previous = self.overlay.layer.set_shared(&key, value, tag);
         if let Some((_, tag)) = previous.as_ref().filter(|_| supersedes) {
@@ -425,10 +417,11 @@ impl Kv for View<'_> {
                 (value, Some(tag.position))
             }
             Found::Below if self.overlay.settings.disk != DiskReads::Allowed => {
-                match self.state.get_from_memory(key) {
-                    Some(value) => (value, None),
-                    None => return self.fail_not_cached(),
-                }
+                let Some(value) = self.state.get_from_memory(key, self.memory_bytes_left) else {
+                    return self.fail_not_cached();
+                };
+                self.memory_bytes_left -= value.as_ref().map_or(0, Bytes::len);
+                (value, None)
             }
             Found::Below => (self.state.get(key).map_err(|error| self.unreadable(error))?, None),
         };
@@ -440,18 +433,11 @@ impl Kv for View<'_> {
     }
 
     fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        self.scan_in(Direction::Forward, from, to, visit)
+        self.scan_in(Span::forward(from, to), visit)
     }
 
     fn scan_back(&mut self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        self.scan_in(Direction::Backward, from, to, visit)
-    }
-
-    fn expect_scans(&mut self, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
-        if self.overlay.settings.disk != DiskReads::Allowed {
-            return self.fail_not_cached();
-        }
-        self.state.expect_scans(from, to).map_err(|error| self.unreadable(error))
+        self.scan_in(Span::backward(from, to), visit)
     }
 
     fn key_count(&self, db: u8) -> u64 {
@@ -480,12 +466,10 @@ impl KvMut for View<'_> {
         let patch = read.as_ref().and_then(|read| self.patch(read, &value));
         let bytes = patch.map_or(value.len(), |patch| patch.middle.len());
         if !self.effects.has_room(key.len() + bytes) || self.quota.is_used_up() {
-            self.overfull = true;
-            return;
+            return self.become_overfull();
         }
         self.resize(&key, Some(value.len()));
         let tag = self.tag();
-        self.overlay.deleted_ranges.exclude(&key);
         match &patch {
             Some(patch) => self.effects.patch(&key, patch),
             None => self.effects.put_shared(&key, &value),
@@ -499,7 +483,6 @@ impl KvMut for View<'_> {
         self.overfull |= !self.effects.has_room(key.len());
         self.resize(&key, None);
         let tag = self.tag();
-        self.overlay.deleted_ranges.extend_over(&key);
         self.effects.delete(&key);
         self.last_read = None;
         self.set(&key, Value::DELETED, tag, true);
@@ -515,6 +498,7 @@ impl KvMut for View<'_> {
         self.effects.delete_range(&from, &to);
         self.written.flushed |= datatypes::key::spans_heads(&from);
         self.overlay.latest = self.entry_seq;
+        self.overlay.scan_cache.delete_range(&from, &to);
         let hidden = self.overlay.layer.clear_range(from.clone(), to.clone(), tag);
         self.undo.push(Undo::Range(from, to, hidden));
     }
@@ -531,6 +515,10 @@ impl KvMut for View<'_> {
             self.effects.clear_count(slots, db, removed);
             add_count(&mut self.counts, index_of(db), -removed.cast_signed());
         }
+    }
+
+    fn format(&self) -> Format {
+        self.overlay.settings.format
     }
 }
 

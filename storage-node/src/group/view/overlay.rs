@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use topology::Classes;
+use topology::{Classes, Format};
 
 use super::{
-    Paused, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache,
-    deleted_ranges::DeletedRanges, sizes::KnownLengths,
+    Paused, UNDO_KEPT_MAX, Undo, UsageTable, Written, cursor_cache::CursorCache, scan_cache::ScanCache,
+    sizes::KnownLengths,
 };
 use crate::group::{
     EntrySeq,
@@ -43,6 +43,8 @@ pub struct ViewSettings {
     /// True if the current command does not update the idle time of its keys.
     pub no_touch: bool,
     pub disk: DiskReads,
+    /// The newest format that the cluster is known to write.
+    pub format: Format,
 }
 
 /// The permission of commands to wait for the disk.
@@ -50,7 +52,7 @@ pub struct ViewSettings {
 pub enum DiskReads {
     #[default]
     Allowed,
-    /// A read fails with [`StoreError::NotCached`](datatypes::StoreError::NotCached) unless it is of one short value
+    /// A read fails with [`StoreError::NotCached`](datatypes::StoreError::NotCached) unless it is of a short value
     /// that is in memory.
     Forbidden,
     /// Disk reads are forbidden, and a read has failed for that reason. The replies since then are void.
@@ -77,8 +79,7 @@ pub struct Overlay {
     pub(super) undo: Vec<Undo>,
     /// The view of the MULTI … EXEC that is running. It takes over the undo log of each command that ends.
     pub(super) transaction: Option<Paused>,
-    /// The key ranges that are known to be empty in both the committed state and the overlay.
-    pub deleted_ranges: DeletedRanges,
+    pub(super) scan_cache: ScanCache,
     pub cursors: CursorCache,
     pub usage: UsageTable,
     pub(super) lengths: KnownLengths,

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use topology::{Feature, Format};
 
-use super::{Lookups, Overlay, Paused, UsageTable, View, ViewSettings};
+use super::{DryRun, Lookups, Overlay, Paused, UsageTable, View, ViewSettings};
 use crate::group::{
     EntrySeq,
     observers::{Changes, Notifications},
@@ -102,6 +102,16 @@ impl Pending {
     #[inline]
     pub fn view<'a>(&'a mut self, state: &'a GroupState) -> View<'a> {
         View::new(state, &mut self.overlay, &mut self.effects, &mut self.written, self.entry_seq)
+    }
+
+    /// Opens a view in which commands are only tried.
+    pub fn dry_run<'a>(&'a mut self, state: &'a GroupState) -> DryRun<'a> {
+        DryRun::new(state, &mut self.overlay)
+    }
+
+    /// Limits the memory of the scan cache, in bytes.
+    pub fn limit_scan_cache(&mut self, bytes: usize) {
+        self.overlay.scan_cache.bytes_max = bytes;
     }
 
     /// Reopens the view of a paused script.

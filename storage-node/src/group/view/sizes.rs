@@ -7,7 +7,7 @@ use foldhash::fast::RandomState;
 use topology::SLOT_COUNT;
 
 use super::View;
-use crate::group::store::{Direction, memory::Found, sizes::SizeChange};
+use crate::group::store::{Span, memory::Found, sizes::SizeChange};
 
 const CELLS: usize = 256;
 /// The most pairs that one command reads to measure the ranges that it deletes.
@@ -90,7 +90,7 @@ impl View<'_> {
                 *measured += 1 + (stored.len() + value.len()) / BYTES_PER_PAIR;
                 if *measured < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             };
-            self.state.scan(&self.overlay.layer, Direction::Forward, from, to, &mut visit).ok()?;
+            self.state.scan(&self.overlay.layer, Span::forward(from, to), &mut visit).ok()?;
         }
         (*measured < most).then_some(bytes)
     }

@@ -8,7 +8,7 @@ use datatypes::key;
 use raft_rocks::{LogId, committed_leader_id};
 use topology::{GroupId, LibraryRecord, Namespaces, SlotSet};
 
-use super::{Error, Piece, Plan, Scratch, Stage};
+use super::{Error, Piece, Plan, Scratch, Stage, displaced::bring_home};
 use crate::{
     engine::{Engine, EngineError},
     group::{GroupState, stored_libraries, stored_scripts},
@@ -73,7 +73,10 @@ impl Rebuilt {
         })?;
         unchecked.try_for_each(|complete| rebuilt.check_at(complete))?;
         rebuilt.flush()?;
-        Ok(rebuilt)
+        match bring_home(rebuilt.state.db()).map_err(|error| rebuilt.unreadable(error))? {
+            true => Ok(rebuilt),
+            false => Err(rebuilt.inconsistent("it lists a renamed value that it does not have")),
+        }
     }
 
     fn apply(&mut self, mut tail: Bytes) -> Result<(), Error> {

@@ -5,6 +5,7 @@
 //! Everything here blocks its thread, and none of it runs in a storage node.
 
 mod ahead;
+mod displaced;
 mod group;
 mod plan;
 mod rdb;

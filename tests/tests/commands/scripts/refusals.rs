@@ -24,6 +24,8 @@ async fn lone_node(change: impl FnOnce(Config) -> Config) -> TestCluster {
 struct Jobs {
     client: Connection,
     subscriber: Connection,
+    /// The reply to DBSIZE before any job.
+    keys: String,
 }
 
 impl Jobs {
@@ -31,7 +33,8 @@ impl Jobs {
         let (mut client, mut subscriber) = (cluster.connect().await, cluster.connect().await);
         play(&mut client, "CONFIG SET notify-keyspace-events KA => OK").await;
         play(&mut subscriber, "PSUBSCRIBE * => [psubscribe * 1]").await;
-        Self { client, subscriber }
+        let keys = call(&mut client, &["DBSIZE"]).await;
+        Self { client, subscriber, keys }
     }
 
     /// Asserts that a script which takes a job and then runs `code` fails with `error` and leaves nothing: alone,
@@ -68,7 +71,7 @@ impl Jobs {
 
     async fn assert_untouched(&mut self, after: &str) {
         assert_eq!(call(&mut self.client, &["LRANGE", "from", "0", "-1"]).await, "[a b c]", "{after}");
-        assert_eq!(call(&mut self.client, &["DBSIZE"]).await, "2", "{after}");
+        assert_eq!(call(&mut self.client, &["DBSIZE"]).await, self.keys, "{after}");
         call(&mut self.client, &["EVAL", "return redis.call('PUBLISH', 'news', 'end')", "0"]).await;
         assert_eq!(self.subscriber.read().await.unwrap().to_string(), "[pmessage * news end]", "{after}");
     }
@@ -86,19 +89,24 @@ async fn a_script_or_transaction_that_is_refused_halfway_leaves_nothing() {
     })
     .await;
     let mut client = cluster.connect().await;
-    play(&mut client, "RPUSH from a b c => 3\nSETRANGE large 9999999 x => 10000000").await;
+    play(&mut client, "RPUSH from a b c => 3\nSETRANGE large 9999999 x => 10000000\nSETRANGE sparse 99999999 x => 100000000").await;
     let mut jobs = Jobs::on(&cluster).await;
     let too_much = "-ERR too much would be written";
     for (code, error) in [
-        ("redis.call('SETRANGE', 'to', 100000000, job)", too_much),
-        ("redis.pcall('SETRANGE', 'to', 100000000, job) return 1", too_much),
+        ("redis.call('BITOP', 'NOT', 'to', 'sparse')", too_much),
+        ("redis.pcall('BITOP', 'NOT', 'to', 'sparse') return 1", too_much),
         ("return string.rep(job, 1e9)", "-ERR not enough memory"),
         ("pcall(string.rep, job, 1e9) return 1", "-ERR not enough memory"),
         ("while true do end", "-ERR Script stopped: it ran for too long"),
     ] {
         jobs.script_is_undone(code, error).await;
     }
-    jobs.transaction_is_undone(&["SETRANGE", "to", "100000000", "x"], too_much).await;
+    jobs.transaction_is_undone(&["BITOP", "NOT", "to", "sparse"], too_much).await;
+    let refused = call(&mut client, &["GET", "sparse"]).await;
+    assert!(
+        refused.contains("may use 33554432 bytes") && refused.contains("`command_memory_bytes`"),
+        "{refused}"
+    );
 
     cluster.kill(STORAGE).unwrap();
     cluster.reconfigure(|config| config.option(Role::Storage, "disk_reserve_bytes", 1u64 << 60)).unwrap();

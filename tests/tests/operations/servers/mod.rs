@@ -5,6 +5,7 @@ mod cache;
 mod directories;
 mod growth;
 mod redis_settings;
+mod resources;
 mod retire;
 mod sentinel;
 mod support;

@@ -286,9 +286,7 @@ fn the_secret_is_never_printed() {
 async fn an_open_cluster_is_pointed_out_except_on_loopback() {
     const WARNING: &str = "can read and change all data";
     let cluster = TestCluster::start_small(|config| config).await;
-    // A new leader's first report can precede the first answer of a follower.
-    let findings = wait::until("doctor finds no fault", TIMEOUT, async || cluster.miraft("doctor")).await;
-    assert!(!findings.contains(WARNING));
+    assert!(!cluster.miraft("doctor").unwrap().contains(WARNING));
     assert!(!text(&cluster.log(MemberId::meta(1))).contains(WARNING));
 
     // This address leads to the same local node, but is not a loopback address.

@@ -3,7 +3,7 @@
 use datatypes::number::parse_i64;
 use datatypes::{ReadView, WriteView, bits};
 
-use super::super::{Outcome, expect_string, flag, keyspace, reader, string_bytes};
+use super::super::{Outcome, edit_string, flag, keyspace, string_at};
 use super::SETBIT;
 use super::offset::offset;
 use crate::error::BitError;
@@ -11,8 +11,8 @@ use crate::{Args, CommandError, Cx};
 
 pub fn getbit(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = offset(args.at(1)?)?;
-    let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?.unwrap_or_default();
-    Ok(flag(bits::get(&value, offset)))
+    let (value, end) = (string_at(kv, args.at(0)?, cx)?.unwrap_or_default(), bits::bytes_for(offset));
+    Ok(flag(bits::get(&value.read(kv, end - 1..end)?, offset % 8)))
 }
 
 /// Executes `SETBIT key offset bit` and returns the previous bit. A string that is too short is padded with
@@ -25,16 +25,13 @@ pub fn setbit(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         _ => return Err(CommandError::Bit(BitError::Value)),
     };
     let mut keyspace = keyspace(kv, cx);
-    let entry = keyspace.entry(args.at(0)?)?;
-    let old = expect_string(entry.live())?;
-    let expiry_ms = old.and_then(|record| record.expiry_ms);
-    let old = old.map(|record| record.payload.clone()).unwrap_or_default();
-    let (was_on, len) = (bits::get(&old, offset), old.len().max(bits::bytes_for(offset)));
-    if was_on != on || len > old.len() {
-        keyspace.put_edited(entry, expiry_ms, len, |bytes| {
-            bytes[..old.len()].copy_from_slice(&old);
-            bits::set(bytes, offset, on);
-        });
+    let (mut text, end) = (edit_string(&mut keyspace, args.at(0)?)?, bits::bytes_for(offset));
+    let mut byte = [text.read(end - 1..end)?.first().copied().unwrap_or(0)];
+    let was_on = bits::get(&byte, offset % 8);
+    if was_on != on || end > text.len() {
+        bits::set(&mut byte, offset % 8, on);
+        text.write(end - 1, &byte)?;
+        text.save();
         keyspace.notify(args.at(0)?, SETBIT);
     }
     Ok(flag(was_on))

@@ -1,11 +1,13 @@
 //! The handlers of BITFIELD and BITFIELD_RO, which read and write integers inside a string.
 
+use std::ops::Range;
+
 use datatypes::bits::{FieldType, Overflow, bytes_for};
 use datatypes::number::parse_i64;
 use datatypes::{ReadView, WriteView};
 use resp::Reply;
 
-use super::super::{Outcome, expect_string, keyspace, reader, string_bytes};
+use super::super::{Outcome, edit_string, keyspace, string_at};
 use super::SETBIT;
 use super::offset::field_offset;
 use crate::args::{int, is};
@@ -35,24 +37,26 @@ pub fn bitfield(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         return read(kv, args, cx, &operations);
     };
     let mut keyspace = keyspace(kv, cx);
-    let entry = keyspace.entry(args.at(0)?)?;
-    let old = expect_string(entry.live())?;
-    let expiry_ms = old.and_then(|record| record.expiry_ms);
-    let old = old.map(|record| record.payload.clone()).unwrap_or_default();
+    let mut text = edit_string(&mut keyspace, args.at(0)?)?;
     // A write operation extends the string even if it then fails with an overflow.
-    let len = old.len().max(bytes_for(last_bit));
-    if len == old.len() && operations.iter().all(|operation| operation.leaves_unchanged(&old)) {
-        return Ok(Reply::Array(operations.iter().map(|operation| operation.preview(&old)).collect()));
+    let mut is_changed = bytes_for(last_bit) > text.len();
+    if is_changed {
+        text.write(bytes_for(last_bit), b"")?;
     }
     let mut replies = Vec::with_capacity(operations.len());
-    keyspace.put_edited(entry, expiry_ms, len, |bytes| {
-        bytes[..old.len()].copy_from_slice(&old);
-        replies.extend(operations.iter().map(|operation| operation.run(bytes)));
-    });
+    for operation in &operations {
+        let old = text.read(operation.bytes())?;
+        replies.push(operation.reply(&old));
+        if let Some(new) = operation.changed(&old) {
+            text.write(operation.bytes().start, &new)?;
+            is_changed = true;
+        }
+    }
+    text.save();
     let is_written = |(operation, reply): (&Operation, &Reply)| {
         !matches!(operation.action, Action::Get) && !matches!(reply, Reply::Null)
     };
-    if operations.iter().zip(&replies).any(is_written) {
+    if is_changed && operations.iter().zip(&replies).any(is_written) {
         keyspace.notify(args.at(0)?, SETBIT);
     }
     Ok(Reply::Array(replies))
@@ -68,8 +72,9 @@ pub fn bitfield_ro(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 fn read(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, operations: &[Operation]) -> Outcome {
-    let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?.unwrap_or_default();
-    Ok(Reply::Array(operations.iter().map(|operation| operation.preview(&value)).collect()))
+    let value = string_at(kv, args.at(0)?, cx)?.unwrap_or_default();
+    let replies = operations.iter().map(|operation| Ok(operation.reply(&value.read(kv, operation.bytes())?)));
+    Ok(Reply::Array(replies.collect::<Result<_, CommandError>>()?))
 }
 
 /// Returns the offset of the last bit that any operation writes, or `None` if all operations only read.
@@ -79,19 +84,14 @@ fn last_bit_written(operations: &[Operation]) -> Option<u64> {
 }
 
 impl Operation {
-    /// Applies the operation to `bytes`, which must be long enough for the field, and returns its reply.
-    fn run(&self, bytes: &mut [u8]) -> Reply {
-        let reply = self.preview(bytes);
-        if let Some(value) = self.result(bytes) {
-            self.kind.set(bytes, self.offset, value);
-        }
-        reply
+    /// Returns the bytes of the string that the field lies in. The other methods take these bytes.
+    fn bytes(&self) -> Range<usize> {
+        bytes_for(self.offset) - 1..bytes_for(self.kind.last_bit(self.offset))
     }
 
-    /// Returns the operation's reply without changing `bytes`: the old value for GET and SET, and the new
-    /// value for INCRBY.
-    fn preview(&self, bytes: &[u8]) -> Reply {
-        let old = self.kind.get(bytes, self.offset);
+    /// Returns the operation's reply: the old value for GET and SET, and the new value for INCRBY.
+    fn reply(&self, bytes: &[u8]) -> Reply {
+        let old = self.kind.get(bytes, self.offset % 8);
         let value = match self.action {
             Action::Get => Some(old),
             Action::Set { .. } => self.result(bytes).map(|_| old),
@@ -106,15 +106,16 @@ impl Operation {
             Action::Get => None,
             Action::Set { value, overflow } => self.kind.add(value, 0, overflow),
             Action::IncrBy { amount, overflow } => {
-                self.kind.add(self.kind.get(bytes, self.offset), amount, overflow)
+                self.kind.add(self.kind.get(bytes, self.offset % 8), amount, overflow)
             }
         }
     }
 
-    /// Returns true if the operation would leave `bytes` unchanged.
-    fn leaves_unchanged(&self, bytes: &[u8]) -> bool {
-        let old = self.kind.get(bytes, self.offset);
-        self.result(bytes).is_none_or(|value| value == old)
+    /// Returns the bytes after the operation, if it changes them.
+    fn changed(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let (value, mut new) = (self.result(bytes)?, bytes.to_vec());
+        self.kind.set(&mut new, self.offset % 8, value);
+        (new != bytes).then_some(new)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use datatypes::bits::{self, Operation};
-use datatypes::{Event, WriteView};
+use datatypes::{Event, StringForm, WriteView};
 
-use super::super::{Outcome, count, keyspace, reader, remove, string_bytes};
+use super::super::{Outcome, count, keyspace, remove, string_bytes};
 use crate::args::is;
 use crate::error::BitError;
 use crate::{Args, CommandError, Cx};
@@ -23,7 +23,7 @@ pub fn bitop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut sources: Vec<Bytes> = Vec::with_capacity(args.from(2).len());
     let mut room = SOURCES_BYTES_MAX;
     for key in args.from(2) {
-        let source = string_bytes(reader(kv, cx).lookup(key)?)?.unwrap_or_default();
+        let source = string_bytes(kv, key, cx)?.unwrap_or_default();
         room = room.checked_sub(source.len()).ok_or(CommandError::TooMuchAtOnce)?;
         sources.push(source);
     }
@@ -33,8 +33,10 @@ pub fn bitop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if len == 0 {
         remove(&mut keyspace, args.at(1)?, destination);
     } else {
-        let sources: Vec<&[u8]> = sources.iter().map(|source| &source[..]).collect();
-        keyspace.put_edited(destination, None, len, |out| bits::combine(operation, &sources, out));
+        let mut result = vec![0; len];
+        bits::combine(operation, &sources.iter().map(|source| &source[..]).collect::<Vec<_>>(), &mut result);
+        drop(sources);
+        keyspace.put_string_as(destination, &result, StringForm::Raw, None);
         keyspace.notify(args.at(1)?, Event::string("set"));
     }
     Ok(count(len))

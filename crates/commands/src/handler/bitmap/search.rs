@@ -2,18 +2,20 @@
 //!
 //! As in Redis up to 7.2, a missing key gets its reply before the range arguments are validated.
 
+use std::ops::ControlFlow;
+
 use datatypes::ReadView;
 use datatypes::bits::{self, BitRange, Unit};
 use resp::Reply;
 
-use super::super::{Outcome, reader, string_bytes};
+use super::super::{Outcome, string_at};
 use crate::args::is;
 use crate::error::BitError;
 use crate::{Args, CommandError, Cx};
 
 /// Executes `BITCOUNT key [start end [BYTE | BIT]]`.
 pub fn bitcount(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let Some(value) = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)? else { return Ok(Reply::Int(0)) };
+    let Some(value) = string_at(kv, args.at(0)?, cx)? else { return Ok(Reply::Int(0)) };
     let range = match args.len() {
         1 => BitRange::whole(value.len()),
         3 | 4 => {
@@ -26,7 +28,13 @@ pub fn bitcount(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         }
         _ => return Err(CommandError::Syntax),
     };
-    Ok(Reply::Int(range.map_or(0, |range| bits::count(&value, range)).cast_signed()))
+    let Some(range) = range else { return Ok(Reply::Int(0)) };
+    let mut count = 0;
+    value.each(kv, range.bytes(), &mut |at, piece| {
+        count += bits::count(piece, range.within(at, piece.len()));
+        ControlFlow::Continue(())
+    })?;
+    Ok(Reply::Int(count.cast_signed()))
 }
 
 /// Executes `BITPOS key bit [start [end [BYTE | BIT]]]`.
@@ -36,7 +44,7 @@ pub fn bitpos(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         1 => true,
         _ => return Err(CommandError::Bit(BitError::Argument)),
     };
-    let Some(value) = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)? else {
+    let Some(value) = string_at(kv, args.at(0)?, cx)? else {
         return Ok(Reply::Int(if bit { -1 } else { 0 }));
     };
     let end_given = args.len() >= 4;
@@ -50,9 +58,14 @@ pub fn bitpos(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         }
         _ => return Err(CommandError::Syntax),
     };
-    let found = range.and_then(|range| bits::find(&value, range, bit));
+    let Some(range) = range else { return Ok(Reply::Int(-1)) };
+    let mut found = None;
+    value.each(kv, range.bytes(), &mut |at, piece| {
+        found = bits::find(piece, range.within(at, piece.len()), bit).map(|within| at as u64 * 8 + within);
+        if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
     // Without an explicit end, the string counts as padded with zero bits.
-    let not_found = || if bit || end_given || range.is_none() { -1 } else { value.len() as i64 * 8 };
+    let not_found = || if bit || end_given { -1 } else { value.len() as i64 * 8 };
     Ok(Reply::Int(found.map_or_else(not_found, u64::cast_signed)))
 }
 

@@ -1,6 +1,6 @@
 //! The handlers of the JSON.ARR… commands on JSON arrays.
 
-use datatypes::json::{Json, JsonError, Path, first_index, insert, parsed_bytes, pop, trim};
+use datatypes::json::{Document, Json, JsonError, Need, Path, first_index, insert, parsed_bytes, pop, trim};
 use datatypes::{ReadView, WriteView};
 use resp::{Protocol, Reply};
 
@@ -24,12 +24,13 @@ pub fn arrappend(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         order: Order::AsFound,
         added_bytes,
     };
-    let changed = change.apply(kv, cx, |value| {
+    let changed = change.apply_to(Need::End, kv, cx, |value| {
         let items = items_mut(value)?;
         items.extend_from_slice(&values);
         Ok(items.len())
     })?;
-    changed.reply(&path, || no_path_or(path.original(), NOT_AN_ARRAY), count)
+    let hidden = changed.hidden;
+    changed.reply(&path, || no_path_or(path.original(), NOT_AN_ARRAY), |len| count(hidden + len))
 }
 
 /// Executes `JSON.ARRINSERT key path index value [value …]` and returns the new length of each array.
@@ -80,7 +81,8 @@ pub fn arrpop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     // With a legacy path, RedisJSON counts popping from an empty array as a change.
     let wanted = if path.is_legacy() { Json::is_array } else { has_items };
     let change = Change { name: "json.arrpop", key, path: &path, wanted, order, added_bytes: 0 };
-    let popped = change.apply(kv, cx, |value| match pop(items_mut(value)?, index) {
+    let need = if index == -1 { Need::End } else { Need::Whole };
+    let popped = change.apply_to(need, kv, cx, |value| match pop(items_mut(value)?, index) {
         Some(element) => format.reply(&element),
         None => Ok(Reply::Null),
     })?;
@@ -94,8 +96,10 @@ fn has_items(value: &Json) -> bool {
 /// Executes `JSON.ARRLEN key [path]`.
 pub fn arrlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
-    let len = |value: &Json| items(value).map(|items| count(items.len()));
-    match document(kv, args.at(0)?, cx)? {
+    let document = document(kv, args.at(0)?, &path, Need::End, cx)?;
+    let hidden = document.as_ref().map_or(0, Document::hidden);
+    let len = |value: &Json| items(value).map(|items| count(hidden + items.len()));
+    match document {
         None if path.is_legacy() => Ok(Reply::Null),
         None => Err(JsonError::NoKey.into()),
         Some(document) if path.is_legacy() => match document.values(&path)?.first() {
@@ -123,7 +127,7 @@ pub fn arrindex(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         let found = first_index(items(value)?, &wanted, start, stop);
         Some(found.map_or(Reply::Int(-1), count))
     };
-    let Some(document) = document(kv, args.at(0)?, cx)? else {
+    let Some(document) = document(kv, args.at(0)?, &path, Need::Whole, cx)? else {
         return Err(JsonError::NoPath(path.original().to_owned()).into());
     };
     if path.is_legacy() {

@@ -1,7 +1,7 @@
 //! The handler of JSON.RESP, which maps JSON values to RESP2 types as RedisJSON 1 did.
 
 use datatypes::ReadView;
-use datatypes::json::{Json, JsonError};
+use datatypes::json::{Json, JsonError, Need};
 use resp::Reply;
 
 use super::super::Outcome;
@@ -12,7 +12,7 @@ use crate::{Args, Cx};
 /// `{`.
 pub fn resp(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
-    let Some(document) = document(kv, args.at(0)?, cx)? else { return Ok(Reply::Null) };
+    let Some(document) = document(kv, args.at(0)?, &path, Need::Whole, cx)? else { return Ok(Reply::Null) };
     if path.is_legacy() {
         return Ok(reply(document.first(&path)?));
     }

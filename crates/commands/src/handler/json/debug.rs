@@ -1,7 +1,7 @@
 //! The handler of JSON.DEBUG MEMORY.
 
 use datatypes::ReadView;
-use datatypes::json::{Json, JsonError};
+use datatypes::json::{Json, JsonError, Need};
 use resp::Reply;
 
 use super::super::{Outcome, count};
@@ -16,7 +16,7 @@ const WORD_BYTES: usize = 8;
 pub fn memory(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 2)?;
     let bytes = |value: &Json| count(value.memory_bytes());
-    match document(kv, args.at(1)?, cx)? {
+    match document(kv, args.at(1)?, &path, Need::Whole, cx)? {
         None if path.is_legacy() => Ok(Reply::Int(0)),
         None => Ok(Reply::Array(Vec::new())),
         Some(document) if path.is_legacy() => Ok(bytes(document.first(&path)?)),

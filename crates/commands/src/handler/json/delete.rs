@@ -14,7 +14,7 @@ const DELETED: Event = Event::module("json.del");
 pub fn del(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let mut keyspace = keyspace(kv, cx);
-    let Opened { entry, document } = Opened::new(&mut keyspace, args.at(0)?)?;
+    let Opened { entry, document } = Opened::new(&mut keyspace, args.at(0)?, &path)?;
     let Some(mut document) = document else { return Ok(Reply::Int(0)) };
     if path.is_root() {
         keyspace.remove(entry);
@@ -23,10 +23,10 @@ pub fn del(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let places = outermost(document.locations(&path, |_| true)?.into_iter().flatten().collect());
     let removed = document.root.remove(&places);
-    if removed > 0 && document.root.is_empty() {
+    if removed > 0 && document.is_empty() {
         keyspace.remove(entry);
     } else if removed > 0 {
-        put(&mut keyspace, entry, &document)?;
+        put(&mut keyspace, entry, document)?;
     }
     if removed > 0 {
         keyspace.notify(args.at(0)?, DELETED);
@@ -38,7 +38,7 @@ pub fn del(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 pub fn clear(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let mut keyspace = keyspace(kv, cx);
-    let (entry, mut document) = Opened::new(&mut keyspace, args.at(0)?)?.existing()?;
+    let (entry, mut document) = Opened::new(&mut keyspace, args.at(0)?, &path)?.existing()?;
     let places = document.locations(&path, is_clearable)?;
     let mut cleared = 0;
     for place in places.into_iter().flatten() {
@@ -49,7 +49,7 @@ pub fn clear(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
         }
     }
     if cleared > 0 {
-        put(&mut keyspace, entry, &document)?;
+        put(&mut keyspace, entry, document)?;
         keyspace.notify(args.at(0)?, Event::module("json.clear"));
     }
     Ok(count(cleared))

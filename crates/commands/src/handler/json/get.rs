@@ -1,30 +1,43 @@
 //! The handlers of JSON.GET and JSON.MGET, which return JSON as text or as RESP3 values.
 
 use datatypes::ReadView;
-use datatypes::json::{Document, Json, JsonError, Layout, Path, Writer};
+use datatypes::json::{Document, Json, JsonError, Layout, Need, Path, Writer, text_of};
 use indexmap::IndexMap;
 use resp::{Protocol, Reply};
 
 use super::super::Outcome;
-use super::{ReplyBound, document, text};
+use super::{ReplyBound, document, record};
 use crate::args::is;
 use crate::{Args, CommandError, Cx};
+
+/// The most paths for each of which JSON.GET loads an excerpt. With more, it loads the whole document once.
+const EXCERPTS_MAX: usize = 16;
+
+/// A path, and the document or excerpt in which it is evaluated.
+type Source<'a> = (&'a Document, &'a Path<'a>);
 
 /// Executes `JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path …]`.
 pub fn get(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let options = Options::parse(args.from(1), cx)?;
     let key = args.at(0)?;
+    let Some(record) = record(kv, key, cx)? else { return Ok(Reply::Null) };
     if options.wants_text_as_stored() {
-        return Ok(text(kv, key, cx)?.map_or(Reply::Null, Reply::Bulk));
+        return Ok(Reply::Bulk(text_of(kv, &record, cx.db, key)?));
     }
-    let Some(document) = document(kv, key, cx)? else { return Ok(Reply::Null) };
+    let mut open =
+        |path: Option<&Path<'_>>| Document::open(kv, &record, cx.db, key, path.zip(Some(Need::Whole)));
+    let documents = match record.large && options.paths.len() <= EXCERPTS_MAX {
+        true => options.paths.iter().map(Some).map(open).collect::<Result<_, _>>()?,
+        false => vec![open(None)?],
+    };
+    let sources: Vec<Source<'_>> = documents.iter().cycle().zip(&options.paths).collect();
     if options.format != Format::Text && cx.protocol == Protocol::Resp3 {
-        return values(&document, &options);
+        return values(&sources, options.format);
     }
     let mut writer = Writer::new(options.layout);
-    match &options.paths[..] {
-        [path] => put_single(&mut writer, &document, path)?,
-        paths => put_many(&mut writer, &document, paths)?,
+    match &sources[..] {
+        [(document, path)] => put_single(&mut writer, document, path)?,
+        sources => put_many(&mut writer, sources)?,
     }
     Ok(Reply::Bulk(writer.finish().into()))
 }
@@ -52,7 +65,7 @@ fn text_at(
     path: &Path<'_>,
     cx: &Cx,
 ) -> Result<Option<Vec<u8>>, CommandError> {
-    let Some(document) = document(kv, key, cx)? else { return Ok(None) };
+    let Some(document) = document(kv, key, path, Need::Whole, cx)? else { return Ok(None) };
     let mut writer = Writer::default();
     put_single(&mut writer, &document, path)?;
     Ok(Some(writer.finish()))
@@ -64,11 +77,11 @@ fn put_single(writer: &mut Writer<'_>, document: &Document, path: &Path<'_>) -> 
 
 /// Writes a JSON object that maps each path to its matches: to one value if all paths are legacy paths, and
 /// to an array otherwise. Invalid paths are omitted.
-fn put_many(writer: &mut Writer<'_>, document: &Document, paths: &[Path<'_>]) -> Result<(), JsonError> {
-    let legacy = paths.iter().all(Path::is_legacy);
+fn put_many(writer: &mut Writer<'_>, sources: &[Source<'_>]) -> Result<(), JsonError> {
+    let legacy = sources.iter().all(|(_, path)| path.is_legacy());
     let mut found = IndexMap::new();
     let mut bound = ReplyBound::default();
-    for path in paths {
+    for (document, path) in sources {
         match document.values(path) {
             Ok(values) if legacy && values.is_empty() => {
                 return Err(JsonError::NoPath(path.original().to_owned()));
@@ -88,17 +101,17 @@ fn put_many(writer: &mut Writer<'_>, document: &Document, paths: &[Path<'_>]) ->
 }
 
 /// Builds the RESP3 reply of JSON.GET: one array of matched values for each path.
-fn values(document: &Document, options: &Options<'_>) -> Outcome {
-    let mut replies = Vec::with_capacity(options.paths.len());
+fn values(sources: &[Source<'_>], format: Format) -> Outcome {
+    let mut replies = Vec::with_capacity(sources.len());
     let mut bound = ReplyBound::default();
-    for path in &options.paths {
+    for (document, path) in sources {
         let values = match document.values(path) {
             Err(JsonError::Path(_)) => Vec::new(),
             values => values?,
         };
         let values = values.into_iter().map(|value| {
             bound.add(value)?;
-            options.format.reply(value)
+            format.reply(value)
         });
         replies.push(Reply::Array(values.collect::<Result<_, _>>()?));
     }

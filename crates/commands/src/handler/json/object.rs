@@ -1,7 +1,7 @@
 //! The handlers of JSON.OBJKEYS and JSON.OBJLEN.
 
 use datatypes::ReadView;
-use datatypes::json::{Fields, Json, JsonError};
+use datatypes::json::{Document, Fields, Json, JsonError, Need};
 use resp::Reply;
 
 use super::super::{Outcome, count};
@@ -16,7 +16,7 @@ pub fn objkeys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let names =
         |fields: &Fields| Reply::Array(fields.keys().map(|name| Reply::bulk(name.as_bytes())).collect());
-    match document(kv, args.at(0)?, cx)? {
+    match document(kv, args.at(0)?, &path, Need::Whole, cx)? {
         None if path.is_legacy() => Ok(Reply::Null),
         None => Err(JsonError::NoKey.into()),
         Some(document) if path.is_legacy() => match document.first(&path) {
@@ -40,8 +40,10 @@ pub fn objkeys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// Executes `JSON.OBJLEN key [path]`.
 pub fn objlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
-    let len = |fields: &Fields| count(fields.len());
-    match document(kv, args.at(0)?, cx)? {
+    let document = document(kv, args.at(0)?, &path, Need::End, cx)?;
+    let hidden = document.as_ref().map_or(0, Document::hidden);
+    let len = |fields: &Fields| count(hidden + fields.len());
+    match document {
         None if path.is_legacy() => Ok(Reply::Null),
         None => Err(no_path_or(path.text(), "not an object").into()),
         Some(document) if path.is_legacy() => match document.first(&path) {

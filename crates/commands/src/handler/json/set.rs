@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use datatypes::json::{
-    Condition, Document, Json, JsonError, MemoryBudget, Path, Target, apply, merge_targets, parsed_bytes,
-    targets,
+    Condition, Document, Json, JsonError, MemoryBudget, Need, Path, Target, apply, merge_targets,
+    parsed_bytes, stored_memory, targets,
 };
 use datatypes::{Event, WriteView};
 use resp::Reply;
@@ -22,13 +22,13 @@ pub fn set(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = Path::new(args.at(1)?)?;
     let condition = options(args, "json.set", true)?;
     let mut keyspace = keyspace(kv, cx);
-    let Opened { entry, document } = Opened::new(&mut keyspace, args.at(0)?)?;
+    let Opened { entry, document } = Opened::new(&mut keyspace, args.at(0)?, &path)?;
     let value = Json::parse(args.at(2)?)?;
     let Some(mut document) = document else {
         if condition == Condition::Present {
             return Ok(Reply::Null);
         }
-        put(&mut keyspace, entry, &created(&path, value)?)?;
+        put(&mut keyspace, entry, created(&path, value)?)?;
         keyspace.notify(args.at(0)?, SET);
         return Ok(Reply::OK);
     };
@@ -43,7 +43,7 @@ pub fn set(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if !written {
         return Ok(Reply::Null);
     }
-    put(&mut keyspace, entry, &document)?;
+    put(&mut keyspace, entry, document)?;
     keyspace.notify(args.at(0)?, SET);
     Ok(Reply::OK)
 }
@@ -53,10 +53,10 @@ pub fn merge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = Path::new(args.at(1)?)?;
     options(args, "json.merge", false)?;
     let mut keyspace = keyspace(kv, cx);
-    let Opened { entry, document } = Opened::new(&mut keyspace, args.at(0)?)?;
+    let Opened { entry, document } = Opened::new(&mut keyspace, args.at(0)?, &path)?;
     let patch = Json::parse(args.at(2)?)?;
     let Some(mut document) = document else {
-        put(&mut keyspace, entry, &created(&path, patch)?)?;
+        put(&mut keyspace, entry, created(&path, patch)?)?;
         keyspace.notify(args.at(0)?, MERGED);
         return Ok(Reply::OK);
     };
@@ -65,7 +65,7 @@ pub fn merge(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if !apply(&mut document, &targets, &patch, true, &mut memory)? {
         return Ok(Reply::Null);
     }
-    put(&mut keyspace, entry, &document)?;
+    put(&mut keyspace, entry, document)?;
     keyspace.notify(args.at(0)?, MERGED);
     Ok(Reply::OK)
 }
@@ -80,10 +80,13 @@ pub fn mset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut writes = Vec::new();
     // All documents, values and matches are in memory at the same time, so they share one memory limit.
     let mut memory = MemoryBudget::default();
+    let mut mentions = BTreeMap::new();
+    triplets.iter().for_each(|[key, _, _]| *mentions.entry(key).or_insert(0) += 1);
     for [key, path, text] in triplets {
         if !opened.contains_key(key) {
-            let found = Opened::new(&mut keyspace, key)?;
-            memory.add(found.entry.live().map_or(0, |record| parsed_bytes(&record.payload)))?;
+            let only = Path::new(path).ok().filter(|_| mentions[key] == 1);
+            let found = Opened::with(&mut keyspace, key, only.as_ref().map(|path| (path, Need::Whole)))?;
+            memory.add(stored_memory(&found.entry)?)?;
             opened.insert(*key, found);
         }
         let path = Path::new(path)?;
@@ -104,7 +107,7 @@ pub fn mset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     for (key, Opened { entry, document }) in opened {
         if let Some(document) = document {
-            put(&mut keyspace, entry, &document)?;
+            put(&mut keyspace, entry, document)?;
             keyspace.notify(key, Event::module("json.mset"));
         }
     }

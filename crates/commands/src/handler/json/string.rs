@@ -1,6 +1,6 @@
 //! The handlers of JSON.STRLEN and JSON.STRAPPEND.
 
-use datatypes::json::{Json, JsonError, Path};
+use datatypes::json::{Json, JsonError, Need, Path};
 use datatypes::{ReadView, WriteView};
 use resp::Reply;
 
@@ -15,7 +15,7 @@ pub fn strlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
         Json::String(text) => Some(count(text.len())),
         _ => None,
     };
-    match document(kv, args.at(0)?, cx)? {
+    match document(kv, args.at(0)?, &path, Need::Whole, cx)? {
         None if path.is_legacy() => Ok(Reply::Null),
         None => Err(JsonError::NoKey.into()),
         Some(document) if path.is_legacy() => {

@@ -1,6 +1,6 @@
 //! The handlers of JSON.TYPE and JSON.TOGGLE.
 
-use datatypes::json::{Json, JsonError};
+use datatypes::json::{Json, JsonError, Need};
 use datatypes::{ReadView, WriteView};
 use resp::{Protocol, Reply};
 
@@ -12,7 +12,7 @@ use crate::{Args, Cx};
 pub fn type_of(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let path = path(args, 1)?;
     let name = |value: &Json| Reply::bulk(value.type_name());
-    let reply = match document(kv, args.at(0)?, cx)? {
+    let reply = match document(kv, args.at(0)?, &path, Need::End, cx)? {
         None => Reply::Null,
         Some(document) if path.is_legacy() => or_null(document.first(&path).ok(), name),
         Some(document) => Reply::Array(document.values(&path)?.into_iter().map(name).collect()),

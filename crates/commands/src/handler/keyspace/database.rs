@@ -20,18 +20,14 @@ pub fn dbsize(kv: &mut dyn ReadView, _: &Args<'_>, cx: &Cx) -> Outcome {
 pub fn keys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let pattern = args.at(0)?;
     let slot_arg = |at| u16::try_from(args.int(at)?).map_err(|_| CommandError::InvalidSlot);
-    let (mut from, end) =
-        if args.from(1).is_empty() { (0, SLOT_COUNT) } else { (slot_arg(1)?, slot_arg(2)?) };
+    let (from, end) = if args.from(1).is_empty() { (0, SLOT_COUNT) } else { (slot_arg(1)?, slot_arg(2)?) };
     let (scope, mut found) = (kv.scope(), Vec::new());
-    while let Some(slot) = slots::next_used_slot_of(kv, &scope, from, end, cx.db)? {
-        slots::keys_of_slot(kv, slot, cx.db, cx.now_ms, &mut |key, _| {
-            if glob::matches(pattern, key) {
-                found.push(Reply::bulk(key));
-            }
-            ControlFlow::Continue(())
-        })?;
-        from = slot.number() + 1;
-    }
+    slots::walk(kv, &scope, (from..end, b""), cx.db, cx.now_ms, &mut |head, kind| {
+        if kind.is_some() && glob::matches(pattern, head.key) {
+            found.push(Reply::bulk(head.key));
+        }
+        ControlFlow::Continue(())
+    })?;
     Ok(Reply::Array(found))
 }
 

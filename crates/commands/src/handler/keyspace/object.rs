@@ -19,7 +19,7 @@ pub fn encoding(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 pub fn refcount(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     with_record(kv, args, cx, |record| {
         let shared = record.kind == Type::String && record.form == StringForm::Natural;
-        let small = parse_i64(&record.payload).is_some_and(|number| SHARED_INTEGERS.contains(&number));
+        let small = parse_i64(record.digits()).is_some_and(|number| SHARED_INTEGERS.contains(&number));
         Ok(Reply::Int(if shared && small { SHARED_COUNT } else { 1 }))
     })
 }

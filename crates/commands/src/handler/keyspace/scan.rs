@@ -9,7 +9,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use datatypes::{ReadView, SLOT_COUNT, Slot, Type, glob, slots};
+use datatypes::{ReadView, Slot, Type, glob, key::HeadKey, slots};
 use resp::Reply;
 
 use super::super::Outcome;
@@ -100,74 +100,49 @@ impl<'a> Options<'a> {
 /// Executes one SCAN step with the arguments `cursor end-slot [options]`. The returned cursor is 0 once all
 /// slots before `end-slot` are exhausted.
 pub fn scan(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let mut cursor = Cursor::parse(args.at(0)?)?;
-    let end = u16::try_from(args.int(1)?).map_err(|_| CommandError::InvalidSlot)?.min(SLOT_COUNT);
+    let cursor = Cursor::parse(args.at(0)?)?;
+    let end = u16::try_from(args.int(1)?).map_err(|_| CommandError::InvalidSlot)?;
     let options = Options::parse(args.from(2))?;
-    let (scope, mut found) = (kv.scope(), Vec::new());
-    let mut budget = options.count;
-    while let Some(slot) = slots::next_used_slot_of(kv, &scope, cursor.slot, end, cx.db)? {
-        if slot.number() != cursor.slot {
-            cursor = Cursor { slot: slot.number(), position: 0 };
-        }
-        let part = KeyRun::collect(kv, slot, cursor, budget.max(SMALL_SLOT_KEYS), cx)?;
-        budget = budget.saturating_sub(part.keys.len().max(1));
-        let kept = part.keys.into_iter().filter(|(key, kind)| options.accepts(key, *kind));
-        found.extend(kept.map(|(key, _)| Reply::Bulk(key)));
-        cursor = match part.next {
-            Some(key) => {
-                let next = Cursor { position: position(&key), ..cursor };
-                kv.save_bookmark(next.number(), &key);
-                next
+    let (scope, first) = (kv.scope(), key_at(kv, cursor, cx)?);
+    let (mut found, mut next, mut bookmark) = (Vec::new(), 0, None);
+    // The slot that is being read, and the number of keys seen at which it is left unfinished.
+    let (mut seen, mut current) = (0usize, None);
+    slots::walk(
+        kv,
+        &scope,
+        (cursor.slot..end, &first),
+        cx.db,
+        cx.now_ms,
+        &mut |HeadKey { slot, key, .. }, kind| {
+            match current {
+                Some((at, until)) if at == slot && seen < until => {}
+                Some((at, _)) if at == slot => {
+                    next = Cursor { slot: slot.number(), position: position(key) }.number();
+                    bookmark = Some(Bytes::copy_from_slice(key));
+                    return ControlFlow::Break(());
+                }
+                _ if seen >= options.count => {
+                    next = Cursor { slot: slot.number(), position: 0 }.number();
+                    return ControlFlow::Break(());
+                }
+                _ => current = Some((slot, options.count.max(seen + SMALL_SLOT_KEYS))),
             }
-            None => Cursor { slot: cursor.slot + 1, position: 0 },
-        };
-        if budget == 0 {
-            break;
-        }
-    }
-    let done = slots::next_used_slot_of(kv, &scope, cursor.slot, end, cx.db)?.is_none();
-    let next = if done { 0 } else { cursor.number() };
+            seen += 1;
+            if kind.is_some_and(|kind| options.accepts(key, kind)) {
+                found.push(Reply::bulk(key));
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
+    bookmark.into_iter().for_each(|key| kv.save_bookmark(next, &key));
     let next = Reply::bulk(itoa::Buffer::new().format(next));
     Ok(Reply::Array(vec![next, Reply::Array(found)]))
 }
 
-/// A run of consecutive keys of one slot, read in one SCAN step.
-struct KeyRun {
-    keys: Vec<(Bytes, Type)>,
-    /// The slot's next key after this run, if there is one.
-    next: Option<Bytes>,
-}
-
-impl KeyRun {
-    /// Reads `max_keys` keys of `slot` from the cursor's position; fewer only if the slot ends.
-    fn collect(
-        kv: &mut dyn ReadView,
-        slot: Slot,
-        cursor: Cursor,
-        max_keys: usize,
-        cx: &Cx,
-    ) -> Result<Self, CommandError> {
-        let first = key_at(kv, slot, cursor, cx)?;
-        let mut part = Self { keys: Vec::new(), next: None };
-        slots::keys_of_slot_from(kv, slot, cx.db, &first, cx.now_ms, &mut |key, kind| {
-            let key = Bytes::copy_from_slice(key);
-            if part.keys.len() < max_keys {
-                part.keys.push((key, kind));
-                return ControlFlow::Continue(());
-            }
-            part.next = Some(key);
-            ControlFlow::Break(())
-        })?;
-        Ok(part)
-    }
-}
-
 /// Returns the key at which `cursor` resumes. If that key is neither cached nor stored any more, the slot is
 /// scanned from its start again: keys may be returned twice, but none is skipped.
-fn key_at(kv: &mut dyn ReadView, slot: Slot, cursor: Cursor, cx: &Cx) -> Result<Bytes, CommandError> {
-    if cursor.position == 0 {
-        return Ok(Bytes::new());
-    }
+fn key_at(kv: &mut dyn ReadView, cursor: Cursor, cx: &Cx) -> Result<Bytes, CommandError> {
+    let Some(slot) = Slot::new(cursor.slot).filter(|_| cursor.position != 0) else { return Ok(Bytes::new()) };
     if let Some(key) = kv.load_bookmark(cursor.number()) {
         return Ok(key);
     }

@@ -53,7 +53,7 @@ impl<'a> Pattern<'a> {
         };
         let Some(record) = reader(kv, cx).lookup(&key)? else { return Ok(None) };
         match (field, record.kind) {
-            (None, Type::String) => Ok(Some(record.payload)),
+            (None, Type::String) => Ok(Some(reader(kv, cx).string(record, &key)?)),
             (Some(field), Type::Hash) => {
                 Ok(Elements::of(&record, cx.db, &key)?.at(cx.now_ms)?.get(kv, field)?)
             }

@@ -4,24 +4,22 @@ use datatypes::{ReadView, WriteView, event};
 use resp::Reply;
 
 use super::super::expiry::ExpiryOption;
-use super::super::{Outcome, bulk_or_null, count, expect_string, keyspace, reader, string_bytes};
+use super::super::{Outcome, bulk_or_null, count, keyspace, old_string, string_at, string_bytes};
 use super::options::{Options, deadline_ms};
 use crate::{Args, CommandError, Cx};
 
 pub fn get(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    Ok(bulk_or_null(string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?))
+    Ok(bulk_or_null(string_bytes(kv, args.at(0)?, cx)?))
 }
 
 pub fn strlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?;
-    Ok(count(value.map_or(0, |bytes| bytes.len())))
+    Ok(count(string_at(kv, args.at(0)?, cx)?.map_or(0, |text| text.len())))
 }
 
 pub fn getdel(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
-    let Some(record) = expect_string(entry.live())? else { return Ok(Reply::Null) };
-    let value = record.payload.clone();
+    let Some(value) = old_string(&mut keyspace, &entry)? else { return Ok(Reply::Null) };
     keyspace.remove(entry);
     keyspace.notify(args.at(0)?, event::DEL);
     Ok(Reply::Bulk(value))
@@ -35,8 +33,8 @@ pub fn getex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
-    let Some(record) = expect_string(entry.live())? else { return Ok(Reply::Null) };
-    let (value, old) = (record.payload.clone(), record.expiry_ms);
+    let Some(value) = old_string(&mut keyspace, &entry)? else { return Ok(Reply::Null) };
+    let old = entry.live().and_then(|record| record.expiry_ms);
     match expiry {
         None | Some(ExpiryOption::KeepTtl) => {}
         Some(ExpiryOption::Persist) if old.is_none() => {}
@@ -58,7 +56,7 @@ pub fn getex(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 /// string.
 pub fn getrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let (start, end) = (args.int(1)?, args.int(2)?);
-    let value = string_bytes(reader(kv, cx).lookup(args.at(0)?)?)?.unwrap_or_default();
+    let value = string_at(kv, args.at(0)?, cx)?.unwrap_or_default();
     let len = value.len() as i64;
     if start < 0 && end < 0 && start > end {
         return Ok(Reply::Bulk(bytes::Bytes::new()));
@@ -68,5 +66,5 @@ pub fn getrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if start > end {
         return Ok(Reply::Bulk(bytes::Bytes::new()));
     }
-    Ok(Reply::Bulk(value.slice(start as usize..=end as usize)))
+    Ok(Reply::Bulk(value.read(kv, start as usize..end as usize + 1)?))
 }

@@ -70,7 +70,7 @@ pub fn lcs(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 fn text(reader: &mut Reader<'_>, key: &[u8]) -> Result<Bytes, CommandError> {
     match reader.lookup(key)? {
         None => Ok(Bytes::new()),
-        Some(record) if record.kind == Type::String => Ok(record.payload),
+        Some(record) if record.kind == Type::String => Ok(reader.string(record, key)?),
         Some(_) => Err(NOT_STRINGS),
     }
 }

@@ -19,7 +19,7 @@ pub fn mget(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut values = Vec::with_capacity(args.len());
     for key in args.all() {
         values.push(match reader.lookup(key)? {
-            Some(record) if record.kind == Type::String => Reply::Bulk(record.payload),
+            Some(record) if record.kind == Type::String => Reply::Bulk(reader.string(record, key)?),
             _ => Reply::Null,
         });
     }

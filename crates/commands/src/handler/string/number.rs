@@ -29,7 +29,7 @@ fn add(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, amount: i64) -> Outcome
     let entry = keyspace.entry(args.at(0)?)?;
     let old = expect_string(entry.live())?;
     let (value, expiry_ms) = match old {
-        Some(record) => (parse_i64(&record.payload).ok_or(CommandError::NotInteger)?, record.expiry_ms),
+        Some(record) => (parse_i64(record.digits()).ok_or(CommandError::NotInteger)?, record.expiry_ms),
         None => (0, None),
     };
     let sum = value.checked_add(amount).ok_or(CommandError::IncrementOverflow)?;
@@ -42,7 +42,7 @@ pub fn incrbyfloat(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome 
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
     let old = expect_string(entry.live())?;
-    let stored = old.map_or(&b"0"[..], |record| &record.payload);
+    let stored = old.map_or(&b"0"[..], Record::digits);
     let parse = |text: &[u8]| LongDouble::parse(text).ok_or(CommandError::NotFloat);
     let (value, amount) = (parse(stored)?, parse(args.at(1)?)?);
     let sum = value.checked_add(amount).ok_or(CommandError::IncrementNotFinite)?;

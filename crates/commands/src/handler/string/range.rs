@@ -2,7 +2,7 @@
 
 use datatypes::{Event, WriteView};
 
-use super::super::{Outcome, STRING_BYTES_MAX, count, expect_string, keyspace};
+use super::super::{Outcome, STRING_BYTES_MAX, count, edit_string, expect_string, keyspace};
 use crate::{Args, CommandError, Cx};
 
 const APPEND: Event = Event::string("append");
@@ -11,17 +11,15 @@ pub fn append(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let tail = args.at(1)?;
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.entry(args.at(0)?)?;
-    let Some(old) = expect_string(entry.live())? else {
+    if expect_string(entry.live())?.is_none() {
         keyspace.put_string(entry, tail, None);
         keyspace.notify(args.at(0)?, APPEND);
         return Ok(count(tail.len()));
-    };
-    let (expiry_ms, old) = (old.expiry_ms, old.payload.clone());
-    let len = checked_len(old.len(), tail.len())?;
-    keyspace.put_edited(entry, expiry_ms, len, |bytes| {
-        bytes[..old.len()].copy_from_slice(&old);
-        bytes[old.len()..].copy_from_slice(tail);
-    });
+    }
+    let mut text = keyspace.edit_string(entry)?;
+    let len = checked_len(text.len(), tail.len())?;
+    text.write(text.len(), tail)?;
+    text.save();
     keyspace.notify(args.at(0)?, APPEND);
     Ok(count(len))
 }
@@ -31,19 +29,13 @@ pub fn setrange(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let offset = usize::try_from(args.int(1)?).map_err(|_| CommandError::OffsetOutOfRange)?;
     let patch = args.at(2)?;
     let mut keyspace = keyspace(kv, cx);
-    let entry = keyspace.entry(args.at(0)?)?;
-    let old = expect_string(entry.live())?;
-    let expiry_ms = old.and_then(|record| record.expiry_ms);
-    let old = old.map(|record| record.payload.clone()).unwrap_or_default();
+    let mut text = edit_string(&mut keyspace, args.at(0)?)?;
     if patch.is_empty() {
-        return Ok(count(old.len()));
+        return Ok(count(text.len()));
     }
-    let end = checked_len(offset, patch.len())?;
-    let len = end.max(old.len());
-    keyspace.put_edited(entry, expiry_ms, len, |bytes| {
-        bytes[..old.len()].copy_from_slice(&old);
-        bytes[offset..end].copy_from_slice(patch);
-    });
+    let len = checked_len(offset, patch.len())?.max(text.len());
+    text.write(offset, patch)?;
+    text.save();
     keyspace.notify(args.at(0)?, Event::string("setrange"));
     Ok(count(len))
 }

@@ -5,7 +5,7 @@ use datatypes::{Keyspace, WriteView};
 use resp::Reply;
 
 use super::super::expiry::Unit;
-use super::super::{Outcome, bulk_or_null, expect_string, flag, keyspace};
+use super::super::{Outcome, bulk_or_null, flag, keyspace, old_string};
 use super::options::{NewExpiry, Options, deadline_ms};
 use crate::{Args, Cx};
 
@@ -20,7 +20,7 @@ pub fn set(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let entry = if options.get { keyspace.read_entry(key)? } else { keyspace.entry(key)? };
     let old = entry.live();
     let old_reply = match options.get {
-        true => Some(bulk_or_null(expect_string(old)?.map(|record| record.payload.clone()))),
+        true => Some(bulk_or_null(old_string(&mut keyspace, &entry)?)),
         false => None,
     };
     if options.condition.is_some_and(|condition| !condition.is_met(old)) {
@@ -75,7 +75,7 @@ fn set_expiring(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx, unit: Unit, na
 pub fn getset(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let mut keyspace = keyspace(kv, cx);
     let entry = keyspace.read_entry(args.at(0)?)?;
-    let old = expect_string(entry.live())?.map(|record| record.payload.clone());
+    let old = old_string(&mut keyspace, &entry)?;
     keyspace.put_string(entry, args.at(1)?, None);
     keyspace.notify(args.at(0)?, SET);
     Ok(bulk_or_null(old))

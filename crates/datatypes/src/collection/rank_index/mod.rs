@@ -47,9 +47,6 @@ pub type Weigh = fn(&[u8]) -> Option<u64>;
 /// The callback of an index scan, called with the key and value of each entry.
 pub type VisitEntry<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// The fallible callback of a scan over one skip list level, called with the key and value of each pair.
-type VisitPair<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError> + 'a;
-
 /// A handle to the rank index of one collection. After changing the index, the caller must save
 /// [`Self::state`] in the collection's head record.
 #[derive(Debug, Clone)]
@@ -148,7 +145,7 @@ impl RankIndex {
         let path = self.descend(kv, |_, at| at <= rank)?;
         let (mut at, mut found) = (path.first().map_or(0, |step| step.rank), None);
         let from = path.first().map(Step::from).unwrap_or_default();
-        self.scan_level(kv, ENTRIES, from, None, &mut |key, value| {
+        self.scan_level(kv, ENTRIES, from, None, |key, value| {
             let end = self.weight_of(value)?.saturating_add(at);
             if end <= rank {
                 at = end;
@@ -163,7 +160,7 @@ impl RankIndex {
 
     /// Visits the entries in key order, starting at the key `from`.
     pub fn scan(&self, kv: &mut dyn Kv, from: &[u8], visit: &mut VisitEntry<'_>) -> Result<(), StoreError> {
-        self.scan_level(kv, ENTRIES, from, None, &mut |key, value| Ok(visit(key, value)))
+        self.scan_level(kv, ENTRIES, from, None, |key, value| Ok(visit(key, value)))
     }
 
     /// Returns the value of the index entry `key`.
@@ -307,27 +304,26 @@ impl RankIndex {
         kv: &mut dyn Kv,
         advances: impl Fn(&[u8], u64) -> bool,
     ) -> Result<Vec<Step>, StoreError> {
-        self.cache_separators(kv)?;
         let mut path = Vec::with_capacity(self.starts.len());
-        let (mut key, mut rank) = (None::<KeyBuf>, 0);
-        for (level, &start) in (1..).zip(&self.starts).collect::<Vec<_>>().into_iter().rev() {
-            let mut step = Step { separator: Separator { key, weight: start }, rank };
-            let from = step.separator.key.clone().unwrap_or_default();
-            self.scan_level(kv, level, &from, None, &mut |next, weight| {
-                let weight = decode_weight(weight)?;
-                if step.separator.key.as_deref() == Some(next) {
-                    step.separator.weight = weight;
-                    return Ok(ControlFlow::Continue(()));
+        let mut step = Step { separator: Separator { key: None, weight: 0 }, rank: 0 };
+        for (at, &start) in self.starts.iter().enumerate().rev() {
+            step.separator.weight = start;
+            // A separator of the level above is also the first one that this scan finds.
+            let (from, mut is_own) = (KeyBuf::from_slice(step.from()), step.separator.key.is_some());
+            self.scan_level(kv, at as u8 + 1, &from, None, |next, weight| {
+                if !std::mem::take(&mut is_own) {
+                    if !advances(next, step.end()) {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                    step.rank = step.end();
+                    let key = step.separator.key.get_or_insert_default();
+                    key.clear();
+                    key.extend_from_slice(next);
                 }
-                let rank = step.end();
-                if !advances(next, rank) {
-                    return Ok(ControlFlow::Break(()));
-                }
-                step = Step { separator: Separator { key: Some(KeyBuf::from_slice(next)), weight }, rank };
+                step.separator.weight = decode_weight(weight)?;
                 Ok(ControlFlow::Continue(()))
             })?;
-            (key, rank) = (step.separator.key.clone(), step.rank);
-            path.push(step);
+            path.push(step.clone());
         }
         path.reverse();
         Ok(path)
@@ -335,7 +331,6 @@ impl RankIndex {
 
     /// Returns the last separator before `key` on each level, using one backward seek for each level.
     fn last_before(&self, kv: &mut dyn Kv, key: &[u8]) -> Result<Vec<Separator>, StoreError> {
-        self.cache_separators(kv)?;
         let last = |(level, &start)| {
             let mut found = Ok(Separator { key: None, weight: start });
             kv.scan_back(&self.stored(level, &[]), &self.stored(level, key), &mut |stored, weight| {
@@ -352,20 +347,11 @@ impl RankIndex {
     fn rank_from(&self, kv: &mut dyn Kv, step: Option<&Step>, key: &[u8]) -> Result<u64, StoreError> {
         let mut rank = step.map_or(0, |step| step.rank);
         let from = step.map(Step::from).unwrap_or_default();
-        self.scan_level(kv, ENTRIES, from, Some(key), &mut |_, value| {
+        self.scan_level(kv, ENTRIES, from, Some(key), |_, value| {
             rank = rank.saturating_add(self.weight_of(value)?);
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(rank)
-    }
-
-    /// Hints to the store that the separators are worth caching: they are few, and every index change scans
-    /// some.
-    fn cache_separators(&self, kv: &mut dyn Kv) -> Result<(), StoreError> {
-        if self.starts.is_empty() {
-            return Ok(());
-        }
-        kv.expect_scans(&self.stored(ENTRIES + 1, &[]), &self.stored(LEVELS_MAX as u8 + 1, &[]))
     }
 
     /// Visits the pairs of one skip list level with `from <= key < to`; without `to`, up to the end of the
@@ -376,7 +362,7 @@ impl RankIndex {
         level: u8,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut VisitPair<'_>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError>,
     ) -> Result<(), StoreError> {
         let mut failed = None;
         let end = to.map_or_else(|| self.stored(level + 1, &[]), |to| self.stored(level, to));

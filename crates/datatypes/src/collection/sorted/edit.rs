@@ -63,7 +63,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
             None => Body::Small(Small::new()),
             Some(record) => match Large::of(record, entry.head())? {
                 Some(large) => {
-                    let index = index_of(&large, entry.head())?;
+                    let index = index_of(&large)?;
                     Body::Large(large, index)
                 }
                 None => Body::Small(Small::decode(&record.payload)?),
@@ -195,7 +195,7 @@ impl<'a, 'kv> SortedEdit<'a, 'kv> {
     /// Converts a small sorted set to a large one by writing its elements and index as parts under a new id.
     pub fn convert_to_large(&mut self) -> Result<(), StoreError> {
         let Body::Small(small) = &self.body else { return Ok(()) };
-        let id = self.keyspace.fresh_id(self.entry.head())?;
+        let id = self.keyspace.fresh_id(&self.entry)?;
         let seed = self.keyspace.random();
         let mut large = Large::new(self.entry.head(), id);
         let mut index = RankIndex::new(self.entry.head(), id, seed, weigh);

@@ -8,7 +8,6 @@ use super::score::{self, BYTES};
 use super::{Boundary, Scored, weigh};
 use crate::collection::Elements;
 use crate::collection::rank_index::RankIndex;
-use crate::key;
 use crate::kv::{Kv, StoreError};
 use crate::layout::{Cursor, Large};
 use crate::record::{Record, corrupt};
@@ -32,7 +31,7 @@ impl SortedSet {
     pub fn of(record: &Record, db: u8, key: &[u8]) -> Result<Self, StoreError> {
         let elements = Elements::of(record, db, key)?;
         let index = match &elements {
-            Elements::Large(large) => Some(index_of(large, &key::head_buf(db, key))?),
+            Elements::Large(large) => Some(index_of(large)?),
             _ => None,
         };
         Ok(Self { elements, index })
@@ -159,8 +158,8 @@ pub fn collect<E>(visit_all: impl FnOnce(&mut VisitAll<'_>) -> Result<(), E>) ->
     Ok(found)
 }
 
-pub(super) fn index_of(large: &Large, head: &[u8]) -> Result<RankIndex, StoreError> {
-    RankIndex::decode(head, large.id(), large.rest(), weigh)
+pub(super) fn index_of(large: &Large) -> Result<RankIndex, StoreError> {
+    RankIndex::decode(&large.parts().from, large.id(), large.rest(), weigh)
 }
 
 fn scan_small(payload: &[u8], from: &Boundary, visit: &mut VisitScored<'_>) -> Result<(), StoreError> {

@@ -66,6 +66,22 @@ fn queued_commands_are_sent_in_one_batch() {
     assert_eq!(router.queued_bytes(), 0);
 }
 
+#[test]
+fn clients_share_no_read_batch_while_the_group_uses_its_disk() {
+    let mut router = with_limits(Limits { disk_batches_in_flight_max: 3, ..Limits::default() });
+    let mut sizes = |uses_disk| {
+        for (number, origin) in (0..).zip([1, 1, 2, 3, 4]) {
+            submit(&mut router, 0, 0, Tag { origin, number }, false);
+        }
+        let batches = router.collect(0, A);
+        batches.iter().for_each(|batch| router.reply(0, BatchReply { uses_disk, ..ok(batch) }));
+        assert_eq!(numbers(&answers(&mut router)), [0, 1, 2, 3, 4].map(|number| (number, true)));
+        assert_eq!(router.queued_bytes(), 0);
+        batches.iter().map(commands_in).collect::<Vec<_>>()
+    };
+    assert_eq!([sizes(true), sizes(false), sizes(false)], [vec![5], vec![2, 1, 2], vec![5]]);
+}
+
 /// Builds a successful reply to `batch`, split into chunks with the given numbers of replies.
 fn chunks(batch: &Batch, lengths: &[usize]) -> Vec<BatchReply> {
     let mut commands = wire::commands(&batch.commands).map(|command| command.expect("well formed"));

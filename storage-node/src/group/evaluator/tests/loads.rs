@@ -46,7 +46,7 @@ fn pairs(pairs: &[(&[u8], &[u8])]) -> Step {
 }
 
 fn string(name: &str, expiry_ms: Option<u64>) -> Step {
-    pairs(&[(&key::head(0, name.as_bytes()), &encode_string(b"v", expiry_ms))])
+    pairs(&[(&key::head(0, name.as_bytes()), &encode_string(b"v", Default::default(), expiry_ms))])
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ async fn a_loading_group_refuses_clients_and_expires_nothing() {
 async fn a_refused_load_stores_nothing() {
     let leader = Leader::start().await;
     leader.step(1, leader.begin("a").await).await.unwrap();
-    let (head, value) = (key::head(0, b"k"), encode_string(b"v", None));
+    let (head, value) = (key::head(0, b"k"), encode_string(b"v", Default::default(), None));
     let misplaced = [&head[..], b"other"].concat();
     let bad: [(&[u8], &[u8]); 5] = [
         (&[0xFF, 0x01], b"{}"),

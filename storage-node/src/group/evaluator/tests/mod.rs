@@ -4,6 +4,7 @@ mod databases;
 mod direct;
 mod hold;
 mod loads;
+mod parked;
 mod time;
 mod transactions;
 
@@ -216,7 +217,7 @@ async fn a_long_value_is_kept_though_the_next_batch_changes_it_and_is_lost() {
     let _busy = leader.send(6, 1, &[(Id::Append, 0, &["k", "more"]), (Id::Eval, 0, eval)]);
     assert_eq!(text(reply(&set).await), "+OK\r\n");
     let stored = leader.replica.shared().state.lock().get(&datatypes::key::head(0, b"k")).unwrap();
-    let expected = datatypes::record::encode_string(value.as_bytes(), None);
+    let expected = datatypes::record::encode_string(value.as_bytes(), Default::default(), None);
     assert!(stored == Some(expected), "{:?}", stored.map(|stored| stored.len()));
 }
 
@@ -259,11 +260,11 @@ async fn scripts_write_nothing_more_where_the_disk_is_full() {
 async fn writes_that_do_not_fit_on_the_disk_are_rolled_back() {
     let leader = Leader::start().await;
     leader.write(5, Id::Set, &["k", "v"]).await;
-    leader.write(6, Id::Setrange, &["{k}long", "100000", "x"]).await;
+    leader.write(6, Id::Set, &["{k}long", &"x".repeat(100_001)]).await;
     leader.replica.shared().node.disk_space.set(128 << 10);
-    let script = "return redis.call('SETRANGE', KEYS[1], 100000, 'x')";
+    let script = "return redis.call('SET', KEYS[1], string.rep('x', 100000))";
     let refused: [(Id, &[&str]); 4] = [
-        (Id::Setrange, &["k", "100000", "x"]),
+        (Id::Bitop, &["NOT", "k", "{k}long"]),
         (Id::Copy, &["{k}long", "k", "REPLACE"]),
         (Id::Eval, &[script, "1", "k"]),
         // A read in a write batch counts too, because its reply is stored in the entry.

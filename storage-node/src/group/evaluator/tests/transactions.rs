@@ -27,6 +27,7 @@ async fn a_transaction_that_does_not_fit_on_the_disk_is_rolled_back_alone() {
         (Id::Flushdb, 0, &[]),
         (Id::Set, 0, &["a", "2"]),
         (Id::Setrange, 0, &["d", "100000", "x"]),
+        (Id::Bitop, 0, &["NOT", "d", "d"]),
     ]);
     let kept = transaction(&[(Id::Set, 0, &["e", "1"]), (Id::Dbsize, 0, &[])]);
     let batch = leader.submit(6, 1, [encoded(&[(Id::Set, 0, &["b", &long])]), refused, kept].concat());
@@ -59,9 +60,9 @@ async fn only_the_messages_of_committed_scripts_get_turns() {
     until(|| leader.replica.shared().state.lock().applied.slots_version == 2).await;
     leader.replica.shared().node.disk_space.set(128 << 10);
     // The key `b` is in this group, and the channel `a` in the other.
-    let script = "redis.call('PUBLISH', 'a', ARGV[1]) redis.call('SETRANGE', 'b', ARGV[1], 'x')";
+    let script = "redis.call('PUBLISH', 'a', ARGV[1]) redis.call('SET', 'b', string.rep('x', ARGV[1]))";
     let eval = |offset| encoded(&[(Id::Eval, 0, &[script, "0", offset])]);
-    let undone = transaction(&[(Id::Eval, 0, &[script, "0", "2"]), (Id::Setrange, 0, &["b", "100000", "x"])]);
+    let undone = transaction(&[(Id::Eval, 0, &[script, "0", "2"]), (Id::Eval, 0, &[script, "0", "100000"])]);
     let batch = leader.submit(5, 1, [eval("1"), eval("100000"), undone, eval("3")].concat());
     let published = reply(&batch).await.aside.unwrap().published;
     let turns: Vec<_> = published.iter().map(|sent| (&sent.payload[..], sent.turn.unwrap().number)).collect();

@@ -7,6 +7,7 @@ use std::{
     rc::Rc,
 };
 
+use daemon::memory::Budget;
 use scripting::{Engine, Limits, Run, ScriptError};
 
 use super::deadline::Deadline;
@@ -62,7 +63,12 @@ impl Drop for Ticket {
 pub fn take() -> Result<Engine, ScriptError> {
     match IDLE.with_borrow_mut(Vec::pop) {
         Some(engine) => Ok(engine),
-        None => Engine::new(Limits::default()),
+        None => {
+            let (usual, share) = (Limits::default(), Budget::of_process().command);
+            let (memory_bytes, reply_bytes_max) =
+                (usual.memory_bytes.min(share), usual.reply_bytes_max.min(share));
+            Engine::new(Limits { memory_bytes, reply_bytes_max, ..usual })
+        }
     }
 }
 

@@ -153,7 +153,10 @@ impl ScriptRequest<'_> {
         if self.stores_script {
             digests.store(view, &digest, body)?;
         }
-        let begun = self.begin_run(|engine| engine.begin(body, &request));
+        let begun = self.begin_run(|engine| match engine.is_cached(&digest) {
+            true => engine.begin_cached(digest.as_bytes(), &request),
+            false => engine.begin(body, &request),
+        });
         match begun {
             Ok(active) => Ok(ActiveScript { stored: Some(digest), ..active }),
             Err(failed) => {

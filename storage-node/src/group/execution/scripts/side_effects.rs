@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proto::v1::{Aside, CalledCommand, CalledError, DeniedCall, Publication, ShownCall};
-use scripting::CallStats;
+use scripting::{CallStats, CommandCalls};
 
 use super::authorization::DENIED_MAX;
 
@@ -54,12 +54,16 @@ impl SideEffects {
     /// Adds the side effects to the batch's reply, except for the messages, which it returns.
     pub fn report(self, batch: &mut Aside) -> Vec<Publication> {
         let Self { published, call_stats: CallStats { commands, errors }, shown, denied, .. } = self;
-        batch.called.extend(commands.into_iter().map(|called| CalledCommand {
-            id: called.id as u32,
-            calls: called.calls,
-            rejected: called.rejected,
-            failed: called.failed,
-        }));
+        for CommandCalls { id, calls, rejected, failed } in commands {
+            match batch.called.iter_mut().find(|sum| sum.id == id as u32) {
+                Some(sum) => {
+                    sum.calls += calls;
+                    sum.rejected += rejected;
+                    sum.failed += failed;
+                }
+                None => batch.called.push(CalledCommand { id: id as u32, calls, rejected, failed }),
+            }
+        }
         batch.errors.extend(errors.into_iter().map(|(code, count)| CalledError { code: code.into(), count }));
         batch.shown.extend(shown);
         batch.denied.extend(denied);

@@ -1,4 +1,4 @@
-//! The memory budget for changes that are not in RocksDB yet, divided among the groups of a node.
+//! An amount of memory that is divided among the groups of a node.
 
 use std::sync::{
     Arc,
@@ -8,7 +8,7 @@ use std::sync::{
 /// The smallest share of a group, in bytes, however many groups the node has.
 const SHARE_MIN: usize = 1 << 20;
 
-/// The memory that a node allows for unflushed changes, divided equally among its groups.
+/// The memory that a node allows for one purpose, divided equally among its groups.
 #[derive(Debug)]
 pub struct Budget {
     bytes: usize,

@@ -22,11 +22,17 @@ impl<T: Copy> Ranges<T> {
 
     /// Returns the tag of the latest range deletion that covers `key`.
     pub fn of(&self, key: &[u8]) -> Option<T> {
+        self.around(key).map(|(_, _, tag)| tag)
+    }
+
+    /// Returns the bounds and the tag of the deleted range that contains `key`.
+    pub fn around(&self, key: &[u8]) -> Option<(&[u8], &[u8], T)> {
         if self.0.is_empty() {
             return None;
         }
-        let (_, (to, tag)) = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
-        (key < &to[..]).then_some(*tag)
+        let (from, (to, tag)) =
+            self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+        (key < &to[..]).then_some((from, to, *tag))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {

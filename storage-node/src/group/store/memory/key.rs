@@ -21,16 +21,26 @@ pub enum Key {
 
 const _: () = assert!(size_of::<Key>() == 32);
 
-impl Key {
-    /// Returns the key's first 16 bytes as a number. If the prefixes of two keys differ, they are ordered
-    /// like the keys.
-    pub fn prefix(&self) -> u128 {
-        let bytes: &[u8] = match self {
-            Self::Short { bytes, .. } => bytes,
-            Self::Long(bytes) => bytes,
-        };
-        bytes.first_chunk().map_or(0, |prefix| u128::from_be_bytes(*prefix))
+/// Returns the items in the order of their keys. It compares copied pieces of the keys, which causes no cache miss.
+pub fn sorted<'a, V>(items: impl Iterator<Item = (&'a Key, V)>) -> impl Iterator<Item = (&'a Key, V)> {
+    let mut items: Vec<_> = items.map(|(key, value)| (0, key, value)).collect();
+    sort_from(0, &mut items);
+    items.into_iter().map(|(_, key, value)| (key, value))
+}
+
+/// Sorts items whose keys have the same first `at` bytes, if they are padded with zeros.
+fn sort_from<V>(at: usize, items: &mut [(u128, &Key, V)]) {
+    const PIECE: usize = size_of::<u128>();
+    if items.len() < 8 || at >= 4 * PIECE {
+        return items.sort_unstable_by_key(|&(_, key, _)| key);
     }
+    for (piece, key, _) in items.iter_mut() {
+        let (mut padded, rest) = ([0; PIECE], key.get(at..).unwrap_or_default());
+        padded.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
+        *piece = u128::from_be_bytes(padded);
+    }
+    items.sort_unstable_by_key(|item| item.0);
+    items.chunk_by_mut(|a, b| a.0 == b.0).for_each(|same| sort_from(at + PIECE, same));
 }
 
 impl From<&[u8]> for Key {
@@ -100,7 +110,15 @@ mod tests {
             assert_eq!(matches!(key, Key::Short { .. }), len <= SHORT_MAX);
             let longer = Key::from(&[&bytes[..], b"!"].concat()[..]);
             assert!(key < longer && key == key.clone());
-            assert!(key.prefix() <= longer.prefix());
         }
+    }
+
+    #[test]
+    fn keys_are_sorted_whatever_they_share() {
+        let key = |n: usize| [vec![0; n % 83], vec![(n % 5) as u8; n % 3], n.to_le_bytes()[..n % 4].to_vec()];
+        let mut keys: Vec<_> = (0..5000).map(|n| Key::from(&key(n).concat()[..])).collect();
+        let found: Vec<_> = sorted(keys.iter().map(|key| (key, ()))).map(|(key, ())| key.clone()).collect();
+        keys.sort();
+        assert_eq!(found, keys);
     }
 }

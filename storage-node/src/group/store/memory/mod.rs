@@ -79,12 +79,16 @@ impl SortedIndex {
         keys.for_each(|key| self.add(key));
     }
 
-    /// Prepares the index for a scan that starts at `from`: the first scan of user keys adds all `keys` of
-    /// the layer.
-    fn complete<'a, I: Iterator<Item = &'a Key>>(&mut self, from: &[u8], keys: impl FnOnce() -> I) {
-        if from.first() != Some(&SYSTEM_KEYS) && !self.indexes_user_keys {
-            self.indexes_user_keys = true;
-            self.add_all(keys());
+    /// Prepares the index for a scan that starts at `from`. The first scan of user keys adds all of `points`.
+    fn complete<V>(&mut self, from: &[u8], points: &HashMap<Key, V, RandomState>) {
+        if from.first() == Some(&SYSTEM_KEYS) {
+            return;
+        }
+        if std::mem::replace(&mut self.indexes_user_keys, true) {
+            self.sorted.extend(self.recent.drain(..).filter(|key| points.contains_key(&key[..])));
+        } else {
+            // Building a set from sorted keys is much faster than inserting each key.
+            self.sorted = key::sorted(points.iter()).map(|(key, _)| key.clone()).collect();
         }
     }
 
@@ -97,10 +101,7 @@ impl SortedIndex {
         self.sorted.len() + self.recent.len()
     }
 
-    fn range<'a>(&'a mut self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = &'a Key> + use<'a> {
-        if from.first() != Some(&SYSTEM_KEYS) {
-            self.sorted.extend(self.recent.drain(..));
-        }
+    fn range<'a>(&'a self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = &'a Key> + use<'a> {
         self.sorted.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
     }
 }
@@ -224,12 +225,22 @@ impl<T: Copy> Layer<T> {
         if from >= to {
             return Hidden { points: Vec::new(), ranges: Vec::new() };
         }
-        let keys: Vec<Key> = {
-            let order = self.order.get_mut();
-            order.complete(&from, || self.points.keys());
-            order.range(&from, &to).cloned().collect()
+        let order = self.order.get_mut();
+        let points: Vec<_> = if from[..] <= [0, 0][..] {
+            // A flush removes most points, which is not worth sorting them for.
+            let points = self.points.extract_if(|key, _| from[..] <= key[..] && key[..] < to[..]).collect();
+            *order = SortedIndex::default();
+            order.add_all(self.points.keys());
+            points
+        } else {
+            order.complete(&from, &self.points);
+            let range = Key::from(&from[..])..Key::from(&to[..]);
+            order
+                .sorted
+                .extract_if(range, |_| true)
+                .filter_map(|key| self.points.remove_entry(&key[..]))
+                .collect()
         };
-        let points: Vec<_> = keys.into_iter().filter_map(|key| self.points.remove_entry(&key[..])).collect();
         for (key, (value, _)) in &points {
             self.bytes = self.bytes.saturating_sub(key.len() + value.len() + POINT_BYTES);
         }
@@ -246,6 +257,14 @@ impl<T: Copy> Layer<T> {
         self.cleared.restore(from, to, hidden.ranges);
         for (key, (value, tag)) in hidden.points {
             self.set(&key, value, tag);
+        }
+    }
+
+    /// Removes a point, so that the lower layers decide again.
+    pub fn remove(&mut self, key: &[u8]) {
+        if let Some((value, _)) = self.points.remove(key) {
+            self.bytes = self.bytes.saturating_sub(key.len() + value.len() + POINT_BYTES);
+            self.order.get_mut().sorted.remove(key);
         }
     }
 
@@ -272,24 +291,30 @@ impl<T: Copy> Layer<T> {
         self.cleared.of(key)
     }
 
+    /// Returns the bounds of the deleted range that contains `key`.
+    pub fn cleared_around(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
+        self.cleared.around(key).map(|(from, to, _)| (from, to))
+    }
+
     /// Returns the deleted ranges, which are disjoint, in key order.
     pub fn cleared(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.cleared.iter()
     }
 
-    /// Locks the sorted index, which [`scan`](Self::scan) needs for the duration of a scan.
-    pub fn order(&self) -> MutexGuard<'_, SortedIndex> {
-        self.order.lock()
+    /// Locks the sorted index, which [`scan`](Self::scan) needs for a scan of keys from `from` on.
+    pub fn order(&self, from: &[u8]) -> MutexGuard<'_, SortedIndex> {
+        let mut order = self.order.lock();
+        order.complete(from, &self.points);
+        order
     }
 
     /// Returns the points in `from <= key < to`, in key order.
     pub fn scan<'a>(
         &'a self,
-        order: &'a mut SortedIndex,
+        order: &'a SortedIndex,
         from: &[u8],
         to: &[u8],
     ) -> impl DoubleEndedIterator<Item = Point<'a>> + use<'a, T> {
-        order.complete(from, || self.points.keys());
         let live =
             |key: &Key| self.points.get_key_value(&key[..]).map(|(key, (value, _))| (key, value.get()));
         order.range(from, to).filter_map(live)
@@ -297,11 +322,7 @@ impl<T: Copy> Layer<T> {
 
     /// Returns all points in key order.
     pub fn sorted(&self) -> impl Iterator<Item = Point<'_>> {
-        // Sort by a copied prefix first, so that most comparisons cause no cache miss.
-        let points = self.points.iter().map(|(key, (value, _))| (key.prefix(), key, value.get()));
-        let mut points: Vec<_> = points.collect();
-        points.sort_unstable_by_key(|&(prefix, key, _)| (prefix, key));
-        points.into_iter().map(|(_, key, value)| (key, value))
+        key::sorted(self.points.iter().map(|(key, (value, _))| (key, value.get())))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -341,8 +362,8 @@ mod tests {
         assert_eq!(layer.get(b"c"), Found::Below);
         assert_eq!(layer.clearing(b"aa"), Some(2));
         assert_eq!(layer.clearing(b"z"), None);
-        let mut order = layer.order();
-        let scanned: Vec<_> = layer.scan(&mut order, b"a", b"zz").collect();
+        let order = layer.order(b"a");
+        let scanned: Vec<_> = layer.scan(&order, b"a", b"zz").collect();
         assert_eq!(scanned, [(&Key::from(&b"bb"[..]), Some(&b"2"[..]))]);
     }
 
@@ -350,7 +371,7 @@ mod tests {
     fn scans_see_exactly_the_points_however_writes_and_scans_alternate() {
         let key = |n: u32| Bytes::from(n.wrapping_mul(2_654_435_761).to_be_bytes().to_vec());
         let scan = |layer: &Layer<u64>, from: &[u8], to: &[u8]| {
-            layer.scan(&mut layer.order(), from, to).map(|(key, _)| key.clone()).collect::<Vec<_>>()
+            layer.scan(&layer.order(from), from, to).map(|(key, _)| key.clone()).collect::<Vec<_>>()
         };
         let (mut layer, mut model) = (Layer::default(), BTreeSet::new());
         for n in 0..20_000u32 {

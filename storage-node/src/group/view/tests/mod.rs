@@ -1,6 +1,7 @@
 //! Model tests: overlay, in-memory layers and RocksDB together behave like one map, also across crashes.
 
 mod counts;
+mod history;
 mod time;
 
 use std::{collections::BTreeMap, ops::ControlFlow, os::unix::fs::FileExt as _, sync::Arc};
@@ -41,8 +42,8 @@ enum Step {
     Flush(Flush),
     /// Loses everything that is not in RocksDB, and replays the log.
     Crash,
-    /// Loads RocksDB's contents of a slot into the range cache.
-    Cache,
+    /// Makes short scans at a key, after emptying the scan cache from there on if the flag is set.
+    Cache(u8, bool),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +66,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => Just(Step::Settle),
         3 => prop::sample::select(vec![Flush::AtOnce, Flush::Later, Flush::Fails]).prop_map(Step::Flush),
         1 => Just(Step::Crash),
-        2 => Just(Step::Cache),
+        6 => (any::<u8>(), any::<bool>()).prop_map(|(k, forgets)| Step::Cache(k % 16, forgets)),
     ];
     proptest::collection::vec(step, 1..60)
 }
@@ -195,10 +196,15 @@ impl World {
             Step::Settle => self.settle(),
             Step::Flush(how) => self.flush(how),
             Step::Crash => self.crash(),
-            Step::Cache => {
-                for _ in 0..10 {
-                    self.view().expect_scans(&[0], &[1]).unwrap();
+            Step::Cache(k, forgets) => {
+                if forgets {
+                    self.overlay.scan_cache.forget(&key(k), &[0xFF, 4]);
                 }
+                let [first, last] = if k.is_multiple_of(4) { [0, 12] } else { [1, 15] }.map(key);
+                let mut view = self.view();
+                view.scan_back(&first, &key(k), &mut |_, _| ControlFlow::Break(())).unwrap();
+                view.scan(&key(k), &last, &mut |_, _| ControlFlow::Break(())).unwrap();
+                view.discard();
             }
         }
     }
@@ -445,7 +451,7 @@ fn a_scan_is_limited_by_the_memory_quota() {
         assert_eq!(view.get(&key(1)).is_err(), keeps);
         drop(kept);
         let result = view.finish(Ok(Reply::OK)).0;
-        assert_eq!(matches!(result, Err(CommandError::TooMuchAtOnce)), keeps);
+        assert_eq!(matches!(result, Err(CommandError::OverMemoryLimit(0x10_0000))), keeps);
     }
 }
 

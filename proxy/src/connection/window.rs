@@ -1,0 +1,54 @@
+//! The number of a client's commands that may wait for replies, chosen so that these replies take little memory.
+
+/// The bytes of replies that may be under way for one client.
+const REPLY_BYTES: usize = 2 << 20;
+/// The bytes of replies that may be under way for one client while clients are short of memory.
+const REPLY_BYTES_TIGHT: usize = 64 << 10;
+/// The number of commands that may be under way before any reply is known.
+const FIRST: usize = 16;
+/// The number of recent replies whose sizes decide the window.
+const AVERAGED: usize = 32;
+
+/// The average size of a client's recent replies. The window grows by one with each reply, as in TCP's slow start.
+#[derive(Debug, Default)]
+pub struct Window {
+    replies: usize,
+    /// The average size, times [`AVERAGED`].
+    recent_bytes: usize,
+}
+
+impl Window {
+    pub fn record(&mut self, reply_bytes: usize) {
+        self.recent_bytes = match self.replies {
+            0 => reply_bytes * AVERAGED,
+            _ => self.recent_bytes - self.recent_bytes / AVERAGED + reply_bytes,
+        };
+        self.replies += 1;
+    }
+
+    /// Returns true if no command may be added to `waiting` ones. `is_tight` says that clients are short of memory.
+    pub fn is_full(&self, waiting: usize, is_tight: bool) -> bool {
+        let (first, bytes) = if is_tight { (1, REPLY_BYTES_TIGHT) } else { (FIRST, REPLY_BYTES) };
+        waiting >= first + self.replies || waiting * (self.recent_bytes / AVERAGED) > bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_replies_open_the_window_and_long_ones_close_it() {
+        let mut window = Window::default();
+        let size = |window: &Window| (0..).find(|&waiting| window.is_full(waiting, false)).unwrap();
+        assert_eq!(size(&window), FIRST);
+        assert!(window.is_full(1, true) && !window.is_full(0, true));
+        (0..5000).for_each(|_| window.record(100));
+        assert!(size(&window) > 5000);
+        (0..100).for_each(|_| window.record(100_000));
+        assert!((16..32).contains(&size(&window)));
+        assert!(window.is_full(1, true));
+        window.record(512 << 20);
+        assert_eq!(size(&window), 1);
+    }
+}

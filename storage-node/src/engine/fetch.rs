@@ -1,0 +1,181 @@
+//! Reads records from the disk on several threads, so that they are in the block cache when a command needs them.
+//!
+//! Nothing that is read here is returned, so nothing can be stale. Errors are left for the command to meet.
+
+use std::{
+    cell::Cell,
+    collections::VecDeque,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use parking_lot::{Condvar, Mutex};
+use rocksdb::perf::PerfMetric;
+use tokio::sync::Notify;
+
+use super::{COUNTERS, GroupDb};
+
+/// The most reads that a node has under way at once.
+const THREADS_MAX: usize = 16;
+/// The time after which a thread without work ends.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The nice value of these threads. Linux keeps one for each thread.
+#[cfg(target_os = "linux")]
+const NICE: i32 = 19;
+
+/// A read that memory could not answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Miss {
+    Key(Box<[u8]>),
+    /// The first `pairs` pairs of a range, or the last ones.
+    Range {
+        from: Box<[u8]>,
+        to: Box<[u8]>,
+        is_backward: bool,
+        pairs: usize,
+    },
+}
+
+/// The reads for one batch. Those that have not begun are left out once it is dropped.
+pub struct Fetch {
+    db: GroupDb,
+    waiting: Mutex<Vec<Miss>>,
+    unfinished: AtomicUsize,
+    has_read_disk: AtomicBool,
+    done: Arc<Notify>,
+}
+
+impl Fetch {
+    pub fn is_done(&self) -> bool {
+        self.unfinished.load(Ordering::Acquire) == 0
+    }
+
+    /// Returns true if any read had to wait for the disk, and not only for the page cache.
+    pub fn has_read_disk(&self) -> bool {
+        self.has_read_disk.load(Ordering::Relaxed)
+    }
+
+    fn read(&self, miss: Miss) {
+        match miss {
+            Miss::Key(key) => drop(self.db.db.get_pinned_opt(key, &self.db.read_options)),
+            Miss::Range { from, to, is_backward, pairs } => {
+                let reader = self.db.reader();
+                let mut stored =
+                    if is_backward { reader.range_back(&from, &to) } else { reader.range(&from, &to) };
+                for _ in 0..pairs {
+                    match stored.valid() {
+                        false => break,
+                        true if is_backward => stored.prev(),
+                        true => stored.next(),
+                    }
+                }
+            }
+        }
+        if !self.has_read_disk() && has_read_disk() {
+            self.has_read_disk.store(true, Ordering::Relaxed);
+        }
+        if self.unfinished.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.done.notify_one();
+        }
+    }
+}
+
+/// The queue of a node's fetches, which take turns so that a long one does not delay a short one.
+#[derive(Clone, Default)]
+pub struct Fetcher {
+    queue: Arc<Mutex<Queue>>,
+    /// Wakes a thread that has found the queue empty.
+    queued: Arc<Condvar>,
+}
+
+#[derive(Default)]
+struct Queue {
+    fetches: VecDeque<Weak<Fetch>>,
+    threads: usize,
+}
+
+impl Fetcher {
+    /// Begins to read `misses`, and notifies `done` after the last one. Returns `None` if no thread can be started.
+    pub fn start(&self, db: &GroupDb, misses: Vec<Miss>, done: Arc<Notify>) -> Option<Arc<Fetch>> {
+        let (count, waiting) = (misses.len(), Mutex::new(misses));
+        let fetch = Arc::new(Fetch {
+            db: db.clone(),
+            waiting,
+            unfinished: count.into(),
+            has_read_disk: false.into(),
+            done,
+        });
+        let mut queue = self.queue.lock();
+        queue.fetches.push_back(Arc::downgrade(&fetch));
+        for _ in 0..count.min(THREADS_MAX) {
+            if !self.queued.notify_one() && queue.threads < THREADS_MAX {
+                let fetcher = self.clone();
+                let thread = thread::Builder::new().name("fetch".to_owned()).spawn(move || fetcher.work());
+                queue.threads += usize::from(thread.is_ok());
+            }
+        }
+        (queue.threads > 0).then_some(fetch)
+    }
+
+    fn work(&self) {
+        // With busy cores, the threads that serve cached keys would otherwise take turns with all of these.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::setpriority_process(None, NICE);
+        while let Some((fetch, miss)) = self.next() {
+            fetch.read(miss);
+        }
+    }
+
+    /// Waits for the next read. The calling thread must end if none comes.
+    fn next(&self) -> Option<(Arc<Fetch>, Miss)> {
+        let mut queue = self.queue.lock();
+        loop {
+            while let Some(queued) = queue.fetches.pop_front() {
+                let Some(fetch) = queued.upgrade() else { continue };
+                let Some(miss) = fetch.waiting.lock().pop() else { continue };
+                queue.fetches.push_back(queued);
+                return Some((fetch, miss));
+            }
+            if self.queued.wait_for(&mut queue, IDLE_MAX).timed_out() && queue.fetches.is_empty() {
+                queue.threads -= 1;
+                return None;
+            }
+        }
+    }
+}
+
+/// Returns true if RocksDB has read a block on this thread since the last call, and the thread has read from a disk
+/// meanwhile.
+pub fn has_read_disk() -> bool {
+    thread_local! {
+        static BLOCKS: Cell<u64> = const { Cell::new(0) };
+        static SECTORS: Cell<i64> = const { Cell::new(0) };
+    }
+    let blocks = COUNTERS.with(|counters| counters.metric(PerfMetric::BlockReadCount));
+    if BLOCKS.replace(blocks) == blocks {
+        return false;
+    }
+    // Where the system does not tell, every block counts as read from the disk.
+    sectors_read().is_none_or(|sectors| SECTORS.replace(sectors) != sectors)
+}
+
+/// Returns the number of sectors that this thread has read past the page cache.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code)]
+fn sectors_read() -> Option<i64> {
+    let mut usage = std::mem::MaybeUninit::<libc::rusage>::zeroed();
+    // SAFETY: `usage` is an rusage of the right size, and all zeros is a valid one.
+    unsafe {
+        (libc::getrusage(libc::RUSAGE_THREAD, usage.as_mut_ptr()) == 0)
+            .then(|| usage.assume_init().ru_inblock)
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn sectors_read() -> Option<i64> {
+    None
+}

@@ -1,0 +1,164 @@
+//! Batches that wait for the disk, and the choice of the next batch to execute (ADR 57).
+//!
+//! While the disk is in use, each batch first has a dry run. One that misses records is *parked* until other threads
+//! have read them, and later batches go on meanwhile. Invariant: a batch is executed before an earlier one only if
+//! their [footprints](Footprint) do not conflict, so the replies are those of the order of arrival.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use commands::wire;
+use tokio::{sync::Notify, time::Instant};
+
+use super::Evaluator;
+use crate::{
+    engine::{self, Fetch},
+    group::{execution::Footprint, queues::Incoming, store::state::GroupState},
+};
+
+/// The time for which batches have dry runs after the last read from the disk. Reads from the page cache cost less than
+/// handing them to another thread.
+const IN_USE_FOR: Duration = Duration::from_secs(1);
+/// The most parked batches. Further ones stay in the backlog.
+const PARKED_MAX: usize = 128;
+/// The most fetches for one batch. What it misses after these, it reads itself.
+const FETCHES_MAX: u8 = 4;
+/// The number of arguments from which on a command always has a dry run, and the least bytes of a batch that has one.
+const MANY_ARGS: usize = 512;
+const MANY_ARGS_BYTES: usize = 2 * MANY_ARGS;
+
+struct ParkedBatch {
+    incoming: Incoming,
+    footprint: Footprint,
+    /// The batch's last fetch, until the next dry run.
+    fetch: Option<Arc<Fetch>>,
+    fetches: u8,
+}
+
+/// The parked batches, in the order of their arrival.
+#[derive(Default)]
+pub(super) struct Parked {
+    batches: VecDeque<ParkedBatch>,
+    /// Notified when a fetch is done.
+    pub fetched: Arc<Notify>,
+    /// The time until which batches have dry runs.
+    disk_used_until: Option<Instant>,
+}
+
+impl Parked {
+    pub fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Incoming> {
+        self.batches.iter().map(|batch| &batch.incoming)
+    }
+
+    pub fn drain(&mut self) -> impl Iterator<Item = Incoming> {
+        self.batches.drain(..).map(|batch| batch.incoming)
+    }
+
+    /// Returns the position of the first batch that waits neither for the disk nor for an earlier batch.
+    pub fn first_ready(&self) -> Option<usize> {
+        self.batches.iter().enumerate().position(|(at, batch)| {
+            batch.fetch.as_ref().is_none_or(|fetch| fetch.is_done()) && !self.holds_back(at, &batch.footprint)
+        })
+    }
+
+    /// Returns true if one of the first `count` batches must be executed before a batch with this footprint.
+    fn holds_back(&self, count: usize, footprint: &Footprint) -> bool {
+        self.batches.range(..count).any(|earlier| earlier.footprint.conflicts_with(footprint))
+    }
+
+    /// Returns true if a read has recently waited for the disk.
+    pub fn is_disk_used(&mut self) -> bool {
+        self.disk_used_until.take_if(|until| *until <= Instant::now());
+        self.disk_used_until.is_some()
+    }
+
+    fn note_disk_read(&mut self) {
+        self.disk_used_until = Some(Instant::now() + IN_USE_FOR);
+    }
+}
+
+impl Evaluator {
+    /// Takes the next batch to execute, and parks those that have to wait.
+    pub(super) fn next_batch(&mut self, state: &GroupState) -> Option<Incoming> {
+        loop {
+            let is_partial = self.has_partial_read();
+            if !is_partial && let Some(at) = self.parked.first_ready() {
+                if self
+                    .must_throttle(|evaluator| evaluator.parked.batches.get(at).map(|batch| &batch.incoming))
+                {
+                    return None;
+                }
+                let mut batch = self.parked.batches.remove(at)?;
+                if let Some(fetch) = batch.fetch.take() {
+                    if fetch.has_read_disk() {
+                        self.parked.note_disk_read();
+                    }
+                    if batch.fetches < FETCHES_MAX {
+                        batch.fetch = self.fetch(state, &batch.incoming);
+                        batch.fetches += 1;
+                    }
+                }
+                if batch.fetch.is_none() {
+                    return Some(batch.incoming);
+                }
+                self.parked.batches.insert(at, batch);
+                continue;
+            }
+            if !is_partial && self.parked.batches.len() >= PARKED_MAX
+                || self.must_throttle(|evaluator| evaluator.backlog.front())
+            {
+                return None;
+            }
+            let incoming = self.backlog.pop_front()?;
+            let fetch = if self.needs_dry_run(&incoming) { self.fetch(state, &incoming) } else { None };
+            // The rest of a partly executed batch has no earlier batch to wait for.
+            if fetch.is_none() && (self.parked.is_empty() || is_partial || incoming.is_urgent()) {
+                return Some(incoming);
+            }
+            let footprint = Footprint::of(&incoming.batch, &self.observers);
+            let at = if is_partial { 0 } else { self.parked.batches.len() };
+            if fetch.is_none() && !self.parked.holds_back(at, &footprint) {
+                return Some(incoming);
+            }
+            self.parked.batches.insert(at, ParkedBatch { incoming, footprint, fetch, fetches: 1 });
+        }
+    }
+
+    /// Returns true, and remembers it, if the given read batch must wait until its stream has taken earlier replies.
+    fn must_throttle(&mut self, next: impl Fn(&Self) -> Option<&Incoming>) -> bool {
+        self.is_throttled = next(self).is_some_and(|next| next.batch.seq == 0 && next.sink.is_catching_up());
+        self.is_throttled
+    }
+
+    fn needs_dry_run(&mut self, incoming: &Incoming) -> bool {
+        let commands = &incoming.batch.commands;
+        let has_many_args =
+            || wire::commands(commands).map_while(Result::ok).any(|it| it.args.len() >= MANY_ARGS);
+        !incoming.is_urgent()
+            && (self.uses_disk()
+                || commands.len() >= MANY_ARGS_BYTES && incoming.batch.seq == 0 && has_many_args())
+    }
+
+    /// Returns true if commands have recently waited for the disk.
+    pub(super) fn uses_disk(&mut self) -> bool {
+        if self.shared.node.fetcher.is_some() && engine::has_read_disk() {
+            self.parked.note_disk_read();
+        }
+        self.parked.is_disk_used()
+    }
+
+    /// Begins to read what a batch misses in memory. Returns `None` if it misses nothing.
+    fn fetch(&mut self, state: &GroupState, incoming: &Incoming) -> Option<Arc<Fetch>> {
+        let fetcher = self.shared.node.fetcher.clone()?;
+        let misses = Some(self.execution(state, incoming).misses()).filter(|misses| !misses.is_empty())?;
+        self.shared.stats.fetches.fetch_add(misses.len() as u64, Relaxed);
+        fetcher.start(state.db(), misses, self.parked.fetched.clone())
+    }
+}

@@ -1,0 +1,72 @@
+//! Tests batches that wait for the disk: which later batches may pass them, and what they see.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use commands::Id;
+use proto::v1::Batch;
+
+use super::{Command, Leader, encoded, reply, text, until};
+use crate::group::{ReplyQueue, execution::Footprint, observers::Observers};
+
+fn conflict(first: (u64, &[Command<'_>]), second: (u64, &[Command<'_>])) -> bool {
+    let [first, second] = [first, second].map(|(session, commands)| {
+        let batch =
+            Batch { session, seq: session.min(1), commands: encoded(commands).into(), ..Batch::default() };
+        Footprint::of(&batch, &Observers::new(1))
+    });
+    assert_eq!(first.conflicts_with(&second), second.conflicts_with(&first));
+    first.conflicts_with(&second)
+}
+
+#[test]
+fn batches_conflict_by_a_written_key_a_session_or_keys_that_they_do_not_name() {
+    let (get, set): (&[Command<'_>], &[Command<'_>]) =
+        (&[(Id::Mget, 0, &["a", "b"])], &[(Id::Set, 0, &["b", "1"])]);
+    let other: &[Command<'_>] = &[(Id::Set, 0, &["c", "1"])];
+    assert!(
+        !conflict((0, get), (0, get)) && !conflict((0, get), (1, other)) && !conflict((1, set), (2, other))
+    );
+    assert!(conflict((0, get), (1, set)) && conflict((1, set), (2, set)) && conflict((1, set), (1, other)));
+    let count: &[Command<'_>] = &[(Id::Dbsize, 0, &[])];
+    assert!(!conflict((0, count), (0, get)) && conflict((0, count), (1, other)));
+    for anything in [(Id::Flushall, 0, &[][..]), (Id::Eval, 0, &["return 1", "0"]), (Id::Sort, 0, &["c"])] {
+        assert!(conflict((1, &[anything]), (0, get)), "{anything:?}");
+    }
+}
+
+impl Leader {
+    /// Moves all data from the layers in memory to RocksDB's files.
+    fn write_out(&self) {
+        let mut state = self.replica.shared().state.lock();
+        for _ in 0..2 {
+            state.start_flush().run().unwrap();
+            state.finish_flush();
+        }
+        state.db().flush().unwrap();
+    }
+}
+
+#[test]
+fn a_cold_read_is_passed_by_other_keys_but_not_by_a_write_of_its_own() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    runtime.unwrap().block_on(async {
+        let leader = Leader::start().await;
+        leader.write(1, Id::Set, &["cold", "old"]).await;
+        leader.write_out();
+        leader.write(2, Id::Set, &["hot", "1"]).await;
+        // The fetch cannot begin while the only blocking thread is taken.
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        let cold = leader.send(0, 0, &[(Id::Mget, 0, &["cold"; 600])]);
+        until(|| leader.replica.shared().stats.fetches.load(Relaxed) > 0).await;
+        let write = leader.send(3, 1, &[(Id::Set, 0, &["cold", "new"])]);
+        let after_write = leader.send(0, 0, &[(Id::Get, 0, &["cold"])]);
+        assert_eq!(leader.write(4, Id::Incr, &["hot"]).await, ":2\r\n");
+        assert_eq!(leader.read(Id::Get, &["hot"]).await, "$1\r\n2\r\n");
+        assert!([&cold, &write, &after_write].iter().all(|sink: &&Arc<ReplyQueue>| sink.take().is_empty()));
+        drop(release);
+        assert_eq!(text(reply(&cold).await), format!("*600\r\n{}", "$3\r\nold\r\n".repeat(600)));
+        assert_eq!(text(reply(&write).await), "+OK\r\n");
+        assert_eq!(text(reply(&after_write).await), "$3\r\nnew\r\n");
+    });
+}

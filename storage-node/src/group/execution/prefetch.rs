@@ -1,0 +1,56 @@
+//! Finds the records that a batch would have to read from the disk, without executing it.
+
+use commands::{
+    Args, GroupCommand, Handler,
+    wire::{self, WireCommand},
+};
+use datatypes::{Kv, Record, database::DATABASES_MAX, key};
+
+use super::{Execution, database_of};
+use crate::engine::Miss;
+
+impl Execution<'_> {
+    /// Returns what the batch's remaining commands miss in memory, as far as that can be known before it is read.
+    /// For a script, these are only the head records of its declared keys.
+    pub fn misses(mut self) -> Vec<Miss> {
+        let mut misses = Vec::new();
+        let commands = wire::commands(&self.incoming.batch.commands).skip(self.incoming.done as usize);
+        for command in commands.map_while(Result::ok) {
+            let is_transaction = commands::by_id(command.id)
+                .is_some_and(|spec| matches!(spec.group_command(), Some(GroupCommand::Transaction)));
+            match &*command.args {
+                [_, queued] if is_transaction => {
+                    wire::commands(queued)
+                        .map_while(Result::ok)
+                        .for_each(|inner| self.dry_run(&inner, &mut misses));
+                }
+                _ => self.dry_run(&command, &mut misses),
+            }
+        }
+        misses
+    }
+
+    fn dry_run(&mut self, command: &WireCommand<'_>, misses: &mut Vec<Miss>) {
+        let Some(spec) = commands::by_id(command.id).filter(|_| command.db < DATABASES_MAX) else { return };
+        let cx = self.context(command);
+        let mut view = self.pending.dry_run(self.state);
+        view.begin(command.args.len());
+        let (mut has_keys, mut has_parts) = (false, false);
+        for at in spec.key_positions(&command.args) {
+            let head = view.get(&key::head_buf(database_of(command), command.args[at]));
+            has_parts |=
+                head.ok().flatten().is_some_and(|head| Record::decode(head).is_ok_and(|head| head.large));
+            has_keys = true;
+        }
+        // Only the handler knows which parts it reads, and it needs the head records to tell.
+        if view.misses.is_empty() && (has_parts || !has_keys) {
+            let args = Args::new(&command.args);
+            match spec.handler() {
+                Some(Handler::Read(run)) => drop(run(&mut view, &args, &cx)),
+                Some(Handler::Write(run)) => drop(run(&mut view, &args, &cx)),
+                None => {}
+            }
+        }
+        misses.append(&mut view.misses);
+    }
+}

@@ -1,0 +1,140 @@
+//! The scans of a view: from the [scan cache](super::scan_cache) where it has the range, and otherwise from the
+//! layers and RocksDB, which fills the cache.
+
+use std::ops::ControlFlow;
+
+use datatypes::{
+    key,
+    kv::{StoreError, Visit},
+};
+
+use super::{
+    DiskReads, View,
+    scan_cache::{Gap, Pair, Pairs},
+};
+use crate::group::store::{
+    Direction, Span,
+    memory::{Found, Key},
+};
+
+/// The number of pairs of a collection that are cached beyond those that a scan needs.
+const READ_AHEAD: usize = if cfg!(test) { 2 } else { 32 };
+/// The bytes of values at which reading ahead ends early.
+const READ_AHEAD_BYTES: usize = 8 << 10;
+/// The most bytes that one scan adds to the cache, so that a long one does not displace the rest.
+const CACHED_BYTES_MAX: usize = 256 << 10;
+/// The number of deleted keys that a scan must pass to be cached, unless it is of a collection.
+const PASSED_MIN: u64 = if cfg!(test) { 1 } else { 64 };
+
+/// Returns the smallest key that is greater than `key`.
+pub(super) fn successor(key: &[u8]) -> Key {
+    Key::from(&[key, &[0]].concat()[..])
+}
+
+impl View<'_> {
+    pub(super) fn scan_in(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), StoreError> {
+        if self.overfull {
+            return self.fail_overfull();
+        }
+        if self.overlay.settings.disk != DiskReads::Allowed {
+            return self.fail_not_cached();
+        }
+        if !self.overlay.layer.is_empty() {
+            // Any uncommitted write may lie in the range, so the scan depends on the latest entry.
+            self.depend_on(self.overlay.latest);
+        }
+        let (quota, mut over_quota) = (self.quota, false);
+        let mut visit = |key: &[u8], value: &[u8]| {
+            over_quota = quota.is_used_up();
+            if over_quota { ControlFlow::Break(()) } else { visit(key, value) }
+        };
+        let mut read: Option<Key> = None;
+        loop {
+            let rest = read.as_deref().map_or(span, |bound| span.after((bound, bound)));
+            let Some(gap) = self.scan_cached(rest, &mut visit)? else { break };
+            let Some(bound) = self.scan_gap(span, &gap, &mut visit)? else { break };
+            read = Some(bound);
+        }
+        if over_quota { self.fail_overfull() } else { Ok(()) }
+    }
+
+    /// Visits the cached beginning of `span`. Returns `None` if the scan is over.
+    fn scan_cached(
+        &mut self,
+        span: Span<'_>,
+        visit: &mut impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<Option<Gap>, StoreError> {
+        if span.is_empty() {
+            return Ok(None);
+        }
+        let (layer, state, mut failed) = (&self.overlay.layer, self.state, None);
+        let gap = self.overlay.scan_cache.scan(span, &mut |(key, value): Pair<'_>| {
+            if let Some(value) = value {
+                return visit(key, value);
+            }
+            let found = match layer.get(key) {
+                Found::Here(value, _) => Ok(value),
+                Found::Below => state.get(key),
+            };
+            match found {
+                Ok(value) => visit(key, &value.expect("a key in the scan cache exists")),
+                Err(error) => {
+                    failed = Some(error);
+                    ControlFlow::Break(())
+                }
+            }
+        });
+        failed.map_or(Ok(gap), |error| Err(self.unreadable(error)))
+    }
+
+    /// Visits the keys of `span` in a gap of the cache, and caches them. Returns the bound at which the scan goes on,
+    /// or `None` if it is over.
+    fn scan_gap(
+        &mut self,
+        span: Span<'_>,
+        gap: &Gap,
+        visit: &mut Visit<'_>,
+    ) -> Result<Option<Key>, StoreError> {
+        let parts = key::parse_part(span.from).map(|part| key::parts(span.from, part.id));
+        let parts = parts.filter(|parts| span.to <= &parts.to[..]);
+        let (lowest, highest) = parts.as_ref().map_or((span.from, span.to), |parts| (&parts.from, &parts.to));
+        let next_page = gap.next_page.as_deref();
+        let (read, far) = match span.direction {
+            Direction::Forward => {
+                let far = next_page.map_or(highest, |next| next.min(highest));
+                (Span::forward(&gap.resume, far), far)
+            }
+            Direction::Backward => {
+                let far = next_page.map_or(lowest, |next| next.max(lowest));
+                (Span::backward(far, &gap.resume), far)
+            }
+        };
+        let (mut pairs, mut has_all, mut is_over) = (Pairs::default(), true, false);
+        let (mut ahead, mut ahead_bytes) = (if parts.is_some() { READ_AHEAD } else { 0 }, 0);
+        let scanned = self.state.scan(&self.overlay.layer, read, &mut |key, value| {
+            is_over = is_over || !span.contains(key) || visit(key, value).is_break();
+            if has_all {
+                pairs.push((key, Some(value)));
+                has_all = pairs.bytes() < CACHED_BYTES_MAX;
+            }
+            if is_over {
+                has_all &= ahead > 0 && ahead_bytes < READ_AHEAD_BYTES;
+                (ahead, ahead_bytes) = (ahead.saturating_sub(1), ahead_bytes + value.len());
+            }
+            if is_over && !has_all { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        let passed = scanned.map_err(|error| self.unreadable(error))?;
+        if parts.is_some() || passed >= PASSED_MIN.max(pairs.len() as u64) {
+            let last = (!has_all).then(|| pairs.get(pairs.len() - 1).0);
+            let (from, to) = match span.direction {
+                Direction::Forward => (gap.resume.clone(), last.map_or_else(|| far.into(), successor)),
+                Direction::Backward => (last.unwrap_or(far).into(), gap.resume.clone()),
+            };
+            if span.direction == Direction::Backward {
+                pairs.reverse();
+            }
+            self.overlay.scan_cache.insert(from, to, &pairs);
+        }
+        Ok((!is_over).then(|| far.into()))
+    }
+}

@@ -1,0 +1,110 @@
+//! Tests that a scan passes no more deleted keys than it must, whatever the history.
+
+use std::ops::{ControlFlow, Range};
+
+use bytes::Bytes;
+use datatypes::{Kv, KvMut, key};
+
+use super::{Flush, World};
+use crate::{engine::passed_deletions, group::store::Span};
+
+const PARTS: u32 = 5000;
+
+fn parts() -> key::Parts {
+    key::parts(&[0, 1, 0], 7)
+}
+
+fn part(number: u32) -> Bytes {
+    [&parts().from[..], &number.to_be_bytes()].concat().into()
+}
+
+impl World {
+    fn change(&mut self, numbers: impl Iterator<Item = u32>, value: Option<&'static [u8]>) {
+        let mut view = self.view();
+        for number in numbers {
+            match value {
+                Some(value) => view.put(part(number), Bytes::from_static(value)),
+                None => view.delete(part(number)),
+            }
+        }
+        view.commit();
+        self.apply();
+        self.settle();
+    }
+
+    /// Returns the number of live parts, and of the deleted ones that a scan without the cache passes.
+    fn walk(&self, span: fn(&'static [u8], &'static [u8]) -> Span<'static>) -> (u32, u64) {
+        let mut live = 0;
+        let passed = self.state.scan(&self.overlay.layer, span(&[0], &[1]), &mut |_, _| {
+            live += 1;
+            ControlFlow::Continue(())
+        });
+        (live, passed.unwrap())
+    }
+}
+
+fn stored(numbers: Range<u32>) -> (World, tempfile::TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = World::new(dir.path());
+    world.change(numbers, Some(b"value"));
+    world.flush(Flush::AtOnce);
+    (world, dir)
+}
+
+#[test]
+fn keys_that_never_reached_the_disk_leave_no_tombstones() {
+    let (mut world, _dir) = stored(0..10);
+    world.change(10..PARTS, Some(b"value"));
+    world.change(5..PARTS, None);
+    let (live, passed) = world.walk(Span::forward);
+    assert!(live == 5 && passed < 30, "{live} and {passed}");
+}
+
+#[test]
+fn a_deleted_range_is_sought_past() {
+    let (mut world, _dir) = stored(0..PARTS);
+    world.change(PARTS..2 * PARTS, Some(b"value"));
+    let mut view = world.view();
+    view.delete_range(part(3), part(2 * PARTS - 3));
+    view.put(part(PARTS), Bytes::new());
+    view.commit();
+    for _ in 0..2 {
+        for span in [Span::forward, Span::backward] {
+            let (live, passed) = world.walk(span);
+            assert!(live == 7 && passed < 30, "{live} and {passed}");
+        }
+        world.apply();
+        world.settle();
+    }
+}
+
+#[test]
+fn tombstones_on_the_disk_are_passed_only_once() {
+    let (mut world, _dir) = stored(0..PARTS);
+    world.change((0..PARTS).filter(|number| number % 500 > 0), None);
+    world.flush(Flush::AtOnce);
+    for round in 0..3 {
+        let (before, mut live, mut view) = (passed_deletions(), 0, world.view());
+        let mut count = |_: &[u8], _: &[u8]| {
+            live += 1;
+            ControlFlow::Continue(())
+        };
+        view.scan(&parts().from, &parts().to, &mut count).unwrap();
+        view.discard();
+        assert_eq!((live, passed_deletions() > before), (10 + round, round == 0));
+        world.change([round + 1].into_iter(), Some(b"new"));
+    }
+}
+
+#[test]
+fn a_range_without_live_parts_is_cached_too() {
+    let (mut world, _dir) = stored(0..10);
+    world.change(0..10, None);
+    world.flush(Flush::AtOnce);
+    for round in 0..2 {
+        let (before, mut view) = (passed_deletions(), world.view());
+        view.scan_back(&parts().from, &part(20), &mut |_, _| panic!("none is live")).unwrap();
+        view.discard();
+        assert_eq!(passed_deletions() > before, round == 0);
+    }
+}

@@ -1,0 +1,29 @@
+//! Makes the allocator hold no unused memory in a process with a small budget (ADR 56).
+//!
+//! By default jemalloc keeps freed pages for ten seconds and uses huge pages. Both save time, but under load they take
+//! a few hundred megabytes more than is in use.
+
+use daemon::memory::Budget;
+use tikv_jemalloc_ctl::{Access as _, AsName as _, arenas};
+
+/// The smallest budget, in bytes, that has room for unused memory.
+const ROOMY_BYTES: usize = 1536 << 20;
+
+/// Returns freed pages at once, and turns off huge pages, if the budget is small. Holds for the whole process.
+pub fn fit_to(budget: &Budget) {
+    if budget.total >= ROOMY_BYTES {
+        return;
+    }
+    #[cfg(target_os = "linux")]
+    #[allow(unsafe_code)]
+    // SAFETY: this call takes four numbers, and touches no memory.
+    unsafe {
+        let [on, unused]: [libc::c_ulong; 2] = [1, 0];
+        libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused);
+    }
+    // The first name is for the arenas to come. Those that do not exist yet refuse the others.
+    let existing = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}"));
+    for arena in ["arenas".to_owned()].into_iter().chain(existing) {
+        let _ = format!("{arena}.dirty_decay_ms\0").name().write(0usize);
+    }
+}

@@ -1,0 +1,38 @@
+//! Moves the parts of [displaced](datatypes::displaced) values to the slots of their keys, because a restore may give
+//! the two slots to different groups.
+
+use datatypes::{Record, System, displaced::Displaced, key};
+
+use crate::engine::{EngineError, GroupDb, WriteBatch};
+
+/// The bytes of parts that are written at once.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Rewrites a database that nothing else uses. Returns false if its list of displaced values is damaged.
+pub fn bring_home(db: &GroupDb) -> Result<bool, EngineError> {
+    let range = System::Displaced.range();
+    let mut listed = db.reader().range(&range.from, &range.to);
+    while let Some((stored, head)) = listed.item() {
+        let Some(value) = Displaced::parse(stored, head) else { return Ok(false) };
+        let record = db.get(head)?.and_then(|record| Record::decode(record).ok());
+        let Some(record) = record.filter(|record| record.parts(head) == Some(value.parts)) else {
+            return Ok(false);
+        };
+        let (home, mut batch) = (key::place(head), WriteBatch::default());
+        let mut parts = db.reader().range(&value.parts.from, &value.parts.to);
+        while let Some((part, bytes)) = parts.item() {
+            batch.delete(part);
+            batch.put([&home, &part[home.len()..]].concat(), bytes);
+            if batch.size_in_bytes() >= BATCH_BYTES {
+                db.write(std::mem::take(&mut batch))?;
+            }
+            parts.next();
+        }
+        parts.status()?;
+        batch.put(head, Record { place: None, ..record }.encode());
+        batch.delete(stored);
+        db.write(batch)?;
+        listed.next();
+    }
+    listed.status().map(|()| true)
+}

@@ -1,0 +1,184 @@
+//! Tests how a server uses its disk and memory: space that returns, reads that leave the evaluator, and a budget.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use miraft_tests::{
+    cluster::metrics,
+    hosts::Hosts,
+    resp::{Connection, encode, play, run},
+    wait,
+};
+
+use super::TIMEOUT;
+
+/// Starts a lone server with caches of a few megabytes.
+async fn small_server() -> (Hosts, Connection) {
+    let mut hosts = Hosts::new(1);
+    let mut command = hosts.server(1);
+    for option in ["BLOCK_CACHE", "DELTA", "MEMTABLE"] {
+        command.env(format!("MIRAFT_STORAGE_{option}_BYTES"), "2MiB");
+    }
+    command.env("MIRAFT_STORAGE_HTTP_LISTEN", format!("{}:9400", hosts.address(1)));
+    hosts.spawn(1, command);
+    let client = hosts.client(1).await;
+    (hosts, client)
+}
+
+/// Returns 1000 bytes that depend on `number` and do not compress.
+fn value(number: u64) -> Vec<u8> {
+    let mut random = datatypes::Random::new(number);
+    (0..125).flat_map(|_| random.next_u64().to_le_bytes()).collect()
+}
+
+/// Sends `command` with the name `n:<number>` and the number's value, for each number.
+async fn fill(client: &mut Connection, command: &str, numbers: std::ops::Range<u64>) {
+    for first in numbers.clone().step_by(1000) {
+        let of = |number| {
+            let words = command.split(' ').map(|word| word.as_bytes().to_vec());
+            encode(words.chain([format!("n:{number}").into_bytes(), value(number)]))
+        };
+        let commands: Vec<_> = (first..numbers.end.min(first + 1000)).map(of).collect();
+        assert_eq!(client.pipeline(&commands).await.unwrap().iter().find_map(|reply| reply.error()), None);
+    }
+}
+
+fn tables(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_table = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "sst");
+    paths.flat_map(|path| if is_table(&path) { vec![path] } else { tables(&path) }).collect()
+}
+
+fn table_bytes(hosts: &Hosts) -> u64 {
+    tables(&hosts.data_dir(1)).iter().flat_map(fs::metadata).map(|file| file.len()).sum()
+}
+
+#[tokio::test]
+async fn the_space_of_deleted_data_returns_on_an_idle_server() {
+    let (hosts, mut client) = small_server().await;
+    fill(&mut client, "SET", 0..20_000).await;
+    fill(&mut client, "HSET large", 0..20_000).await;
+    let full = table_bytes(&hosts);
+    assert!(full > 30 << 20, "{full}");
+    play(&mut client, "RENAME large renamed => OK\nUNLINK renamed => 1").await;
+    let expire = |number| encode(["PEXPIRE", &format!("n:{number}"), "1"]);
+    client.pipeline(&(100..20_000).map(expire).collect::<Vec<_>>()).await.unwrap();
+    wait::until_true("the files shrink", TIMEOUT, async || table_bytes(&hosts) < full / 10).await;
+    assert_eq!(client.run("KEYS *").await.unwrap().items().len(), 100);
+    assert_eq!(client.run("GET n:99").await.unwrap().bytes(), Some(&value(99)[..]));
+}
+
+#[tokio::test]
+async fn data_on_the_disk_is_read_by_other_threads_and_stays_in_order() {
+    let (hosts, mut client) = small_server().await;
+    fill(&mut client, "SET", 0..10_000).await;
+    fill(&mut client, "HSET large", 0..10_000).await;
+    for command in ["RPUSH list m# 2 n# 3", "SADD set m# n#", "XADD stream * m# n#", "ZADD sorted 1 m# 2 n#"]
+    {
+        let add = |number: u32| encode(command.replace('#', &number.to_string()).split(' '));
+        client.pipeline(&(0..2000).map(add).collect::<Vec<_>>()).await.unwrap();
+    }
+    fill(&mut client, "SET", 10_000..20_000).await;
+    let read = async |first: u64| {
+        let mut client = hosts.client(1).await;
+        for number in (first..10_000).step_by(97) {
+            for table in tables(&hosts.data_dir(1)).iter().flat_map(File::open) {
+                rustix::fs::fadvise(table, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+            }
+            let script = "GET n:#, SET n:# new, GET n:#, HGET large n:#, HDEL large n:#, HGET large n:#, \
+                LINDEX list 7, SISMEMBER set m9, ZINCRBY sorted 1 n1, ZRANK sorted m0, XREVRANGE stream + - COUNT 1";
+            let script = script.replace('#', &number.to_string());
+            let commands: Vec<_> = script.split(", ").map(|line| encode(line.split(' '))).collect();
+            let replies = client.pipeline(&commands).await.unwrap();
+            assert!([0, 3].iter().all(|&at| replies[at].bytes() == Some(&value(number)[..])), "{number}");
+            let texts = [2, 4, 6, 7, 9].map(|at| replies[at].to_string());
+            assert_eq!((texts, replies[5].bytes()), (["new", "1", "3", "1", "0"].map(String::from), None));
+            assert_eq!(replies[10].items().len(), 1);
+        }
+    };
+    futures::future::join_all((0..4).map(read)).await;
+    // A command with many keys is read ahead even where the files are in memory, as on a tmpfs.
+    let names = (10_000..12_000).map(|number| format!("n:{number}"));
+    let values = client.call(["MGET".to_owned()].into_iter().chain(names)).await.unwrap();
+    assert!((10_000..).zip(values.items()).all(|(number, found)| found.bytes() == Some(&value(number)[..])));
+    let metrics = metrics::http_get(&format!("{}:9400", hosts.address(1)), "/metrics").await.unwrap();
+    let fetches =
+        metrics.lines().find(|line| line.starts_with("miraft_storage_group_fetches_total")).unwrap();
+    assert!(fetches.rsplit(' ').next().unwrap().parse::<u64>().unwrap() > 100, "{fetches}");
+}
+
+/// A control group with a memory limit, which is removed once its processes have ended.
+struct MemoryLimit(PathBuf);
+
+impl MemoryLimit {
+    /// Creates it inside the group of this process, whose limits thus still hold. Returns `None` if that is refused.
+    fn new(bytes: u64) -> Option<Self> {
+        let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
+        [("memory", "memory.limit_in_bytes"), ("", "memory.max")].into_iter().find_map(
+            |(controller, file)| {
+                let (_, own) =
+                    memberships.lines().find_map(|line| line.split_once(&format!(":{controller}:/")))?;
+                let parent = Path::new("/sys/fs/cgroup").join(controller).join(own);
+                let group = Self(parent.join(format!("miraft-test-{}", std::process::id())));
+                fs::create_dir(&group.0).ok()?;
+                group
+                    .0
+                    .join(file)
+                    .exists()
+                    .then(|| fs::write(group.0.join(file), bytes.to_string()).ok())??;
+                Some(group)
+            },
+        )
+    }
+
+    fn around(&self, inner: &Command) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&self.0);
+        command.arg(inner.get_program()).args(inner.get_args());
+        command.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command
+    }
+}
+
+impl Drop for MemoryLimit {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+#[tokio::test]
+async fn a_server_with_default_options_lives_in_512_megabytes() {
+    let Some(limit) = MemoryLimit::new(512 << 20) else {
+        return eprintln!("skipped: cannot create a control group");
+    };
+    let mut hosts = Hosts::new(1);
+    hosts.spawn(1, limit.around(&hosts.server(1)));
+    let mut client = hosts.client(1).await;
+    fill(&mut client, "SET", 0..600_000).await;
+    client.call([&b"SET"[..], b"value", &value(0).repeat(100)]).await.unwrap();
+    let mut deaf = Vec::new();
+    for _ in 0..300 {
+        deaf.push(Connection::open(&hosts.plain(1)).await.unwrap());
+        let _closed = deaf.last_mut().unwrap().write(&encode(["GET", "value"]).repeat(1000)).await;
+    }
+    wait::until_true("those that do not read are closed", TIMEOUT, async || {
+        run(&mut client, "CLIENT LIST").await.lines().count() < 250
+    })
+    .await;
+
+    let mut sender = Connection::open(&hosts.plain(1)).await.unwrap();
+    let refused = sender.call([&b"SET"[..], b"value", &vec![0; 100 << 20]]).await.unwrap().to_string();
+    assert!(
+        refused.starts_with("-ERR the request exceeds") && refused.contains("536870912 bytes"),
+        "{refused}"
+    );
+    let script =
+        client.call(["EVAL", "local all = {} for n = 1, 99 do all[n] = ('x'):rep(1e6 + n) end", "0"]).await;
+    assert!(script.unwrap().to_string().starts_with("-ERR not enough memory"));
+    play(&mut client, "SETRANGE sparse 400000000 x => 400000001\nSTRLEN value => 100000").await;
+    assert!(run(&mut client, "GET sparse").await.contains("`command_memory_bytes`"));
+    assert_eq!(client.run("GET n:7").await.unwrap().bytes(), Some(&value(7)[..]));
+}
