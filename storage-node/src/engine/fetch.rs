@@ -23,9 +23,10 @@ use super::{COUNTERS, GroupDb};
 const THREADS_MAX: usize = 16;
 /// The time after which a thread without work ends.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// The nice value of these threads. Linux keeps one for each thread.
+/// The nice value of each thread, at which all together weigh about as much as one other thread. With less weight,
+/// writes time out on a machine that other programs keep busy.
 #[cfg(target_os = "linux")]
-const NICE: i32 = 19;
+const NICE: i32 = 13;
 
 /// A read that memory could not answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +120,17 @@ impl Fetcher {
             }
         }
         (queue.threads > 0).then_some(fetch)
+    }
+
+    /// Acts as if all threads were busy, until the returned function is called.
+    #[cfg(test)]
+    pub fn occupy(&self) -> impl FnOnce() + use<> {
+        self.queue.lock().threads += THREADS_MAX;
+        let fetcher = self.clone();
+        move || {
+            fetcher.queue.lock().threads -= THREADS_MAX - 1;
+            thread::spawn(move || fetcher.work());
+        }
     }
 
     fn work(&self) {

@@ -46,27 +46,22 @@ impl Leader {
     }
 }
 
-#[test]
-fn a_cold_read_is_passed_by_other_keys_but_not_by_a_write_of_its_own() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
-    runtime.unwrap().block_on(async {
-        let leader = Leader::start().await;
-        leader.write(1, Id::Set, &["cold", "old"]).await;
-        leader.write_out();
-        leader.write(2, Id::Set, &["hot", "1"]).await;
-        // The fetch cannot begin while the only blocking thread is taken.
-        let (release, released) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || released.recv());
-        let cold = leader.send(0, 0, &[(Id::Mget, 0, &["cold"; 600])]);
-        until(|| leader.replica.shared().stats.fetches.load(Relaxed) > 0).await;
-        let write = leader.send(3, 1, &[(Id::Set, 0, &["cold", "new"])]);
-        let after_write = leader.send(0, 0, &[(Id::Get, 0, &["cold"])]);
-        assert_eq!(leader.write(4, Id::Incr, &["hot"]).await, ":2\r\n");
-        assert_eq!(leader.read(Id::Get, &["hot"]).await, "$1\r\n2\r\n");
-        assert!([&cold, &write, &after_write].iter().all(|sink: &&Arc<ReplyQueue>| sink.take().is_empty()));
-        drop(release);
-        assert_eq!(text(reply(&cold).await), format!("*600\r\n{}", "$3\r\nold\r\n".repeat(600)));
-        assert_eq!(text(reply(&write).await), "+OK\r\n");
-        assert_eq!(text(reply(&after_write).await), "$3\r\nnew\r\n");
-    });
+#[tokio::test]
+async fn a_cold_read_is_passed_by_other_keys_but_not_by_a_write_of_its_own() {
+    let leader = Leader::start().await;
+    leader.write(1, Id::Set, &["cold", "old"]).await;
+    leader.write_out();
+    leader.write(2, Id::Set, &["hot", "1"]).await;
+    let release = leader.replica.shared().node.fetcher.as_ref().unwrap().occupy();
+    let cold = leader.send(0, 0, &[(Id::Mget, 0, &["cold"; 600])]);
+    until(|| leader.replica.shared().stats.fetches.load(Relaxed) > 0).await;
+    let write = leader.send(3, 1, &[(Id::Set, 0, &["cold", "new"])]);
+    let after_write = leader.send(0, 0, &[(Id::Get, 0, &["cold"])]);
+    assert_eq!(leader.write(4, Id::Incr, &["hot"]).await, ":2\r\n");
+    assert_eq!(leader.read(Id::Get, &["hot"]).await, "$1\r\n2\r\n");
+    assert!([&cold, &write, &after_write].iter().all(|sink: &&Arc<ReplyQueue>| sink.take().is_empty()));
+    release();
+    assert_eq!(text(reply(&cold).await), format!("*600\r\n{}", "$3\r\nold\r\n".repeat(600)));
+    assert_eq!(text(reply(&write).await), "+OK\r\n");
+    assert_eq!(text(reply(&after_write).await), "$3\r\nnew\r\n");
 }
